@@ -1,0 +1,75 @@
+"""Command line of the scenarios."""
+
+import argparse
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+from . import drain, failover, isolation, ordering, retention, sweep, upgrade
+from .harness.checks import ScenarioError
+from .harness.options import REPOSITORY, existing_file
+
+SCENARIOS = {
+    "retention": retention,
+    "sweep": sweep,
+    "failover": failover,
+    "upgrade": upgrade,
+    "isolation": isolation,
+    "ordering": ordering,
+    "drain": drain,
+}
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="scripts/scenarios.sh",
+        description="Runs a scenario. Fails on a lost or reordered hook, never on speed.",
+    )
+    commands = parser.add_subparsers(dest="name", metavar="NAME", required=True)
+    for name, scenario in SCENARIOS.items():
+        description = scenario.__doc__ or name
+        command = commands.add_parser(
+            name, help=description.splitlines()[0], description=description
+        )
+        command.add_argument(
+            "--dispatcher",
+            type=existing_file,
+            metavar="PATH",
+            help="binary to test (default: build the release binary)",
+        )
+        scenario.add_arguments(command)
+    return parser.parse_args()
+
+
+def build_release() -> Path:
+    build = ["cargo", "build", "--quiet", "--release", "--package", "dispatcher"]
+    subprocess.run(build, cwd=REPOSITORY, check=True)
+    target = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
+    return target / "release/dispatcher"
+
+
+async def run(args: argparse.Namespace) -> None:
+    scenario = asyncio.create_task(SCENARIOS[args.name].run(args))
+    # Cancellation stops the nodes and servers that the scenario started.
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, scenario.cancel)
+    await scenario
+
+
+def main() -> None:
+    args = parse_arguments()
+    args.dispatcher = args.dispatcher or build_release()
+    print(f"{args.name} on {args.store}")
+    try:
+        asyncio.run(run(args))
+    except* ScenarioError as errors:
+        sys.exit(f"{args.name} failed: {errors.exceptions[0]}")
+    except* (asyncio.CancelledError, KeyboardInterrupt):
+        sys.exit(f"{args.name} was interrupted")
+    print(f"passed; load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} CPUs")
+
+
+if __name__ == "__main__":
+    main()

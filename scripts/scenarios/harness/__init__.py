@@ -1,0 +1,1 @@
+"""Nodes, stores, senders and mock destinations shared by the scenarios."""

@@ -1,0 +1,127 @@
+"""A `dispatcher serve` process and its configuration."""
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Self
+
+import aiohttp
+import tomli_w
+
+from .checks import poll, require
+from .ledger import EVENT_HEADER
+from .testbed import ENVIRONMENT, HOST, Testbed
+
+Config = dict[str, Any]
+
+
+def configuration(store_url: str, **sinks: Config) -> Config:
+    """Gives each sink a source of the same name that accepts any tenant."""
+    sources = {
+        name: {
+            "sinks": [name],
+            "trust_url_tenant": True,
+            "dedupe": {"header": EVENT_HEADER},
+        }
+        for name in sinks
+    }
+    return {"store": {"url": store_url}, "sources": sources, "sinks": sinks}
+
+
+class Node:
+    _process: asyncio.subprocess.Process
+
+    def __init__(self, bed: Testbed, binary: Path, config: Config, name: str) -> None:
+        ingest_port, admin_port = bed.reserve_port(), bed.reserve_port()
+        self.name = name
+        self.ingest_url = f"http://{HOST}:{ingest_port}/webhooks"
+        self._admin_url = f"http://{HOST}:{admin_port}"
+        self._http = bed.http
+        self._binary = binary
+        self._config = bed.directory / f"{name}.toml"
+        listeners = {
+            "http": {"ip": HOST, "port": ingest_port},
+            "admin": {"ip": HOST, "port": admin_port},
+        }
+        self._config.write_text(tomli_w.dumps(config | listeners))
+
+    @classmethod
+    async def start(
+        cls, bed: Testbed, binary: Path, config: Config, name: str = "node"
+    ) -> Self:
+        node = cls(bed, binary, config, name)
+        await node._spawn()
+        bed.cleanup.push_async_callback(node.kill)
+        await node.wait_until_ready()
+        return node
+
+    async def kill(self) -> None:
+        with suppress(ProcessLookupError):
+            self._process.kill()
+        await self._process.wait()
+
+    async def restart(self) -> None:
+        await self.kill()
+        await self._spawn()
+        await self.wait_until_ready()
+
+    async def shut_down(self) -> None:
+        self._process.terminate()
+        async for _ in poll(f"{self.name} to shut down"):
+            if (status := self._process.returncode) is not None:
+                require(status == 0, f"{self.name} exited with status {status}")
+                return
+
+    async def wait_until_ready(self) -> None:
+        async for _ in poll(f"{self.name} to be ready"):
+            status = self._process.returncode
+            require(status is None, f"{self.name} exited with status {status}")
+            with suppress(aiohttp.ClientConnectionError):
+                if await self.status("/ready") == 200:
+                    return
+
+    async def status(self, path: str) -> int:
+        async with self._http.get(self._admin_url + path) as response:
+            return response.status
+
+    async def post(self, path: str, **body: object) -> None:
+        async with self._http.post(self._admin_url + path, json=body) as response:
+            text = await response.text()
+            require(response.ok, f"POST {path} returned {response.status}: {text}")
+
+    async def pause(self, sink: str) -> None:
+        await self.post(f"/v1/sinks/{sink}/pause")
+        # A pause may need a second to take effect.
+        await asyncio.sleep(1)
+
+    async def resume(self, sink: str) -> None:
+        await self.post(f"/v1/sinks/{sink}/resume")
+
+    async def metric(self, name: str) -> int:
+        """The sum of a metric over all its labels."""
+        async with self._http.get(f"{self._admin_url}/metrics") as response:
+            lines = (await response.text()).splitlines()
+        prefixes = (name + "{", name + " ")
+        samples = (line for line in lines if line.startswith(prefixes))
+        return round(sum(float(sample.split()[-1]) for sample in samples))
+
+    async def wait_until_drained(self) -> None:
+        async for _ in poll(f"{self.name} to report no pending deliveries"):
+            if await self.metric("ankusa_queue_pending") == 0:
+                return
+
+    def process_counter(self, file: str, name: str) -> int:
+        lines = Path(f"/proc/{self._process.pid}/{file}").read_text().splitlines()
+        fields = dict(line.split(":", 1) for line in lines)
+        return int(fields[name].split()[0])
+
+    async def _spawn(self) -> None:
+        with self._config.with_suffix(".log").open("ab") as log:
+            self._process = await asyncio.create_subprocess_exec(
+                self._binary,
+                "serve",
+                f"--config={self._config}",
+                stdout=log,
+                stderr=log,
+                env=ENVIRONMENT,
+            )

@@ -1,0 +1,138 @@
+"""A rolling upgrade from the previous release under HTTP and enqueue load."""
+
+import asyncio
+import time
+from argparse import ArgumentParser, Namespace
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+
+from .harness.checks import poll, require
+from .harness.destination import Destination, SinkKind
+from .harness.ledger import Hook, Ledger
+from .harness.node import Node, configuration
+from .harness.options import add_size, add_store, existing_file
+from .harness.postgres import APPLICATION_ROLE, NODE_ROLE, Server, connection_url
+from .harness.report import Table, milliseconds, percentile, ratio
+from .harness.senders import HttpSender, Sender, SqlSender, send_at_rate, send_until
+from .harness.store import StoreKind
+from .harness.testbed import testbed
+
+CLIENTS_PER_KIND = 4
+BACKLOG = 50
+DELIVERIES = "ankusa_dispatch_deliveries_total"
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    add_store(parser, StoreKind.POSTGRES)
+    add_size(parser, "--hooks", 1500, "hooks per phase")
+    add_size(parser, "--rate", 300, "maximum hooks per second")
+    parser.add_argument(
+        "--baseline",
+        type=existing_file,
+        required=True,
+        metavar="PATH",
+        help="binary of the previous release, as printed by scripts/baseline.sh",
+    )
+
+
+class Phases:
+    """Requires the hooks of each phase to arrive before the next phase starts."""
+
+    def __init__(self, ledger: Ledger, hooks_per_phase: int) -> None:
+        self._ledger = ledger
+        self._hooks_per_phase = hooks_per_phase
+        self._latencies: list[float] = []
+        self._table = Table("phase", "hooks", "ingest p99", "vs first", "ingest max")
+
+    @asynccontextmanager
+    async def phase(self, name: str) -> AsyncIterator[None]:
+        ledger = self._ledger
+        started_at = time.monotonic()
+        yield
+        await ledger.wait_for_count(len(ledger.first_arrivals) + self._hooks_per_phase)
+        ended_at = time.monotonic()
+        hooks = [hook for hook in ledger.hooks.values() if hook.source != "paused"]
+        await ledger.verify(hooks)
+
+        latencies = [
+            hook.ingest_latency
+            for hook in hooks
+            if started_at <= hook.accepted_at <= ended_at
+        ]
+        self._latencies.append(percentile(latencies, 99))
+        self._table.row(
+            name,
+            len(latencies),
+            milliseconds(self._latencies[-1]),
+            ratio(self._latencies[-1], self._latencies[0]),
+            milliseconds(percentile(latencies, 100)),
+        )
+
+
+async def wait_until_delivering(node: Node) -> None:
+    before = await node.metric(DELIVERIES)
+    async for _ in poll(f"the {node.name} node to deliver"):
+        if await node.metric(DELIVERIES) > before:
+            return
+
+
+async def run(args: Namespace) -> None:
+    async with testbed() as bed:
+        ledger = Ledger()
+        destination = await Destination.start(bed, ledger)
+        server = await Server.primary(bed, args.baseline)
+        config = configuration(
+            connection_url(NODE_ROLE, server),
+            main=destination.sink(SinkKind.HTTP),
+            # A timeout on a busy machine would be allowed to reorder hooks.
+            fifo=destination.sink(SinkKind.SQS_FIFO, timeout_ms=60_000),
+            paused=destination.sink(SinkKind.SQS),
+        )
+        old = await Node.start(bed, args.baseline, config, "old")
+        http = HttpSender(bed, ledger, old)
+        url = connection_url(APPLICATION_ROLE, server)
+        applications = [SqlSender(bed, ledger, url) for _ in range(CLIENTS_PER_KIND)]
+        senders: list[Sender] = [*applications, *[http] * CLIENTS_PER_KIND]
+
+        await old.pause("paused")
+        backlog = [Hook("acme", source="paused") for _ in range(BACKLOG)]
+        await send_at_rate(http, backlog, args.rate)
+
+        stop = asyncio.Event()
+        phases = Phases(ledger, args.hooks)
+        async with asyncio.TaskGroup() as tasks:
+            for index, sender in enumerate(senders):
+                tenant = f"tenant-{index}"
+                new_hook = partial(Hook, tenant)
+                if index % 2:
+                    new_hook = partial(Hook, tenant, source="fifo", key=tenant)
+                rate = args.rate / len(senders)
+                tasks.create_task(send_until(stop, sender, new_hook, rate))
+
+            async with phases.phase("old schema"):
+                await wait_until_delivering(old)
+            async with phases.phase("migration"):
+                await server.migrate(args.dispatcher)
+            async with phases.phase("old alone"):
+                await wait_until_delivering(old)
+            async with phases.phase("side by side"):
+                new = await Node.start(bed, args.dispatcher, config, "new")
+                http.nodes.append(new)
+                await wait_until_delivering(new)
+                await wait_until_delivering(old)
+            async with phases.phase("new alone"):
+                http.nodes.remove(old)
+                await old.shut_down()
+            stop.set()
+
+        require(not any(hook.has_arrived for hook in backlog), "the pause was lost")
+        await new.resume("paused")
+        await ledger.verify()
+        await new.wait_until_drained()
+        # A rollback needs the previous release to start on the new schema.
+        await old.restart()
+        errors = [error for sender in applications for error in sender.errors]
+        require(not errors, f"application transactions failed: {errors}")
+        print(f"all {len(ledger.hooks)} hooks arrived, in order on the FIFO queue")
+        print(f"duplicates: {ledger.duplicates}; HTTP retries: {http.retries}")
