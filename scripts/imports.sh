@@ -29,15 +29,17 @@ error_codes -
 wire -
 END
     allowed dispatch-api <<'END'
-dispatch claim drain envelope error message plugin rate_limited_log retry routes sink stop
-routes drain envelope error message plugin retry sink
+dispatch claim departure drain envelope error message plugin rate_limited_log retry routes sink stop
+routes drain encoding envelope error field message plugin retry sink
 plugin claim drain envelope error message rate_limited_log retry sink
 consume error message plugin rate_limited_log retry sink stop
-batch drain error runtime sink
+batch departure drain error runtime sink
 sink drain envelope error message
-message claim encoding envelope error
+message claim departure encoding envelope error
 claim encoding envelope error
 envelope encoding
+field envelope
+departure -
 retry error
 drain error
 error -

@@ -99,6 +99,7 @@ struct Inner {
     code: Cow<'static, str>,
     text: Cow<'static, str>,
     status: Option<u16>,
+    has_grace_period: bool,
     request_id: Option<Box<str>>,
     source: Option<Arc<dyn Error + Send + Sync>>,
 }
@@ -149,6 +150,7 @@ impl SinkError {
                 code: code.into(),
                 text: text.into(),
                 status: None,
+                has_grace_period: false,
                 request_id: None,
                 source: None,
             }),
@@ -174,6 +176,20 @@ impl SinkError {
     pub fn with_request_id(mut self, id: impl Into<String>) -> Self {
         self.inner.request_id = Some(id.into().into_boxed_str());
         self
+    }
+
+    /// Marks a `Config` error that often clears by itself, such as a 404 during a deployment. The
+    /// dispatcher retries the delivery for five minutes before it dead-letters it.
+    #[must_use]
+    pub fn with_grace_period(mut self) -> Self {
+        self.inner.has_grace_period = true;
+        self
+    }
+
+    /// Whether the error was marked by [`SinkError::with_grace_period`].
+    #[must_use]
+    pub fn has_grace_period(&self) -> bool {
+        self.inner.has_grace_period
     }
 
     /// Sets how long the destination asks to wait.

@@ -3,11 +3,13 @@
 pub mod batch;
 pub mod claim;
 pub mod consume;
+mod departure;
 pub mod dispatch;
 mod drain;
 mod encoding;
 mod envelope;
 mod error;
+mod field;
 pub mod message;
 pub mod plugin;
 mod rate_limited_log;
@@ -17,8 +19,10 @@ mod runtime;
 mod sink;
 mod stop;
 
+pub use crate::departure::Departure;
 pub use crate::envelope::Envelope;
 pub use crate::error::{ErrorClass, Outcome, SinkError};
+pub use crate::field::Field;
 pub use crate::message::context::DeliveryContext;
 pub use crate::sink::{Receipt, Sink, deliver_contained};
 

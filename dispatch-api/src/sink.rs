@@ -158,6 +158,13 @@ pub struct Guarantees {
     pub max_message_bytes: Option<usize>,
     /// How many pairs of metadata a message can carry; `None`: not bounded.
     pub max_attributes: Option<usize>,
+    /// The sink's own timeout for one request. The dispatcher allows an attempt that much time.
+    pub timeout: Option<Duration>,
+    /// The sink sends several deliveries per request and limits its requests in flight itself.
+    pub batches: bool,
+    /// The number of requests in flight where the sink's `concurrency` option is not set. `None`
+    /// leaves it to [`Sink::concurrency_limit`].
+    pub default_concurrency: Option<NonZeroUsize>,
 }
 
 impl Guarantees {
@@ -170,6 +177,9 @@ impl Guarantees {
             dedup_window: None,
             max_message_bytes: None,
             max_attributes: None,
+            timeout: None,
+            batches: false,
+            default_concurrency: None,
         }
     }
 
@@ -184,6 +194,27 @@ impl Guarantees {
     #[must_use]
     pub const fn with_dedup_window(mut self, window: Duration) -> Self {
         self.dedup_window = Some(window);
+        self
+    }
+
+    /// Sets the timeout of one request.
+    #[must_use]
+    pub const fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
+        self
+    }
+
+    /// Sets whether the sink sends several deliveries per request.
+    #[must_use]
+    pub const fn with_batches(mut self, batches: bool) -> Self {
+        self.batches = batches;
+        self
+    }
+
+    /// Sets the default number of requests in flight.
+    #[must_use]
+    pub const fn with_default_concurrency(mut self, requests: NonZeroUsize) -> Self {
+        self.default_concurrency = Some(requests);
         self
     }
 

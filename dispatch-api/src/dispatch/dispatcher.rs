@@ -186,12 +186,22 @@ impl<O: Outbox> Run<'_, O> {
             // Before the claim, so that nothing grows unseen while it runs.
             let mut next = self.claim.capacity.next_growth(Instant::now());
             let is_drained = routes.is_drained();
+            let strict = routes
+                .sinks()
+                .into_iter()
+                .filter(|sink| sink.options().ordered);
+            self.claim.strict = strict
+                .map(|sink| (sink.name().into(), sink.options().clone()))
+                .collect();
             let claimed = match is_drained {
                 true => Ok(()),
                 false => outbox.claim(&mut self.claim).await,
             };
             let is_more_left = self.start();
             if !self.ended.is_empty() {
+                while let Ok(event) = arrived.try_recv() {
+                    self.take(event);
+                }
                 self.settle().await;
                 continue;
             }
@@ -276,8 +286,15 @@ impl<O: Outbox> Run<'_, O> {
                 self.ended.extend(deliveries.into_iter().map(not_tried));
                 return false;
             }
-            let others = routes.names(source, tenant.as_deref()).unwrap_or_default();
+            let is_removed = tenant
+                .as_deref()
+                .is_some_and(|tenant| routes.is_of_removed_tenant(tenant, sink));
+            let others = routes
+                .names(source, tenant.as_deref())
+                .filter(|_| !is_removed)
+                .unwrap_or_default();
             let error = match others.is_empty() {
+                true if is_removed => SinkError::config("TenantRemoved", "the tenant was removed"),
                 true => no_route(source),
                 false => route_removed(sink),
             };

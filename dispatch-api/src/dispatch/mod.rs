@@ -15,4 +15,5 @@ pub use self::dispatcher::Dispatcher;
 pub use self::memory::MemoryOutbox;
 pub use self::outbox::{Claim, DueDelivery, End, Ended, Outbox, OutboxError, Tries, UNROUTED};
 pub use self::settings::DispatchSettings;
+pub use crate::routes::OrderingKey;
 pub use crate::stop::Stop;

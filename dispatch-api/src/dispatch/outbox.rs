@@ -1,5 +1,6 @@
 //! `Outbox`: where deliveries wait until they are due.
 
+use std::collections::{BTreeSet, HashMap};
 use std::error::Error;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use super::settings::DispatchSettings;
 use crate::envelope::Envelope;
 use crate::error::SinkError;
 use crate::plugin::services::DEFAULT_SINK_CONCURRENCY;
+use crate::routes::{DeliveryOptions, OrderingKey};
 use crate::sink::Receipt;
 
 /// The sink of a delivery whose sinks the routes have yet to name: it is [moved](End::Moved) to them.
@@ -68,12 +70,24 @@ pub trait Outbox: Send + Sync + 'static {
     fn leased_until(&self) -> Option<Instant> {
         None
     }
+
+    /// Whether this outbox enforces strict order. Default: `false`.
+    ///
+    /// Of the pending deliveries with the same sink, tenant and [`Claim::strict_key`], such an
+    /// outbox hands out only the one accepted first, until it is delivered, dead-lettered or moved.
+    /// Other keys proceed, however long the backlog of a blocked key is.
+    fn supports_strict_order(&self) -> bool {
+        false
+    }
 }
 
 /// What an [`Outbox`] is asked for, and what it hands out.
 #[derive(Debug)]
 pub struct Claim<K> {
     pub(super) capacity: Capacity,
+    /// The options of the sinks that require strict order.
+    pub(super) strict: HashMap<Arc<str>, DeliveryOptions>,
+    pub(super) paused: BTreeSet<Arc<str>>,
     due: Vec<DueDelivery<K>>,
 }
 
@@ -82,6 +96,8 @@ impl<K> Default for Claim<K> {
     fn default() -> Self {
         Self {
             capacity: Capacity::default(),
+            strict: HashMap::new(),
+            paused: BTreeSet::new(),
             due: Vec::new(),
         }
     }
@@ -98,7 +114,7 @@ impl<K> Claim<K> {
     pub(super) fn with_first(settings: &DispatchSettings, first: NonZeroUsize) -> Self {
         Self {
             capacity: Capacity::new(settings, first.get()),
-            due: Vec::new(),
+            ..Self::default()
         }
     }
 
@@ -120,7 +136,42 @@ impl<K> Claim<K> {
     /// source at once. So it is said of a sink, too, that was never used.
     #[must_use]
     pub fn is_ordered(&self, sink: &str) -> bool {
-        self.capacity.is_ordered(sink)
+        self.is_strict(sink) || self.capacity.is_ordered(sink)
+    }
+
+    /// Whether this sink requires [strict order](Outbox::supports_strict_order).
+    #[must_use]
+    pub fn is_strict(&self, sink: &str) -> bool {
+        self.strict.contains_key(sink)
+    }
+
+    /// The hook's ordering key, if this sink requires strict order. It includes the source, has at
+    /// most 256 bytes and contains no control characters.
+    #[must_use]
+    pub fn strict_key(&self, sink: &str, envelope: &Envelope) -> Option<String> {
+        Some(self.strict.get(sink)?.key_of(envelope))
+    }
+
+    /// Requires strict order for a sink. For tests of an outbox.
+    #[must_use]
+    pub fn with_strict_order(
+        mut self,
+        sink: impl Into<Arc<str>>,
+        ordering_key: Option<OrderingKey>,
+    ) -> Self {
+        let options = DeliveryOptions {
+            ordering_key,
+            ordered: true,
+            ..DeliveryOptions::default()
+        };
+        self.strict.insert(sink.into(), options);
+        self
+    }
+
+    /// Reports that a sink is paused. Call it in every claim while the pause lasts. When a pause
+    /// begins, the dispatcher releases the deliveries that it claimed earlier and has not sent.
+    pub fn mark_paused(&mut self, sink: &Arc<str>) {
+        self.paused.insert(Arc::clone(sink));
     }
 
     /// Hands out a delivery. It is delivered even if nothing was left.

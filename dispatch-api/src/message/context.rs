@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::claim::ClaimRef;
+use crate::departure::Departure;
 use crate::envelope::EnvelopeId;
 use crate::error::{Outcome, SinkError};
 use crate::message::headers::HeaderForwarding;
@@ -43,6 +44,8 @@ pub struct DeliveryContext {
     redelivery: Option<Arc<Redelivery>>,
     deadline: Option<Instant>,
     direct: bool,
+    ordering_key: Option<Arc<str>>,
+    departure: Option<Departure>,
 }
 
 impl DeliveryContext {
@@ -59,6 +62,8 @@ impl DeliveryContext {
             redelivery: None,
             deadline: None,
             direct: false,
+            ordering_key: None,
+            departure: None,
         }
     }
 
@@ -115,6 +120,35 @@ impl DeliveryContext {
     pub fn with_deadline(mut self, deadline: Instant) -> Self {
         self.deadline = Some(deadline);
         self
+    }
+
+    /// Sets the ordering key.
+    #[must_use]
+    pub fn with_ordering_key(mut self, key: impl Into<Arc<str>>) -> Self {
+        self.ordering_key = Some(key.into());
+        self
+    }
+
+    pub(crate) fn with_departure(mut self, departure: Departure) -> Self {
+        self.departure = Some(departure);
+        self
+    }
+
+    /// The hook's ordering key, if the sink is configured with one: `tenant/source/value`, or
+    /// `tenant/source` for a hook without a value. A key that is longer than 256 bytes or contains
+    /// a control character is replaced by its digest.
+    #[must_use]
+    pub fn ordering_key(&self) -> Option<&str> {
+        self.ordering_key.as_deref()
+    }
+
+    /// Reports that the delivery waits in the sink's own queue. This stops the attempt's clock
+    /// until [`Departure::depart`], and [`DeliveryContext::deadline`] no longer applies.
+    ///
+    /// Returns `None` if the caller is not a dispatcher; the deadline then still applies.
+    #[must_use]
+    pub fn queued(&self) -> Option<Departure> {
+        self.departure.clone().inspect(Departure::mark_queued)
     }
 
     /// Which attempt this is, counted from 1.

@@ -1,8 +1,9 @@
 //! Routes hooks to sinks by source and tenant; sinks are swapped while in use.
 
+mod options;
 mod per_tenant;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt;
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,6 +13,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+pub use self::options::{DeliveryOptions, OrderingKey, RateLimit};
 use self::per_tenant::{Held, PerTenant};
 use crate::drain::{DrainReport, InFlight, InFlightGuard};
 use crate::error::SinkError;
@@ -26,6 +28,7 @@ use crate::sink::Sink;
 pub struct NamedSink {
     name: Arc<str>,
     slot: Arc<Slot>,
+    options: Arc<DeliveryOptions>,
 }
 
 /// One sink in use. Shared by every route that leads to it.
@@ -69,7 +72,24 @@ impl NamedSink {
             per_tenant,
             in_flight: InFlight::new(),
         });
-        Self { name, slot }
+        Self {
+            name,
+            slot,
+            options: Arc::default(),
+        }
+    }
+
+    /// Sets how deliveries are ordered and limited. Use the same options wherever the name is routed.
+    #[must_use]
+    pub fn with_options(mut self, options: DeliveryOptions) -> Self {
+        self.options = Arc::new(options);
+        self
+    }
+
+    /// How deliveries are ordered and limited.
+    #[must_use]
+    pub fn options(&self) -> &DeliveryOptions {
+        &self.options
     }
 
     /// The name used in routes, logs and metrics.
@@ -87,11 +107,33 @@ impl Deref for NamedSink {
     }
 }
 
+/// A sink that a tenant has, or once had, in place of its sources' sinks.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct TenantSink {
+    /// The tenant's id.
+    pub tenant: String,
+    /// The sink's name.
+    pub sink: String,
+}
+
+impl TenantSink {
+    /// Pairs a tenant with a sink.
+    pub fn new(tenant: impl Into<String>, sink: impl Into<String>) -> Self {
+        Self {
+            tenant: tenant.into(),
+            sink: sink.into(),
+        }
+    }
+}
+
 /// Who receives what: sinks by source, replaced for a tenant that has its own.
 #[derive(Clone, Debug, Default)]
 pub struct RouteTable {
     sources: HashMap<String, SourceRoute>,
     tenants: HashMap<String, Arc<[NamedSink]>>,
+    /// Tenants that deliberately use their sources' sinks.
+    shared_tenants: HashSet<String>,
     /// Left by [`TenantRoutes::drain`]: that there is no route says nothing.
     is_drained: bool,
 }
@@ -171,6 +213,37 @@ impl RouteTable {
         self
     }
 
+    /// Declares a tenant that uses its sources' sinks. If it had sinks of its own, their backlog
+    /// moves there; the backlog of a tenant that the table omits is dead-lettered instead.
+    #[must_use]
+    pub fn with_shared_tenant(mut self, tenant_id: impl Into<String>) -> Self {
+        self.shared_tenants.insert(tenant_id.into());
+        self
+    }
+
+    /// The tenants' own sinks, for [`TenantRoutes::remember`] after a restart.
+    #[must_use]
+    pub fn tenant_sinks(&self) -> BTreeSet<TenantSink> {
+        self.tenants
+            .iter()
+            .flat_map(|(tenant, sinks)| {
+                sinks
+                    .iter()
+                    .map(move |sink| TenantSink::new(tenant, sink.name()))
+            })
+            .collect()
+    }
+
+    /// The names of the routed sinks that require [strict order](DeliveryOptions::ordered).
+    #[must_use]
+    pub fn strict_sinks(&self) -> BTreeSet<&str> {
+        self.lists()
+            .flat_map(|list| list.iter())
+            .filter(|sink| sink.options.ordered)
+            .map(NamedSink::name)
+            .collect()
+    }
+
     fn sinks_of(
         &self,
         source_id: &str,
@@ -216,6 +289,7 @@ impl RouteTable {
                 .iter()
                 .map(|named| NamedSink {
                     name: Arc::clone(&named.name),
+                    options: Arc::clone(&named.options),
                     slot: match known.get(&named.slot.key) {
                         Some(reused) => Arc::clone(&reused.slot),
                         None => Arc::clone(&named.slot),
@@ -236,6 +310,8 @@ pub struct TenantRoutes {
     /// Held while a new table is made from the one in use.
     swapping: Mutex<()>,
     swapped: watch::Sender<()>,
+    /// The tenants' own sinks in earlier tables.
+    history: Mutex<BTreeSet<TenantSink>>,
 }
 
 impl TenantRoutes {
@@ -247,7 +323,29 @@ impl TenantRoutes {
             table: ArcSwap::from_pointee(table),
             swapping: Mutex::new(()),
             swapped: watch::Sender::new(()),
+            history: Mutex::default(),
         }
+    }
+
+    /// Records sinks that tenants had in earlier tables, so that a removed tenant's backlog is
+    /// dead-lettered and not moved to a shared sink.
+    ///
+    /// Swaps record this themselves. To cover restarts, persist [`RouteTable::tenant_sinks`] of
+    /// every table, and pass all of them here before the dispatcher runs.
+    pub fn remember(&self, sinks: impl IntoIterator<Item = TenantSink>) {
+        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        history.extend(sinks);
+    }
+
+    /// Whether `sink` was this tenant's own and the tenant has since been removed.
+    #[must_use]
+    pub fn is_of_removed_tenant(&self, tenant_id: &str, sink: &str) -> bool {
+        let table = self.table.load();
+        if table.tenants.contains_key(tenant_id) || table.shared_tenants.contains(tenant_id) {
+            return false;
+        }
+        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        history.contains(&TenantSink::new(tenant_id, sink))
     }
 
     /// Changes with every swap.
@@ -369,6 +467,7 @@ impl TenantRoutes {
                 }
                 None => {
                     table.tenants.remove(tenant_id);
+                    table.shared_tenants.insert(tenant_id.to_owned());
                 }
             }
             table
@@ -394,6 +493,7 @@ impl TenantRoutes {
             // The table is stored whole: a panic while it is made changes nothing.
             let _guard = self.swapping.lock().unwrap_or_else(PoisonError::into_inner);
             let current = self.table.load_full();
+            self.remember(current.tenant_sinks());
             let mut replaced = current.sinks();
             let mut table = make(&current);
             let mut known = table.sinks();

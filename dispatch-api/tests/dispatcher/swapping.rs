@@ -1,7 +1,7 @@
 //! Routes that change while deliveries wait.
 
 use dispatch_api::dispatch::{End, MemoryOutbox};
-use dispatch_api::routes::{NamedSink, RouteTable};
+use dispatch_api::routes::{NamedSink, RouteTable, TenantSink};
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
@@ -89,4 +89,25 @@ async fn while_the_routes_are_drained_deliveries_wait_for_new_ones() {
     sleep(26 * SECOND).await;
     assert!(running.outbox.is_empty());
     assert_eq!(running.outbox.take_dead().len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_restart_only_the_backlog_of_a_removed_tenant_is_dead_lettered() {
+    let shared = Scripted::new(|_| (SECOND, stored()));
+    let outbox = MemoryOutbox::new();
+    outbox.push(&hook(1, "removed"), ["own"]);
+    outbox.push(&hook(2, "swapped"), ["own"]);
+    outbox.push(&hook(3, "undeclared"), ["renamed"]);
+    // Accepted after the removal, by a source that serves any tenant.
+    outbox.push(&hook(4, "removed"), ["renamed"]);
+    let table = table([named("main", &shared)]).with_shared_tenant("swapped");
+    let running = start(outbox, settings(), table);
+    let history = ["removed", "swapped"].map(|tenant| TenantSink::new(tenant, "own"));
+    running.routes.remember(history);
+    sleep(5 * SECOND).await;
+    let mut delivered = shared.numbers();
+    delivered.sort_unstable();
+    assert_eq!(delivered, [2, 3, 4]);
+    let dead = running.outbox.take_dead();
+    assert!(matches!(&dead[0].end, End::Dead(error) if error.code() == "TenantRemoved"));
 }

@@ -385,6 +385,8 @@ impl RawConfig {
             let path = format!("tenants.{tenant}");
             if let Some(names) = &route.sinks {
                 table = table.with_tenant(tenant, receivers(names, sinks, &path, problems));
+            } else {
+                table = table.with_shared_tenant(tenant);
             }
         }
         table

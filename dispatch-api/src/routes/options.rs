@@ -1,0 +1,128 @@
+//! Options that the dispatcher applies to any sink, whatever its plugin.
+
+use std::num::{NonZeroU32, NonZeroUsize};
+use std::time::Duration;
+
+use crate::encoding::sha256_hex;
+use crate::envelope::Envelope;
+use crate::field::Field;
+
+/// A longer key is replaced by its digest.
+const MAX_KEY_BYTES: usize = 256;
+
+/// How deliveries to a sink are ordered and limited.
+///
+/// Limits apply per dispatcher and, for a [template](super::NamedSink::per_tenant), per tenant.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeliveryOptions {
+    /// Splits the hooks of one tenant and source into independently ordered sequences.
+    pub ordering_key: Option<OrderingKey>,
+    /// Strict order: a failing hook blocks its key until it is delivered or dead-lettered.
+    /// Requires [`Outbox::supports_strict_order`](crate::dispatch::Outbox::supports_strict_order).
+    pub ordered: bool,
+    /// The maximum number of requests in flight. A sink that
+    /// [batches](crate::plugin::Guarantees::batches) enforces its own limit, which it takes from
+    /// the [`HostServices`](crate::plugin::HostServices::sink_concurrency) that it is built with.
+    pub concurrency: Option<NonZeroUsize>,
+    /// The maximum rate of attempts.
+    pub rate_limit: Option<RateLimit>,
+}
+
+impl DeliveryOptions {
+    /// The hook's key: `tenant/source/value`, or `tenant/source` if it has no value.
+    pub(crate) fn key_of(&self, envelope: &Envelope) -> String {
+        let tenant = envelope.tenant_id().unwrap_or_default();
+        let source = envelope.source_id();
+        let field = self.ordering_key.as_ref();
+        let key = match field.and_then(|key| key.0.read(envelope)) {
+            Some(value) => format!("{tenant}/{source}/{value}"),
+            None => format!("{tenant}/{source}"),
+        };
+        if key.len() > MAX_KEY_BYTES || key.contains(char::is_control) {
+            return format!("sha256:{}", sha256_hex(key.as_bytes()));
+        }
+        key
+    }
+}
+
+/// The field that holds a hook's ordering key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct OrderingKey(Field);
+
+impl OrderingKey {
+    /// The value of a header.
+    pub fn header(name: impl Into<String>) -> Self {
+        Self(Field::Header(name.into()))
+    }
+
+    /// The string or integer at a path in the JSON body, such as `data.customer`.
+    pub fn json(path: impl Into<String>) -> Self {
+        Self(Field::Json(path.into()))
+    }
+}
+
+impl From<Field> for OrderingKey {
+    fn from(field: Field) -> Self {
+        Self(field)
+    }
+}
+
+/// The parameters of a token bucket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RateLimit {
+    pub(crate) interval: Duration,
+    pub(crate) burst: NonZeroU32,
+}
+
+impl RateLimit {
+    /// Allows `rate` deliveries per second, and `burst` at once after an idle period.
+    /// Returns `None` unless `rate` is between 0.001 and 1,000,000.
+    #[must_use]
+    pub fn new(rate: f64, burst: NonZeroU32) -> Option<Self> {
+        (0.001..=1e6).contains(&rate).then(|| Self {
+            interval: Duration::from_secs_f64(rate.recip()),
+            burst,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::envelope::{EnvelopeId, HeaderField};
+
+    fn key(field: OrderingKey, body: &str) -> String {
+        let hook = Envelope::new(EnvelopeId::v7(0, &[0; 10]), "shop", 0, body.to_owned())
+            .with_tenant("acme")
+            .with_headers([HeaderField::new("x-customer", "c1")]);
+        let options = DeliveryOptions {
+            ordering_key: Some(field),
+            ..DeliveryOptions::default()
+        };
+        options.key_of(&hook)
+    }
+
+    #[test]
+    fn a_key_is_scoped_by_tenant_and_source_and_falls_back_to_them() {
+        assert_eq!(key(OrderingKey::header("X-Customer"), ""), "acme/shop/c1");
+        for (body, expected) in [
+            (r#"{"a":{"b":"c2"}}"#, "acme/shop/c2"),
+            (r#"{"a":{"b":-7}}"#, "acme/shop/-7"),
+            (r#"{"a":{"b":""}}"#, "acme/shop"),
+            (r#"{"a":{"b":null}}"#, "acme/shop"),
+            (r#"{"a":[1]}"#, "acme/shop"),
+            ("not JSON", "acme/shop"),
+        ] {
+            assert_eq!(key(OrderingKey::json("a.b"), body), expected, "{body}");
+        }
+    }
+
+    #[test]
+    fn a_long_or_unprintable_key_is_hashed() {
+        for value in [&"x".repeat(300), "\\u0000"] {
+            let key = key(OrderingKey::json("a"), &format!(r#"{{"a":"{value}"}}"#));
+            assert_eq!(key.strip_prefix("sha256:").map(str::len), Some(64));
+        }
+    }
+}
