@@ -15,7 +15,7 @@ use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{Error, ObjectStore, ObjectStoreExt as _, ObjectStoreScheme};
+use object_store::{Error, ObjectStore, ObjectStoreExt as _, ObjectStoreScheme, RetryConfig};
 use sha2::{Digest as _, Sha256};
 use tokio::time::{sleep, timeout};
 
@@ -51,20 +51,30 @@ impl ObjectClaimCheck {
         };
         let parsed = url::Url::parse(url).map_err(|_| expected())?;
         let (scheme, prefix) = ObjectStoreScheme::parse(&parsed).map_err(|_| expected())?;
+        // The dispatcher retries too, with a backoff that does not delay the hook's ordering key.
+        let retry = RetryConfig {
+            max_retries: 2,
+            retry_timeout: TIMEOUT,
+            ..RetryConfig::default()
+        };
         let objects = match scheme {
             ObjectStoreScheme::Local => {
                 Ok(Box::new(LocalFileSystem::new().with_fsync(true)) as Box<dyn ObjectStore>)
             }
             ObjectStoreScheme::AmazonS3 => {
-                let builder = AmazonS3Builder::from_env().with_url(url);
+                let builder = AmazonS3Builder::from_env().with_url(url).with_retry(retry);
                 builder.build().map(|store| Box::new(store) as _)
             }
             ObjectStoreScheme::GoogleCloudStorage => {
-                let builder = GoogleCloudStorageBuilder::from_env().with_url(url);
+                let builder = GoogleCloudStorageBuilder::from_env()
+                    .with_url(url)
+                    .with_retry(retry);
                 builder.build().map(|store| Box::new(store) as _)
             }
             ObjectStoreScheme::MicrosoftAzure => {
-                let builder = MicrosoftAzureBuilder::from_env().with_url(url);
+                let builder = MicrosoftAzureBuilder::from_env()
+                    .with_url(url)
+                    .with_retry(retry);
                 builder.build().map(|store| Box::new(store) as _)
             }
             _ => return Err(expected()),
@@ -87,11 +97,15 @@ impl ObjectClaimCheck {
         let troubled = RateLimitedLog::new();
         loop {
             sleep(SWEEP_EVERY).await;
-            let paths = store.bodies_to_delete(grace).await.unwrap_or_default();
+            let paths = store
+                .backend()
+                .bodies_to_delete(grace)
+                .await
+                .unwrap_or_default();
             let deleted = stream::iter(paths).for_each_concurrent(DELETES_AT_ONCE, async |path| {
                 match self.objects.delete(&self.place(&path)).await {
                     // One that could not be forgotten is deleted again.
-                    Ok(()) | Err(Error::NotFound { .. }) => drop(store.forget_body(path).await),
+                    Ok(()) | Err(Error::NotFound { .. }) => drop(store.backend().forget_body(&path).await),
                     Err(error) => {
                         if let Some(count) = troubled.due() {
                             tracing::warn!(count, %error, "a large body cannot be deleted; trying again later");
@@ -116,7 +130,7 @@ impl ObjectClaimCheck {
         let path = path(claim);
         // Before the body: none is left that nobody knows of.
         let is_known = match self.store.get() {
-            Some(store) => store.add_body(&path, envelope).await?,
+            Some(store) => store.backend().add_body(&path, envelope).await?,
             None => false,
         };
         let place = self.place(&path);

@@ -80,6 +80,38 @@ pub enum Command {
         #[arg(long = "queue", value_name = "NAME")]
         queues: Vec<String>,
     },
+    /// Write a consistent copy of an SQLite store, which may be in use
+    #[non_exhaustive]
+    Backup {
+        /// The store to copy.
+        #[command(flatten)]
+        store: StoreArgs,
+        /// The file to create
+        #[arg(value_name = "BACKUP")]
+        output: PathBuf,
+    },
+    /// Replace a stopped SQLite store with a backup; the previous store is renamed, not deleted
+    #[non_exhaustive]
+    Restore {
+        /// The store to replace.
+        #[command(flatten)]
+        store: StoreArgs,
+        /// A file written by `dispatcher backup`
+        #[arg(value_name = "BACKUP")]
+        input: PathBuf,
+    },
+}
+
+/// Names an SQLite store.
+#[derive(Debug, clap::Args)]
+#[group(required = true, multiple = false)]
+pub struct StoreArgs {
+    /// The configuration; only its store.url is read
+    #[arg(long, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// The store's file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) store: Option<String>,
 }
 
 /// What is asked of a running `serve`.
@@ -140,6 +172,36 @@ pub enum Operate {
         /// One hook, with its last failure; with the last 100 under --json
         id: Option<String>,
     },
+    /// List the ordering keys that a failing hook blocks
+    #[non_exhaustive]
+    Blocked {
+        /// Where the API is.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Which keys.
+        #[command(flatten)]
+        which: WhichArgs,
+    },
+    /// Dead-letter pending hooks, by id or filter; `replay` can deliver them later
+    #[non_exhaustive]
+    #[command(group = clap::ArgGroup::new("selection").required(true).multiple(true)
+        .args(["id", "source", "tenant", "sink", "code", "all"]))]
+    Abandon {
+        /// Where the API is.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Which hooks.
+        #[command(flatten)]
+        which: WhichArgs,
+        /// Whose last attempt failed with this error code
+        #[arg(long)]
+        code: Option<String>,
+        /// Every pending hook
+        #[arg(long, conflicts_with_all = ["id", "source", "tenant", "sink", "code"])]
+        all: bool,
+        /// The id of one hook
+        id: Option<String>,
+    },
 }
 
 impl Operate {
@@ -149,6 +211,8 @@ impl Operate {
             | Self::Replay { admin, .. }
             | Self::Pause { admin, .. }
             | Self::Resume { admin, .. }
+            | Self::Blocked { admin, .. }
+            | Self::Abandon { admin, .. }
             | Self::Hooks { admin, .. } => admin,
         }
     }

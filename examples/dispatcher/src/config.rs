@@ -5,6 +5,7 @@ mod file;
 mod listeners;
 mod made;
 mod redact;
+mod store_url;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -25,6 +26,7 @@ use serde_json::Value;
 pub use self::listeners::{Access, ClaimSettings};
 use self::listeners::{RawAdmin, RawClaimCheck};
 pub(crate) use self::redact::{referenced, source as redact_source};
+pub(crate) use self::store_url::store_url;
 use crate::capture::{HttpSettings, RawHttp, RawSource, Sources};
 use crate::claims::ObjectClaimCheck;
 use crate::store::{self, MadeSource};

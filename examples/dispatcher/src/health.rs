@@ -50,7 +50,7 @@ impl Health {
 
     /// What `/ready` says; 200 where hooks are taken.
     pub(crate) fn ready(&self) -> (StatusCode, Value) {
-        let fault = self.store.fault();
+        let fault = self.store.backend().fault();
         let (code, status) = match (self.stop.deadline(), fault) {
             (Some(_), _) => (StatusCode::SERVICE_UNAVAILABLE, "draining"),
             (None, Some(_)) => (StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
@@ -59,7 +59,7 @@ impl Health {
         let check = |failing| if failing { "failing" } else { "ok" };
         let mut ready = json!({
             "status": status, "instance": &*self.instance, "store": check(fault.is_some()),
-            "disk": check(fault == Some("no_space")), "backlog": check(self.store.is_overloaded()),
+            "disk": check(fault == Some("no_space")), "backlog": check(self.store.backend().is_overloaded()),
         });
         if let Some(fault) = fault {
             ready["reasons"] = json!({ "store": fault });

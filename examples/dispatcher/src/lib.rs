@@ -5,6 +5,7 @@
     reason = "these panic when nobody reads: use the functions of `terminal`"
 )]
 
+mod backup;
 mod capture;
 mod claims;
 mod cli;
@@ -17,6 +18,7 @@ mod input;
 mod live;
 pub mod log_sink;
 mod operate;
+mod replay;
 mod report;
 mod run;
 mod send;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use dispatch_api::plugin::{HostServices, Problems, Registry};
-use dispatch_api::routes::TenantRoutes;
+use dispatch_api::routes::{RouteTable, TenantRoutes};
 use futures_util::FutureExt as _;
 use serde_json::Value;
 use tokio::sync::Mutex;
@@ -68,29 +68,32 @@ impl From<StoreError> for Refused {
 
 impl Live {
     /// Begins with this configuration, which was read from `text`.
-    pub(crate) fn new(
+    pub(crate) async fn new(
         path: &Path,
         used: (String, Vec<MadeSource>),
         registry: &Registry,
         services: HostServices,
         store: Store,
         config: &mut Config,
-    ) -> Self {
-        Self {
+    ) -> Result<Self, StoreError> {
+        let history = store.adopt_routes(&config.routes).await?;
+        let routes = TenantRoutes::new(std::mem::take(&mut config.routes));
+        routes.remember(history);
+        Ok(Self {
             path: path.to_owned(),
             registry: registry.clone(),
             services,
             store,
             prefix: config.http.prefix.clone(),
             capture: OnceLock::new(),
-            routes: Arc::new(TenantRoutes::new(std::mem::take(&mut config.routes))),
+            routes: Arc::new(routes),
             sources: Arc::new(ArcSwap::from_pointee(std::mem::take(&mut config.sources))),
             shown: ArcSwap::from_pointee(Shown {
                 sinks: std::mem::take(&mut config.sinks),
                 file: std::mem::take(&mut config.shown),
             }),
             used: Mutex::new(used),
-        }
+        })
     }
 
     /// Reads the file again. A wrong one changes nothing.
@@ -99,10 +102,13 @@ impl Live {
         let read = std::fs::read_to_string(&self.path);
         let read = read.map_err(|error| format!("{}: {error}", self.path.display()));
         let replaced = async {
-            let (read, made) = (read?, self.store.sources().await);
+            let (read, made) = (read?, self.store.backend().sources().await);
             let made = made.map_err(|error| error.to_string())?;
             let config = self.parse(&read, &made);
-            self.replace(config.map_err(|problems| problems_in(&self.path, &problems))?);
+            let config = config.map_err(|problems| problems_in(&self.path, &problems))?;
+            let adopted = self.adopt(&config.routes).await;
+            adopted.map_err(|error| error.to_string())?;
+            self.replace(config);
             Ok::<_, String>((read, made))
         };
         match replaced.await {
@@ -120,7 +126,7 @@ impl Live {
     /// Makes a source, or changes one that was made. It works when this returns.
     pub(crate) async fn put(&self, source: MadeSource, is_new: bool) -> Result<(), Refused> {
         let used = self.used.lock().await;
-        let mut made = self.store.sources().await?;
+        let mut made = self.store.backend().sources().await?;
         let known = made.iter().position(|known| known.id() == source.id());
         match known {
             Some(_) if is_new => return Err(Refused::Exists),
@@ -134,7 +140,8 @@ impl Live {
             made.swap_remove(known);
         }
         let config = self.parse(&used.0, &made).map_err(Refused::Invalid)?;
-        self.store.put_source(source).await?;
+        self.adopt(&config.routes).await?;
+        self.store.backend().put_source(source).await?;
         self.replace(config);
         Ok(())
     }
@@ -142,20 +149,20 @@ impl Live {
     /// Deletes a source that was made. What waits for its sinks becomes dead letters.
     pub(crate) async fn delete(&self, source: &MadeSource) -> Result<(), Refused> {
         let used = self.used.lock().await;
-        let mut made = self.store.sources().await?;
+        let mut made = self.store.backend().sources().await?;
         made.retain(|known| known.id() != source.id());
         let config = self.parse(&used.0, &made).map_err(Refused::Invalid)?;
-        self.store.delete_source(source).await?;
+        self.store.backend().delete_source(source).await?;
         self.replace(config);
         Ok(())
     }
 
     /// Uses the sources, too, that are made at other nodes, until it is dropped.
     pub(crate) async fn follow(&self) {
-        while let Store::Postgres(_) = self.store {
+        while self.store.backend().cluster().is_some() {
             sleep(FOLLOW_EVERY).await;
             let mut used = self.used.lock().await;
-            let Ok(made) = self.store.sources().await else {
+            let Ok(made) = self.store.backend().sources().await else {
                 continue;
             };
             if made != used.1 {
@@ -167,6 +174,11 @@ impl Live {
             }
         }
         std::future::pending::<()>().await;
+    }
+
+    async fn adopt(&self, routes: &RouteTable) -> Result<(), StoreError> {
+        self.routes.remember(self.store.adopt_routes(routes).await?);
+        Ok(())
     }
 
     fn parse(&self, text: &str, made: &[MadeSource]) -> Result<Config, Problems> {

@@ -19,7 +19,7 @@ use crate::send::{Output, drain_deadline, send};
 use crate::signals::Signals;
 use crate::store::{self, Location, Sqlite, Store, StoreError, reason};
 use crate::terminal::{Exit, could_not_start, log, print, problems_in, tell};
-use crate::{demo, operate, serve, sinks, sqs, traces};
+use crate::{backup, demo, operate, serve, sinks, sqs, traces};
 
 /// Runs a command to its end. What went wrong is on standard error.
 pub async fn run(cli: Cli) -> Exit {
@@ -44,6 +44,8 @@ pub async fn run(cli: Cli) -> Exit {
             Ok(version) => print(&format!("the schema `dispatch` is of version {version}\n")),
             Err(problem) => could_not_start(&problem),
         },
+        Command::Backup { store, output } => backup::create(store, &output),
+        Command::Restore { store, input } => backup::restore(store, &input),
         Command::Operate(asks) => commands::run(asks).await,
         Command::Sinks { json } => sinks::list(&registry, json),
         Command::Sqs { addr, queues } => sqs::serve(addr, &queues).await,
@@ -57,6 +59,9 @@ async fn check(path: &Path, live: bool, registry: &Registry) -> Exit {
         Ok(config) => config,
         Err(problems) => return could_not_start(&problems_in(path, &problems)),
     };
+    if let Some(settings) = &config.store {
+        store::warn_about_path(&settings.location);
+    }
     if live
         && let Some(kept) = &config.store
         && let Location::Postgres(server) = &kept.location
@@ -143,7 +148,8 @@ async fn run_send(args: SendArgs, registry: &Registry) -> Result<Exit, String> {
     let signals = Signals::listen();
     let signals = signals.map_err(|error| format!("cannot listen for signals: {error}"))?;
     tokio::spawn(stop_on_request(signals, stop.clone()));
-    let summary = send(config, store, input, output, stop).await;
+    let summary = send(config, store.clone(), input, output, stop).await;
+    serve::close(&Store::Sqlite(store)).await;
     tell(&summary);
     Ok(match summary.is_complete() {
         true => Exit::Done,
@@ -166,7 +172,12 @@ async fn open_for_send(path: &Path, registry: &Registry) -> Result<(Config, Sqli
     }
     let sqlite = Sqlite::open(&settings, &config.services)?;
     let store = Store::Sqlite(sqlite.clone());
-    let known = async { Ok::<_, StoreError>((store.overview().await?, store.sources().await?)) };
+    let known = async {
+        Ok::<_, StoreError>((
+            store.backend().overview().await?,
+            store.backend().sources().await?,
+        ))
+    };
     let (overview, made) = known.await.map_err(|error| error.to_string())?;
     let mut sinks = overview.sinks.iter();
     if let Some(sink) = sinks.find(|sink| sink.paused_at.is_some()) {

@@ -14,6 +14,7 @@ use crate::config::Config;
 use crate::health::Health;
 use crate::live::Live;
 use crate::operate::{self, Operator, record_metrics};
+use crate::replay;
 use crate::signals::Signals;
 use crate::store::{Location, Settings, Store};
 use crate::terminal::{Exit, could_not_start, problems_in, tell};
@@ -23,7 +24,7 @@ const DRAIN_TIME: Duration = Duration::from_secs(30);
 /// So long the nodes may take to get a new configuration, one after the other.
 const ROUTE_PATIENCE: Duration = Duration::from_secs(300);
 /// Where hooks are kept unless the configuration says so.
-const STORE: &str = "dispatcher.db";
+pub(crate) const DEFAULT_STORE: &str = "dispatcher.db";
 
 pub(crate) async fn run(path: &Path, registry: &Registry) -> Exit {
     match serve(path, registry).await {
@@ -43,26 +44,32 @@ async fn serve(path: &Path, registry: &Registry) -> Result<(), String> {
         .to_owned();
     let metrics = record_metrics(Some(&instance)).map_err(|error| error.to_string())?;
     let kept = config.store.clone().unwrap_or_else(|| Settings {
-        location: Location::File(PathBuf::from(STORE)),
+        location: Location::File(PathBuf::from(DEFAULT_STORE)),
         ..Settings::default()
     });
     let store = Store::open(&kept, &config.services).await?;
     // Again, with the sources that the API made, and with sinks whose metrics are recorded.
     drop(config);
-    let made = store.sources().await.map_err(|error| error.to_string())?;
+    let made = store
+        .backend()
+        .sources()
+        .await
+        .map_err(|error| error.to_string())?;
     let with_made = Config::parse_with(&text, &made, registry, services.clone());
     let mut config = with_made.map_err(|problems| {
         let hint = "these are of sources that the API made: restore what they need in the file";
         format!("{}\n{hint}", wrong(problems))
     })?;
 
-    if let Store::Postgres(_) = store {
+    let cluster = store.backend().cluster();
+    if cluster.is_some() {
         config.settings.route_patience = ROUTE_PATIENCE;
     }
     let stop = Stop::new();
     let health = Health::new(&instance, store.clone(), stop.clone());
     let used = (text, made);
     let live = Live::new(path, used, registry, services, store.clone(), &mut config);
+    let live = live.await.map_err(|error| error.to_string())?;
     let dispatcher = Arc::new(Dispatcher::new(
         Arc::new(store.clone()),
         Arc::clone(&live.routes),
@@ -117,18 +124,32 @@ async fn serve(path: &Path, registry: &Registry) -> Result<(), String> {
         }
         no_more_hooks.by(stop.deadline().unwrap_or_else(Instant::now));
     };
+    let sharing_breakers = async {
+        match cluster {
+            Some(cluster) => cluster.share_breakers(&dispatcher).await,
+            None => std::future::pending().await,
+        }
+    };
     tokio::select! {
         (report, ()) = async { tokio::join!(dispatcher.run(no_more_hooks.clone()), capturing) } => {
             if !report.is_complete() {
                 tell(&format!("{} deliveries were not answered in time: they are sent again", report.unanswered));
             }
         }
-        () = store.run_replays() => {}
-        () = store.share_breakers(&dispatcher) => {}
+        () = replay::run(store.backend()) => {}
+        () = sharing_breakers => {}
         () = live.follow() => {}
         () = until_stopped(live, signals, &stop) => {}
     }
+    close(&store).await;
     Ok(())
+}
+
+/// Closes the store. A failure loses nothing, and so does not change the exit status.
+pub(crate) async fn close(store: &Store) {
+    if let Err(error) = store.close().await {
+        tracing::warn!(%error, "the store was not closed cleanly");
+    }
 }
 
 /// Returns when the time to drain is two thirds over.

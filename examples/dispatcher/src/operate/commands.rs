@@ -2,16 +2,20 @@
 
 use std::time::Duration;
 
+use dispatch_api::plugin::shown;
 use reqwest::{Client, Method, Url};
 use serde_json::{Value, json};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::cli::{AdminArgs, Operate};
+use crate::store::model::DeadLettered;
 use crate::terminal::{Exit, could_not_start, print, tell};
 
 /// The variable that holds the token, where the API asks for one.
 const TOKEN: &str = "DISPATCHER_TOKEN";
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long `abandon` waits for deliveries in flight.
+const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(60);
 /// What is shown of a sink.
 const SINK: &[&str] = &["name", "state", "waiting"];
 
@@ -64,6 +68,34 @@ async fn ask(asks: Operate) -> Result<(String, Exit), String> {
             let hook = api.get(&format!("/v1/hooks/{id}"), Vec::new()).await?;
             (hook, &["sink", "state", "attempts", "code", "failures"])
         }
+        Operate::Blocked { which, .. } => {
+            let keys = api.get("/v1/blocked-keys", which.fields()).await?;
+            (
+                keys,
+                &[
+                    "sink",
+                    "tenant_id",
+                    "key",
+                    "hook",
+                    "attempts",
+                    "waiting",
+                    "reason",
+                ],
+            )
+        }
+        Operate::Abandon {
+            which,
+            code,
+            all,
+            id,
+            ..
+        } => {
+            let mut filter = json!({ "id": id, "code": code, "all": all });
+            for (name, value) in which.fields() {
+                filter[name] = value.into();
+            }
+            return Ok(report_abandoned(api.abandon(filter).await?, as_json));
+        }
     };
     // Of a replay: some were not delivered.
     let has_failed = answer["state"] == "paused" || answer["dead"].as_i64() > Some(0);
@@ -84,6 +116,22 @@ async fn ask(asks: Operate) -> Result<(String, Exit), String> {
         list.map_or(std::slice::from_ref(&answer), Vec::as_slice),
     );
     Ok((text, exit))
+}
+
+fn report_abandoned(total: DeadLettered, as_json: bool) -> (String, Exit) {
+    let exit = if total.in_flight > 0 {
+        tell(&"some deliveries stayed in flight: pause the sink, and run this again");
+        Exit::SomeNotDelivered
+    } else if total.dead_lettered == 0 {
+        could_not_start(&"no pending delivery matches")
+    } else {
+        Exit::Done
+    };
+    let text = match as_json {
+        true => format!("{}\n", json!(total)),
+        false => table(&["dead_lettered", "in_flight"], &[json!(total)]),
+    };
+    (text, exit)
 }
 
 struct Api {
@@ -180,6 +228,28 @@ impl Api {
         })
     }
 
+    /// Dead-letters all matches, and waits for those in flight to finish their attempts.
+    async fn abandon(&self, mut filter: Value) -> Result<DeadLettered, String> {
+        let (mut dead_lettered, mut progressed_at) = (0, Instant::now());
+        loop {
+            let response = self.call(Method::POST, "/v1/dlq", filter.clone()).await?;
+            let last: DeadLettered = serde_json::from_value(response)
+                .map_err(|_| format!("the response of {} is not a dispatcher's", self.base))?;
+            dead_lettered += last.dead_lettered;
+            filter["until"] = last.until.into();
+            if (last.in_flight == 0 && !last.more) || progressed_at.elapsed() > IN_FLIGHT_TIMEOUT {
+                return Ok(DeadLettered {
+                    dead_lettered,
+                    ..last
+                });
+            }
+            match last.dead_lettered {
+                0 => sleep(Duration::from_millis(100)).await,
+                _ => progressed_at = Instant::now(),
+            }
+        }
+    }
+
     /// Waits until the replay is over or paused, and all that it moved has ended.
     async fn follow(&self, mut replay: Value) -> Result<Value, String> {
         let id = replay["id"].as_str().unwrap_or_default().to_owned();
@@ -229,7 +299,8 @@ fn table(columns: &[&str], rows: &[Value]) -> String {
 fn cell(name: &str, value: &Value) -> String {
     match value {
         Value::Null => "-".to_owned(),
-        Value::String(text) => text.clone(),
+        // Ordering keys come from senders.
+        Value::String(text) => shown(text, 2_000),
         Value::Number(number) if name.ends_with("_at") => {
             let seconds = number.as_u64().unwrap_or_default() / 1_000;
             let time = std::time::UNIX_EPOCH + Duration::from_secs(seconds);

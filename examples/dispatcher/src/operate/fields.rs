@@ -9,7 +9,21 @@ use axum::http::request::Parts;
 use serde_json::Value;
 
 use super::Refusal;
-use crate::store::{ERROR_CLASSES, Filter};
+use crate::store::model::{ERROR_CLASSES, Filter};
+
+/// Plausible times in units other than milliseconds. Read as milliseconds, such a time would
+/// match everything or nothing. The ends leave out the large constants that clients use for "never".
+const OTHER_UNITS: [(&str, RangeInclusive<i64>); 3] = [
+    ("seconds", 1_000_000_000..=9_999_999_999),
+    (
+        "microseconds",
+        1_000_000_000_000_001..=9_000_000_000_000_000,
+    ),
+    (
+        "nanoseconds",
+        1_000_000_000_000_000_001..=4_000_000_000_000_000_000,
+    ),
+];
 
 /// Fields that nobody has read yet.
 pub(super) struct Fields(BTreeMap<String, Value>);
@@ -34,13 +48,51 @@ impl<S: Send + Sync> FromRequestParts<S> for Fields {
 impl Fields {
     /// Those of a JSON object; none of an empty body.
     pub(super) fn of_body(body: &Bytes) -> Result<Self, Refusal> {
-        if body.is_empty() {
+        if matches!(body.trim_ascii(), b"" | b"null") {
             return Ok(Self(BTreeMap::new()));
         }
         let fields = serde_json::from_slice(body);
         fields
             .map(Self)
             .map_err(|_| Refusal::field("", "expected a JSON object"))
+    }
+
+    /// Adds those of a JSON body, so that no part of a destructive request's filter is ignored.
+    pub(super) fn and_body(mut self, body: &Bytes) -> Result<Self, Refusal> {
+        for (name, value) in Self::of_body(body)?.0 {
+            if self.0.insert(name.clone(), value).is_some() {
+                return Err(Refusal::field(
+                    &name,
+                    "given in both the query and the body",
+                ));
+            }
+        }
+        Ok(self)
+    }
+
+    pub(super) fn flag(&mut self, name: &str) -> Result<bool, Refusal> {
+        match self.0.remove(name) {
+            None | Some(Value::Null) => Some(false),
+            Some(Value::String(text)) => text.parse().ok(),
+            Some(value) => value.as_bool(),
+        }
+        .ok_or_else(|| Refusal::field(name, "expected true or false"))
+    }
+
+    /// Unix milliseconds.
+    fn time(&mut self, name: &str) -> Result<Option<i64>, Refusal> {
+        let expected = "expected unix milliseconds, such as 1767225600000";
+        let time = self.number(name, 0..=i64::MAX);
+        let Some(time) = time.map_err(|_| Refusal::field(name, expected))? else {
+            return Ok(None);
+        };
+        match OTHER_UNITS.iter().find(|(_, range)| range.contains(&time)) {
+            Some((unit, _)) => Err(Refusal::field(
+                name,
+                &format!("looks like {unit}: {expected}"),
+            )),
+            None => Ok(Some(time)),
+        }
     }
 
     pub(super) fn text(&mut self, name: &str) -> Result<Option<String>, Refusal> {
@@ -107,8 +159,8 @@ impl Fields {
             error_class: self.parsed("error_class", classes, |class| {
                 ERROR_CLASSES.contains(&class).then(|| class.to_owned())
             })?,
-            since: self.number("since", 0..=i64::MAX)?,
-            until: self.number("until", 0..=i64::MAX)?,
+            since: self.time("since")?,
+            until: self.time("until")?,
         })
     }
 

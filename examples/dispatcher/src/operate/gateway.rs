@@ -72,7 +72,7 @@ impl Gateway {
         let claim = format!("urn:ankusa:claim:v1:{tenant}:{claim_id}").parse();
         let claim: ClaimRef = claim.map_err(|_| refused("invalid_id"))?;
         // Unknown for a body of another store.
-        let sha256 = self.store.digest_of_body(&path(&claim)).await?;
+        let sha256 = self.store.backend().digest_of_body(&path(&claim)).await?;
         let body = match &sha256 {
             Some(sha256) => redeem(&*self.bodies, &claim, sha256).await,
             None => self.bodies.fetch(&claim).await,

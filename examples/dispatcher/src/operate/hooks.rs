@@ -12,7 +12,10 @@ use serde_json::{Value, json};
 
 use super::fields::Fields;
 use super::{Operator, Refusal};
-use crate::store::STATES;
+use crate::store::model::{DeadLetterCursor, DeadLettered, DeliveryState, HookQuery, HookRecord};
+
+/// The limit of `total` in a filtered list of dead letters.
+const MAX_COUNTED: usize = 10_000;
 
 type Asked = State<Arc<Operator>>;
 
@@ -31,22 +34,25 @@ pub(super) async fn list(
         let known = "expected source_id, tenant, sink, code, state, since or until";
         return Err(Refusal::field(name, known));
     }
-    let state = fields.parsed("state", states, |state| {
-        STATES.iter().position(|known| *known == state)
-    })?;
-    let cursor = fields.number("cursor", 0..=i64::MAX)?;
-    let limit = fields.limit()?;
+    let query = HookQuery {
+        filter,
+        state: fields.parsed("state", states, DeliveryState::from_name)?,
+        cursor: fields.number("cursor", 0..=i64::MAX)?,
+        limit: fields.limit()?,
+    };
     fields.end()?;
+    let page = operator.store.backend().list_hooks(&query).await?;
+    let next = page.next.map(|cursor| cursor.to_string());
     Ok(Json(
-        operator.store.hooks(filter, state, cursor, limit).await?,
+        json!({ "entries": page.entries, "next_cursor": next }),
     ))
 }
 
 pub(super) async fn one(
     State(operator): Asked,
     Path(id): Path<String>,
-) -> Result<Json<Value>, Refusal> {
-    let hook = operator.store.hook(hook_id(&id)?).await?;
+) -> Result<Json<HookRecord>, Refusal> {
+    let hook = operator.store.backend().hook(hook_id(&id)?).await?;
     hook.map(Json)
         .ok_or_else(|| Refusal::not_found("hook_not_found"))
 }
@@ -55,7 +61,7 @@ pub(super) async fn body(
     State(operator): Asked,
     Path(id): Path<String>,
 ) -> Result<impl IntoResponse, Refusal> {
-    let body = operator.store.body(hook_id(&id)?).await?;
+    let body = operator.store.backend().body(hook_id(&id)?).await?;
     let body = body.ok_or_else(|| Refusal::not_found("hook_not_found"))?;
     // Whatever a sender sent, no browser runs it.
     let headers = [
@@ -70,13 +76,19 @@ pub(super) async fn body(
 pub(super) async fn resend(
     State(operator): Asked,
     Path(id): Path<String>,
+    query: Fields,
     body: Bytes,
-) -> Result<Json<Value>, Refusal> {
-    let mut fields = Fields::of_body(&body)?;
+) -> Result<Json<HookRecord>, Refusal> {
+    let mut fields = query.and_body(&body)?;
     let sink = fields.text("sink")?;
     fields.end()?;
     let (hook, replay) = (hook_id(&id)?, operator.services.new_envelope_id());
-    if !operator.store.resend(hook, sink, replay).await? {
+    if !operator
+        .store
+        .backend()
+        .resend(hook, sink.as_deref(), replay)
+        .await?
+    {
         // `one` says so where it is the hook that is missing.
         drop(one(State(operator), Path(id)).await?);
         return Err(Refusal::not_found("sink_not_found"));
@@ -90,15 +102,19 @@ pub(super) async fn dead_letters(
     mut fields: Fields,
 ) -> Result<Json<Value>, Refusal> {
     let filter = fields.filter()?;
-    let cursor = fields.parsed("cursor", "next_cursor of the page before", |cursor| {
-        let mut parts = cursor.splitn(3, '.');
-        let (at, hook) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
-        Some((at, hook, parts.next()?.to_owned()))
-    })?;
+    let expected = "next_cursor of the page before";
+    let cursor = fields.parsed("cursor", expected, DeadLetterCursor::parse)?;
     let limit = fields.limit()?;
     fields.end()?;
+    let store = operator.store.backend();
+    let total = match filter.is_all() {
+        true => store.counts().dead,
+        false => store.count_dead_letters(&filter, MAX_COUNTED).await?,
+    };
+    let page = store.list_dead_letters(&filter, cursor, limit).await?;
+    let next = page.next.map(|cursor| cursor.to_string());
     Ok(Json(
-        operator.store.dead_letters(filter, cursor, limit).await?,
+        json!({ "total": total, "entries": page.entries, "next_cursor": next }),
     ))
 }
 
@@ -108,19 +124,51 @@ pub(super) async fn dead_letter_groups(
 ) -> Result<Json<Value>, Refusal> {
     let filter = fields.filter()?;
     fields.end()?;
-    let groups = operator.store.dead_letter_groups(filter).await?;
-    let counts = groups.iter().filter_map(|group| group["count"].as_i64());
-    let total: i64 = counts.sum();
+    let groups = operator.store.backend().dead_letter_groups(&filter).await?;
+    let total: i64 = groups.iter().map(|group| group.count).sum();
     Ok(Json(json!({ "total": total, "groups": groups })))
 }
 
 pub(super) async fn discard(
     State(operator): Asked,
-    mut fields: Fields,
+    query: Fields,
+    body: Bytes,
 ) -> Result<Json<Value>, Refusal> {
+    let mut fields = query.and_body(&body)?;
     let filter = fields.filter()?;
     fields.end()?;
-    let deleted = operator.store.discard(filter).await?;
+    let deleted = operator.store.backend().discard(&filter).await?;
     tracing::info!(deleted, "an operator discards dead letters");
     Ok(Json(json!({ "deleted": deleted })))
+}
+
+/// Dead-letters pending deliveries.
+pub(super) async fn dead_letter(
+    State(operator): Asked,
+    query: Fields,
+    body: Bytes,
+) -> Result<Json<DeadLettered>, Refusal> {
+    let mut fields = query.and_body(&body)?;
+    let (filter, all) = (fields.filter()?, fields.flag("all")?);
+    fields.end()?;
+    if filter.is_all() && !all {
+        let message = "expected a filter such as id, sink or tenant, or `all` set to true";
+        return Err(Refusal::field("all", message));
+    }
+    let result = operator.store.backend().dead_letter(&filter).await?;
+    if result.dead_lettered > 0 {
+        let count = result.dead_lettered;
+        tracing::info!(count, "an operator dead-lettered pending deliveries");
+    }
+    Ok(Json(result))
+}
+
+pub(super) async fn blocked_keys(
+    State(operator): Asked,
+    mut fields: Fields,
+) -> Result<Json<Value>, Refusal> {
+    let (filter, limit) = (fields.filter()?, fields.limit()?);
+    fields.end()?;
+    let keys = operator.store.backend().blocked_keys(&filter, limit);
+    Ok(Json(json!({ "entries": keys.await? })))
 }

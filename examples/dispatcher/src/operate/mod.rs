@@ -105,7 +105,13 @@ fn api(operator: Arc<Operator>) -> Router {
         .route("/v1/hooks/{id}", get(hooks::one))
         .route("/v1/hooks/{id}/body", get(hooks::body))
         .route("/v1/hooks/{id}/resend", post(hooks::resend))
-        .route("/v1/dlq", get(hooks::dead_letters).delete(hooks::discard))
+        .route(
+            "/v1/dlq",
+            get(hooks::dead_letters)
+                .post(hooks::dead_letter)
+                .delete(hooks::discard),
+        )
+        .route("/v1/blocked-keys", get(hooks::blocked_keys))
         .route("/v1/dlq/groups", get(hooks::dead_letter_groups))
         .route("/v1/replays", get(replays::list).post(replays::create))
         .route("/v1/replays/{id}", get(replays::one).patch(replays::update))

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::fields::Fields;
 use super::{Operator, Refusal};
-use crate::store::{Replay, ReplayState};
+use crate::store::model::{NewReplay, Replay, ReplayChange, ReplayStart, ReplayState};
 
 type Asked = State<Arc<Operator>>;
 
@@ -25,9 +25,10 @@ fn pace(fields: &mut Fields) -> Result<(Option<i64>, Option<i64>), Refusal> {
 
 pub(super) async fn create(
     State(operator): Asked,
+    query: Fields,
     body: Bytes,
 ) -> Result<(StatusCode, Json<Replay>), Refusal> {
-    let mut fields = Fields::of_body(&body)?;
+    let mut fields = query.and_body(&body)?;
     match fields.text("kind")?.as_deref() {
         Some("dlq") => {}
         Some("archive") => {
@@ -42,19 +43,24 @@ pub(super) async fn create(
     let id = operator.services.new_envelope_id();
     let rate = rate.unwrap_or(RATE);
     let max_lag_ms = max_lag_ms.unwrap_or(MAX_LAG_MS);
-    let created = operator.store.create_replay(id, &filter, rate, max_lag_ms);
-    match created.await? {
-        Some((replay, true)) => {
+    let new = NewReplay {
+        id,
+        filter,
+        rate,
+        max_lag_ms,
+    };
+    match operator.store.backend().start_replay(&new).await? {
+        ReplayStart::Created(replay) => {
             tracing::info!(%id, rate, "an operator replays dead letters");
             Ok((StatusCode::ACCEPTED, Json(replay)))
         }
-        Some((replay, false)) => Ok((StatusCode::OK, Json(replay))),
-        None => Err(Refusal::new(StatusCode::CONFLICT, "too_many_replays")),
+        ReplayStart::Exists(replay) => Ok((StatusCode::OK, Json(replay))),
+        ReplayStart::TooMany => Err(Refusal::new(StatusCode::CONFLICT, "too_many_replays")),
     }
 }
 
 pub(super) async fn list(State(operator): Asked) -> Result<Json<Value>, Refusal> {
-    let replays = operator.store.replays().await?;
+    let replays = operator.store.backend().list_replays(None).await?;
     Ok(Json(json!({ "replays": replays })))
 }
 
@@ -62,8 +68,7 @@ pub(super) async fn one(
     State(operator): Asked,
     Path(id): Path<String>,
 ) -> Result<Json<Replay>, Refusal> {
-    let mut replays = operator.store.replays().await?.into_iter();
-    let replay = replays.find(|replay| replay.id == id);
+    let replay = operator.store.backend().replay(&id).await?;
     replay
         .map(Json)
         .ok_or_else(|| Refusal::not_found("replay_not_found"))
@@ -94,8 +99,12 @@ pub(super) async fn update(
     {
         return Err(Refusal::new(StatusCode::CONFLICT, "replay_finished"));
     }
-    let updated = operator.store.update_replay(&id, state, rate, max_lag_ms);
-    let updated = updated.await?;
+    let change = ReplayChange {
+        state,
+        rate,
+        max_lag_ms,
+    };
+    let updated = operator.store.backend().update_replay(&id, change).await?;
     updated
         .map(Json)
         .ok_or_else(|| Refusal::not_found("replay_not_found"))

@@ -26,7 +26,7 @@ const MOST_NAMED: usize = 10;
 
 impl Operator {
     async fn look(&self) -> Result<Value, Refusal> {
-        let overview = self.store.overview().await?;
+        let overview = self.store.backend().overview().await?;
         let open = self.dispatcher.open_breakers();
         let mut delivered = vec![0; overview.accepted.len()];
         let mut known = BTreeMap::new();
@@ -48,7 +48,7 @@ impl Operator {
         Ok(json!({
             "at": overview.now,
             "ready": self.health.ready().1["status"],
-            "reason": self.store.fault(),
+            "reason": self.store.backend().fault(),
             "accepted": overview.accepted,
             "delivered": delivered,
             "dead": overview.died,
@@ -94,6 +94,7 @@ fn view(
         "state": state,
         "waiting": sink.counts.pending,
         "tenants_waiting": sink.tenants_waiting,
+        "blocked_keys": sink.blocked_keys,
         "oldest_due_ms": age.unwrap_or(0),
         "oldest_tenant": tenant.as_deref(),
         "dead_letters": sink.counts.dead,
@@ -135,9 +136,9 @@ pub(super) async fn act(
 ) -> Result<Json<Value>, Refusal> {
     operator.look_at(&name).await?;
     match &*action {
-        "pause" => operator.store.pause(&name, true).await?,
+        "pause" => operator.store.backend().set_paused(&name, true).await?,
         "resume" => {
-            operator.store.pause(&name, false).await?;
+            operator.store.backend().set_paused(&name, false).await?;
             for open in operator.dispatcher.open_breakers() {
                 if *open.sink == *name {
                     let tenant = open.tenant.unwrap_or_default();
@@ -146,7 +147,7 @@ pub(super) async fn act(
             }
         }
         "probe" => {
-            if let Some(tenant) = operator.store.probe(&name).await? {
+            if let Some(tenant) = operator.store.backend().probe(&name).await? {
                 operator.dispatcher.probe(&*name, &*tenant);
             }
         }

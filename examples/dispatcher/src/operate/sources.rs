@@ -15,6 +15,7 @@ use crate::capture::is_tenant;
 use crate::config::redact_source;
 use crate::live::Refused;
 use crate::store::MadeSource;
+use crate::store::model::Backlog;
 
 type Asked = State<Arc<Operator>>;
 
@@ -93,7 +94,7 @@ impl Operator {
     }
 
     async fn find(&self, tenant: &str, name: &str) -> Result<MadeSource, Refusal> {
-        let mut made = self.store.sources().await?.into_iter();
+        let mut made = self.store.backend().sources().await?.into_iter();
         let source = made.find(|source| source.tenant == tenant && source.name == name);
         source.ok_or_else(|| Refusal::not_found("source_not_found"))
     }
@@ -119,7 +120,7 @@ pub(super) async fn list(
     Path(tenant): Path<String>,
 ) -> Result<Json<Value>, Refusal> {
     source(&tenant, "any", Map::new())?;
-    let made = operator.store.sources().await?.into_iter();
+    let made = operator.store.backend().sources().await?.into_iter();
     let entries = made.filter(|source| source.tenant == tenant);
     let entries: Vec<Value> = entries.map(|source| operator.show(source)).collect();
     Ok(Json(json!({ "tenant": tenant, "entries": entries })))
@@ -178,10 +179,10 @@ pub(super) async fn delete(
     let deliveries = fields.text("deliveries")?;
     fields.end()?;
     let source = operator.find(&tenant, &name).await?;
-    let (waiting, in_flight) = operator.store.waiting_of(&source.id()).await?;
-    if waiting > 0 && deliveries.as_deref() != Some("dead_letter") {
+    let Backlog { pending, in_flight } = operator.store.backend().backlog_of(&source.id()).await?;
+    if pending > 0 && deliveries.as_deref() != Some("dead_letter") {
         let error = "source_has_deliveries";
-        let told = json!({ "error": error, "pending": waiting, "inflight": in_flight });
+        let told = json!({ "error": error, "pending": pending, "inflight": in_flight });
         return Err(Refusal(StatusCode::CONFLICT, told));
     }
     let (asked, wanted) = (Arc::clone(&operator), source.clone());

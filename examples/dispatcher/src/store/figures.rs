@@ -53,7 +53,8 @@ impl Failure {
         Self {
             class: error.class(),
             outcome: error.outcome(),
-            code: error.code().to_owned(),
+            // PostgreSQL rejects NUL in text.
+            code: error.code().replace('\0', ""),
             reason: reason(error),
             hook,
         }
@@ -176,6 +177,8 @@ pub(crate) struct SinkState {
     pub(crate) oldest_due: Option<(i64, Arc<str>)>,
     /// Deliveries a minute, the oldest first; the last count is of the minute that runs.
     pub(crate) delivered: Vec<u32>,
+    /// How many ordering keys are blocked by a failing hook, up to 1,000.
+    pub(crate) blocked_keys: i64,
     /// When somebody paused it, in unix milliseconds.
     pub(crate) paused_at: Option<i64>,
     /// Its last failure within an hour.

@@ -9,6 +9,9 @@ use dispatch_api::Envelope;
 
 use super::figures::{Figures, LastError, LastHour, Overview, SinkState, Tally};
 
+/// The most deliveries that a lane hands out before the next lane's turn.
+pub(super) const LONGEST_TURN: usize = 64;
+
 /// A sink and a tenant; `""` where the hooks have none.
 pub(super) type LaneKey = (Arc<str>, Arc<str>);
 
@@ -63,6 +66,14 @@ impl Lanes {
     pub(super) fn pause(&mut self, sink: &Arc<str>, at: Option<i64>) {
         let sink = self.sinks.entry(Arc::clone(sink)).or_default();
         (sink.paused_at, sink.probes) = (at, 0);
+    }
+
+    pub(super) fn paused(&self) -> impl Iterator<Item = &Arc<str>> {
+        let paused = self
+            .sinks
+            .iter()
+            .filter(|(_, sink)| sink.paused_at.is_some());
+        paused.map(|(name, _)| name)
     }
 
     /// Lets one delivery through, should the sink be paused.
@@ -147,6 +158,7 @@ impl Lanes {
                 tenants_waiting: sink.tenants.len(),
                 oldest_due: oldest.map(|(tenant, place)| (now - place.0, Arc::clone(tenant))),
                 delivered: sink.figures.delivered.until(now),
+                blocked_keys: 0,
                 paused_at: sink.paused_at,
                 last_error: sink.figures.last_error(now).cloned(),
             }
@@ -240,5 +252,51 @@ impl Fresh {
         let envelope = self.hooks.remove(&hook)?;
         self.bytes -= envelope.body().len() + HOOK_BYTES;
         Some(envelope)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lanes(tenants: &[(&str, i64)]) -> Lanes {
+        let mut lanes = Lanes::default();
+        for (tenant, due) in tenants {
+            lanes.wake(&"main".into(), tenant, (*due, 0));
+        }
+        lanes
+    }
+
+    /// Serves one delivery of the next lane at time 10, and returns its tenant.
+    fn serve(lanes: &mut Lanes) -> Option<String> {
+        let (mut due, _) = lanes.due(10, |_| 1, |_, tenant| usize::from(tenant != "full"));
+        let (lane, place) = due.pop()?;
+        lanes.served(&lane, 1, Some(place));
+        Some(lane.1.to_string())
+    }
+
+    #[test]
+    fn tenants_that_are_due_and_have_capacity_are_served_round_robin() {
+        let mut lanes = lanes(&[("a", 9), ("b", 1), ("full", 1), ("later", 11)]);
+        let served = [(); 4].map(|()| serve(&mut lanes).unwrap());
+        assert_eq!(served, ["a", "b", "a", "b"]);
+        assert_eq!(lanes.due(10, |_| 1, |_, _| 1).1, Some(11));
+    }
+
+    #[test]
+    fn a_lane_starts_at_its_earliest_delivery() {
+        let lanes = lanes(&[("a", 7), ("a", 3), ("a", 9)]);
+        assert_eq!(lanes.lag("main", "a", 10), Some(7));
+        assert_eq!(lanes.oldest_due(10), Some(3));
+    }
+
+    #[test]
+    fn a_paused_sink_serves_one_delivery_per_probe() {
+        let mut lanes = lanes(&[("a", 1)]);
+        lanes.pause(&"main".into(), Some(5));
+        assert_eq!(serve(&mut lanes), None);
+        lanes.probe("main");
+        assert_eq!(serve(&mut lanes).as_deref(), Some("a"));
+        assert_eq!(serve(&mut lanes), None);
     }
 }

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use dispatch_api::Envelope;
 use dispatch_api::message::{EnvelopeId, HeaderField, Verification, is_ever_forwarded};
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value};
 
 #[derive(Serialize, Deserialize)]
 struct Request<'a> {
@@ -58,13 +57,24 @@ pub(super) fn encode(envelope: &Envelope) -> String {
     serde_json::to_string(&request).expect("strings and numbers are JSON")
 }
 
-/// Its members, for people: as far as it can be read, and of the verification the status alone.
-pub(super) fn members(request: &str) -> Map<String, Value> {
-    let mut members: Map<_, _> = serde_json::from_str(request).unwrap_or_default();
-    if let Some(verification) = members.get_mut("verification") {
-        *verification = verification[0].take();
+/// The fields that operators see.
+#[derive(Default, Deserialize)]
+pub(super) struct Fields {
+    pub(super) received_at: Option<i64>,
+    pub(super) method: Option<String>,
+    pub(super) path: Option<String>,
+    pub(super) headers: Option<Vec<[String; 2]>>,
+    pub(super) content_type: Option<String>,
+    pub(super) dedupe_key: Option<String>,
+    pub(super) verification: Option<(String, bool)>,
+    pub(super) traceparent: Option<String>,
+}
+
+impl Fields {
+    /// All are absent if the request is corrupt.
+    pub(super) fn parse(request: &str) -> Self {
+        serde_json::from_str(request).unwrap_or_default()
     }
-    members
 }
 
 /// Reads it back; says what is wrong with a row that was damaged.

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Postgres;
 use super::outbox::json;
+use crate::store::sql::Database as _;
 use crate::store::{Store, StoreError};
 
 /// How often they are compared.
@@ -22,7 +23,7 @@ type Open = BTreeMap<(Arc<str>, String), i64>;
 
 impl Postgres {
     /// Tells this dispatcher what others found out, and them what it did, until it is dropped.
-    pub(crate) async fn share_breakers(&self, dispatcher: &Dispatcher<Store>) {
+    pub(super) async fn exchange_breakers(&self, dispatcher: &Dispatcher<Store>) {
         let mut known = Open::new();
         loop {
             let (now, clock) = (Instant::now(), self.now());

@@ -15,7 +15,7 @@ use tokio_postgres::{Config, Error};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use crate::store::StoreError;
-use crate::store::rows::{Row, Value};
+use crate::store::sql::{Row, Value};
 
 /// Connections at once.
 const CONNECTIONS: usize = 16;
@@ -123,7 +123,6 @@ impl ToSql for Parameter<'_> {
                 Type::INT4 => i32::try_from(*number)?.to_sql(ty, out),
                 _ => number.to_sql(ty, out),
             },
-            Value::Real(number) => number.to_sql(ty, out),
             Value::Text(text) => text.to_sql(ty, out),
             Value::Blob(bytes) => bytes.to_sql(ty, out),
         }
@@ -145,7 +144,7 @@ impl<'a> FromSql<'a> for Cell {
             Type::INT2 => i64::from(i16::from_sql(ty, raw)?).into(),
             Type::INT4 => i64::from(i32::from_sql(ty, raw)?).into(),
             Type::INT8 => i64::from_sql(ty, raw)?.into(),
-            Type::BYTEA => Vec::from_sql(ty, raw)?.into(),
+            Type::BYTEA => Vec::<u8>::from_sql(ty, raw)?.into(),
             _ => String::from_sql(ty, raw)?.into(),
         }))
     }

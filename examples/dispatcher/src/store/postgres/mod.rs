@@ -11,8 +11,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use deadpool_postgres::{Client, Pool, PoolError};
 use dispatch_api::Envelope;
+use dispatch_api::dispatch::Dispatcher;
 use futures_util::TryStreamExt as _;
 use scopeguard::ScopeGuard;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -24,10 +26,13 @@ use tokio_postgres::{Config, Error};
 pub(crate) use self::schema::{connect as connect_to, install};
 
 use self::connect::{Parameter, portable};
+use super::backend::{Backend, Cluster};
+use super::clock::Clock;
 use super::figures::Counts;
 use super::lanes::{LaneKey, Lanes};
-use super::rows::{Row, Statement};
-use super::{Clock, Kept, NewHook, Settings, StoreError};
+use super::model::DeliveryState;
+use super::sql::{Database, Row, Statement, Update};
+use super::{Kept, NewHook, Settings, Store, StoreError};
 
 /// So many hooks may wait to be written.
 const MOST_QUEUED: usize = 16_384;
@@ -166,63 +171,6 @@ impl Postgres {
         .await
     }
 
-    pub(super) async fn keep(&self, hook: NewHook) -> Result<Kept, StoreError> {
-        let (reply, answer) = oneshot::channel();
-        let queued = self.0.hooks.try_send((hook, reply));
-        queued.map_err(|_| StoreError::Overload)?;
-        let gone = |_| StoreError::Unavailable("the process stops".into());
-        match answer.await.map_err(gone)?? {
-            None => Ok(Kept::New),
-            Some(repeat) => self.repeat(&repeat).await,
-        }
-    }
-
-    pub(super) fn counts(&self) -> Counts {
-        self.known().counts
-    }
-
-    pub(super) fn is_overloaded(&self) -> bool {
-        self.0.hooks.capacity() == 0
-    }
-
-    pub(super) fn fault(&self) -> Option<&'static str> {
-        self.known().fault
-    }
-
-    pub(super) fn now(&self) -> i64 {
-        self.known().clock.now()
-    }
-
-    pub(super) fn leads(&self) -> bool {
-        let known = self.known();
-        known.leads && known.has_lease(known.node)
-    }
-
-    pub(super) fn due(&self) -> &Notify {
-        &self.0.due
-    }
-
-    pub(super) fn leased_until(&self) -> Option<Instant> {
-        self.known().leased_until
-    }
-
-    pub(super) async fn read(&self, statement: Statement) -> Result<Vec<Row>, StoreError> {
-        portable(&self.transact(vec![statement]).await?[0])
-    }
-
-    /// The database counts by itself.
-    pub(super) async fn change(
-        &self,
-        _: (i64, i64),
-        update: Statement,
-        and: Option<Statement>,
-    ) -> Result<usize, StoreError> {
-        let statements = [update].into_iter().chain(and).collect();
-        let changed = self.transact(statements).await?;
-        self.wake(&changed[0]);
-        Ok(changed[0].len())
-    }
-
     async fn transact(
         &self,
         statements: Vec<Statement>,
@@ -240,20 +188,106 @@ impl Postgres {
         .await
     }
 
-    pub(super) async fn lanes<T>(
-        &self,
-        call: impl FnOnce(&mut Lanes, i64) -> T,
-    ) -> Result<T, StoreError> {
-        let mut known = self.known();
-        let now = known.clock.now();
-        Ok(call(&mut known.lanes, now))
-    }
-
     pub(super) async fn wait(&self) {
         let next = self.known().next_due;
         tokio::select! {
             () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
             () = self.0.due.notified() => {}
         }
+    }
+}
+
+#[async_trait]
+impl Backend for Postgres {
+    async fn insert(&self, hook: NewHook) -> Result<Kept, StoreError> {
+        let (reply, answer) = oneshot::channel();
+        let queued = self.0.hooks.try_send((hook, reply));
+        queued.map_err(|_| StoreError::Overload)?;
+        let gone = |_| StoreError::Unavailable("the process stops".into());
+        match answer.await.map_err(gone)?? {
+            None => Ok(Kept::New),
+            Some(repeat) => self.repeat(&repeat).await,
+        }
+    }
+
+    fn counts(&self) -> Counts {
+        self.known().counts
+    }
+
+    fn is_overloaded(&self) -> bool {
+        self.0.hooks.capacity() == 0
+    }
+
+    fn fault(&self) -> Option<&'static str> {
+        self.known().fault
+    }
+
+    async fn prune(&self) -> Result<(), StoreError> {
+        self.sweep().await
+    }
+
+    async fn close(&self) -> Result<(), StoreError> {
+        self.0.pool.close();
+        Ok(())
+    }
+
+    fn cluster(&self) -> Option<&dyn Cluster> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl Cluster for Postgres {
+    fn is_leader(&self) -> bool {
+        let known = self.known();
+        known.leads && known.has_lease(known.node)
+    }
+
+    fn leased_until(&self) -> Option<Instant> {
+        self.known().leased_until
+    }
+
+    async fn share_breakers(&self, dispatcher: &Dispatcher<Store>) {
+        self.exchange_breakers(dispatcher).await;
+    }
+}
+
+#[async_trait]
+impl Database for Postgres {
+    fn now(&self) -> i64 {
+        self.known().clock.now()
+    }
+
+    async fn read(&self, statement: Statement) -> Result<Vec<Row>, StoreError> {
+        portable(&self.transact(vec![statement]).await?[0])
+    }
+
+    async fn write(&self, statement: Statement) -> Result<Vec<Row>, StoreError> {
+        portable(&self.transact(vec![statement]).await?[0])
+    }
+
+    async fn update(&self, mut update: Update) -> Result<usize, StoreError> {
+        let sql = update.statement.sql.to_mut();
+        if update.skip_claimed.is_some() {
+            *sql += " AND node IS NULL";
+        }
+        *sql += " RETURNING sink, tenant, due, hook";
+        let statements = [update.statement].into_iter().chain(update.then).collect();
+        let changed = self.transact(statements).await?;
+        if update.to == DeliveryState::Pending {
+            self.wake(&changed[0]);
+        }
+        Ok(changed[0].len())
+    }
+
+    async fn lanes<T: Send + 'static>(
+        &self,
+        call: impl for<'a> FnOnce(&'a mut Lanes) -> T + Send + 'static,
+    ) -> Result<T, StoreError> {
+        Ok(call(&mut self.known().lanes))
+    }
+
+    fn notify_due(&self) {
+        self.0.due.notify_one();
     }
 }

@@ -17,8 +17,9 @@ use tokio_postgres_rustls::MakeRustlsConnect;
 use super::outbox::json;
 use super::{LONG_PATIENCE, NO_DATABASE, Postgres, Queued, Shared, connect};
 use crate::store::StoreError;
+use crate::store::backend::{Backend as _, Cluster as _};
 use crate::store::figures::{Counts, Figures, LastHour, measure};
-use crate::store::rows::{Statement, list};
+use crate::store::sql::{Database as _, Statement, list};
 
 /// For so long what was claimed is this process's alone after it was last heard of.
 const LEASE: Duration = Duration::from_secs(15);
@@ -56,7 +57,7 @@ impl Postgres {
                 db.count().boxed()
             }),
             (SWEEP_EVERY, "old hooks cannot be deleted", |db| {
-                db.sweep().boxed()
+                async move { db.prune().await }.boxed()
             }),
         ];
         for job in jobs {
@@ -218,8 +219,8 @@ impl Postgres {
     }
 
     /// Deletes what nobody needs any more, as one process does for all.
-    async fn sweep(self) -> Result<(), StoreError> {
-        if !self.leads() {
+    pub(super) async fn sweep(&self) -> Result<(), StoreError> {
+        if !self.is_leader() {
             return Ok(());
         }
         let fold = "WITH old AS (DELETE FROM tallies RETURNING *) \
@@ -235,7 +236,7 @@ impl Postgres {
         let is_short = size > self.0.settings.keep_bytes as i64;
         let keep = self.0.settings.keep.as_millis() as i64 * i64::from(!is_short);
         let start = Instant::now();
-        while self.leads() {
+        while self.is_leader() {
             let sweep = "SELECT sweep(now_ms() - $1, $2)";
             let sweep =
                 async |client: &mut Client| client.query_one(sweep, &[&keep, &is_short]).await;

@@ -13,14 +13,13 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::{Instant, sleep};
 
 use super::{Known, PAUSE, Postgres};
-use crate::store::actions::BEGIN_ANEW;
+use crate::store::backend::Backend as _;
 use crate::store::figures::{Failure, Tally};
-use crate::store::lanes::{Claimed, LaneKey, Place, optional};
-use crate::store::rows::{Statement, Value, values};
-use crate::store::{DEAD, DELIVERED, Kept, Key, NewHook, StoreError, WAITS, reason, request};
+use crate::store::lanes::{Claimed, LONGEST_TURN, LaneKey, Place, optional};
+use crate::store::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
+use crate::store::sql::{Database as _, Statement, Update, Value, values};
+use crate::store::{Kept, Key, NewHook, StoreError, reason, request};
 
-/// A lane hands out so many deliveries at most before the next has its turn.
-const LONGEST_TURN: usize = 64;
 /// So many lanes have a turn in one claim.
 const MOST_LANES: usize = 256;
 /// So old a hook may be when its transaction is committed, and still come in its order.
@@ -78,16 +77,16 @@ struct Settled<'a> {
 impl<'a> Settled<'a> {
     fn new(key: Key, sink: &'a str, tries: Tries, end: &'a End, took: Duration) -> Self {
         let (state, pause, error) = match end {
-            End::Delivered(_) => (DELIVERED, Duration::ZERO, None),
-            End::Retry(pause, error) => (WAITS, *pause, Some(error)),
-            End::NotTried => (WAITS, Duration::ZERO, None),
-            End::Dead(error) | End::Moved(_, error) => (DEAD, Duration::ZERO, Some(error)),
+            End::Delivered(_) => (Delivered, Duration::ZERO, None),
+            End::Retry(pause, error) => (Pending, *pause, Some(error)),
+            End::NotTried => (Pending, Duration::ZERO, None),
+            End::Dead(error) | End::Moved(_, error) => (Dead, Duration::ZERO, Some(error)),
         };
         Self {
             hook: key.hook,
             node: key.node,
             sink,
-            state,
+            state: state as i64,
             pause: pause.as_millis() as i64,
             was_tried: !matches!(end, End::NotTried),
             attempts: tries.attempts,
@@ -129,7 +128,7 @@ impl Postgres {
     ) -> Result<Vec<bool>, StoreError> {
         let new = hooks.iter().map(|hook| {
             let envelope = &hook.envelope;
-            let key = envelope.dedupe_key().filter(|_| hook.repeats_for.is_some());
+            let key = hook.dedupe_key();
             New {
                 id: hex::encode(envelope.id().as_bytes()),
                 source: envelope.source_id(),
@@ -183,17 +182,17 @@ impl Postgres {
         let key = Sha256::digest(hook.dedupe_key().unwrap_or_default()).to_vec();
         let tenant = hook.tenant_id().unwrap_or("default").to_owned();
         let event = values![tenant, hook.source_id().to_owned(), key];
-        let anew = format!(
-            "{BEGIN_ANEW} state IN (2, 3) AND hook = (SELECT seq FROM hooks WHERE id = \
-             (SELECT hook FROM repeats WHERE tenant = $3 AND source = $4 AND key = $5)) RETURNING sink, tenant, due, hook"
-        );
-        let values = [values![self.now(), Value::Null], event.clone()].concat();
-        let anew = Statement::new(anew, values);
-        self.change((DEAD, WAITS), anew, None).await?;
+        let original = "hook = (SELECT seq FROM hooks WHERE id = \
+                        (SELECT hook FROM repeats WHERE tenant = $3 AND source = $4 AND key = $5))";
+        for state in [Dead, Discarded] {
+            let values = [values![self.now(), Value::Null], event.clone()].concat();
+            self.update(Update::requeue(state, original, values))
+                .await?;
+        }
         let first = self.read(Statement::new(first, event)).await?;
         // It has just expired or was deleted: whoever sends it tries again.
-        let id: [u8; 16] = first.first().ok_or(StoreError::Overload)?.get(0)?;
-        Ok(Kept::Repeat(EnvelopeId::from_bytes(id)))
+        let id = first.first().ok_or(StoreError::Overload)?.get("hook")?;
+        Ok(Kept::Repeat(id))
     }
 
     pub(in crate::store) async fn claim(&self, claim: &mut Claim<Key>) -> Result<(), OutboxError> {

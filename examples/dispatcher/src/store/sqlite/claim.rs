@@ -1,52 +1,136 @@
-//! Hands out what is due, and reads hooks back.
+//! Hands out due deliveries, and reads their hooks.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::{Claim, DueDelivery, Tries};
 use dispatch_api::message::EnvelopeId;
 use rusqlite::{Connection, ErrorCode, Row, params};
-use tokio::sync::oneshot;
 
-use super::writer::{Change, MOST_AT_ONCE, Writer, Writing};
-use crate::store::lanes::{Claimed, LaneKey, Place, optional};
+use super::writer::Writer;
+use crate::store::lanes::{Claimed, LONGEST_TURN, LaneKey, Place, optional};
+use crate::store::model::DeliveryState::Pending;
+use crate::store::model::{BLOCKED, corrupt};
 use crate::store::{Key, request};
 
-/// A lane hands out so many deliveries at most before the next has its turn.
-const LONGEST_TURN: usize = 64;
+/// The most deliveries that one claim hands out, and that it enters in key queues. Ingest waits
+/// meanwhile.
+const MAX_PER_CLAIM: usize = 1_024;
+/// The most body bytes that one claim reads to compute ordering keys.
+const MAX_KEYED_BYTES: usize = 8 << 20;
+
+/// The deliveries of a lane that are not blocked, from a position on.
+static LANE: LazyLock<String> = LazyLock::new(|| {
+    format!(
+        "SELECT due, hook, attempts, first_at, maybe_stored, replay FROM deliveries INDEXED BY due
+         WHERE state = {Pending} AND sink = ?1 AND tenant = ?2 AND (due, hook) >= (?3, ?4) AND due < {BLOCKED}
+         ORDER BY due, hook"
+    )
+});
+
+/// A pending delivery.
+struct PendingRow {
+    due: i64,
+    hook: i64,
+    tries: Tries,
+    replay: Option<String>,
+}
+
+impl PendingRow {
+    fn decode(row: &Row<'_>) -> rusqlite::Result<Self> {
+        let (due, hook, attempts, first_at, maybe_stored, replay) = row.try_into()?;
+        let mut tries = Tries::default();
+        tries.attempts = attempts;
+        tries.first_at = Option::map(first_at, i64::cast_unsigned);
+        tries.maybe_stored = maybe_stored;
+        Ok(Self {
+            due,
+            hook,
+            tries,
+            replay,
+        })
+    }
+
+    fn place(&self) -> Place {
+        (self.due, self.hook)
+    }
+
+    fn key(&self) -> Key {
+        Key {
+            hook: self.hook,
+            node: 0,
+        }
+    }
+
+    fn claimed(&self) -> Claimed {
+        Claimed {
+            due: self.due,
+            had_failed: self.tries.attempts > 0,
+        }
+    }
+
+    fn into_delivery(self, envelope: Envelope, sink: Arc<str>) -> DueDelivery<Key> {
+        let delivery = DueDelivery::new(self.key(), envelope, sink);
+        delivery.with_tries(self.tries).with_replay_id(self.replay)
+    }
+}
+
+/// The progress of one claim.
+struct Round {
+    now: i64,
+    claimed: usize,
+    /// The earliest future due time at which a lane stopped.
+    next_due: Option<i64>,
+    /// Strictly ordered lanes that stopped at a delivery which is in no key queue yet.
+    unkeyed: Vec<(LaneKey, Place)>,
+    /// The last error of a lane. Other lanes are still served.
+    error: Option<rusqlite::Error>,
+}
 
 impl Writer {
-    /// Hands out what is due: tenants by turn, and each tenant's in their order.
+    /// Hands out what is due: tenants round-robin, and each tenant's deliveries in order.
     pub(super) fn claim(&mut self, claim: &mut Claim<Key>) -> rusqlite::Result<()> {
-        let now = self.now();
-        let (mut claimed, mut failed) = (0, None);
-        let next = loop {
-            let before = claimed;
+        self.lanes.paused().for_each(|sink| claim.mark_paused(sink));
+        let mut round = Round {
+            now: self.now(),
+            claimed: 0,
+            next_due: None,
+            unkeyed: Vec::new(),
+            error: None,
+        };
+        self.claim_lanes(claim, &mut round);
+        if !round.unkeyed.is_empty() {
+            self.transact(|writer, _| writer.assign_keys(claim, &round))?;
+            self.claim_lanes(claim, &mut round);
+        }
+        if round.claimed >= MAX_PER_CLAIM || !round.unkeyed.is_empty() {
+            self.shared.due.notify_one();
+        }
+        round.error.map_or(Ok(()), Err)
+    }
+
+    fn claim_lanes(&mut self, claim: &mut Claim<Key>, round: &mut Round) {
+        loop {
+            let before = round.claimed;
+            round.unkeyed.clear();
             let left = |sink: &str, tenant: &str| claim.left(sink, optional(tenant));
-            let (due, next) = self.lanes.due(now, |sink| claim.left_at(sink), left);
-            for (still, (lane, first)) in (1..=due.len()).rev().zip(due) {
+            let (due, next) = self.lanes.due(round.now, |sink| claim.left_at(sink), left);
+            for (remaining, (lane, first)) in (1..=due.len()).rev().zip(due) {
                 let left = claim.left(&lane.0, optional(&lane.1));
                 if left == 0 {
                     continue;
                 }
-                let turn = (left / still).clamp(1, LONGEST_TURN);
+                let turn = (left / remaining).clamp(1, LONGEST_TURN);
                 let turn = self.lanes.turn(&lane.0, turn);
-                match self.claim_lane(claim, &lane, first, now, turn) {
-                    Ok(count) => claimed += count,
-                    // The others do not wait for it.
-                    Err(error) => failed = Some(error),
+                if let Err(error) = self.claim_lane(claim, &lane, first, turn, round) {
+                    round.error = Some(error);
                 }
             }
-            if claimed >= MOST_AT_ONCE {
-                // There may be more: the next claim comes at once.
-                self.shared.due.notify_one();
+            if round.claimed == before || round.claimed >= MAX_PER_CLAIM {
+                let next = next.into_iter().chain(round.next_due).min();
+                return self.shared.set_next_due(next.map(|due| due - round.now));
             }
-            if claimed == before || claimed >= MOST_AT_ONCE {
-                break next;
-            }
-        };
-        self.shared.set_next_due(next.map(|due| due - now));
-        failed.map_or(Ok(()), Err)
+        }
     }
 
     fn claim_lane(
@@ -54,99 +138,141 @@ impl Writer {
         claim: &mut Claim<Key>,
         lane: &LaneKey,
         first: Place,
-        now: i64,
         turn: usize,
-    ) -> rusqlite::Result<usize> {
+        round: &mut Round,
+    ) -> rusqlite::Result<()> {
         let (sink, tenant) = lane;
-        let mut statement = self.db.prepare_cached(
-            "SELECT due, hook, attempts, first_at, maybe_stored, replay FROM deliveries INDEXED BY due \
-             WHERE state = 0 AND sink = ?1 AND tenant = ?2 AND (due, hook) >= (?3, ?4) ORDER BY due, hook",
-        )?;
-        let mut rows = statement.query(params![sink, tenant, first.0, first.1])?;
-        let (mut claimed, mut next, mut damaged) = (0, None, Vec::new());
-        while let Some(row) = rows.next()? {
-            let place: Place = (row.get(0)?, row.get(1)?);
-            let key = (place.1, Arc::clone(sink));
+        let is_strict = claim.is_strict(sink);
+        let (mut claimed, mut next, mut unreadable) = (0, None, Vec::new());
+        let mut statement = self.db.prepare_cached(&LANE)?;
+        let from = params![sink, tenant, first.0, first.1];
+        for row in statement.query_map(from, PendingRow::decode)? {
+            let row = row?;
+            let key = (row.hook, Arc::clone(sink));
             if self.lanes.claimed.contains_key(&key) {
                 continue;
             }
-            if place.0 > now || claimed == turn || claim.left(sink, optional(tenant)) == 0 {
-                next = Some(place);
+            next = Some(row.place());
+            if row.due > round.now {
+                round.next_due = Some(round.next_due.map_or(row.due, |due| due.min(row.due)));
                 break;
             }
-            let (tries, replay) = (tries(row)?, row.get(5)?);
-            let envelope = match self.fresh.take(place.1) {
+            if claimed == turn || claim.left(sink, optional(tenant)) == 0 {
+                break;
+            }
+            if is_strict && !self.is_in_key_queue(row.hook, sink)? {
+                round.unkeyed.push((lane.clone(), row.place()));
+                break;
+            }
+            next = None;
+            let envelope = match self.fresh.take(row.hook) {
                 Some(envelope) => Ok(envelope),
-                None => read_hook(&self.db, place.1)?,
-            };
-            let was = Claimed {
-                due: place.0,
-                had_failed: tries.attempts > 0,
+                None => read_hook(&self.db, row.hook)?,
             };
             match envelope {
                 Ok(envelope) => {
-                    self.lanes.claimed.insert(key, was);
-                    let due = DueDelivery::new(key_of(place.1), envelope, Arc::clone(sink));
-                    claim.push(due.with_tries(tries).with_replay_id(replay));
+                    self.lanes.claimed.insert(key, row.claimed());
+                    claim.push(row.into_delivery(envelope, Arc::clone(sink)));
                     claimed += 1;
                 }
-                Err(what) => damaged.push((key, was, tries, replay, what)),
+                Err(cause) => unreadable.push((row, cause)),
             }
         }
-        drop(rows);
         drop(statement);
         self.lanes.served(lane, claimed, next);
-        for (key, was, tries, replay, what) in damaged {
-            let (hook, sink) = key.clone();
-            tracing::error!(row = hook, %sink, "damaged hook dead-lettered: {what}");
-            let id = "SELECT id FROM hooks WHERE seq = ?1";
-            let id = self.db.query_row(id, [hook], |row| row.get(0));
-            let id = (hook, EnvelopeId::from_bytes(id.unwrap_or_default()));
-            let dead = Change::damaged(id, Arc::clone(&sink), tenant, tries, replay, what);
-            self.lanes.claimed.insert(key.clone(), was);
-            self.write(vec![Box::new(Writing {
-                write: Some(move |writer: &mut Self, effects: &mut _| writer.settle(dead, effects)),
-                written: None,
-                reply: oneshot::channel().0,
-            })]);
-            // If that failed, it is found again.
-            if self.lanes.claimed.remove(&key).is_some() {
-                self.lanes.wake(&sink, tenant, (was.due, hook));
+        round.claimed += claimed;
+        for (row, cause) in unreadable {
+            if let Err(error) = self.dead_letter_corrupt(lane, row, cause) {
+                round.error = Some(error);
             }
-            // What is behind it in its lane was not looked at yet.
-            self.shared.due.notify_one();
         }
-        Ok(claimed)
+        Ok(())
+    }
+
+    /// Enters the next due deliveries of the stopped lanes in their key queues.
+    fn assign_keys(&self, claim: &Claim<Key>, round: &Round) -> rusqlite::Result<()> {
+        let share = MAX_PER_CLAIM.div_ceil(round.unkeyed.len());
+        for (lane, first) in &round.unkeyed {
+            let (sink, tenant) = lane;
+            let mut statement = self.db.prepare_cached(&LANE)?;
+            let from = params![sink, tenant, first.0, first.1];
+            let rows = statement.query_map(from, PendingRow::decode)?.take(share);
+            let mut bytes = 0;
+            for row in rows.collect::<rusqlite::Result<Vec<_>>>()? {
+                if row.due > round.now || bytes > MAX_KEYED_BYTES / round.unkeyed.len() {
+                    break;
+                }
+                let is_claimed = self
+                    .lanes
+                    .claimed
+                    .contains_key(&(row.hook, Arc::clone(sink)));
+                if is_claimed || self.is_in_key_queue(row.hook, sink)? {
+                    continue;
+                }
+                let envelope = read_hook(&self.db, row.hook)?.ok();
+                bytes += envelope.as_ref().map_or(0, |hook| hook.body().len());
+                // Corrupt hooks share the empty key, and are dead-lettered when they are claimed.
+                let key = envelope.and_then(|hook| claim.strict_key(sink, &hook));
+                self.join_key_queue(lane, row.place(), &key.unwrap_or_default())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The position of the lane's first delivery that is not claimed.
+    pub(super) fn first_of(&self, (sink, tenant): &LaneKey) -> rusqlite::Result<Option<Place>> {
+        let mut statement = self.db.prepare_cached(&LANE)?;
+        for row in statement.query_map(params![sink, tenant, 0, 0], PendingRow::decode)? {
+            let row = row?;
+            if !self
+                .lanes
+                .claimed
+                .contains_key(&(row.hook, Arc::clone(sink)))
+            {
+                return Ok(Some(row.place()));
+            }
+        }
+        Ok(None)
+    }
+
+    fn dead_letter_corrupt(
+        &mut self,
+        lane: &LaneKey,
+        row: PendingRow,
+        cause: String,
+    ) -> rusqlite::Result<()> {
+        let (key, place) = ((row.hook, Arc::clone(&lane.0)), row.place());
+        let id = "SELECT id FROM hooks WHERE seq = ?1";
+        let id = self.db.query_row(id, [row.hook], |row| row.get("id"));
+        let id = EnvelopeId::from_bytes(id.unwrap_or_default());
+        self.lanes.claimed.insert(key.clone(), row.claimed());
+        let dead = corrupt(row.key(), id, lane.clone(), row.tries, row.replay, cause);
+        let settled = self.transact(|writer, effects| writer.settle(dead, effects));
+        if settled.is_err() {
+            self.lanes.claimed.remove(&key);
+            self.lanes.wake(&lane.0, &lane.1, place);
+        }
+        settled
     }
 }
 
-fn key_of(hook: i64) -> Key {
-    Key { hook, node: 0 }
-}
-
-/// Some of the deliveries that have not ended, behind this one.
-pub(super) fn waiting(
+/// Up to 100 pending deliveries after this one, ordered by hook and sink.
+pub(super) fn pending_after(
     db: &Connection,
-    (hook, sink): &(i64, Arc<str>),
+    hook: i64,
+    sink: &str,
 ) -> rusqlite::Result<Vec<DueDelivery<Key>>> {
-    let mut statement = db.prepare_cached(
-        "SELECT sink, hook, attempts, first_at, maybe_stored FROM deliveries \
-         WHERE state = 0 AND (hook, sink) > (?1, ?2) ORDER BY hook, sink LIMIT 100",
-    )?;
+    let mut statement = db.prepare_cached(&format!(
+        "SELECT due, hook, attempts, first_at, maybe_stored, NULL AS replay, sink FROM deliveries
+         WHERE state = {Pending} AND (hook, sink) > (?1, ?2)
+         ORDER BY hook, sink LIMIT 100"
+    ))?;
     let rows = statement.query_map(params![hook, sink], |row| {
-        let (sink, hook): (Arc<str>, i64) = (row.get(0)?, row.get(1)?);
-        let (tries, read) = (tries(row)?, read_hook(db, hook)?.ok());
-        Ok(read.map(|envelope| DueDelivery::new(key_of(hook), envelope, sink).with_tries(tries)))
+        let (pending, sink) = (PendingRow::decode(row)?, row.get("sink")?);
+        let envelope = read_hook(db, pending.hook)?.ok();
+        Ok(envelope.map(|envelope| pending.into_delivery(envelope, sink)))
     })?;
     rows.filter_map(Result::transpose).collect()
-}
-
-fn tries(row: &Row<'_>) -> rusqlite::Result<Tries> {
-    let mut tries = Tries::default();
-    tries.attempts = row.get(2)?;
-    tries.first_at = row.get::<_, Option<i64>>(3)?.map(|at| at as u64);
-    tries.maybe_stored = row.get(4)?;
-    Ok(tries)
 }
 
 /// Reads a hook; says what is wrong with a damaged one.

@@ -1,27 +1,44 @@
 //! SQLite: one thread owns the database, and writes all that waits for it in one transaction.
 
-mod chores;
+pub(crate) mod backup;
 mod claim;
+mod disk;
+mod ingest;
+mod key_queue;
+mod maintenance;
+mod open;
+mod path;
+mod retention;
+mod settle;
+mod statements;
 mod writer;
 
-use std::fs::{File, OpenOptions, TryLockError};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
+use async_trait::async_trait;
 use dispatch_api::dispatch::{Claim, DueDelivery, Ended, Outbox, OutboxError};
 use dispatch_api::plugin::HostServices;
-use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension as _};
+use rusqlite::{OptionalExtension as _, params};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use self::writer::{Change, Command, Effects, Writer, Writing};
+use self::disk::{Disk, DiskFault};
+use self::maintenance::Maintenance;
+use self::open::FileError;
+pub(super) use self::path::parse_path;
+pub(crate) use self::path::warn_about_path;
+use self::statements::{execute, run};
+use self::writer::{Command, Effects, Writer, Writing};
+use super::backend::{Backend, Cluster};
+use super::clock::Clock;
 use super::figures::Counts;
 use super::lanes::Lanes;
-use super::rows::{Row, Statement};
-use super::{Clock, Kept, Key, Location, NewHook, Settings, StoreError};
+use super::model::{DeliveryState, Transition};
+use super::sql::{Database, Row, Statement, Update, Value, values};
+use super::{Kept, Key, Location, NewHook, Settings, StoreError};
 
 /// What a hook takes on the disk beside its body, about.
 const HOOK_BYTES: usize = 1_024;
@@ -69,21 +86,20 @@ struct Shared {
     /// Hooks that wait to be written.
     queued: AtomicUsize,
     counts: Mutex<Counts>,
-    /// Why no hooks are kept now, as a word and for people.
-    refuses: Mutex<Option<(&'static str, &'static str)>>,
+    disk_fault: Mutex<Option<DiskFault>>,
     /// Bytes that hooks may take until the disk is looked at again.
     space: AtomicI64,
     /// The last transaction failed.
     is_failing: AtomicBool,
     /// The database file; none in memory.
     path: Option<PathBuf>,
-    /// Held as long as the database is in use.
-    _lock: Option<File>,
 }
 
 impl Shared {
-    fn refuses(&self) -> Option<(&'static str, &'static str)> {
-        *self.refuses.lock().unwrap_or_else(PoisonError::into_inner)
+    fn disk_fault(&self) -> MutexGuard<'_, Option<DiskFault>> {
+        self.disk_fault
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 
     fn counts(&self) -> MutexGuard<'_, Counts> {
@@ -103,21 +119,30 @@ impl Sqlite {
     ///
     /// Why it cannot be used: no access, another process has it, it is no store or damaged.
     pub fn open(settings: &Settings, services: &HostServices) -> Result<Self, String> {
-        let opened = Self::open_file(settings, services);
-        opened.map_err(|problem| format!("the store {}: {problem}", settings.location))
+        warn_about_path(&settings.location);
+        Self::open_file(settings, services).map_err(|error| {
+            let advice = match error {
+                FileError::Corrupt(_) => {
+                    ": restore it with `dispatcher restore`, or move it and its -wal file away to \
+                     start with an empty one; `sqlite3` may still read its table `hooks`"
+                }
+                _ => "",
+            };
+            format!("the store {}: {error}{advice}", settings.location)
+        })
     }
 
-    fn open_file(settings: &Settings, services: &HostServices) -> Result<Self, String> {
+    fn open_file(settings: &Settings, services: &HostServices) -> Result<Self, FileError> {
         let path = match &settings.location {
-            Location::File(path) => Some(path.clone()),
+            Location::File(path) => Some(path::resolve(path)?),
             _ => None,
         };
-        let lock = path.as_deref().map(lock).transpose()?;
-        let db = open(path.as_deref())?;
+        let lock = path.as_deref().map(open::lock).transpose()?;
+        let db = open::read_write(path.as_deref())?;
+        let maintenance = Maintenance::new(path.as_deref().map(Disk::new).transpose()?);
         let last = "SELECT seq, kept_at FROM hooks ORDER BY seq DESC LIMIT 1";
         let last = db.query_row(last, [], |row| Ok((row.get(0)?, row.get(1)?)));
-        let last = last.optional().map_err(|error| advice(&error))?;
-        let (last_hook, kept_at) = last.unwrap_or_default();
+        let (last_hook, kept_at) = last.optional()?.unwrap_or_default();
         let unix_ms = i64::try_from(services.unix_ms()).unwrap_or(i64::MAX);
         let shared = Arc::new(Shared {
             // Not even over a restart does it go back.
@@ -127,22 +152,14 @@ impl Sqlite {
             },
             space: AtomicI64::new(i64::MAX),
             path,
-            _lock: lock,
             ..Shared::default()
         });
-        let writer = Writer::new(db, settings, Arc::clone(&shared), last_hook)
-            .map_err(|error| advice(&error))?;
+        let writer = Writer::new(db, settings, Arc::clone(&shared), last_hook, lock)?;
         let (commands, received) = mpsc::channel();
         std::thread::Builder::new()
             .name("store".to_owned())
-            .spawn(move || writer.run(&received))
-            .map_err(|error| format!("cannot start a thread: {error}"))?;
+            .spawn(move || writer.run(&received, maintenance))?;
         Ok(Self { commands, shared })
-    }
-
-    pub(super) async fn keep(&self, hook: NewHook) -> Result<Kept, StoreError> {
-        let kept = self.keep_all(vec![hook], None).await?;
-        Ok(kept.first().copied().unwrap_or(Kept::New))
     }
 
     /// As [`Store::keep`](super::Store::keep) for several, all or none, in the order given, together with how far the
@@ -152,8 +169,8 @@ impl Sqlite {
         hooks: Vec<NewHook>,
         read: Option<Position>,
     ) -> Result<Vec<Kept>, StoreError> {
-        if let Some((_, why)) = self.shared.refuses() {
-            return Err(StoreError::Unavailable(why.into()));
+        if let Some(fault) = *self.shared.disk_fault() {
+            return Err(StoreError::Unavailable(fault.to_string().into()));
         }
         let bytes = hooks
             .iter()
@@ -165,9 +182,13 @@ impl Sqlite {
         let queued = Queued::add(&self.shared, hooks.len())?;
         self.commit(move |writer, effects| {
             drop(queued);
-            let kept = hooks.into_iter().map(|hook| writer.keep(hook, effects));
+            let kept = hooks.into_iter().map(|hook| writer.insert(hook, effects));
             let kept = kept.collect::<rusqlite::Result<_>>()?;
-            read.map_or(Ok(()), |position| writer.remember(&position))?;
+            if let Some(read) = read {
+                let sql = "INSERT OR REPLACE INTO inputs VALUES(?1, ?2, ?3, ?4)";
+                let row = params![read.input, read.line as i64, read.bytes as i64, read.sha256];
+                execute(&writer.db, sql, row)?;
+            }
             Ok(kept)
         })
         .await
@@ -195,14 +216,15 @@ impl Sqlite {
     pub(crate) async fn forget_position(&self, input: &str) -> Result<(), StoreError> {
         let input = input.to_owned();
         let forget = "DELETE FROM inputs WHERE input = ?1";
-        self.commit(move |writer, _| writer.execute(forget, [input]).map(drop))
+        self.commit(move |writer, _| execute(&writer.db, forget, [input]).map(drop))
             .await
     }
 
     /// Makes the deliveries that were given up begin anew.
     pub(crate) async fn revive_dead_letters(&self) -> Result<(), StoreError> {
-        self.commit(|writer, effects| writer.revive(None, effects))
-            .await
+        let values = values![self.now(), Value::Null];
+        let all = Update::requeue(DeliveryState::Dead, "true", values);
+        self.update(all).await.map(drop)
     }
 
     /// Some of the deliveries that have not ended, in the order of their hooks, behind this one.
@@ -210,10 +232,10 @@ impl Sqlite {
         &self,
         behind: Option<&DueDelivery<Key>>,
     ) -> Result<Vec<DueDelivery<Key>>, StoreError> {
-        let behind = behind.map_or((0, Arc::from("")), |last| {
+        let (hook, sink) = behind.map_or((0, Arc::from("")), |last| {
             (last.key.hook, Arc::clone(&last.sink))
         });
-        self.call(move |writer| claim::waiting(&writer.db, &behind))
+        self.call(move |writer| claim::pending_after(&writer.db, hook, &sink))
             .await
     }
 
@@ -232,71 +254,6 @@ impl Sqlite {
 
     pub(crate) fn counts(&self) -> Counts {
         *self.shared.counts()
-    }
-
-    pub(super) fn is_overloaded(&self) -> bool {
-        self.shared.queued.load(Ordering::Relaxed) >= MOST_QUEUED
-    }
-
-    pub(super) fn fault(&self) -> Option<&'static str> {
-        let is_failing = self.shared.is_failing.load(Ordering::Relaxed);
-        let refuses = self.shared.refuses().map(|(word, _)| word);
-        refuses.or(is_failing.then_some("cannot_write"))
-    }
-
-    pub(super) fn now(&self) -> i64 {
-        self.shared.clock.now()
-    }
-
-    pub(super) fn due(&self) -> &Notify {
-        &self.shared.due
-    }
-
-    pub(super) async fn read(&self, statement: Statement) -> Result<Vec<Row>, StoreError> {
-        let Some(path) = self.shared.path.clone() else {
-            return self
-                .call(move |writer| writer::run(&writer.db, &statement))
-                .await;
-        };
-        let reading = tokio::task::spawn_blocking(move || {
-            let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-            let mut db = Connection::open_with_flags(path, flags)?;
-            let start = Instant::now();
-            db.progress_handler(10_000, Some(move || start.elapsed() > PATIENCE))?;
-            writer::run(&db, &statement)
-        });
-        match reading.await {
-            Ok(read) => read.map_err(|error| StoreError::from(&error)),
-            Err(_) => Err(StoreError::Unavailable("the list could not be read".into())),
-        }
-    }
-
-    pub(super) async fn write(&self, statement: Statement) -> Result<Vec<Row>, StoreError> {
-        self.commit(move |writer, _| writer::run(&writer.db, &statement))
-            .await
-    }
-
-    pub(super) async fn change(
-        &self,
-        states: (i64, i64),
-        update: Statement,
-        and: Option<Statement>,
-    ) -> Result<usize, StoreError> {
-        self.commit(move |writer, effects| {
-            let changed = writer.change(states, &update, effects)?;
-            and.map_or(Ok(()), |and| writer::run(&writer.db, &and).map(drop))?;
-            Ok(changed)
-        })
-        .await
-    }
-
-    pub(super) async fn lanes<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&mut Lanes, i64) -> T + Send + 'static,
-    ) -> Result<T, StoreError> {
-        let now = self.now();
-        self.call(move |writer| Ok(call(&mut writer.lanes, now)))
-            .await
     }
 
     /// Asks the thread of the store between two transactions.
@@ -333,8 +290,7 @@ impl Sqlite {
         command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Result<T, StoreError> {
         let (reply, answer) = oneshot::channel();
-        // The thread ends only if it panicked: then nothing is kept any more.
-        let gone = || StoreError::Unavailable("its thread has ended".into());
+        let gone = || StoreError::Unavailable("it is closed".into());
         self.commands.send(command(reply)).map_err(|_| gone())?;
         answer.await.map_err(|_| gone())
     }
@@ -360,6 +316,90 @@ impl Drop for Queued {
     }
 }
 
+#[async_trait]
+impl Backend for Sqlite {
+    async fn insert(&self, hook: NewHook) -> Result<Kept, StoreError> {
+        let kept = self.keep_all(vec![hook], None).await?;
+        Ok(kept.first().copied().unwrap_or(Kept::New))
+    }
+
+    async fn prune(&self) -> Result<(), StoreError> {
+        let step = |writer: &mut Writer| {
+            let now = writer.now();
+            let more_hooks = writer.retention.delete_hooks(&writer.db, now)?;
+            Ok(retention::delete_keys(&writer.db, now)? || more_hooks)
+        };
+        while self.call(step).await? {}
+        Ok(())
+    }
+
+    async fn close(&self) -> Result<(), StoreError> {
+        self.ask(Command::Close).await?
+    }
+
+    fn counts(&self) -> Counts {
+        *self.shared.counts()
+    }
+
+    fn is_overloaded(&self) -> bool {
+        self.shared.queued.load(Ordering::Relaxed) >= MOST_QUEUED
+    }
+
+    fn fault(&self) -> Option<&'static str> {
+        let is_failing = self.shared.is_failing.load(Ordering::Relaxed);
+        let fault = self.shared.disk_fault().map(DiskFault::code);
+        fault.or(is_failing.then_some("cannot_write"))
+    }
+
+    fn cluster(&self) -> Option<&dyn Cluster> {
+        None
+    }
+}
+
+#[async_trait]
+impl Database for Sqlite {
+    fn now(&self) -> i64 {
+        self.shared.clock.now()
+    }
+
+    async fn read(&self, statement: Statement) -> Result<Vec<Row>, StoreError> {
+        let Some(path) = self.shared.path.clone() else {
+            return self.call(move |writer| run(&writer.db, &statement)).await;
+        };
+        let reading = tokio::task::spawn_blocking(move || {
+            let mut db = open::read_only(&path)?;
+            let start = Instant::now();
+            db.progress_handler(10_000, Some(move || start.elapsed() > PATIENCE))?;
+            run(&db, &statement)
+        });
+        match reading.await {
+            Ok(read) => read.map_err(|error| StoreError::from(&error)),
+            Err(_) => Err(StoreError::Unavailable("the query was aborted".into())),
+        }
+    }
+
+    async fn write(&self, statement: Statement) -> Result<Vec<Row>, StoreError> {
+        self.commit(move |writer, _| run(&writer.db, &statement))
+            .await
+    }
+
+    async fn update(&self, update: Update) -> Result<usize, StoreError> {
+        self.commit(move |writer, effects| writer.update(update, effects))
+            .await
+    }
+
+    async fn lanes<T: Send + 'static>(
+        &self,
+        call: impl for<'a> FnOnce(&'a mut Lanes) -> T + Send + 'static,
+    ) -> Result<T, StoreError> {
+        self.call(move |writer| Ok(call(&mut writer.lanes))).await
+    }
+
+    fn notify_due(&self) {
+        self.shared.due.notify_one();
+    }
+}
+
 impl Outbox for Sqlite {
     type Key = Key;
 
@@ -376,12 +416,16 @@ impl Outbox for Sqlite {
     }
 
     async fn settle(&self, ended: &[Ended<Key>]) -> Result<(), OutboxError> {
-        let changes: Vec<_> = ended.iter().map(Change::new).collect();
+        let changes: Vec<_> = ended.iter().map(Transition::new).collect();
         let settled = self.commit(move |writer, effects| {
             let mut changes = changes.into_iter();
             changes.try_for_each(|change| writer.settle(change, effects))
         });
         Ok(settled.await?)
+    }
+
+    fn supports_strict_order(&self) -> bool {
+        true
     }
 
     async fn wait(&self) {
@@ -401,72 +445,4 @@ impl Outbox for Sqlite {
             () = self.shared.due.notified() => {}
         }
     }
-}
-
-/// Two processes with one database would each deliver everything.
-fn lock(path: &Path) -> Result<File, String> {
-    // By whatever links it is reached.
-    let path = path.canonicalize().unwrap_or_else(|_| path.to_owned());
-    let mut name = path.into_os_string();
-    name.push(".lock");
-    let mut options = OpenOptions::new();
-    options.create(true).truncate(false).write(true);
-    let file = options.open(&name);
-    let file =
-        file.map_err(|error| format!("cannot open {}: {error}", Path::new(&name).display()))?;
-    match file.try_lock() {
-        Ok(()) => Ok(file),
-        Err(TryLockError::WouldBlock) => {
-            Err("another dispatcher uses it: stop that one first".to_owned())
-        }
-        Err(TryLockError::Error(error)) => Err(format!("cannot be locked: {error}")),
-    }
-}
-
-fn open(path: Option<&Path>) -> Result<Connection, String> {
-    if let Some(path) = path {
-        // Hooks hold what their senders sent: for the owner alone.
-        let mut options = OpenOptions::new();
-        options.create(true).truncate(false).write(true).mode(0o600);
-        options.open(path).map_err(|error| error.to_string())?;
-    }
-    let db = Connection::open(path.unwrap_or(Path::new(""))).map_err(|error| error.to_string())?;
-    match prepare(&db, path.is_some()) {
-        Ok(VERSION) => Ok(db),
-        Ok(version) => Err(format!(
-            "is of version {version}: this program knows {VERSION}"
-        )),
-        Err(error) => Err(advice(&error)),
-    }
-}
-
-fn advice(error: &rusqlite::Error) -> String {
-    match error.sqlite_error_code() {
-        Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => format!(
-            "{error}: restore it, or move it away, with its -wal, to begin with an empty one; `sqlite3` may still read its table `hooks`"
-        ),
-        _ => error.to_string(),
-    }
-}
-
-/// What makes the tables of each version out of those before.
-const SCHEMAS: [&str; 2] = [include_str!("schema-1.sql"), include_str!("schema-2.sql")];
-/// The version of the tables.
-const VERSION: i64 = SCHEMAS.len() as i64;
-
-/// Makes the tables where there are none or old ones, and returns their version.
-fn prepare(db: &Connection, is_durable: bool) -> rusqlite::Result<i64> {
-    db.set_prepared_statement_cache_capacity(64);
-    let durable = "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;";
-    // Larger pages than usual: a seventh less CPU a hook.
-    let passing =
-        "PRAGMA page_size = 16384; PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF;";
-    db.execute_batch(if is_durable { durable } else { passing })?;
-    // 32 MiB of pages in memory.
-    db.execute_batch("PRAGMA cache_size = -32768; PRAGMA temp_store = FILE;")?;
-    let version: i64 = db.pragma_query_value(None, "user_version", |row| row.get(0))?;
-    for schema in SCHEMAS.iter().skip(version as usize) {
-        db.execute_batch(&format!("BEGIN IMMEDIATE; {schema} COMMIT;"))?;
-    }
-    db.pragma_query_value(None, "user_version", |row| row.get(0))
 }

@@ -1,0 +1,220 @@
+//! Runs replays: requeues their dead letters at the set rate, without delaying live hooks.
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::time::Duration;
+
+use dispatch_api::plugin::RateLimitedLog;
+use metrics::counter;
+use tokio::time::{Instant, sleep};
+
+use crate::store::model::{DeadLetterCursor, DeadLetterRef, Replay, ReplayState};
+use crate::store::{Backend, StoreError};
+
+/// The interval between batches.
+const STEP: Duration = Duration::from_millis(50);
+/// The most dead letters requeued in one step. On SQLite, ingest waits meanwhile.
+const MAX_BATCH: usize = 250;
+const READ_AHEAD: usize = 2_000;
+/// The delay before skipped dead letters are considered again.
+const RESCAN_DELAY: Duration = Duration::from_secs(1);
+/// A replay that can requeue nothing for this long pauses itself.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+/// From this many new dead letters on, a replay pauses itself if they outnumber its deliveries.
+const MIN_FAILURES: i64 = 100;
+
+/// Advances all running replays while this node is the leader. Never returns.
+pub(crate) async fn run(store: &dyn Backend) {
+    let mut runs: HashMap<String, Run> = HashMap::new();
+    let errors = RateLimitedLog::new();
+    loop {
+        let running = match store.cluster().is_none_or(|cluster| cluster.is_leader()) {
+            true => store.list_replays(Some(ReplayState::Running)).await,
+            false => Ok(Vec::new()),
+        };
+        let Ok(running) = running else {
+            sleep(RESCAN_DELAY).await;
+            continue;
+        };
+        runs.retain(|id, _| running.iter().any(|replay| replay.id == *id));
+        if running.is_empty() {
+            sleep(RESCAN_DELAY / 4).await;
+            continue;
+        }
+        let mut is_behind = false;
+        for replay in running {
+            let run = runs.entry(replay.id.clone()).or_insert_with(Run::new);
+            match run.step(store, &replay).await {
+                Ok(requeued) => is_behind |= requeued == MAX_BATCH,
+                Err(error) => {
+                    if let Some(count) = errors.due() {
+                        tracing::warn!(count, %error, "a replay step failed; retrying");
+                    }
+                }
+            }
+        }
+        // Even a replay that is behind its rate leaves time for ingest.
+        sleep(if is_behind { STEP / 10 } else { STEP }).await;
+    }
+}
+
+/// The in-memory state of a running replay. After a restart it rescans the remaining dead letters.
+struct Run {
+    pace: Pace,
+    progressed_at: Instant,
+    letters: VecDeque<DeadLetterRef>,
+    /// The last dead letter that was read.
+    cursor: Option<DeadLetterCursor>,
+    /// The current scan has skipped dead letters.
+    needs_rescan: bool,
+}
+
+impl Run {
+    fn new() -> Self {
+        let now = Instant::now();
+        Self {
+            pace: Pace::new(now),
+            progressed_at: now,
+            letters: VecDeque::new(),
+            cursor: None,
+            needs_rescan: false,
+        }
+    }
+
+    /// Returns how many dead letters it requeued.
+    async fn step(&mut self, store: &dyn Backend, replay: &Replay) -> Result<usize, StoreError> {
+        let dead = replay.dead_since_resume;
+        if dead >= MIN_FAILURES && dead > replay.delivered_since_resume {
+            let why = Some("most of its deliveries die again: correct the cause, then resume it");
+            store
+                .stop_replay(&replay.id, ReplayState::Paused, why)
+                .await?;
+            return Ok(0);
+        }
+        let allowed = self.pace.available(replay.rate, Instant::now());
+        if allowed == 0 {
+            return Ok(0);
+        }
+        if self.letters.is_empty() {
+            let mut filter = replay.filter.clone();
+            filter.until = Some(filter.until.unwrap_or(i64::MAX).min(replay.created_at));
+            let letters = store.scan_dead_letters(&filter, self.cursor.take(), READ_AHEAD);
+            self.letters = letters.await?.into();
+            self.cursor = self.letters.back().map(|last| last.cursor.clone());
+        }
+        if self.letters.is_empty() {
+            match std::mem::take(&mut self.needs_rescan) {
+                true => self.pace.updated_at += RESCAN_DELAY,
+                false => {
+                    store
+                        .stop_replay(&replay.id, ReplayState::Done, None)
+                        .await?
+                }
+            }
+            return Ok(0);
+        }
+        let count = allowed.min(self.letters.len());
+        self.requeue(store, replay, count).await
+    }
+
+    /// Requeues the next `count` dead letters, except those of paused sinks and lagging tenants.
+    async fn requeue(
+        &mut self,
+        store: &dyn Backend,
+        replay: &Replay,
+        count: usize,
+    ) -> Result<usize, StoreError> {
+        let mut lanes: BTreeMap<_, Vec<i64>> = BTreeMap::new();
+        for DeadLetterRef { cursor, tenant } in self.letters.drain(..count) {
+            let lane = lanes.entry((cursor.sink, tenant)).or_default();
+            lane.push(cursor.hook);
+        }
+        // Stays set if the store fails below.
+        let needed_rescan = std::mem::replace(&mut self.needs_rescan, true);
+        let (mut requeued, mut lagging) = (0, None);
+        for ((sink, tenant), hooks) in lanes {
+            match store.lag(&sink, &tenant).await? {
+                Some(lag) if lag <= replay.max_lag_ms => {
+                    requeued += store.requeue(&replay.id, &sink, &hooks).await?;
+                }
+                _ => lagging = Some(sink),
+            }
+        }
+        self.needs_rescan = needed_rescan || requeued < count;
+        self.pace.spend(requeued);
+        if requeued > 0 {
+            self.progressed_at = Instant::now();
+        }
+        counter!("ankusa_replay_moved_total", "kind" => "dlq").increment(requeued as u64);
+        if let Some(sink) = lagging {
+            counter!("ankusa_replay_throttled_total", "reason" => "late").increment(1);
+            if self.progressed_at.elapsed() > STALL_TIMEOUT {
+                let why = format!(
+                    "`{sink}` has taken nothing for ten minutes: resume this when it works"
+                );
+                store
+                    .stop_replay(&replay.id, ReplayState::Paused, Some(&why))
+                    .await?;
+            }
+        }
+        Ok(requeued)
+    }
+}
+
+/// A token bucket.
+struct Pace {
+    tokens: f64,
+    updated_at: Instant,
+}
+
+impl Pace {
+    fn new(now: Instant) -> Self {
+        Self {
+            tokens: 1.0,
+            updated_at: now,
+        }
+    }
+
+    fn available(&mut self, rate: i64, now: Instant) -> usize {
+        let Some(elapsed) = now.checked_duration_since(self.updated_at) else {
+            return 0;
+        };
+        // Small, so that no burst follows a stall.
+        let capacity = (rate as f64 * 4.0 * STEP.as_secs_f64()).max(1.0);
+        self.tokens = (self.tokens + rate as f64 * elapsed.as_secs_f64()).min(capacity);
+        self.updated_at = now;
+        (self.tokens as usize).min(MAX_BATCH)
+    }
+
+    fn spend(&mut self, count: usize) {
+        self.tokens -= count as f64;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replay_keeps_its_rate() {
+        for rate in [1, 7, 100, 1_000] {
+            let start = Instant::now();
+            let mut pace = Pace::new(start);
+            let in_ten_seconds = (1..=200).map(|step| {
+                let count = pace.available(rate, start + STEP * step);
+                pace.spend(count);
+                count as i64
+            });
+            let requeued: i64 = in_ten_seconds.sum();
+            assert!(requeued.abs_diff(10 * rate) <= 1, "{rate}/s: {requeued}");
+        }
+    }
+
+    #[test]
+    fn no_burst_follows_a_stall() {
+        let start = Instant::now();
+        let later = start + Duration::from_secs(60);
+        for (rate, expected) in [(1, 1), (100, 20), (100_000, 250)] {
+            assert_eq!(Pace::new(start).available(rate, later), expected);
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! The store interface: every operation that the host needs besides those of `Outbox`.
+//!
+//! Each database implements [`Backend`]. `sql` implements its supertraits once for both. A new
+//! operation gets a case in `contract`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dispatch_api::Envelope;
+use dispatch_api::dispatch::Dispatcher;
+use dispatch_api::message::EnvelopeId;
+use dispatch_api::routes::TenantSink;
+use tokio::time::Instant;
+
+use super::Store;
+use super::figures::{Counts, Overview};
+use super::model::{
+    Backlog, BlockedKey, DeadLetter, DeadLetterCursor, DeadLetterGroup, DeadLetterRef,
+    DeadLettered, Filter, HookQuery, HookRecord, Kept, MadeSource, NewHook, NewReplay, Page,
+    Replay, ReplayChange, ReplayStart, ReplayState, Result,
+};
+
+/// A store.
+#[async_trait]
+pub(crate) trait Backend:
+    Hooks + Queues + DeadLetters + Replays + Sources + Bodies + Send + Sync
+{
+    /// Stores a hook with its deliveries, and returns once they are durable.
+    async fn insert(&self, hook: NewHook) -> Result<Kept>;
+
+    /// Deletes expired hooks and dedupe keys until none is left. A store also does this by itself.
+    async fn prune(&self) -> Result<()>;
+
+    /// Shuts down cleanly.
+    async fn close(&self) -> Result<()>;
+
+    /// Cached, so changes may take a moment to show.
+    fn counts(&self) -> Counts;
+
+    /// Whether hooks are rejected because the write queue is full.
+    fn is_overloaded(&self) -> bool;
+
+    /// Why hooks are rejected, as the code that `/ready` reports.
+    fn fault(&self) -> Option<&'static str>;
+
+    /// Present if several nodes can share the store.
+    fn cluster(&self) -> Option<&dyn Cluster>;
+}
+
+/// Coordination between the nodes that share a store.
+#[async_trait]
+pub(crate) trait Cluster: Send + Sync {
+    /// Whether this node runs the jobs that only one node may run.
+    fn is_leader(&self) -> bool;
+
+    /// Until when this node's claims are exclusive.
+    fn leased_until(&self) -> Option<Instant>;
+
+    /// Exchanges the state of circuit breakers with the other nodes. Never returns.
+    async fn share_breakers(&self, dispatcher: &Dispatcher<Store>);
+}
+
+/// Individual hooks.
+#[async_trait]
+pub(crate) trait Hooks {
+    /// Newest first. A page examines a bounded number of hooks, however few of them match.
+    async fn list_hooks(&self, query: &HookQuery) -> Result<Page<HookRecord, i64>>;
+
+    /// One hook, with its request and failed attempts.
+    async fn hook(&self, id: EnvelopeId) -> Result<Option<HookRecord>>;
+
+    async fn body(&self, id: EnvelopeId) -> Result<Option<Vec<u8>>>;
+
+    /// Delivers a hook again, to one sink or to all. Pending deliveries become due unless they are
+    /// blocked; finished ones are requeued as part of `replay`. Returns whether any matched.
+    async fn resend(&self, id: EnvelopeId, sink: Option<&str>, replay: EnvelopeId) -> Result<bool>;
+}
+
+/// Pending deliveries.
+#[async_trait]
+pub(crate) trait Queues {
+    async fn overview(&self) -> Result<Overview>;
+
+    /// For how many milliseconds the tenant's oldest delivery has been due. `None`: the sink is
+    /// paused.
+    async fn lag(&self, sink: &Arc<str>, tenant: &Arc<str>) -> Result<Option<i64>>;
+
+    async fn backlog_of(&self, source: &str) -> Result<Backlog>;
+
+    /// Pauses a sink durably, or resumes it. Resuming also ends the backoff of up to 10,000 deliveries.
+    async fn set_paused(&self, sink: &str, is_paused: bool) -> Result<()>;
+
+    /// Makes the sink's first pending delivery due, even if the sink is paused. Returns its tenant,
+    /// which is empty if the hook has none.
+    async fn probe(&self, sink: &str) -> Result<Option<Arc<str>>>;
+
+    /// The keys whose blocking delivery matches, the longest blocked first.
+    async fn blocked_keys(&self, filter: &Filter, limit: usize) -> Result<Vec<BlockedKey>>;
+
+    /// Dead-letters up to 10,000 matching deliveries that are pending and not in flight.
+    async fn dead_letter(&self, filter: &Filter) -> Result<DeadLettered>;
+}
+
+/// Dead letters.
+#[async_trait]
+pub(crate) trait DeadLetters {
+    /// Most recent first.
+    async fn list_dead_letters(
+        &self,
+        filter: &Filter,
+        before: Option<DeadLetterCursor>,
+        limit: usize,
+    ) -> Result<Page<DeadLetter, DeadLetterCursor>>;
+
+    /// Oldest first, without details.
+    async fn scan_dead_letters(
+        &self,
+        filter: &Filter,
+        after: Option<DeadLetterCursor>,
+        limit: usize,
+    ) -> Result<Vec<DeadLetterRef>>;
+
+    /// Stops counting at `limit`.
+    async fn count_dead_letters(&self, filter: &Filter, limit: usize) -> Result<i64>;
+
+    /// By sink and error code, most recent first.
+    async fn dead_letter_groups(&self, filter: &Filter) -> Result<Vec<DeadLetterGroup>>;
+
+    /// Discards up to 10,000, whose hooks then expire like delivered ones. Returns how many.
+    async fn discard(&self, filter: &Filter) -> Result<usize>;
+}
+
+/// The stored state of replays.
+#[async_trait]
+pub(crate) trait Replays {
+    /// All, or those in one state. Most recent first.
+    async fn list_replays(&self, state: Option<ReplayState>) -> Result<Vec<Replay>>;
+
+    async fn replay(&self, id: &str) -> Result<Option<Replay>>;
+
+    async fn start_replay(&self, new: &NewReplay) -> Result<ReplayStart>;
+
+    /// Changes a replay unless it has finished. Returns it as it is afterwards.
+    async fn update_replay(&self, id: &str, change: ReplayChange) -> Result<Option<Replay>>;
+
+    /// Completes or pauses a replay, if it is still running.
+    async fn stop_replay(&self, id: &str, state: ReplayState, error: Option<&str>) -> Result<()>;
+
+    /// Requeues dead letters if the replay is still running, and saves its progress in the same
+    /// transaction. Returns how many were requeued.
+    async fn requeue(&self, replay: &str, sink: &str, hooks: &[i64]) -> Result<usize>;
+}
+
+/// Stored configuration.
+#[async_trait]
+pub(crate) trait Sources {
+    /// The API-managed sources, ordered by tenant and name.
+    async fn sources(&self) -> Result<Vec<MadeSource>>;
+
+    /// Replaces any source with the same tenant and name.
+    async fn put_source(&self, source: MadeSource) -> Result<()>;
+
+    async fn delete_source(&self, source: &MadeSource) -> Result<()>;
+
+    /// Records the tenants' own sinks. Returns all that were ever recorded.
+    async fn record_tenant_sinks(
+        &self,
+        sinks: BTreeSet<TenantSink>,
+    ) -> Result<BTreeSet<TenantSink>>;
+}
+
+/// The index of bodies in the claim-check store.
+#[async_trait]
+pub(crate) trait Bodies {
+    /// Records that the hook's body is about to be stored at `path`. Returns whether that was known.
+    async fn add_body(&self, path: &str, envelope: &Envelope) -> Result<bool>;
+
+    /// The SHA-256 of the body, in hex.
+    async fn digest_of_body(&self, path: &str) -> Result<Option<String>>;
+
+    /// Some bodies that expired at least `grace` ago. A body expires once its hook is deleted and
+    /// the retention period has passed since its last delivery. Each is returned again after
+    /// another `grace` unless it is forgotten.
+    async fn bodies_to_delete(&self, grace: Duration) -> Result<Vec<String>>;
+
+    async fn forget_body(&self, path: &str) -> Result<()>;
+}

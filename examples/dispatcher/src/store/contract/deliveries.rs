@@ -1,0 +1,98 @@
+//! What claims and settlements leave in the store. `sink_testkit::outbox` tests what they return.
+
+use std::time::Duration;
+
+use dispatch_api::dispatch::End;
+
+use super::fixture::{
+    Fixture, ORDERED, dead, delivered, hook, hook_of, ids, new_id, retry, transient,
+};
+use crate::store::model::DeliveryState::{Dead, Delivered, Pending};
+use crate::store::sql::values;
+
+on_both_stores!(
+    a_corrupt_hook_is_dead_lettered_and_delays_no_other,
+    only_the_last_hundred_failures_are_stored,
+    a_move_adds_the_missing_sinks_or_dead_letters,
+);
+
+async fn a_corrupt_hook_is_dead_lettered_and_delays_no_other(mut store: Fixture) {
+    let hook = || hook_of("acme", "github", "{}", &["main", ORDERED]);
+    let mut corrupt = Vec::new();
+    for sql in [
+        "UPDATE hooks SET body = id WHERE id = $1",
+        "UPDATE hooks SET request = '{' WHERE id = $1",
+    ] {
+        let id = store.add(hook()).await;
+        store.tamper(sql, values![id]).await;
+        corrupt.push(id);
+    }
+    store
+        .tamper("UPDATE deliveries SET attempts = 1", Vec::new())
+        .await;
+    let intact = store.add(hook()).await;
+    store.restart(|_| {}).await;
+    assert_eq!(ids(&store.claim(2).await), [intact, intact]);
+    store.expect_counts(2, 0, 4).await;
+    for id in corrupt {
+        for delivery in store.deliveries(id).await {
+            assert_eq!(
+                (delivery.state, delivery.code.as_deref()),
+                (Dead, Some("Damaged"))
+            );
+        }
+    }
+}
+
+async fn only_the_last_hundred_failures_are_stored(store: Fixture) {
+    let id = store.add(hook()).await;
+    // A resend resets the attempt number, but not the history.
+    for _ in 0..2 {
+        for _ in 0..54 {
+            store
+                .settle(store.claim(1).await, retry(Duration::ZERO))
+                .await;
+        }
+        store.settle(store.claim(1).await, dead()).await;
+        store.resend(id, None, new_id()).await.unwrap();
+    }
+    let failures = store.deliveries(id).await.remove(0).failures.unwrap();
+    let attempts: Vec<_> = failures.iter().map(|failure| failure.attempt).collect();
+    assert_eq!(attempts, (11..=55).chain(1..=55).collect::<Vec<_>>());
+}
+
+async fn a_move_adds_the_missing_sinks_or_dead_letters(store: Fixture) {
+    let id = store
+        .add(hook_of("acme", "github", "{}", &["a", "b"]))
+        .await;
+    let to = |sinks: &[&str]| {
+        End::Moved(
+            sinks.iter().map(|sink| (*sink).into()).collect(),
+            transient(),
+        )
+    };
+    let states = async || -> Vec<_> {
+        let deliveries = store.deliveries(id).await.into_iter();
+        deliveries
+            .map(|delivery| (delivery.sink, delivery.state))
+            .collect()
+    };
+    for due in store.claim(2).await {
+        let end = if &*due.sink == "a" {
+            delivered()
+        } else {
+            to(&["a", "c"])
+        };
+        store.settle([due], end).await;
+    }
+    assert_eq!(
+        states().await,
+        [("a".into(), Delivered), ("c".into(), Pending)]
+    );
+    store.settle(store.claim(1).await, to(&["a"])).await;
+    assert_eq!(
+        states().await,
+        [("a".into(), Delivered), ("c".into(), Dead)]
+    );
+    store.expect_counts(0, 0, 1).await;
+}

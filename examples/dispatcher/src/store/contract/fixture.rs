@@ -1,0 +1,213 @@
+//! An empty store of either kind, and shorthands for the cases.
+
+use std::io::Write as _;
+use std::ops::Deref;
+use std::time::Duration;
+
+use dispatch_api::dispatch::{
+    Claim, DispatchSettings, DueDelivery, End, Ended, OrderingKey, Outbox as _,
+};
+use dispatch_api::message::EnvelopeId;
+use dispatch_api::plugin::HostServices;
+use dispatch_api::{Envelope, Outcome, Receipt, SinkError};
+use tempfile::TempDir;
+use tokio::time::{Instant, sleep};
+
+use crate::store::model::{DeliveryRecord, Filter};
+use crate::store::sql::{Database as _, Statement, Value};
+use crate::store::{Backend, Counts, Kept, Key, Location, NewHook, Settings, Store, install};
+
+pub(super) const HOUR: Duration = Duration::from_secs(3_600);
+/// A sink with `ordered = true`, keyed by the body's field `key`.
+pub(super) const ORDERED: &str = "ordered";
+
+pub(super) struct Fixture {
+    store: Store,
+    settings: Settings,
+    _folder: Option<TempDir>,
+}
+
+impl Deref for Fixture {
+    type Target = dyn Backend;
+
+    fn deref(&self) -> &Self::Target {
+        self.store.backend()
+    }
+}
+
+impl Fixture {
+    pub(super) async fn sqlite() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        Self::open(Location::File(folder.path().join("hooks.db")), Some(folder)).await
+    }
+
+    pub(super) async fn postgres() -> Option<Self> {
+        let Ok(server) = std::env::var("POSTGRES_URL") else {
+            let message = "not run: POSTGRES_URL is not set";
+            assert_ne!(
+                std::env::var("REQUIRE_LIVE").as_deref(),
+                Ok("1"),
+                "{message}"
+            );
+            // The test harness does not capture this.
+            writeln!(std::io::stderr(), "{message}").unwrap();
+            return None;
+        };
+        let name = format!("contract_{}", hex::encode(new_id().as_bytes()));
+        let url = format!("{server}postgres");
+        let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls)
+            .await
+            .unwrap();
+        tokio::spawn(connection);
+        let create = format!("CREATE DATABASE {name}");
+        client.batch_execute(&create).await.unwrap();
+        let url = format!("{server}{name}");
+        install(&url, &[], &[]).await.unwrap();
+        Some(Self::open(url.parse().unwrap(), None).await)
+    }
+
+    async fn open(location: Location, folder: Option<TempDir>) -> Self {
+        let settings = Settings {
+            location,
+            ..Settings::default()
+        };
+        Self {
+            store: Store::open(&settings, &HostServices::new()).await.unwrap(),
+            settings,
+            _folder: folder,
+        }
+    }
+
+    /// Closes the store, and opens it with changed settings.
+    pub(super) async fn restart(&mut self, change: impl FnOnce(&mut Settings)) {
+        self.store.close().await.unwrap();
+        change(&mut self.settings);
+        let services = HostServices::new();
+        self.store = Store::open(&self.settings, &services).await.unwrap();
+    }
+
+    /// Changes stored data behind the store's back.
+    pub(super) async fn tamper(&self, sql: &'static str, values: Vec<Value>) {
+        let statement = Statement::new(sql, values);
+        match &self.store {
+            Store::Sqlite(db) => db.write(statement).await.unwrap(),
+            Store::Postgres(db) => db.write(statement).await.unwrap(),
+        };
+    }
+
+    /// Stores a hook that must be new.
+    pub(super) async fn add(&self, hook: NewHook) -> EnvelopeId {
+        let id = hook.envelope.id();
+        assert_eq!(self.insert(hook).await.unwrap(), Kept::New);
+        id
+    }
+
+    /// Stores a hook, and ends all its deliveries in this way.
+    pub(super) async fn add_ended(&self, hook: NewHook, end: End) -> EnvelopeId {
+        let count = hook.sinks.len();
+        let id = self.add(hook).await;
+        self.settle(self.claim(count).await, end).await;
+        id
+    }
+
+    /// Claims what is due, which must be exactly `count` deliveries.
+    pub(super) async fn claim(&self, count: usize) -> Vec<DueDelivery<Key>> {
+        let mut due = Vec::new();
+        eventually("the expected deliveries are due", async || {
+            let key = OrderingKey::json("key");
+            let mut claim =
+                Claim::new(&DispatchSettings::default()).with_strict_order(ORDERED, Some(key));
+            self.store.claim(&mut claim).await.unwrap();
+            let claimed = claim.take_due();
+            let is_complete = claimed.is_empty() && due.len() >= count;
+            due.extend(claimed);
+            is_complete
+        })
+        .await;
+        assert_eq!(due.len(), count);
+        due
+    }
+
+    /// Settles deliveries after one more attempt.
+    pub(super) async fn settle(&self, due: impl IntoIterator<Item = DueDelivery<Key>>, end: End) {
+        let ended = due.into_iter().map(|mut due| {
+            due.tries.attempts += 1;
+            due.tries.first_at.get_or_insert(1);
+            Ended::new(due, end.clone())
+        });
+        self.store.settle(&ended.collect::<Vec<_>>()).await.unwrap();
+    }
+
+    /// The hook's deliveries, ordered by sink.
+    pub(super) async fn deliveries(&self, id: EnvelopeId) -> Vec<DeliveryRecord> {
+        self.hook(id).await.unwrap().unwrap().deliveries
+    }
+
+    pub(super) async fn expect_counts(&self, pending: i64, scheduled: i64, dead: i64) {
+        let expected = Counts {
+            pending,
+            scheduled,
+            dead,
+        };
+        eventually(&format!("{expected:?}"), async || self.counts() == expected).await;
+    }
+
+    pub(super) async fn expect_deleted(&self, id: EnvelopeId) {
+        eventually("the hook is deleted", async || {
+            self.prune().await.unwrap();
+            self.hook(id).await.unwrap().is_none()
+        })
+        .await;
+    }
+}
+
+pub(super) async fn eventually(what: &str, mut is_true: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while !is_true().await {
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        sleep(Duration::from_millis(2)).await;
+    }
+}
+
+pub(super) fn new_id() -> EnvelopeId {
+    HostServices::new().new_envelope_id()
+}
+
+pub(super) fn hook_of(tenant: &str, source: &str, body: &str, sinks: &[&str]) -> NewHook {
+    let envelope = Envelope::new(new_id(), source, 1, body.to_owned()).with_tenant(tenant);
+    NewHook::new(envelope, sinks.iter().map(|sink| (*sink).into()).collect())
+}
+
+pub(super) fn hook() -> NewHook {
+    hook_of("acme", "github", "{}", &["main"])
+}
+
+pub(super) fn with_key(mut hook: NewHook, key: &str, ttl: Duration) -> NewHook {
+    hook.envelope = hook.envelope.with_dedupe_key(key);
+    hook.repeats_for = Some(ttl);
+    hook
+}
+
+pub(super) fn filter(fields: serde_json::Value) -> Filter {
+    serde_json::from_value(fields).unwrap()
+}
+
+pub(super) fn ids(due: &[DueDelivery<Key>]) -> Vec<EnvelopeId> {
+    due.iter().map(|due| due.envelope.id()).collect()
+}
+
+pub(super) fn delivered() -> End {
+    End::Delivered(Receipt::default())
+}
+
+pub(super) fn dead() -> End {
+    End::Dead(SinkError::permanent("Rejected", "by the queue"))
+}
+
+pub(super) fn transient() -> SinkError {
+    SinkError::transient(Outcome::NotStored, "Down", "the queue is down")
+}
+
+pub(super) fn retry(backoff: Duration) -> End {
+    End::Retry(backoff, transient())
+}

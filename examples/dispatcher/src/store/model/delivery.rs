@@ -1,0 +1,160 @@
+//! The states of a delivery, and the transitions that settle one.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch_api::SinkError;
+use dispatch_api::dispatch::{End, Ended, Tries};
+use dispatch_api::message::EnvelopeId;
+use serde::Serialize;
+
+use crate::store::figures::Failure;
+
+/// How many of a delivery's most recent failures are stored.
+pub(in crate::store) const MAX_FAILURES: i64 = 100;
+
+/// The due time of a delivery that is queued behind another of its ordering key: the end of the
+/// year 9999.
+pub(in crate::store) const BLOCKED: i64 = 253_402_300_799_999;
+
+/// The state of a delivery. The numbers are part of the stored format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum DeliveryState {
+    #[serde(rename = "waiting")]
+    Pending = 0,
+    Delivered = 1,
+    Dead = 2,
+    /// A dead letter that an operator discarded.
+    Discarded = 3,
+}
+
+impl DeliveryState {
+    /// The state with this name in the API.
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "waiting" => Some(Self::Pending),
+            "delivered" => Some(Self::Delivered),
+            "dead" => Some(Self::Dead),
+            "discarded" => Some(Self::Discarded),
+            _ => None,
+        }
+    }
+
+    pub(in crate::store) fn from_number(number: i64) -> Option<Self> {
+        let all = [Self::Pending, Self::Delivered, Self::Dead, Self::Discarded];
+        all.into_iter().find(|state| *state as i64 == number)
+    }
+}
+
+/// Writes the SQL literal. A partial index matches a literal, but not a parameter.
+impl fmt::Display for DeliveryState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        (*self as i64).fmt(f)
+    }
+}
+
+/// Identifies a claimed delivery, together with its sink.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Key {
+    /// The sequence number of its hook.
+    pub(crate) hook: i64,
+    /// The node that claimed it. It cannot settle a delivery that another node has claimed since.
+    pub(crate) node: i64,
+}
+
+/// How settlement changes the row of a claimed delivery.
+#[derive(Clone, Debug)]
+pub(in crate::store) struct Transition {
+    pub(in crate::store) key: Key,
+    pub(in crate::store) sink: Arc<str>,
+    /// Empty if the hook has no tenant.
+    pub(in crate::store) tenant: Arc<str>,
+    pub(in crate::store) replay: Option<String>,
+    pub(in crate::store) tries: Tries,
+    pub(in crate::store) took: Duration,
+    pub(in crate::store) state: DeliveryState,
+    /// The delay until a pending delivery is due. With zero it keeps its position.
+    pub(in crate::store) backoff: Duration,
+    /// The destination's id of the message.
+    pub(in crate::store) receipt: Option<String>,
+    pub(in crate::store) failure: Option<Failure>,
+    /// Deliveries to these sinks replace it. `state` applies only if the hook already has them all.
+    pub(in crate::store) moved_to: Vec<Arc<str>>,
+}
+
+impl Transition {
+    pub(in crate::store) fn new(ended: &Ended<Key>) -> Self {
+        let delivery = &ended.delivery;
+        let failure = |error| Some(Failure::new(delivery.envelope.id(), error));
+        let released = Self {
+            key: delivery.key,
+            sink: Arc::clone(&delivery.sink),
+            tenant: delivery.envelope.tenant_id().unwrap_or_default().into(),
+            replay: delivery.replay_id.clone(),
+            tries: delivery.tries,
+            took: ended.took,
+            state: DeliveryState::Pending,
+            backoff: Duration::ZERO,
+            receipt: None,
+            failure: None,
+            moved_to: Vec::new(),
+        };
+        match &ended.end {
+            End::NotTried => released,
+            End::Delivered(receipt) => Self {
+                state: DeliveryState::Delivered,
+                // PostgreSQL rejects NUL in text.
+                receipt: receipt.provider_id.as_ref().map(|id| id.replace('\0', "")),
+                ..released
+            },
+            End::Retry(backoff, error) => Self {
+                backoff: *backoff,
+                failure: failure(error),
+                ..released
+            },
+            End::Dead(error) => Self {
+                state: DeliveryState::Dead,
+                failure: failure(error),
+                ..released
+            },
+            End::Moved(sinks, error) => Self {
+                state: DeliveryState::Dead,
+                failure: failure(error),
+                moved_to: sinks.clone(),
+                ..released
+            },
+        }
+    }
+
+    /// Whether it only releases the claim, and leaves the row as it was.
+    pub(in crate::store) fn is_release(&self) -> bool {
+        self.state == DeliveryState::Pending && self.failure.is_none()
+    }
+}
+
+/// Dead-letters a delivery whose hook cannot be read, so that it delays no other, and logs that.
+pub(in crate::store) fn corrupt(
+    key: Key,
+    id: EnvelopeId,
+    (sink, tenant): (Arc<str>, Arc<str>),
+    tries: Tries,
+    replay: Option<String>,
+    cause: String,
+) -> Transition {
+    tracing::error!(row = key.hook, %sink, "corrupt hook dead-lettered: {cause}");
+    Transition {
+        key,
+        sink,
+        tenant,
+        replay,
+        tries,
+        took: Duration::ZERO,
+        state: DeliveryState::Dead,
+        backoff: Duration::ZERO,
+        receipt: None,
+        failure: Some(Failure::new(id, &SinkError::permanent("Damaged", cause))),
+        moved_to: Vec::new(),
+    }
+}

@@ -1,0 +1,103 @@
+//! Selections and pagination.
+
+use std::fmt;
+use std::sync::Arc;
+
+use dispatch_api::message::EnvelopeId;
+use serde::{Deserialize, Serialize};
+
+use super::delivery::DeliveryState;
+
+/// Selects deliveries. An absent field matches all. Replays store it as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Filter {
+    /// Of this source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) source_id: Option<String>,
+    /// Of the hook with this id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) id: Option<EnvelopeId>,
+    /// Of this tenant; `default` where hooks name none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) tenant: Option<String>,
+    /// At this sink.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) sink: Option<String>,
+    /// The code of the last failure.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) code: Option<String>,
+    /// The class of the last failure: one of [`ERROR_CLASSES`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error_class: Option<String>,
+    /// The earliest time in unix milliseconds: of dead-lettering for dead letters, otherwise of
+    /// acceptance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) since: Option<i64>,
+    /// The latest time, likewise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) until: Option<i64>,
+}
+
+/// The classes of errors that clients of the API know.
+pub(crate) const ERROR_CLASSES: [&str; 3] = ["permanent", "throttled", "transient"];
+
+impl Filter {
+    pub(crate) fn is_all(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Requests a page of hooks.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HookQuery {
+    /// Its `id` and `error_class` do not apply.
+    pub(crate) filter: Filter,
+    /// Only hooks with a delivery in this state.
+    pub(crate) state: Option<DeliveryState>,
+    /// [`Page::next`] of the previous page.
+    pub(crate) cursor: Option<i64>,
+    pub(crate) limit: usize,
+}
+
+/// Part of a list.
+#[derive(Clone, Debug)]
+pub(crate) struct Page<T, Cursor> {
+    pub(crate) entries: Vec<T>,
+    /// Where the list continues. A page may be short and still have a successor.
+    pub(crate) next: Option<Cursor>,
+}
+
+/// A position among dead letters, ordered by the time of dead-lettering.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DeadLetterCursor {
+    pub(crate) at: i64,
+    pub(crate) hook: i64,
+    pub(crate) sink: Arc<str>,
+}
+
+impl DeadLetterCursor {
+    /// The inverse of `to_string`.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.splitn(3, '.');
+        Some(Self {
+            at: parts.next()?.parse().ok()?,
+            hook: parts.next()?.parse().ok()?,
+            sink: parts.next()?.into(),
+        })
+    }
+}
+
+impl fmt::Display for DeadLetterCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.at, self.hook, self.sink)
+    }
+}
+
+/// A dead letter without its details, for bulk operations.
+#[derive(Clone, Debug)]
+pub(crate) struct DeadLetterRef {
+    pub(crate) cursor: DeadLetterCursor,
+    /// Empty if the hook has no tenant.
+    pub(crate) tenant: Arc<str>,
+}

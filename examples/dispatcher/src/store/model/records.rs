@@ -1,0 +1,151 @@
+//! What queries return. The admin API serializes these types, so their field names are public.
+
+use dispatch_api::message::EnvelopeId;
+use serde::Serialize;
+
+use super::delivery::DeliveryState;
+
+/// The fields of a hook that every list shows.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct HookSummary {
+    /// Absent if the row is corrupt.
+    pub(crate) id: Option<EnvelopeId>,
+    pub(crate) source_id: String,
+    pub(crate) tenant_id: Option<String>,
+    pub(crate) received_at: i64,
+    /// Of the body, in bytes.
+    pub(crate) size: i64,
+    pub(crate) content_type: Option<String>,
+}
+
+/// A hook with its deliveries.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct HookRecord {
+    #[serde(flatten)]
+    pub(crate) summary: HookSummary,
+    pub(crate) verification: Option<String>,
+    pub(crate) dedupe_key: Option<String>,
+    pub(crate) deliveries: Vec<DeliveryRecord>,
+    /// Absent in lists.
+    #[serde(flatten)]
+    pub(crate) request: Option<RequestRecord>,
+}
+
+/// The request that carried a hook. The fields are absent if the row is corrupt.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct RequestRecord {
+    pub(crate) method: Option<String>,
+    pub(crate) path: Option<String>,
+    /// Names and values.
+    pub(crate) headers: Option<Vec<[String; 2]>>,
+    pub(crate) traceparent: Option<String>,
+}
+
+/// The delivery of a hook to one sink.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct DeliveryRecord {
+    pub(crate) sink: String,
+    pub(crate) state: DeliveryState,
+    pub(crate) attempts: i64,
+    /// Absent unless it is pending and not blocked.
+    pub(crate) due_at: Option<i64>,
+    pub(crate) ended_at: Option<i64>,
+    pub(crate) took_ms: Option<i64>,
+    pub(crate) provider_id: Option<String>,
+    /// Of the last failure.
+    pub(crate) code: Option<String>,
+    pub(crate) replay_id: Option<String>,
+    /// The hook at the head of its ordering key, if it is queued behind one.
+    pub(crate) blocked_by: Option<EnvelopeId>,
+    /// Oldest first. Absent in lists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) failures: Option<Vec<FailureRecord>>,
+}
+
+/// A failed attempt.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct FailureRecord {
+    pub(crate) sink: String,
+    pub(crate) at: i64,
+    /// Zero if the delivery was dead-lettered without an attempt.
+    pub(crate) attempt: i64,
+    pub(crate) took_ms: i64,
+    pub(crate) class: String,
+    pub(crate) outcome: String,
+    pub(crate) code: String,
+    pub(crate) reason: String,
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct DeadLetter {
+    #[serde(flatten)]
+    pub(crate) hook: HookSummary,
+    /// The sequence number of the hook.
+    pub(crate) seq: i64,
+    pub(crate) dead_lettered_at: i64,
+    pub(crate) sink_name: String,
+    pub(crate) class: Option<String>,
+    pub(crate) error_class: String,
+    pub(crate) code: Option<String>,
+    pub(crate) reason: String,
+    pub(crate) attempts: i64,
+    /// An attempt had an unknown outcome.
+    pub(crate) maybe_stored: bool,
+}
+
+/// The dead letters with one sink and error code.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct DeadLetterGroup {
+    pub(crate) sink: String,
+    pub(crate) code: String,
+    pub(crate) class: String,
+    pub(crate) error_class: String,
+    /// Of the most recently accepted one.
+    pub(crate) reason: String,
+    pub(crate) count: i64,
+    /// How many had an attempt with an unknown outcome.
+    pub(crate) maybe_stored: i64,
+    pub(crate) first_at: i64,
+    pub(crate) last_at: i64,
+}
+
+/// An ordering key whose first pending hook has failed.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct BlockedKey {
+    pub(crate) sink: String,
+    pub(crate) tenant_id: Option<String>,
+    pub(crate) source_id: String,
+    pub(crate) key: String,
+    /// The hook that blocks the key. The next five fields describe its delivery.
+    pub(crate) hook: EnvelopeId,
+    pub(crate) attempts: i64,
+    pub(crate) code: Option<String>,
+    pub(crate) reason: String,
+    /// The time of its first attempt.
+    pub(crate) since: Option<i64>,
+    pub(crate) next_try_at: i64,
+    /// How many deliveries are queued behind it, up to 10,000.
+    pub(crate) waiting: i64,
+}
+
+/// The pending deliveries of a source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Backlog {
+    /// Counted up to 1,000.
+    pub(crate) pending: i64,
+    /// How many of its hooks this process has in flight.
+    pub(crate) in_flight: i64,
+}
+
+/// The result of dead-lettering pending deliveries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
+pub(crate) struct DeadLettered {
+    pub(crate) dead_lettered: usize,
+    /// Matches that were left unchanged because a dispatcher had claimed them.
+    pub(crate) in_flight: usize,
+    /// The limit of one call was reached, so more may match.
+    pub(crate) more: bool,
+    /// Hooks accepted after this time were not considered. A repeated call passes it on, so that it
+    /// does not affect hooks that arrived in between.
+    pub(crate) until: i64,
+}

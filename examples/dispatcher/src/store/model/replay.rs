@@ -1,0 +1,97 @@
+//! Replays: durable jobs that requeue dead letters at a set rate.
+
+use dispatch_api::message::EnvelopeId;
+use serde::{Deserialize, Serialize};
+
+use super::query::Filter;
+
+/// A replay. The admin API serializes it.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Replay {
+    /// Messages carry it.
+    pub(crate) id: String,
+    /// Always `dlq`.
+    pub(crate) kind: &'static str,
+    pub(crate) state: ReplayState,
+    pub(crate) filter: Filter,
+    /// Dead letters requeued per second.
+    pub(crate) rate: i64,
+    /// It skips a tenant whose deliveries to the sink lag by more than this.
+    pub(crate) max_lag_ms: i64,
+    /// Later dead letters are not part of it.
+    pub(crate) created_at: i64,
+    /// When its state, rate or lag limit last changed.
+    pub(crate) updated_at: i64,
+    pub(crate) finished_at: Option<i64>,
+    /// How many dead letters matched at its creation, up to a million.
+    pub(crate) total: i64,
+    /// How many it requeued.
+    pub(crate) moved: i64,
+    /// `moved` and `skipped` together.
+    pub(crate) scanned: i64,
+    /// How many were requeued or discarded by something else.
+    pub(crate) skipped: i64,
+    pub(crate) delivered: i64,
+    /// How many were dead-lettered again.
+    pub(crate) dead: i64,
+    /// Why it paused itself.
+    pub(crate) error: Option<String>,
+    #[serde(skip)]
+    pub(crate) delivered_since_resume: i64,
+    #[serde(skip)]
+    pub(crate) dead_since_resume: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ReplayState {
+    Running,
+    /// By an operator, or by itself.
+    Paused,
+    /// All its dead letters were requeued.
+    Done,
+    Cancelled,
+}
+
+impl ReplayState {
+    pub(in crate::store) fn as_str(self) -> &'static str {
+        match self {
+            Self::Running => "running",
+            Self::Paused => "paused",
+            Self::Done => "done",
+            Self::Cancelled => "cancelled",
+        }
+    }
+
+    /// Whether the state is final.
+    pub(crate) fn is_finished(self) -> bool {
+        matches!(self, Self::Done | Self::Cancelled)
+    }
+}
+
+/// A replay to start. [`Replay`] describes the fields.
+#[derive(Clone, Debug)]
+pub(crate) struct NewReplay {
+    pub(crate) id: EnvelopeId,
+    pub(crate) filter: Filter,
+    pub(crate) rate: i64,
+    pub(crate) max_lag_ms: i64,
+}
+
+/// The result of starting a replay.
+#[derive(Clone, Debug)]
+pub(crate) enum ReplayStart {
+    Created(Replay),
+    /// An unfinished replay has the same filter.
+    Exists(Replay),
+    /// The limit of unfinished replays is reached.
+    TooMany,
+}
+
+/// An operator's change to a replay. Absent fields stay as they are.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ReplayChange {
+    pub(crate) state: Option<ReplayState>,
+    pub(crate) rate: Option<i64>,
+    pub(crate) max_lag_ms: Option<i64>,
+}

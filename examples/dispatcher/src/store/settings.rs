@@ -1,0 +1,27 @@
+//! Settings of a store.
+
+use std::time::Duration;
+
+use super::location::Location;
+
+/// Where hooks are kept, and for how long.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The database. Default: in memory.
+    pub location: Location,
+    /// How long a delivered hook stays, from its acceptance on. Default 3 days.
+    pub keep: Duration,
+    /// With more in the database, delivered hooks go sooner. Default 10 GiB.
+    pub keep_bytes: u64,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            location: Location::default(),
+            keep: Duration::from_secs(3 * 24 * 60 * 60),
+            keep_bytes: 10 << 30,
+        }
+    }
+}

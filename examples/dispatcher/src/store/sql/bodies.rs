@@ -1,0 +1,49 @@
+//! The index of claim-check bodies. `claims.gone_at` is the time at which a body expires.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dispatch_api::Envelope;
+
+use super::row::first;
+use super::{Database, Statement, values};
+use crate::store::backend::Bodies;
+use crate::store::model::Result;
+
+const DELETE_BATCH: i64 = 1_000;
+
+#[async_trait]
+impl<D: Database> Bodies for D {
+    async fn add_body(&self, path: &str, envelope: &Envelope) -> Result<bool> {
+        // Writes nothing for a known body.
+        let sql = "INSERT INTO claims(path, hook, sha256) VALUES($1, $2, $3)
+                   ON CONFLICT(path) DO UPDATE SET gone_at = NULL WHERE claims.gone_at IS NOT NULL
+                   RETURNING path";
+        let values = values![path, envelope.id(), envelope.sha256()];
+        Ok(self.write(Statement::new(sql, values)).await?.is_empty())
+    }
+
+    async fn digest_of_body(&self, path: &str) -> Result<Option<String>> {
+        let sql = "SELECT sha256 FROM claims WHERE path = $1";
+        let rows = self.read(Statement::new(sql, values![path])).await?;
+        first(&rows, "sha256")
+    }
+
+    async fn bodies_to_delete(&self, grace: Duration) -> Result<Vec<String>> {
+        let sql = "UPDATE claims SET gone_at = $1
+                   WHERE path IN (SELECT path FROM claims WHERE gone_at <= $2 ORDER BY gone_at LIMIT $3)
+                       AND gone_at <= $2
+                   RETURNING path";
+        let now = self.now();
+        let before = now.saturating_sub(i64::try_from(grace.as_millis()).unwrap_or(i64::MAX));
+        let statement = Statement::new(sql, values![now, before, DELETE_BATCH]);
+        let rows = self.write(statement).await?;
+        rows.iter().map(|row| row.get("path")).collect()
+    }
+
+    async fn forget_body(&self, path: &str) -> Result<()> {
+        let sql = "DELETE FROM claims WHERE path = $1";
+        self.write(Statement::new(sql, values![path])).await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,156 @@
+//! Lists, counts and discards dead letters.
+
+use async_trait::async_trait;
+
+use super::filter::{ERROR_CLASS, matches};
+use super::hooks::{HOOK_COLUMNS, decode_hook};
+use super::{
+    BULK_BATCH, Database, LAST_REASON, MAX_BULK, Row, Statement, Update, count, list, values,
+};
+use crate::store::backend::DeadLetters;
+use crate::store::model::DeliveryState::{Dead, Discarded};
+use crate::store::model::{
+    DeadLetter, DeadLetterCursor, DeadLetterGroup, DeadLetterRef, Filter, Page, Result,
+};
+
+const MAX_GROUPS: usize = 1_000;
+
+#[async_trait]
+impl<D: Database> DeadLetters for D {
+    async fn list_dead_letters(
+        &self,
+        filter: &Filter,
+        before: Option<DeadLetterCursor>,
+        limit: usize,
+    ) -> Result<Page<DeadLetter, DeadLetterCursor>> {
+        let before = before.unwrap_or_else(|| DeadLetterCursor {
+            at: i64::MAX,
+            ..DeadLetterCursor::default()
+        });
+        // The index is searched by one bound on `due`.
+        let mut filter = filter.clone();
+        filter.until = Some(filter.until.unwrap_or(i64::MAX).min(before.at));
+        let mut values = values![before.at, before.hook, &*before.sink, limit as i64];
+        let matches = matches(&filter, Dead, &mut values);
+        let sql = format!(
+            "SELECT {HOOK_COLUMNS}, d.due, d.hook, d.sink, d.class, d.code, d.attempts, d.maybe_stored,
+                 coalesce({ERROR_CLASS}, 'permanent') AS error_class, {LAST_REASON} AS reason
+             FROM (
+                 SELECT * FROM deliveries d
+                 WHERE (d.due, d.hook, d.sink) < ($1, $2, $3) AND {matches}
+                 ORDER BY d.due DESC, d.hook DESC, d.sink DESC LIMIT $4) d
+             JOIN hooks h ON h.seq = d.hook
+             ORDER BY d.due DESC, d.hook DESC, d.sink DESC"
+        );
+        let rows = self.read(Statement::new(sql, values)).await?;
+        let last = rows.last().filter(|_| rows.len() == limit);
+        Ok(Page {
+            entries: rows.iter().map(decode_letter).collect::<Result<_>>()?,
+            next: last.map(decode_cursor).transpose()?,
+        })
+    }
+
+    async fn scan_dead_letters(
+        &self,
+        filter: &Filter,
+        after: Option<DeadLetterCursor>,
+        limit: usize,
+    ) -> Result<Vec<DeadLetterRef>> {
+        let after = after.unwrap_or_default();
+        // The index is searched by one bound on `due`.
+        let mut filter = filter.clone();
+        filter.since = filter.since.max(Some(after.at));
+        let mut values = values![after.at, after.hook, &*after.sink, limit as i64];
+        let matches = matches(&filter, Dead, &mut values);
+        let sql = format!(
+            "SELECT d.due, d.hook, d.sink, d.tenant FROM deliveries d
+             WHERE (d.due, d.hook, d.sink) > ($1, $2, $3) AND {matches}
+             ORDER BY d.due, d.hook, d.sink LIMIT $4"
+        );
+        let rows = self.read(Statement::new(sql, values)).await?;
+        let letters = rows.iter().map(|row| {
+            Ok(DeadLetterRef {
+                cursor: decode_cursor(row)?,
+                tenant: row.get("tenant")?,
+            })
+        });
+        letters.collect()
+    }
+
+    async fn count_dead_letters(&self, filter: &Filter, limit: usize) -> Result<i64> {
+        let mut values = Vec::new();
+        let from = format!("deliveries d WHERE {}", matches(filter, Dead, &mut values));
+        count(self, &from, values, limit).await
+    }
+
+    async fn dead_letter_groups(&self, filter: &Filter) -> Result<Vec<DeadLetterGroup>> {
+        let mut values = Vec::new();
+        let matches = matches(filter, Dead, &mut values);
+        let sql = format!(
+            "SELECT d.*, {ERROR_CLASS} AS error_class, {LAST_REASON} AS reason
+             FROM (
+                 SELECT d.sink, coalesce(d.code, '') AS code, coalesce(max(d.class), 'permanent') AS class,
+                     max(d.hook) AS hook, count(*) AS count, CAST(sum(d.maybe_stored) AS bigint) AS maybe_stored,
+                     min(d.due) AS first_at, max(d.due) AS last_at
+                 FROM deliveries d WHERE {matches}
+                 GROUP BY d.sink, coalesce(d.code, '')) d
+             ORDER BY d.last_at DESC LIMIT {MAX_GROUPS}"
+        );
+        let rows = self.read(Statement::new(sql, values)).await?;
+        rows.iter().map(decode_group).collect()
+    }
+
+    async fn discard(&self, filter: &Filter) -> Result<usize> {
+        let mut letters = self.scan_dead_letters(filter, None, MAX_BULK).await?;
+        letters.sort_by(|a, b| a.cursor.sink.cmp(&b.cursor.sink));
+        let mut discarded = 0;
+        for of_sink in letters.chunk_by(|a, b| a.cursor.sink == b.cursor.sink) {
+            for batch in of_sink.chunks(BULK_BATCH) {
+                let hooks = list(batch.iter().map(|letter| letter.cursor.hook));
+                let condition = format!("sink = $1 AND hook IN ({hooks})");
+                let values = values![&*batch[0].cursor.sink];
+                // `due` keeps the time of dead-lettering.
+                let update = Update::new(Dead, Discarded, "due = due", &condition, values);
+                discarded += self.update(update).await?;
+            }
+        }
+        Ok(discarded)
+    }
+}
+
+fn decode_cursor(row: &Row) -> Result<DeadLetterCursor> {
+    Ok(DeadLetterCursor {
+        at: row.get("due")?,
+        hook: row.get("hook")?,
+        sink: row.get("sink")?,
+    })
+}
+
+fn decode_letter(row: &Row) -> Result<DeadLetter> {
+    Ok(DeadLetter {
+        hook: decode_hook(row)?.summary,
+        seq: row.get("seq")?,
+        dead_lettered_at: row.get("due")?,
+        sink_name: row.get("sink")?,
+        class: row.get("class")?,
+        error_class: row.get("error_class")?,
+        code: row.get("code")?,
+        reason: row.get("reason")?,
+        attempts: row.get("attempts")?,
+        maybe_stored: row.get::<i64>("maybe_stored")? != 0,
+    })
+}
+
+fn decode_group(row: &Row) -> Result<DeadLetterGroup> {
+    Ok(DeadLetterGroup {
+        sink: row.get("sink")?,
+        code: row.get("code")?,
+        class: row.get("class")?,
+        error_class: row.get("error_class")?,
+        reason: row.get("reason")?,
+        count: row.get("count")?,
+        maybe_stored: row.get("maybe_stored")?,
+        first_at: row.get("first_at")?,
+        last_at: row.get("last_at")?,
+    })
+}

@@ -1,0 +1,51 @@
+//! Translates filters into `WHERE` clauses.
+
+use super::Value;
+use crate::store::model::{DeliveryState, Filter};
+
+/// The API's error class of the delivery `d`; null if it never failed.
+pub(super) const ERROR_CLASS: &str = "CASE
+    WHEN d.class = 'retry_after' THEN 'throttled'
+    WHEN d.class = 'transient' THEN 'transient'
+    WHEN d.class IS NOT NULL THEN 'permanent' END";
+
+/// Returns ` AND condition` with `?` bound to the value, or nothing if the value is absent.
+pub(super) fn and(
+    values: &mut Vec<Value>,
+    condition: &str,
+    value: Option<impl Into<Value>>,
+) -> String {
+    let Some(value) = value else {
+        return String::new();
+    };
+    values.push(value.into());
+    let parameter = format!("${}", values.len());
+    format!(" AND {}", condition.replace('?', &parameter))
+}
+
+/// The condition that the delivery `d` is in this state and matches. Appends its parameters.
+pub(super) fn matches(filter: &Filter, state: DeliveryState, values: &mut Vec<Value>) -> String {
+    let time = match state {
+        DeliveryState::Pending => "(SELECT kept_at FROM hooks WHERE seq = d.hook)",
+        _ => "d.due",
+    };
+    let tenant = match filter.tenant.as_deref() {
+        Some("default") => "d.tenant IN ('', ?)",
+        _ => "d.tenant = nullif(?, '')",
+    };
+    let source = "(SELECT source FROM hooks WHERE seq = d.hook) = ?";
+    let id = "d.hook IN (SELECT seq FROM hooks WHERE id = ?)";
+    let class = format!("{ERROR_CLASS} = ?");
+    [
+        format!("d.state = {state}"),
+        and(values, "d.sink = ?", filter.sink.as_deref()),
+        and(values, tenant, filter.tenant.as_deref()),
+        and(values, "d.code = ?", filter.code.as_deref()),
+        and(values, &class, filter.error_class.as_deref()),
+        and(values, id, filter.id),
+        and(values, source, filter.source_id.as_deref()),
+        and(values, &format!("{time} >= ?"), filter.since),
+        and(values, &format!("{time} <= ?"), filter.until),
+    ]
+    .concat()
+}

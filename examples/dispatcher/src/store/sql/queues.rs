@@ -1,0 +1,239 @@
+//! Inspects and controls pending deliveries.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use super::filter::matches;
+use super::row::first;
+use super::{
+    BULK_BATCH, Database, LAST_REASON, MAX_BULK, Row, Statement, Update, count, list, values,
+};
+use crate::store::backend::Queues;
+use crate::store::figures::Overview;
+use crate::store::model::DeliveryState::{Dead, Pending};
+use crate::store::model::{BLOCKED, Backlog, BlockedKey, DeadLettered, Filter, Result};
+
+/// The limit of counts that only inform a decision.
+const MAX_COUNTED: usize = 1_000;
+
+/// The failed deliveries `d` that head their ordering key `k`.
+const FAILED_HEADS: &str = "key_queue k CROSS JOIN deliveries d
+    WHERE k.is_head = 1 AND d.hook = k.hook AND d.sink = k.sink AND d.attempts > 0";
+
+/// The error code of a delivery that an operator dead-lettered.
+const BY_OPERATOR: &str = "DeadLetteredByOperator";
+
+#[async_trait]
+impl<D: Database> Queues for D {
+    async fn overview(&self) -> Result<Overview> {
+        let now = self.now();
+        let mut overview = self.lanes(move |lanes| lanes.overview(now)).await?;
+        for sink in &mut overview.sinks {
+            if sink.counts.scheduled == 0 {
+                continue;
+            }
+            if let Some(oldest) = self.read(oldest_failing(&sink.name)).await?.first() {
+                let failing_for = now - oldest.get::<i64>("first_at")?;
+                let due = sink.oldest_due.as_ref();
+                if due.is_none_or(|(age, _)| *age < failing_for) {
+                    sink.oldest_due = Some((failing_for, oldest.get("tenant")?));
+                }
+            }
+            let blocked = format!("{FAILED_HEADS} AND k.sink = $1");
+            sink.blocked_keys = count(self, &blocked, values![&*sink.name], MAX_COUNTED).await?;
+        }
+        Ok(overview)
+    }
+
+    async fn lag(&self, sink: &Arc<str>, tenant: &Arc<str>) -> Result<Option<i64>> {
+        let (sink, tenant, now) = (Arc::clone(sink), Arc::clone(tenant), self.now());
+        self.lanes(move |lanes| lanes.lag(&sink, &tenant, now))
+            .await
+    }
+
+    async fn backlog_of(&self, source: &str) -> Result<Backlog> {
+        let claimed = self.lanes(|lanes| list(lanes.claimed.keys().map(|(hook, _)| *hook)));
+        let in_flight = format!("hooks WHERE source = $1 AND seq IN ({})", claimed.await?);
+        let pending = format!(
+            "deliveries d WHERE d.state = {Pending} AND (SELECT source FROM hooks WHERE seq = d.hook) = $1"
+        );
+        Ok(Backlog {
+            in_flight: count(self, &in_flight, values![source], MAX_COUNTED).await?,
+            pending: count(self, &pending, values![source], MAX_COUNTED).await?,
+        })
+    }
+
+    async fn set_paused(&self, sink: &str, is_paused: bool) -> Result<()> {
+        let now = self.now();
+        if is_paused {
+            let sql = "INSERT INTO pauses(sink, at) VALUES($1, $2)
+                       ON CONFLICT(sink) DO UPDATE SET at = excluded.at";
+            self.write(Statement::new(sql, values![sink, now])).await?;
+        } else {
+            let sql = "DELETE FROM pauses WHERE sink = $1";
+            self.write(Statement::new(sql, values![sink])).await?;
+            let in_backoff = format!(
+                "sink = $1 AND hook IN (
+                     SELECT hook FROM deliveries
+                     WHERE state = {Pending} AND attempts > 0 AND sink = $1 AND due > $2 AND due < {BLOCKED}
+                     LIMIT {MAX_BULK})"
+            );
+            let values = values![sink, now];
+            let update = Update::new(Pending, Pending, "due = $2", &in_backoff, values);
+            self.update(update).await?;
+        }
+        let (sink, paused_at) = (Arc::from(sink), is_paused.then_some(now));
+        self.lanes(move |lanes| lanes.pause(&sink, paused_at))
+            .await?;
+        self.notify_due();
+        Ok(())
+    }
+
+    async fn probe(&self, sink: &str) -> Result<Option<Arc<str>>> {
+        let name = sink.to_owned();
+        let lane = self.lanes(move |lanes| lanes.first(&name)).await?;
+        let Some((tenant, (due, hook))) = lane else {
+            return Ok(None);
+        };
+        let sql = format!(
+            "SELECT hook FROM deliveries
+             WHERE state = {Pending} AND sink = $1 AND tenant = $2 AND (due, hook) >= ($3, $4)
+             ORDER BY due, hook LIMIT 1"
+        );
+        let values = values![sink, &*tenant, due, hook];
+        let rows = self.read(Statement::new(sql, values)).await?;
+        let Some(hook) = first(&rows, "hook")? else {
+            return Ok(None);
+        };
+        make_due(self, hook, Some(sink)).await?;
+        let name = sink.to_owned();
+        self.lanes(move |lanes| lanes.probe(&name)).await?;
+        self.notify_due();
+        Ok(Some(tenant))
+    }
+
+    async fn blocked_keys(&self, filter: &Filter, limit: usize) -> Result<Vec<BlockedKey>> {
+        let mut values = values![limit as i64];
+        let matches = matches(filter, Pending, &mut values);
+        let sql = format!(
+            "SELECT d.*, h.id, h.source, h.tenant AS tenant_id, {LAST_REASON} AS reason, (
+                 SELECT count(*) FROM (
+                     SELECT 1 FROM key_queue q
+                     WHERE q.sink = d.sink AND q.tenant = d.tenant AND q.key = d.key AND q.is_head = 0
+                     LIMIT {MAX_BULK}) queued) AS waiting
+             FROM (
+                 SELECT k.key, d.hook, d.sink, d.tenant, d.attempts, d.code, d.first_at, d.due
+                 FROM {FAILED_HEADS} AND {matches}
+                 ORDER BY d.first_at, d.hook LIMIT $1) d
+             JOIN hooks h ON h.seq = d.hook
+             ORDER BY d.first_at, d.hook"
+        );
+        let rows = self.read(Statement::new(sql, values)).await?;
+        rows.iter().map(decode_blocked_key).collect()
+    }
+
+    async fn dead_letter(&self, filter: &Filter) -> Result<DeadLettered> {
+        let until = filter.until.unwrap_or(i64::MAX).min(self.now());
+        let mut values = Vec::new();
+        let matches = matches(filter, Pending, &mut values);
+        // Backwards, so that blocked deliveries go before their head, whose removal would release them.
+        let sql = format!(
+            "SELECT d.sink, d.hook FROM deliveries d WHERE {matches}
+             ORDER BY d.sink DESC, d.tenant DESC, d.due DESC, d.hook DESC LIMIT {MAX_BULK}"
+        );
+        let rows = self.read(Statement::new(sql, values)).await?;
+        let mut batches: Vec<Batch> = Vec::new();
+        for row in &rows {
+            let (sink, hook) = (row.get("sink")?, row.get("hook")?);
+            match batches.last_mut() {
+                Some(last) if last.sink == sink && last.hooks.len() < BULK_BATCH => {
+                    last.hooks.push(hook);
+                }
+                _ => batches.push(Batch {
+                    sink,
+                    hooks: vec![hook],
+                }),
+            }
+        }
+        let mut dead_lettered = 0;
+        for batch in batches {
+            dead_lettered += self.update(batch.dead_letter(self.now())).await?;
+        }
+        Ok(DeadLettered {
+            dead_lettered,
+            in_flight: rows.len().saturating_sub(dead_lettered),
+            more: rows.len() == MAX_BULK,
+            until,
+        })
+    }
+}
+
+/// Pending deliveries that one transaction changes.
+struct Batch {
+    sink: Arc<str>,
+    hooks: Vec<i64>,
+}
+
+impl Batch {
+    fn dead_letter(self, now: i64) -> Update {
+        let selected = format!("sink = $2 AND hook IN ({})", list(self.hooks));
+        let changed = format!("state = {Dead} AND due = $1 AND code = $3 AND {selected}");
+        let record_reason = format!(
+            "INSERT INTO failures(hook, sink, at, attempt, took, class, outcome, code, reason)
+             SELECT hook, sink, due, 0, 0, class, 'not_stored', code, 'dead-lettered by an operator'
+             FROM deliveries WHERE {changed}
+             ON CONFLICT DO NOTHING"
+        );
+        let count_in_replays = format!(
+            "UPDATE replays SET dead = dead + changed.count
+             FROM (SELECT replay, count(*) AS count FROM deliveries WHERE {changed} GROUP BY replay) changed
+             WHERE id = changed.replay"
+        );
+        let values = values![now, &*self.sink, BY_OPERATOR];
+        let assignments = "due = $1, class = 'permanent', code = $3";
+        Update {
+            skip_claimed: Some(self.sink),
+            then: vec![
+                Statement::new(record_reason, values.clone()),
+                Statement::new(count_in_replays, values.clone()),
+            ],
+            ..Update::new(Pending, Dead, assignments, &selected, values)
+        }
+    }
+}
+
+/// Selects `first_at` and `tenant` of the sink's pending delivery that has been failing longest.
+pub(in crate::store) fn oldest_failing(sink: &str) -> Statement {
+    let sql = format!(
+        "SELECT first_at, tenant FROM deliveries
+         WHERE state = {Pending} AND attempts > 0 AND sink = $1 AND first_at > 0
+         ORDER BY first_at LIMIT 1"
+    );
+    Statement::new(sql, values![sink])
+}
+
+/// Ends the backoff of a hook's pending deliveries. Returns how many are pending.
+pub(super) async fn make_due(db: &impl Database, hook: i64, sink: Option<&str>) -> Result<usize> {
+    let due = format!("due = CASE WHEN due < $1 OR due = {BLOCKED} THEN due ELSE $1 END");
+    let condition = "hook = $2 AND sink = coalesce($3, sink)";
+    let values = values![db.now(), hook, sink];
+    let update = Update::new(Pending, Pending, &due, condition, values);
+    db.update(update).await
+}
+
+fn decode_blocked_key(row: &Row) -> Result<BlockedKey> {
+    Ok(BlockedKey {
+        sink: row.get("sink")?,
+        tenant_id: row.get("tenant_id")?,
+        source_id: row.get("source")?,
+        key: row.get("key")?,
+        hook: row.get("id")?,
+        attempts: row.get("attempts")?,
+        code: row.get("code")?,
+        reason: row.get("reason")?,
+        since: row.get("first_at")?,
+        next_try_at: row.get("due")?,
+        waiting: row.get("waiting")?,
+    })
+}

@@ -1,0 +1,144 @@
+//! The stored state of replays.
+
+use async_trait::async_trait;
+
+use super::{Database, Row, Statement, Update, Value, list, values};
+use crate::store::backend::{DeadLetters as _, Replays};
+use crate::store::model::DeliveryState::{Dead, Pending};
+use crate::store::model::{
+    Filter, NewReplay, Replay, ReplayChange, ReplayStart, ReplayState, Result,
+};
+
+const MAX_UNFINISHED: i64 = 16;
+/// Older finished replays are deleted.
+const MAX_FINISHED: i64 = 100;
+/// The limit of [`Replay::total`].
+const MAX_COUNTED: usize = 1_000_000;
+
+#[async_trait]
+impl<D: Database> Replays for D {
+    async fn list_replays(&self, state: Option<ReplayState>) -> Result<Vec<Replay>> {
+        let values = values![state.map(ReplayState::as_str)];
+        let mut replays = select(self, "state = coalesce($1, state)", values).await?;
+        // An unreadable one is decoded as cancelled.
+        replays.retain(|replay| state.is_none_or(|state| replay.state == state));
+        Ok(replays)
+    }
+
+    async fn replay(&self, id: &str) -> Result<Option<Replay>> {
+        Ok(select(self, "id = $1", values![id]).await?.pop())
+    }
+
+    async fn start_replay(&self, new: &NewReplay) -> Result<ReplayStart> {
+        let total = self.count_dead_letters(&new.filter, MAX_COUNTED).await?;
+        let filter = serde_json::to_string(&new.filter).expect("text and numbers are JSON");
+        let insert = format!(
+            "INSERT INTO replays(id, state, filter, rate, max_lag_ms, created_at, updated_at, total)
+             SELECT $1, 'running', $2, $3, $4, $5, $5, $6
+             WHERE NOT EXISTS(SELECT 1 FROM replays WHERE finished_at IS NULL AND filter = $2)
+                 AND (SELECT count(*) FROM replays WHERE finished_at IS NULL) < {MAX_UNFINISHED}
+             ON CONFLICT DO NOTHING
+             RETURNING *"
+        );
+        let id = new.id.to_string();
+        let values = values![id, &*filter, new.rate, new.max_lag_ms, self.now(), total];
+        let created = self.write(Statement::new(insert, values)).await?;
+        let Some(created) = created.first() else {
+            let same = select(self, "finished_at IS NULL AND filter = $1", values![filter]);
+            let same = same.await?.pop();
+            return Ok(same.map_or(ReplayStart::TooMany, ReplayStart::Exists));
+        };
+        let trim = "DELETE FROM replays WHERE finished_at <= (
+                        SELECT finished_at FROM replays WHERE finished_at IS NOT NULL
+                        ORDER BY finished_at DESC LIMIT 1 OFFSET $1)";
+        let trim = Statement::new(trim, values![MAX_FINISHED]);
+        self.write(trim).await?;
+        decode(created).map(ReplayStart::Created)
+    }
+
+    async fn update_replay(&self, id: &str, change: ReplayChange) -> Result<Option<Replay>> {
+        let sql = "UPDATE replays SET
+                       state = coalesce($2, state),
+                       rate = coalesce($3, rate),
+                       max_lag_ms = coalesce($4, max_lag_ms),
+                       updated_at = $5,
+                       finished_at = CASE $2 WHEN 'cancelled' THEN CAST($5 AS bigint) END,
+                       error = CASE $2 WHEN 'running' THEN NULL ELSE error END,
+                       delivered_before = CASE $2 WHEN 'running' THEN delivered ELSE delivered_before END,
+                       dead_before = CASE $2 WHEN 'running' THEN dead ELSE dead_before END
+                   WHERE id = $1 AND finished_at IS NULL";
+        let state = change.state.map(ReplayState::as_str);
+        let values = values![id, state, change.rate, change.max_lag_ms, self.now()];
+        self.write(Statement::new(sql, values)).await?;
+        self.replay(id).await
+    }
+
+    async fn stop_replay(&self, id: &str, state: ReplayState, error: Option<&str>) -> Result<()> {
+        let sql = "UPDATE replays SET state = $2, error = $3, updated_at = $4, finished_at = $5
+                   WHERE id = $1 AND state = 'running'";
+        let now = self.now();
+        let finished_at = state.is_finished().then_some(now);
+        let values = values![id, state.as_str(), error, now, finished_at];
+        self.write(Statement::new(sql, values)).await?;
+        Ok(())
+    }
+
+    async fn requeue(&self, replay: &str, sink: &str, hooks: &[i64]) -> Result<usize> {
+        let selected = format!("sink = $3 AND hook IN ({})", list(hooks.iter().copied()));
+        let condition = format!(
+            "{selected} AND EXISTS(SELECT 1 FROM replays WHERE id = $2 AND state = 'running')"
+        );
+        let progress = format!(
+            "UPDATE replays SET moved = moved + (
+                 SELECT count(*) FROM deliveries
+                 WHERE state = {Pending} AND due = $1 AND replay = $2 AND {selected})
+             WHERE id = $2"
+        );
+        let values = values![self.now(), replay, sink];
+        let mut update = Update::requeue(Dead, &condition, values.clone());
+        update.then.push(Statement::new(progress, values));
+        self.update(update).await
+    }
+}
+
+async fn select(db: &impl Database, condition: &str, values: Vec<Value>) -> Result<Vec<Replay>> {
+    let sql = format!("SELECT * FROM replays WHERE {condition} ORDER BY created_at DESC, id DESC");
+    let rows = db.read(Statement::new(sql, values)).await?;
+    rows.iter().map(decode).collect()
+}
+
+fn decode(row: &Row) -> Result<Replay> {
+    let state = serde_json::from_value(row.get::<String>("state")?.into()).ok();
+    let filter = serde_json::from_str(&row.get::<String>("filter")?).ok();
+    // A filter that this version does not understand must not become a replay of everything.
+    let unreadable = (ReplayState::Cancelled, Filter::default());
+    let (state, filter) = state.zip(filter).unwrap_or(unreadable);
+    let total: i64 = row.get("total")?;
+    let moved: i64 = row.get("moved")?;
+    let delivered: i64 = row.get("delivered")?;
+    let dead: i64 = row.get("dead")?;
+    let skipped = match state {
+        ReplayState::Done => (total - moved).max(0),
+        _ => 0,
+    };
+    Ok(Replay {
+        id: row.get("id")?,
+        kind: "dlq",
+        state,
+        filter,
+        rate: row.get("rate")?,
+        max_lag_ms: row.get("max_lag_ms")?,
+        created_at: row.get("created_at")?,
+        updated_at: row.get("updated_at")?,
+        finished_at: row.get("finished_at")?,
+        total,
+        moved,
+        scanned: moved + skipped,
+        skipped,
+        delivered,
+        dead,
+        error: row.get("error")?,
+        delivered_since_resume: delivered - row.get::<i64>("delivered_before")?,
+        dead_since_resume: dead - row.get::<i64>("dead_before")?,
+    })
+}

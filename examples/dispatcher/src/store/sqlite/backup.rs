@@ -1,0 +1,157 @@
+//! Backs up a store that may be in use, and restores one that is not.
+//!
+//! Both write a temporary file, verify and sync it, and rename it last, so that an interrupted run
+//! leaves nothing that looks complete.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, fchown};
+use std::path::{Path, PathBuf};
+
+use tempfile::NamedTempFile;
+
+use super::open::{self, FileError};
+use super::path::{resolve, sibling};
+use crate::store::model::DeliveryState::{Dead, Pending};
+
+/// A failure, and the file that it concerns.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {cause}", path.display())]
+pub(crate) struct BackupError {
+    path: PathBuf,
+    cause: FileError,
+}
+
+fn at<E: Into<FileError>>(path: &Path) -> impl FnOnce(E) -> BackupError {
+    move |cause| BackupError {
+        path: path.to_owned(),
+        cause: cause.into(),
+    }
+}
+
+/// What a backup holds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Contents {
+    pub(crate) hooks: i64,
+    pub(crate) pending: i64,
+    pub(crate) dead: i64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Restored {
+    pub(crate) contents: Contents,
+    /// Where the previous store is now, if there was one.
+    pub(crate) previous: Option<PathBuf>,
+}
+
+/// Writes a consistent snapshot of `store` to the new file `output`. Writers are not blocked.
+pub(crate) fn create(store: &Path, output: &Path) -> Result<Contents, BackupError> {
+    let target = resolve(output).map_err(at(output))?;
+    // SQLite would apply a leftover log to the backup.
+    for path in [target.clone(), sibling(&target, "-wal")] {
+        if path.exists() {
+            return Err(at(&path)(FileError::Exists));
+        }
+    }
+    let snapshot = Snapshot::take(store, &target)?;
+    snapshot.publish(&target).map_err(at(output))
+}
+
+/// Replaces `store` with the contents of `backup`. The previous store is renamed, not deleted.
+pub(crate) fn restore(backup: &Path, store: &Path, now_ms: u64) -> Result<Restored, BackupError> {
+    let target = resolve(store).map_err(at(store))?;
+    let lock = open::lock(&target).map_err(at(store))?;
+    adopt_owner(&lock, &target).map_err(at(store))?;
+    let snapshot = Snapshot::take(backup, &target)?;
+    adopt_owner(snapshot.file.as_file(), &target).map_err(at(store))?;
+    let previous = sibling(&target, &format!(".replaced-{now_ms}"));
+    // The log must go too: SQLite would apply it to the restored file, and corrupt that.
+    for suffix in ["-shm", "-wal", ""] {
+        let file = sibling(&target, suffix);
+        if file.exists() {
+            fs::rename(&file, sibling(&previous, suffix)).map_err(at(&file))?;
+        }
+    }
+    Ok(Restored {
+        contents: snapshot.publish(&target).map_err(at(store))?,
+        previous: previous.exists().then_some(previous),
+    })
+}
+
+/// A verified copy that does not have its final name yet. Only its owner can read it.
+struct Snapshot {
+    file: NamedTempFile,
+    contents: Contents,
+}
+
+impl Snapshot {
+    /// Copies `source` into the directory of `target`.
+    fn take(source: &Path, target: &Path) -> Result<Self, BackupError> {
+        let db = open_store(source).map_err(at(source))?;
+        let file = NamedTempFile::with_prefix_in(".dispatcher-partial-", directory_of(target));
+        let file = file.map_err(at(target))?;
+        // One read transaction. The online backup API would restart at every write.
+        let copied = db.execute("VACUUM INTO ?1", [file.path().to_string_lossy()]);
+        drop(db);
+        match copied
+            .map_err(FileError::from)
+            .and_then(|_| verify(file.path()))
+        {
+            Ok(contents) => Ok(Self { file, contents }),
+            Err(cause @ FileError::Corrupt(_)) => Err(at(source)(cause)),
+            Err(cause) => Err(at(target)(cause)),
+        }
+    }
+
+    fn publish(self, target: &Path) -> io::Result<Contents> {
+        self.file.as_file().sync_all()?;
+        self.file.persist_noclobber(target)?;
+        File::open(directory_of(target))?.sync_all()?;
+        Ok(self.contents)
+    }
+}
+
+fn open_store(path: &Path) -> Result<rusqlite::Connection, FileError> {
+    let path = resolve(path)?;
+    // SQLite's own error does not distinguish a missing file from a missing permission.
+    rustix::fs::access(&path, rustix::fs::Access::READ_OK).map_err(io::Error::from)?;
+    let db = open::read_only(&path)?;
+    let tables = "SELECT 1 FROM sqlite_schema WHERE name = 'repeats'";
+    if !db.prepare(tables)?.exists([])? || open::version(&db)? == 0 {
+        return Err(FileError::NotAStore);
+    }
+    Ok(db)
+}
+
+fn verify(path: &Path) -> Result<Contents, FileError> {
+    let db = open::read_only(path)?;
+    let verdict: String = db.query_row("PRAGMA quick_check(1)", [], |row| row.get(0))?;
+    if verdict != "ok" {
+        return Err(FileError::Corrupt(verdict));
+    }
+    let count = |from: &str| {
+        db.query_row(&format!("SELECT count(*) FROM {from}"), [], |row| {
+            row.get(0)
+        })
+    };
+    Ok(Contents {
+        hooks: count("hooks")?,
+        pending: count(&format!("deliveries WHERE state = {Pending}"))?,
+        dead: count(&format!("deliveries WHERE state = {Dead}"))?,
+    })
+}
+
+/// Gives a file that root created to the owner of the store, so that the service can open it.
+fn adopt_owner(file: &File, store: &Path) -> io::Result<()> {
+    if !rustix::process::geteuid().is_root() {
+        return Ok(());
+    }
+    let owner = store
+        .metadata()
+        .or_else(|_| directory_of(store).metadata())?;
+    fchown(file, Some(owner.uid()), Some(owner.gid()))
+}
+
+fn directory_of(resolved: &Path) -> &Path {
+    resolved.parent().unwrap_or(resolved)
+}

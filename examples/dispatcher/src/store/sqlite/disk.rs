@@ -1,0 +1,126 @@
+//! Monitors the store's files and their file system, and truncates the write-ahead log.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rusqlite::Connection;
+
+use super::open::pragma;
+use super::path::sibling;
+
+/// A larger write-ahead log is truncated. It is twice the size at which SQLite checkpoints.
+pub(super) const WAL_LIMIT: u64 = 8 << 20;
+/// The space reserved for settling stored hooks; a twentieth of a smaller disk.
+const RESERVE: u64 = 256 << 20;
+/// How long a write waits for a lock held by another program.
+pub(super) const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Why new hooks are rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum DiskFault {
+    #[error("the store's file was deleted or moved")]
+    NoFile,
+    #[error("the disk is nearly full")]
+    NoSpace,
+}
+
+impl DiskFault {
+    /// As `/ready` reports it.
+    pub(super) fn code(self) -> &'static str {
+        match self {
+            Self::NoFile => "no_file",
+            Self::NoSpace => "no_space",
+        }
+    }
+}
+
+pub(super) struct DiskStatus {
+    pub(super) fault: Option<DiskFault>,
+    /// The bytes that new hooks may use.
+    pub(super) available: u64,
+    /// Delivered hooks should be deleted early.
+    pub(super) is_low: bool,
+}
+
+pub(super) struct Disk {
+    database: WatchedFile,
+    wal: WatchedFile,
+}
+
+struct WatchedFile {
+    path: PathBuf,
+    device: u64,
+    inode: u64,
+}
+
+impl WatchedFile {
+    fn new(path: PathBuf) -> io::Result<Self> {
+        let metadata = path.metadata()?;
+        Ok(Self {
+            path,
+            device: metadata.dev(),
+            inode: metadata.ino(),
+        })
+    }
+
+    fn is_in_place(&self) -> bool {
+        let metadata = self.path.metadata();
+        metadata.is_ok_and(|now| now.dev() == self.device && now.ino() == self.inode)
+    }
+}
+
+impl Disk {
+    /// Monitors an open database at a resolved path.
+    pub(super) fn new(path: &Path) -> io::Result<Self> {
+        Ok(Self {
+            database: WatchedFile::new(path.to_owned())?,
+            wal: WatchedFile::new(sibling(path, "-wal"))?,
+        })
+    }
+
+    pub(super) fn status(&self, db: &Connection) -> io::Result<DiskStatus> {
+        if !self.database.is_in_place() || !self.wal.is_in_place() {
+            return Ok(DiskStatus {
+                fault: Some(DiskFault::NoFile),
+                available: 0,
+                is_low: false,
+            });
+        }
+        let disk = rustix::fs::statvfs(&self.database.path)?;
+        let free = disk.f_bavail * disk.f_frsize;
+        metrics::gauge!("ankusa_disk_free_bytes").set(free as f64);
+        let reserve = RESERVE.min(disk.f_blocks * disk.f_frsize / 20);
+        let free_pages = pragma(db, "freelist_count");
+        let reusable = free_pages.and_then(|pages| Ok(pages * pragma(db, "page_size")?));
+        // Free pages are of no use unless the write-ahead log has space too.
+        let reusable = reusable.ok().filter(|_| free > reserve / 8);
+        let usable = free + reusable.unwrap_or_default() as u64;
+        Ok(DiskStatus {
+            fault: (usable < reserve).then_some(DiskFault::NoSpace),
+            available: usable.saturating_sub(reserve),
+            is_low: usable < 2 * reserve,
+        })
+    }
+
+    /// Truncates a log that grew while a reader was open. `journal_size_limit` alone would do so
+    /// only after further writes.
+    pub(super) fn shrink_wal(&self, db: &Connection) -> rusqlite::Result<()> {
+        let wal = self.wal.path.metadata();
+        if wal.is_ok_and(|wal| wal.len() > WAL_LIMIT) {
+            checkpoint(db, Duration::ZERO)?;
+        }
+        Ok(())
+    }
+}
+
+/// Copies the log into the database and truncates it. Returns false if a reader still needs the log
+/// after `timeout`.
+pub(super) fn checkpoint(db: &Connection, timeout: Duration) -> rusqlite::Result<bool> {
+    db.busy_timeout(timeout)?;
+    let sql = "PRAGMA wal_checkpoint(TRUNCATE)";
+    let is_busy = db.query_row(sql, [], |row| row.get::<_, bool>("busy"));
+    db.busy_timeout(BUSY_TIMEOUT)?;
+    Ok(!is_busy?)
+}

@@ -1,0 +1,120 @@
+//! Inserts hooks and detects duplicates.
+
+use std::sync::Arc;
+
+use dispatch_api::message::EnvelopeId;
+use rusqlite::{OptionalExtension as _, params};
+
+use super::statements::execute;
+use super::writer::{Effects, Writer};
+use crate::store::lanes::Place;
+use crate::store::model::DeliveryState::{Dead, Discarded, Pending};
+use crate::store::sql::{Update, Value, values};
+use crate::store::{Kept, NewHook, request};
+
+impl Writer {
+    pub(super) fn insert(
+        &mut self,
+        hook: NewHook,
+        effects: &mut Effects,
+    ) -> rusqlite::Result<Kept> {
+        let (envelope, now) = (&hook.envelope, self.now());
+        let (id, seq) = (envelope.id(), self.last_hook + 1);
+        if let Some(original) = self.register_key(&hook, now)? {
+            return self.duplicate(&hook, original, effects);
+        }
+        let sql = "INSERT INTO hooks(seq, id, kept_at, source, tenant, request, body)
+                   VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7)
+                   ON CONFLICT(id) DO NOTHING";
+        let row = params![
+            seq,
+            id.as_bytes(),
+            now,
+            envelope.source_id(),
+            envelope.tenant_id(),
+            request::encode(envelope),
+            &**envelope.body(),
+        ];
+        if execute(&self.db, sql, row)? == 0 {
+            return self.duplicate(&hook, id, effects);
+        }
+        self.last_hook = seq;
+        let tenant = envelope.tenant_id().unwrap_or_default();
+        self.add_deliveries(&hook.sinks, tenant, (now, seq), None, effects)?;
+        effects.fresh.push((seq, hook.envelope));
+        Ok(Kept::New)
+    }
+
+    /// Returns the hook that already has this one's dedupe key. Otherwise this one takes the key.
+    fn register_key(&self, hook: &NewHook, now: i64) -> rusqlite::Result<Option<EnvelopeId>> {
+        let (Some(key), Some(ttl)) = (hook.dedupe_key(), hook.repeats_for) else {
+            return Ok(None);
+        };
+        let envelope = &hook.envelope;
+        let (id, source) = (envelope.id(), envelope.source_id());
+        let tenant = envelope.tenant_id().unwrap_or("default");
+        let mut select = self.db.prepare_cached(
+            "SELECT hook FROM repeats WHERE tenant = ?1 AND source = ?2 AND key = ?3 AND expires > ?4",
+        )?;
+        let original = select.query_row(params![tenant, source, key, now], |row| row.get("hook"));
+        let original = original.optional()?;
+        if original.is_none() {
+            let expires = now.saturating_add(i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX));
+            let sql = "INSERT OR REPLACE INTO repeats VALUES(?1, ?2, ?3, ?4, ?5)";
+            let row = params![tenant, source, key, id.as_bytes(), expires];
+            execute(&self.db, sql, row)?;
+        }
+        Ok(original.map(EnvelopeId::from_bytes))
+    }
+
+    /// Requeues the dead letters of the original, including discarded ones.
+    fn duplicate(
+        &self,
+        hook: &NewHook,
+        original: EnvelopeId,
+        effects: &mut Effects,
+    ) -> rusqlite::Result<Kept> {
+        let sql = "SELECT seq, coalesce(tenant, '') AS tenant FROM hooks WHERE id = ?1";
+        let mut select = self.db.prepare_cached(sql)?;
+        let mut rows = select.query([original.as_bytes()])?;
+        let Some(row) = rows.next()? else {
+            // A dedupe key may outlive its hook.
+            return Ok(Kept::Repeat(original));
+        };
+        let (seq, tenant): (i64, String) = (row.get("seq")?, row.get("tenant")?);
+        let now = self.now();
+        for state in [Dead, Discarded] {
+            let update = Update::requeue(state, "hook = $3", values![now, Value::Null, seq]);
+            self.update(update, effects)?;
+        }
+        if hook.adds_sinks
+            && self.add_deliveries(&hook.sinks, &tenant, (now, seq), None, effects)?
+        {
+            return Ok(Kept::New);
+        }
+        Ok(Kept::Repeat(original))
+    }
+
+    /// Adds a delivery for each sink that the hook has none for. Returns whether it added any.
+    pub(super) fn add_deliveries(
+        &self,
+        sinks: &[Arc<str>],
+        tenant: &str,
+        (due, hook): Place,
+        replay: Option<&str>,
+        effects: &mut Effects,
+    ) -> rusqlite::Result<bool> {
+        let sql = "INSERT OR IGNORE INTO deliveries(hook, sink, tenant, state, due, replay)
+                   VALUES(?1, ?2, ?3, ?4, ?5, ?6)";
+        let mut is_any_added = false;
+        for sink in sinks {
+            let row = params![hook, sink, tenant, Pending as i64, due, replay];
+            if execute(&self.db, sql, row)? > 0 {
+                is_any_added = true;
+                effects.sink(sink).counts.pending += 1;
+                effects.wakes(sink, tenant, (due, hook));
+            }
+        }
+        Ok(is_any_added)
+    }
+}

@@ -1,0 +1,125 @@
+//! Locks, opens and migrates the database.
+
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+use rusqlite::{Connection, ErrorCode, OpenFlags};
+
+use super::disk::WAL_LIMIT;
+use super::path::sibling;
+
+/// Each migrates the previous version to its own.
+const MIGRATIONS: [&str; 3] = [
+    include_str!("schema-1.sql"),
+    include_str!("schema-2.sql"),
+    include_str!("schema-3.sql"),
+];
+pub(super) const VERSION: i64 = MIGRATIONS.len() as i64;
+
+/// Why a database file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FileError {
+    #[error("another dispatcher uses it: stop that one first")]
+    InUse,
+    #[error("cannot lock {}: {source}", path.display())]
+    Lock { path: PathBuf, source: io::Error },
+    #[error("is of version {0}: this program knows {VERSION}")]
+    TooNew(i64),
+    #[error("is not a dispatcher store")]
+    NotAStore,
+    #[error("is corrupt: {0}")]
+    Corrupt(String),
+    #[error("already exists: choose another name, or remove it")]
+    Exists,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Sqlite(rusqlite::Error),
+}
+
+impl From<rusqlite::Error> for FileError {
+    fn from(error: rusqlite::Error) -> Self {
+        match error.sqlite_error_code() {
+            Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase) => {
+                Self::Corrupt(error.to_string())
+            }
+            _ => Self::Sqlite(error),
+        }
+    }
+}
+
+/// Excludes other processes, each of which would deliver every hook, until the file is dropped.
+pub(super) fn lock(database: &Path) -> Result<File, FileError> {
+    let path = sibling(database, ".lock");
+    let mut options = OpenOptions::new();
+    options.create(true).truncate(false).write(true);
+    let opened = options.open(&path).map_err(TryLockError::Error);
+    match opened.and_then(|file| file.try_lock().map(|()| file)) {
+        Ok(file) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(FileError::InUse),
+        Err(TryLockError::Error(source)) => Err(FileError::Lock { path, source }),
+    }
+}
+
+/// Opens or creates the database, or a temporary one if there is no path.
+pub(super) fn read_write(path: Option<&Path>) -> Result<Connection, FileError> {
+    let pragmas = match path {
+        Some(path) => {
+            // The file holds payloads and secrets.
+            let mut options = OpenOptions::new();
+            options.create(true).truncate(false).write(true).mode(0o600);
+            options.open(path)?;
+            "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;"
+        }
+        // Larger pages save a seventh of the CPU time per hook.
+        None => "PRAGMA page_size = 16384; PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF;",
+    };
+    let db = Connection::open(path.unwrap_or(Path::new("")))?;
+    db.set_prepared_statement_cache_capacity(64);
+    db.execute_batch(pragmas)?;
+    // The page cache has 32 MiB.
+    db.execute_batch(&format!(
+        "PRAGMA cache_size = -32768; PRAGMA temp_store = FILE; PRAGMA journal_size_limit = {WAL_LIMIT};"
+    ))?;
+    for migration in MIGRATIONS.iter().skip(version(&db)? as usize) {
+        db.execute_batch(&format!("BEGIN IMMEDIATE; {migration} COMMIT;"))?;
+    }
+    repair_inputs(&db)?;
+    Ok(db)
+}
+
+/// Replaces the table `inputs` of early version 1 stores. Its positions have no digest, and so cannot
+/// be verified; `send` starts such an input from its first line.
+fn repair_inputs(db: &Connection) -> rusqlite::Result<()> {
+    let digest = "SELECT 1 FROM pragma_table_info('inputs') WHERE name = 'sha256'";
+    if db.prepare(digest)?.exists([])? {
+        return Ok(());
+    }
+    db.execute_batch(
+        "BEGIN IMMEDIATE;
+         DROP TABLE inputs;
+         CREATE TABLE inputs(
+             input TEXT PRIMARY KEY, line INTEGER NOT NULL, bytes INTEGER NOT NULL, sha256 BLOB NOT NULL
+         ) WITHOUT ROWID;
+         COMMIT;",
+    )
+}
+
+pub(super) fn read_only(path: &Path) -> rusqlite::Result<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    Connection::open_with_flags(path, flags)
+}
+
+/// The schema version, if this program supports it. An empty database has version 0.
+pub(super) fn version(db: &Connection) -> Result<i64, FileError> {
+    match pragma(db, "user_version")? {
+        version @ 0..=VERSION => Ok(version),
+        version => Err(FileError::TooNew(version)),
+    }
+}
+
+pub(super) fn pragma(db: &Connection, name: &str) -> rusqlite::Result<i64> {
+    db.pragma_query_value(None, name, |row| row.get(0))
+}

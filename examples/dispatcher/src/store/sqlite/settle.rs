@@ -1,0 +1,191 @@
+//! Changes the state of deliveries, for the dispatcher and for operators.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use rusqlite::params;
+
+use super::statements::{execute, query, run};
+use super::writer::{Effects, Writer};
+use crate::store::figures::{Counts, Failure};
+use crate::store::lanes::Claimed;
+use crate::store::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
+use crate::store::model::{BLOCKED, MAX_FAILURES, Transition};
+use crate::store::sql::{Update, list};
+
+/// A delivery after an [`Update`].
+struct Updated {
+    hook: i64,
+    sink: Arc<str>,
+    tenant: Arc<str>,
+    due: i64,
+    attempts: i64,
+}
+
+impl Writer {
+    /// Settles a claimed delivery.
+    pub(super) fn settle(&self, change: Transition, effects: &mut Effects) -> rusqlite::Result<()> {
+        let (hook, sink, state) = (change.key.hook, &change.sink, change.state);
+        let claim = (hook, Arc::clone(sink));
+        let Some(claimed) = self.lanes.claimed.get(&claim).copied() else {
+            // An earlier call settled it.
+            return Ok(());
+        };
+        effects.settled.push(claim);
+        let now = self.now();
+        let due = match state {
+            Pending if change.backoff.is_zero() => claimed.due,
+            _ => now + change.backoff.as_millis() as i64,
+        };
+        match state {
+            Pending => effects.wakes(sink, &change.tenant, (due, hook)),
+            _ => self.leave_key_queue(hook, sink, effects)?,
+        }
+        if change.is_release() || self.reroute(&change, claimed, effects)? {
+            return Ok(());
+        }
+        self.save(&change, due)?;
+        if let Some(failure) = &change.failure {
+            self.record_failure(&change, failure, now)?;
+        }
+        if let Some(replay) = change.replay.as_deref().filter(|_| state != Pending) {
+            let sql =
+                "UPDATE replays SET delivered = delivered + ?2, dead = dead + ?3 WHERE id = ?1";
+            execute(
+                &self.db,
+                sql,
+                params![replay, state == Delivered, state == Dead],
+            )?;
+        }
+        if state == Delivered {
+            self.retention.released(&self.db, hook)?;
+        }
+        let is_scheduled = state == Pending && change.tries.attempts > 0;
+        let tally = effects.sink(sink);
+        tally.counts += Counts {
+            pending: -i64::from(state != Pending),
+            scheduled: i64::from(is_scheduled) - i64::from(claimed.had_failed),
+            dead: i64::from(state == Dead),
+        };
+        tally.delivered += u32::from(state == Delivered);
+        tally.died += u32::from(state == Dead);
+        tally.failed = change.failure.or(tally.failed.take());
+        Ok(())
+    }
+
+    /// Replaces a moved delivery with deliveries to its new sinks. Returns false if there are none.
+    fn reroute(
+        &self,
+        change: &Transition,
+        claimed: Claimed,
+        effects: &mut Effects,
+    ) -> rusqlite::Result<bool> {
+        let (place, replay) = ((claimed.due, change.key.hook), change.replay.as_deref());
+        if !self.add_deliveries(&change.moved_to, &change.tenant, place, replay, effects)? {
+            return Ok(false);
+        }
+        let sql = "DELETE FROM deliveries WHERE hook = ?1 AND sink = ?2";
+        execute(&self.db, sql, params![change.key.hook, change.sink])?;
+        let counts = &mut effects.sink(&change.sink).counts;
+        counts.pending -= 1;
+        counts.scheduled -= i64::from(claimed.had_failed);
+        Ok(true)
+    }
+
+    fn save(&self, change: &Transition, due: i64) -> rusqlite::Result<()> {
+        let sql = "UPDATE deliveries
+                   SET state = ?3, due = ?4, attempts = ?5, first_at = ?6, maybe_stored = ?7,
+                       class = ?8, code = ?9, took = ?10, receipt = ?11
+                   WHERE hook = ?1 AND sink = ?2";
+        let failure = change.failure.as_ref();
+        let row = params![
+            change.key.hook,
+            change.sink,
+            change.state as i64,
+            due,
+            change.tries.attempts,
+            change.tries.first_at.map(|at| at as i64),
+            change.tries.maybe_stored,
+            failure.map(|failure| failure.class.as_str()),
+            failure.map(|failure| &failure.code),
+            change.took.as_millis() as i64,
+            change.receipt,
+        ];
+        execute(&self.db, sql, row).map(drop)
+    }
+
+    fn record_failure(
+        &self,
+        change: &Transition,
+        failure: &Failure,
+        now: i64,
+    ) -> rusqlite::Result<()> {
+        let insert = "INSERT OR REPLACE INTO failures VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)";
+        let row = params![
+            change.key.hook,
+            change.sink,
+            now,
+            change.tries.attempts,
+            change.took.as_millis() as i64,
+            failure.class.as_str(),
+            failure.outcome.as_str(),
+            failure.code,
+            failure.reason,
+        ];
+        execute(&self.db, insert, row)?;
+        let trim = "DELETE FROM failures
+                    WHERE hook = ?1 AND sink = ?2 AND (at, attempt) <= (
+                        SELECT at, attempt FROM failures WHERE hook = ?1 AND sink = ?2
+                        ORDER BY at DESC, attempt DESC LIMIT 1 OFFSET ?3)";
+        let row = params![change.key.hook, change.sink, MAX_FAILURES];
+        execute(&self.db, trim, row).map(drop)
+    }
+
+    /// Applies a portable update. Returns how many deliveries changed.
+    pub(super) fn update(
+        &self,
+        mut update: Update,
+        effects: &mut Effects,
+    ) -> rusqlite::Result<usize> {
+        let sql = update.statement.sql.to_mut();
+        if let Some(sink) = &update.skip_claimed {
+            let claimed = self.lanes.claimed.keys().filter(|(_, to)| to == sink);
+            let claimed = list(claimed.map(|(hook, _)| *hook));
+            let _ = write!(sql, " AND (hook IN ({claimed})) IS NOT TRUE");
+        }
+        *sql += " RETURNING hook, sink, tenant, due, attempts";
+        let updated = query(&self.db, &update.statement, |row| {
+            Ok(Updated {
+                hook: row.get("hook")?,
+                sink: row.get("sink")?,
+                tenant: row.get("tenant")?,
+                due: row.get("due")?,
+                attempts: row.get("attempts")?,
+            })
+        })?;
+        let (from, to) = (update.from, update.to);
+        for row in &updated {
+            let tally = effects.sink(&row.sink);
+            tally.counts.pending += i64::from(to == Pending) - i64::from(from == Pending);
+            tally.counts.dead += i64::from(to == Dead) - i64::from(from == Dead);
+            tally.died += u32::from(to == Dead);
+            if from == Pending && to != Pending {
+                tally.counts.scheduled -= i64::from(row.attempts > 0);
+                let lane = (Arc::clone(&row.sink), Arc::clone(&row.tenant));
+                effects.shortened.insert(lane);
+                self.leave_key_queue(row.hook, &row.sink, effects)?;
+            }
+            match to {
+                Pending if row.due != BLOCKED => {
+                    effects.wakes(&row.sink, &row.tenant, (row.due, row.hook));
+                }
+                Delivered | Discarded => self.retention.released(&self.db, row.hook)?,
+                Pending | Dead => {}
+            }
+        }
+        for statement in &update.then {
+            run(&self.db, statement)?;
+        }
+        Ok(updated.len())
+    }
+}
