@@ -1,5 +1,7 @@
 //! `Publish` and `ManagedSink`: a sink made of one `send`.
 
+mod window;
+
 use std::fmt;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -15,16 +17,20 @@ use tokio::time::Instant;
 use tracing::field::Empty;
 use tracing::{Instrument as _, Span};
 
+use self::window::Window;
+use crate::departure::Departure;
 use crate::drain::{DrainReport, InFlight};
 use crate::envelope::Envelope;
-use crate::error::{ErrorClass, SinkError};
+use crate::error::{ErrorClass, Outcome, SinkError};
 use crate::message::context::DeliveryContext;
 use crate::message::{DEFAULT_INLINE_MAX_BYTES, Message};
 use crate::plugin::options::{Problems, read_options};
 use crate::plugin::registry::SinkPlugin;
 use crate::plugin::services::HostServices;
 use crate::retry::throttle_after;
-use crate::sink::{ConcurrencyLimit, Description, Guarantees, Receipt, Sink, catch_recorder_panic};
+use crate::sink::{
+    ConcurrencyLimit, Description, Guarantees, Ordering, Receipt, Sink, catch_recorder_panic,
+};
 
 /// Sends one message: all that is particular to a destination which takes messages one by one.
 ///
@@ -104,8 +110,29 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
     /// `Permanent` for what the destination can never take.
     fn encode(&self, message: &Message<'_>) -> Result<Self::Record, SinkError>;
 
+    /// As [`Publish::encode`], which it calls unless overridden, for a record that depends on more
+    /// than the message, such as the delivery's ordering key.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Publish::encode`].
+    fn encode_delivery(
+        &self,
+        envelope: &Envelope,
+        ctx: &DeliveryContext,
+    ) -> Result<Self::Record, SinkError> {
+        self.encode(&Message::for_delivery(
+            envelope,
+            ctx,
+            self.inline_max_bytes(),
+        ))
+    }
+
     /// Sends one message, and returns when the destination has confirmed that it is stored, at
     /// the latest at `deadline`.
+    ///
+    /// A publisher that guarantees [`Ordering::PerKey`] must fix the message's position in the
+    /// first poll of this future.
     ///
     /// # Errors
     ///
@@ -145,10 +172,15 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
 
 /// A [`Sink`] around one [`Publish`]: adds the deadline, the count of deliveries in flight, the
 /// drain, the pause after a throttle, and OpenTelemetry's span and metrics of each message.
+///
+/// If the publisher guarantees [`Ordering::PerKey`], a dispatcher's deliveries have at most 2 MiB
+/// of bodies in flight. The others wait in order, and their timeout starts when they are sent.
 pub struct ManagedSink<P> {
     publish: P,
     services: HostServices,
     in_flight: InFlight,
+    /// Present if the publisher pipelines.
+    window: Option<Window>,
     system: SharedString,
     destination: SharedString,
 }
@@ -176,10 +208,12 @@ impl<P: Publish> ManagedSink<P> {
         let options = read_options(options, &mut problems);
         let publish = P::new(options, services, problems)?;
         let description = publish.describe();
+        let pipelines = publish.guarantees().ordering == Ordering::PerKey;
         Ok(Self {
             publish,
             services: services.clone(),
             in_flight: InFlight::new(),
+            window: pipelines.then(Window::new),
             // Shared, and not copied for each message.
             system: Arc::<str>::from(description.protocol).into(),
             destination: Arc::<str>::from(description.address).into(),
@@ -190,6 +224,48 @@ impl<P: Publish> ManagedSink<P> {
     #[must_use]
     pub fn options_schema() -> Value {
         schemars::schema_for!(P::Options).to_value()
+    }
+
+    async fn send(
+        &self,
+        envelope: &Envelope,
+        ctx: &DeliveryContext,
+        deadline: Instant,
+    ) -> Result<Receipt, SinkError> {
+        let record = self.publish.encode_delivery(envelope, ctx)?;
+        let began = Instant::now();
+        let span = self.span();
+        let sending = self.publish.send(record, deadline);
+        let answer = sending.instrument(span.clone()).await;
+        let answer = answer.map_err(|error| match error.class() {
+            ErrorClass::RetryAfter(Duration::ZERO) => {
+                error.with_delay(throttle_after(ctx.attempt_number(), self.services.draw()))
+            }
+            _ => error,
+        });
+        self.record(began.elapsed(), &answer, &span);
+        answer
+    }
+
+    /// Sends a delivery that has waited for the window, unless the dispatcher recalled it.
+    async fn send_queued(
+        &self,
+        envelope: &Envelope,
+        ctx: &DeliveryContext,
+        departure: Departure,
+    ) -> Result<Receipt, SinkError> {
+        let now = Instant::now();
+        if !departure.depart(now) {
+            let text = "the delivery was recalled before it was sent";
+            return Err(SinkError::transient(Outcome::NotStored, "Recalled", text));
+        }
+        let result = self.send(envelope, ctx, now + self.publish.timeout()).await;
+        if let Err(error) = &result
+            && matches!(error.class(), ErrorClass::RetryAfter(_))
+        {
+            departure.recall_queued();
+        }
+        result
     }
 
     fn span(&self) -> Span {
@@ -234,23 +310,17 @@ impl<P: Publish> Sink for ManagedSink<P> {
         ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError> {
         let _running = self.in_flight.enter()?;
+        if let Some(window) = &self.window
+            && let Some(departure) = ctx.queued()
+        {
+            // A claimed body does not travel in the message.
+            let bytes = ctx.claim().map_or(envelope.body().len(), |_| 0);
+            return window
+                .admit(bytes, self.send_queued(envelope, ctx, departure))
+                .await;
+        }
         let deadline = ctx.deadline_within(self.publish.timeout())?;
-        let record = {
-            let message = Message::for_delivery(envelope, ctx, self.publish.inline_max_bytes());
-            self.publish.encode(&message)?
-        };
-        let began = Instant::now();
-        let span = self.span();
-        let sending = self.publish.send(record, deadline);
-        let answer = sending.instrument(span.clone()).await;
-        let answer = answer.map_err(|error| match error.class() {
-            ErrorClass::RetryAfter(Duration::ZERO) => {
-                error.with_delay(throttle_after(ctx.attempt_number(), self.services.draw()))
-            }
-            _ => error,
-        });
-        self.record(began.elapsed(), &answer, &span);
-        answer
+        self.send(envelope, ctx, deadline).await
     }
 
     fn durable(&self) -> bool {
@@ -262,7 +332,9 @@ impl<P: Publish> Sink for ManagedSink<P> {
     }
 
     fn guarantees(&self) -> Guarantees {
-        self.publish.guarantees()
+        self.publish
+            .guarantees()
+            .with_timeout(self.publish.timeout())
     }
 
     fn concurrency_limit(&self) -> ConcurrencyLimit {
