@@ -117,11 +117,23 @@ impl HeaderForwarding {
     }
 }
 
-/// Whether a header of this name, in lower case, is forwarded if it is wanted. One that never is
-/// need not be kept.
+/// Whether a header of this name, in lower case, is forwarded if it is wanted.
 #[must_use]
 pub fn is_ever_forwarded(lower_case_name: &str) -> bool {
     !NEVER.contains(&lower_case_name) && !lower_case_name.starts_with(NEVER_PREFIX)
+}
+
+/// Whether a host must store this header with its hook: either it can be forwarded, or it is a
+/// `connection` header that marks such a header as hop-by-hop, which an HTTP sink needs to know.
+#[must_use]
+pub fn is_needed_for_delivery(lower_case_name: &str, value: &[u8]) -> bool {
+    if lower_case_name != "connection" {
+        return is_ever_forwarded(lower_case_name);
+    }
+    String::from_utf8_lossy(value)
+        .split(',')
+        .filter_map(|option| lower_case(option.trim()))
+        .any(|option| option != "close" && is_ever_forwarded(&option))
 }
 
 /// Whether a text is a header's name: a token of RFC 9110, section 5.1.
@@ -206,6 +218,20 @@ mod tests {
         let listed = HeaderForwarding::Only(names.map(str::to_owned).collect());
         for forwarding in [HeaderForwarding::Default, listed] {
             assert_eq!(forward(&forwarding, &fields), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn connection_is_stored_only_if_it_names_a_forwardable_header() {
+        for (name, value, expected) in [
+            ("connection", "close, X-Hop", true),
+            ("connection", "Keep-Alive, TE,", false),
+            ("connection", "Close", false),
+            ("cookie", "x-hop", false),
+            ("x-hop", "", true),
+        ] {
+            let is_needed = is_needed_for_delivery(name, value.as_bytes());
+            assert_eq!(is_needed, expected, "{name}: {value}");
         }
     }
 

@@ -6,21 +6,31 @@ use dispatch_api::Outcome::{NotStored, Unknown};
 use dispatch_api::SinkError;
 use dispatch_api::retry::RETRY_AFTER_CEILING;
 
-/// What an endpoint says with a status. `pause` is that of its `Retry-After`.
-pub(crate) fn refused(status: u16, pause: Option<Duration>, endpoint: &str) -> SinkError {
-    let say = |what| format!("{endpoint} {what}");
-    let (wait, busy) = (pause.unwrap_or_default(), say("cannot take the hook now"));
+/// Classifies a status other than 2xx. `delay` is that of the response's `Retry-After`.
+pub(crate) fn rejected(
+    status: u16,
+    delay: Option<Duration>,
+    final_statuses: &[u16],
+    endpoint: &str,
+) -> SinkError {
+    let text = format!("HTTP {status} from {endpoint}");
+    let config = |code, advice| SinkError::config(code, format!("{text}: {advice}"));
     let error = match status {
-        // Without a time, the host finds one.
-        429 => SinkError::retry_after(wait, NotStored, "Unavailable", busy),
-        408 | 425 | 500.. => match pause {
-            Some(wait) => SinkError::retry_after(wait, Unknown, "Unavailable", busy),
-            None => SinkError::transient(Unknown, "Unavailable", busy),
+        _ if final_statuses.contains(&status) => SinkError::permanent("HookRefused", text),
+        // The host replaces a delay of zero with its own backoff.
+        429 => SinkError::retry_after(delay.unwrap_or_default(), NotStored, "Unavailable", text),
+        408 | 425 | 500.. => match delay {
+            Some(delay) => SinkError::retry_after(delay, Unknown, "Unavailable", text),
+            None => SinkError::transient(Unknown, "Unavailable", text),
         },
-        300..=399 => SinkError::config("Redirected", say("redirects: correct url")),
-        401 | 403 => SinkError::config("Unauthorized", say("refuses secret or headers")),
-        404 | 410 => SinkError::config("EndpointNotFound", say("is gone: correct url")),
-        _ => SinkError::permanent("HookRefused", say("refuses the hook")),
+        // A deployment or a secret rotation causes these for a short time.
+        300..=399 => {
+            config("Redirected", "redirects are not followed; correct url").with_grace_period()
+        }
+        401 | 403 => config("Unauthorized", "check secret and headers").with_grace_period(),
+        404 => config("EndpointNotFound", "check url").with_grace_period(),
+        410 => config("EndpointNotFound", "the endpoint is gone; correct url"),
+        _ => SinkError::transient(NotStored, "HookRefused", text),
     };
     error.with_status(status)
 }

@@ -2,8 +2,12 @@
 
 mod addresses;
 mod errors;
+mod forwarding;
 mod options;
+mod signing;
 mod sink;
+#[cfg(test)]
+mod tests;
 
 use dispatch_api::plugin::SinkPlugin;
 

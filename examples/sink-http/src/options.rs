@@ -2,13 +2,13 @@
 
 use std::collections::HashMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use hmac::{Hmac, KeyInit as _};
 use schemars::JsonSchema;
 use serde::Deserialize;
-use sha2::Sha256;
 use url::Url;
+
+use crate::signing::SigningKey;
+
+const DEFAULT_FINAL_STATUSES: &[u16] = &[400, 413, 422, 451];
 
 /// Posts hooks to an HTTP endpoint.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -28,9 +28,13 @@ pub(crate) struct HttpOptions {
     pub(crate) headers: HashMap<String, String>,
     /// Allows addresses of private networks and of this machine. Default false.
     pub(crate) allow_private: bool,
-    /// How long one delivery may take, in milliseconds. 1 to 300000, default 5000.
+    /// How long one delivery may take, in milliseconds. 1 to 300000, default 15000.
     #[schemars(range(min = 1, max = 300_000))]
     pub(crate) timeout_ms: Option<u64>,
+    /// Response statuses, 300 to 599, that dead-letter a hook without a retry. Replaces the
+    /// default: 400, 413, 422 and 451.
+    #[schemars(example = [400, 409, 422])]
+    final_statuses: Option<Vec<u16>>,
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -49,23 +53,29 @@ impl HttpOptions {
     }
 
     /// A key for each secret.
-    pub(crate) fn keys(&self) -> Result<Vec<Hmac<Sha256>>, &'static str> {
+    pub(crate) fn keys(&self) -> Result<Vec<SigningKey>, &'static str> {
         let secrets = match &self.secret {
             None => return Ok(Vec::new()),
             Some(Secrets::One(secret)) => std::slice::from_ref(secret),
             Some(Secrets::Many(secrets)) => secrets,
         };
-        let keys = secrets.iter().map(|secret| {
-            let key = match secret.strip_prefix("whsec_") {
-                Some(encoded) => STANDARD.decode(encoded).ok()?,
-                None => secret.trim().into(),
-            };
-            // With an empty one anybody could sign.
-            let key = Some(key).filter(|key| !key.is_empty())?;
-            Hmac::new_from_slice(&key).ok()
-        });
-        let keys: Option<Vec<_>> = keys.collect();
-        keys.filter(|keys| !keys.is_empty())
-            .ok_or("expected whsec_ and base64, or a list of such secrets, and none empty")
+        if secrets.is_empty() {
+            return Err("expected at least one secret: whsec_ and base64");
+        }
+        secrets
+            .iter()
+            .map(|secret| SigningKey::parse(secret))
+            .collect()
+    }
+
+    pub(crate) fn final_statuses(&self) -> Result<Vec<u16>, &'static str> {
+        let statuses = self
+            .final_statuses
+            .as_deref()
+            .unwrap_or(DEFAULT_FINAL_STATUSES);
+        if statuses.iter().any(|status| !(300..=599).contains(status)) {
+            return Err("expected HTTP statuses from 300 to 599");
+        }
+        Ok(statuses.to_vec())
     }
 }

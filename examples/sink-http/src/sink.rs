@@ -2,29 +2,42 @@
 
 use std::fmt;
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use dispatch_api::message::{Content, Message};
 use dispatch_api::plugin::{Description, HostServices, Problems, Publish};
-use dispatch_api::{Receipt, SinkError};
-use hmac::{Hmac, Mac as _};
-use http::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
-use reqwest::{Client, redirect, retry};
-use sha2::Sha256;
-use tokio::time::Instant;
+use dispatch_api::{DeliveryContext, Envelope, Receipt, SinkError};
+use http::header::{
+    CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT,
+};
+use reqwest::{Client, Response, redirect, retry};
+use tokio::time::{Instant, timeout};
 use url::Url;
 
 use crate::addresses::{PublicAddresses, is_public};
-use crate::errors::{refused, retry_after, unanswered};
+use crate::errors::{rejected, retry_after, unanswered};
+use crate::forwarding::HeaderFilter;
 use crate::options::HttpOptions;
+use crate::signing::SigningKey;
+
+/// Web application firewalls reject requests that lack these.
+const DEFAULT_HEADERS: [(HeaderName, &str); 2] = [
+    (CONTENT_TYPE, "application/octet-stream"),
+    (USER_AGENT, concat!("sink-http/", env!("CARGO_PKG_VERSION"))),
+];
+
+/// Beyond these limits, a new connection is cheaper than reading the rest of a response body.
+const MAX_DISCARDED_BYTES: usize = 64 * 1024;
+const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) struct HttpPublisher {
     url: Url,
-    keys: Vec<Hmac<Sha256>>,
+    keys: Vec<Arc<SigningKey>>,
+    filter: HeaderFilter,
+    final_statuses: Vec<u16>,
     headers: HeaderMap,
     timeout: Duration,
     client: Client,
@@ -42,11 +55,12 @@ impl Publish for HttpPublisher {
         services: &HostServices,
         mut problems: Problems,
     ) -> Result<Self, Problems> {
-        let timeout = Duration::from_millis(options.timeout_ms.unwrap_or(5_000));
-        let keys = problems.ok_at("secret", options.keys());
+        let timeout = Duration::from_millis(options.timeout_ms.unwrap_or(15_000));
+        let keys = problems.ok_at("secret", options.keys()).unwrap_or_default();
+        let final_statuses = problems.ok_at("final_statuses", options.final_statuses());
         let headers = HeaderMap::try_from(&options.headers);
         let headers = headers.map_err(|_| "expected names and values that HTTP can carry");
-        let headers = problems.ok_at("headers", headers);
+        let headers = problems.ok_at("headers", headers).unwrap_or_default();
         let url = options.endpoint();
         let url = url.and_then(|url| Ok((client(&url, timeout, options.allow_private)?, url)));
         let Some((client, url)) = problems.ok_at("url", url) else {
@@ -57,10 +71,16 @@ impl Publish for HttpPublisher {
         if !options.allow_private && host.parse().is_ok_and(|address| !is_public(address)) {
             problems.add("allow_private", "expected true, or a public address in url");
         }
+        let endpoint = redacted(&url);
         problems.into_result(Self {
             url,
-            keys: keys.unwrap_or_default(),
-            headers: headers.unwrap_or_default(),
+            filter: HeaderFilter::new(&headers, !keys.is_empty()),
+            keys: keys
+                .into_iter()
+                .map(|key| key.share(&endpoint, services))
+                .collect(),
+            final_statuses: final_statuses.unwrap_or_default(),
+            headers,
             timeout,
             client,
             services: services.clone(),
@@ -79,6 +99,17 @@ impl Publish for HttpPublisher {
     /// An endpoint gets the whole hook, and never a claim.
     fn inline_max_bytes(&self) -> NonZeroUsize {
         NonZeroUsize::MAX
+    }
+
+    fn encode_delivery(
+        &self,
+        envelope: &Envelope,
+        ctx: &DeliveryContext,
+    ) -> Result<Self::Record, SinkError> {
+        let mut message = Message::for_delivery(envelope, ctx, self.inline_max_bytes());
+        let is_allowed = self.filter.allows(envelope, ctx.forward_headers());
+        message.headers.retain(|(name, _)| is_allowed(name));
+        self.encode(&message)
     }
 
     fn encode(&self, message: &Message<'_>) -> Result<Self::Record, SinkError> {
@@ -122,6 +153,11 @@ impl Publish for HttpPublisher {
                 headers.insert(name, value);
             }
         }
+        for (name, default) in DEFAULT_HEADERS {
+            if headers.get(&name).is_none_or(HeaderValue::is_empty) {
+                headers.insert(name, HeaderValue::from_static(default));
+            }
+        }
         headers.extend(self.headers.clone());
         Ok((headers, body.clone()))
     }
@@ -135,32 +171,31 @@ impl Publish for HttpPublisher {
         let request = self.client.post(self.url.clone()).headers(headers);
         // The client leaves the length out where it is 0, and some servers insist on it.
         let request = request.header(CONTENT_LENGTH, body.len()).body(body);
-        let answer = request.timeout(left).send().await.map_err(unanswered)?;
-        if answer.status().is_success() {
+        let response = request.timeout(left).send().await.map_err(unanswered)?;
+        let status = response.status();
+        let hint = response.headers().get(RETRY_AFTER);
+        let delay = hint.and_then(|hint| retry_after(hint.to_str().ok()?, self.services.now()));
+        discard_body(response, deadline).await;
+        if status.is_success() {
             return Ok(Receipt::new());
         }
-        let hint = answer.headers().get(RETRY_AFTER);
-        let pause = hint.and_then(|hint| retry_after(hint.to_str().ok()?, self.services.now()));
-        Err(refused(answer.status().as_u16(), pause, &self.endpoint()))
+        Err(rejected(
+            status.as_u16(),
+            delay,
+            &self.final_statuses,
+            &self.endpoint(),
+        ))
     }
 }
 
 impl HttpPublisher {
-    /// The URL as it may be shown: its query can be a token, and so can a part of its path.
     fn endpoint(&self) -> String {
-        let is_token = |part: &str| part.len() >= 16 && part.bytes().any(|b| b.is_ascii_digit());
-        let path = self.url.path().split('/');
-        let path = path.map(|part| if is_token(part) { "..." } else { part });
-        self.url.origin().ascii_serialization() + &path.collect::<Vec<_>>().join("/")
+        redacted(&self.url)
     }
 
     /// The signatures by Standard Webhooks, one with each key.
     fn signatures(&self, id: &str, timestamp: &str, body: &[u8]) -> String {
-        let signatures = self.keys.iter().map(|key| {
-            let signed = key.clone().chain_update(format!("{id}.{timestamp}."));
-            let signature = signed.chain_update(body).finalize().into_bytes();
-            format!("v1,{}", STANDARD.encode(signature))
-        });
+        let signatures = self.keys.iter().map(|key| key.sign(id, timestamp, body));
         signatures.collect::<Vec<_>>().join(" ")
     }
 }
@@ -169,6 +204,29 @@ impl fmt::Debug for HttpPublisher {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "HttpPublisher({})", self.endpoint())
     }
+}
+
+/// The URL as it may be shown: its query can be a token, and so can a part of its path.
+fn redacted(url: &Url) -> String {
+    let is_token = |part: &str| part.len() >= 16 && part.bytes().any(|b| b.is_ascii_digit());
+    let path = url.path().split('/');
+    let path = path.map(|part| if is_token(part) { "..." } else { part });
+    url.origin().ascii_serialization() + &path.collect::<Vec<_>>().join("/")
+}
+
+/// Reads a short body to its end, so that the connection can be reused. The status has already
+/// decided the delivery, so this ignores errors and returns before `deadline`.
+async fn discard_body(mut response: Response, deadline: Instant) {
+    let remaining = deadline.saturating_duration_since(Instant::now());
+    let read = async {
+        let mut bytes = 0;
+        while bytes <= MAX_DISCARDED_BYTES
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            bytes += chunk.len();
+        }
+    };
+    let _ = timeout(DISCARD_TIMEOUT.min(remaining / 2), read).await;
 }
 
 fn client(url: &Url, timeout: Duration, allow_private: bool) -> Result<Client, &'static str> {
@@ -196,7 +254,6 @@ mod tests {
     use super::*;
     use dispatch_api::message::{HeaderField, Verification};
     use dispatch_api::plugin::{ErrorChain, read_options};
-    use dispatch_api::{DeliveryContext, Envelope};
     use serde_json::{Value, json};
 
     const HEADERS: &str = "x-event: loaded, content-type: text/plain, \
@@ -225,7 +282,8 @@ mod tests {
         let replay = DeliveryContext::direct().with_replay_id("rp-1");
         let message = Message::for_delivery(&hook, &replay, NonZeroUsize::MAX);
         let options = json!({ "url": "http://a.example", "headers": { "X-Token": "t" } });
-        let (headers, _) = publisher(&options).encode(&message).unwrap();
+        let (mut headers, _) = publisher(&options).encode(&message).unwrap();
+        headers.remove(USER_AGENT);
         let headers = headers.iter();
         let headers = headers.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
         assert_eq!(headers.collect::<Vec<_>>().join(", "), HEADERS);

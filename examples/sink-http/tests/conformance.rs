@@ -19,9 +19,9 @@ use standardwebhooks::{Webhook, WebhookError};
 
 /// Hooks are signed with one of the first two, and with the next.
 const SECRETS: [&str; 3] = [
-    "whsec_aGFyYm9yLTQxYzA5YmU3",
-    "whsec_ZGVwb3QtOWQwN2FjMTU=",
-    "whsec_bmV4dC1mMTNhNzBiNTJl",
+    "whsec_aGFyYm9yLTQxYzA5YmU3VW1ZNUF6WXhRVEw=",
+    "whsec_ZGVwb3QtOWQwN2FjMTVVVE1qRjJOd1FXTw==",
+    "whsec_bmV4dC1mMTNhNzBiNTJlSlROaUJ6TmhOVE0=",
 ];
 
 #[derive(Clone)]
@@ -45,7 +45,8 @@ impl PostingSink for Http {
             .with_faults(Operation::Send, faults);
         profile.carries_own_bodies = true;
         for (statuses, class, outcome) in [
-            (&[400, 413, 422][..], Permanent, NotStored),
+            (&[400, 413, 422, 451][..], Permanent, NotStored),
+            (&[405, 409], Transient, NotStored),
             (&[301, 401, 403, 404, 410], Config, NotStored),
             (&[408, 425, 500, 503], Transient, Unknown),
             (&[429], RetryAfter(Default::default()), NotStored),

@@ -1,0 +1,120 @@
+//! Removes the forwarded headers that are harmless in a queue message but not in a request.
+
+use std::collections::HashSet;
+
+use dispatch_api::Envelope;
+use dispatch_api::message::{HeaderForwarding, is_ever_forwarded};
+use http::HeaderMap;
+
+/// Headers that a proxy, CDN or tunnel in front of the dispatcher adds. They can hold the proxy's
+/// credentials, or make the endpoint's own proxy reject the request as a loop.
+const PROXY_HEADERS: &[&str] = &[
+    "cdn-loop",
+    "cf-ew-via",
+    "cf-pseudo-ipv4",
+    "cf-ray",
+    "cf-visitor",
+    "cf-warp-tag-id",
+    "cf-worker",
+    "fastly-client-ip",
+    "fastly-ff",
+    "fly-client-ip",
+    "forwarded",
+    "http2-settings",
+    "proxy",
+    "true-client-ip",
+    "via",
+    "x-amz-cf-id",
+    "x-arr-clientcert",
+    "x-azure-clientip",
+    "x-azure-fdid",
+    "x-azure-socketip",
+    "x-client-ip",
+    "x-original-uri",
+    "x-original-url",
+    "x-pomerium-jwt-assertion",
+    "x-real-ip",
+    "x-rewrite-url",
+    "x-scheme",
+];
+
+/// Families of such headers. `cf-` and `x-goog-` would be too broad: providers use them too.
+const PROXY_PREFIXES: &[&str] = &[
+    "cf-access-",
+    "cf-connecting-",
+    "cf-ip",
+    "cloudfront-",
+    "fly-forwarded-",
+    "ngrok-",
+    "proxy-",
+    "tailscale-funnel-",
+    "tailscale-user-",
+    "x-amzn-mtls-",
+    "x-amzn-oidc-",
+    "x-auth-request-",
+    "x-envoy-",
+    "x-forwarded-",
+    "x-goog-authenticated-user-",
+    "x-goog-iap-",
+    "x-ms-client-principal",
+    "x-ms-token-",
+    "x-original-forwarded-",
+];
+
+const SIGNATURE_HEADERS: [&str; 3] = ["webhook-id", "webhook-timestamp", "webhook-signature"];
+
+/// Decides which of a hook's forwarded headers reach the endpoint.
+pub(crate) struct HeaderFilter {
+    /// Canonical names of the headers that the sink's options set.
+    reserved: HashSet<String>,
+}
+
+impl HeaderFilter {
+    pub(crate) fn new(configured: &HeaderMap, is_signed: bool) -> Self {
+        let mut reserved: HashSet<_> = configured
+            .keys()
+            .map(|name| canonical(name.as_str()))
+            .collect();
+        if is_signed {
+            reserved.extend(SIGNATURE_HEADERS.map(str::to_owned));
+        }
+        Self { reserved }
+    }
+
+    /// Returns a predicate over the header names of `hook`.
+    pub(crate) fn allows(
+        &self,
+        hook: &Envelope,
+        forwarding: &HeaderForwarding,
+    ) -> impl Fn(&str) -> bool {
+        let is_listed = matches!(forwarding, HeaderForwarding::Only(_));
+        let hop_by_hop = hop_by_hop(hook);
+        move |name| {
+            let name = canonical(name);
+            let is_reserved = !is_ever_forwarded(&name) || self.reserved.contains(&name);
+            let is_from_proxy = is_proxy_header(&name) || hop_by_hop.contains(&name);
+            !is_reserved && (is_listed || !is_from_proxy)
+        }
+    }
+}
+
+/// CGI, WSGI and PHP map `X_Tenant` or `X.Tenant` to the same variable as `X-Tenant`.
+fn canonical(name: &str) -> String {
+    let mut name = name.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
+    name.make_ascii_lowercase();
+    name
+}
+
+fn is_proxy_header(name: &str) -> bool {
+    PROXY_HEADERS.contains(&name) || PROXY_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// The headers that `Connection` names (RFC 9110, section 7.6.1).
+fn hop_by_hop(hook: &Envelope) -> HashSet<String> {
+    hook.headers()
+        .iter()
+        .filter(|header| header.name().eq_ignore_ascii_case("connection"))
+        .flat_map(|header| header.value().split(','))
+        .map(|name| canonical(name.trim()))
+        .collect()
+}

@@ -1,0 +1,250 @@
+//! What the sink sends to an endpoint on the loopback interface, and how it reads the response.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dispatch_api::message::{HeaderField, HeaderForwarding};
+use dispatch_api::plugin::{HostServices, ManagedSink};
+use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink as _, SinkError};
+use http::{HeaderMap, HeaderName};
+use serde_json::{Value, json};
+use standardwebhooks::Webhook;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::sink::HttpPublisher;
+
+type HttpSink = ManagedSink<HttpPublisher>;
+
+#[derive(Clone, Copy)]
+struct Response {
+    status: u16,
+    content_length: usize,
+    /// How much of the body is actually sent.
+    body_bytes: usize,
+}
+
+const OK: Response = Response {
+    status: 200,
+    content_length: 0,
+    body_bytes: 0,
+};
+
+#[derive(Default)]
+struct Received {
+    connections: usize,
+    last_headers: HeaderMap,
+}
+
+/// An endpoint for requests without a body, and a sink that posts to it.
+struct Endpoint {
+    sink: HttpSink,
+    received: Arc<Mutex<Received>>,
+}
+
+impl Endpoint {
+    async fn start(response: Response, mut options: Value) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        options["url"] = json!(format!("http://{}", listener.local_addr().unwrap()));
+        options["allow_private"] = json!(true);
+        let received = Arc::<Mutex<Received>>::default();
+        let shared = Arc::clone(&received);
+        tokio::spawn(async move {
+            while let Ok((socket, _)) = listener.accept().await {
+                shared.lock().unwrap().connections += 1;
+                tokio::spawn(serve(socket, response, Arc::clone(&shared)));
+            }
+        });
+        let sink = HttpSink::from_options(&options, &HostServices::new()).unwrap();
+        Self { sink, received }
+    }
+
+    async fn deliver(&self) -> Result<Receipt, SinkError> {
+        self.sink.deliver(&hook(), &DeliveryContext::direct()).await
+    }
+
+    /// The headers that arrive for a hook that was received with `headers`.
+    async fn forward(&self, headers: &[(&str, &str)], forwarding: HeaderForwarding) -> HeaderMap {
+        let fields = headers
+            .iter()
+            .map(|(name, value)| HeaderField::new(*name, *value));
+        let ctx = DeliveryContext::direct().with_forward_headers(forwarding);
+        let hook = hook().with_headers(fields);
+        self.sink.deliver(&hook, &ctx).await.unwrap();
+        self.received.lock().unwrap().last_headers.clone()
+    }
+}
+
+async fn serve(
+    mut socket: TcpStream,
+    response: Response,
+    received: Arc<Mutex<Received>>,
+) -> std::io::Result<()> {
+    let (reader, mut writer) = socket.split();
+    let mut lines = BufReader::new(reader).lines();
+    let mut headers = HeaderMap::new();
+    while let Some(line) = lines.next_line().await? {
+        if let Some((name, value)) = line.split_once(": ") {
+            headers.append(name.parse::<HeaderName>().unwrap(), value.parse().unwrap());
+        } else if line.is_empty() {
+            received.lock().unwrap().last_headers = std::mem::take(&mut headers);
+            let head = format!(
+                "HTTP/1.1 {} \r\ncontent-length: {}\r\n\r\n",
+                response.status, response.content_length
+            );
+            writer.write_all(head.as_bytes()).await?;
+            tokio::time::sleep(Duration::from_millis(2)).await;
+            writer.write_all(&vec![b'x'; response.body_bytes]).await?;
+        }
+    }
+    Ok(())
+}
+
+fn hook() -> Envelope {
+    let id = HostServices::new().new_envelope_id();
+    Envelope::new(id, "harbor", 1_767_225_600_123, "")
+}
+
+#[tokio::test]
+async fn proxy_headers_are_forwarded_only_if_the_source_lists_them() {
+    let endpoint = Endpoint::start(OK, json!({})).await;
+    let names = "CF-Connecting-IP cf-access-jwt-assertion cdn-loop X-Forwarded-For X_Real_IP \
+                 forwarded via x-amzn-oidc-data x-goog-iap-jwt-assertion x-hop x-other-hop";
+    for name in names.split_whitespace() {
+        let sent = [(name, "v"), ("Connection", "close, X-Hop ,x-other-hop")];
+        let arrived = endpoint.forward(&sent, HeaderForwarding::Default).await;
+        assert!(!arrived.contains_key(name), "{name}");
+        let listed = HeaderForwarding::Only(vec![name.to_owned()]);
+        assert_eq!(endpoint.forward(&sent, listed).await[name], "v");
+    }
+}
+
+#[tokio::test]
+async fn a_sender_cannot_forge_a_header_with_other_punctuation() {
+    let options = json!({"secret": "s", "headers": {"x-token": "t", "x_region": "r"}});
+    let endpoint = Endpoint::start(OK, options).await;
+    let names = "X_Ankusa_Tenant X_Ankusa_Dedupe_Key x.ankusa.id X_Api_Key content_length \
+                 transfer_encoding webhook_id webhook_signature X_Token x-region";
+    for name in names.split_whitespace() {
+        let listed = HeaderForwarding::Only(vec![name.to_owned()]);
+        for forwarding in [HeaderForwarding::Default, listed] {
+            let arrived = endpoint.forward(&[(name, "forged")], forwarding).await;
+            assert!(!arrived.contains_key(name), "{name}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn provider_headers_are_forwarded() {
+    let endpoint = Endpoint::start(OK, json!({})).await;
+    let names = "x-github-event event_type cf-webhook-auth x-goog-channel-id webhook-id user-agent";
+    for name in names.split_whitespace() {
+        let arrived = endpoint
+            .forward(&[(name, "v")], HeaderForwarding::Default)
+            .await;
+        assert_eq!(arrived[name], "v", "{name}");
+    }
+}
+
+#[tokio::test]
+async fn user_agent_and_content_type_have_defaults() {
+    let endpoint = Endpoint::start(OK, json!({})).await;
+    for sent in [&[][..], &[("user-agent", "")]] {
+        let arrived = endpoint.forward(sent, HeaderForwarding::Default).await;
+        assert!(arrived["user-agent"].as_bytes().starts_with(b"sink-http/"));
+        assert_eq!(arrived["content-type"], "application/octet-stream");
+    }
+}
+
+#[tokio::test]
+async fn a_secret_without_padding_signs_like_the_padded_one() {
+    let secret = "whsec_MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY=";
+    let endpoint = Endpoint::start(OK, json!({"secret": secret.trim_end_matches('=')})).await;
+    let arrived = endpoint.forward(&[], HeaderForwarding::Default).await;
+    Webhook::new(secret).unwrap().verify(b"", &arrived).unwrap();
+}
+
+#[tokio::test]
+async fn a_connection_is_reused_unless_the_response_body_is_large() {
+    for (status, bytes, is_reused) in [(200, 30_000, true), (500, 2, true), (200, 1 << 20, false)] {
+        let response = Response {
+            status,
+            content_length: bytes,
+            body_bytes: bytes,
+        };
+        let endpoint = Endpoint::start(response, json!({})).await;
+        for _ in 0..8 {
+            assert_eq!(endpoint.deliver().await.is_ok(), status == 200);
+        }
+        // A connection returns to the pool asynchronously, so a request can miss it.
+        let connections = endpoint.received.lock().unwrap().connections;
+        assert_eq!(
+            connections <= 4,
+            is_reused,
+            "{connections} for {bytes} bytes"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_success_with_a_stalled_body_is_a_success() {
+    let stalled = Response {
+        content_length: 10,
+        ..OK
+    };
+    let endpoint = Endpoint::start(stalled, json!({"timeout_ms": 300_000})).await;
+    let delivery = tokio::time::timeout(Duration::from_secs(30), endpoint.deliver());
+    delivery.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn only_the_final_statuses_are_permanent() {
+    let own_list = json!({"final_statuses": [404, 409, 501]});
+    for (options, statuses, class) in [
+        (&json!({}), &[400, 413, 422, 451][..], "permanent"),
+        (
+            &json!({}),
+            &[402, 405, 409, 421, 423, 424, 501],
+            "transient",
+        ),
+        (&own_list, &[404, 409, 501], "permanent"),
+        (&own_list, &[400, 422], "transient"),
+        (&own_list, &[410], "config"),
+    ] {
+        for &status in statuses {
+            let endpoint = Endpoint::start(Response { status, ..OK }, options.clone()).await;
+            let error = endpoint.deliver().await.unwrap_err();
+            assert_eq!(error.class().as_str(), class, "{error}");
+            assert!(error.text().contains(&format!("HTTP {status}")), "{error}");
+        }
+    }
+}
+
+#[test]
+fn a_final_status_must_be_a_failure() {
+    for status in [200, 299, 600, 70_000, -1] {
+        let options = json!({"url": "http://a.example", "final_statuses": [400, status]});
+        let problems = HttpSink::from_options(&options, &HostServices::new()).unwrap_err();
+        assert!(
+            problems.to_string().contains("final_statuses"),
+            "{problems}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn statuses_that_a_deployment_causes_have_a_grace_period() {
+    for status in [301, 308, 401, 403, 404, 410] {
+        let endpoint = Endpoint::start(Response { status, ..OK }, json!({})).await;
+        let error = endpoint.deliver().await.unwrap_err();
+        assert_eq!(error.has_grace_period(), status != 410, "{error}");
+    }
+}
+
+#[tokio::test]
+async fn the_sink_reports_its_timeout_to_the_dispatcher() {
+    for (options, seconds) in [(json!({}), 15), (json!({"timeout_ms": 60_000}), 60)] {
+        let guarantees = Endpoint::start(OK, options).await.sink.guarantees();
+        assert_eq!(guarantees.timeout, Some(Duration::from_secs(seconds)));
+    }
+}
