@@ -24,6 +24,7 @@ const FILES: &[(&str, &str, &str)] = &[
     ("/", HTML, include_str!("page/index.html")),
     file!("style.css", CSS),
     file!("api.js", SCRIPT),
+    file!("blocked-keys.js", SCRIPT),
     file!("dead-letters.js", SCRIPT),
     file!("hooks.js", SCRIPT),
     file!("main.js", SCRIPT),

@@ -82,6 +82,7 @@ fn view(
     let state = match (sink.paused_at, next_try) {
         (Some(_), _) => "paused",
         (None, Some(_)) => "down",
+        (None, None) if sink.blocked_keys > 0 => "blocked",
         (None, None) => "healthy",
     };
     let (age, tenant) = sink.oldest_due.unzip();

@@ -1,6 +1,7 @@
 // Hooks: the list, and one hook with its deliveries, headers and body.
 
 import { get, now, request, sinkNames } from './api.js';
+import { abandon } from './blocked-keys.js';
 import { ask, button, duration, empty, errorCode, filters, h, link, number, size, table, time } from './parts.js';
 
 const PAGE = 50;
@@ -110,8 +111,10 @@ export function hook({ id }, redraw) {
   }
 
   function deliveryRows(delivery) {
-    const { sink, due_at: due, ended_at: ended, took_ms: took } = delivery;
-    const next = due > now() ? `next try in ${duration(due - now())}` : 'due now';
+    const { sink, due_at: due, ended_at: ended, took_ms: took, blocked_by: head } = delivery;
+    const pending = delivery.state === 'waiting';
+    const scheduled = due > now() ? `next try in ${duration(due - now())}` : 'due now';
+    const next = head ? link('blocked by an earlier hook', 'hook', { id: head }) : scheduled;
     const cells = [
       sink,
       state(delivery),
@@ -119,7 +122,10 @@ export function hook({ id }, redraw) {
       number(delivery.attempts),
       took == null ? '–' : `${number(took)} ms`,
       delivery.provider_id ?? '–',
-      button(delivery.state === 'waiting' ? 'Try now' : 'Send again', () => resend(delivery), `Send to ${sink}`),
+      [
+        !head && button(pending ? 'Try now' : 'Send again', () => resend(delivery), `Send to ${sink}`),
+        pending && abandon(id, sink),
+      ],
     ];
     const failures = delivery.failures.map((error) => ({
       is: 'quiet',

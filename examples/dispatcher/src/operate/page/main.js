@@ -1,13 +1,14 @@
 // The frame: the view that the URL names, and the first line, which says whether everything is all right.
 
 import { follow, live, unfollow } from './api.js';
+import { blockedKeys } from './blocked-keys.js';
 import { deadLetters } from './dead-letters.js';
 import { hook, hooks } from './hooks.js';
 import { ask, count, draw, duration, errorCode, h, link, number, sentence, sum, time, url } from './parts.js';
 import { replays } from './replays.js';
 import { action, condition, sinks } from './sinks.js';
 
-const VIEWS = { sinks, hooks, hook, dead: deadLetters, replays };
+const VIEWS = { sinks, hooks, hook, dead: deadLetters, replays, blocked: blockedKeys };
 const NAMES = { sinks: 'Sinks', hooks: 'Hooks', dead: 'Dead letters', replays: 'Replays' };
 const REFRESH_MS = 5000;
 
@@ -122,11 +123,16 @@ function problems({ ready, reason, sinks, dead, dead_letters: letters }) {
     const todo = same ? [errorCode(error), ' ', sentence(error.reason)] : link('See what each of them needs', 'sinks');
     add('bad', are(down, 'down') + others, todo, ' ', down.length === 1 && action('retry', down[0]));
   }
+  const blocked = sinks.filter((sink) => sink.blocked_keys);
+  if (blocked.length) {
+    const keys = count(sum(blocked.map((sink) => sink.blocked_keys)), 'ordering key');
+    add('warn', `Failing hooks block ${keys} at ${names(blocked)}.`, link('Show the blocking hooks', 'blocked'));
+  }
   if (late.length) {
     const rate = sum(late.map((sink) => sink.delivered.at(-2)));
     const rest = rate && duration((sum(late.map((sink) => sink.waiting)) / rate) * 60_000);
     const todo = rate
-      ? `At ${number(rate)} a minute that takes ${rest}. Make the destination faster, or raise dispatch.sink_concurrency.`
+      ? `At ${number(rate)} a minute that takes ${rest}. Make the destination faster, or raise the sink's concurrency or rate_limit.`
       : 'Nothing was delivered in the last minute: look at the destination.';
     const { last_error: error, oldest_tenant: tenant } = late[0];
     const whose = tenant ? ` The oldest is of ${tenant}. ` : ' ';

@@ -21,12 +21,13 @@ const COLUMNS = {
   Actions: 'actions',
 };
 
-const ORDER = ['down', 'paused', 'late', 'healthy'];
+const ORDER = ['down', 'blocked', 'paused', 'late', 'healthy'];
 
 /** What a person has to know of a sink: one of `ORDER`. */
 export function condition(sink) {
   if (sink.state === 'paused') return 'paused';
   if (sink.state === 'down' || sink.down_tenants.length) return 'down';
+  if (sink.state === 'blocked') return 'blocked';
   return sink.oldest_due_ms > LATE_MS ? 'late' : 'healthy';
 }
 
@@ -54,6 +55,7 @@ export function action(verb, { name, waiting }) {
 function state(sink) {
   if (sink.state === 'paused') return `paused for ${duration(now() - sink.paused_at)}`;
   if (sink.down_tenants.length) return `down for ${sink.down_tenants.join(', ')}`;
+  if (sink.state === 'blocked') return link(count(sink.blocked_keys, 'blocked key'), 'blocked', { sink: sink.name });
   if (sink.state !== 'down') return condition(sink);
   const rest = sink.next_try_at - now();
   return rest > 0 ? `down, next try in ${duration(rest)}` : 'down, trying now';
@@ -66,7 +68,7 @@ function row(sink) {
     key: name,
     is,
     cells: [
-      [h('i', { class: `dot ${is}` }), name],
+      [h('i', { class: `dot ${is === 'blocked' ? 'late' : is}` }), name],
       sink.kind ? `${sink.kind} ${sink.to}` : 'not configured any more',
       state(sink),
       waiting ? link(number(waiting), 'hooks', { sink: name, state: 'waiting' }) : '0',

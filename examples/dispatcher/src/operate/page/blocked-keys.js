@@ -1,0 +1,58 @@
+// Ordering keys that a failing hook blocks, and the action that unblocks one.
+
+import { get, request, sinkNames } from './api.js';
+import { ask, button, empty, filters, link, number, sentence, table, time } from './parts.js';
+
+const COLUMNS = {
+  Sink: 'name',
+  Tenant: '',
+  Key: '',
+  'Blocking hook': 'id',
+  Since: '',
+  Attempts: 'number',
+  Queued: 'number',
+  'Last error': 'rest quiet',
+  Actions: 'actions',
+};
+
+export function blockedKeys(query) {
+  let entries;
+  return {
+    async load() {
+      ({ entries } = await get('blocked-keys', query));
+    },
+    draw: () => [
+      filters('blocked', query, { tenant: ['Tenant'], sink: ['Sink', sinkNames()] }),
+      entries.length ? table('Blocked keys, oldest first', COLUMNS, entries.map(row)) : empty('No key is blocked.'),
+    ],
+  };
+}
+
+const row = (entry) => ({
+  key: `${entry.sink} ${entry.hook}`,
+  cells: [
+    entry.sink,
+    entry.tenant_id ?? '–',
+    entry.key,
+    link(entry.hook, 'hook', { id: entry.hook }),
+    time(entry.since),
+    number(entry.attempts),
+    number(entry.waiting),
+    sentence(entry.reason),
+    abandon(entry.hook, entry.sink),
+  ],
+});
+
+/** A button that dead-letters a pending delivery, after confirmation. */
+export function abandon(id, sink) {
+  const dialog = {
+    title: `Abandon the delivery to ${sink}`,
+    text: 'It becomes a dead letter, which you can replay. Later hooks with the same ordering key proceed without it.',
+    go: 'Dead-letter 1 hook',
+    async run() {
+      const result = await (await request('POST', 'dlq', { body: { id, sink } })).json();
+      if (result.in_flight) throw new Error('The hook is in flight. Try again when its attempt has finished.');
+    },
+  };
+  return button('Abandon', () => ask(dialog), dialog.title);
+}
