@@ -1,18 +1,26 @@
 #!/usr/bin/env bash
-# Starts a PostgreSQL of its own on a free port, runs a command with its URL in POSTGRES_URL and its
-# certificate in POSTGRES_CERT, and stops it: with_postgres.sh COMMAND...  Installs Debian's package where
-# there is none.
+# Usage: with_postgres.sh COMMAND...
+#
+# Starts a temporary PostgreSQL server on a free port, runs the command, and stops the server. The
+# command receives POSTGRES_URL, POSTGRES_CERT (the server's certificate) and POSTGRES_BIN.
+#
+# POSTGRES_BIN selects the directory of the server's programs. The default is the newest installed
+# version; Debian's package is installed if there is none.
 set -euo pipefail
 
-programs() { ls -d /usr/lib/postgresql/*/bin "$(pg_config --bindir 2>/dev/null || echo /usr/bin)" 2>/dev/null | sort -V; }
-bin=$(programs | while read -r bin; do [ ! -x "$bin/initdb" ] || echo "$bin"; done | tail -1)
+newest() {
+    printf '%s\n' /usr/lib/postgresql/*/bin "$(pg_config --bindir 2>/dev/null || echo /usr/bin)" | sort -V |
+        while read -r bin; do [ ! -x "$bin/initdb" ] || echo "$bin"; done | tail -1
+}
+bin=${POSTGRES_BIN:-$(newest)}
 if [ -z "$bin" ]; then
     as_root=()
     [ "$(id -u)" = 0 ] || as_root=(sudo)
     install=("${as_root[@]}" apt-get install --yes --quiet --no-install-recommends postgresql)
     "${install[@]}" >&2 || { "${as_root[@]}" apt-get update --quiet >&2 && "${install[@]}" >&2; }
-    bin=$(ls -d /usr/lib/postgresql/*/bin | tail -1)
+    bin=$(newest)
 fi
+[ -x "$bin/initdb" ] || { echo "with_postgres.sh: no initdb in '$bin'; check POSTGRES_BIN" >&2; exit 1; }
 # The server refuses to run as root.
 as_owner=()
 [ "$(id -u)" != 0 ] || as_owner=(runuser -u postgres --)
@@ -27,7 +35,7 @@ stop() {
 }
 trap stop EXIT
 port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
-(cd / && "${as_owner[@]}" "$bin/initdb" --pgdata "$folder/data" --auth trust --username postgres >"$folder/log"
+(cd / && "${as_owner[@]}" "$bin/initdb" --pgdata "$folder/data" --no-sync --encoding UTF8 --auth trust --username postgres >"$folder/log"
     "${as_owner[@]}" "$bin/pg_ctl" --pgdata "$folder/data" --wait --log "$folder/data/log" \
         --options "-p $port -k $folder -c listen_addresses=127.0.0.1 -c ssl=on -c ssl_cert_file=$folder/cert -c ssl_key_file=$folder/key" start >>"$folder/log") || { cat "$folder/log" >&2; exit 1; }
-POSTGRES_URL=postgres://postgres@127.0.0.1:$port/ POSTGRES_CERT=$folder/cert "$@"
+POSTGRES_URL=postgres://postgres@127.0.0.1:$port/ POSTGRES_CERT=$folder/cert POSTGRES_BIN=$bin "$@"

@@ -1,30 +1,51 @@
-//! `dispatcher schema`: makes the tables and functions, and grants the right to use them.
+//! `dispatcher schema`: creates and migrates the tables and functions.
+
+mod privileges;
+
+use std::time::Duration;
 
 use deadpool_postgres::Pool;
+use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
-use tokio_postgres::{Client, Config, Error};
+use tokio_postgres::{Client, Config, Error, Transaction};
 
+use self::privileges::Roles;
 use super::connect::{config, message, pool, tls};
 use crate::store::Location;
 
-/// What makes the tables of each version out of those before. The program of the version before has
-/// to work with them: a rolling update runs both.
-const SCHEMAS: [&str; 1] = [include_str!("schema-1.sql")];
-const VERSION: i64 = SCHEMAS.len() as i64;
+/// The steps that lead to each version from the one before. Each step is a transaction, and all but
+/// the last of a version are idempotent. Nodes of the previous version must work after every step.
+pub(super) const MIGRATIONS: [&[&str]; 2] = [
+    &[include_str!("schema-1.sql")],
+    &[
+        include_str!("schema-2-inbox.sql"),
+        include_str!("schema-2.sql"),
+    ],
+];
+pub(super) const VERSION: i64 = MIGRATIONS.len() as i64;
 
-/// What whoever runs `serve` needs.
-const TO_SERVE: &str = "GRANT USAGE ON SCHEMA dispatch TO {role}; \
-    GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA dispatch TO {role}; \
-    GRANT USAGE, SELECT, UPDATE ON ALL SEQUENCES IN SCHEMA dispatch TO {role}; \
-    GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA dispatch TO {role};";
-/// What an application needs that calls `dispatch.enqueue`, and no more.
-const TO_ENQUEUE: &str = "GRANT USAGE ON SCHEMA dispatch TO {role}; \
-    GRANT EXECUTE ON FUNCTION dispatch.enqueue(text, text, bytea, text, jsonb, text, text), \
-    dispatch.enqueue(text, text, text, text, jsonb, text, text), \
-    dispatch.enqueue(text, text, json, text, jsonb, text, text), \
-    dispatch.enqueue(text, text, jsonb, text, jsonb, text, text) TO {role};";
+/// A step gives up a lock quickly, because other sessions queue behind it, and is retried this long.
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Makes what is missing, and lets these roles serve and enqueue. Returns the version.
+#[derive(Debug, thiserror::Error)]
+enum InstallError {
+    #[error("{}", message(.0))]
+    Database(#[from] Error),
+    #[error("the database's encoding is {0}, but the store requires UTF8")]
+    Encoding(String),
+    #[error(
+        "the schema `dispatch` already contains {0}, which is not part of the store: move it to another schema"
+    )]
+    ForeignObject(String),
+    #[error(
+        "a long transaction, such as a backup, holds a lock in the schema `dispatch`. Running nodes and \
+         `dispatch.enqueue` keep working; run this command again when it has ended"
+    )]
+    Locked,
+}
+
+/// Brings the schema up to date, and lets these roles serve and enqueue. Returns the version.
 pub(crate) async fn install(
     url: &str,
     serve: &[String],
@@ -36,35 +57,106 @@ pub(crate) async fn install(
     let connected = config(&server).connect(tls()?).await;
     let (mut client, connection) = connected.map_err(|error| message(&error))?;
     tokio::spawn(connection);
-    let installed = migrate(&mut client, serve, enqueue).await;
-    installed.map_err(|error| message(&error))
+    let installed = migrate(&mut client, Roles { serve, enqueue }).await;
+    installed.map_err(|error| error.to_string())
 }
 
-async fn migrate(client: &mut Client, serve: &[String], enqueue: &[String]) -> Result<i64, Error> {
-    let transaction = client.transaction().await?;
-    // Two that install at once do so one after the other; hooks wait for neither.
-    let begin = "SET LOCAL lock_timeout = 0; SELECT pg_advisory_xact_lock(hashtext('dispatch.schema')); \
-                 SET LOCAL lock_timeout = '1s'; CREATE SCHEMA IF NOT EXISTS dispatch; \
-                 CREATE TABLE IF NOT EXISTS version(version bigint NOT NULL)";
-    transaction.batch_execute(begin).await?;
-    let version = "SELECT coalesce(max(version), 0) FROM version";
-    let version: i64 = transaction.query_one(version, &[]).await?.get(0);
-    for schema in SCHEMAS.iter().skip(version as usize) {
-        transaction.batch_execute(schema).await?;
-    }
-    if version < VERSION {
-        let insert = format!("INSERT INTO version VALUES({VERSION})");
-        transaction.batch_execute(&insert).await?;
-    }
-    for (rights, roles) in [(TO_SERVE, serve), (TO_ENQUEUE, enqueue)] {
-        for role in roles {
-            let role = format!("\"{}\"", role.replace('"', "\"\""));
-            let grant = rights.replace("{role}", &role);
-            transaction.batch_execute(&grant).await?;
+async fn migrate(client: &mut Client, roles: Roles<'_>) -> Result<i64, InstallError> {
+    for (version, steps) in (1..).zip(MIGRATIONS) {
+        for (number, sql) in (1..).zip(steps) {
+            let step = Step {
+                sql,
+                version,
+                is_last: number == steps.len(),
+            };
+            step.apply(client, roles).await?;
         }
     }
+    let (transaction, version) = begin(client).await?;
+    privileges::apply(&transaction, roles).await?;
     transaction.commit().await?;
-    Ok(version.max(VERSION))
+    Ok(version)
+}
+
+struct Step {
+    sql: &'static str,
+    version: i64,
+    is_last: bool,
+}
+
+impl Step {
+    async fn apply(&self, client: &mut Client, roles: Roles<'_>) -> Result<(), InstallError> {
+        let deadline = Instant::now() + STEP_TIMEOUT;
+        while Instant::now() < deadline {
+            match self.attempt(client, roles).await {
+                Err(InstallError::Database(error))
+                    if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) =>
+                {
+                    sleep(RETRY_DELAY).await;
+                }
+                result => return result,
+            }
+        }
+        Err(InstallError::Locked)
+    }
+
+    async fn attempt(&self, client: &mut Client, roles: Roles<'_>) -> Result<(), InstallError> {
+        let (transaction, installed) = begin(client).await?;
+        if installed < self.version {
+            transaction.batch_execute(self.sql).await?;
+            if self.is_last {
+                let record = format!("INSERT INTO version VALUES ({})", self.version);
+                transaction.batch_execute(&record).await?;
+            }
+            privileges::apply(&transaction, roles).await?;
+        }
+        Ok(transaction.commit().await?)
+    }
+}
+
+/// Begins a transaction that excludes other installers, and returns it with the installed version.
+/// It relies on no session setting or named statement, which a connection pooler may drop.
+async fn begin(client: &mut Client) -> Result<(Transaction<'_>, i64), InstallError> {
+    let transaction = client.transaction().await?;
+    let settings = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
+                    SET LOCAL search_path = dispatch, pg_temp;
+                    SET LOCAL lock_timeout = 0;
+                    SELECT pg_advisory_xact_lock(hashtext('dispatch.schema'));
+                    SET LOCAL lock_timeout = '200ms'";
+    transaction.batch_execute(settings).await?;
+    // The functions run with their owner's privileges, so new objects must have the same owner.
+    let become_owner = "SELECT set_config('role', pg_get_userbyid(proowner), true) FROM pg_proc
+                        WHERE oid = to_regprocedure('dispatch.next_hook()')";
+    if transaction.query_typed(become_owner, &[]).await?.is_empty() {
+        create_schema(&transaction).await?;
+    }
+    let version = "SELECT coalesce(max(version), 0) AS version FROM version";
+    let version = transaction.query_typed(version, &[]).await?[0].try_get("version")?;
+    Ok((transaction, version))
+}
+
+/// Creates the schema, or adopts an empty one.
+async fn create_schema(transaction: &Transaction<'_>) -> Result<(), InstallError> {
+    let inspect = "SELECT current_setting('server_encoding') AS encoding,
+                       to_regnamespace('dispatch') IS NOT NULL AS has_schema,
+                       (SELECT min(pg_describe_object(classid, objid, 0)) FROM pg_depend
+                        WHERE refclassid = 'pg_namespace'::regclass AND refobjid = to_regnamespace('dispatch')
+                            AND deptype = 'n') AS object";
+    let database = &transaction.query_typed(inspect, &[]).await?[0];
+    let encoding: String = database.try_get("encoding")?;
+    // SQL_ASCII stores UTF-8 unchanged.
+    if !matches!(&*encoding, "UTF8" | "SQL_ASCII") {
+        return Err(InstallError::Encoding(encoding));
+    }
+    if let Some(object) = database.try_get("object")? {
+        return Err(InstallError::ForeignObject(object));
+    }
+    // IF NOT EXISTS would require CREATE on the database even if the schema exists.
+    if !database.try_get::<_, bool>("has_schema")? {
+        transaction.batch_execute("CREATE SCHEMA dispatch").await?;
+    }
+    let create = "CREATE TABLE version(version bigint NOT NULL)";
+    Ok(transaction.batch_execute(create).await?)
 }
 
 /// Connects, if the tables are there that this program needs.
