@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Plays the store in PostgreSQL at full size, and prints the figures: 10,000 orders while the database
-# restarts, rates and CPU beside SQLite, what hooks wait for, and 50,000 hooks while three nodes are killed and stopped.
+# Tests the PostgreSQL store at full size and prints its figures: the cost of `enqueue`, throughput
+# and CPU beside SQLite, delivery delay, 10,000 orders while the database crashes, and 50,000 hooks
+# while three nodes are killed and suspended.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -9,8 +10,8 @@ cd "$(dirname "$0")/.."
 cargo build --quiet --release --package dispatcher
 dispatcher=${CARGO_TARGET_DIR:-target}/release/dispatcher
 
-ORDERS=10000 scripts/with_postgres.sh .venv/bin/python scripts/integration/orders.py "$dispatcher"
+scripts/with_postgres.sh .venv/bin/python scripts/integration/enqueue_cost.py "$dispatcher"
 scripts/with_postgres.sh .venv/bin/python scripts/integration/rates.py "$dispatcher"
 scripts/with_postgres.sh .venv/bin/python scripts/integration/waits.py "$dispatcher"
-HOOKS=50000 scripts/with_postgres.sh cargo test --quiet --workspace --test postgres -- --nocapture \
-    hooks_arrive_once_and_in_order_while_nodes_are_killed_and_stopped
+ORDERS=10000 HOOKS=50000 scripts/with_postgres.sh cargo test --quiet --workspace --test postgres -- --nocapture \
+    --test-threads 1 once_and_in_order

@@ -2,7 +2,8 @@
 # Usage: with_postgres.sh COMMAND...
 #
 # Starts a temporary PostgreSQL server on a free port, runs the command, and stops the server. The
-# command receives POSTGRES_URL, POSTGRES_CERT (the server's certificate) and POSTGRES_BIN.
+# command receives POSTGRES_URL, POSTGRES_CERT (the server's certificate), POSTGRES_BIN and
+# POSTGRES_CRASH (a program that crashes and restarts the server).
 #
 # POSTGRES_BIN selects the directory of the server's programs. The default is the newest installed
 # version; Debian's package is installed if there is none.
@@ -38,4 +39,11 @@ port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0));
 (cd / && "${as_owner[@]}" "$bin/initdb" --pgdata "$folder/data" --no-sync --encoding UTF8 --auth trust --username postgres >"$folder/log"
     "${as_owner[@]}" "$bin/pg_ctl" --pgdata "$folder/data" --wait --log "$folder/data/log" \
         --options "-p $port -k $folder -c listen_addresses=127.0.0.1 -c ssl=on -c ssl_cert_file=$folder/cert -c ssl_key_file=$folder/key" start >>"$folder/log") || { cat "$folder/log" >&2; exit 1; }
+{
+    echo '#!/usr/bin/env bash'
+    echo 'cd /'
+    printf '%q ' "${as_owner[@]}" "$bin/pg_ctl" restart --silent --mode immediate --pgdata "$folder/data" --log "$folder/data/log"
+} >"$folder/crash"
+chmod +x "$folder/crash"
+export POSTGRES_CRASH=$folder/crash
 POSTGRES_URL=postgres://postgres@127.0.0.1:$port/ POSTGRES_CERT=$folder/cert POSTGRES_BIN=$bin "$@"

@@ -54,17 +54,7 @@ with psycopg.connect(url, autocommit=True) as db:
         ["cargo", "run", "--quiet", "--manifest-path", work / "enqueue/Cargo.toml"],
     ):
         subprocess.run(command, check=True)
-    bodies = "SELECT convert_from(body, 'UTF8') FROM dispatch.hooks ORDER BY seq"
-    orders = lambda: [json.loads(body)["order"] for (body,) in db.execute(bodies)]
-    assert orders() == [900, 901, 902, 903], orders()
-    with db.transaction(force_rollback=True):
-        unnamed = "SELECT dispatch.enqueue('orders', 'acme', '{}'::text, dedupe_key => '')"
-        assert db.execute(unnamed).fetchone() != db.execute(unnamed).fetchone()
-
-    # Hooks whose deliveries arrived go, at once or with their day; a dead letter stays.
-    settle = "UPDATE dispatch.deliveries SET state = CASE hook WHEN (SELECT max(seq) FROM dispatch.hooks) THEN %s ELSE 1 END"
-    for state, sweep, left in [(2, "now_ms(), true", [903]), (2, "now_ms() + 86400000, false", [903]), (1, "now_ms() + 86400000, false", [])]:
-        db.execute(settle, [state])
-        db.execute(f"SELECT dispatch.sweep(dispatch.{sweep})")
-        assert orders() == left, (sweep, orders())
+    bodies = "SELECT convert_from(body, 'UTF8') FROM dispatch.inbox ORDER BY position"
+    orders = [json.loads(body)["order"] for (body,) in db.execute(bodies)]
+    assert orders == [900, 901, 902, 903], orders
 print("enqueue: the page's programs in SQL, Python, Node and Rust each placed their order and its hook")

@@ -7,7 +7,6 @@ seconds.
 
 import json
 import os
-import re
 import subprocess
 import sys
 import tempfile
@@ -20,8 +19,9 @@ from rates import Node
 
 OPEN = int(os.environ.get("OPEN", 120))
 RATE = 200
-STORE = Path("examples/dispatcher/src/store/postgres")
-LANE = [{"sink": "main", "tenant": "acme", "due": 0, "hook": 0, "most": 64}]
+STORE = Path("examples/dispatcher/src/store/postgres/queries")
+PLANNER = "jit=off plan_cache_mode=force_generic_plan enable_hashjoin=off enable_mergejoin=off enable_seqscan=off"
+LANE = [{"sink": "main", "tenant": "acme", "due": 0, "hook": 0, "max_rows": 64, "ordering": "none"}]
 ENQUEUE = "SELECT dispatch.enqueue('orders', 'acme', repeat('x', 500))"
 FILL = """
 WITH hook AS (
@@ -33,8 +33,7 @@ INSERT INTO deliveries(hook, sink, tenant, state, due) SELECT seq, 'main', 'acme
 
 def connect(server, name):
     """With the options of a dispatcher."""
-    options = " ".join(re.findall(r"-c [a-z_]+=\w+", (STORE / "connect.rs").read_text()))
-    options += " -c statement_timeout=0 -c idle_in_transaction_session_timeout=0"
+    options = " ".join(f"-c {setting}" for setting in ["search_path=dispatch", *PLANNER.split()])
     return psycopg.connect(server + name, autocommit=True, options=options)
 
 
@@ -69,9 +68,13 @@ def late(db, seconds):
     for number in range(seconds * RATE):
         time.sleep(max(0, begin + number / RATE - time.monotonic()))
         db.execute(ENQUEUE)
-    while db.execute("SELECT 1 FROM deliveries WHERE state = 0 LIMIT 1").fetchone():
+    while db.execute("SELECT 1 FROM deliveries WHERE state = 0 UNION ALL SELECT 1 FROM inbox LIMIT 1").fetchone():
         time.sleep(0.1)
-    late = "SELECT count(*), percentile_disc(ARRAY[0.5, 0.99]) WITHIN GROUP (ORDER BY due - (hook >> 20)) FROM deliveries WHERE hook > %s"
+    late = """
+        SELECT count(*), percentile_disc(ARRAY[0.5, 0.99])
+            WITHIN GROUP (ORDER BY due - (request::json ->> 'received_at')::bigint)
+        FROM deliveries JOIN hooks ON seq = hook WHERE hook > %s
+    """
     count, (half, most) = db.execute(late, [start]).fetchone()
     return f"half of {count} hooks arrive within {half} ms, 99% within {most} ms"
 

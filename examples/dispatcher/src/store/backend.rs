@@ -60,6 +60,9 @@ pub(crate) trait Cluster: Send + Sync {
 
     /// Exchanges the state of circuit breakers with the other nodes. Never returns.
     async fn share_breakers(&self, dispatcher: &Dispatcher<Store>);
+
+    /// Fails while a node without strict order is alive, and keeps such nodes from starting afterwards.
+    async fn require_strict_order(&self) -> Result<()>;
 }
 
 /// Individual hooks.

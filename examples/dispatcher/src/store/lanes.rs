@@ -124,21 +124,34 @@ impl Lanes {
         failing.map(|(name, _)| &**name)
     }
 
-    /// Replaces what was counted, and which sinks are paused.
+    /// Forgets where deliveries are pending.
+    pub(super) fn clear_cursors(&mut self) {
+        for sink in self.sinks.values_mut() {
+            sink.tenants.clear();
+        }
+    }
+
+    /// When each paused sink was paused.
+    pub(super) fn pauses(&self) -> HashMap<Arc<str>, i64> {
+        let sinks = self.sinks.iter();
+        sinks
+            .filter_map(|(name, sink)| Some((Arc::clone(name), sink.paused_at?)))
+            .collect()
+    }
+
+    /// Replaces the statistics.
     pub(super) fn replace(
         &mut self,
         accepted: LastHour,
         died: LastHour,
         mut figures: HashMap<Arc<str>, Figures>,
-        mut pauses: HashMap<Arc<str>, i64>,
     ) {
         (self.accepted, self.died) = (accepted, died);
-        for sink in figures.keys().chain(pauses.keys()) {
+        for sink in figures.keys() {
             self.sinks.entry(Arc::clone(sink)).or_default();
         }
         for (name, sink) in &mut self.sinks {
             sink.figures = figures.remove(name).unwrap_or_default();
-            sink.paused_at = pauses.remove(name);
         }
     }
 

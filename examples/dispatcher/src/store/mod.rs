@@ -99,6 +99,11 @@ impl Store {
         routes: &RouteTable,
     ) -> Result<BTreeSet<TenantSink>, StoreError> {
         let backend = self.backend();
+        if let Some(cluster) = backend.cluster()
+            && !routes.strict_sinks().is_empty()
+        {
+            cluster.require_strict_order().await?;
+        }
         backend.record_tenant_sinks(routes.tenant_sinks()).await
     }
 
@@ -135,7 +140,7 @@ impl Outbox for Store {
     }
 
     fn supports_strict_order(&self) -> bool {
-        matches!(self, Self::Sqlite(_))
+        true
     }
 
     fn leased_until(&self) -> Option<Instant> {

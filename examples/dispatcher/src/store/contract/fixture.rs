@@ -1,6 +1,5 @@
 //! An empty store of either kind, and shorthands for the cases.
 
-use std::io::Write as _;
 use std::ops::Deref;
 use std::time::Duration;
 
@@ -14,8 +13,9 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use crate::store::model::{DeliveryRecord, Filter};
+use crate::store::postgres::tests::Database;
 use crate::store::sql::{Database as _, Statement, Value};
-use crate::store::{Backend, Counts, Kept, Key, Location, NewHook, Settings, Store, install};
+use crate::store::{Backend, Counts, Kept, Key, Location, NewHook, Settings, Store};
 
 pub(super) const HOUR: Duration = Duration::from_secs(3_600);
 /// A sink with `ordered = true`, keyed by the body's field `key`.
@@ -42,27 +42,7 @@ impl Fixture {
     }
 
     pub(super) async fn postgres() -> Option<Self> {
-        let Ok(server) = std::env::var("POSTGRES_URL") else {
-            let message = "not run: POSTGRES_URL is not set";
-            assert_ne!(
-                std::env::var("REQUIRE_LIVE").as_deref(),
-                Ok("1"),
-                "{message}"
-            );
-            // The test harness does not capture this.
-            writeln!(std::io::stderr(), "{message}").unwrap();
-            return None;
-        };
-        let name = format!("contract_{}", hex::encode(new_id().as_bytes()));
-        let url = format!("{server}postgres");
-        let (client, connection) = tokio_postgres::connect(&url, tokio_postgres::NoTls)
-            .await
-            .unwrap();
-        tokio::spawn(connection);
-        let create = format!("CREATE DATABASE {name}");
-        client.batch_execute(&create).await.unwrap();
-        let url = format!("{server}{name}");
-        install(&url, &[], &[]).await.unwrap();
+        let url = Database::create().await?.url;
         Some(Self::open(url.parse().unwrap(), None).await)
     }
 

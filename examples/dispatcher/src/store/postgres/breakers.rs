@@ -1,84 +1,199 @@
-//! Breakers that all dispatchers share: a sink that fails at one rests at all.
+//! Shares circuit breakers: one that opens on any node opens on all, until a probe succeeds.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::dispatch::Dispatcher;
+use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::Postgres;
-use super::outbox::json;
-use crate::store::sql::Database as _;
-use crate::store::{Store, StoreError};
+use super::query::{Commit, Query, json};
+use super::state::Lane;
+use crate::store::Store;
+use crate::store::model::Result;
 
-/// How often they are compared.
-const EVERY: Duration = Duration::from_secs(1);
-/// Whoever found out that a sink fails tries it first, and the others so many milliseconds later.
-const AFTER_MS: i64 = 4_000;
+const INTERVAL: Duration = Duration::from_millis(400);
+/// The node that opened a breaker probes first. This is enough for its result to reach the others.
+const HEAD_START_MS: i64 = 1_000;
 
-/// When a sink and tenant are tried again, by the store's clock. The tenant is `""` where all share
-/// the sink.
-type Open = BTreeMap<(Arc<str>, String), i64>;
+/// Spares a breaker that was reopened meanwhile.
+const CLOSE: &str = "
+    DELETE FROM breakers b USING json_to_recordset($1::text::json) AS c(sink text, tenant text, until bigint)
+    WHERE b.sink = c.sink AND b.tenant = c.tenant AND b.until <= c.until";
+const OPEN: &str = "
+    INSERT INTO breakers SELECT * FROM json_to_recordset($1::text::json) AS o(sink text, tenant text, until bigint)
+    ON CONFLICT (sink, tenant) DO UPDATE SET until = greatest(breakers.until, excluded.until)";
+
+/// When each open breaker allows a probe. An empty tenant stands for the whole sink.
+type Breakers<T> = BTreeMap<Lane, T>;
+
+#[derive(Serialize)]
+struct BreakerRow<'a> {
+    #[serde(flatten)]
+    lane: &'a Lane,
+    until: i64,
+}
+
+/// One moment on the dispatcher's clock and on the store's.
+#[derive(Clone, Copy)]
+struct Now {
+    instant: Instant,
+    store_ms: i64,
+}
+
+/// The state after the previous exchange.
+#[derive(Default)]
+struct Exchange {
+    local: Breakers<Instant>,
+    shared: Breakers<i64>,
+    /// Times taken over from other nodes. Publishing one would extend the breaker without a failure.
+    adopted: Breakers<Instant>,
+}
+
+impl Exchange {
+    /// The breakers that this node's own failures have opened or extended.
+    fn opened<'a>(&self, local: &'a Breakers<Instant>, now: Now) -> Vec<BreakerRow<'a>> {
+        let mut opened = Vec::new();
+        for (lane, until) in local {
+            let is_known = [&self.local, &self.adopted]
+                .iter()
+                .any(|known| known.get(lane) == Some(until));
+            if !is_known && *until > now.instant {
+                let until = now.store_ms + (*until - now.instant).as_millis() as i64;
+                opened.push(BreakerRow { lane, until });
+            }
+        }
+        opened
+    }
+
+    /// The shared breakers that were open on this node and have closed.
+    fn closed(&self, local: &Breakers<Instant>) -> Vec<BreakerRow<'_>> {
+        self.shared
+            .iter()
+            .filter(|(lane, _)| self.local.contains_key(lane) && !local.contains_key(lane))
+            .map(|(lane, &until)| BreakerRow { lane, until })
+            .collect()
+    }
+
+    /// Returns the changes that other nodes have made. `None` closes a breaker.
+    fn merge(
+        &mut self,
+        local: Breakers<Instant>,
+        shared: Breakers<i64>,
+        now: Now,
+    ) -> Breakers<Option<Instant>> {
+        let mut changes = Breakers::new();
+        let after = |ms: i64| now.instant + Duration::from_millis(ms.max(0) as u64);
+        for (lane, until) in &shared {
+            let left = until - now.store_ms;
+            let is_news = self.shared.get(lane) != Some(until) && left + HEAD_START_MS > 0;
+            if is_news && local.get(lane).is_none_or(|own| *own < after(left)) {
+                let until = after(left + HEAD_START_MS);
+                self.adopted.insert(lane.clone(), until);
+                changes.insert(lane.clone(), Some(until));
+            }
+        }
+        for lane in self.shared.keys().filter(|lane| !shared.contains_key(lane)) {
+            self.adopted.remove(lane);
+            changes.insert(lane.clone(), None);
+        }
+        (self.local, self.shared) = (local, shared);
+        changes
+    }
+}
 
 impl Postgres {
-    /// Tells this dispatcher what others found out, and them what it did, until it is dropped.
+    /// Never returns.
     pub(super) async fn exchange_breakers(&self, dispatcher: &Dispatcher<Store>) {
-        let mut known = Open::new();
+        let mut exchange = Exchange::default();
         loop {
-            let (now, clock) = (Instant::now(), self.now());
-            let open = dispatcher.open_breakers().into_iter().map(|open| {
-                let left = open.until.saturating_duration_since(now).as_millis() as i64;
-                ((open.sink, open.tenant.unwrap_or_default()), clock + left)
-            });
-            let open: Open = open.collect();
-            if let Ok(shared) = self.compare(&known, &open, clock).await {
-                for (key, until) in &shared {
-                    let left = u64::try_from(until + AFTER_MS - clock).unwrap_or(0);
-                    if known.get(key) != Some(until) && open.get(key).is_none_or(|own| own < until)
-                    {
-                        let until = now + Duration::from_millis(left);
-                        dispatcher.retry_at(Arc::clone(&key.0), &*key.1, Some(until));
-                    }
-                }
-                for (sink, tenant) in known.keys().filter(|key| !shared.contains_key(key)) {
-                    // Somebody reached it.
-                    dispatcher.retry_at(Arc::clone(sink), &**tenant, None);
-                }
-                known = shared;
+            // Breakers keep working locally, and the lease job reports an unavailable database.
+            if let Err(error) = self.exchange_once(&mut exchange, dispatcher).await {
+                tracing::debug!(%error, "cannot share circuit breakers");
             }
-            sleep(EVERY).await;
+            sleep(INTERVAL).await;
         }
     }
 
-    /// Writes down which breakers opened and closed here. Returns all.
-    async fn compare(&self, known: &Open, open: &Open, now: i64) -> Result<Open, StoreError> {
-        let closed = known.keys().filter(|key| !open.contains_key(*key));
-        let closed = json(&closed.collect::<Vec<_>>());
-        // Not those that rest here because others told so.
-        let is_own = |key, until| {
-            known
-                .get(key)
-                .is_none_or(|known| until > known + AFTER_MS + 1_000)
+    async fn exchange_once(
+        &self,
+        exchange: &mut Exchange,
+        dispatcher: &Dispatcher<Store>,
+    ) -> Result<()> {
+        let now = Now {
+            instant: Instant::now(),
+            store_ms: self.state().clock.now(),
         };
-        let opened = open
-            .iter()
-            .filter(|(key, until)| **until > now && is_own(key, **until));
-        let opened = json(&opened.collect::<Vec<_>>());
-        let close = "DELETE FROM breakers b USING json_array_elements($1::text::json) c \
-                     WHERE b.sink = c ->> 0 AND b.tenant = c ->> 1";
-        self.query(close, &[&closed]).await?;
-        let open = "INSERT INTO breakers SELECT o -> 0 ->> 0, o -> 0 ->> 1, (o ->> 1)::bigint \
-                    FROM json_array_elements($1::text::json) o \
-                    ON CONFLICT (sink, tenant) DO UPDATE SET until = greatest(breakers.until, excluded.until)";
-        self.query(open, &[&opened]).await?;
-        let all = self
-            .query("SELECT sink, tenant, until FROM breakers", &[])
+        let mut local = Breakers::new();
+        for open in dispatcher.open_breakers() {
+            let lane = Lane {
+                sink: open.sink,
+                tenant: open.tenant.unwrap_or_default().into(),
+            };
+            local.insert(lane, open.until);
+        }
+        let (closed, opened) = (exchange.closed(&local), exchange.opened(&local, now));
+        let [_, _, rows] = self
+            .transaction(
+                Commit::Asynchronous,
+                [
+                    Query::new(CLOSE, &[&json(&closed)]).only_if(!closed.is_empty()),
+                    Query::new(OPEN, &[&json(&opened)]).only_if(!opened.is_empty()),
+                    Query::new("SELECT sink, tenant, until FROM breakers", &[]),
+                ],
+            )
             .await?;
-        let all = all.iter().map(|row| {
-            let sink: &str = row.get(0);
-            ((Arc::from(sink), row.get(1)), row.get(2))
-        });
-        Ok(all.collect())
+        let mut shared = Breakers::new();
+        for row in &rows {
+            shared.insert(Lane::from_row(row)?, row.try_get("until")?);
+        }
+        for (lane, until) in exchange.merge(local, shared, now) {
+            dispatcher.retry_at(lane.sink, &*lane.tenant, until);
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn one<T>(value: T) -> Breakers<T> {
+        let lane = Lane {
+            sink: "main".into(),
+            tenant: "acme".into(),
+        };
+        Breakers::from([(lane, value)])
+    }
+
+    #[test]
+    fn a_node_publishes_only_what_it_observed_itself() {
+        let now = Now {
+            instant: Instant::now(),
+            store_ms: 10_000,
+        };
+        let after = |ms| now.instant + Duration::from_millis(ms);
+        let mut exchange = Exchange::default();
+
+        // A breaker whose probe is overdue is not adopted, and that is no sign of recovery.
+        assert!(exchange.merge(Breakers::new(), one(5_000), now).is_empty());
+        assert!(exchange.closed(&Breakers::new()).is_empty());
+
+        let changes = exchange.merge(Breakers::new(), one(11_000), now);
+        assert_eq!(changes, one(Some(after(2_000))));
+        assert!(exchange.opened(&one(after(2_000)), now).is_empty());
+
+        // An own failure counts, however little it extends the breaker.
+        assert_eq!(exchange.opened(&one(after(2_100)), now)[0].until, 12_100);
+        assert!(
+            exchange
+                .merge(one(after(2_100)), one(12_100), now)
+                .is_empty()
+        );
+
+        assert_eq!(exchange.closed(&Breakers::new()).len(), 1);
+        let changes = exchange.merge(one(after(2_100)), Breakers::new(), now);
+        assert_eq!(changes, one(None));
     }
 }

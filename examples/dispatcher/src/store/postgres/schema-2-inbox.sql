@@ -46,7 +46,6 @@ BEGIN
         SELECT json_agg(json_build_array(key, value))
         FROM jsonb_each_text(headers), lower(key COLLATE "C") AS name
         WHERE value IS NOT NULL
-            AND name ~ '^[a-z0-9!#$%&''*+.^_`|~-]+$'
             AND name NOT LIKE 'x-ankusa-%'
             AND name NOT IN (
                 'authorization', 'connection', 'content-length', 'content-type', 'cookie', 'expect',

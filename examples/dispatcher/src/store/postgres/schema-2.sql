@@ -12,6 +12,13 @@ DROP FUNCTION accept_late();
 ALTER TABLE tallies REPLICA IDENTITY FULL;
 ALTER TABLE version REPLICA IDENTITY FULL;
 
+-- Every sink that has been a tenant's own, so that a removed tenant's backlog is recognized.
+CREATE TABLE tenant_sinks(
+    tenant text COLLATE "C" NOT NULL,
+    sink   text COLLATE "C" NOT NULL,
+    PRIMARY KEY(tenant, sink)
+);
+
 ---- Nodes
 
 -- The schema version that the node was built for.
@@ -65,6 +72,7 @@ CREATE TABLE key_queue(
 ) WITH (autovacuum_vacuum_scale_factor = 0.02);
 -- The first entry of a key is its head or, while it has none, the next head.
 CREATE INDEX key_order ON key_queue(key, sink, tenant, is_head DESC, hook);
+CREATE UNIQUE INDEX key_heads ON key_queue(sink, tenant, key) WHERE is_head = 1;
 
 -- A transaction locks a lane's row here before it changes the lane's part of `key_queue`.
 -- Otherwise a delivery could be parked behind a head that is being removed, and stay parked.
@@ -168,7 +176,7 @@ CREATE TRIGGER count_bytes_on_delete AFTER DELETE ON hooks REFERENCING OLD TABLE
 
 -- Returns the size of the stored hooks. Each call adds up to 50,000 that predate version 2.
 CREATE FUNCTION measure_hooks() RETURNS bigint
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = dispatch, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = dispatch, pg_temp SET enable_bitmapscan = off AS $$
 DECLARE
     last bigint := (SELECT unmeasured_to FROM retention FOR UPDATE);
 BEGIN
@@ -201,7 +209,9 @@ $$;
 -- Examines the next 1,000 hooks accepted before this time, or as many as have `max_bytes`, and
 -- deletes the finished ones.
 CREATE FUNCTION delete_hooks(before bigint, keep_ms bigint, max_bytes bigint, OUT deleted bigint, OUT has_more boolean)
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = dispatch, pg_temp SET lock_timeout = '500ms' AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = dispatch, pg_temp SET lock_timeout = '500ms'
+-- A bitmap scan would read the whole range before it applies the limit.
+SET enable_bitmapscan = off AS $$
 DECLARE
     start bigint := (SELECT swept_to FROM retention FOR UPDATE);
     bound bigint := greatest(before, 0) << 20;

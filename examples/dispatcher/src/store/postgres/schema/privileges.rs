@@ -28,7 +28,9 @@ pub(super) async fn apply(transaction: &Transaction<'_>, roles: Roles<'_>) -> Re
             ],
         )
         .await?;
-    transaction.batch_execute(statements[0].try_get("sql")?).await
+    transaction
+        .batch_execute(statements[0].try_get("sql")?)
+        .await
 }
 
 /// The names that follow `CREATE <kind>` at the start of a line in any migration.

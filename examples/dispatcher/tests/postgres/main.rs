@@ -3,6 +3,8 @@
 //! failure.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
+mod orders;
+#[path = "../support/mod.rs"]
 mod support;
 
 use std::collections::BTreeSet;
@@ -11,7 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dispatch_api::Envelope;
-use dispatch_api::dispatch::{Claim, DispatchSettings, End, Ended, Outbox as _};
 use dispatch_api::message::Message;
 use dispatch_api::plugin::HostServices;
 use dispatcher::store::{Location, NewHook, Settings, Store};
@@ -21,7 +22,7 @@ use sink_testkit::sqs::{Fault, Operation};
 use support::postgres::{Database, connect, server};
 use support::service::{Service, config, free_port, post, until};
 use support::{Workplace, run, server_with, signal, sqs_sink};
-use tokio::time::{Instant, interval, sleep, timeout};
+use tokio::time::{interval, sleep, timeout};
 
 struct InPostgres(Store, Database);
 
@@ -230,25 +231,4 @@ async fn hooks_arrive_once_and_in_order_while_nodes_are_killed_and_stopped() {
         let wrong = arrived.iter().zip(&accepted).find(|(a, b)| a != b);
         assert_eq!((arrived.len(), wrong), (accepted.len(), None));
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_has_no_new_lease_before_it_gave_back_what_it_claimed_under_the_last() {
-    let Some(server) = server() else { return };
-    let database = Database::create(&server).await;
-    let store = open(&database.url).await;
-    let hook = Envelope::new(HostServices::new().new_envelope_id(), "github", 1, "{}");
-    store
-        .keep(NewHook::new(hook, vec!["main".into()]))
-        .await
-        .unwrap();
-    let mut claim = Claim::new(&DispatchSettings::default());
-    store.claim(&mut claim).await.unwrap();
-    let expire = "UPDATE dispatch.nodes SET leased_until = 0";
-    database.client.execute(expire, &[]).await.unwrap();
-    let is_over = || store.leased_until() <= Some(Instant::now());
-    until("the lease is over", is_over).await;
-    let ended = Ended::new(claim.take_due().remove(0), End::NotTried);
-    store.settle(&[ended]).await.unwrap();
-    until("it has a new one", || !is_over()).await;
 }

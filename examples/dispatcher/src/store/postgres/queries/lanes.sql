@@ -1,4 +1,4 @@
--- The first delivery of each sink and tenant that waits and is not claimed.
+-- The first unclaimed pending delivery of every lane, by one index lookup per lane.
 WITH RECURSIVE lane AS (
     (SELECT sink, tenant, due, hook FROM deliveries WHERE state = 0 AND node IS NULL ORDER BY sink, tenant, due, hook LIMIT 1)
     UNION ALL

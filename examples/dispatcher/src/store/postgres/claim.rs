@@ -1,0 +1,310 @@
+//! Claims due deliveries, round-robin over the lanes.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch_api::Envelope;
+use dispatch_api::dispatch::{Claim, DueDelivery, End, Ended, OutboxError, Tries};
+use dispatch_api::message::EnvelopeId;
+use serde::Serialize;
+use tokio::time::Instant;
+use tokio_postgres::Row;
+
+use super::Postgres;
+use super::query::{Commit, Query, json};
+use super::state::{Cursor, Lane, NodeState, Ordering, Reconciliation};
+use crate::store::lanes::{Claimed, LONGEST_TURN, optional};
+use crate::store::model::{Key, Result, Transition, corrupt};
+use crate::store::request;
+
+/// The most lanes that one claim reads.
+const MAX_LANES: usize = 256;
+/// How many deliveries each further round of a claim reads from the lanes in which blocked keys
+/// used up the previous round. The next claim continues from there.
+const READ_AHEAD: [usize; 2] = [32, 256];
+
+/// Keeps the node from being declared dead, or reconciled, until the transaction ends.
+pub(super) const HOLD_NODE: &str =
+    "SELECT FROM nodes WHERE id = $1 AND may_claim(nodes) FOR KEY SHARE";
+
+/// A request for the deliveries of one lane.
+#[derive(Serialize)]
+pub(super) struct LaneRead {
+    #[serde(flatten)]
+    pub(super) start: Cursor,
+    ordering: Ordering,
+    /// The lane is ordered, and the node does not own it yet.
+    is_acquiring: bool,
+    max_rows: usize,
+    /// How many deliveries may still be handed out.
+    #[serde(skip)]
+    quota: usize,
+    #[serde(skip)]
+    pub(super) found: Vec<Found>,
+    /// Whether the lane may have more due deliveries than were found.
+    #[serde(skip)]
+    has_more: bool,
+}
+
+/// A delivery that the database has assigned to this node.
+pub(super) struct Found {
+    pub(super) delivery: DueDelivery<Key>,
+    due: i64,
+    /// It was already the head of its ordering key.
+    pub(super) is_head: bool,
+}
+
+impl Postgres {
+    pub(in crate::store) async fn claim(
+        &self,
+        claim: &mut Claim<Key>,
+    ) -> std::result::Result<(), OutboxError> {
+        let node = self.state().node;
+        if self.state().reconciliation != Reconciliation::Done {
+            self.reconcile(node).await?;
+        }
+        let reads = self.plan(node, claim);
+        let claimed = self.claim_lanes(node, reads, claim).await;
+        if claimed.is_err() {
+            self.state().reconciliation = Reconciliation::Required;
+        }
+        Ok(claimed?)
+    }
+
+    /// Chooses the lanes to read, and divides each sink's capacity among them.
+    fn plan(&self, node: i64, claim: &mut Claim<Key>) -> Vec<LaneRead> {
+        let mut state = self.state();
+        state
+            .lanes
+            .paused()
+            .for_each(|sink| claim.mark_paused(sink));
+        if !state.has_lease(node) {
+            state.next_due = None;
+            return Vec::new();
+        }
+        let now = state.clock.now();
+        let left = |sink: &str, tenant: &str| claim.left(sink, optional(tenant));
+        let (due, next) = state.lanes.due(now, |sink| claim.left_at(sink), left);
+        let delay = |due: i64| Duration::from_millis((due - now).max(0) as u64);
+        state.next_due = next.map(|due| Instant::now() + delay(due));
+
+        // The first lane of every sink, then the second of every sink, and so on.
+        let mut lanes_at: HashMap<Arc<str>, usize> = HashMap::new();
+        let mut ranked = Vec::new();
+        for ((sink, tenant), (due, hook)) in due {
+            let rank = lanes_at.entry(Arc::clone(&sink)).or_default();
+            *rank += 1;
+            let lane = Lane { sink, tenant };
+            ranked.push((*rank, Cursor { lane, due, hook }));
+        }
+        ranked.sort_by_key(|(rank, first)| (*rank, first.due));
+        ranked.truncate(MAX_LANES);
+
+        let reads = ranked.into_iter().map(|(_, first)| {
+            let Lane { sink, tenant } = &first.lane;
+            let share = claim.left_at(sink) / lanes_at[sink];
+            let quota = share.clamp(1, LONGEST_TURN).min(left(sink, tenant));
+            let quota = state.lanes.turn(sink, quota);
+            let ordering = match (claim.is_strict(sink), claim.is_ordered(sink)) {
+                (true, _) => Ordering::Strict,
+                (false, true) => Ordering::FirstAttempts,
+                (false, false) => Ordering::None,
+            };
+            LaneRead {
+                is_acquiring: ordering != Ordering::None && !state.owned.contains_key(&first.lane),
+                start: state.start_of(first, ordering),
+                ordering,
+                max_rows: quota,
+                quota,
+                found: Vec::new(),
+                has_more: false,
+            }
+        });
+        reads.collect()
+    }
+
+    async fn claim_lanes(
+        &self,
+        node: i64,
+        mut reads: Vec<LaneRead>,
+        claim: &mut Claim<Key>,
+    ) -> Result<()> {
+        // Corrupt deliveries, and heads that were read beyond the quota.
+        let mut unused = Vec::new();
+        let mut read_ahead = READ_AHEAD.into_iter();
+        while !reads.is_empty() {
+            for row in self.read_lanes(node, &mut reads).await? {
+                let read = &mut reads[index_of_read(&row)?];
+                decode(&row, node, read, &mut unused)?;
+            }
+            self.park_blocked(node, &mut reads, claim).await?;
+
+            let mut state = self.state();
+            if !state.has_lease(node) {
+                // Should the lease turn out to be renewed in time, these claims must be released.
+                state.reconciliation = Reconciliation::Required;
+                return Ok(());
+            }
+            for read in &mut reads {
+                hand_out(&mut state, read, claim, &mut unused);
+            }
+            let Some(rows) = read_ahead.next() else { break };
+            reads.retain(|read| {
+                read.ordering == Ordering::Strict && read.quota > 0 && read.has_more
+            });
+            let lanes = reads.len();
+            for read in &mut reads {
+                read.max_rows = read.quota.max(rows / lanes);
+            }
+        }
+        // Also releases the lanes in which nothing was due.
+        self.apply(&unused).await
+    }
+
+    /// Claims rows in the database, and advances the cursors of the lanes.
+    async fn read_lanes(&self, node: i64, reads: &mut [LaneRead]) -> Result<Vec<Row>> {
+        let lanes = json(&reads);
+        let is_any_ordered = reads.iter().any(|read| read.ordering != Ordering::None);
+        self.state().woken_during_claim = Some(Vec::new());
+        let response = self
+            .transaction(
+                Commit::Asynchronous,
+                [
+                    Query::new(HOLD_NODE, &[&node]),
+                    Query::new(include_str!("queries/own.sql"), &[&lanes, &node])
+                        .only_if(is_any_ordered),
+                    Query::new(include_str!("queries/claim.sql"), &[&lanes, &node]),
+                    Query::new(include_str!("queries/next.sql"), &[&lanes]),
+                ],
+            )
+            .await;
+
+        let mut state = self.state();
+        let woken = state.woken_during_claim.take().unwrap_or_default();
+        let [held, owned, rows, next] = response?;
+        // The next claim finds the lanes that are still due, and when the others will be.
+        self.0.due.notify_one();
+        if held.is_empty() || state.node != node {
+            state.reconciliation = Reconciliation::Required;
+            return Ok(Vec::new());
+        }
+        let owned: HashSet<Lane> = owned.iter().map(Lane::from_row).collect::<Result<_>>()?;
+        let mut cursors = HashMap::new();
+        for row in &next {
+            cursors.insert(Lane::from_row(row)?, Cursor::from_row(row)?);
+        }
+        let mut counts = vec![0; reads.len()];
+        for row in &rows {
+            counts[index_of_read(row)?] += 1;
+        }
+        for (read, count) in reads.iter_mut().zip(counts) {
+            let lane = &read.start.lane;
+            let mut next = cursors.remove(lane);
+            if owned.contains(lane) {
+                state.owned.insert(lane.clone(), read.ordering);
+            } else if read.ordering != Ordering::None {
+                // Its owner serves it. If that node stops, a poll finds the lane again.
+                state.owned.remove(lane);
+                next = None;
+            }
+            read.has_more = next
+                .as_ref()
+                .is_some_and(|next| next.due <= state.clock.now());
+            let key = (Arc::clone(&lane.sink), Arc::clone(&lane.tenant));
+            state.lanes.served(&key, count, None);
+            if let Some(next) = next {
+                state.wake(next);
+            }
+        }
+        for cursor in woken {
+            state.wake(cursor);
+        }
+        Ok(rows)
+    }
+}
+
+fn index_of_read(row: &Row) -> Result<usize> {
+    Ok(row.try_get::<_, i64>("number")? as usize - 1)
+}
+
+/// Adds a row of `claim.sql` to its lane's read or, if its hook is corrupt, to `unused`.
+fn decode(row: &Row, node: i64, read: &mut LaneRead, unused: &mut Vec<Transition>) -> Result<()> {
+    let key = Key {
+        hook: row.try_get("hook")?,
+        node,
+    };
+    let mut tries = Tries::default();
+    tries.attempts = row.try_get::<_, i32>("attempts")? as u32;
+    tries.first_at = row
+        .try_get::<_, Option<i64>>("first_at")?
+        .map(|at| at as u64);
+    tries.maybe_stored = row.try_get::<_, i16>("maybe_stored")? != 0;
+    let replay = row.try_get("replay")?;
+    let id: Option<&[u8]> = row.try_get("id")?;
+    let id = id
+        .and_then(|id| id.try_into().ok())
+        .map(EnvelopeId::from_bytes);
+    let Lane { sink, tenant } = read.start.lane.clone();
+    match decode_envelope(row, id) {
+        Ok(envelope) => read.found.push(Found {
+            delivery: DueDelivery::new(key, envelope, sink)
+                .with_tries(tries)
+                .with_replay_id(replay),
+            due: row.try_get("due")?,
+            is_head: row.try_get("is_head")?,
+        }),
+        Err(cause) => {
+            let id = id.unwrap_or(EnvelopeId::from_bytes([0; 16]));
+            unused.push(corrupt(
+                key,
+                id,
+                (sink, tenant),
+                tries,
+                replay,
+                cause.to_string(),
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn decode_envelope(
+    row: &Row,
+    id: Option<EnvelopeId>,
+) -> std::result::Result<Envelope, OutboxError> {
+    Ok(request::decode(
+        id.ok_or("its hook is missing")?,
+        row.try_get("source")?,
+        row.try_get("tenant")?,
+        row.try_get("request")?,
+        row.try_get("body")?,
+    )?)
+}
+
+/// Passes the deliveries that a read found to the dispatcher, up to its quota.
+fn hand_out(
+    state: &mut NodeState,
+    read: &mut LaneRead,
+    claim: &mut Claim<Key>,
+    unused: &mut Vec<Transition>,
+) {
+    let lane = &read.start.lane;
+    read.found
+        .sort_unstable_by_key(|found| (found.due, found.delivery.key.hook));
+    for Found { delivery, due, .. } in read.found.drain(..) {
+        let hook = delivery.key.hook;
+        if state.is_in_flight(lane, hook) {
+            // A failover lost the first claim, and this one restores it.
+            continue;
+        }
+        if read.quota == 0 {
+            unused.push(Transition::new(&Ended::new(delivery, End::NotTried)));
+            continue;
+        }
+        let had_failed = delivery.tries.attempts > 0;
+        state.begin_delivery(lane, hook, Claimed { due, had_failed });
+        read.quota -= 1;
+        claim.push(delivery);
+    }
+}

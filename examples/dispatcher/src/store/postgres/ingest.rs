@@ -1,0 +1,266 @@
+//! Stores the hooks that this process accepts, many per transaction.
+
+use std::slice;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use dispatch_api::Envelope;
+use dispatch_api::message::EnvelopeId;
+use dispatch_api::plugin::RateLimitedLog;
+use futures_util::{StreamExt as _, stream};
+use metrics::histogram;
+use serde::Serialize;
+use sha2::{Digest as _, Sha256};
+use tokio::sync::mpsc::error::TrySendError;
+use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::time::{Instant, sleep};
+
+use super::lease::MAX_CLOCK_LEAD;
+use super::query::{Encoding, RETRY_DELAY, json};
+use super::state::{Cursor, Fault, Lane, MAX_COMMIT_DELAY_MS};
+use super::{Postgres, Shared};
+use crate::store::model::{Kept, NewHook, Result, StoreError};
+use crate::store::request;
+
+const MAX_BATCH_HOOKS: usize = 512;
+const MAX_BATCH_BYTES: usize = 4 << 20;
+/// How many hooks of a failed batch are retried concurrently.
+const MAX_CONCURRENT_RETRIES: usize = 8;
+/// How long hooks wait for a database that is restarting.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a hook waits for an open transaction that holds its dedupe key.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
+/// A batch holds some keys while it waits for others. It yields long before `deadlock_timeout`, so
+/// that an application's transaction is neither delayed much nor aborted.
+const BATCH_LOCK_TIMEOUT: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub(super) struct Queued {
+    hook: NewHook,
+    reply: oneshot::Sender<Result<(Inserted, Envelope)>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Inserted {
+    New,
+    DuplicateId,
+    DuplicateKey,
+}
+
+/// A hook as `insert.sql` takes it.
+#[derive(Serialize)]
+struct HookRow<'a> {
+    id: String,
+    source: &'a str,
+    tenant: Option<&'a str>,
+    request: String,
+    sinks: &'a [Arc<str>],
+    key: Option<String>,
+    ttl_ms: Option<i64>,
+}
+
+impl<'a> HookRow<'a> {
+    fn new(hook: &'a NewHook, encoding: Encoding) -> Self {
+        let envelope = &hook.envelope;
+        let key = envelope
+            .dedupe_key()
+            .filter(|key| !key.is_empty() && hook.repeats_for.is_some());
+        Self {
+            id: hex::encode(envelope.id().as_bytes()),
+            source: envelope.source_id(),
+            tenant: envelope.tenant_id(),
+            request: encoding.escape(&request::encode(envelope)),
+            sinks: &hook.sinks,
+            key: key.map(|key| hex::encode(Sha256::digest(key))),
+            ttl_ms: hook.repeats_for.map(|ttl| ttl.as_millis() as i64),
+        }
+    }
+}
+
+impl Postgres {
+    pub(super) async fn insert_hook(&self, hook: NewHook) -> Result<Kept> {
+        let closed = || StoreError::Unavailable("the store is closed".into());
+        let id = hook.envelope.id();
+        let slot = loop {
+            let slot = self.0.queue.try_reserve().map_err(|error| match error {
+                TrySendError::Full(()) => StoreError::Overload,
+                TrySendError::Closed(()) => closed(),
+            })?;
+            // A partitioned table cannot have a unique index on the id, so equal ids are serialized.
+            if self.state().inserting.insert(id) {
+                break slot;
+            }
+            sleep(RETRY_DELAY).await;
+        };
+        let (reply, response) = oneshot::channel();
+        slot.send(Queued { hook, reply });
+        let (inserted, envelope) = response.await.map_err(|_| closed())??;
+        let original = match inserted {
+            Inserted::New => return Ok(Kept::New),
+            Inserted::DuplicateId => id,
+            Inserted::DuplicateKey => self.holder_of_key(&envelope).await?,
+        };
+        self.requeue_dead_letters(original).await?;
+        Ok(Kept::Repeat(original))
+    }
+
+    async fn holder_of_key(&self, envelope: &Envelope) -> Result<EnvelopeId> {
+        let sql = "SELECT hook FROM repeats WHERE tenant = $1 AND source = $2 AND key = $3";
+        let tenant = envelope.tenant_id().unwrap_or("default");
+        let key = Sha256::digest(envelope.dedupe_key().unwrap_or_default()).to_vec();
+        let rows = self
+            .query(sql, &[&tenant, &envelope.source_id(), &key])
+            .await?;
+        // The key has just been deleted. The sender's retry will be stored as new.
+        let id: &[u8] = rows.first().ok_or(StoreError::Overload)?.try_get("hook")?;
+        let corrupt = |_| StoreError::Unavailable("a dedupe key has a corrupt hook id".into());
+        id.try_into().map(EnvelopeId::from_bytes).map_err(corrupt)
+    }
+
+    /// Requeues a hook's dead-lettered and discarded deliveries.
+    async fn requeue_dead_letters(&self, id: EnvelopeId) -> Result<()> {
+        let sql = "UPDATE deliveries SET state = 0, due = now_ms(), attempts = 0, first_at = NULL, replay = NULL
+                   WHERE state IN (2, 3) AND hook = (SELECT seq FROM hooks WHERE id = $1 LIMIT 1)
+                   RETURNING sink, tenant, due, hook";
+        self.wake(&self.query(sql, &[&id.as_bytes().as_slice()]).await?)
+    }
+
+    /// Inserts hooks together or, if that fails, individually: a hook that the server rejects or
+    /// whose key is locked must not fail the others.
+    async fn insert_all(&self, hooks: &[Queued]) -> Vec<Result<Inserted>> {
+        let deadline = Instant::now() + LOCK_TIMEOUT;
+        let mut unknown_since = None;
+        match self
+            .insert_batch(hooks, BATCH_LOCK_TIMEOUT, &mut unknown_since)
+            .await
+        {
+            Ok(inserted) => return inserted.into_iter().map(Ok).collect(),
+            Err(error) if self.state().fault.is_some() => return vec![Err(error); hooks.len()],
+            Err(_) => {}
+        }
+        let mut retries = Vec::new();
+        for hook in hooks {
+            retries.push(async move {
+                let left = deadline.saturating_duration_since(Instant::now());
+                let lock_timeout = left.max(BATCH_LOCK_TIMEOUT);
+                let inserted =
+                    self.insert_batch(slice::from_ref(hook), lock_timeout, &mut unknown_since);
+                Ok(inserted.await?[0])
+            });
+        }
+        stream::iter(retries)
+            .buffered(MAX_CONCURRENT_RETRIES)
+            .collect()
+            .await
+    }
+
+    /// Inserts hooks in one transaction, retrying while the database is unreachable.
+    ///
+    /// An attempt whose response is lost may have committed. `unknown_since` is when the first such
+    /// attempt began: a hook that was stored since then is not a duplicate of itself.
+    async fn insert_batch(
+        &self,
+        hooks: &[Queued],
+        lock_timeout: Duration,
+        unknown_since: &mut Option<i64>,
+    ) -> Result<Vec<Inserted>> {
+        let (mut new, mut bodies) = (Vec::new(), Vec::<&[u8]>::new());
+        for Queued { hook, .. } in hooks {
+            new.push(HookRow::new(hook, self.0.encoding));
+            bodies.push(hook.envelope.body());
+        }
+        let (new, lock_timeout) = (json(&new), lock_timeout.as_millis().to_string());
+        let started = Instant::now();
+        let started_at = self.state().clock.now() - MAX_CLOCK_LEAD.as_millis() as i64;
+        let rows = loop {
+            let sql = include_str!("queries/insert.sql");
+            match self.query(sql, &[&new, &bodies, &lock_timeout]).await {
+                Err(_) if started.elapsed() < RECONNECT_TIMEOUT && self.state().fault.is_some() => {
+                    unknown_since.get_or_insert(started_at);
+                    sleep(RETRY_DELAY).await;
+                }
+                rows => break rows?,
+            }
+        };
+        histogram!("ankusa_wal_commit_duration_seconds").record(started.elapsed());
+
+        let mut inserted = vec![Inserted::DuplicateKey; hooks.len()];
+        let mut stored = Vec::new();
+        for row in &rows {
+            let index = row.try_get::<_, i64>("number")? as usize - 1;
+            let (seq, kept_at) = (row.try_get("seq")?, row.try_get("kept_at")?);
+            if row.try_get("was_known")? && unknown_since.is_none_or(|since| kept_at < since) {
+                inserted[index] = Inserted::DuplicateId;
+                continue;
+            }
+            inserted[index] = Inserted::New;
+            stored.push(seq);
+            self.schedule(&hooks[index].hook, kept_at, seq);
+        }
+        if started.elapsed().as_millis() as i64 > MAX_COMMIT_DELAY_MS / 2 {
+            self.move_to_present(&stored).await;
+        }
+        Ok(inserted)
+    }
+
+    fn schedule(&self, new: &NewHook, due: i64, hook: i64) {
+        for sink in &new.sinks {
+            let lane = Lane {
+                sink: Arc::clone(sink),
+                tenant: new.envelope.tenant_id().unwrap_or_default().into(),
+            };
+            self.state().wake(Cursor { lane, due, hook });
+        }
+        self.0.due.notify_one();
+    }
+
+    /// After a slow commit, other nodes may have read past these hooks, and the senders' next hooks
+    /// would overtake them.
+    async fn move_to_present(&self, hooks: &[i64]) {
+        // `state + 0` keeps the planner from scanning the index of all pending deliveries.
+        let sql = "UPDATE deliveries SET due = greatest(due, (SELECT now_ms()))
+                   WHERE hook = ANY($1) AND state + 0 = 0 AND node IS NULL";
+        // The hooks are stored even if this fails.
+        let _ = self.query(sql, &[&hooks]).await;
+    }
+}
+
+/// Writes queued hooks until the store is dropped.
+pub(super) async fn write(shared: Weak<Shared>, queue: Arc<Mutex<mpsc::Receiver<Queued>>>) {
+    let log = RateLimitedLog::new();
+    loop {
+        let batch = next_batch(&mut *queue.lock().await).await;
+        let Some(store) = shared.upgrade().map(Postgres) else {
+            return;
+        };
+        let results = store.insert_all(&batch).await;
+        let is_unavailable = |result| matches!(result, &Err(StoreError::Unavailable(_)));
+        if let Some(Err(error)) = results.first()
+            && results.iter().all(is_unavailable)
+        {
+            store.state().fault.get_or_insert(Fault::CannotWrite);
+            if let Some(count) = log.due() {
+                tracing::error!(count, %error, "the store cannot write: hooks are rejected");
+            }
+        }
+        for (Queued { hook, reply }, result) in batch.into_iter().zip(results) {
+            store.state().inserting.remove(&hook.envelope.id());
+            // The caller may have gone away.
+            let _ = reply.send(result.map(|inserted| (inserted, hook.envelope)));
+        }
+    }
+}
+
+async fn next_batch(queue: &mut mpsc::Receiver<Queued>) -> Vec<Queued> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    let mut next = queue.recv().await;
+    while let Some(queued) = next {
+        bytes += queued.hook.envelope.body().len();
+        batch.push(queued);
+        if batch.len() >= MAX_BATCH_HOOKS || bytes >= MAX_BATCH_BYTES {
+            break;
+        }
+        next = queue.try_recv().ok();
+    }
+    batch
+}

@@ -1,0 +1,134 @@
+//! A node's membership in the cluster: its lease, leadership, and the features it may turn on.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::Postgres;
+use super::query::{Commit, Query, no_response};
+use super::schema::VERSION;
+use super::state::{Fault, Reconciliation};
+use crate::store::clock::Clock;
+use crate::store::model::{Result, StoreError};
+
+/// How long a node's claims stay exclusive after a renewal.
+pub(super) const LEASE_MS: i64 = 15_000;
+pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+/// The node's clock is never behind the server's, and at most this far ahead.
+pub(super) const MAX_CLOCK_LEAD: Duration = Duration::from_secs(1);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A feature that older nodes would get wrong.
+pub(super) struct Feature {
+    name: &'static str,
+    min_version: i64,
+}
+
+pub(super) const STRICT_ORDER: Feature = Feature {
+    name: "strict order",
+    min_version: 2,
+};
+
+impl Postgres {
+    /// Renews the lease. If it has ended, takes a new one once no delivery is in flight.
+    pub(super) async fn renew_lease(&self) -> Result<()> {
+        let started = Instant::now();
+        let mut node = self.state().node;
+        let renew = "UPDATE nodes SET leased_until = now_ms() + $2 WHERE id = $1 AND leased_until > now_ms()";
+        // With a short timeout, so that a dead connection does not use up the lease.
+        let renewed = self.with_client(RENEW_INTERVAL, async |client| {
+            client.execute(renew, &[&node, &LEASE_MS]).await
+        });
+        if renewed.await? == 0 {
+            self.state().leased_until = Some(started);
+            if !self.state().in_flight.is_empty() {
+                // Other nodes have these deliveries now. A new lease would let them continue here too.
+                return Ok(());
+            }
+            node = self.register().await?;
+        }
+        let leader = self.read_clock_and_leader().await?;
+
+        let mut state = self.state();
+        if state.node == node {
+            state.reconciliation = state.reconciliation.max(Reconciliation::Scheduled);
+        } else {
+            state.owned.clear();
+        }
+        if state.fault.take() == Some(Fault::NoDatabase) {
+            tracing::warn!("the database is available again");
+        }
+        state.node = node;
+        state.is_leader = leader == Some(node);
+        state.leased_until = Some(started + Duration::from_millis(LEASE_MS as u64));
+        self.0.due.notify_one();
+        Ok(())
+    }
+
+    /// Adds a row to `nodes`. Its id includes the time, because a sequence alone can repeat its
+    /// values after a failover.
+    async fn register(&self) -> Result<i64> {
+        let sql = "INSERT INTO nodes(id, leased_until, version) OVERRIDING SYSTEM VALUE
+                   VALUES (next_hook(), now_ms() + $1, $2) RETURNING id";
+        Ok(self.query(sql, &[&LEASE_MS, &VERSION]).await?[0].try_get("id")?)
+    }
+
+    /// Sets the node's clock to the server's, and returns the oldest live node.
+    pub(super) async fn read_clock_and_leader(&self) -> Result<Option<i64>> {
+        let sql =
+            "SELECT now_ms() AS now, min(id) AS leader FROM nodes WHERE leased_until > now_ms()";
+        let started = Instant::now();
+        let row = &self.query(sql, &[]).await?[0];
+        let mut state = self.state();
+        // A slow response would put the clock far ahead, and ordered claims would skip recent hooks.
+        if state.clock.since.is_none() || started.elapsed() < MAX_CLOCK_LEAD {
+            state.clock = Clock {
+                began: row.try_get("now")?,
+                since: Some(started),
+            };
+        }
+        Ok(row.try_get("leader")?)
+    }
+
+    /// Stops the background jobs and gives up the lease, so that others need not wait for its end.
+    pub(super) async fn leave(&self) -> Result<()> {
+        self.0.jobs.lock().await.shutdown().await;
+        self.state().leased_until = Some(Instant::now());
+        let node = self.state().node;
+        let removed = timeout(LEAVE_TIMEOUT, self.remove_node(node)).await;
+        removed.map_err(|_| no_response())?.map(drop)
+    }
+
+    /// Turns a feature on, unless a node that is too old for it is alive. Afterwards the database
+    /// rejects such nodes.
+    pub(super) async fn require(&self, feature: &Feature) -> Result<()> {
+        let Feature { name, min_version } = feature;
+        let is_on = "SELECT FROM features WHERE name = $1";
+        if !self.query(is_on, &[name]).await?.is_empty() {
+            return Ok(());
+        }
+        let exclude_new_nodes = "LOCK TABLE nodes IN SHARE MODE";
+        let turn_on = "INSERT INTO features SELECT $1, $2
+                       WHERE NOT EXISTS(SELECT FROM nodes WHERE version < $2 AND leased_until > now_ms())
+                       ON CONFLICT DO NOTHING";
+        let [_, _, on] = self
+            .transaction(
+                Commit::Durable,
+                [
+                    Query::new(exclude_new_nodes, &[]),
+                    Query::new(turn_on, &[name, min_version]),
+                    Query::new(is_on, &[name]),
+                ],
+            )
+            .await?;
+        if on.is_empty() {
+            let problem = format!(
+                "{name} cannot be turned on while a node of an older version is running: upgrade all \
+                 nodes first (a stopped node counts for another {} seconds)",
+                LEASE_MS / 1_000
+            );
+            return Err(StoreError::Unavailable(problem.into()));
+        }
+        Ok(())
+    }
+}

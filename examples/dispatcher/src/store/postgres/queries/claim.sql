@@ -1,0 +1,43 @@
+-- Claims due deliveries. $1: the lane reads as JSON; $2: the node.
+--
+-- `hooks` must be locked before `deliveries`, as in `drop_partitions`. The parser locks tables in
+-- the order of the text, and a cached plan starts with the outermost query.
+WITH locked_first AS (
+    SELECT FROM hooks),
+lane AS MATERIALIZED (
+    -- The previous owner of a lane may have released deliveries before this node's cursor.
+    SELECT number, l.sink, l.tenant, ordering, max_rows, l.hook, CASE WHEN is_acquiring AND NOT o.is_back THEN 0 ELSE l.due END AS due
+    FROM nodes, ROWS FROM (
+        json_to_recordset($1::text::json) AS (sink text, tenant text, due bigint, hook bigint, max_rows bigint, ordering text, is_acquiring boolean)
+    ) WITH ORDINALITY AS l(sink, tenant, due, hook, max_rows, ordering, is_acquiring, number)
+    LEFT JOIN owners o ON o.sink = l.sink AND o.tenant = l.tenant
+    WHERE nodes.id = $2 AND may_claim(nodes) AND (ordering = 'none' OR o.node = $2)),
+due AS MATERIALIZED (
+    SELECT number, d.* FROM lane CROSS JOIN LATERAL (
+        SELECT d.hook, d.sink, d.due FROM deliveries d
+        WHERE d.state = 0 AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
+            AND (d.due, d.hook) >= (lane.due, lane.hook) AND d.due <= (SELECT now_ms())
+        ORDER BY d.due, d.hook LIMIT lane.max_rows FOR UPDATE SKIP LOCKED) d
+    WHERE ordering = 'none'
+    UNION ALL
+    -- In an ordered lane, skipping a locked delivery would overtake it.
+    SELECT number, d.* FROM lane CROSS JOIN LATERAL (
+        SELECT d.hook, d.sink, d.due FROM deliveries d
+        WHERE d.state = 0 AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
+            AND (d.due, d.hook) >= (lane.due, lane.hook) AND d.due <= (SELECT now_ms())
+        ORDER BY d.due, d.hook LIMIT lane.max_rows FOR UPDATE) d
+    WHERE ordering <> 'none'),
+sized AS MATERIALIZED (
+    SELECT *, sum((SELECT octet_length(body) FROM hooks WHERE seq = hook))
+        OVER (ORDER BY number, due, hook ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING) AS bytes_before
+    FROM due),
+claimed AS (
+    -- About 32 MiB of bodies, and at least one.
+    UPDATE deliveries d SET node = $2 FROM sized s
+    WHERE coalesce(s.bytes_before, 0) < 33554432 AND d.hook = s.hook AND d.sink = s.sink
+    RETURNING s.number, d.*),
+logged AS (
+    INSERT INTO claim_log(node, hooks) SELECT $2, array_agg(hook) FROM claimed HAVING count(*) > 0)
+SELECT c.number, c.hook, c.due, c.attempts, c.first_at, c.maybe_stored, c.replay, h.id, h.source, h.tenant, h.request, h.body,
+    coalesce((SELECT is_head = 1 FROM key_queue q WHERE q.hook = c.hook AND q.sink = c.sink), false) AS is_head
+FROM claimed c LEFT JOIN hooks h ON h.seq = c.hook

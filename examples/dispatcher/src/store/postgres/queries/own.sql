@@ -1,0 +1,21 @@
+-- Acquires those of the ordered lanes that no other node owns. $1: the lane reads as JSON; $2: the
+-- node. Returns the ones that the node owns afterwards.
+WITH wanted AS MATERIALIZED (
+    SELECT sink, tenant FROM nodes, json_to_recordset($1::text::json) AS lane(sink text, tenant text, ordering text)
+    WHERE nodes.id = $2 AND may_claim(nodes) AND ordering <> 'none'),
+existing AS MATERIALIZED (
+    SELECT sink, tenant, (SELECT node FROM owners o WHERE o.sink = w.sink AND o.tenant = w.tenant) FROM wanted w),
+taken AS (
+    UPDATE owners SET node = $2, is_back = (node = -$2)
+    WHERE ctid = ANY(ARRAY(
+        SELECT free.ctid FROM existing e CROSS JOIN LATERAL (
+            SELECT ctid FROM owners o WHERE o.sink = e.sink AND o.tenant = e.tenant AND o.node < 0 FOR UPDATE SKIP LOCKED) free
+        WHERE e.node < 0))
+    RETURNING sink, tenant),
+created AS (
+    INSERT INTO owners SELECT sink, tenant, $2, false FROM existing WHERE node IS NULL ORDER BY sink, tenant
+    ON CONFLICT DO NOTHING
+    RETURNING sink, tenant)
+SELECT sink, tenant FROM existing WHERE node = $2
+UNION ALL SELECT * FROM taken
+UNION ALL SELECT * FROM created

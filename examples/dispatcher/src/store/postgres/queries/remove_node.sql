@@ -1,0 +1,13 @@
+-- Removes a node, and releases its deliveries and lanes. $1: the node, whose row the caller has
+-- locked. Returns the released deliveries.
+WITH removed AS (
+    DELETE FROM nodes WHERE id = $1 RETURNING version),
+disowned AS (
+    DELETE FROM owners WHERE abs(node) = $1),
+held AS (
+    SELECT unnest(hooks) AS hook FROM claim_log WHERE node = $1
+    UNION ALL
+    -- Nodes of version 1 write no claim log.
+    SELECT hook FROM deliveries WHERE state = 0 AND node = $1 AND (SELECT version FROM removed) = 1)
+UPDATE deliveries SET node = NULL WHERE hook = ANY(ARRAY(SELECT hook FROM held)) AND node = $1
+RETURNING sink, tenant, due, hook

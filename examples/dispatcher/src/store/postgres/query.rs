@@ -1,0 +1,214 @@
+//! Runs statements on pooled connections, with a timeout.
+
+use std::time::Duration;
+
+use deadpool_postgres::{Client, Pool, PoolError};
+use futures_util::future::{join_all, join3};
+use scopeguard::ScopeGuard;
+use serde::Serialize;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::ToSql;
+use tokio_postgres::{Error, Row};
+
+use super::Postgres;
+use super::state::Fault;
+use crate::store::model::{Result, StoreError};
+
+/// For statements that hooks and deliveries wait for.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// For administration and maintenance. The server's `statement_timeout` is shorter.
+pub(super) const LONG_QUERY_TIMEOUT: Duration = Duration::from_secs(35);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+pub(super) type Parameters<'a> = &'a [&'a (dyn ToSql + Sync)];
+
+/// A statement of a [transaction](Postgres::transaction).
+pub(super) struct Query<'a> {
+    sql: &'static str,
+    parameters: Parameters<'a>,
+    is_needed: bool,
+}
+
+impl<'a> Query<'a> {
+    pub(super) fn new(sql: &'static str, parameters: Parameters<'a>) -> Self {
+        Self {
+            sql,
+            parameters,
+            is_needed: true,
+        }
+    }
+
+    /// Otherwise it is skipped, and returns no rows.
+    pub(super) fn only_if(self, is_needed: bool) -> Self {
+        Self { is_needed, ..self }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Commit {
+    Durable,
+    /// Does not wait for the disk. For changes whose loss at worst repeats a delivery in flight.
+    Asynchronous,
+}
+
+impl Postgres {
+    /// Lends a connection to `run`. On a timeout or cancellation the connection is closed, which
+    /// stops the statement on the server.
+    pub(super) async fn with_client<T>(
+        &self,
+        limit: Duration,
+        run: impl AsyncFnOnce(&mut Client) -> std::result::Result<T, Error>,
+    ) -> Result<T> {
+        let client = self.checkout().await;
+        let client = client.inspect_err(|_| self.state().fault = Some(Fault::NoDatabase))?;
+        let mut client = scopeguard::guard(client, |client| drop(Client::take(client)));
+        let response = timeout(limit, run(&mut client)).await;
+        // A new connection may reach a server that accepts writes.
+        let is_read_only = matches!(&response, Ok(Err(error))
+            if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION));
+        let is_disconnected = client.is_closed()
+            || matches!(&response, Ok(Err(error))
+                if error.is_closed() || error.code() == Some(&SqlState::ADMIN_SHUTDOWN));
+        if response.is_err() || is_disconnected || is_read_only {
+            self.state().fault = Some(Fault::NoDatabase);
+        } else {
+            drop(ScopeGuard::into_inner(client));
+        }
+        Ok(response.map_err(|_| no_response())??)
+    }
+
+    async fn checkout(&self) -> Result<Client> {
+        let deadline = Instant::now() + QUERY_TIMEOUT;
+        loop {
+            match self.0.pool.get().await {
+                // One of this node's own connections will be free soon.
+                Err(PoolError::Backend(error))
+                    if error.code() == Some(&SqlState::TOO_MANY_CONNECTIONS)
+                        && self.0.pool.status().size > 0
+                        && Instant::now() < deadline =>
+                {
+                    sleep(RETRY_DELAY).await;
+                }
+                client => return Ok(client?),
+            }
+        }
+    }
+
+    /// Runs a statement, which is prepared once per connection.
+    pub(super) async fn query(
+        &self,
+        sql: &'static str,
+        parameters: Parameters<'_>,
+    ) -> Result<Vec<Row>> {
+        self.query_within(QUERY_TIMEOUT, sql, parameters).await
+    }
+
+    /// Runs a statement that no hook or delivery waits for.
+    pub(super) async fn long_query(
+        &self,
+        sql: &'static str,
+        parameters: Parameters<'_>,
+    ) -> Result<Vec<Row>> {
+        self.query_within(LONG_QUERY_TIMEOUT, sql, parameters).await
+    }
+
+    async fn query_within(
+        &self,
+        limit: Duration,
+        sql: &'static str,
+        parameters: Parameters<'_>,
+    ) -> Result<Vec<Row>> {
+        self.with_client(limit, async |client| {
+            let statement = client.prepare_cached(sql).await?;
+            client.query(&statement, parameters).await
+        })
+        .await
+    }
+
+    /// Runs statements in one transaction and one round trip. Each has its own snapshot, so it sees
+    /// the changes of any transaction that an earlier one waited for.
+    pub(super) async fn transaction<const N: usize>(
+        &self,
+        commit: Commit,
+        queries: [Query<'_>; N],
+    ) -> Result<[Vec<Row>; N]> {
+        let begin = match commit {
+            Commit::Durable => "BEGIN",
+            Commit::Asynchronous => "BEGIN; SET LOCAL synchronous_commit = off",
+        };
+        self.with_client(QUERY_TIMEOUT, async |client| {
+            let client = &*client;
+            let mut results = [const { Vec::new() }; N];
+            let mut requests = Vec::new();
+            for (query, rows) in queries.iter().zip(&mut results) {
+                if query.is_needed {
+                    let statement = client.prepare_cached(query.sql).await?;
+                    requests.push(async move {
+                        *rows = client.query(&statement, query.parameters).await?;
+                        Ok::<_, Error>(())
+                    });
+                }
+            }
+            // Requests are sent in the order of their first poll. After an error, COMMIT rolls back.
+            let (begun, responses, committed) = join3(
+                client.batch_execute(begin),
+                join_all(requests),
+                client.batch_execute("COMMIT"),
+            )
+            .await;
+            begun.and(
+                responses
+                    .into_iter()
+                    .collect::<std::result::Result<(), _>>(),
+            )?;
+            committed.map(|()| results)
+        })
+        .await
+    }
+}
+
+pub(super) fn no_response() -> StoreError {
+    StoreError::Unavailable("the database does not respond".into())
+}
+
+/// Statements take their batches as one JSON parameter.
+pub(super) fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("strings and numbers serialize")
+}
+
+/// The text that the database can store.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Encoding {
+    Unicode,
+    /// Version 1 could be installed in an encoding such as WIN1252.
+    Legacy,
+}
+
+impl Encoding {
+    pub(super) async fn of(pool: &Pool) -> Result<Self> {
+        let sql =
+            "SELECT current_setting('server_encoding') IN ('UTF8', 'SQL_ASCII') AS is_unicode";
+        let row = pool.get().await?.query_one(sql, &[]).await?;
+        Ok(match row.try_get("is_unicode")? {
+            true => Self::Unicode,
+            false => Self::Legacy,
+        })
+    }
+
+    /// Replaces the characters that the database might reject with JSON escapes. JSON text keeps its
+    /// meaning.
+    pub(super) fn escape(self, text: &str) -> String {
+        let mut escaped = String::with_capacity(text.len());
+        for character in text.chars() {
+            if character != '\0' && (character.is_ascii() || matches!(self, Self::Unicode)) {
+                escaped.push(character);
+                continue;
+            }
+            for unit in character.encode_utf16(&mut [0; 2]) {
+                escaped += &format!("\\u{unit:04x}");
+            }
+        }
+        escaped
+    }
+}

@@ -1,0 +1,107 @@
+//! Releases claims that no process is working on.
+//!
+//! A node and the database can disagree about the node's claims: a response is lost, or a promoted
+//! standby lacks the latest transactions. The node's memory is authoritative:
+//!
+//! - Claimed in the database but not in flight: [`Postgres::reconcile`] releases it.
+//! - In flight but not claimed in the database: its settlement has no effect, and it is sent again.
+//! - The node's row is missing: its lease has ended, and it registers under a new id.
+
+use serde::Serialize;
+use tokio::time::Instant;
+
+use super::Postgres;
+use super::lease::LEASE_MS;
+use super::query::{Commit, Query, json};
+use super::state::{Lane, NodeState, Reconciliation};
+use crate::store::model::Result;
+
+/// Waits for the node's running claims and settlements, so that the next statement sees them.
+const LOCK_NODE: &str = "SELECT leased_until > now_ms() AS has_lease, may_claim(nodes)
+                         FROM nodes WHERE id = $1 FOR UPDATE";
+
+#[derive(Serialize)]
+struct InFlight<'a> {
+    #[serde(flatten)]
+    lane: &'a Lane,
+    hook: i64,
+}
+
+fn in_flight(state: &NodeState) -> Vec<InFlight<'_>> {
+    let lanes = state.in_flight.iter();
+    lanes
+        .flat_map(|(lane, hooks)| hooks.iter().map(move |&hook| InFlight { lane, hook }))
+        .collect()
+}
+
+impl Postgres {
+    /// Releases the deliveries and lanes that the database assigns to this node, unless they are in
+    /// flight. Must not run concurrently with a claim.
+    pub(super) async fn reconcile(&self, node: i64) -> Result<()> {
+        let reason = std::mem::replace(&mut self.state().reconciliation, Reconciliation::Required);
+        let in_flight = json(&in_flight(&self.state()));
+        let [row, released] = self
+            .transaction(
+                Commit::Asynchronous,
+                [
+                    Query::new(LOCK_NODE, &[&node]),
+                    Query::new(include_str!("queries/reconcile.sql"), &[&node, &in_flight]),
+                ],
+            )
+            .await?;
+        self.wake(&released)?;
+        if !released.is_empty() {
+            let count = released.len();
+            tracing::warn!(
+                count,
+                "released deliveries whose claim or settlement was lost"
+            );
+        }
+        let is = |column| row.first().map_or(Ok(false), |row| row.try_get(column));
+        if reason == Reconciliation::Required || !is("may_claim")? {
+            // Deliveries may have become pending again before this node's cursors.
+            self.poll_lanes().await?;
+        }
+
+        let state = &mut *self.state();
+        if !is("has_lease")? && state.node == node {
+            state.leased_until = Some(Instant::now());
+        }
+        state
+            .owned
+            .retain(|lane, _| state.in_flight.contains_key(lane));
+        state.reconciliation = Reconciliation::Done;
+        Ok(())
+    }
+
+    pub(super) async fn remove_dead_nodes(&self) -> Result<()> {
+        // Just after a restart of the server, an expired lease does not mean that its node is dead.
+        let dead = "SELECT id FROM nodes WHERE leased_until < now_ms()
+                    AND now() > pg_postmaster_start_time() + interval '1 ms' * $1::bigint";
+        for row in self.query(dead, &[&LEASE_MS]).await? {
+            let count = self.remove_node(row.try_get("id")?).await?;
+            if count > 0 {
+                tracing::warn!(
+                    count,
+                    "released the deliveries of a node whose lease expired"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns how many deliveries it held.
+    pub(super) async fn remove_node(&self, node: i64) -> Result<usize> {
+        let [_, released] = self
+            .transaction(
+                Commit::Durable,
+                [
+                    Query::new(LOCK_NODE, &[&node]),
+                    Query::new(include_str!("queries/remove_node.sql"), &[&node]),
+                ],
+            )
+            .await?;
+        self.wake(&released)?;
+        Ok(released.len())
+    }
+}

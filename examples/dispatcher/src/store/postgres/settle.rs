@@ -1,0 +1,190 @@
+//! Records the outcome of claimed deliveries, and releases the lanes that have none left in flight.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use dispatch_api::dispatch::{Ended, OutboxError};
+use serde::Serialize;
+
+use super::Postgres;
+use super::claim::HOLD_NODE;
+use super::query::{Commit, Encoding, Query, json};
+use super::state::{Cursor, Lane, NodeState, Reconciliation};
+use crate::store::figures::Tally;
+use crate::store::model::{DeliveryState, Key, MAX_FAILURES, Result, Transition};
+
+const RELEASE_LANES: &str = "
+    UPDATE owners o SET node = -o.node
+    FROM json_to_recordset($1::text::json) AS lane(sink text, tenant text)
+    WHERE o.sink = lane.sink AND o.tenant = lane.tenant
+        AND o.node = (SELECT id FROM nodes WHERE id = $2 AND may_claim(nodes))";
+
+/// A transition as `settle.sql` and `move.sql` take it.
+#[derive(Serialize)]
+struct Settlement<'a> {
+    hook: i64,
+    node: i64,
+    sink: &'a str,
+    state: i64,
+    backoff_ms: i64,
+    was_tried: bool,
+    attempts: u32,
+    first_at: Option<u64>,
+    maybe_stored: bool,
+    class: Option<&'static str>,
+    outcome: Option<&'static str>,
+    code: Option<String>,
+    reason: Option<String>,
+    took_ms: i64,
+    receipt: Option<String>,
+    moved_to: &'a [Arc<str>],
+}
+
+impl<'a> Settlement<'a> {
+    fn new(transition: &'a Transition, encoding: Encoding) -> Self {
+        let failure = transition.failure.as_ref();
+        Self {
+            hook: transition.key.hook,
+            node: transition.key.node,
+            sink: &transition.sink,
+            state: transition.state as i64,
+            backoff_ms: transition.backoff.as_millis() as i64,
+            was_tried: !transition.is_release(),
+            attempts: transition.tries.attempts,
+            first_at: transition.tries.first_at,
+            maybe_stored: transition.tries.maybe_stored,
+            class: failure.map(|failure| failure.class.as_str()),
+            outcome: failure.map(|failure| failure.outcome.as_str()),
+            code: failure.map(|failure| encoding.escape(&failure.code)),
+            reason: failure.map(|failure| encoding.escape(&failure.reason)),
+            took_ms: transition.took.as_millis() as i64,
+            receipt: transition.receipt.as_deref().map(|id| encoding.escape(id)),
+            moved_to: &transition.moved_to,
+        }
+    }
+}
+
+/// What a settlement means for the lanes that this node owns.
+struct OwnedLanes {
+    node: i64,
+    /// Nothing remains in flight in these.
+    released: Vec<Lane>,
+    /// Where to look for promoted heads, and for hooks that other nodes stored but could not claim.
+    cursors: Vec<Cursor>,
+}
+
+impl OwnedLanes {
+    fn after(transitions: &[Transition], state: &NodeState) -> Self {
+        let mut settled: HashMap<Lane, HashSet<i64>> = HashMap::new();
+        for transition in transitions {
+            settled
+                .entry(lane_of(transition))
+                .or_default()
+                .insert(transition.key.hook);
+        }
+        let (mut released, mut cursors) = (Vec::new(), Vec::new());
+        for (lane, &ordering) in &state.owned {
+            let settled = settled.get(lane);
+            let is_idle = state
+                .in_flight
+                .get(lane)
+                .is_none_or(|hooks| settled.is_some_and(|settled| hooks.is_subset(settled)));
+            if is_idle && state.reconciliation != Reconciliation::Required {
+                released.push(lane.clone());
+            }
+            if is_idle || settled.is_some() {
+                let now = Cursor {
+                    lane: lane.clone(),
+                    due: state.clock.now(),
+                    hook: 0,
+                };
+                cursors.push(state.start_of(now, ordering));
+            }
+        }
+        Self {
+            node: state.node,
+            released,
+            cursors,
+        }
+    }
+}
+
+fn lane_of(transition: &Transition) -> Lane {
+    Lane {
+        sink: Arc::clone(&transition.sink),
+        tenant: Arc::clone(&transition.tenant),
+    }
+}
+
+impl Postgres {
+    pub(in crate::store) async fn settle(
+        &self,
+        ended: &[Ended<Key>],
+    ) -> std::result::Result<(), OutboxError> {
+        let transitions: Vec<_> = ended.iter().map(Transition::new).collect();
+        let applied = self.apply(&transitions).await;
+        if applied.is_err() {
+            self.state().reconciliation = Reconciliation::Required;
+        }
+        Ok(applied?)
+    }
+
+    /// Commits transitions. Repeating the call has no further effect.
+    pub(super) async fn apply(&self, transitions: &[Transition]) -> Result<()> {
+        let owned = OwnedLanes::after(transitions, &self.state());
+        if transitions.is_empty() && owned.released.is_empty() {
+            return Ok(());
+        }
+        let settlement = |transition| Settlement::new(transition, self.0.encoding);
+        let settlements = json(&transitions.iter().map(settlement).collect::<Vec<_>>());
+        let has_moves = transitions
+            .iter()
+            .any(|transition| !transition.moved_to.is_empty());
+        let commit = match transitions.is_empty() {
+            true => Commit::Asynchronous,
+            false => Commit::Durable,
+        };
+        let [_, moved, pending, _, next] = self
+            .transaction(
+                commit,
+                [
+                    // Otherwise settle.sql takes this lock.
+                    Query::new(HOLD_NODE, &[&owned.node]).only_if(transitions.is_empty()),
+                    Query::new(include_str!("queries/move.sql"), &[&settlements])
+                        .only_if(has_moves),
+                    Query::new(
+                        include_str!("queries/settle.sql"),
+                        &[&settlements, &MAX_FAILURES],
+                    )
+                    .only_if(!transitions.is_empty()),
+                    Query::new(RELEASE_LANES, &[&json(&owned.released), &owned.node])
+                        .only_if(!owned.released.is_empty()),
+                    Query::new(include_str!("queries/next.sql"), &[&json(&owned.cursors)])
+                        .only_if(!owned.cursors.is_empty()),
+                ],
+            )
+            .await?;
+        for rows in [moved, pending, next] {
+            self.wake(&rows)?;
+        }
+
+        let mut state = self.state();
+        for lane in &owned.released {
+            state.owned.remove(lane);
+        }
+        let now = state.clock.now();
+        for transition in transitions {
+            state.end_delivery(&lane_of(transition), transition.key.hook);
+            if transition.moved_to.is_empty() {
+                // Provisional: the next refresh of the statistics replaces it.
+                let tally = Tally {
+                    delivered: u32::from(transition.state == DeliveryState::Delivered),
+                    failed: transition.failure.clone(),
+                    ..Tally::default()
+                };
+                state.lanes.count(&transition.sink, tally, now);
+            }
+        }
+        Ok(())
+    }
+}

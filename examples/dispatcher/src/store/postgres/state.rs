@@ -1,0 +1,205 @@
+//! What a node knows without querying the database.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use dispatch_api::message::EnvelopeId;
+use serde::Serialize;
+use tokio::time::Instant;
+use tokio_postgres::Row;
+
+use super::Postgres;
+use crate::store::clock::Clock;
+use crate::store::figures::Counts;
+use crate::store::lanes::{Claimed, Lanes};
+use crate::store::model::{BLOCKED, Result};
+
+/// How long after its due time a delivery may be committed and still keep its position.
+pub(super) const MAX_COMMIT_DELAY_MS: i64 = 2_000;
+
+/// The deliveries of one sink and tenant.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+pub(super) struct Lane {
+    pub(super) sink: Arc<str>,
+    /// Empty if the hooks have no tenant.
+    pub(super) tenant: Arc<str>,
+}
+
+impl Lane {
+    pub(super) fn from_row(row: &Row) -> Result<Self> {
+        Ok(Self {
+            sink: row.try_get::<_, &str>("sink")?.into(),
+            tenant: row.try_get::<_, &str>("tenant")?.into(),
+        })
+    }
+}
+
+/// A position in a lane, which is sorted by due time and hook.
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Cursor {
+    #[serde(flatten)]
+    pub(super) lane: Lane,
+    pub(super) due: i64,
+    pub(super) hook: i64,
+}
+
+impl Cursor {
+    pub(super) fn from_row(row: &Row) -> Result<Self> {
+        Ok(Self {
+            lane: Lane::from_row(row)?,
+            due: row.try_get("due")?,
+            hook: row.try_get("hook")?,
+        })
+    }
+}
+
+/// The order that a lane's sink requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Ordering {
+    None,
+    /// First attempts are made in acceptance order.
+    FirstAttempts,
+    /// In addition, a failing delivery blocks its ordering key.
+    Strict,
+}
+
+/// Whether the next claim first compares this node's claims with the database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reconciliation {
+    #[default]
+    Done,
+    /// The routine check is due.
+    Scheduled,
+    /// The outcome of a claim or settlement is unknown. No lane is released until it is known.
+    Required,
+}
+
+/// Why hooks are rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    NoDatabase,
+    CannotWrite,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct NodeState {
+    /// `nodes.id` of the current lease. Each lease has a new one.
+    pub(super) node: i64,
+    pub(super) leased_until: Option<Instant>,
+    pub(super) is_leader: bool,
+    /// Cleared by the next renewal of the lease.
+    pub(super) fault: Option<Fault>,
+    pub(super) clock: Clock,
+    pub(super) counts: Counts,
+
+    pub(super) lanes: Lanes,
+    pub(super) next_due: Option<Instant>,
+    /// `lanes` reflects everything that was committed before this time.
+    pub(super) polled_at: i64,
+    /// Deliveries announced while a claim runs, which its snapshot may not include.
+    pub(super) woken_during_claim: Option<Vec<Cursor>>,
+    /// Likewise for a poll.
+    woken_during_poll: Option<Vec<Cursor>>,
+
+    /// The hooks of the deliveries that are handed out and not yet settled. No set is empty.
+    pub(super) in_flight: HashMap<Lane, HashSet<i64>>,
+    pub(super) owned: HashMap<Lane, Ordering>,
+    pub(super) reconciliation: Reconciliation,
+
+    /// The ids of the hooks that are queued or being written.
+    pub(super) inserting: HashSet<EnvelopeId>,
+}
+
+impl NodeState {
+    /// Whether claims made under this node id are still exclusive.
+    pub(super) fn has_lease(&self, node: i64) -> bool {
+        self.node == node && Some(Instant::now()) < self.leased_until
+    }
+
+    /// Records that a delivery is pending at this position.
+    pub(super) fn wake(&mut self, at: Cursor) {
+        if at.due == BLOCKED {
+            return;
+        }
+        self.lanes
+            .wake(&at.lane.sink, &at.lane.tenant, (at.due, at.hook));
+        let logs = [&mut self.woken_during_claim, &mut self.woken_during_poll];
+        for woken in logs.into_iter().flatten() {
+            woken.push(at.clone());
+        }
+    }
+
+    /// Where to start reading a lane, given the first delivery that this node knows of.
+    pub(super) fn start_of(&self, first: Cursor, ordering: Ordering) -> Cursor {
+        let due = match ordering {
+            Ordering::None => return first,
+            // Other nodes may have stored earlier hooks since the last poll.
+            Ordering::FirstAttempts => first.due.min(self.polled_at - MAX_COMMIT_DELAY_MS),
+            // A promoted head returns to its original position, however old.
+            Ordering::Strict => 0,
+        };
+        Cursor {
+            due,
+            hook: 0,
+            ..first
+        }
+    }
+
+    pub(super) fn is_in_flight(&self, lane: &Lane, hook: i64) -> bool {
+        self.in_flight
+            .get(lane)
+            .is_some_and(|hooks| hooks.contains(&hook))
+    }
+
+    pub(super) fn begin_delivery(&mut self, lane: &Lane, hook: i64, claimed: Claimed) {
+        let delivery = (hook, Arc::clone(&lane.sink));
+        self.lanes.claimed.insert(delivery, claimed);
+        self.in_flight.entry(lane.clone()).or_default().insert(hook);
+    }
+
+    pub(super) fn end_delivery(&mut self, lane: &Lane, hook: i64) {
+        self.lanes.claimed.remove(&(hook, Arc::clone(&lane.sink)));
+        if let Some(hooks) = self.in_flight.get_mut(lane) {
+            hooks.remove(&hook);
+            if hooks.is_empty() {
+                self.in_flight.remove(lane);
+            }
+        }
+    }
+}
+
+impl Postgres {
+    /// Schedules the pending deliveries in these rows of `sink`, `tenant`, `due` and `hook`.
+    pub(super) fn wake(&self, rows: &[Row]) -> Result<()> {
+        let mut state = self.state();
+        for row in rows {
+            state.wake(Cursor::from_row(row)?);
+        }
+        if !rows.is_empty() {
+            self.0.due.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Replaces the cursors of all lanes: other nodes store, release and end deliveries too.
+    pub(super) async fn poll_lanes(&self) -> Result<()> {
+        let _only_poll = self.0.polling.lock().await;
+        let started = self.state().clock.now();
+        self.state().woken_during_poll = Some(Vec::new());
+        let rows = self.query(include_str!("queries/lanes.sql"), &[]).await;
+
+        let mut state = self.state();
+        let mut cursors = state.woken_during_poll.take().unwrap_or_default();
+        for row in rows? {
+            cursors.push(Cursor::from_row(&row)?);
+        }
+        if !cursors.is_empty() {
+            self.0.due.notify_one();
+        }
+        state.lanes.clear_cursors();
+        cursors.into_iter().for_each(|cursor| state.wake(cursor));
+        state.polled_at = started;
+        Ok(())
+    }
+}

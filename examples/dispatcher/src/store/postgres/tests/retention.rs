@@ -1,0 +1,169 @@
+//! Partitions, the sweep's cursor, and the other maintenance steps.
+
+use super::*;
+
+impl Database {
+    /// Adds hooks of 1,000 bytes that were accepted ten days ago, with one delivery each.
+    async fn add_old_hooks(&self, count: usize, state: &str) {
+        self.run(&format!(
+            "WITH added AS (
+                 INSERT INTO hooks
+                 SELECT first_of_day(now_ms() / 86400000 - 10) + nextval('hook_count'), uuid_send(gen_random_uuid()),
+                     0, 'orders', 'acme', '', repeat('x', 800)::bytea
+                 FROM generate_series(1, {count}) RETURNING seq)
+             INSERT INTO deliveries(hook, sink, tenant, state, due) SELECT seq, 'main', 'acme', {state}, now_ms() FROM added"
+        ))
+        .await;
+    }
+
+    /// Creates the partitions of those hooks, and returns a query for whether they exist.
+    async fn add_old_partitions(&self) -> String {
+        let day: i64 = self.get("SELECT now_ms() / 86400000 - 10").await;
+        for table in ["hooks", "deliveries", "failures"] {
+            self.run(&format!(
+                "CREATE TABLE {table}_{day} PARTITION OF {table}
+                 FOR VALUES FROM (first_of_day({day})) TO (first_of_day({day} + 1))"
+            ))
+            .await;
+        }
+        format!("SELECT to_regclass('hooks_{day}') IS NOT NULL")
+    }
+}
+
+#[tokio::test]
+async fn an_expired_day_is_dropped_except_for_its_unfinished_hooks() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let has_partitions = db.add_old_partitions().await;
+    db.add_old_hooks(4, "seq % 4").await;
+    db.run(
+        "INSERT INTO claims SELECT seq, id, '' FROM hooks;
+         INSERT INTO repeats SELECT '', '', id, id, now_ms() * 2 FROM hooks",
+    )
+    .await;
+    assert!(
+        db.get::<bool>("SELECT sweep(now_ms() - 86400000, false)")
+            .await
+    );
+    assert!(!db.get::<bool>(&has_partitions).await);
+    assert_eq!(db.count("deliveries WHERE state IN (0, 2)").await, 2);
+    assert_eq!(db.get::<i64>("SELECT measure_hooks()").await, 2_000);
+    assert_eq!(db.count("repeats").await, 3, "a discarded event may return");
+    assert_eq!(db.count("claims WHERE gone_at IS NULL").await, 2);
+    assert_eq!(
+        db.count("claims WHERE gone_at > now_ms() + 80000000").await,
+        2
+    );
+
+    db.run("UPDATE deliveries SET state = 1; SELECT sweep(now_ms(), false)")
+        .await;
+    assert_eq!(db.count("hooks").await, 0);
+}
+
+#[tokio::test]
+async fn hooks_are_deleted_beside_a_backup_and_a_publication() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let has_partitions = db.add_old_partitions().await;
+    db.add_old_hooks(3, "1").await;
+    db.run("CREATE PUBLICATION cdc FOR ALL TABLES").await;
+    let without_identity =
+        "pg_class c WHERE relnamespace = 'dispatch'::regnamespace AND relkind = 'r'
+                            AND relreplident <> 'f' AND pg_get_replica_identity_index(oid) IS NULL";
+    assert_eq!(db.count(without_identity).await, 0);
+    let _backup = db
+        .begin("LOCK hooks, deliveries IN ACCESS SHARE MODE")
+        .await;
+    db.node().await.prune().await.unwrap();
+    assert!(db.get::<bool>(&has_partitions).await);
+    assert_eq!(db.count("hooks").await, 0);
+}
+
+#[tokio::test]
+async fn an_idle_sweep_does_not_read_old_dead_letters() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    db.add_old_hooks(2_500, "2").await;
+    db.node().await.prune().await.unwrap();
+    let sweep = db
+        .begin("SET enable_seqscan = off; SELECT sweep(now_ms(), true)")
+        .await;
+    let read = "SELECT sum(pg_stat_get_xact_tuples_returned(oid))::bigint FROM pg_class
+                WHERE relnamespace = 'dispatch'::regnamespace";
+    let read: i64 = sweep.get(read).await;
+    assert!(read < 100, "{read} rows");
+}
+
+#[tokio::test]
+async fn a_hook_that_finishes_while_the_sweep_passes_it_is_deleted_later() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    db.add_old_hooks(1, "0").await;
+    let settlement = db.begin("UPDATE deliveries SET state = 1").await;
+    let sweeper = Session::open(&db.url).await;
+    let passed = "SELECT sweep(now_ms(), true) OR (SELECT swept_to > 0 FROM retention)";
+    tokio::join!(sweeper.until(passed), async {
+        db.until_blocked("sweep").await;
+        settlement.run("COMMIT").await;
+    });
+    assert_eq!(db.count("hooks").await, 0);
+}
+
+#[tokio::test]
+async fn the_size_limit_deletes_only_the_excess() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    db.add_old_hooks(100, "1").await;
+    let settings = Settings {
+        keep: Duration::MAX,
+        keep_bytes: 30_000,
+        ..Settings::default()
+    };
+    let node = open(&db.url, &settings).await;
+    for _ in 0..2 {
+        node.prune().await.unwrap();
+        assert_eq!(db.count("hooks").await, 30);
+    }
+}
+
+#[tokio::test]
+async fn steps_work_off_their_backlog_while_another_fails() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    db.add_old_hooks(1, "1").await;
+    db.run(
+        "DROP FUNCTION make_partitions;
+         INSERT INTO repeats SELECT '', '', int4send(n), '', 0 FROM generate_series(1, 2500) n;
+         INSERT INTO tallies SELECT 'main', n, 1, 0, 0, 0, 0, 0 FROM generate_series(1, 2) n, generate_series(1, 30000)",
+    )
+    .await;
+    let error = db.node().await.prune().await.unwrap_err();
+    assert!(error.to_string().contains("make_partitions"), "{error}");
+    assert_eq!(db.count("hooks").await + db.count("repeats").await, 0);
+    let folded = "SELECT pending FROM tallies WHERE sink = 'main'";
+    assert_eq!(db.get::<i64>(folded).await, 60_000);
+}
+
+#[tokio::test]
+async fn a_node_starts_without_statistics_and_creates_partitions_before_it_drains_the_inbox() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let day: i64 = db.get("SELECT now_ms() / 86400000").await;
+    db.run(&format!(
+        "DROP TABLE hooks_{day}, deliveries_{day}, failures_{day}"
+    ))
+    .await;
+    db.run("SELECT enqueue('orders', 'acme', '1')").await;
+    let slow_statistics = db.begin("LOCK tallies").await;
+    let node = db.node().await;
+    slow_statistics.run("COMMIT").await;
+    assert_eq!(bodies(&next_claim(&node, ordered()).await), ["1"]);
+    assert_eq!(db.count("hooks_other").await, 0);
+}

@@ -1,0 +1,78 @@
+//! Strict order with several nodes.
+
+use dispatch_api::{Outcome, SinkError};
+
+use super::*;
+use crate::store::backend::Cluster as _;
+
+fn strict() -> Claim<Key> {
+    ordered().with_strict_order("main", None)
+}
+
+fn retry_in_an_hour() -> End {
+    let error = SinkError::transient(Outcome::NotStored, "Down", "the sink is down");
+    End::Retry(Duration::from_secs(3_600), error)
+}
+
+#[tokio::test]
+async fn a_head_blocks_its_key_on_every_node() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let (first, second) = (db.node().await, db.node().await);
+    insert(&first, &["1", "2"]).await;
+    assert_eq!(bodies(&claim(&first, strict()).await), ["1"]);
+    insert(&second, &["3"]).await;
+    assert!(claim(&second, strict()).await.is_empty());
+
+    first.close().await.unwrap();
+    let head = claim(&second, strict()).await;
+    assert_eq!(bodies(&head), ["1"]);
+    settle(&second, &head, retry_in_an_hour()).await;
+    let third = db.node().await;
+    assert!(claim(&third, strict()).await.is_empty());
+
+    // Even if parked deliveries are made due by hand.
+    db.run("UPDATE deliveries SET due = 1").await;
+    for (node, body) in [(&third, "1"), (&second, "2"), (&third, "3")] {
+        let head = claim(node, strict()).await;
+        assert_eq!(bodies(&head), [body]);
+        settle(node, &head, delivered()).await;
+    }
+    assert_eq!(db.count("key_queue").await, 0);
+}
+
+#[tokio::test]
+async fn a_delivery_is_not_parked_behind_a_head_that_is_being_removed() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let node = db.node().await;
+    insert(&node, &["1"]).await;
+    settle(&node, &claim(&node, strict()).await, retry_in_an_hour()).await;
+    let operator = db.begin("UPDATE deliveries SET state = 2").await;
+    insert(&node, &["2"]).await;
+    let (claimed, ()) = tokio::join!(next_claim(&node, strict()), async {
+        db.until_blocked("strict_lanes").await;
+        operator.run("COMMIT").await;
+    });
+    assert_eq!(bodies(&claimed), ["2"]);
+}
+
+#[tokio::test]
+async fn strict_order_and_nodes_of_version_1_exclude_each_other() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let node = db.node().await;
+    let start_old_node = "INSERT INTO nodes(leased_until) VALUES (now_ms() + 600000)";
+    db.run(start_old_node).await;
+    let error = node.require_strict_order().await.unwrap_err();
+    assert!(error.to_string().contains("older version"), "{error}");
+
+    db.run("UPDATE nodes SET leased_until = 0 WHERE version = 1")
+        .await;
+    node.require_strict_order().await.unwrap();
+    db.fails(start_old_node, "uses strict order").await;
+    db.node().await.require_strict_order().await.unwrap();
+}
