@@ -35,6 +35,8 @@
 //!
 //! [`Dispatcher`]: dispatch_api::dispatch::Dispatcher
 
+mod strict;
+
 use std::time::Duration;
 
 use dispatch_api::dispatch::{Claim, DispatchSettings, DueDelivery, End, Ended, Outbox};
@@ -68,12 +70,15 @@ type Due<F> = DueDelivery<<<F as OutboxFixture>::Outbox as Outbox>::Key>;
 
 /// Plays every case, each over an empty outbox that `make` opens.
 ///
+/// The strict-order cases apply only if [`Outbox::supports_strict_order`]. Otherwise they are
+/// reported on standard error as not applicable.
+///
 /// # Errors
 ///
 /// The first failure; its step begins with the name of the case.
 pub async fn play<F: OutboxFixture>(make: impl AsyncFn() -> F) -> Checked {
     macro_rules! play {
-        ($($case:ident)*) => {
+        ($($case:path)*) => {
             $($case(make().await).await.map_err(|failure| failure.within(stringify!($case)))?;)*
         };
     }
@@ -87,6 +92,17 @@ pub async fn play<F: OutboxFixture>(make: impl AsyncFn() -> F) -> Checked {
         what_moves_goes_to_each_sink_that_has_none_for_its_hook
         settling_twice_changes_nothing
         after_a_kill_what_has_not_ended_comes_again
+    }
+    if !make().await.outbox().supports_strict_order() {
+        eprintln!("strict order: not applicable, so not proved: the outbox does not support it");
+        return Ok(());
+    }
+    play! {
+        strict::a_strict_key_is_scoped_by_sink_and_tenant
+        strict::a_pending_head_blocks_its_key
+        strict::a_head_that_ends_unblocks_exactly_one_successor
+        strict::a_blocked_backlog_does_not_hide_other_keys
+        strict::a_key_stays_blocked_after_a_kill
     }
     Ok(())
 }

@@ -19,8 +19,9 @@ use tokio::time::Instant;
 use self::queue::{Arrival, Batch, Next, Queue, Reserved, Ticket};
 pub use self::reply::{Answer, BatchReply};
 pub use self::settings::{BatchSettings, FlushReason, QueueFull};
+use crate::departure::Departure;
 use crate::drain::DrainReport;
-use crate::error::{Outcome, SinkError};
+use crate::error::{ErrorClass, Outcome, SinkError};
 use crate::runtime::{Mutex, MutexGuard, now, sleep_until, timeout_at};
 use crate::sink::catch_recorder_panic;
 
@@ -85,6 +86,7 @@ pub struct BatchEntry<E> {
     pub deadline: Option<Instant>,
     /// What is sent.
     pub entry: E,
+    departure: Option<Departure>,
 }
 
 impl<E> BatchEntry<E> {
@@ -95,6 +97,7 @@ impl<E> BatchEntry<E> {
             ordering_key: None,
             bytes,
             deadline: None,
+            departure: None,
             entry,
         }
     }
@@ -103,6 +106,14 @@ impl<E> BatchEntry<E> {
     #[must_use]
     pub fn with_ordering_key(mut self, key: impl Into<Arc<str>>) -> Self {
         self.ordering_key = Some(key.into());
+        self
+    }
+
+    /// Reports to the dispatcher when the entry is sent, and lets it recall the entry until then.
+    /// Such an entry needs no deadline.
+    #[must_use]
+    pub fn with_departure(mut self, departure: Departure) -> Self {
+        self.departure = Some(departure);
         self
     }
 
@@ -117,7 +128,8 @@ impl<E> BatchEntry<E> {
 /// Gathers deliveries to one destination into requests.
 ///
 /// A request leaves when a batch is full, by entries or by bytes, or when its first
-/// entry has lingered. Tenants take turns. [`BatchSettings`] bounds the queue; more is refused.
+/// entry has lingered. Tenants are served round-robin; a turn is one entry, or as many entries of
+/// one ordering key as fit. [`BatchSettings`] bounds the queue; more is refused.
 ///
 /// # Guarantees
 ///
@@ -166,7 +178,25 @@ struct State<E> {
 
 struct Slot<E> {
     entry: E,
+    caller: Caller,
+}
+
+struct Caller {
     reply: oneshot::Sender<Answer>,
+    departure: Option<Departure>,
+}
+
+impl Caller {
+    fn answer(self, answer: Answer) {
+        if let (Some(departure), Err(error)) = (&self.departure, &answer)
+            && matches!(error.class(), ErrorClass::RetryAfter(_))
+        {
+            // The next batch is formed before the dispatcher learns of the throttle.
+            departure.recall_queued();
+        }
+        // A caller that went away wants no answer.
+        let _ = self.reply.send(answer);
+    }
 }
 
 impl<S: BatchSender> Batcher<S> {
@@ -214,7 +244,10 @@ impl<S: BatchSender> Batcher<S> {
             bytes: entry.bytes,
             entry: Slot {
                 entry: entry.entry,
-                reply,
+                caller: Caller {
+                    reply,
+                    departure: entry.departure,
+                },
             },
         };
         let ticket = self.admit(arrival)?.map_err(full)?;
@@ -335,7 +368,7 @@ impl<S: BatchSender> Batcher<S> {
         };
         self.shared.wake.notify_one();
         for slot in refused {
-            let _ = slot.reply.send(Err(closed()));
+            slot.caller.answer(Err(closed()));
         }
     }
 
@@ -420,6 +453,14 @@ fn closed() -> SinkError {
     )
 }
 
+fn recalled() -> SinkError {
+    SinkError::transient(
+        Outcome::NotStored,
+        "Recalled",
+        "the delivery was recalled before its batch was sent",
+    )
+}
+
 fn stopped() -> SinkError {
     SinkError::transient(
         Outcome::Unknown,
@@ -485,16 +526,29 @@ fn report_load<S: BatchSender>(shared: &Shared<S>) {
 
 /// Sends one request and hands out its answers, one to each entry.
 async fn request<S: BatchSender>(shared: &Shared<S>, batch: Batch<Slot<S::Entry>>) -> Reserved {
+    let now = now();
     let flush = Flush {
         reason: batch.reason,
         bytes: batch.bytes,
-        waited: now() - batch.oldest,
+        waited: now - batch.oldest,
     };
-    let (entries, replies): (Vec<_>, Vec<_>) = batch
-        .entries
-        .into_iter()
-        .map(|slot| (slot.entry, slot.reply))
-        .unzip();
+    let mut entries = Vec::with_capacity(batch.entries.len());
+    let mut callers = Vec::with_capacity(batch.entries.len());
+    for Slot { entry, caller } in batch.entries {
+        if caller
+            .departure
+            .as_ref()
+            .is_none_or(|departure| departure.depart(now))
+        {
+            entries.push(entry);
+            callers.push(caller);
+        } else {
+            caller.answer(Err(recalled()));
+        }
+    }
+    if entries.is_empty() {
+        return batch.reserved;
+    }
     // The sender is shared with later requests, which see what a panic left of it with or
     // without this boundary.
     let sending = AssertUnwindSafe(async { shared.sender.send(entries, flush).await });
@@ -504,10 +558,8 @@ async fn request<S: BatchSender>(shared: &Shared<S>, batch: Batch<Slot<S::Entry>
         Err(_) => (Vec::new(), panicked),
     };
     let mut answers = answers.into_iter();
-    for reply in replies {
-        let answer = answers.next().unwrap_or_else(|| Err(otherwise()));
-        // A caller that went away wants no answer.
-        let _ = reply.send(answer);
+    for caller in callers {
+        caller.answer(answers.next().unwrap_or_else(|| Err(otherwise())));
     }
     batch.reserved
 }
@@ -542,7 +594,7 @@ impl<S: BatchSender> Drop for Stopped<S> {
             waiting
         };
         for slot in waiting {
-            let _ = slot.reply.send(Err(SinkError::transient(
+            slot.caller.answer(Err(SinkError::transient(
                 Outcome::NotStored,
                 "BatcherStopped",
                 "the runtime that sends the batches ended before this entry left",

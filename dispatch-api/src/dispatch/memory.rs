@@ -24,8 +24,9 @@ pub struct MemoryOutbox {
 #[derive(Debug, Default)]
 struct State {
     /// By sink and tenant.
-    queues: HashMap<(Arc<str>, Option<String>), Queue>,
-    claimed: HashSet<Place>,
+    queues: BTreeMap<(Arc<str>, Option<String>), Queue>,
+    claimed: HashSet<(Arc<str>, Place)>,
+    strict: StrictKeys,
     /// The sinks of each hook that has deliveries left, and how many are left.
     hooks: HashMap<EnvelopeId, (Vec<Arc<str>>, usize)>,
     accepted: u64,
@@ -42,6 +43,62 @@ struct Queue {
     turn: u64,
 }
 
+/// The ordering keys of strict sinks that have a pending delivery.
+#[derive(Debug, Default)]
+struct StrictKeys {
+    /// The key of each head, by sink and acceptance number.
+    heads: HashMap<(Arc<str>, u64), StrictKey>,
+    /// The deliveries behind each head, by acceptance number.
+    blocked: HashMap<StrictKey, BTreeMap<u64, DueDelivery<Place>>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct StrictKey {
+    sink: Arc<str>,
+    tenant: Option<String>,
+    key: String,
+}
+
+impl StrictKeys {
+    /// Returns the delivery if it may be handed out, and otherwise holds it behind its key's head.
+    fn admit(
+        &mut self,
+        due: DueDelivery<Place>,
+        claim: &Claim<Place>,
+    ) -> Option<DueDelivery<Place>> {
+        let Some(key) = claim.strict_key(&due.sink, &due.envelope) else {
+            return Some(due);
+        };
+        let id = (Arc::clone(&due.sink), due.key.1);
+        if self.heads.contains_key(&id) {
+            return Some(due);
+        }
+        let key = StrictKey {
+            sink: Arc::clone(&due.sink),
+            tenant: due.envelope.tenant_id().map(str::to_owned),
+            key,
+        };
+        if let Some(blocked) = self.blocked.get_mut(&key) {
+            blocked.insert(due.key.1, due);
+            return None;
+        }
+        self.blocked.insert(key.clone(), BTreeMap::new());
+        self.heads.insert(id, key);
+        Some(due)
+    }
+
+    /// Returns the new head of the key of a delivery that ended.
+    fn advance(&mut self, ended: &DueDelivery<Place>) -> Option<DueDelivery<Place>> {
+        let key = self.heads.remove(&(Arc::clone(&ended.sink), ended.key.1))?;
+        let Some((number, next)) = self.blocked.get_mut(&key)?.pop_first() else {
+            self.blocked.remove(&key);
+            return None;
+        };
+        self.heads.insert((Arc::clone(&next.sink), number), key);
+        Some(next)
+    }
+}
+
 impl MemoryOutbox {
     /// An empty one.
     #[must_use]
@@ -53,7 +110,9 @@ impl MemoryOutbox {
     pub fn push(&self, envelope: &Envelope, sinks: impl IntoIterator<Item = impl Into<Arc<str>>>) {
         let mut state = self.state();
         for sink in sinks {
-            state.add(envelope, sink.into(), Instant::now());
+            state.accepted += 1;
+            let place = (Instant::now(), state.accepted);
+            state.add(envelope, sink.into(), place);
         }
         drop(state);
         self.pushed.notify_one();
@@ -83,12 +142,10 @@ impl MemoryOutbox {
 }
 
 impl State {
-    fn add(&mut self, envelope: &Envelope, sink: Arc<str>, due: Instant) {
+    fn add(&mut self, envelope: &Envelope, sink: Arc<str>, place: Place) {
         let (sinks, left) = self.hooks.entry(envelope.id()).or_default();
         sinks.push(Arc::clone(&sink));
         *left += 1;
-        self.accepted += 1;
-        let place = (due, self.accepted);
         self.insert(DueDelivery::new(place, envelope.clone(), sink));
     }
 
@@ -106,7 +163,10 @@ impl State {
 
     fn settle(&mut self, ended: &Ended<Place>) {
         let delivery = &ended.delivery;
-        if !self.claimed.remove(&delivery.key) {
+        if !self
+            .claimed
+            .remove(&(Arc::clone(&delivery.sink), delivery.key))
+        {
             return;
         }
         match &ended.end {
@@ -133,9 +193,12 @@ impl State {
                     });
                 }
                 for sink in new {
-                    self.add(&delivery.envelope, sink, delivery.key.0);
+                    self.add(&delivery.envelope, sink, delivery.key);
                 }
             }
+        }
+        if let Some(next) = self.strict.advance(delivery) {
+            self.insert(next);
         }
         let id = delivery.envelope.id();
         if let Some((_, left)) = self.hooks.get_mut(&id) {
@@ -157,11 +220,12 @@ impl Outbox for MemoryOutbox {
         let State {
             queues,
             claimed,
+            strict,
             handed_out,
             ..
         } = &mut *state;
         let mut queues: Vec<_> = queues.iter_mut().collect();
-        queues.sort_unstable_by_key(|(_, queue)| {
+        queues.sort_by_key(|(_, queue)| {
             let first = queue.waiting.first_key_value();
             (queue.turn, first.map(|(place, _)| *place))
         });
@@ -175,10 +239,13 @@ impl Outbox for MemoryOutbox {
                 if claim.left(sink, tenant.as_deref()) == 0 {
                     return false;
                 }
+                let Some(due) = strict.admit(due.remove(), claim) else {
+                    return true;
+                };
                 *handed_out += 1;
                 queue.turn = *handed_out;
-                claimed.insert(*due.key());
-                claim.push(due.remove());
+                claimed.insert((Arc::clone(sink), due.key));
+                claim.push(due);
                 true
             });
         }
@@ -190,6 +257,10 @@ impl Outbox for MemoryOutbox {
         let mut state = self.state();
         ended.iter().for_each(|ended| state.settle(ended));
         Ok(())
+    }
+
+    fn supports_strict_order(&self) -> bool {
+        true
     }
 
     async fn wait(&self) {

@@ -15,11 +15,14 @@ mod batch;
 mod runtime;
 
 /// The paths by which the batcher names the rest of its crate.
+mod departure {
+    pub(crate) use dispatch_api::Departure;
+}
 mod drain {
     pub(crate) use dispatch_api::plugin::DrainReport;
 }
 mod error {
-    pub(crate) use dispatch_api::{Outcome, SinkError};
+    pub(crate) use dispatch_api::{ErrorClass, Outcome, SinkError};
 }
 mod sink {
     pub(crate) use dispatch_api::Receipt;

@@ -1,10 +1,12 @@
 //! The configuration: TOML, read raw, checked whole, then typed.
 
+mod delivery;
 mod environment;
 mod file;
 mod listeners;
 mod made;
 mod redact;
+mod sinks;
 mod store_url;
 
 use std::collections::BTreeMap;
@@ -16,7 +18,7 @@ use std::time::Duration;
 
 use dispatch_api::dispatch::DispatchSettings;
 use dispatch_api::message::{HeaderForwarding, Origin};
-use dispatch_api::plugin::{BuildError, HostServices, Problems, Registry, read_options, unknown};
+use dispatch_api::plugin::{HostServices, Problems, Registry, read_options, unknown};
 use dispatch_api::retry::RetryPolicy;
 use dispatch_api::routes::{NamedSink, RouteTable};
 use schemars::JsonSchema;
@@ -26,11 +28,11 @@ use serde_json::Value;
 pub use self::listeners::{Access, ClaimSettings};
 use self::listeners::{RawAdmin, RawClaimCheck};
 pub(crate) use self::redact::{referenced, source as redact_source};
+use self::sinks::{build_sinks, sink_info};
 pub(crate) use self::store_url::store_url;
 use crate::capture::{HttpSettings, RawHttp, RawSource, Sources};
 use crate::claims::ObjectClaimCheck;
 use crate::store::{self, MadeSource};
-use crate::traces::traced;
 
 /// The configuration as it is written. It may hold secrets, so it has no `Debug`.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -427,103 +429,6 @@ fn receivers(
         }
     }
     receivers
-}
-
-fn build_sinks<'a>(
-    sinks: &'a BTreeMap<String, Value>,
-    registry: &Registry,
-    services: &HostServices,
-    problems: &mut Problems,
-) -> BTreeMap<&'a str, Option<NamedSink>> {
-    let mut built = BTreeMap::new();
-    for (name, options) in sinks {
-        let path = format!("sinks.{name}");
-        let mut options = options.clone();
-        let kind = options
-            .as_object_mut()
-            .and_then(|options| options.remove("kind"));
-        let sink = match kind {
-            Some(Value::String(kind)) => {
-                match build_sink(name, kind, options, registry, services) {
-                    Ok(sink) => Some(sink),
-                    Err(BuildError::UnknownKind { kind, .. }) if kind == "kafka" => {
-                        let text = "is not in this program: build it with --features kafka";
-                        problems.add(format!("{path}.kind"), text);
-                        None
-                    }
-                    Err(error) => {
-                        problems.add_all_under(&path, error.into_problems());
-                        None
-                    }
-                }
-            }
-            other => {
-                let kinds: Vec<&str> = registry.plugins().map(|plugin| plugin.kind).collect();
-                let what = match other {
-                    None => "is missing",
-                    Some(_) => "expected a string",
-                };
-                let text = format!("{what}: one of {}", kinds.join(", "));
-                problems.add(format!("{path}.kind"), text);
-                None
-            }
-        };
-        built.insert(name.as_str(), sink);
-    }
-    built
-}
-
-fn sink_info(name: &str, options: &Value, sink: &NamedSink) -> SinkInfo {
-    let to = sink.describe().map(|described| {
-        let region = described.properties.get("region");
-        let region = region.map_or_else(String::new, |region| format!(" ({region})"));
-        format!("{}{region}", described.address)
-    });
-    // That of a template names no queue.
-    let template = options["queue_url"].as_str();
-    let template = template.and_then(|url| url.rsplit('/').next());
-    SinkInfo {
-        name: name.to_owned(),
-        kind: options["kind"].as_str().unwrap_or_default().to_owned(),
-        to: to.unwrap_or_else(|| template.unwrap_or_default().to_owned()),
-    }
-}
-
-/// An SQS sink whose `queue_url` holds this is a template: each tenant has a sink of its own.
-const TENANT: &str = "{tenant_id}";
-
-fn build_sink(
-    name: &str,
-    kind: String,
-    options: Value,
-    registry: &Registry,
-    services: &HostServices,
-) -> Result<NamedSink, BuildError> {
-    let template = options["queue_url"].as_str().filter(|_| kind == "sqs");
-    let Some(template) = template
-        .filter(|url| url.contains(TENANT))
-        .map(str::to_owned)
-    else {
-        let built = registry.build(&kind, &options, services)?;
-        return Ok(NamedSink::new(name, traced(built)));
-    };
-    let (registry, services) = (registry.clone(), services.clone());
-    let build = move |tenant: &str| {
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-        if !tenant.bytes().all(is_plain) {
-            let mut problems = Problems::new();
-            let text =
-                "this tenant cannot stand in a queue's name: only letters, digits, - and _ can";
-            problems.add("queue_url", text);
-            return Err(BuildError::Options(problems));
-        }
-        let mut options = options.clone();
-        options["queue_url"] = template.replace(TENANT, tenant).into();
-        registry.build(&kind, &options, &services).map(traced)
-    };
-    // Whatever is wrong with the options is found now, and not at a tenant's first hook.
-    let key = build("tenant")?.key;
-    Ok(NamedSink::per_tenant(name, key, build))
 }
 
 fn forwarding(value: Option<&Value>, path: &str, problems: &mut Problems) -> HeaderForwarding {

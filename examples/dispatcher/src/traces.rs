@@ -69,7 +69,8 @@ struct Exporter(SpanExporter, RateLimitedLog);
 impl trace::SpanExporter for Exporter {
     async fn export(&self, mut batch: Vec<SpanData>) -> OTelSdkResult {
         // There the sink tried nothing.
-        batch.retain(|span| span.status != Status::error("BatchQueueFull"));
+        let unsent = ["BatchQueueFull", "Recalled"].map(Status::error);
+        batch.retain(|span| !unsent.contains(&span.status));
         if let Err(error) = self.0.export(batch).await
             && let Some(count) = self.1.due()
         {

@@ -32,6 +32,10 @@ kind = "sqs"
 queue_ulr = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks"
 region = 5
 timeout_ms = 0
+ordered = "yes"
+ordering_key = { json = "$.customer" }
+concurrency = 0
+rate_limit = { burst = 0 }
 
 [sinks.three]
 kind = "sqs"
@@ -66,6 +70,11 @@ sinks = []
         "sinks.two.queue_url: ",
         "sinks.two.region: expected a string",
         "sinks.two.timeout_ms: ",
+        "sinks.two.ordered: expected ",
+        "sinks.two.ordering_key.json: expected member names separated by dots",
+        "sinks.two.concurrency: expected 1 to 1024",
+        "sinks.two.rate_limit.rate: expected 0.001 to 1000000",
+        "sinks.two.rate_limit.burst: expected 1 to 1000000",
         "sinks.three.queue_url: the environment variable NO_SUCH_VARIABLE is not set",
         &format!("sinks.four.kind: expected a string: one of {known}"),
         "sinks.three.http.porxy: unknown key `porxy`, did you mean `proxy`?",

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dispatch_api::Envelope;
 use dispatch_api::plugin::{Piece, Template};
+use sha2::{Digest as _, Sha256};
 
 /// The most characters of a group id or a deduplication id.
 const ID_MAX_CHARS: usize = 128;
@@ -49,6 +50,14 @@ impl MessageGroup {
 impl fmt::Debug for MessageGroup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MessageGroup").finish_non_exhaustive()
+    }
+}
+
+/// The group id for an ordering key: the key itself, or its digest where SQS would reject it.
+pub(crate) fn id_of_key(key: &str) -> String {
+    match check_id(key) {
+        Ok(()) => key.to_owned(),
+        Err(_) => format!("sha256:{}", hex::encode(Sha256::digest(key))),
     }
 }
 

@@ -13,7 +13,7 @@ use dispatch_api::{DeliveryContext, Envelope, SinkError};
 
 use crate::client::Client;
 use crate::options::SinkConfig;
-use crate::options::group_id::{InvalidId, check_id};
+use crate::options::group_id::{InvalidId, check_id, id_of_key};
 use crate::wire::digest::{self, Md5Hex};
 
 /// The data type of every attribute that this sink sends.
@@ -67,12 +67,13 @@ pub(crate) fn checked<T>(
             check_characters(name, value)?;
         }
         let is_fifo = config.queue.is_fifo();
-        let group_id = config
-            .group
-            .as_ref()
-            .map(|group| group.id_of(envelope))
-            // A standard queue needs none, and refuses an empty one.
-            .filter(|group_id| is_fifo || !group_id.is_empty());
+        let group_id = match (ctx.ordering_key(), &config.group) {
+            // On a FIFO queue the group must be what the dispatcher orders by.
+            (Some(key), group) if is_fifo || group.is_none() => Some(id_of_key(key)),
+            // A standard queue needs no group, and rejects an empty one.
+            (_, Some(group)) => Some(group.id_of(envelope)).filter(|id| is_fifo || !id.is_empty()),
+            (_, None) => None,
+        };
         if let Some(group_id) = &group_id {
             check_id(group_id).map_err(invalid_group_id)?;
         }
@@ -377,6 +378,24 @@ mod tests {
         assert_eq!(request, json!({"QueueUrl": "u", "MessageBody": bare.body}));
         let encoded = EncodedMessage::new(&bare, NonZeroU32::MIN, &nowhere());
         assert_eq!(encoded.attributes_md5, None);
+    }
+
+    #[test]
+    fn an_ordering_key_becomes_the_group_and_is_hashed_where_sqs_would_reject_it() {
+        let hashed = "sha256:91d7fa154761751164d42950f8d92817bb9eda18012402731b5ce92de5a8ed3a";
+        let envelope = Envelope::new(EnvelopeId::v7(0, &[0; 10]), "shop", 0, "{}");
+        for (queue_url, group, key, expected) in [
+            (FIFO, "fixed", "acme/shop/c1", "acme/shop/c1"),
+            (FIFO, "", "acme/shop/two words", hashed),
+            (STANDARD, "", "acme/shop/c1", "acme/shop/c1"),
+            (STANDARD, "fixed", "acme/shop/c1", "fixed"),
+        ] {
+            let ctx = DeliveryContext::direct().with_ordering_key(key);
+            let found = checked(&config(queue_url, group), &envelope, &ctx, |fields| {
+                fields.group_id
+            });
+            assert_eq!(found.unwrap().as_deref(), Some(expected));
+        }
     }
 
     #[test]

@@ -176,7 +176,9 @@ impl Sink for SqsSink {
                 if let Some(key) = ordering_key {
                     entry = entry.with_ordering_key(key);
                 }
-                if let Some(deadline) = ctx.deadline() {
+                if let Some(departure) = ctx.queued() {
+                    entry = entry.with_departure(departure);
+                } else if let Some(deadline) = ctx.deadline() {
                     entry = entry.with_deadline(deadline);
                 }
                 batcher.submit(entry).await
@@ -198,6 +200,8 @@ impl Sink for SqsSink {
 
     fn guarantees(&self) -> Guarantees {
         let guarantees = Guarantees::new(self.durable())
+            .with_timeout(self.config.connection.timeout)
+            .with_batches(self.batcher.is_some())
             .with_max_message_bytes(self.config.max_message_bytes)
             .with_max_attributes(MAX_ATTRIBUTES);
         if self.config.queue.is_fifo() {

@@ -13,4 +13,4 @@ pub use self::server::Capture;
 pub use self::settings::HttpSettings;
 pub(crate) use self::settings::RawHttp;
 pub use self::source::Sources;
-pub(crate) use self::source::{RawSource, is_tenant};
+pub(crate) use self::source::{RawSource, is_tenant, parse_field};

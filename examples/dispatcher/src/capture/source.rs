@@ -1,17 +1,16 @@
 //! The sources: who sends hooks, and how each is verified and recognised as a repeat.
 
-use std::borrow::Cow;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::Field;
 use dispatch_api::plugin::{Problems, read_options, unknown};
 use hyper::StatusCode;
 use hyper::header::HeaderMap;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
-use serde_json::value::RawValue;
 use sha2::{Digest as _, Sha256};
 
 use super::signature::{Verifier, check_name};
@@ -163,15 +162,8 @@ impl Sources {
 /// Which hooks of a source are the same event.
 #[derive(Debug)]
 pub(super) struct Dedupe {
-    key: EventKey,
+    key: Field,
     pub(super) ttl: Duration,
-}
-
-#[derive(Debug)]
-enum EventKey {
-    Header(String),
-    /// The way through the objects of the body.
-    Json(String),
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -224,17 +216,7 @@ impl Dedupe {
         if !(1..=MOST_TTL).contains(&ttl) {
             problems.add("ttl_seconds", format!("expected 1 to {MOST_TTL}"));
         }
-        let key = match (options.header, options.json) {
-            (Some(name), None) => {
-                check_name("header", &name, problems);
-                EventKey::Header(name)
-            }
-            (None, Some(path)) => EventKey::Json(path),
-            _ => {
-                problems.add("", "expected one of `header` and `json`");
-                return None;
-            }
-        };
+        let key = parse_field(options.header, options.json, problems)?;
         Some(Self {
             key,
             ttl: Duration::from_secs(ttl),
@@ -243,31 +225,34 @@ impl Dedupe {
 
     /// The sender's key of the event; none where it gives none that can be read.
     pub(super) fn key_of(&self, headers: &HeaderMap, body: &[u8]) -> Option<String> {
-        let key = match &self.key {
-            EventKey::Header(name) => headers.get(name)?.to_str().ok()?.to_owned(),
-            EventKey::Json(path) if body.len() <= MOST_SEARCHED => at(path, body)?,
-            EventKey::Json(_) => return None,
-        };
+        if matches!(self.key, Field::Json(_)) && body.len() > MOST_SEARCHED {
+            return None;
+        }
+        let key = self
+            .key
+            .read_parts(|name| headers.get(name)?.to_str().ok(), body)?;
         match key.len() {
-            0 => None,
             1..=LONGEST_KEY => Some(key),
             _ => Some(format!("sha256:{}", hex::encode(Sha256::digest(key)))),
         }
     }
 }
 
-/// The text or the integer at the end of a way through objects.
-fn at(path: &str, body: &[u8]) -> Option<String> {
-    let mut json = std::str::from_utf8(body).ok()?;
-    for name in path.split('.') {
-        let members: HashMap<Cow<'_, str>, &RawValue> = serde_json::from_str(json).ok()?;
-        json = members.get(name)?.get();
-    }
-    let is_integer = json
-        .bytes()
-        .all(|byte| byte.is_ascii_digit() || byte == b'-');
-    match is_integer {
-        true => Some(json.to_owned()),
-        false => serde_json::from_str(json).ok(),
+/// Validates the keys `header` and `json` of a table that names a field.
+pub(crate) fn parse_field(
+    header: Option<String>,
+    json: Option<String>,
+    problems: &mut Problems,
+) -> Option<Field> {
+    match (header, json) {
+        (Some(name), None) => {
+            check_name("header", &name, problems);
+            Some(Field::Header(name))
+        }
+        (None, Some(path)) => Some(Field::Json(path)),
+        _ => {
+            problems.add("", "expected one of `header` and `json`");
+            None
+        }
     }
 }

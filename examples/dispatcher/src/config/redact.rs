@@ -4,6 +4,8 @@ use dispatch_api::plugin::Registry;
 use serde_json::{Map, Value};
 use url::Url;
 
+use super::delivery;
+
 /// Stands for what is not shown.
 pub(crate) const REDACTED: &str = "[REDACTED]";
 
@@ -62,7 +64,13 @@ fn hide_sink(sink: &mut Value, kind: &str, registry: &Registry) {
     let schema = schema.map_or(Value::Null, |plugin| (plugin.schema)());
     if let Value::Object(options) = sink {
         let options = options.iter_mut().filter(|(key, _)| *key != kind);
-        options.for_each(|(key, value)| hide_option(value, &schema["properties"][key], &schema));
+        for (key, value) in options {
+            let option = &schema["properties"][key];
+            let is_delivery_option = option.is_null() && delivery::KEYS.contains(&key.as_str());
+            if !is_delivery_option {
+                hide_option(value, option, &schema);
+            }
+        }
     }
 }
 

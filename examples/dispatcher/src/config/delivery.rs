@@ -1,0 +1,126 @@
+//! The options that every sink has, whatever its plugin.
+
+use std::num::{NonZeroU32, NonZeroUsize};
+
+use dispatch_api::Field;
+use dispatch_api::plugin::{Problems, SinkPlugin, read_options};
+use dispatch_api::routes::{DeliveryOptions, OrderingKey, RateLimit};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use crate::capture::parse_field;
+
+pub(super) const KEYS: [&str; 4] = ["ordering_key", "ordered", "concurrency", "rate_limit"];
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct RawOptions {
+    ordering_key: Option<RawOrderingKey>,
+    ordered: bool,
+    #[schemars(range(min = 1, max = 1_024))]
+    concurrency: Option<usize>,
+    rate_limit: Option<RawRateLimit>,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct RawOrderingKey {
+    header: Option<String>,
+    json: Option<String>,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct RawRateLimit {
+    rate: f64,
+    #[schemars(range(min = 1, max = 1_000_000))]
+    burst: Option<u32>,
+}
+
+/// Removes these options from a sink's table and validates them. A key that is in the plugin's
+/// own schema stays with the plugin.
+pub(super) fn extract(
+    options: &mut Value,
+    plugin: &SinkPlugin,
+    problems: &mut Problems,
+) -> DeliveryOptions {
+    let mut extracted = Map::new();
+    if let Value::Object(options) = options {
+        for key in KEYS {
+            if options.contains_key(key) && (plugin.schema)()["properties"].get(key).is_none() {
+                extracted.extend(options.remove_entry(key));
+            }
+        }
+    }
+    let mut delivery = DeliveryOptions::default();
+    if extracted.is_empty() {
+        return delivery;
+    }
+    let raw: RawOptions = read_options(&extracted.into(), problems);
+    delivery.ordering_key = raw.ordering_key.and_then(|key| key.validate(problems));
+    delivery.ordered = raw.ordered;
+    delivery.concurrency = raw.concurrency.and_then(NonZeroUsize::new);
+    delivery.rate_limit = raw.rate_limit.and_then(|limit| limit.validate(problems));
+    delivery
+}
+
+impl RawOrderingKey {
+    fn validate(self, problems: &mut Problems) -> Option<OrderingKey> {
+        let mut found = Problems::new();
+        let field = parse_field(self.header, self.json, &mut found);
+        if let Some(Field::Json(path)) = &field
+            && (path.starts_with("$.") || path.split('.').any(str::is_empty))
+        {
+            found.add(
+                "json",
+                "expected member names separated by dots, such as data.customer",
+            );
+        }
+        problems.add_all_under("ordering_key", found);
+        field.map(OrderingKey::from)
+    }
+}
+
+impl RawRateLimit {
+    fn validate(self, problems: &mut Problems) -> Option<RateLimit> {
+        let burst = self.burst.unwrap_or(self.rate.ceil() as u32);
+        let limit = RateLimit::new(self.rate, NonZeroU32::new(burst).unwrap_or(NonZeroU32::MIN));
+        if limit.is_none() {
+            problems.add(
+                "rate_limit.rate",
+                "expected 0.001 to 1000000 (deliveries per second)",
+            );
+        }
+        limit
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_plugin_keeps_the_keys_of_its_own_schema() {
+        let schema = || json!({"properties": {"ordered": {}}});
+        let plugin = SinkPlugin::new("own", "", schema, |_, _| Err(Problems::new()));
+        let mut options = json!({
+            "ordered": "by date",
+            "ordering_key": {"json": "data.customer"},
+            "concurrency": 32,
+            "rate_limit": {"rate": 0.5},
+        });
+        let mut problems = Problems::new();
+        let delivery = extract(&mut options, &plugin, &mut problems);
+        assert!(problems.is_empty(), "{problems}");
+        assert_eq!(options, json!({"ordered": "by date"}));
+
+        let mut expected = DeliveryOptions::default();
+        expected.ordering_key = Some(OrderingKey::json("data.customer"));
+        expected.concurrency = NonZeroUsize::new(32);
+        expected.rate_limit = RateLimit::new(0.5, NonZeroU32::MIN);
+        assert_eq!(delivery, expected);
+    }
+}
