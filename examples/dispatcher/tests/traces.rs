@@ -45,7 +45,7 @@ async fn a_trace_leads_from_the_sender_over_each_attempt_to_the_queue() {
     let under = ["env", &endpoint, json, "OTEL_BSP_SCHEDULE_DELAY=20"];
     let service = Service::start(&workplace, &under).await;
     let (body, signature) = signed(1);
-    let request = reqwest::Client::new()
+    let request = support::client()
         .post(&service.url)
         .header("x-hub-signature-256", signature)
         .header(

@@ -205,11 +205,12 @@ pub(crate) fn is_pause(error: &SinkError) -> bool {
     matches!(error.class(), ErrorClass::RetryAfter(_))
 }
 
-/// Runs one test in a process of its own, which has this environment beside its parent's.
+/// Runs one test in a process of its own, which has this environment and its parent's `PATH`.
 pub(crate) fn run_again(test: &str, environment: &[(&str, &str)]) {
     let output = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", test])
-        .env_remove("SSL_CERT_DIR")
+        .env_clear()
+        .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
         .envs(environment.iter().copied())
         .output()
         .unwrap();

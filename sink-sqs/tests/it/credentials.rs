@@ -32,8 +32,6 @@ async fn alone(test: &str) -> Option<(World, PathBuf)> {
             (OWN, path),
             ("AWS_CONFIG_FILE", path),
             ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
-            ("AWS_PROFILE", "default"),
-            ("AWS_ACCESS_KEY_ID", ""),
         ],
     );
     std::fs::remove_file(&file).unwrap();
@@ -96,6 +94,7 @@ async fn profiles_web_identities_and_instances_have_keys_and_no_log_shows_them()
     };
     let observer = Observer::new();
     let _listening = observer.listen();
+    let _recording = metrics::set_default_local_recorder(observer.metrics());
     for config in [
         profile(&world, "keys"),
         profile(&world, "web"),
@@ -104,6 +103,8 @@ async fn profiles_web_identities_and_instances_have_keys_and_no_log_shows_them()
         deliver(&sink_of(config, &world.services)).await.unwrap();
     }
     assert_eq!(world.signers(), ["OWN", "ASIA1", "ASIA9"]);
+    let refreshes = observer.counter_by("ankusa_sqs_credential_refreshes_total", "error_type");
+    assert_eq!(refreshes[""], 3);
     let requests = world.sources.requests();
     assert_eq!(form(&requests[0])["Action"], "AssumeRoleWithWebIdentity");
     let log = observer.text();
@@ -200,7 +201,12 @@ async fn equal_identities_of_a_host_share_their_keys_and_others_do_not() {
 
 #[tokio::test]
 async fn the_token_service_of_the_region_is_reached_through_the_proxy() {
-    let world = World::new().await;
+    let test = "the_token_service_of_the_region_is_reached_through_the_proxy";
+    let Some((world, file)) = alone(test).await else {
+        return;
+    };
+    // The default profile would replace the region's endpoint.
+    std::fs::write(file, "").unwrap();
     let proxy = RawServer::start(Then::Close).await;
     let options = role(&world, |options, _| {
         options.region = Some("eu-west-1".to_owned());

@@ -112,7 +112,8 @@ async fn a_request_may_be_posted_to_the_root_or_to_the_queues_own_path_and_nowhe
         let reply = client.post(path, "SendMessage", body.clone()).await;
         assert_eq!(reply.unwrap().status, status, "{path}");
     }
-    let got = reqwest::get(server.endpoint()).await.unwrap();
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let got = client.get(server.endpoint()).send().await.unwrap();
     assert_eq!(got.status().as_u16(), 404);
 }
 

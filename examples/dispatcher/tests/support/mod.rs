@@ -105,20 +105,41 @@ impl Workplace {
 }
 
 pub(crate) fn command(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_dispatcher"));
+    command_under(&[], arguments)
+}
+
+/// Runs the dispatcher through a wrapper such as `env` or `strace`, without the caller's environment.
+///
+/// A script passes a variable on purpose as `TEST_ENV_<NAME>`, and selects another build of the
+/// dispatcher with `TEST_DISPATCHER`.
+pub(crate) fn command_under(wrapper: &[&str], arguments: &[&str]) -> Command {
+    let program = std::env::var("TEST_DISPATCHER");
+    let program = program
+        .as_deref()
+        .unwrap_or(env!("CARGO_BIN_EXE_dispatcher"));
+    let words = [wrapper, &[program], arguments].concat();
+    let mut command = Command::new(words[0]);
     command
-        .args(arguments)
+        .args(&words[1..])
+        .env_clear()
+        // A test must never obtain the credentials of the machine that runs it.
+        .env("AWS_EC2_METADATA_DISABLED", "true")
         .kill_on_drop(true)
         .stdin(Stdio::null());
-    for variable in [
-        "RUST_LOG",
-        "AWS_ACCESS_KEY_ID",
-        "AWS_SECRET_ACCESS_KEY",
-        "AWS_SESSION_TOKEN",
-    ] {
-        command.env_remove(variable);
+    for (name, value) in std::env::vars_os() {
+        let name = name.to_string_lossy();
+        if let Some(name) = name.strip_prefix("TEST_ENV_") {
+            command.env(name, value);
+        } else if matches!(&*name, "PATH" | "TMPDIR" | "LLVM_PROFILE_FILE") {
+            command.env(&*name, value);
+        }
     }
     command
+}
+
+/// An HTTP client that ignores the proxy variables of the environment.
+pub(crate) fn client() -> reqwest::Client {
+    reqwest::Client::builder().no_proxy().build().unwrap()
 }
 
 pub(crate) fn signal(child: &Child, name: &str) {

@@ -30,6 +30,19 @@ pub(crate) async fn connect(url: &str) -> Client {
 impl Database {
     /// Makes one at this server, whose URL ends in `/`.
     pub(crate) async fn create(server: &str) -> Self {
+        let database = Self::empty(server).await;
+        database.migrate().await;
+        database
+    }
+
+    /// Runs `dispatcher schema`.
+    pub(crate) async fn migrate(&self) {
+        let installed = super::run(&["schema", "--url", &self.url]).await;
+        assert_eq!(installed.status, 0, "{}", installed.stderr);
+    }
+
+    /// Creates a database without the store's schema.
+    pub(crate) async fn empty(server: &str) -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("test_{}_{count}", std::process::id());
@@ -37,8 +50,6 @@ impl Database {
         let maintenance = connect(&format!("{server}postgres")).await;
         maintenance.batch_execute(&create).await.unwrap();
         let url = format!("{server}{name}");
-        let installed = super::run(&["schema", "--url", &url]).await;
-        assert_eq!(installed.status, 0, "{}", installed.stderr);
         let client = connect(&url).await;
         Self { url, client }
     }

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
-use tokio::process::{Child, ChildStderr, Command};
+use tokio::process::{Child, ChildStderr};
 use tokio::runtime::Runtime;
 use tokio::time::{sleep, timeout};
 
 use super::postgres::Database;
-use super::{Workplace, command};
+use super::{Workplace, command_under};
 
 /// `serve` in a workplace, and where it listens.
 pub(crate) struct Service {
@@ -20,27 +20,22 @@ pub(crate) struct Service {
     pub url: String,
     /// The admin listener.
     pub admin: String,
+    /// The claim gateway, if one is configured.
+    pub claims: Option<String>,
 }
 
 impl Service {
     /// Starts it, behind the words of `under` if there are any, and returns once it listens.
     pub(crate) async fn start(workplace: &Workplace, under: &[&str]) -> Self {
-        let serve = command(&["serve", "--config", "dispatcher.toml"]);
-        let serve = serve.as_std();
-        let words = under.iter().map(|word| (*word).into());
-        let mut words = words.chain([serve.get_program().to_owned()]);
-        let mut child = Command::new(words.next().unwrap());
-        child
-            .args(words)
-            .args(serve.get_args())
-            .current_dir(workplace.path(""));
-        let mut child = child
-            .kill_on_drop(true)
+        let mut child = command_under(under, &["serve", "--config", "dispatcher.toml"])
+            .current_dir(workplace.path(""))
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
         let mut told = BufReader::new(child.stderr.take().unwrap()).lines();
         let (mut url, mut admin) = (String::new(), String::new());
+        let mut claims = None;
+        let mut log = Vec::new();
         while let Some(line) = told.next_line().await.unwrap() {
             if let Some(address) = line.strip_prefix("hooks    POST ") {
                 url = address.replace("{source}", "github");
@@ -48,16 +43,21 @@ impl Service {
             if let Some(address) = line.strip_prefix("page     ") {
                 admin = address.to_owned();
             }
+            if let Some(address) = line.strip_prefix("claims   ") {
+                claims = Some(address.to_owned());
+            }
             if line.starts_with("store    ") {
                 return Self {
                     child,
                     told,
                     url,
                     admin,
+                    claims,
                 };
             }
+            log.push(line);
         }
-        unreachable!("it ended before it listened");
+        unreachable!("it ended before it listened:\n{}", log.join("\n"));
     }
 
     /// Reads on until it says this.

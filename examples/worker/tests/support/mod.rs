@@ -146,7 +146,10 @@ impl Place {
             .args(["--config", "worker.toml"])
             .args(arguments)
             .current_dir(self.folder.path())
-            .env_remove("RUST_LOG")
+            .env_clear()
+            .envs(std::env::var_os("PATH").map(|path| ("PATH", path)))
+            // A test must never obtain the credentials of the machine that runs it.
+            .env("AWS_EC2_METADATA_DISABLED", "true")
             .kill_on_drop(true)
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
@@ -173,4 +176,10 @@ pub(crate) async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
         }
     };
     timeout(30 * SECOND, waiting).await.expect(what);
+}
+
+/// The body at a URL, or `None` while nothing listens there.
+pub(crate) async fn get(url: &str) -> Option<String> {
+    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    client.get(url).send().await.ok()?.text().await.ok()
 }
