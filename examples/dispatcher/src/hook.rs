@@ -58,6 +58,8 @@ pub struct Hook {
     /// A dead letter goes again to the sink that refused it, not to those that took
     /// it.
     pub only_sink: Option<String>,
+    /// The line comes from a dead-letter file, whether or not it names a sink.
+    pub(crate) is_dead_letter: bool,
 }
 
 impl Hook {
@@ -134,6 +136,7 @@ impl Hook {
         }
         problems.into_result(Self {
             envelope,
+            is_dead_letter: raw.dead_letter.is_some(),
             only_sink: raw
                 .dead_letter
                 .and_then(|dead| dead.sink)

@@ -76,6 +76,8 @@ pub(crate) struct Summary {
     pub(crate) read: Read,
     /// Deliveries that wait in the store for the next run.
     pub(crate) waiting: u64,
+    /// Failed deliveries that only the store knows of. They have no output line.
+    pub(crate) unreported: u64,
     /// Deliveries by sink and tenant; beyond 1,000 of these by sink alone.
     delivered: BTreeMap<(String, String), u64>,
     /// Dead letters by sink, class and code, with the first reason.
@@ -133,6 +135,7 @@ impl Summary {
             && self.read.fault.is_none()
             && self.output_fault.is_none()
             && self.waiting == 0
+            && self.unreported == 0
     }
 }
 
@@ -177,6 +180,13 @@ impl fmt::Display for Summary {
         }
         if self.read.repeats > 0 {
             write!(f, ", {} repeats", self.read.repeats)?;
+        }
+        if self.unreported > 0 {
+            write!(
+                f,
+                "; {} more failed in the store without an attempt",
+                self.unreported
+            )?;
         }
         if self.waiting > 0 {
             let waiting = self.waiting;

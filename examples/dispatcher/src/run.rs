@@ -7,6 +7,7 @@ use dispatch_api::dispatch::Stop;
 use dispatch_api::plugin::{HostServices, Problems, Registry};
 use dispatch_api::routes::{RouteTable, TenantRoutes};
 use futures_util::future::join_all;
+use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::time::{Instant, timeout_at};
 
 use crate::cli::{Cli, Command, SendArgs};
@@ -15,6 +16,7 @@ use crate::dead_letters::DeadLetters;
 use crate::health::Health;
 use crate::input::Input;
 use crate::operate::{commands, record_metrics};
+use crate::report::Summary;
 use crate::send::{Output, drain_deadline, send};
 use crate::signals::Signals;
 use crate::store::{self, Location, Sqlite, Store, StoreError, reason};
@@ -107,6 +109,22 @@ async fn run_send(args: SendArgs, registry: &Registry) -> Result<Exit, String> {
     let metrics = args.metrics_addr.map(|_| record_metrics(Some("default")));
     let metrics = metrics.transpose().map_err(|error| error.to_string())?;
     let (config, store) = open_for_send(&args.config, registry).await?;
+    let summary = send_input(args, config, store.clone(), metrics).await;
+    serve::close(&Store::Sqlite(store)).await;
+    let summary = summary?;
+    tell(&summary);
+    Ok(match summary.is_complete() {
+        true => Exit::Done,
+        false => Exit::SomeNotDelivered,
+    })
+}
+
+async fn send_input(
+    args: SendArgs,
+    config: Config,
+    store: Sqlite,
+    metrics: Option<PrometheusHandle>,
+) -> Result<Summary, String> {
     // Whoever starts it again has mended what was wrong.
     let position = async {
         store.revive_dead_letters().await?;
@@ -148,13 +166,8 @@ async fn run_send(args: SendArgs, registry: &Registry) -> Result<Exit, String> {
     let signals = Signals::listen();
     let signals = signals.map_err(|error| format!("cannot listen for signals: {error}"))?;
     tokio::spawn(stop_on_request(signals, stop.clone()));
-    let summary = send(config, store.clone(), input, output, stop).await;
-    serve::close(&Store::Sqlite(store)).await;
-    tell(&summary);
-    Ok(match summary.is_complete() {
-        true => Exit::Done,
-        false => Exit::SomeNotDelivered,
-    })
+    let summary = send(config, store, input, output, stop).await;
+    summary.map_err(|error| error.to_string())
 }
 
 /// The configuration, with the sources that the API made in its store.

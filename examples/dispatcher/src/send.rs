@@ -20,7 +20,7 @@ use crate::dead_letters::DeadLetters;
 use crate::hook::Hook;
 use crate::input::{Input, Line, MAX_LINE_BYTES};
 use crate::report::{Read, Summary, json_line, progress_bar};
-use crate::store::{Kept, Key, NewHook, Sqlite};
+use crate::store::{Kept, Key, NewHook, Sqlite, Store, StoreError};
 use crate::terminal::tell;
 
 /// How long hooks in flight may take once the host was told to stop.
@@ -60,8 +60,12 @@ pub(crate) async fn send(
     input: Input,
     output: Output,
     stop: Stop,
-) -> Summary {
+) -> Result<Summary, StoreError> {
+    let history = Store::Sqlite(store.clone())
+        .adopt_routes(&config.routes)
+        .await?;
     let routes = Arc::new(TenantRoutes::new(config.routes));
+    routes.remember(history);
     let bar = progress_bar(output.json || output.quiet, store.clone());
     let outbox = Arc::new(Reported {
         store: store.clone(),
@@ -85,7 +89,11 @@ pub(crate) async fn send(
         settings,
     );
     let stopping = stop.clone();
-    let delivering = tokio::spawn(async move { dispatcher.run(stopping).await });
+    let delivering = tokio::spawn(async move {
+        // If the dispatcher fails, nothing else would end the wait for its deliveries.
+        scopeguard::defer! { stopping.by(drain_deadline()); }
+        dispatcher.run(stopping.clone()).await
+    });
 
     let intake = Intake {
         routes,
@@ -119,7 +127,7 @@ pub(crate) async fn send(
         )),
         Err(_) => tell(&"the dispatcher failed"),
     }
-    std::mem::take(&mut writer.summary)
+    Ok(std::mem::take(&mut writer.summary))
 }
 
 /// Takes hooks in, in order.
@@ -227,6 +235,7 @@ impl Intake {
         let Hook {
             envelope,
             only_sink,
+            is_dead_letter,
         } = hook;
         let sinks = self
             .routes
@@ -247,6 +256,8 @@ impl Intake {
         let mut hook = NewHook::new(envelope, sinks);
         // A dead letter has the key of the hook that it is.
         hook.repeats_for = only_sink.is_none().then_some(REPEATS_FOR);
+        // A hook that failed at several sinks has a line for each, all with the same id.
+        hook.adds_sinks = is_dead_letter;
         Ok(hook)
     }
 }
@@ -280,6 +291,10 @@ impl Outbox for Reported {
 
     async fn wait(&self) {
         self.store.wait().await;
+    }
+
+    fn supports_strict_order(&self) -> bool {
+        self.store.supports_strict_order()
     }
 }
 
@@ -352,10 +367,16 @@ impl Writer {
 
     /// What a store in memory still holds is given up; elsewhere it waits for the next run.
     async fn leave(&mut self, store: &Sqlite) {
+        // The store has the last word: it dead-letters some deliveries, such as corrupt ones, itself.
+        let counts = store.counts();
+        let pending = u64::try_from(counts.pending).unwrap_or_default();
+        let dead = u64::try_from(counts.dead).unwrap_or_default();
+        self.summary.unreported = dead.saturating_sub(self.summary.dead_lettered());
         if self.is_lasting {
-            self.summary.waiting = u64::try_from(store.counts().pending).unwrap_or_default();
+            self.summary.waiting = pending;
             return;
         }
+        let mut unread = pending;
         let mut last = None;
         while let Ok(waiting) = store.waiting(last.as_ref()).await
             && !waiting.is_empty()
@@ -369,8 +390,10 @@ impl Writer {
                 let error = SinkError::transient(outcome, "Interrupted", text);
                 self.write(delivery, Err(&error)).await;
             }
+            unread = unread.saturating_sub(waiting.len() as u64);
             last = waiting.into_iter().last();
         }
+        self.summary.unreported += unread;
         self.flush().await;
     }
 }

@@ -4,7 +4,7 @@
 mod support;
 
 use serde_json::{Value, json};
-use sink_testkit::sqs::Operation;
+use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation};
 use support::{
     CANARY, Workplace, has, hooks, one_queue, server_with, signal, sqs_sink, stored_bodies,
 };
@@ -125,6 +125,72 @@ async fn a_dead_letter_goes_again_to_the_sink_that_refused_it_and_to_no_other() 
 }
 
 #[tokio::test]
+async fn only_a_true_duplicate_is_dropped() {
+    let id = "0199f3a0-4c11-7b2e-9d10-6f2a7c55e901";
+    let key = |key| json!({"dedupe_key": key});
+    let dead =
+        |sink: Option<&str>| json!({"id": id, "dedupe_key": "k", "dead_letter": {"sink": sink}});
+    for (lines, arrived) in [
+        ([key("k"), key("k")], [1, 1]),
+        ([key(""), key("")], [2, 2]),
+        ([json!({"id": id}), json!({"id": id})], [1, 1]),
+        ([dead(Some("a")), dead(Some("b"))], [1, 1]),
+        ([dead(Some("a")), dead(Some("a"))], [1, 0]),
+        ([dead(Some("a")), dead(None)], [1, 1]),
+        ([dead(None), dead(Some("b"))], [1, 1]),
+    ] {
+        let server = server_with(&["a", "b"]).await;
+        let workplace = Workplace::new(&format!(
+            "[sinks.a]\n{}[sinks.b]\n{}[sources.github]\nsinks = [\"a\", \"b\"]\n",
+            sqs_sink(&server.queue_url("a")),
+            sqs_sink(&server.queue_url("b")),
+        ));
+        let input = lines.map(|mut line| {
+            line["source_id"] = "github".into();
+            line["body"] = "{}".into();
+            format!("{line}\n")
+        });
+        let ran = workplace.send(&input.concat(), &[]).await;
+        assert_eq!(ran.status, 0, "{}", ran.stderr);
+        let counts = ["a", "b"].map(|queue| server.messages(queue).unwrap().len());
+        assert_eq!(counts, arrived, "{input:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_corrupt_hook_in_the_store_fails_the_run() {
+    let server = server_with(&[]).await;
+    let queue = one_queue(&server.queue_url("hooks"));
+    let workplace = Workplace::new(&format!("[store]\nurl = \"sqlite:hooks.db\"\n{queue}"));
+    assert_eq!(workplace.send(&hooks("acme", 2), &[]).await.status, 3);
+    rusqlite::Connection::open(workplace.path("hooks.db"))
+        .unwrap()
+        .execute_batch("UPDATE hooks SET body = x'00' WHERE seq = 1")
+        .unwrap();
+    server.create_queue("hooks", []).await.unwrap();
+    let ran = workplace.send("", &[]).await;
+    assert_eq!(ran.status, 3, "{}", ran.stderr);
+    has(&ran.stderr, "1 more failed in the store");
+    assert_eq!(stored_bodies(&server, "hooks"), ["hook 1"]);
+}
+
+#[tokio::test]
+async fn the_backlog_of_a_removed_tenant_does_not_reach_the_shared_sink() {
+    let server = server_with(&["hooks"]).await;
+    let queue = one_queue(&server.queue_url("hooks"));
+    let shared = format!("[store]\nurl = \"sqlite:hooks.db\"\n{queue}");
+    let own = sqs_sink(&server.queue_url("missing"));
+    let workplace = Workplace::new(&format!(
+        "{shared}[tenants.acme]\nsinks = [\"own\"]\n[sinks.own]\n{own}"
+    ));
+    assert_eq!(workplace.send(&hooks("acme", 1), &[]).await.status, 3);
+    workplace.write("dispatcher.toml", &shared);
+    let ran = workplace.send("", &[]).await;
+    assert_eq!(ran.status, 3, "{}", ran.stderr);
+    assert!(server.messages("hooks").unwrap().is_empty());
+}
+
+#[tokio::test]
 async fn lines_that_are_no_hooks_are_reported_by_number_and_stop_nothing() {
     let server = server_with(&["hooks"]).await;
     let workplace = Workplace::new(&one_queue(&server.queue_url("hooks")));
@@ -153,7 +219,7 @@ async fn a_large_body_goes_inside_its_message_where_no_claim_check_is_configured
 }
 
 #[tokio::test]
-async fn a_source_that_nobody_receives_is_a_config_error_that_names_it() {
+async fn a_source_that_nobody_receives_is_a_config_error_until_it_has_a_route() {
     let server = server_with(&["hooks"]).await;
     let workplace = Workplace::new(&one_queue(&server.queue_url("hooks")));
     let ran = workplace
@@ -165,7 +231,43 @@ async fn a_source_that_nobody_receives_is_a_config_error_that_names_it() {
     assert_eq!(ran.status, 3);
     assert_eq!(ran.json_lines()[0]["code"], "NoRoute");
     has(&ran.stderr, "add [sources.stripe]");
-    assert_eq!(workplace.read("dead").lines().count(), 1);
+    assert_eq!(ran.json_lines()[0]["sink"], Value::Null);
+
+    let config = workplace.read("dispatcher.toml");
+    workplace.write("dispatcher.toml", &config.replace("github", "stripe"));
+    let again = workplace.send(&workplace.read("dead"), &[]).await;
+    assert_eq!(again.status, 0, "{}", again.stderr);
+    assert_eq!(stored_bodies(&server, "hooks"), ["{}"]);
+}
+
+#[tokio::test]
+async fn a_dead_letter_is_unknown_if_any_attempt_was_and_metrics_count_its_attempts() {
+    let server = server_with(&["hooks"]).await;
+    server.fault(Operation::SendMessageBatch, Fault::reset().after_storing());
+    let denied = Fault::answer(Answer::error(ErrorCode::AccessDenied));
+    server.fault(Operation::SendMessageBatch, denied);
+    let workplace = Workplace::new(&one_queue(&server.queue_url("hooks")));
+    let address = format!("127.0.0.1:{}", support::service::free_port());
+    let arguments = ["--dead-letters", "dead", "--metrics-addr", &address];
+    let mut child = workplace.start_send(&hooks("acme", 1), &arguments).await;
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    lines.next_line().await.unwrap().unwrap();
+
+    let scrape = support::client().get(format!("http://{address}/metrics"));
+    let metrics = scrape.send().await.unwrap().text().await.unwrap();
+    let attempts = r#"ankusa_dispatch_attempts_total{instance="default",sink="main""#;
+    has(&metrics, &format!(r#"{attempts},class="transient""#));
+    has(
+        &metrics,
+        &format!(r#"{attempts},class="config",code="AccessDenied"}} 1"#),
+    );
+
+    assert_eq!(child.wait().await.unwrap().code(), Some(3));
+    let dead: Value = serde_json::from_str(&workplace.read("dead")).unwrap();
+    assert_eq!(dead["dead_letter"]["code"], "AccessDenied");
+    assert_eq!(dead["dead_letter"]["attempts"], 2);
+    assert_eq!(dead["dead_letter"]["outcome"], "unknown");
+    assert_eq!(server.messages("hooks").unwrap().len(), 1);
 }
 
 #[tokio::test]
@@ -310,8 +412,7 @@ async fn a_closed_terminal_stops_it_in_order_unless_it_was_started_to_outlive_it
         ("--default-signal=HUP", 3, 1),
         ("--ignore-signal=HUP", 0, 2),
     ] {
-        let mut child = tokio::process::Command::new("env")
-            .args([started, env!("CARGO_BIN_EXE_dispatcher"), "send"])
+        let mut child = support::command_under(&["env", started], &["send"])
             .args(["--config", "dispatcher.toml", "--json"])
             .current_dir(workplace.path(""))
             .stdin(std::process::Stdio::piped())
