@@ -1,6 +1,7 @@
 //! Tests of the worker program against an in-process SQS server.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
+mod compat;
 mod support;
 
 use std::process::Stdio;
@@ -407,10 +408,7 @@ async fn metrics_and_health_are_served() {
     let address = free.local_addr().unwrap().to_string();
     drop(free);
     let _child = place.start(&["--metrics-addr", &address]);
-    let get = async |path| {
-        let answer = reqwest::get(format!("http://{address}{path}")).await;
-        answer.ok()?.text().await.ok()
-    };
+    let get = async |path| support::get(&format!("http://{address}{path}")).await;
     let expected = [
         "ankusa_worker_queue_open{queue=\"hooks\"} 1",
         "ankusa_worker_deliveries_total{queue=\"hooks\",outcome=\"retry_after\",reason=\"exit\"} 1",

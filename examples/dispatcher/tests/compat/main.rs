@@ -1,0 +1,37 @@
+//! The interfaces of release 1e6cff7 keep working, and every stored format still opens.
+//!
+//! The data files are frozen: when a test here fails, fix the program. See `docs/compatibility.md`.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+mod cli;
+mod files;
+mod http;
+mod json;
+mod node;
+mod stored;
+
+use std::path::{Path, PathBuf};
+
+fn data_path(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/compat")
+        .join(path)
+}
+
+fn read(path: &str) -> String {
+    std::fs::read_to_string(data_path(path)).expect(path)
+}
+
+/// The names in a data folder that start with `prefix`. There is at least one.
+fn list(folder: &str, prefix: &str) -> Vec<String> {
+    let names: Vec<_> = std::fs::read_dir(data_path(folder))
+        .unwrap()
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .filter(|name| name.starts_with(prefix))
+        .collect();
+    assert!(!names.is_empty(), "no {prefix}* in {folder}");
+    names
+}

@@ -1,0 +1,106 @@
+//! A store of any schema version opens with all its contents.
+
+use dispatch_api::message::{Content, Message};
+use serde_json::json;
+
+use crate::json::has_values;
+use crate::list;
+use crate::node::{Node, State, send};
+use crate::support::postgres;
+
+#[tokio::test]
+async fn every_sqlite_format_opens_whole() {
+    for fixture in list("stores", "sqlite-") {
+        let mut node = Node::on_sqlite(&fixture).await;
+        verify(&node).await;
+
+        // `send` uses a table that `serve` does not: the positions in its input files.
+        node.service.child.kill().await.unwrap();
+        node.workplace
+            .write("input", r#"{"source_id":"shop","body":"new"}"#);
+        let ran = node.workplace.send("", &["--input", "input"]).await;
+        assert_eq!(ran.status, 0, "{}", ran.stderr);
+    }
+}
+
+#[tokio::test]
+async fn every_postgres_format_opens_whole() {
+    let Some(server) = postgres::server() else {
+        return;
+    };
+    for fixture in list("stores", "postgres-") {
+        verify(&Node::on_postgres(&fixture, &server).await).await;
+    }
+}
+
+async fn verify(node: &Node) {
+    for (path, recorded) in &node.expected.responses {
+        node.wait_for(path, recorded).await;
+    }
+    verify_backlog(node).await;
+    verify_bodies(node).await;
+    verify_dedupe_keys(node).await;
+}
+
+/// The pause holds. Pending and replayed hooks arrive once, and no other hook is sent again.
+async fn verify_backlog(node: &Node) {
+    let hooks = &node.expected.hooks;
+    let paused = hooks.iter().filter(|hook| hook.sink == "paused").count();
+    node.post("/v1/sinks/down/resume", "").await;
+    node.wait_for("/v1/sinks", &json!({"waiting": paused, "dead_letters": 1}))
+        .await;
+    assert!(node.sqs.messages("paused").unwrap().is_empty());
+
+    node.sqs.create_queue("missing", []).await.unwrap();
+    node.post("/v1/sinks/paused/resume", "").await;
+    node.post("/v1/replays", r#"{"kind":"dlq"}"#).await;
+    node.wait_for("/v1/sinks", &json!({"waiting": 0, "dead_letters": 0}))
+        .await;
+
+    for hook in hooks {
+        let queue = node.sqs.messages(&hook.sink).unwrap();
+        let arrived: Vec<_> = queue
+            .iter()
+            .map(|message| Message::decode(message.body.as_bytes()).unwrap())
+            .filter(|message| message.id.to_string() == hook.id)
+            .map(|message| message.content)
+            .collect();
+        let expected = match hook.state {
+            State::Waiting | State::Dead => vec![Content::Inline(hook.body().into())],
+            State::Delivered | State::Discarded => vec![],
+        };
+        assert_eq!(arrived, expected, "{}", hook.dedupe_key);
+    }
+}
+
+async fn verify_bodies(node: &Node) {
+    for hook in &node.expected.hooks {
+        let url = node.admin_url(&format!("/v1/hooks/{}/body", hook.id));
+        assert_eq!(node.download(&url).await, hook.body());
+        if hook.dedupe_key == "large" {
+            let mut claims = node.workplace.path("claims/main").read_dir().unwrap();
+            let claim = claims.next().unwrap().unwrap().file_name();
+            let url = node.claims_url(&format!("/v1/claims/main/{}", claim.display()));
+            assert_eq!(node.download(&url).await, hook.body());
+        }
+    }
+}
+
+/// One of the hooks belongs to the API-managed source, which requires its stored token.
+async fn verify_dedupe_keys(node: &Node) {
+    for hook in &node.expected.hooks {
+        let request = node
+            .client
+            .post(node.ingest_url(&hook.path))
+            .bearer_auth("fixture-token")
+            .header("x-event-id", &hook.dedupe_key)
+            .body(hook.body());
+        let response = send(request).await;
+        let duplicate = json!({"id": hook.id, "duplicate": true});
+        assert!(
+            has_values(&response.json, &duplicate),
+            "{}: {response:?}",
+            hook.dedupe_key
+        );
+    }
+}

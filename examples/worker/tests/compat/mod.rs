@@ -1,0 +1,95 @@
+//! The worker's interface in release 1e6cff7, on messages and a claim folder that 0e7d60a wrote.
+//! See `docs/compatibility.md`.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+use tokio::net::TcpListener;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::support::{Place, SECOND, get};
+
+const FIRST_ID: &str = "0199f3a0-4c11-7b2e-9d10-6f2a7c55e900";
+
+/// The remaining metrics of the SQS source need faults; `sink-sqs` tests their names.
+const METRICS: [&str; 6] = [
+    "ankusa_worker_deliveries_total{queue=\"hooks\",outcome=\"ack\",reason=\"\"} 3",
+    "ankusa_worker_queue_open{queue=\"hooks\"} 1",
+    "# TYPE ankusa_sqs_held_messages gauge",
+    "# TYPE ankusa_sqs_settlements_total counter",
+    "# TYPE messaging_client_consumed_messages_total counter",
+    "# TYPE messaging_client_operation_duration_seconds histogram",
+];
+
+#[tokio::test]
+async fn old_messages_are_consumed_with_the_released_configuration_and_flags() {
+    let fixture =
+        Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("dispatcher/tests/compat/0e7d60a");
+    let place = Place::new().await;
+    for queue in ["idle", "hooks-dead"] {
+        place.server.create_queue(queue, []).await.unwrap();
+    }
+    let messages = std::fs::read(fixture.join("messages.json")).unwrap();
+    for message in serde_json::from_slice::<Vec<Value>>(&messages).unwrap() {
+        place.send_raw(message["Body"].as_str().unwrap()).await;
+    }
+    let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = free.local_addr().unwrap().to_string();
+    drop(free);
+    place.write(include_str!("worker.toml"));
+    let mut worker = place
+        .command(&["--json", "--metrics-addr", &address])
+        .env("SQS_URL", place.server.endpoint())
+        .env("CLAIMS", fixture.join("claims"))
+        .spawn()
+        .unwrap();
+
+    let mut lines = BufReader::new(worker.stdout.take().unwrap()).lines();
+    let fields = json!({
+        "queue": "hooks", "source_id": "github", "tenant_id": "acme", "redelivery_count": 1,
+        "outcome": "ack", "settled": true, "error": null,
+    });
+    let mut bodies = Vec::new();
+    for _ in 0..3 {
+        let line = timeout(60 * SECOND, lines.next_line()).await.unwrap();
+        let line: Value = serde_json::from_str(&line.unwrap().unwrap()).unwrap();
+        for (name, value) in fields.as_object().unwrap() {
+            assert_eq!(line.get(name), Some(value), "{name} in {line}");
+        }
+        bodies.push(std::fs::read(place.path(line["id"].as_str().unwrap())).unwrap());
+    }
+    bodies.sort();
+    let expected = [
+        b"large ".repeat(20),
+        r#"{"city":"Zürich"}"#.into(),
+        vec![0xff, 0],
+    ];
+    assert_eq!(bodies, expected);
+
+    let environment = place.read(&format!("{FIRST_ID}.env"));
+    for variable in [
+        "DISPATCH_SOURCE_ID=github",
+        "DISPATCH_TENANT_ID=acme",
+        "DISPATCH_RECEIVED_AT=1764500000000",
+        "DISPATCH_CONTENT_TYPE=application/json",
+        "DISPATCH_SIZE=18",
+        "DISPATCH_DEDUPE_KEY=d1",
+        "DISPATCH_IDEMPOTENCY_KEY=acme:github:d1",
+        "DISPATCH_REDELIVERY_COUNT=1",
+        "DISPATCH_HEADER_X_GITHUB_EVENT=push",
+    ] {
+        assert!(
+            environment.contains(variable),
+            "{variable} in {environment}"
+        );
+    }
+
+    let deadline = Instant::now() + 60 * SECOND;
+    let mut scraped = String::new();
+    while let Some(missing) = METRICS.iter().find(|line| !scraped.contains(*line)) {
+        assert!(Instant::now() < deadline, "{missing} in {scraped}");
+        sleep(SECOND / 50).await;
+        scraped = get(&format!("http://{address}/metrics")).await.unwrap();
+    }
+}
