@@ -10,6 +10,7 @@
 # DISPATCH_HOOKS names the file of hooks to send; the default is the demo's.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source scripts/ci.sh
 
 hooks=${DISPATCH_HOOKS:-examples/dispatcher/demo/hooks.ndjson}
 work=.integration
@@ -18,6 +19,7 @@ pids=()
 compose=(docker compose --file docker-compose.integration.yml)
 composed=
 stop() {
+    end_step
     [ -z "${composed:-}" ] || "${compose[@]}" down --volumes >/dev/null 2>&1 || true
     for pid in "${pids[@]}"; do kill "$pid" 2>/dev/null || true; done
     wait 2>/dev/null || true
@@ -42,16 +44,16 @@ sys.exit(f"nothing listens on port {sys.argv[1]} after a minute")
 PY
 }
 
-echo "== boto3 against the in-process server"
+step "boto3 against the in-process server"
 scripts/boto3.sh --workspace
 
-echo "== dispatcher against emulators, $(grep -c . "$hooks") hooks of $hooks"
+step "dispatcher against emulators, $(grep -c . "$hooks") hooks of $hooks"
 cargo build --quiet --package dispatcher
 dispatcher=$(cargo metadata --format-version 1 --no-deps | python3 -c 'import json, sys; print(json.load(sys.stdin)["target_directory"])')/debug/dispatcher
 .venv/bin/pip install --quiet --disable-pip-version-check --requirement scripts/integration/requirements.txt
 npm install --silent --no-audit --no-fund --prefix "$work" fauxqs@1.9.2 pg@8.23.1
 
-echo "== the published client of the admin API"
+step "the published client of the admin API"
 .venv/bin/python scripts/integration/admin.py "$dispatcher"
 
 # The test programs of a package by name, as `cargo test --workspace` builds them: asked for by
@@ -90,11 +92,11 @@ port=$(free_port)
 pids+=($!)
 run_emulator moto "$port" 8
 
-echo "== large bodies in an S3 bucket of moto"
+step "large bodies in an S3 bucket of moto"
 s3=(AWS_ENDPOINT_URL="http://127.0.0.1:$port" AWS_ALLOW_HTTP=true AWS_REGION=us-east-1
     AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test)
 env "${s3[@]}" .venv/bin/python -c 'import boto3; boto3.client("s3").create_bucket(Bucket="claims")'
-env "${s3[@]}" CLAIMS=s3://claims/hooks cargo test --quiet --workspace --test serve a_large_body
+env "${s3[@]/#/TEST_ENV_}" CLAIMS=s3://claims/hooks cargo test --quiet --workspace --test serve a_large_body
 
 port=$(free_port)
 FAUXQS_PORT=$port node "$work/node_modules/fauxqs/dist/cli.js" >"$work/fauxqs.log" 2>&1 &
@@ -109,29 +111,32 @@ run_built() { # FOLDER NAME...
     for program in "${programs[@]}"; do (cd "$1" && "$program" --quiet); done
 }
 
-echo "== sink-kafka, which a plain cargo test leaves out, on librdkafka's mock cluster"
+step "sink-kafka, which a plain cargo test leaves out, on librdkafka's mock cluster"
 run_built examples/sink-kafka sink_kafka it log conformance
 
-echo "== suites that need a NATS server"
+step "suites that need a NATS server"
 PATH=$PATH:/usr/sbin
-if ! command -v nats-server >/dev/null; then
-    as_root=()
-    [ "$(id -u)" = 0 ] || as_root=(sudo)
-    install=("${as_root[@]}" apt-get install --yes --quiet --no-install-recommends nats-server)
-    # Where the lists of packages are old or missing, they are fetched first.
-    "${install[@]}" || { "${as_root[@]}" apt-get update --quiet && "${install[@]}"; }
-fi
+require_program nats-server
 REQUIRE_LIVE=1 run_built examples/sink-nats it conformance
 
-echo "== the store in PostgreSQL"
-scripts/with_postgres.sh env REQUIRE_LIVE=1 cargo test --quiet --workspace --test postgres --test operate -- \
-    --skip a_replay_that_is_killed
+step "the store in PostgreSQL"
+scripts/with_postgres.sh env REQUIRE_LIVE=1 cargo test --quiet --workspace --test postgres --test operate \
+    --test compat -- --skip a_replay_that_is_killed
 scripts/with_postgres.sh .venv/bin/python scripts/integration/enqueue.py "$dispatcher"
 scripts/with_postgres.sh .venv/bin/python scripts/integration/handover.py "$dispatcher"
 scripts/with_postgres.sh .venv/bin/python scripts/integration/orders.py "$dispatcher"
 
+step "a standby promotion under load"
+scripts/scenarios.sh failover --dispatcher "$dispatcher" --hooks 100 --rate 80
+
+step "a rolling upgrade from $BASELINE"
+if baseline_or_skip "the rolling upgrade"; then
+    baseline=$(scripts/baseline.sh)
+    scripts/scenarios.sh upgrade --dispatcher "$dispatcher" --baseline "$baseline" --hooks 80 --rate 80
+fi
+
 if docker info >/dev/null 2>&1 && docker compose version >/dev/null 2>&1; then
-    echo "== containers of docker-compose.integration.yml"
+    step "containers of docker-compose.integration.yml"
     composed=yes
     # Debian's nats-server, installed above, starts a service on 4222.
     NATS_PORT=$(free_port)
@@ -142,7 +147,5 @@ if docker info >/dev/null 2>&1 && docker compose version >/dev/null 2>&1; then
     sqs_conformance floci 4566 8
     KAFKA_BROKERS=127.0.0.1:9092 REQUIRE_LIVE=1 cargo test --quiet --package sink-kafka --test conformance_live
 else
-    echo "== skipped: no Docker engine answers, so the containers are not tested"
-    # Asked for by REQUIRE_LIVE=1, as on a machine that has an engine.
-    [ "${REQUIRE_LIVE:-}" != 1 ] || exit 1
+    skip "the containers: no Docker engine answers"
 fi
