@@ -68,7 +68,7 @@ async fn hooks_that_come_in_while_it_is_killed_again_and_again_arrive_once() {
     let workplace = Workplace::new(&config(&queue, free_port()));
     let mut service = Service::start(&workplace, &[]).await;
     let (url, accepted) = (service.url.clone(), Arc::new(AtomicUsize::new(0)));
-    let client = reqwest::Client::new();
+    let client = support::client();
     let senders: Vec<_> = (0..32)
         .map(|sender| {
             let (url, client, accepted) = (url.clone(), client.clone(), Arc::clone(&accepted));
@@ -122,7 +122,7 @@ async fn a_hook_that_a_failing_disk_did_not_take_is_refused_and_what_was_accepte
         strace => strace.split(' ').collect(),
     };
     let service = Service::start(&workplace, &under).await;
-    let client = reqwest::Client::new();
+    let client = support::client();
     let mut answers = Vec::new();
     while answers.iter().filter(|status| **status != 201).count() < 20 {
         assert!(answers.len() < 10_000, "nothing fails");
@@ -163,7 +163,7 @@ async fn a_configuration_that_is_read_again_moves_what_waits_and_a_wrong_one_cha
     server.fault(Operation::SendMessageBatch, throttled);
     let workplace = Workplace::new(&config(&missing, port));
     let mut service = Service::start(&workplace, &[]).await;
-    let client = reqwest::Client::new();
+    let client = support::client();
     for event in 0..50 {
         assert_eq!(post(&client, &service.url, event).await, Some(201));
     }
@@ -201,7 +201,7 @@ async fn a_sender_that_hangs_up_before_the_answer_has_its_hook_delivered_once() 
         arrived(&server, "hooks.fifo").len() == 50
     })
     .await;
-    let client = reqwest::Client::new();
+    let client = support::client();
     for event in 0..50 {
         assert_eq!(post(&client, &service.url, event).await, Some(201));
     }
@@ -221,7 +221,7 @@ async fn metrics_do_not_grow_with_what_strangers_send() {
     let config = config.replace("dedupe = ", "trust_url_tenant = true\ndedupe = ");
     let workplace = Workplace::new(&config);
     let service = Service::start(&workplace, &[]).await;
-    let client = reqwest::Client::new();
+    let client = support::client();
     let forge = async |number: usize| {
         for path in [format!("{number}/github"), format!("{number}")] {
             let url = service.url.replace("github", &path);
@@ -256,7 +256,7 @@ async fn a_store_whose_file_was_deleted_takes_no_more_hooks() {
     let (_server, workplace, mut service) = serving().await;
     std::fs::remove_file(workplace.path("hooks.db")).unwrap();
     service.says("the store's file was deleted or moved").await;
-    let client = reqwest::Client::new();
+    let client = support::client();
     assert_eq!(post(&client, &service.url, 1).await, Some(503));
 }
 
@@ -296,7 +296,7 @@ port = {gateway}
     };
     configure("");
     let mut service = Service::start(&workplace, &[]).await;
-    let client = reqwest::Client::new();
+    let client = support::client();
     assert_eq!(post(&client, &service.url, 1).await, Some(201));
     let half = service.url.replace("github", "half");
     assert_eq!(post(&client, &half, 2).await, Some(201));
