@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 use dispatch_api::Envelope;
-use dispatch_api::message::{EnvelopeId, HeaderField, Verification, is_ever_forwarded};
+use dispatch_api::message::{EnvelopeId, HeaderField, Verification, is_needed_for_delivery};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
@@ -36,7 +36,12 @@ struct Request<'a> {
 pub(super) fn encode(envelope: &Envelope) -> String {
     let headers = envelope.headers().iter();
     // What no destination is shown, no operator is either.
-    let headers = headers.filter(|header| is_ever_forwarded(&header.name().to_ascii_lowercase()));
+    let headers = headers.filter(|header| {
+        is_needed_for_delivery(
+            &header.name().to_ascii_lowercase(),
+            header.value().as_bytes(),
+        )
+    });
     let request = Request {
         received_at: envelope.received_at(),
         method: envelope.method().into(),
