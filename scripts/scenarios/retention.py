@@ -13,7 +13,7 @@ from .harness.node import Node, configuration
 from .harness.options import REPOSITORY, add_size, add_store, existing_file
 from .harness.report import MIB, Table, milliseconds, percentile, ratio, verdict
 from .harness.senders import HttpSender, send_at_rate
-from .harness.store import StoreKind, create_store
+from .harness.store import PostgresStore, StoreKind, create_store
 from .harness.testbed import testbed
 
 TENANTS = 10
@@ -56,6 +56,9 @@ async def run(args: Namespace) -> None:
         ledger = Ledger()
         destination = await Destination.start(bed, ledger)
         store = await create_store(bed, args.store, args.dispatcher)
+        if isinstance(store, PostgresStore):
+            # With a real retention period, autovacuum runs many times in each.
+            await store.set_autovacuum_interval(max(1, args.keep // 20))
         config = configuration(store.url, main=destination.sink(SinkKind.SQS))
         config["store"]["keep"] = f"{args.keep}s"
         # As with the defaults, dedupe keys live as long as hooks.

@@ -86,6 +86,10 @@ class PostgresStore:
     def blob(value: bytes) -> str:
         return f"decode('{value.hex()}', 'hex')"
 
+    async def set_autovacuum_interval(self, seconds: int) -> None:
+        await self._server.query(f"ALTER SYSTEM SET autovacuum_naptime = {seconds}")
+        await self._server.query("SELECT pg_reload_conf()")
+
     async def _sum_over_tables(self, expression: str) -> int:
         [total] = await self._server.query(f"""
             SELECT sum({expression}) FROM pg_statio_user_tables
