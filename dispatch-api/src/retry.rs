@@ -29,7 +29,7 @@ impl Draw {
         })
     }
 
-    fn of(self, whole: Duration) -> Duration {
+    pub(crate) fn of(self, whole: Duration) -> Duration {
         whole.mul_f64(self.0)
     }
 }

@@ -345,18 +345,23 @@ impl<T> Queue<T> {
 
     /// Takes entries tenant by tenant, each tenant's oldest first, until the batch is full
     /// or the next entry does not fit.
+    ///
+    /// A turn drains an ordering key as far as it fits. A request locks every key in it, so taking
+    /// one entry from each would leave nothing for the other request slots.
     fn form_batch(&mut self, reason: FlushReason) -> Batch<T> {
         let mut entries = Vec::with_capacity(self.settings.max_entries.get());
         let (mut bytes, mut oldest) = (0, None::<Instant>);
         let mut reserved = Reserved::default();
+        let mut unfinished = None;
         while entries.len() < self.settings.max_entries.get()
-            && let Some((tenant, key)) = self.next_turn()
+            && let Some((tenant, key)) = unfinished.take().or_else(|| self.next_turn())
         {
             let size = self.head(&key).bytes;
             if !entries.is_empty() && bytes + size > self.settings.max_bytes {
-                // It stays this tenant's turn: its entry opens the next batch.
-                self.turns.push_front(Arc::clone(&tenant));
-                self.in_turns.insert(tenant);
+                // Unless the tenant has just had its turn, its entry opens the next batch.
+                if self.in_turns.insert(Arc::clone(&tenant)) {
+                    self.turns.push_front(tenant);
+                }
                 break;
             }
             let waiting = self.take_head(&key);
@@ -364,6 +369,9 @@ impl<T> Queue<T> {
             oldest = Some(oldest.map_or(waiting.admitted_at, |at| at.min(waiting.admitted_at)));
             entries.push(waiting.entry);
             reserved.tenants.push(waiting.tenant);
+            if matches!(key, LaneKey::Ordered(_)) && self.has_head_of(&key, &tenant) {
+                unfinished = Some((Arc::clone(&tenant), key.clone()));
+            }
             match &key {
                 // Kept until the answer, empty or not.
                 LaneKey::Ordered(_) if reserved.lanes.contains(&key) => {}
@@ -403,6 +411,11 @@ impl<T> Queue<T> {
         if self.tenants.contains_key(&tenant) && self.in_turns.insert(Arc::clone(&tenant)) {
             self.turns.push_back(tenant);
         }
+    }
+
+    fn has_head_of(&self, key: &LaneKey, tenant: &Arc<str>) -> bool {
+        let head = self.lanes.get(key).and_then(|lane| lane.waiting.front());
+        head.is_some_and(|head| head.tenant == *tenant)
     }
 
     /// The oldest entry of a listed lane.

@@ -2,14 +2,13 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::outbox::{DueDelivery, End};
 use crate::error::ErrorChain;
 use crate::plugin::shown;
 use crate::rate_limited_log::RateLimitedLog;
 
-/// So many kinds of failure are told apart; more are not logged.
+/// The maximum number of kinds of failure that are tracked at once.
 const MOST_KINDS: usize = 1_024;
 
 /// Logs each kind of failure of a sink at once, and then at most once a minute.
@@ -17,16 +16,12 @@ const MOST_KINDS: usize = 1_024;
 pub(super) struct FailureLog {
     /// By sink, code, and what comes next.
     kinds: HashMap<(Arc<str>, String, &'static str), RateLimitedLog>,
+    resets: RateLimitedLog,
 }
 
 impl FailureLog {
-    /// A delivery failed, with this end, and opened the sink's breaker for `opened`.
-    pub(super) fn failed<K>(
-        &mut self,
-        delivery: &DueDelivery<K>,
-        end: &End,
-        opened: Option<Duration>,
-    ) {
+    /// A delivery failed, with this end.
+    pub(super) fn failed<K>(&mut self, delivery: &DueDelivery<K>, end: &End) {
         let (error, pause, then) = match end {
             End::Retry(pause, error) => (error, Some(*pause), "trying again"),
             End::Dead(error) => (error, None, "dead-lettered"),
@@ -40,24 +35,7 @@ impl FailureLog {
             let causes = causes.map_or_else(String::new, |causes| format!(": {causes}"));
             shown(&format!("{}{causes}", error.text()), 1_000)
         };
-        if let Some(opened) = opened {
-            let pause_ms = opened.as_millis() as u64;
-            tracing::warn!(
-                sink = &**sink,
-                tenant,
-                %hook,
-                code = error.code(),
-                pause_ms,
-                "the sink fails: its deliveries wait; {}",
-                text()
-            );
-            return;
-        }
-        let kind = (Arc::clone(sink), error.code().to_owned(), then);
-        if self.kinds.len() >= MOST_KINDS && !self.kinds.contains_key(&kind) {
-            return;
-        }
-        if let Some(count) = self.kinds.entry(kind).or_default().due() {
+        if let Some(count) = self.due(sink, error.code(), then) {
             let pause_ms = pause.map(|pause| pause.as_millis() as u64);
             let class = error.class().as_str();
             tracing::warn!(
@@ -74,9 +52,25 @@ impl FailureLog {
         }
     }
 
-    /// A sink whose breaker was open took a delivery.
-    pub(super) fn recovered(&mut self, sink: &Arc<str>, tenant: Option<&str>) {
-        self.kinds.retain(|(known, ..), _| known != sink);
-        tracing::warn!(sink = &**sink, tenant, "the sink is back");
+    pub(super) fn breaker_changed(&mut self, sink: &Arc<str>, tenant: Option<&str>, is_open: bool) {
+        let text = match is_open {
+            true => "circuit breaker opened; deliveries stay pending",
+            false => "circuit breaker closed",
+        };
+        let scope = tenant.map_or("sink", |_| "tenant");
+        if let Some(count) = self.due(sink, scope, text) {
+            tracing::warn!(sink = &**sink, tenant, count, "{text}");
+        }
+    }
+
+    /// The number of such events since the last log line, if another line is due.
+    fn due(&mut self, sink: &Arc<str>, code: &str, then: &'static str) -> Option<u64> {
+        let kind = (Arc::clone(sink), code.to_owned(), then);
+        if self.kinds.len() >= MOST_KINDS && !self.kinds.contains_key(&kind) {
+            // Starting over keeps old kinds from hiding new ones forever.
+            self.resets.due()?;
+            self.kinds.clear();
+        }
+        self.kinds.entry(kind).or_default().due()
     }
 }

@@ -1,19 +1,23 @@
 //! Sending: an outbox that keeps deliveries until they are due, and a dispatcher that makes them.
 
-mod attempts;
-mod breaker;
+mod attempt;
 mod capacity;
+mod catalog;
 mod dispatcher;
+mod driver;
+mod executor;
 mod log;
 mod memory;
 mod outbox;
+mod policy;
+mod scheduler;
 mod settings;
 mod telemetry;
 
-pub use self::capacity::OpenBreaker;
-pub use self::dispatcher::Dispatcher;
+pub use self::dispatcher::{Dispatcher, StrictOrderUnsupported};
 pub use self::memory::MemoryOutbox;
 pub use self::outbox::{Claim, DueDelivery, End, Ended, Outbox, OutboxError, Tries, UNROUTED};
+pub use self::scheduler::OpenBreaker;
 pub use self::settings::DispatchSettings;
 pub use crate::routes::OrderingKey;
 pub use crate::stop::Stop;

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::error::Error;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +12,6 @@ use super::capacity::Capacity;
 use super::settings::DispatchSettings;
 use crate::envelope::Envelope;
 use crate::error::SinkError;
-use crate::plugin::services::DEFAULT_SINK_CONCURRENCY;
 use crate::routes::{DeliveryOptions, OrderingKey};
 use crate::sink::Receipt;
 
@@ -87,6 +85,8 @@ pub struct Claim<K> {
     pub(super) capacity: Capacity,
     /// The options of the sinks that require strict order.
     pub(super) strict: HashMap<Arc<str>, DeliveryOptions>,
+    /// The sinks that are known not to order.
+    pub(super) unordered: BTreeSet<Arc<str>>,
     pub(super) paused: BTreeSet<Arc<str>>,
     due: Vec<DueDelivery<K>>,
 }
@@ -97,6 +97,7 @@ impl<K> Default for Claim<K> {
         Self {
             capacity: Capacity::default(),
             strict: HashMap::new(),
+            unordered: BTreeSet::new(),
             paused: BTreeSet::new(),
             due: Vec::new(),
         }
@@ -107,13 +108,8 @@ impl<K> Claim<K> {
     /// An empty claim of a dispatcher that has just begun.
     #[must_use]
     pub fn new(settings: &DispatchSettings) -> Self {
-        Self::with_first(settings, DEFAULT_SINK_CONCURRENCY)
-    }
-
-    /// As [`Claim::new`], with so many for a sink that was never used.
-    pub(super) fn with_first(settings: &DispatchSettings, first: NonZeroUsize) -> Self {
         Self {
-            capacity: Capacity::new(settings, first.get()),
+            capacity: Capacity::new(settings),
             ..Self::default()
         }
     }
@@ -122,21 +118,21 @@ impl<K> Claim<K> {
     /// each [`push`](Claim::push), by more than one where bodies are large: ask again before each.
     #[must_use]
     pub fn left(&self, sink: &str, tenant: Option<&str>) -> usize {
-        self.capacity.left(sink, tenant, Instant::now())
+        self.capacity.left(sink, tenant)
     }
 
     /// How many more deliveries for this sink can be handed out now, to all tenants together. Where
     /// it is 0, nobody's need be looked at.
     #[must_use]
     pub fn left_at(&self, sink: &str) -> usize {
-        self.capacity.left_at(sink, Instant::now())
+        self.capacity.left_at(sink)
     }
 
     /// Whether this sink keeps an order: then no two dispatchers may have deliveries of one tenant and
     /// source at once. So it is said of a sink, too, that was never used.
     #[must_use]
     pub fn is_ordered(&self, sink: &str) -> bool {
-        self.is_strict(sink) || self.capacity.is_ordered(sink)
+        self.is_strict(sink) || !self.unordered.contains(sink)
     }
 
     /// Whether this sink requires [strict order](Outbox::supports_strict_order).
@@ -179,6 +175,12 @@ impl<K> Claim<K> {
         let (tenant, body) = (due.envelope.tenant_id(), due.envelope.body().len());
         self.capacity.take(&due.sink, tenant, body);
         self.due.push(due);
+    }
+
+    /// The deliveries handed out so far, for an outbox that wraps another.
+    #[must_use]
+    pub fn deliveries(&self) -> &[DueDelivery<K>] {
+        &self.due
     }
 
     /// What was handed out. Its capacity stays taken.

@@ -6,7 +6,7 @@ use metrics::{counter, gauge};
 
 use crate::envelope::Envelope;
 use crate::error::{ErrorClass, SinkError};
-use crate::sink::{Receipt, catch_recorder_panic};
+use crate::sink::catch_recorder_panic;
 
 /// So many deliveries are claimed.
 pub(super) fn in_flight(count: usize) {
@@ -33,15 +33,10 @@ impl Tenants {
     }
 
     /// A sink answered.
-    pub(super) fn attempted(
-        &mut self,
-        sink: &str,
-        hook: &Envelope,
-        result: &Result<Receipt, SinkError>,
-    ) {
-        let (class, code) = match result {
-            Ok(_) => ("ok", ""),
-            Err(error) => (error.class().as_str(), error.code()),
+    pub(super) fn attempted(&mut self, sink: &str, hook: &Envelope, error: Option<&SinkError>) {
+        let (class, code) = match error {
+            None => ("ok", ""),
+            Some(error) => (error.class().as_str(), error.code()),
         };
         catch_recorder_panic(|| {
             counter!(

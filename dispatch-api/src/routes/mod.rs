@@ -92,6 +92,14 @@ impl NamedSink {
         &self.options
     }
 
+    pub(crate) fn key(&self) -> &SinkKey {
+        &self.slot.key
+    }
+
+    pub(crate) fn is_per_tenant(&self) -> bool {
+        self.slot.per_tenant.is_some()
+    }
+
     /// The name used in routes, logs and metrics.
     #[must_use]
     pub fn name(&self) -> &str {
@@ -363,15 +371,6 @@ impl TenantRoutes {
         self.table.load().is_drained
     }
 
-    /// Whether any route leads to a sink of this name.
-    pub(crate) fn is_routed(&self, sink: &str) -> bool {
-        let table = self.table.load();
-        table
-            .lists()
-            .flat_map(|list| list.iter())
-            .any(|named| named.name() == sink)
-    }
-
     /// The sinks for a hook of this source and tenant, held until the selection is
     /// dropped. `None` when nobody receives this source's hooks.
     ///
@@ -602,7 +601,11 @@ impl SinkGuard {
     /// Whether each tenant has a sink of its own under this name.
     #[must_use]
     pub fn is_per_tenant(&self) -> bool {
-        self.named.slot.per_tenant.is_some()
+        self.named.is_per_tenant()
+    }
+
+    pub(crate) fn options(&self) -> &DeliveryOptions {
+        self.named.options()
     }
 }
 

@@ -199,19 +199,24 @@ impl World {
         seen.groups_in_flight.extend(groups);
     }
 
-    /// Tenants take turns: none gets more than one entry ahead of a tenant that is left
+    /// Tenants take turns: none gets more than one turn ahead of a tenant that is left
     /// with an entry which could have gone along, and no tenant that has one is left out by as
     /// many requests as there are tenants. `busy` are the groups that could not.
     pub(crate) fn check_turns(&self, entries: &[Entry], mut busy: HashSet<usize>) -> Vec<String> {
         let mut waiting = self.waiting.lock().unwrap();
         let mut faults = Vec::new();
-        let mut taken = BTreeMap::<usize, usize>::new();
         for entry in entries {
             waiting.remove(&entry.number);
-            *taken.entry(entry.tenant).or_default() += 1;
             busy.extend(entry.group);
         }
-        let most = taken.values().copied().max().unwrap_or(0);
+        // Consecutive entries of one tenant and group are one turn.
+        let mut turns = BTreeMap::<usize, usize>::new();
+        for turn in entries.chunk_by(|one, next| {
+            one.group.is_some() && (one.tenant, one.group) == (next.tenant, next.group)
+        }) {
+            *turns.entry(turn[0].tenant).or_default() += 1;
+        }
+        let most = turns.values().copied().max().unwrap_or(0);
         let mut passed = self.passed.lock().unwrap();
         let before = std::mem::take(&mut *passed);
         for left in waiting.values() {
@@ -219,7 +224,7 @@ impl World {
             if left.group.is_some_and(|group| !busy.insert(group)) {
                 continue;
             }
-            let got = taken.get(&left.tenant).copied().unwrap_or(0);
+            let got = turns.get(&left.tenant).copied().unwrap_or(0);
             if most > got + 1 {
                 faults.push(format!("tenant {} got {got}, another {most}", left.tenant));
             }

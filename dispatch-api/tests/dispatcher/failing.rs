@@ -9,7 +9,6 @@ use bytes::Bytes;
 use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimId, ClaimRef};
 use dispatch_api::dispatch::{End, MemoryOutbox};
 use dispatch_api::message::EnvelopeId;
-use dispatch_api::plugin::Ordering;
 use dispatch_api::{Envelope, ErrorClass, Outcome, SinkError};
 use tokio::time::sleep;
 
@@ -53,27 +52,6 @@ async fn the_last_attempt_comes_a_day_after_the_first() {
     assert_eq!(dead.len(), 1);
     let tries = dead[0].delivery.tries;
     assert_eq!((tries.attempts, tries.maybe_stored), (25, true));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_sink_that_fails_rests_without_attempts_and_then_gets_one_two_four() {
-    let sink = Scripted::self_limited(Ordering::None, |call| match call.at.as_secs() {
-        0..60 => (MILLI, busy()),
-        _ => (SECOND, stored()),
-    });
-    let outbox = outbox(0..200, "acme", "main");
-    let running = start(outbox, settings(), table([named("main", &sink)]));
-    sleep(300 * SECOND).await;
-    assert!(running.outbox.is_empty());
-    let seconds = sink.by_second();
-    // Every one of the 200 failed four or five times, a batch after the other: five failures.
-    assert_eq!(seconds[..2], [(0, 800), (1, 200)]);
-    // The first probe comes 30 seconds later, give or take a fifth; the next 60 after that.
-    assert!((25..=37).contains(&seconds[2].0), "{seconds:?}");
-    let apart = seconds[3].0 - seconds[2].0;
-    assert!((48..=73).contains(&apart), "{seconds:?}");
-    let counts: Vec<_> = seconds[2..].iter().map(|(_, count)| *count).collect();
-    assert_eq!(counts, [1, 1, 2, 4, 8, 16, 32, 137]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -142,4 +120,35 @@ async fn a_claim_store_that_panics_is_not_the_sinks_fault_and_loses_nothing() {
     let last = sink.calls().last().cloned().unwrap();
     assert_eq!((last.number, last.attempt), (1, 11));
     assert!(running.outbox.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_config_error_with_a_grace_period_is_retried_for_five_minutes() {
+    let sink = Scripted::new(|_| {
+        (
+            Duration::ZERO,
+            refused().map_err(SinkError::with_grace_period),
+        )
+    });
+    let running = start(
+        outbox([1], "acme", "main"),
+        settings(),
+        table([named("main", &sink)]),
+    );
+    sleep(299 * SECOND).await;
+    assert_eq!(running.outbox.len(), 1);
+    sleep(2 * SECOND).await;
+    assert_eq!(running.outbox.take_dead().len(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_attempt_that_gets_no_response_times_out() {
+    let sink = Scripted::new(|_| (HOUR, stored()));
+    start(
+        outbox([1], "acme", "main"),
+        settings(),
+        table([named("main", &sink)]),
+    );
+    sleep(31 * SECOND).await;
+    assert_eq!(sink.calls()[1].at, 30 * SECOND + 100 * MILLI);
 }

@@ -1,5 +1,6 @@
 //! How a dispatcher stops.
 
+use dispatch_api::dispatch::{Claim, Ended, MemoryOutbox, Outbox, OutboxError};
 use dispatch_api::plugin::Ordering;
 use tokio::time::{Instant, sleep};
 
@@ -39,6 +40,7 @@ async fn what_is_unanswered_at_the_deadline_goes_back_and_may_be_stored() {
     assert_eq!((report.answered, report.unanswered), (0, 4));
     assert_eq!(running.outbox.len(), 20, "a stop makes no dead letters");
 
+    drop(running.dispatcher);
     let outbox = std::sync::Arc::into_inner(running.outbox).unwrap();
     let sink = Scripted::new(|_| (SECOND, stored()));
     let running = start(outbox, settings, table([named("main", &sink)]));
@@ -59,4 +61,43 @@ async fn a_stop_ends_at_its_deadline_although_the_outbox_fails() {
     running.run.await.unwrap();
     assert_eq!(began.elapsed(), 5 * SECOND);
     assert_eq!(running.outbox.inner.len(), 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn deliveries_claimed_under_a_lapsed_lease_are_not_sent_under_the_next() {
+    /// Loses its lease and its deliveries at this instant, and gets a new lease at once.
+    struct Lapsing(MemoryOutbox, Instant);
+
+    impl Outbox for Lapsing {
+        type Key = <MemoryOutbox as Outbox>::Key;
+
+        async fn claim(&self, claim: &mut Claim<Self::Key>) -> Result<(), OutboxError> {
+            if Instant::now() < self.1 {
+                self.0.claim(claim).await?;
+            }
+            Ok(())
+        }
+
+        async fn settle(&self, ended: &[Ended<Self::Key>]) -> Result<(), OutboxError> {
+            self.0.settle(ended).await
+        }
+
+        async fn wait(&self) {
+            sleep(NEVER).await;
+        }
+
+        fn leased_until(&self) -> Option<Instant> {
+            Some(if Instant::now() < self.1 {
+                self.1
+            } else {
+                self.1 + 3_600 * SECOND
+            })
+        }
+    }
+
+    let sink = Scripted::new(|_| (10 * SECOND, stored()));
+    let outbox = Lapsing(outbox(0..20, "acme", "main"), Instant::now() + 5 * SECOND);
+    start(outbox, settings(), table([named("main", &sink)]));
+    sleep(60 * SECOND).await;
+    assert_eq!(sink.numbers(), [0, 1, 2, 3]);
 }

@@ -43,7 +43,6 @@ pub(crate) struct Scripted {
     in_flight: InFlight,
     began: Instant,
     calls: Mutex<Vec<Call>>,
-    most_running: Mutex<u64>,
 }
 
 impl std::fmt::Debug for Scripted {
@@ -81,7 +80,6 @@ impl Scripted {
             in_flight: InFlight::new(),
             began: Instant::now(),
             calls: Mutex::default(),
-            most_running: Mutex::default(),
         })
     }
 
@@ -93,33 +91,12 @@ impl Scripted {
     pub(crate) fn numbers(&self) -> Vec<u64> {
         self.calls().iter().map(|call| call.number).collect()
     }
-
-    /// How many calls came in each second that had any.
-    pub(crate) fn by_second(&self) -> Vec<(u64, usize)> {
-        let mut seconds: Vec<(u64, usize)> = Vec::new();
-        for call in self.calls().iter() {
-            let second = call.at.as_secs();
-            match seconds.last_mut() {
-                Some((last, count)) if *last == second => *count += 1,
-                _ => seconds.push((second, 1)),
-            }
-        }
-        seconds
-    }
-
-    pub(crate) fn most_running(&self) -> u64 {
-        *self.most_running.lock().unwrap()
-    }
 }
 
 #[async_trait]
 impl Sink for Scripted {
     async fn deliver(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Answer {
         let _running = self.in_flight.enter()?;
-        {
-            let mut most = self.most_running.lock().unwrap();
-            *most = (*most).max(self.in_flight.count());
-        }
         let call = Call {
             number: envelope.received_at().unsigned_abs(),
             attempt: ctx.attempt_number().get(),
@@ -204,6 +181,7 @@ pub(crate) fn settings() -> DispatchSettings {
 pub(crate) struct Running<O: Outbox = MemoryOutbox> {
     pub(crate) outbox: Arc<O>,
     pub(crate) routes: Arc<TenantRoutes>,
+    pub(crate) dispatcher: Arc<Dispatcher<O>>,
     pub(crate) stop: Stop,
     pub(crate) run: JoinHandle<DrainReport>,
 }
@@ -234,15 +212,21 @@ pub(crate) fn start_with<O: Outbox>(
     let outbox = Arc::new(outbox);
     let routes = Arc::new(TenantRoutes::new(table));
     let stop = Stop::new();
+    let dispatcher = Arc::new(Dispatcher::new(
+        Arc::clone(&outbox),
+        Arc::clone(&routes),
+        services,
+        settings,
+    ));
     let run = tokio::spawn({
-        let dispatcher =
-            Dispatcher::new(Arc::clone(&outbox), Arc::clone(&routes), services, settings);
+        let dispatcher = Arc::clone(&dispatcher);
         let stop = stop.clone();
         async move { dispatcher.run(stop).await }
     });
     Running {
         outbox,
         routes,
+        dispatcher,
         stop,
         run,
     }

@@ -1,12 +1,10 @@
 //! Routes that change while deliveries wait.
 
 use dispatch_api::dispatch::{End, MemoryOutbox};
-use dispatch_api::routes::{NamedSink, RouteTable, TenantSink};
+use dispatch_api::routes::{RouteTable, TenantSink};
 use tokio::time::{Instant, sleep};
 
-use crate::support::{
-    SECOND, Scripted, built, busy, hook, named, outbox, settings, start, stored, table,
-};
+use crate::support::{SECOND, Scripted, busy, hook, named, outbox, settings, start, stored, table};
 
 #[tokio::test(start_paused = true)]
 async fn what_waits_for_a_sink_that_left_goes_to_those_that_joined_although_it_rests() {
@@ -29,22 +27,6 @@ async fn what_waits_for_a_sink_that_left_goes_to_those_that_joined_although_it_r
     running.routes.swap(table(sinks), deadline).await;
     sleep(260 * SECOND).await;
     assert_eq!((new.calls().len(), kept.calls().len()), (1_000, 1_000));
-    assert!(running.outbox.is_empty());
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_sink_that_rests_is_tried_at_once_after_a_swap() {
-    let old = Scripted::new(|_| (SECOND, busy()));
-    let new = Scripted::new(|_| (SECOND, stored()));
-    let outbox = outbox([1], "acme", "main");
-    let running = start(outbox, settings(), table([named("main", &old)]));
-    sleep(20 * SECOND).await;
-    assert_eq!(old.calls().len(), 5);
-    let mended = built("mended", &new);
-    let mended = NamedSink::new("main", mended);
-    let deadline = Instant::now() + SECOND;
-    running.routes.swap(table([mended]), deadline).await;
-    sleep(2 * SECOND).await;
     assert!(running.outbox.is_empty());
 }
 

@@ -1,0 +1,268 @@
+//! One attempt: stores a large body, waits for its turn, and calls the sink under a timeout.
+
+use std::future::poll_fn;
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use super::outbox::DueDelivery;
+use super::settings::DispatchSettings;
+use crate::claim::ClaimRef;
+use crate::departure::{Departure, Gate, Stage};
+use crate::envelope::Envelope;
+use crate::error::{ErrorClass, Outcome, SinkError};
+use crate::message::context::DeliveryContext;
+use crate::message::headers::HeaderForwarding;
+use crate::plugin::services::{HostServices, Lease};
+use crate::routes::SinkGuard;
+use crate::sink::{Receipt, contained};
+use crate::stop::Stop;
+
+/// The code with which a sink rejects a delivery because its own queue is full.
+const QUEUE_FULL: &str = "BatchQueueFull";
+
+/// What all attempts share.
+pub(super) struct Environment {
+    pub(super) services: HostServices,
+    pub(super) settings: DispatchSettings,
+    pub(super) stop: Stop,
+    pub(super) leased_until: Lease,
+}
+
+impl Environment {
+    /// Whether another dispatcher may have claimed this one's deliveries.
+    fn is_lease_over(&self) -> bool {
+        (self.leased_until)().is_some_and(|until| until <= Instant::now())
+    }
+
+    /// Returns when running attempts must be abandoned.
+    async fn interrupted(&self) {
+        let lease_over = async {
+            while let Some(until) = (self.leased_until)() {
+                if until <= Instant::now() {
+                    return;
+                }
+                sleep_until(until).await;
+            }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = self.stop.deadline_passed() => {}
+            () = lease_over => {}
+        }
+    }
+}
+
+/// A link in the chain that passes the attempts of a pipelined key to the sink in order.
+/// Dropping it before [`Turn::pass`] releases all later attempts of the chain.
+#[derive(Default)]
+pub(super) struct Turn {
+    pub(super) previous: Option<oneshot::Receiver<()>>,
+    pub(super) next: Option<oneshot::Sender<()>>,
+}
+
+impl Turn {
+    async fn wait(&mut self) -> bool {
+        match self.previous.take() {
+            Some(previous) => previous.await.is_ok(),
+            None => true,
+        }
+    }
+
+    fn pass(&mut self) {
+        if let Some(next) = self.next.take() {
+            // There may be no later attempt.
+            let _ = next.send(());
+        }
+    }
+}
+
+/// How an attempt ended.
+pub(super) enum Attempted {
+    NotSent,
+    /// Not sent, because the sink's own queue is full for this long.
+    QueueFull(Duration),
+    /// The claim-check store failed, and the sink was not called.
+    CheckInFailed(SinkError),
+    Answered(Request, Result<Receipt, SinkError>),
+    /// The dispatcher stopped or lost its lease before the sink responded.
+    Interrupted(Request),
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Request {
+    pub(super) departed: Instant,
+    pub(super) is_batch: bool,
+}
+
+pub(super) struct Attempt {
+    pub(super) environment: Arc<Environment>,
+    pub(super) sink: SinkGuard,
+    pub(super) forward_headers: Arc<HeaderForwarding>,
+    pub(super) ordering_key: Option<Arc<str>>,
+    pub(super) gate: Gate,
+}
+
+impl Attempt {
+    pub(super) async fn run<K>(self, delivery: &DueDelivery<K>, mut turn: Turn) -> Attempted {
+        // The bodies of one key are stored concurrently; only the calls of the sink are in order.
+        let prepared = async {
+            let claim = contained(self.check_in(&delivery.envelope)).await;
+            turn.wait().await.then_some(claim)
+        };
+        let prepared = tokio::select! {
+            biased;
+            prepared = prepared => prepared,
+            () = self.environment.interrupted() => None,
+        };
+        match prepared.filter(|_| !self.is_withdrawn()) {
+            Some(Ok(claim)) => self.send(delivery, claim, turn).await,
+            Some(Err(error)) => {
+                turn.pass();
+                Attempted::CheckInFailed(error)
+            }
+            None => Attempted::NotSent,
+        }
+    }
+
+    async fn send<K>(
+        &self,
+        delivery: &DueDelivery<K>,
+        claim: Option<ClaimRef>,
+        mut turn: Turn,
+    ) -> Attempted {
+        let called = Instant::now();
+        let limit = self
+            .environment
+            .settings
+            .timeout_for(self.sink.guarantees().timeout);
+        let departure = Departure::new(self.gate.clone());
+        let ctx = self
+            .context(delivery, claim)
+            .with_deadline(called + limit)
+            .with_departure(departure.clone());
+        let delivering = contained(async {
+            let mut delivering = self.sink.deliver(&delivery.envelope, &ctx);
+            poll_fn(|cx| {
+                // The sink keeps the order of first polls, unless it defers this delivery.
+                let polled = delivering.as_mut().poll(cx);
+                if !matches!(&polled, Poll::Ready(Err(error)) if matches!(error.class(), ErrorClass::RetryAfter(_))) {
+                    turn.pass();
+                }
+                polled
+            })
+            .await
+        });
+        // Pinned here so that it stays queued until the gate is closed: nothing may overtake it.
+        tokio::pin!(delivering);
+        let result = tokio::select! {
+            biased;
+            result = &mut delivering => Some(result),
+            () = expired(&departure, limit) => Some(Err(timed_out(Outcome::Unknown))),
+            () = self.environment.interrupted() => None,
+        };
+        // A process that was suspended past its lease sees errors that are not the sink's fault.
+        let result = result.filter(|result| result.is_ok() || !self.environment.is_lease_over());
+        if result.is_none() {
+            self.gate.close();
+        }
+        self.classify(result, departure.stage(), called)
+    }
+
+    fn classify(
+        &self,
+        result: Option<Result<Receipt, SinkError>>,
+        stage: Stage,
+        called: Instant,
+    ) -> Attempted {
+        let request = match stage {
+            Stage::Departed(departed) => Request {
+                departed,
+                is_batch: true,
+            },
+            Stage::Direct | Stage::Queued => Request {
+                departed: called,
+                is_batch: false,
+            },
+        };
+        if let Some(Err(error)) = &result
+            && let (QUEUE_FULL, ErrorClass::RetryAfter(delay)) = (error.code(), error.class())
+        {
+            return Attempted::QueueFull(delay);
+        }
+        match result {
+            None | Some(Err(_)) if stage == Stage::Queued && self.is_withdrawn() => {
+                Attempted::NotSent
+            }
+            None => Attempted::Interrupted(request),
+            Some(result) => Attempted::Answered(request, result),
+        }
+    }
+
+    fn is_withdrawn(&self) -> bool {
+        self.gate.is_closed()
+            || self.environment.stop.deadline().is_some()
+            || self.environment.is_lease_over()
+    }
+
+    fn context<K>(&self, delivery: &DueDelivery<K>, claim: Option<ClaimRef>) -> DeliveryContext {
+        let number = NonZeroU32::MIN.saturating_add(delivery.tries.attempts);
+        let mut ctx = DeliveryContext::attempt(number)
+            .with_forward_headers(Arc::clone(&self.forward_headers));
+        if let Some(origin) = &self.environment.settings.origin {
+            ctx = ctx.with_origin(Arc::clone(origin));
+        }
+        if let Some(key) = &self.ordering_key {
+            ctx = ctx.with_ordering_key(Arc::clone(key));
+        }
+        if let Some(replay_id) = &delivery.replay_id {
+            ctx = ctx.with_replay_id(replay_id);
+        }
+        if let Some(claim) = claim {
+            ctx = ctx.with_claim(claim);
+        }
+        ctx
+    }
+
+    /// Stores a body that the sink takes by reference.
+    async fn check_in(&self, envelope: &Envelope) -> Result<Option<ClaimRef>, SinkError> {
+        let Environment {
+            services, settings, ..
+        } = &*self.environment;
+        let is_large = self
+            .sink
+            .inline_max_bytes()
+            .is_some_and(|max| envelope.body().len() > max.get());
+        let Some(store) = services.claim_check().filter(|_| is_large) else {
+            return Ok(None);
+        };
+        match timeout(settings.attempt_timeout, store.check_in(envelope)).await {
+            Ok(stored) => stored.map(Some),
+            Err(_) => Err(timed_out(Outcome::NotStored)),
+        }
+    }
+}
+
+/// Returns `limit` after the request has left. Time in the sink's own queue does not count.
+async fn expired(departure: &Departure, limit: Duration) {
+    loop {
+        sleep(limit).await;
+        match departure.stage() {
+            Stage::Direct => return,
+            Stage::Queued => {}
+            Stage::Departed(at) => return sleep_until(at + limit).await,
+        }
+    }
+}
+
+fn timed_out(outcome: Outcome) -> SinkError {
+    SinkError::transient(
+        outcome,
+        "Timeout",
+        "no response within the attempt's timeout",
+    )
+}

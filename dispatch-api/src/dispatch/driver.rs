@@ -1,0 +1,391 @@
+//! The dispatcher's loop. It alternates between settling and claiming, and keeps the request slots
+//! filled while it waits for the outbox.
+
+use std::collections::{BTreeSet, HashSet};
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::attempt::Environment;
+use super::catalog::Catalog;
+use super::executor::Executor;
+use super::outbox::{Claim, End, Ended, Outbox, OutboxError, UNROUTED};
+use super::scheduler::{OpenBreaker, Windows};
+use super::telemetry;
+use crate::drain::DrainReport;
+use crate::error::ErrorChain;
+use crate::rate_limited_log::RateLimitedLog;
+use crate::routes::TenantRoutes;
+use crate::sink::Ordering;
+
+/// The delay after a failed call of the outbox. It doubles up to the maximum.
+const OUTBOX_BACKOFF: Duration = Duration::from_millis(100);
+const MAX_OUTBOX_BACKOFF: Duration = Duration::from_secs(5);
+
+/// How a host reads and sets the breakers of a running dispatcher.
+#[derive(Default)]
+pub(super) struct Breakers {
+    pub(super) open: watch::Sender<Vec<OpenBreaker>>,
+    pub(super) requests: watch::Sender<Vec<RetryAt>>,
+}
+
+pub(super) struct RetryAt {
+    pub(super) sink: Arc<str>,
+    pub(super) tenant: Arc<str>,
+    pub(super) until: Option<Instant>,
+}
+
+pub(super) struct Driver<'a, O: Outbox> {
+    outbox: &'a O,
+    routes: &'a TenantRoutes,
+    breakers: &'a Breakers,
+    environment: Arc<Environment>,
+    executor: Executor<O::Key>,
+    claim: Claim<O::Key>,
+    catalog: Arc<Catalog>,
+    /// The catalog that `claim` was last prepared for.
+    claimed_with: Arc<Catalog>,
+    swaps: watch::Receiver<()>,
+    requests: watch::Receiver<Vec<RetryAt>>,
+    /// New ordered sinks. Each may be a renamed one, whose backlog has to arrive first.
+    awaiting_backlog: HashSet<Arc<str>>,
+    /// The end of the lease when it was last read.
+    leased_until: Option<Instant>,
+    /// Something changed that the current round may not have seen.
+    needs_round: bool,
+    outbox_errors: RateLimitedLog,
+}
+
+impl<'a, O: Outbox> Driver<'a, O> {
+    pub(super) fn new(
+        outbox: &'a O,
+        routes: &'a Arc<TenantRoutes>,
+        breakers: &'a Breakers,
+        environment: Environment,
+    ) -> Self {
+        let environment = Arc::new(environment);
+        let mut driver = Self {
+            outbox,
+            routes,
+            breakers,
+            executor: Executor::new(Arc::clone(&environment), Arc::clone(routes)),
+            claim: Claim::new(&environment.settings),
+            environment,
+            catalog: Arc::default(),
+            claimed_with: Arc::default(),
+            swaps: routes.swaps(),
+            requests: breakers.requests.subscribe(),
+            awaiting_backlog: HashSet::new(),
+            leased_until: None,
+            needs_round: false,
+            outbox_errors: RateLimitedLog::new(),
+        };
+        driver.load_routes();
+        driver.apply_requests();
+        driver
+    }
+
+    /// Delivers until a stop is requested.
+    pub(super) async fn deliver(&mut self) {
+        let (outbox, stop) = (self.outbox, self.environment.stop.clone());
+        let mut backoff = OUTBOX_BACKOFF;
+        loop {
+            self.needs_round = false;
+            self.settle().await;
+            if self.is_stopping() {
+                return;
+            }
+            let is_drained = self.routes.is_drained();
+            let mut retry_at = None;
+            if !is_drained && let Err(error) = self.claim().await {
+                self.log_outbox_error("claim", &*error);
+                retry_at = Some(Instant::now() + backoff);
+                backoff = (backoff * 2).min(MAX_OUTBOX_BACKOFF);
+            } else {
+                backoff = OUTBOX_BACKOFF;
+            }
+            self.publish_breakers();
+            if self.needs_round || self.executor.has_ended() {
+                // An outbox that is always ready must not starve other tasks, or the events.
+                self.serve_until(tokio::task::yield_now()).await;
+                continue;
+            }
+            tokio::select! {
+                biased;
+                () = stop.requested() => {}
+                () = self.serve_event() => {}
+                () = outbox.wait(), if retry_at.is_none() && !is_drained => {}
+                () = until(retry_at) => {}
+            }
+        }
+    }
+
+    /// Settles every claimed delivery. Attempts end at the stop's deadline at the latest.
+    pub(super) async fn finish(mut self) -> DrainReport {
+        self.executor.scheduler.release_queued();
+        while self.claim.capacity.in_flight() > 0 {
+            if !self.executor.has_ended() {
+                self.executor.finish_attempts().await;
+            }
+            self.settle().await;
+        }
+        self.executor.report
+    }
+
+    async fn claim(&mut self) -> Result<(), OutboxError> {
+        self.observe();
+        self.prepare_claim();
+        let mut claim = std::mem::take(&mut self.claim);
+        let paused_before = std::mem::take(&mut claim.paused);
+        let result = self.serve_until(self.outbox.claim(&mut claim)).await;
+        self.observe();
+
+        if claim.paused != paused_before {
+            let is_newly_paused =
+                |sink: &str| claim.paused.contains(sink) && !paused_before.contains(sink);
+            self.executor.scheduler.recall(is_newly_paused);
+        }
+        let is_current = Arc::ptr_eq(&self.catalog, &self.claimed_with);
+        for due in claim.take_due() {
+            let sink = Arc::clone(&due.sink);
+            if !is_current && self.catalog.get(&sink) != self.claimed_with.get(&sink) {
+                // It was claimed under options that no longer apply.
+                self.executor.release(due);
+            } else if self.executor.accept(due, &self.catalog) == Some(Ordering::None) {
+                claim.unordered.insert(sink);
+            } else {
+                claim.unordered.remove(&sink);
+            }
+        }
+        if is_current
+            && !self.awaiting_backlog.is_empty()
+            && claim.capacity.unrouted_sinks().all(|sink| sink == UNROUTED)
+        {
+            self.awaiting_backlog.clear();
+            self.needs_round = true;
+        }
+        self.needs_round |= claim.capacity.has_filled_window();
+        telemetry::in_flight(claim.capacity.in_flight());
+        self.claim = claim;
+        self.start_attempts();
+        result
+    }
+
+    fn prepare_claim(&mut self) {
+        let Self {
+            claim,
+            catalog,
+            claimed_with,
+            ..
+        } = self;
+        if !Arc::ptr_eq(catalog, claimed_with) {
+            let strict = catalog.iter().filter(|(_, sink)| sink.options.ordered);
+            claim.strict = strict
+                .map(|(name, sink)| (Arc::clone(name), sink.options.clone()))
+                .collect();
+            claim
+                .unordered
+                .retain(|sink| catalog.get(sink) == claimed_with.get(sink));
+            *claimed_with = Arc::clone(catalog);
+        }
+        let mut windows = self.executor.scheduler.windows(Instant::now());
+        let closed = |sink| (Arc::clone(sink), Windows::uniform(0));
+        windows.extend(self.awaiting_backlog.iter().map(closed));
+        if !self.outbox.supports_strict_order() {
+            windows.extend(claim.strict.keys().map(closed));
+        }
+        claim.capacity.begin_claim(Arc::clone(catalog), windows);
+    }
+
+    /// Settles the deliveries that have ended, and frees their capacity.
+    async fn settle(&mut self) {
+        let ended = self.executor.take_ended();
+        if ended.is_empty() {
+            return;
+        }
+        self.publish_breakers();
+        let is_stored = self.store(&ended).await;
+        for Ended { delivery, end, .. } in &ended {
+            let (sink, hook) = (&delivery.sink, &delivery.envelope);
+            self.claim
+                .capacity
+                .release(sink, hook.tenant_id(), hook.body().len());
+            match end {
+                End::Delivered(_) if is_stored => {
+                    self.executor.tenants.ended(sink, hook, "delivered")
+                }
+                End::Dead(_) if is_stored => {
+                    self.executor.tenants.ended(sink, hook, "dead_lettered")
+                }
+                _ => {}
+            }
+        }
+        telemetry::in_flight(self.claim.capacity.in_flight());
+    }
+
+    /// Repeats a settlement until it succeeds or the deadline of a stop has passed.
+    async fn store(&mut self, ended: &[Ended<O::Key>]) -> bool {
+        let mut backoff = OUTBOX_BACKOFF;
+        while let Err(error) = self.serve_until(self.outbox.settle(ended)).await {
+            self.log_outbox_error("settle", &*error);
+            let stop = self.environment.stop.clone();
+            tokio::select! {
+                () = self.serve_until(sleep(backoff)) => {}
+                () = stop.deadline_passed() => {
+                    tracing::error!(count = ended.len(), "not settled: these are delivered again");
+                    return false;
+                }
+            }
+            backoff = (backoff * 2).min(MAX_OUTBOX_BACKOFF);
+        }
+        true
+    }
+
+    /// Handles events until `future` completes.
+    async fn serve_until<T>(&mut self, future: impl Future<Output = T>) -> T {
+        tokio::pin!(future);
+        loop {
+            tokio::select! {
+                biased;
+                output = &mut future => return output,
+                () = self.serve_event() => {}
+            }
+        }
+    }
+
+    /// Waits for one event and starts the attempts that it allows. Cancel safe.
+    async fn serve_event(&mut self) {
+        let now = Instant::now();
+        let lease_check = self
+            .leased_until
+            .filter(|until| now < *until)
+            .map(|until| until - (until - now) / 2);
+        let timer = self
+            .executor
+            .scheduler
+            .next_timer()
+            .into_iter()
+            .chain(lease_check)
+            .min();
+        tokio::select! {
+            biased;
+            Ok(()) = self.swaps.changed() => self.load_routes(),
+            Ok(()) = self.requests.changed() => self.apply_requests(),
+            () = self.executor.finish_attempts() => {}
+            () = until(timer) => {}
+        }
+        self.needs_round = true;
+        self.executor.scheduler.fire_timers(Instant::now());
+        self.observe();
+        self.start_attempts();
+    }
+
+    fn start_attempts(&mut self) {
+        if !self.is_stopping() {
+            self.executor.start_attempts();
+        }
+    }
+
+    /// Catches up with the routes and the lease, which other tasks change.
+    fn observe(&mut self) {
+        if self.swaps.has_changed().unwrap_or(false) {
+            self.load_routes();
+        }
+        // A lease that was not seen renewed in time may have lapsed, even if there is a new one.
+        if self
+            .leased_until
+            .is_some_and(|until| until <= Instant::now())
+        {
+            self.executor.scheduler.recall(|_| true);
+        }
+        self.leased_until = self.outbox.leased_until();
+    }
+
+    fn load_routes(&mut self) {
+        self.swaps.mark_unchanged();
+        if self.is_stopping() {
+            // The sinks are draining, and may send what they have queued.
+            return;
+        }
+        let (old, new) = (&self.catalog, Catalog::of(self.routes));
+        self.executor.scheduler.swapped(
+            |sink| old.get(sink) != new.get(sink),
+            |sink| new.get(sink).is_none(),
+            Instant::now(),
+        );
+        // With route patience a backlog moves minutes later, which is too long to wait.
+        let moves_at_once = self.environment.settings.route_patience.is_zero();
+        for (name, sink) in new.iter() {
+            if moves_at_once && sink.may_order && old.get(name).is_none() {
+                self.awaiting_backlog.insert(Arc::clone(name));
+            }
+            if sink.options.ordered && !self.outbox.supports_strict_order() {
+                tracing::error!(
+                    sink = &**name,
+                    "the outbox does not support strict order; deliveries stay pending"
+                );
+            }
+        }
+        self.catalog = Arc::new(new);
+        self.needs_round = true;
+    }
+
+    fn apply_requests(&mut self) {
+        let mut requests = Vec::new();
+        self.breakers.requests.send_if_modified(|pending| {
+            requests.append(pending);
+            false
+        });
+        for RetryAt {
+            sink,
+            tenant,
+            until,
+        } in requests
+        {
+            let destination = self.catalog.destination(&sink, &tenant);
+            self.executor
+                .scheduler
+                .retry_at(destination, &tenant, until, Instant::now());
+        }
+        self.publish_breakers();
+    }
+
+    fn publish_breakers(&mut self) {
+        fn scopes(open: &[OpenBreaker]) -> BTreeSet<(&Arc<str>, Option<&str>)> {
+            open.iter()
+                .map(|open| (&open.sink, open.tenant.as_deref()))
+                .collect()
+        }
+        let Some(open) = self.executor.scheduler.changed_breakers() else {
+            return;
+        };
+        let before = self.breakers.open.send_replace(open.clone());
+        let (before, open) = (scopes(&before), scopes(&open));
+        for scope @ (sink, tenant) in before.symmetric_difference(&open) {
+            let is_open = open.contains(scope);
+            telemetry::breaker_changed(sink, is_open);
+            self.executor.log.breaker_changed(sink, *tenant, is_open);
+        }
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.environment.stop.deadline().is_some()
+    }
+
+    fn log_outbox_error(&self, call: &str, error: &(dyn Error + 'static)) {
+        if let Some(count) = self.outbox_errors.due() {
+            let error = ErrorChain(error);
+            tracing::error!(call, count, %error, "the outbox fails; trying again");
+        }
+    }
+}
+
+async fn until(at: Option<Instant>) {
+    match at {
+        Some(at) => sleep_until(at).await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,342 @@
+//! Runs the attempts that the scheduler starts, and reports their results back to it.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::Instant;
+
+use super::attempt::{Attempt, Attempted, Environment, Request, Turn};
+use super::catalog::Catalog;
+use super::log::FailureLog;
+use super::outbox::{DueDelivery, End, Ended, UNROUTED};
+use super::policy::Policy;
+use super::scheduler::{Job, Limits, Permit, Scheduler, Sequence, Started, Verdict};
+use super::telemetry;
+use crate::drain::DrainReport;
+use crate::error::{Outcome, SinkError};
+use crate::message::headers::HeaderForwarding;
+use crate::routes::{SinkGuard, TenantRoutes};
+use crate::sink::{ConcurrencyLimit, Guarantees, Ordering};
+
+/// The minimum delay of a lane whose sink's own queue is full.
+const MIN_FULL_DELAY: Duration = Duration::from_millis(10);
+
+pub(super) struct Executor<K> {
+    environment: Arc<Environment>,
+    routes: Arc<TenantRoutes>,
+    policy: Policy,
+    attempts: JoinSet<Finished<K>>,
+    pipelines: HashMap<PipelineId, Pipeline>,
+    ended: Vec<Ended<K>>,
+    pub(super) scheduler: Scheduler<Claimed<K>>,
+    pub(super) log: FailureLog,
+    pub(super) tenants: telemetry::Tenants,
+    /// The attempts that ended after the stop was requested.
+    pub(super) report: DrainReport,
+}
+
+pub(super) struct Claimed<K> {
+    /// Boxed, because it is large and moves through several queues.
+    delivery: Box<DueDelivery<K>>,
+    ordering_key: Option<Arc<str>>,
+}
+
+struct Finished<K> {
+    delivery: Box<DueDelivery<K>>,
+    permit: Permit,
+    attempted: Attempted,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct PipelineId {
+    sink: Arc<str>,
+    key: Arc<str>,
+}
+
+impl PipelineId {
+    fn of(permit: &Permit) -> Option<Self> {
+        let Sequence::Pipelined(key) = &permit.sequence else {
+            return None;
+        };
+        Some(Self {
+            sink: Arc::clone(&permit.destination.sink),
+            key: Arc::clone(key),
+        })
+    }
+}
+
+/// The running attempts of a pipelined key.
+#[derive(Default)]
+struct Pipeline {
+    running: usize,
+    tail: Option<oneshot::Receiver<()>>,
+}
+
+impl<K: Send + Sync + 'static> Executor<K> {
+    pub(super) fn new(environment: Arc<Environment>, routes: Arc<TenantRoutes>) -> Self {
+        Self {
+            policy: Policy::new(Arc::clone(&environment), Arc::clone(&routes)),
+            environment,
+            routes,
+            attempts: JoinSet::new(),
+            pipelines: HashMap::new(),
+            ended: Vec::new(),
+            scheduler: Scheduler::new(Instant::now()),
+            log: FailureLog::default(),
+            tenants: telemetry::Tenants::default(),
+            report: DrainReport::default(),
+        }
+    }
+
+    /// Queues a claimed delivery and returns the ordering of its sink, or ends it if it has no route.
+    pub(super) fn accept(
+        &mut self,
+        delivery: DueDelivery<K>,
+        catalog: &Catalog,
+    ) -> Option<Ordering> {
+        let Some((sink, _)) = self.select(&delivery) else {
+            self.end_unroutable(delivery);
+            return None;
+        };
+        let (options, guarantees) = (sink.options(), sink.guarantees());
+        let key_of = || Arc::<str>::from(options.key_of(&delivery.envelope));
+        let ordering_key = options.ordering_key.is_some().then(key_of);
+        let key = || ordering_key.clone().unwrap_or_else(key_of);
+        let sequence = match guarantees.ordering {
+            // The outbox hands out one delivery per key.
+            _ if options.ordered => Sequence::Unordered,
+            Ordering::None => Sequence::Unordered,
+            Ordering::PerKey => Sequence::Pipelined(key()),
+            Ordering::PerKeyWhenAwaited => Sequence::Serial(key()),
+        };
+        let tenant = Arc::from(delivery.envelope.tenant_id().unwrap_or_default());
+        let destination = catalog.destination(&delivery.sink, &tenant);
+        let job = Job {
+            tenant,
+            sequence,
+            is_retry: delivery.tries.attempts > 0,
+            payload: Claimed {
+                delivery: Box::new(delivery),
+                ordering_key,
+            },
+        };
+        let limits = self.limits(&sink, &guarantees);
+        self.scheduler
+            .push(destination, limits, job, Instant::now());
+        Some(guarantees.ordering)
+    }
+
+    fn end_unroutable(&mut self, delivery: DueDelivery<K>) {
+        let end = self.policy.unroutable(&delivery);
+        match end {
+            End::Retry(..) => {}
+            End::Moved(..) if *delivery.sink == *UNROUTED => {}
+            _ => self.log.failed(&delivery, &end),
+        }
+        self.ended.push(Ended::new(delivery, end));
+    }
+
+    /// Returns a claimed delivery to the outbox untried.
+    pub(super) fn release(&mut self, delivery: DueDelivery<K>) {
+        self.ended.push(Ended::new(delivery, End::NotTried));
+    }
+
+    fn limits(&self, sink: &SinkGuard, guarantees: &Guarantees) -> Limits {
+        let stated = sink
+            .options()
+            .concurrency
+            .or(guarantees.default_concurrency);
+        let concurrency = match sink.concurrency_limit() {
+            ConcurrencyLimit::HostLimited => {
+                stated.or(Some(self.environment.services.sink_concurrency()))
+            }
+            ConcurrencyLimit::SelfLimited => stated.filter(|_| !guarantees.batches),
+        };
+        Limits {
+            concurrency: concurrency.map(NonZeroUsize::get),
+            rate: sink.options().rate_limit,
+        }
+    }
+
+    fn select(&self, delivery: &DueDelivery<K>) -> Option<(SinkGuard, Arc<HeaderForwarding>)> {
+        let hook = &delivery.envelope;
+        let selection =
+            self.routes
+                .select_one(hook.source_id(), hook.tenant_id(), &delivery.sink)?;
+        Some((
+            selection.sinks.into_iter().next()?,
+            selection.forward_headers,
+        ))
+    }
+
+    /// Spawns every attempt that the scheduler allows now.
+    pub(super) fn start_attempts(&mut self) {
+        let now = Instant::now();
+        while let Some(Started {
+            payload,
+            gate,
+            permit,
+        }) = self.scheduler.start(now)
+        {
+            let Claimed {
+                delivery,
+                ordering_key,
+            } = payload;
+            let Some((sink, forward_headers)) = self.select(&delivery) else {
+                // The route changed while it was queued. The next claim decides where it goes.
+                self.scheduler.finish(permit, Verdict::Released, now);
+                self.release(*delivery);
+                continue;
+            };
+            let turn = self.join_pipeline(&permit);
+            let attempt = Attempt {
+                environment: Arc::clone(&self.environment),
+                sink,
+                forward_headers,
+                ordering_key,
+                gate,
+            };
+            self.attempts.spawn(async move {
+                let attempted = attempt.run(&delivery, turn).await;
+                Finished {
+                    delivery,
+                    permit,
+                    attempted,
+                }
+            });
+        }
+    }
+
+    fn join_pipeline(&mut self, permit: &Permit) -> Turn {
+        let Some(id) = PipelineId::of(permit) else {
+            return Turn::default();
+        };
+        let (next, tail) = oneshot::channel();
+        let pipeline = self.pipelines.entry(id).or_default();
+        pipeline.running += 1;
+        Turn {
+            previous: pipeline.tail.replace(tail),
+            next: Some(next),
+        }
+    }
+
+    fn leave_pipeline(&mut self, permit: &Permit) {
+        if let Some(id) = PipelineId::of(permit)
+            && let Entry::Occupied(mut pipeline) = self.pipelines.entry(id)
+        {
+            pipeline.get_mut().running -= 1;
+            if pipeline.get().running == 0 {
+                pipeline.remove();
+            }
+        }
+    }
+
+    /// Waits for an attempt to finish, and records all that have. Cancel safe.
+    pub(super) async fn finish_attempts(&mut self) {
+        match self.attempts.join_next().await {
+            Some(joined) => self.joined(joined),
+            None => std::future::pending().await,
+        }
+        while let Some(joined) = self.attempts.try_join_next() {
+            self.joined(joined);
+        }
+    }
+
+    fn joined(&mut self, joined: Result<Finished<K>, JoinError>) {
+        match joined.map_err(JoinError::try_into_panic) {
+            Ok(finished) => self.finish(finished),
+            // Panics of a delivery are contained; any other would leave its hook claimed forever.
+            Err(Ok(panic)) => std::panic::resume_unwind(panic),
+            // The runtime is shutting down.
+            Err(Err(_)) => {}
+        }
+    }
+
+    fn finish(&mut self, finished: Finished<K>) {
+        let Finished {
+            delivery,
+            permit,
+            attempted,
+        } = finished;
+        self.leave_pipeline(&permit);
+        let (mut delivery, now) = (*delivery, Instant::now());
+        if matches!(attempted, Attempted::Answered(..))
+            && self.environment.stop.deadline().is_some()
+        {
+            self.report.answered += 1;
+        }
+        let mut took = Duration::ZERO;
+        let (verdict, end) = match attempted {
+            Attempted::NotSent => (Verdict::Released, End::NotTried),
+            Attempted::QueueFull(delay) => {
+                let delay = delay.max(MIN_FULL_DELAY);
+                (Verdict::QueueFull { delay }, End::NotTried)
+            }
+            Attempted::CheckInFailed(error) => return self.fail(delivery, permit, None, error),
+            Attempted::Answered(request, Err(error)) => {
+                return self.fail(delivery, permit, Some(request), error);
+            }
+            Attempted::Answered(Request { departed, .. }, Ok(receipt)) => {
+                took = now - departed;
+                self.tenants
+                    .attempted(&delivery.sink, &delivery.envelope, None);
+                self.policy.count(&mut delivery.tries, took, None);
+                (Verdict::Succeeded { departed }, End::Delivered(receipt))
+            }
+            Attempted::Interrupted(request) => {
+                took = now - request.departed;
+                self.report.unanswered += 1;
+                let text = "the dispatcher stopped before the sink answered";
+                let error = SinkError::transient(Outcome::Unknown, "Interrupted", text);
+                self.policy.count(&mut delivery.tries, took, Some(&error));
+                (Verdict::Released, End::Retry(Duration::ZERO, error))
+            }
+        };
+        self.scheduler.finish(permit, verdict, now);
+        self.ended.push(Ended {
+            delivery,
+            end,
+            took,
+        });
+    }
+
+    fn fail(
+        &mut self,
+        mut delivery: DueDelivery<K>,
+        permit: Permit,
+        request: Option<Request>,
+        error: SinkError,
+    ) {
+        let now = Instant::now();
+        self.tenants
+            .attempted(&delivery.sink, &delivery.envelope, Some(&error));
+        let failure = self.policy.failed(&mut delivery, request, error);
+        let is_ordered = permit.sequence != Sequence::Unordered;
+        let is_breaker_open = self.scheduler.finish(permit, failure.verdict, now);
+        let end = failure.end(is_ordered, is_breaker_open);
+        self.log.failed(&delivery, &end);
+        let took = request.map_or(Duration::ZERO, |request| now - request.departed);
+        self.ended.push(Ended {
+            delivery,
+            end,
+            took,
+        });
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        !self.ended.is_empty() || self.scheduler.has_released()
+    }
+
+    /// Takes what must be settled before the next claim.
+    pub(super) fn take_ended(&mut self) -> Vec<Ended<K>> {
+        for released in self.scheduler.take_released() {
+            self.release(*released.delivery);
+        }
+        std::mem::take(&mut self.ended)
+    }
+}

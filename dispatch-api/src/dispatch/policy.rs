@@ -1,0 +1,176 @@
+//! Turns the result of an attempt into a verdict for the scheduler and an end for the outbox.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::attempt::{Environment, Request};
+use super::outbox::{DueDelivery, End, Tries, UNROUTED};
+use super::scheduler::{Evidence, Verdict};
+use crate::error::{ErrorClass, Outcome, SinkError};
+use crate::retry::RETRY_AFTER_CEILING;
+use crate::routes::{TenantRoutes, no_route};
+
+/// How long a hook is retried after an error [with a grace period](SinkError::with_grace_period).
+const GRACE_PERIOD: Duration = Duration::from_secs(300);
+/// The backoff of a hook that waits for a route.
+const ROUTE_BACKOFF: Duration = Duration::from_secs(3);
+/// A `Config` error that concerns only hooks with a large body.
+const CLAIM_CHECK_MISSING: &str = "ClaimCheckMissing";
+
+pub(super) struct Policy {
+    environment: Arc<Environment>,
+    routes: Arc<TenantRoutes>,
+    /// The wall clock is read once, so that setting it does not age any hook.
+    started_unix_ms: u64,
+    started: Instant,
+}
+
+/// A failed attempt.
+pub(super) struct Failure {
+    pub(super) verdict: Verdict,
+    error: SinkError,
+    tried_for: Duration,
+    /// `None`: the retry policy allows no further attempt.
+    backoff: Option<Duration>,
+}
+
+impl Policy {
+    pub(super) fn new(environment: Arc<Environment>, routes: Arc<TenantRoutes>) -> Self {
+        Self {
+            started_unix_ms: environment.services.unix_ms(),
+            started: Instant::now(),
+            environment,
+            routes,
+        }
+    }
+
+    /// Counts an attempt. Returns the time since the delivery's first attempt.
+    pub(super) fn count(
+        &self,
+        tries: &mut Tries,
+        took: Duration,
+        error: Option<&SinkError>,
+    ) -> Duration {
+        let now = self.started_unix_ms + self.started.elapsed().as_millis() as u64;
+        tries.attempts = tries.attempts.saturating_add(1);
+        tries.maybe_stored |= error.is_some_and(|error| error.outcome() == Outcome::Unknown);
+        let first_at = *tries
+            .first_at
+            .get_or_insert(now.saturating_sub(took.as_millis() as u64));
+        Duration::from_millis(now.saturating_sub(first_at))
+    }
+
+    /// Counts a failed attempt. `request` is `None` if the sink was not called.
+    pub(super) fn failed<K>(
+        &self,
+        delivery: &mut DueDelivery<K>,
+        request: Option<Request>,
+        error: SinkError,
+    ) -> Failure {
+        let Environment {
+            services, settings, ..
+        } = &*self.environment;
+        let is_retry = delivery.tries.attempts > 0;
+        let number = NonZeroU32::MIN.saturating_add(delivery.tries.attempts);
+        let took = request.map_or(Duration::ZERO, |request| request.departed.elapsed());
+        let tried_for = self.count(&mut delivery.tries, took, Some(&error));
+
+        let retry = self
+            .routes
+            .retry(delivery.envelope.source_id())
+            .unwrap_or(settings.retry);
+        let class = match error.class() {
+            ErrorClass::Config => ErrorClass::Transient,
+            class => class,
+        };
+        let backoff = retry.pause(number, tried_for, class, services.draw());
+
+        // Such errors dead-letter at once, so each one counts until the breaker stops the losses.
+        let is_final_config = error.class() == ErrorClass::Config && !error.has_grace_period();
+        let request = request.filter(|_| settings.breaker && error.code() != CLAIM_CHECK_MISSING);
+        let verdict = match (request, class) {
+            (Some(_), ErrorClass::RetryAfter(delay)) => Verdict::Throttled {
+                delay: delay.min(RETRY_AFTER_CEILING),
+                backoff: backoff.unwrap_or_default(),
+                failing_since: Instant::now().checked_sub(tried_for).filter(|_| is_retry),
+            },
+            (Some(request), ErrorClass::Transient) if is_final_config || !is_retry => {
+                Verdict::Failed(Evidence {
+                    departed: request.departed,
+                    is_batch: request.is_batch && !is_final_config,
+                    jitter: services.draw(),
+                })
+            }
+            _ => Verdict::HookFailed { took },
+        };
+        Failure {
+            verdict,
+            error,
+            tried_for,
+            backoff,
+        }
+    }
+
+    /// The end of a delivery whose sink is not on its hook's route.
+    pub(super) fn unroutable<K>(&self, delivery: &DueDelivery<K>) -> End {
+        let DueDelivery { envelope, sink, .. } = delivery;
+        let (source, tenant) = (envelope.source_id(), envelope.tenant_id());
+        let mut successors = self.routes.names(source, tenant).unwrap_or_default();
+        let error = if tenant.is_some_and(|tenant| self.routes.is_of_removed_tenant(tenant, sink)) {
+            successors.clear();
+            let text = format!(
+                "the tenant of the sink `{sink}` was removed: configure it again and replay"
+            );
+            SinkError::config("TenantRemoved", text)
+        } else if successors.is_empty() {
+            no_route(source)
+        } else {
+            SinkError::config(
+                "RouteRemoved",
+                format!("no route leads to the sink `{sink}` any more"),
+            )
+        };
+        // The routes may have been drained or swapped since the caller looked.
+        if self.routes.is_drained() || successors.contains(sink) {
+            return End::NotTried;
+        }
+        let Environment {
+            services, settings, ..
+        } = &*self.environment;
+        let age = services
+            .unix_ms()
+            .cast_signed()
+            .saturating_sub(envelope.received_at());
+        let is_first_routing = **sink == *UNROUTED && !successors.is_empty();
+        if age < settings.route_patience.as_millis() as i64 && !is_first_routing {
+            End::Retry(ROUTE_BACKOFF, error)
+        } else if successors.is_empty() {
+            End::Dead(error)
+        } else {
+            End::Moved(successors, error)
+        }
+    }
+}
+
+impl Failure {
+    pub(super) fn end(self, is_ordered: bool, is_breaker_open: bool) -> End {
+        let Some(backoff) = self.backoff else {
+            return End::Dead(self.error);
+        };
+        if is_ordered && matches!(self.verdict, Verdict::Throttled { .. }) {
+            // The hook keeps its position; the scheduler delays its lane instead.
+            return End::Retry(Duration::ZERO, self.error);
+        }
+        // Behind an open breaker, hooks wait for an operator to fix the configuration.
+        if self.error.class() != ErrorClass::Config || is_breaker_open {
+            return End::Retry(backoff, self.error);
+        }
+        match self.error.has_grace_period() && self.tried_for < GRACE_PERIOD {
+            true => End::Retry(backoff.min(GRACE_PERIOD - self.tried_for), self.error),
+            false => End::Dead(self.error),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! A circuit breaker over a set of members: the hooks of a tenant, or the tenants of a sink.
+//!
+//! Only a member's first failure is evidence. From then on the member is a *suspect* with a
+//! backoff of its own, and its failures say nothing about the other members.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::retry::Draw;
+
+/// The number of consecutive failed requests that opens a breaker.
+const THRESHOLD: usize = 5;
+/// The delay before a probe is the duration of the outage so far, divided by this.
+const OUTAGE_DIVISOR: u32 = 8;
+const MIN_DELAY: Duration = Duration::from_secs(1);
+const MAX_DELAY: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(super) struct Breaker {
+    open: Option<Open>,
+    /// When the requests departed that failed since the last success.
+    failures: Vec<Instant>,
+    /// When the latest successful request departed.
+    last_success: Option<Instant>,
+    has_fresh_probe: bool,
+    has_suspect_probe: bool,
+}
+
+/// Nothing is sent before `until`. After it, probes are sent until one succeeds.
+#[derive(Clone, Copy, Debug)]
+struct Open {
+    since: Instant,
+    until: Instant,
+    is_throttle: bool,
+}
+
+/// The terms on which a breaker admits a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    Normal,
+    FreshProbe,
+    SuspectProbe,
+}
+
+/// A failure that counts toward opening a breaker.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::dispatch) struct Evidence {
+    pub(in crate::dispatch) departed: Instant,
+    /// Failures with the same departure time were one request, and count once.
+    pub(in crate::dispatch) is_batch: bool,
+    pub(in crate::dispatch) jitter: Draw,
+}
+
+impl Breaker {
+    /// A suspect's probe never delays a fresh member's.
+    pub(super) fn admit(&self, is_suspect: bool, now: Instant) -> Option<Admission> {
+        match self.open {
+            None => Some(Admission::Normal),
+            Some(open) if now < open.until || self.has_fresh_probe => None,
+            Some(_) if !is_suspect => Some(Admission::FreshProbe),
+            Some(_) => (!self.has_suspect_probe).then_some(Admission::SuspectProbe),
+        }
+    }
+
+    pub(super) fn set_running(&mut self, admission: Admission, is_running: bool) {
+        match admission {
+            Admission::Normal => {}
+            Admission::FreshProbe => self.has_fresh_probe = is_running,
+            Admission::SuspectProbe => self.has_suspect_probe = is_running,
+        }
+    }
+
+    pub(super) fn succeeded(&mut self, departed: Instant) {
+        self.last_success = self.last_success.max(Some(departed));
+        // A request that was already in flight does not cancel a Retry-After.
+        if !self
+            .open
+            .is_some_and(|open| open.is_throttle && departed < open.until)
+        {
+            self.close();
+        }
+    }
+
+    pub(super) fn failed(&mut self, evidence: Evidence, now: Instant) {
+        let Evidence {
+            departed,
+            is_batch,
+            jitter,
+        } = evidence;
+        if self.has_succeeded_since(departed) {
+            return;
+        }
+        let since = match self.open {
+            Some(open) if departed < open.until => return,
+            Some(open) => open.since,
+            None => {
+                if !(is_batch && self.failures.contains(&departed)) {
+                    self.failures.push(departed);
+                }
+                if self.failures.len() < THRESHOLD {
+                    return;
+                }
+                now
+            }
+        };
+        let delay = probe_delay(now - since);
+        let until = now + (delay - jitter.of(delay / 5)).max(MIN_DELAY);
+        self.open = Some(Open {
+            since,
+            until,
+            is_throttle: false,
+        });
+    }
+
+    /// Opens for at least `delay`, and longer as the throttling goes on.
+    pub(super) fn throttled(&mut self, delay: Duration, now: Instant) {
+        let since = self.opened_at().unwrap_or(now);
+        let until = now + delay.max(probe_delay(now - since));
+        let until = self.open.map_or(until, |open| open.until.max(until));
+        self.open = Some(Open {
+            since,
+            until,
+            is_throttle: true,
+        });
+    }
+
+    /// Opens until a future instant, ends the delay for a past one, and closes for `None`.
+    pub(super) fn retry_at(&mut self, at: Option<Instant>, now: Instant) {
+        match (at, &mut self.open) {
+            (None, _) => self.close(),
+            (Some(at), Some(open)) => open.until = at,
+            (Some(until), None) if now < until => {
+                self.open = Some(Open {
+                    since: now,
+                    until,
+                    is_throttle: false,
+                });
+            }
+            (Some(_), None) => {}
+        }
+    }
+
+    fn close(&mut self) {
+        self.open = None;
+        self.failures.clear();
+    }
+
+    pub(super) fn opened_at(&self) -> Option<Instant> {
+        self.open.map(|open| open.since)
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+
+    pub(super) fn is_throttled(&self) -> bool {
+        self.open.is_some_and(|open| open.is_throttle)
+    }
+
+    pub(super) fn is_failing(&self) -> bool {
+        self.is_open() || !self.failures.is_empty()
+    }
+
+    pub(super) fn has_succeeded_since(&self, at: Instant) -> bool {
+        self.last_success > Some(at)
+    }
+
+    /// The end of the delay, if it is still ahead.
+    pub(super) fn blocked_until(&self, now: Instant) -> Option<Instant> {
+        self.open
+            .map(|open| open.until)
+            .filter(|until| now < *until)
+    }
+
+    /// The time of the next probe, for operators. A brief throttle is not an outage.
+    pub(super) fn reported_until(&self) -> Option<Instant> {
+        let open = self.open?;
+        (!open.is_throttle || open.until - open.since >= MIN_DELAY).then_some(open.until)
+    }
+}
+
+/// Depends on time and not on the number of probes, so forced probes do not lengthen it.
+fn probe_delay(outage: Duration) -> Duration {
+    (outage / OUTAGE_DIVISOR).min(MAX_DELAY)
+}

@@ -1,0 +1,362 @@
+//! Decides which claimed delivery is sent next, and how many more may be claimed.
+//!
+//! A state machine without I/O, tasks or a clock. `docs/scheduler.md` explains its rules.
+
+mod breaker;
+mod destination;
+mod lane;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use self::breaker::Admission;
+pub(super) use self::breaker::Evidence;
+use self::destination::Destination;
+use self::lane::Lane;
+use crate::departure::Gate;
+use crate::routes::RateLimit;
+
+/// How many deliveries a lane claims before its throughput is known.
+pub(super) const PREFETCH: usize = 8;
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// An open circuit breaker: a sink, or one tenant at a sink, that fails or is throttled.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct OpenBreaker {
+    /// The name of the sink.
+    pub sink: Arc<str>,
+    /// The affected tenant, `""` for hooks without one, or `None` for the whole sink.
+    pub tenant: Option<String>,
+    /// When the next probe is allowed.
+    pub until: Instant,
+}
+
+/// A sink, or one tenant's instance of a template.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct DestinationId {
+    pub(super) sink: Arc<str>,
+    pub(super) tenant: Option<Arc<str>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    /// `None`: the sink limits itself.
+    pub(super) concurrency: Option<usize>,
+    pub(super) rate: Option<RateLimit>,
+}
+
+/// How a job relates to the earlier jobs of its ordering key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Sequence {
+    Unordered,
+    /// It starts after they have started.
+    Pipelined(Arc<str>),
+    /// It starts after they have finished.
+    Serial(Arc<str>),
+}
+
+/// A claimed delivery.
+pub(super) struct Job<T> {
+    pub(super) payload: T,
+    pub(super) tenant: Arc<str>,
+    pub(super) sequence: Sequence,
+    pub(super) is_retry: bool,
+}
+
+/// A job to hand to its sink now.
+pub(super) struct Started<T> {
+    pub(super) payload: T,
+    pub(super) gate: Gate,
+    pub(super) permit: Permit,
+}
+
+/// What a running job holds until [`Scheduler::finish`].
+pub(super) struct Permit {
+    pub(super) destination: DestinationId,
+    pub(super) sequence: Sequence,
+    tenant: Arc<str>,
+    lane_admission: Admission,
+    sink_admission: Admission,
+    is_slow: bool,
+}
+
+/// What a finished job says about its destination.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Verdict {
+    Succeeded {
+        departed: Instant,
+    },
+    /// A failure that says nothing about other hooks.
+    HookFailed {
+        took: Duration,
+    },
+    Failed(Evidence),
+    Throttled {
+        /// What the destination asked for.
+        delay: Duration,
+        /// The hook's own delay by the retry policy.
+        backoff: Duration,
+        /// The hook's first attempt, if this was a later one.
+        failing_since: Option<Instant>,
+    },
+    /// The sink's own queue rejected the job, which returns to its old position.
+    QueueFull {
+        delay: Duration,
+    },
+    /// The job returns to its old position for another reason.
+    Released,
+}
+
+/// How many deliveries one claim may add at a sink.
+#[derive(Debug)]
+pub(super) struct Windows {
+    pub(super) tenants: HashMap<Arc<str>, usize>,
+    /// For each tenant that is not listed.
+    pub(super) default: usize,
+}
+
+impl Windows {
+    pub(super) fn uniform(default: usize) -> Self {
+        Self {
+            tenants: HashMap::new(),
+            default,
+        }
+    }
+}
+
+pub(super) struct Scheduler<T> {
+    destinations: BTreeMap<DestinationId, Destination<T>>,
+    /// Destinations that changed since they last had nothing to start.
+    runnable: BTreeSet<DestinationId>,
+    timers: BTreeSet<(Instant, DestinationId)>,
+    released: Vec<T>,
+    swept_at: Instant,
+    have_breakers_changed: bool,
+}
+
+impl<T> Scheduler<T> {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            destinations: BTreeMap::new(),
+            runnable: BTreeSet::new(),
+            timers: BTreeSet::new(),
+            released: Vec::new(),
+            swept_at: now,
+            have_breakers_changed: true,
+        }
+    }
+
+    /// Queues a job. Jobs of one ordering key must be pushed in order.
+    pub(super) fn push(&mut self, id: DestinationId, limits: Limits, job: Job<T>, now: Instant) {
+        let destination = self
+            .destinations
+            .entry(id.clone())
+            .or_insert_with(|| Destination::new(now));
+        destination.push(job, limits, now, &mut self.released);
+        self.runnable.insert(id);
+    }
+
+    /// Starts a job. After every other call, call this until it returns `None`.
+    pub(super) fn start(&mut self, now: Instant) -> Option<Started<T>> {
+        while let Some(id) = self.runnable.first() {
+            if let Some(destination) = self.destinations.get_mut(id) {
+                if let Some(started) = destination.start(id, now) {
+                    return Some(started);
+                }
+                let until = destination
+                    .breaker
+                    .blocked_until(now)
+                    .or(destination.next_token(now));
+                self.timers.extend(until.map(|until| (until, id.clone())));
+            }
+            self.runnable.pop_first();
+        }
+        None
+    }
+
+    /// Ends a job. Returns whether the breaker of its lane or its destination is open.
+    pub(super) fn finish(&mut self, permit: Permit, verdict: Verdict, now: Instant) -> bool {
+        let id = &permit.destination;
+        let Some(destination) = self.destinations.get_mut(id) else {
+            return false;
+        };
+        let was_open = destination.is_open_for(&permit.tenant);
+        destination.finish(&permit, verdict, now, &mut self.released);
+        let is_open = destination.is_open_for(&permit.tenant);
+        self.have_breakers_changed |= was_open || is_open;
+        let lane = destination.lane(&permit.tenant, now);
+        self.timers
+            .extend(lane.blocked_until(now).map(|until| (until, id.clone())));
+        self.runnable.insert(permit.destination);
+        is_open
+    }
+
+    /// When [`Scheduler::fire_timers`] is next due.
+    pub(super) fn next_timer(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    pub(super) fn fire_timers(&mut self, now: Instant) {
+        while self.next_timer().is_some_and(|at| at <= now) {
+            self.runnable
+                .extend(self.timers.pop_first().map(|(_, id)| id));
+        }
+    }
+
+    pub(super) fn has_released(&self) -> bool {
+        !self.released.is_empty()
+    }
+
+    /// Takes the jobs to return untried. The caller must settle them, and all finished jobs,
+    /// before it claims again.
+    pub(super) fn take_released(&mut self) -> Vec<T> {
+        for destination in self.destinations.values_mut() {
+            destination.lanes.values_mut().for_each(Lane::end_rewind);
+        }
+        std::mem::take(&mut self.released)
+    }
+
+    /// The limits of the next claim, by sink. Other sinks get [`PREFETCH`] per tenant.
+    pub(super) fn windows(&mut self, now: Instant) -> HashMap<Arc<str>, Windows> {
+        if self.swept_at + SWEEP_INTERVAL <= now {
+            self.destinations
+                .retain(|_, destination| destination.sweep(now));
+            self.swept_at = now;
+            self.have_breakers_changed = true;
+        }
+        let mut sinks = HashMap::new();
+        for (id, destination) in &mut self.destinations {
+            let windows = sinks
+                .entry(Arc::clone(&id.sink))
+                .or_insert_with(|| Windows::uniform(PREFETCH));
+            let prefetch = destination.prefetch(now);
+            if id.tenant.is_none() {
+                windows.default = prefetch;
+            }
+            if prefetch == 0 {
+                continue;
+            }
+            for (tenant, lane) in &mut destination.lanes {
+                let window = lane.window(prefetch, now);
+                if window != windows.default {
+                    windows.tenants.insert(Arc::clone(tenant), window);
+                }
+            }
+        }
+        sinks
+    }
+
+    /// Releases every unsent job of the matching sinks, including those queued inside a sink.
+    pub(super) fn recall(&mut self, matches: impl Fn(&str) -> bool) {
+        for (id, destination) in &mut self.destinations {
+            if matches(&id.sink) {
+                destination.recall(&mut self.released);
+            }
+        }
+    }
+
+    /// Releases every job that has not started.
+    pub(super) fn release_queued(&mut self) {
+        for destination in self.destinations.values_mut() {
+            for lane in destination.lanes.values_mut() {
+                lane.rewind(&mut self.released);
+            }
+        }
+    }
+
+    /// The routes changed. Unsent jobs of replaced sinks are recalled, and failing sinks are
+    /// probed at once. A throttle stays in force unless its sink was replaced.
+    pub(super) fn swapped(
+        &mut self,
+        is_replaced: impl Fn(&str) -> bool,
+        is_removed: impl Fn(&str) -> bool,
+        now: Instant,
+    ) {
+        self.recall(&is_replaced);
+        self.have_breakers_changed = true;
+        for (id, destination) in &mut self.destinations {
+            let lanes = destination.lanes.values_mut().map(|lane| &mut lane.breaker);
+            for breaker in lanes.chain([&mut destination.breaker]) {
+                if is_removed(&id.sink) {
+                    breaker.retry_at(None, now);
+                } else if is_replaced(&id.sink) || !breaker.is_throttled() {
+                    breaker.retry_at(Some(now), now);
+                }
+            }
+            self.runnable.insert(id.clone());
+        }
+    }
+
+    /// See [`Dispatcher::retry_at`](super::Dispatcher::retry_at).
+    pub(super) fn retry_at(
+        &mut self,
+        id: DestinationId,
+        tenant: &Arc<str>,
+        at: Option<Instant>,
+        now: Instant,
+    ) {
+        let destination = self
+            .destinations
+            .entry(id.clone())
+            .or_insert_with(|| Destination::new(now));
+        self.have_breakers_changed = true;
+        let is_whole_sink = tenant.is_empty() && id.tenant.is_none();
+        match at {
+            Some(until) if now < until => {
+                if is_whole_sink {
+                    destination.breaker.retry_at(at, now);
+                    destination.recall(&mut self.released);
+                } else {
+                    let lane = destination.lane(tenant, now);
+                    lane.breaker.retry_at(at, now);
+                    lane.recall(&mut self.released);
+                }
+                self.timers.insert((until, id.clone()));
+            }
+            // A probe has to pass both breakers.
+            Some(_) => {
+                destination.breaker.retry_at(at, now);
+                for (name, lane) in &mut destination.lanes {
+                    if is_whole_sink || name == tenant {
+                        lane.breaker.retry_at(at, now);
+                    }
+                }
+            }
+            None => {
+                if is_whole_sink {
+                    destination.breaker.retry_at(None, now);
+                }
+                if let Some(lane) = destination.lanes.get_mut(tenant) {
+                    lane.breaker.retry_at(None, now);
+                }
+            }
+        }
+        self.runnable.insert(id);
+    }
+
+    /// The open breakers, if they may have changed since the last call.
+    pub(super) fn changed_breakers(&mut self) -> Option<Vec<OpenBreaker>> {
+        if !std::mem::take(&mut self.have_breakers_changed) {
+            return None;
+        }
+        let mut open = Vec::new();
+        for (id, destination) in &self.destinations {
+            let lanes = destination
+                .lanes
+                .iter()
+                .map(|(tenant, lane)| (Some(&**tenant), &lane.breaker));
+            for (tenant, breaker) in lanes.chain([(None, &destination.breaker)]) {
+                open.extend(breaker.reported_until().map(|until| OpenBreaker {
+                    sink: Arc::clone(&id.sink),
+                    tenant: tenant.map(str::to_owned),
+                    until,
+                }));
+            }
+        }
+        Some(open)
+    }
+}

@@ -1,0 +1,166 @@
+//! Circuit breakers as a host sees and sets them.
+
+use std::time::Duration;
+
+use dispatch_api::dispatch::MemoryOutbox;
+use dispatch_api::routes::NamedSink;
+use dispatch_api::{Outcome, SinkError};
+use tokio::time::{Instant, sleep};
+
+use crate::support::{
+    Answer, Running, SECOND, Scripted, built, busy, hook, named, outbox, settings, start, stored,
+    table,
+};
+
+const MILLI: Duration = Duration::from_millis(1);
+
+fn throttled() -> Answer {
+    Err(SinkError::retry_after(
+        60 * SECOND,
+        Outcome::NotStored,
+        "Throttled",
+        "",
+    ))
+}
+
+fn open_tenants(running: &Running) -> Vec<Option<String>> {
+    running
+        .dispatcher
+        .open_breakers()
+        .into_iter()
+        .map(|open| open.tenant)
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_scope_widens_with_distinct_hooks_and_tenants() {
+    for (hooks, tenants, expected) in [
+        (4, 1, vec![]),
+        (5, 1, vec![Some("0".to_owned())]),
+        (4, 4, vec![]),
+        (5, 5, vec![None]),
+    ] {
+        let sink = Scripted::new(|_| (MILLI, busy()));
+        let outbox = MemoryOutbox::new();
+        for number in 0..hooks {
+            outbox.push(&hook(number, &(number % tenants).to_string()), ["main"]);
+        }
+        let running = start(outbox, settings(), table([named("main", &sink)]));
+        sleep(60 * SECOND).await;
+        assert_eq!(
+            open_tenants(&running),
+            expected,
+            "{hooks} hooks of {tenants} tenants"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_outage_costs_few_probes_and_forced_ones_do_not_lengthen_the_delay() {
+    let sink = Scripted::new(|_| (MILLI, busy()));
+    let running = start(
+        outbox(0..300, "acme", "main"),
+        settings(),
+        table([named("main", &sink)]),
+    );
+    sleep(SECOND / 2).await;
+    for _ in 0..10 {
+        let before = sink.calls().len();
+        running.dispatcher.probe("main", "acme");
+        sleep(10 * MILLI).await;
+        assert_eq!(sink.calls().len(), before + 1);
+    }
+    let delay = || running.dispatcher.open_breakers()[0].until - Instant::now();
+    assert!(delay() <= SECOND);
+    sleep(3_600 * SECOND).await;
+    assert!(delay() <= 60 * SECOND);
+    assert!(sink.calls().len() < 150);
+}
+
+#[tokio::test(start_paused = true)]
+async fn another_dispatcher_opens_and_closes_a_breaker() {
+    for (tenant, unaffected) in [("acme", vec![2]), ("", vec![])] {
+        let sink = Scripted::new(|_| (MILLI, stored()));
+        let running = start(
+            outbox([1], "acme", "main"),
+            settings(),
+            table([named("main", &sink)]),
+        );
+        running.outbox.push(&hook(2, "globex"), ["main"]);
+        running
+            .dispatcher
+            .retry_at("main", tenant, Some(Instant::now() + 60 * SECOND));
+        sleep(30 * SECOND).await;
+        assert_eq!(sink.numbers(), unaffected);
+        running.dispatcher.retry_at("main", tenant, None);
+        sleep(SECOND).await;
+        assert!(running.outbox.is_empty());
+        assert_eq!(open_tenants(&running), []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_throttle_is_reported_and_ends_when_the_sink_is_replaced() {
+    let old = Scripted::new(|_| (MILLI, throttled()));
+    let running = start(
+        outbox(0..20, "acme", "main"),
+        settings(),
+        table([named("main", &old)]),
+    );
+    sleep(SECOND).await;
+    assert!(open_tenants(&running).contains(&None));
+    let new = Scripted::new(|_| (MILLI, stored()));
+    let table = table([NamedSink::new("main", built("new", &new))]);
+    running.routes.swap(table, Instant::now()).await;
+    sleep(SECOND).await;
+    assert_eq!((old.calls().len(), new.calls().len()), (4, 16));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hook_or_tenant_that_alone_is_throttled_stops_pausing_the_sink() {
+    for (throttled_hooks, other_tenant) in [(1, "acme"), (100, "globex")] {
+        let sink = Scripted::new(|call| {
+            (
+                MILLI,
+                if call.number < 100 {
+                    throttled()
+                } else {
+                    stored()
+                },
+            )
+        });
+        let running = start(
+            outbox(0..throttled_hooks, "acme", "main"),
+            settings(),
+            table([named("main", &sink)]),
+        );
+        for second in 0..300 {
+            sleep(SECOND / 2).await;
+            running
+                .outbox
+                .push(&hook(100 + second, other_tenant), ["main"]);
+            sleep(SECOND / 2).await;
+            assert!(
+                second < 125 || running.outbox.len() as u64 == throttled_hooks,
+                "{second}"
+            );
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_breakers_only_the_retry_policy_applies() {
+    for answer in [busy, throttled] {
+        let sink = Scripted::new(move |_| (MILLI, answer()));
+        let mut settings = settings();
+        settings.breaker = false;
+        let running = start(
+            outbox(0..40, "acme", "main"),
+            settings,
+            table([named("main", &sink)]),
+        );
+        sleep(50 * MILLI).await;
+        assert_eq!(sink.calls().len(), 40);
+        assert_eq!(open_tenants(&running), []);
+    }
+}

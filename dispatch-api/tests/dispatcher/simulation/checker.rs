@@ -1,0 +1,466 @@
+//! The delivery invariants of `docs/guarantees.md`, as assertions over a trace.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::time::Duration;
+
+use dispatch_api::dispatch::End;
+
+use super::scenario::{Action, BURST, Kind, OWNER, Scenario};
+use super::trace::{Destination, Hook, Request, Response, Trace};
+use crate::support::SECOND;
+
+type Checked = Result<(), String>;
+
+macro_rules! ensure {
+    ($holds:expr, $($text:tt)+) => {
+        if !$holds {
+            return Err(format!($($text)+));
+        }
+    };
+}
+
+/// Returns the first violation of each invariant.
+pub(super) fn check(scenario: &Scenario, trace: &Trace) -> Vec<String> {
+    let checker = Checker { scenario, trace };
+    let results = [
+        ("conservation", checker.conservation()),
+        (
+            "containment, recovery or progress",
+            checker.no_tenant_stalls(),
+        ),
+        ("waiting is not failing", checker.waiting_is_not_failing()),
+        ("order", checker.order()),
+        ("backpressure", checker.backpressure()),
+        ("destination", checker.destination()),
+        ("limits", checker.limits()),
+        ("throughput", checker.throughput()),
+    ];
+    results
+        .into_iter()
+        .filter_map(|(name, result)| Some(format!("{name}: {}", result.err()?)))
+        .collect()
+}
+
+struct Checker<'a> {
+    scenario: &'a Scenario,
+    trace: &'a Trace,
+}
+
+impl Checker<'_> {
+    fn conservation(&self) -> Checked {
+        let mut arrivals = vec![0; self.trace.hooks.len()];
+        let mut confirmed = BTreeSet::new();
+        for (request, entry) in self.trace.entries() {
+            let number = entry.hook;
+            ensure!(
+                !confirmed.contains(&number),
+                "hook {number} was sent again after its confirmation"
+            );
+            arrivals[number] += usize::from(entry.response.is_stored());
+            if entry.response == Response::Stored && !self.is_interrupted(request) {
+                confirmed.insert(number);
+            }
+        }
+        let is_owner_removed = self.trace.time_of(Action::RemoveOwner).is_some();
+        for (number, hook) in self.trace.hooks.iter().enumerate() {
+            let end = hook.settlements.last().map(|last| &last.end);
+            let is_right = match end {
+                Some(End::Delivered(_)) => arrivals[number] > 0,
+                Some(End::Dead(error)) if error.code() == "TenantRemoved" => {
+                    is_owner_removed && hook.tenant == OWNER
+                }
+                Some(End::Dead(_)) => hook.is_poison,
+                _ => false,
+            };
+            ensure!(is_right, "hook {number} ended as {end:?}");
+        }
+        Ok(())
+    }
+
+    /// Whether the process ended before it could settle the request.
+    fn is_interrupted(&self, request: &Request) -> bool {
+        let Range { start, end } = request.during;
+        self.trace
+            .operations
+            .iter()
+            .any(|operation| match operation.action {
+                Action::Crash => {
+                    (start..=end + self.store_delay()).contains(&operation.during.start)
+                }
+                Action::Restart { grace } => {
+                    (start..=end).contains(&(operation.during.start + grace))
+                }
+                _ => false,
+            })
+    }
+
+    /// While a tenant has a due hook, one of its attempts is settled in every round of the tenants.
+    ///
+    /// Only the periods of [`Checker::excuses`] are exempt. They leave out poison hooks and other
+    /// tenants' faults (containment) and routing and reloads (progress), and they end when an outage
+    /// must be recovered from.
+    fn no_tenant_stalls(&self) -> Checked {
+        for tenant in 0..self.scenario.tenants {
+            let round = self.round(self.scenario.latency_of(tenant));
+            let waits = self.waits(tenant);
+            let mut covered = self.excuses(tenant);
+            covered.extend(waits.iter().map(|wait| wait.end..wait.end));
+            covered.sort_by_key(|period| period.start);
+            for wait in waits {
+                let mut since = wait.start;
+                for period in covered.iter().take_while(|period| period.start <= wait.end) {
+                    let until = period.start;
+                    ensure!(
+                        until <= since + round,
+                        "tenant {tenant} stalled from {since:?} to {until:?}; a round is {round:?}"
+                    );
+                    since = since.max(period.end);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The periods from a hook becoming due to the settlement of its next attempt.
+    fn waits(&self, tenant: usize) -> Vec<Range<Duration>> {
+        let mut waits = Vec::new();
+        let mut key_free_at = vec![Duration::ZERO; self.scenario.keys];
+        for hook in self.trace.hooks.iter().filter(|hook| hook.tenant == tenant) {
+            let mut due = hook.accepted.max(key_free_at[hook.key]);
+            for settlement in &hook.settlements {
+                waits.push(due..settlement.at);
+                match settlement.end {
+                    End::Retry(backoff, _) => due = settlement.at + backoff,
+                    _ if self.scenario.is_strict => {
+                        key_free_at[hook.key] = key_free_at[hook.key].max(settlement.at)
+                    }
+                    _ => {}
+                }
+            }
+        }
+        waits
+    }
+
+    /// The periods in which a tenant's deliveries may stand still.
+    fn excuses(&self, tenant: usize) -> Vec<Range<Duration>> {
+        let mut excuses = self.fault_excuses(tenant);
+        for operation in &self.trace.operations {
+            if !matches!(operation.action, Action::Reload | Action::RoutingFlood) {
+                excuses.push(
+                    operation.during.start
+                        ..operation.during.end + self.round(self.scenario.max_latency()),
+                );
+            }
+        }
+        // A slow tenant may fill the slots of a sink that no other tenant has used lately.
+        let mut last_use: Option<&Request> = None;
+        for (request, entry) in self.trace.entries() {
+            if request.destination != Destination::Shared {
+                continue;
+            }
+            if self.scenario.slow_tenant != Some(self.trace.hooks[entry.hook].tenant) {
+                last_use = Some(request).filter(|_| entry.response == Response::Stored);
+            } else if last_use.is_none_or(|last| {
+                last.epoch != request.epoch
+                    || !(last.during.end..last.during.end + 50 * SECOND)
+                        .contains(&request.during.start)
+            }) {
+                excuses.push(request.during.clone());
+            }
+        }
+        // A move to another sink that breaks strict order also changes which hook blocks the key.
+        if self.scenario.is_strict
+            && let Some(moved) = self.unordered_move(tenant)
+        {
+            excuses.push(moved..Duration::MAX / 2);
+        }
+        excuses
+    }
+
+    fn fault_excuses(&self, tenant: usize) -> Vec<Range<Duration>> {
+        let Scenario { faults, .. } = self.scenario;
+        let in_flight = self.scenario.max_latency() * 2;
+        let mut excuses = Vec::new();
+        for fault in faults {
+            if fault.tenant.is_none_or(|affected| affected == tenant) {
+                let Range { start, end } = fault.during;
+                let recovery = (end - start).clamp(2 * SECOND, 300 * SECOND);
+                excuses.push(start..end + in_flight + recovery);
+            }
+        }
+        // Together with a fault, any first failure can be the one that opens a breaker.
+        let is_mixed =
+            faults.len() + usize::from(self.trace.hooks.iter().any(|hook| hook.is_poison)) > 1;
+        let is_wide =
+            faults.iter().any(|fault| fault.tenant.is_none()) || self.scenario.tenants >= 5;
+        for (request, entry) in self.trace.entries() {
+            let Range { start, end } = request.during;
+            let is_own = self.trace.hooks[entry.hook].tenant == tenant;
+            let probe_delay = (end / 8).clamp(SECOND, 60 * SECOND);
+            let delay = match entry.response {
+                Response::Throttled(delay) => {
+                    let backoff = Duration::from_millis(50 << entry.attempt.min(13));
+                    delay.max(backoff).max(probe_delay) * 6 / 5
+                }
+                Response::Failed | Response::Lost
+                    if is_mixed && entry.attempt == 1 && (is_own || is_wide) =>
+                {
+                    probe_delay
+                }
+                _ => continue,
+            };
+            excuses.push(start..end + delay + in_flight);
+        }
+        excuses
+    }
+
+    /// The time in which every tenant gets a turn.
+    fn round(&self, latency: Duration) -> Duration {
+        let Scenario {
+            tenants,
+            linger,
+            rate_interval,
+            ..
+        } = *self.scenario;
+        (latency + linger + rate_interval.unwrap_or_default()) * (tenants as u32 + 2)
+            + self.store_delay() * 2
+    }
+
+    /// The time until a change has passed through a settlement and a claim.
+    fn store_delay(&self) -> Duration {
+        self.scenario.store_latency * 4
+    }
+
+    fn waiting_is_not_failing(&self) -> Checked {
+        let mut sent = vec![0; self.trace.hooks.len()];
+        for (_, entry) in self.trace.entries() {
+            sent[entry.hook] += 1;
+        }
+        for (number, hook) in self.trace.hooks.iter().enumerate() {
+            for settlement in &hook.settlements {
+                ensure!(
+                    settlement.attempts <= sent[number],
+                    "hook {number} used an attempt without a request"
+                );
+                let is_timeout =
+                    matches!(&settlement.end, End::Retry(_, error) if error.code() == "Timeout");
+                ensure!(
+                    !is_timeout,
+                    "hook {number} timed out within its sink's timeout"
+                );
+            }
+        }
+        if let Some(opened) = self.trace.breaker_first_seen_open {
+            let has_cause = self
+                .scenario
+                .faults
+                .iter()
+                .any(|fault| fault.during.start <= opened);
+            ensure!(
+                has_cause,
+                "a breaker was open at {opened:?} without an outage"
+            );
+        }
+        Ok(())
+    }
+
+    fn order(&self) -> Checked {
+        let Scenario {
+            kind, is_strict, ..
+        } = *self.scenario;
+        if !kind.orders() && !is_strict {
+            return Ok(());
+        }
+        // Hooks that have arrived, or that lost their position by failing.
+        let mut exempt = BTreeSet::new();
+        let mut last_arrival = BTreeMap::new();
+        let mut last_request: BTreeMap<_, &Request> = BTreeMap::new();
+        for (request, entry) in self.trace.entries() {
+            let (number, hook) = (entry.hook, &self.trace.hooks[entry.hook]);
+            if self
+                .unordered_move(hook.tenant)
+                .is_some_and(|moved| moved <= request.during.start)
+            {
+                continue;
+            }
+            let key = (hook.tenant, hook.key);
+            if let Some(last) = last_request.insert(key, request) {
+                let may_overlap =
+                    !is_strict && (kind == Kind::Pipelined || std::ptr::eq(last, request));
+                ensure!(
+                    may_overlap
+                        || last.during.end <= request.during.start
+                        || self.is_interrupted(last),
+                    "hook {number} was sent while its key had a request in flight"
+                );
+            }
+            // A pipeline has sent the successors by the time it learns of a throttle.
+            let keeps_position = is_strict
+                || (matches!(entry.response, Response::Throttled(_)) && kind != Kind::Pipelined);
+            if entry.response.is_stored() && exempt.insert(number) {
+                let last = last_arrival.insert(key, number);
+                ensure!(last < Some(number), "hook {number} arrived after {last:?}");
+            } else if !keeps_position {
+                exempt.insert(number);
+            }
+        }
+        Ok(())
+    }
+
+    /// When the tenant's backlog moved in a way that is not promised to keep its order: to another
+    /// destination, or to a new name while some of it could not be claimed.
+    fn unordered_move(&self, tenant: usize) -> Option<Duration> {
+        let swapped = self
+            .trace
+            .time_of(Action::SwapOwner)
+            .filter(|_| tenant == OWNER);
+        let renamed = self.trace.time_of(Action::Rename).filter(|renamed| {
+            let is_paused = self.trace.operations.iter().any(|operation| {
+                matches!(operation.action, Action::Pause(_)) && *renamed <= operation.during.end
+            });
+            let has_backoff = |hook: &Hook| {
+                hook.tenant == tenant && hook.accepted <= *renamed && hook.settlements.len() > 1
+            };
+            is_paused || (self.scenario.is_strict && self.trace.hooks.iter().any(has_backoff))
+        });
+        swapped.into_iter().chain(renamed).min()
+    }
+
+    fn backpressure(&self) -> Checked {
+        let mut has_failed = BTreeSet::new();
+        for (throttled, entry) in self.trace.entries() {
+            let tenant = self.trace.hooks[entry.hook].tenant;
+            // A tenant that failed before may be throttled alone, and so may a hook.
+            let pauses_sink = entry.response != Response::Stored && has_failed.insert(tenant);
+            let (Response::Throttled(delay), 1) = (entry.response, entry.attempt) else {
+                continue;
+            };
+            let since = throttled.during.end;
+            for request in self.requests_like(throttled) {
+                let at = request.during.start;
+                let is_paused = pauses_sink
+                    || request
+                        .entries
+                        .iter()
+                        .any(|entry| self.trace.hooks[entry.hook].tenant == tenant);
+                ensure!(
+                    !(is_paused && since < at && at < since + delay),
+                    "a request left at {at:?}, within {delay:?} of a throttle at {since:?}"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// The requests that are subject to the same limits as this one.
+    fn requests_like(&self, one: &Request) -> impl Iterator<Item = &Request> {
+        self.trace
+            .requests
+            .iter()
+            .filter(|other| other.destination == one.destination && other.epoch == one.epoch)
+    }
+
+    fn destination(&self) -> Checked {
+        let swapped = self.trace.time_of(Action::SwapOwner);
+        let removed = self.trace.time_of(Action::RemoveOwner);
+        for (request, entry) in self.trace.entries() {
+            let (number, at) = (entry.hook, request.during.start);
+            let tenant = self.trace.hooks[number].tenant;
+            let is_owner = self.scenario.has_own_sink && tenant == OWNER;
+            let is_shared = !is_owner || swapped.is_some_and(|swapped| swapped <= at);
+            let is_right = match request.destination {
+                Destination::Own => is_owner && swapped.or(removed).is_none_or(|gone| at <= gone),
+                Destination::Instance(instance) => is_shared && instance == tenant,
+                Destination::Shared => is_shared,
+            };
+            ensure!(
+                is_right,
+                "hook {number} went to {:?} at {at:?}",
+                request.destination
+            );
+            let is_paused = self.trace.operations.iter().any(|operation| {
+                let Range { start, end } = operation.during;
+                matches!(operation.action, Action::Pause(_))
+                    && start + self.store_delay() < at
+                    && at < end
+            });
+            let is_draining = self.trace.operations.iter().any(|operation| {
+                matches!(operation.action, Action::Restart { .. })
+                    && (operation.during.start..=operation.during.end).contains(&at)
+            });
+            ensure!(
+                !is_paused || is_draining,
+                "hook {number} was sent at {at:?}, during a pause"
+            );
+        }
+        Ok(())
+    }
+
+    fn limits(&self) -> Checked {
+        let mut in_flight: BTreeMap<_, Vec<Duration>> = BTreeMap::new();
+        let mut bucket_full_at = BTreeMap::new();
+        for request in &self.trace.requests {
+            let (scope, at) = ((request.destination, request.epoch), request.during.start);
+            let ends = in_flight.entry(scope).or_default();
+            ends.retain(|end| at < *end);
+            ends.push(request.during.end);
+            ensure!(
+                ends.len() <= self.scenario.concurrency,
+                "{} requests in flight at {at:?}",
+                ends.len()
+            );
+            // The rate limit applies before batching.
+            if let Some(interval) = self.scenario.rate_interval
+                && !self.scenario.kind.batches()
+            {
+                let full_at = bucket_full_at.entry(scope).or_insert(at);
+                *full_at = at.max(*full_at) + interval;
+                ensure!(
+                    *full_at <= at + interval * BURST,
+                    "the rate limit was exceeded at {at:?}"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// A backlog drains at 0.8 of requests in flight × batch size ÷ latency, in simulated time.
+    fn throughput(&self) -> Checked {
+        let Scenario {
+            kind,
+            tenants,
+            keys,
+            concurrency,
+            latency,
+            linger,
+            ..
+        } = *self.scenario;
+        if !self.scenario.is_drain {
+            return Ok(());
+        }
+        let mut slots = concurrency
+            * if self.scenario.is_template {
+                tenants
+            } else {
+                1
+            };
+        if matches!(kind, Kind::Serial | Kind::Fifo) {
+            slots = slots.min(tenants * keys);
+        }
+        let batch = if kind.batches() { 10 } else { 1 };
+        let ideal = latency * self.trace.hooks.len().div_ceil(slots * batch) as u32;
+        let ramps = (latency + linger + self.store_delay()) * 2;
+        let took = self
+            .trace
+            .requests
+            .iter()
+            .map(|request| request.during.end)
+            .max();
+        ensure!(
+            took <= Some(ideal * 5 / 4 + ramps),
+            "the backlog took {took:?}; the ideal is {ideal:?}"
+        );
+        Ok(())
+    }
+}

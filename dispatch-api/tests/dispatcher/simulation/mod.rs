@@ -1,0 +1,72 @@
+//! A deterministic simulation of the real dispatcher and batcher on a paused clock.
+//!
+//! A seed draws a [`Scenario`], `world` runs it and records a trace, and `checker` holds the trace
+//! to the delivery invariants. `SIMULATION_SEEDS` selects the seeds: `17` or `0..50000`.
+
+mod checker;
+mod outbox;
+mod scenario;
+mod sink;
+mod trace;
+mod world;
+
+use std::ops::Range;
+
+use self::scenario::Scenario;
+use self::trace::Trace;
+
+const DEFAULT_SEEDS: Range<u64> = 0..300;
+
+fn seeds() -> Range<u64> {
+    let Ok(text) = std::env::var("SIMULATION_SEEDS") else {
+        return DEFAULT_SEEDS;
+    };
+    let parse = |text: &str| text.parse().expect("SIMULATION_SEEDS must be N or N..M");
+    match text.split_once("..") {
+        Some((first, end)) => parse(first)..parse(end),
+        None => parse(&text)..parse(&text) + 1,
+    }
+}
+
+fn simulate(scenario: &Scenario) -> Trace {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .unwrap();
+    runtime.block_on(world::run(scenario.clone()))
+}
+
+#[test]
+fn every_seed_holds_the_invariants() {
+    let seeds = seeds();
+    let mut failed = 0;
+    for seed in seeds.clone() {
+        let scenario = Scenario::draw(seed);
+        let violations = match std::panic::catch_unwind(|| simulate(&scenario)) {
+            Ok(trace) => {
+                if seeds.end - seeds.start == 1 {
+                    println!("{scenario:?}\n{trace}");
+                }
+                checker::check(&scenario, &trace)
+            }
+            Err(_) => vec!["panicked".to_owned()],
+        };
+        for violation in &violations {
+            println!("SIMULATION_SEEDS={seed}: {violation}");
+        }
+        failed += usize::from(!violations.is_empty());
+    }
+    assert_eq!(failed, 0, "seeds that violate an invariant");
+}
+
+#[test]
+fn a_seed_reproduces_its_trace() {
+    for seed in 0..20 {
+        let scenario = Scenario::draw(seed);
+        assert!(
+            simulate(&scenario).requests == simulate(&scenario).requests,
+            "seed {seed}"
+        );
+    }
+}
