@@ -10,11 +10,13 @@ use super::attempt::{Environment, Request};
 use super::outbox::{DueDelivery, End, Tries, UNROUTED};
 use super::scheduler::{Evidence, Verdict};
 use crate::error::{ErrorClass, Outcome, SinkError};
-use crate::retry::RETRY_AFTER_CEILING;
+use crate::retry::{Draw, RETRY_AFTER_CEILING};
 use crate::routes::{TenantRoutes, no_route};
 
 /// How long a hook is retried after an error [with a grace period](SinkError::with_grace_period).
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
+/// The recovery time that even the shortest outage may have.
+const MIN_RECOVERY: Duration = Duration::from_secs(2);
 /// The backoff of a hook that waits for a route.
 const ROUTE_BACKOFF: Duration = Duration::from_secs(3);
 /// A `Config` error that concerns only hooks with a large body.
@@ -86,7 +88,13 @@ impl Policy {
             ErrorClass::Config => ErrorClass::Transient,
             class => class,
         };
-        let backoff = retry.pause(number, tried_for, class, services.draw());
+        let pause = |jitter| retry.pause(number, tried_for, class, jitter);
+        let mut backoff = pause(services.draw());
+        if class == ErrorClass::Transient {
+            // Jitter must not make the recovery from an outage take longer than the outage.
+            let limit = pause(Draw::new(0.0)).max(Some(tried_for.max(MIN_RECOVERY)));
+            backoff = backoff.min(limit);
+        }
 
         // Such errors dead-letter at once, so each one counts until the breaker stops the losses.
         let is_final_config = error.class() == ErrorClass::Config && !error.has_grace_period();

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use dispatch_api::dispatch::End;
+use dispatch_api::retry::RetryPolicy;
 
 use super::scenario::{Action, BURST, Kind, OWNER, Scenario};
 use super::trace::{Destination, Hook, Request, Response, Trace};
@@ -30,6 +31,7 @@ pub(super) fn check(scenario: &Scenario, trace: &Trace) -> Vec<String> {
             checker.no_tenant_stalls(),
         ),
         ("waiting is not failing", checker.waiting_is_not_failing()),
+        ("recovery", checker.backoff_is_within_outage()),
         ("order", checker.order()),
         ("backpressure", checker.backpressure()),
         ("destination", checker.destination()),
@@ -117,6 +119,25 @@ impl Checker<'_> {
                     );
                     since = since.max(period.end);
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// A hook that failed is due again within the time for which it has been failing.
+    fn backoff_is_within_outage(&self) -> Checked {
+        let base = RetryPolicy::default().base;
+        for (number, hook) in self.trace.hooks.iter().enumerate() {
+            for settlement in &hook.settlements {
+                let backoff = match &settlement.end {
+                    End::Retry(backoff, error) if error.code() == "Busy" => *backoff,
+                    _ => break,
+                };
+                let outage = settlement.at - hook.accepted;
+                ensure!(
+                    backoff <= (outage + base).clamp(2 * SECOND, 300 * SECOND),
+                    "hook {number} backed off for {backoff:?} after {outage:?}"
+                );
             }
         }
         Ok(())

@@ -7,7 +7,7 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::Stop;
-use dispatch_api::message::{HeaderField, Verification, is_ever_forwarded};
+use dispatch_api::message::{HeaderField, Verification, is_needed_for_delivery};
 use dispatch_api::plugin::HostServices;
 use dispatch_api::routes::TenantRoutes;
 use http_body_util::BodyExt as _;
@@ -217,7 +217,7 @@ fn describe(envelope: Envelope, head: &Parts, verifier: Option<&Verifier>) -> En
     let headers = head.headers.iter().filter_map(|(name, value)| {
         let name = name.as_str();
         let is_secret = secret_header.is_some_and(|secret| secret.eq_ignore_ascii_case(name));
-        let is_kept = is_ever_forwarded(name) && !is_secret;
+        let is_kept = is_needed_for_delivery(name, value.as_bytes()) && !is_secret;
         is_kept.then(|| HeaderField::from_bytes(name, value.as_bytes()))
     });
     let mut envelope = envelope
