@@ -71,3 +71,6 @@ fn has_redacted(value: &Value) -> bool {
         _ => false,
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -25,7 +25,24 @@ pub(super) fn file(file: &mut Value, registry: &Registry) {
             (_, section) => hide_texts(section),
         }
     }
+    if let Some(url) = file.pointer_mut("/store/url") {
+        hide_connection_string(url);
+    }
     hide_in_urls(file);
+}
+
+/// Hides the libpq connection strings whose password a URL parser would not find: `keyword=value`
+/// lists, and URLs with a `/`, `?` or `#` in the password.
+fn hide_connection_string(value: &mut Value) {
+    let text = value.as_str().unwrap_or_default();
+    let is_opaque = match Url::parse(text) {
+        Ok(url) if url.scheme() == "sqlite" => false,
+        Ok(url) => url.fragment().is_some() || (text.contains('@') && url.username().is_empty()),
+        Err(_) => text.contains('='),
+    };
+    if is_opaque {
+        *value = REDACTED.into();
+    }
 }
 
 /// Hides the secrets of a source and its sinks, as the API takes them.
@@ -122,4 +139,72 @@ pub(crate) fn referenced<'a>(option: &Value, root: &'a Value) -> Option<&'a Valu
         let alternatives = option.get("anyOf")?.as_array()?;
         alternatives.iter().find_map(target)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn redacted(mut config: Value) -> Value {
+        file(&mut config, &Registry::linked().unwrap());
+        config
+    }
+
+    #[test]
+    fn a_store_url_is_shown_without_its_password() {
+        for (url, shown) in [
+            ("sqlite:a@b=c.db", "sqlite:a@b=c.db"),
+            ("${DATABASE_URL}", "${DATABASE_URL}"),
+            ("postgres://u@h/d", "postgres://u@h/d"),
+            ("postgres://u:secret@h/d", "postgres://u:REDACTED@h/d"),
+            ("postgres://h/d?password=secret", "postgres://h/d?REDACTED"),
+            ("postgres://h/d?password=a#secret", REDACTED),
+            ("postgres://u:secret@a:1,b:2/d", REDACTED),
+            ("postgres://u:1/secret@h/d", REDACTED),
+            ("host=h password=secret", REDACTED),
+        ] {
+            let config = redacted(json!({"store": {"url": url}}));
+            assert_eq!(config["store"]["url"], shown, "{url}");
+        }
+    }
+
+    #[test]
+    fn a_file_shows_only_what_is_known_to_be_harmless() {
+        let config = |secret: Value| {
+            json!({
+                "admin": {"port": 1, "auth": {"tokens": secret}},
+                "sources": {"a": {"verify": {"type": "github", "secret": secret}, "sinks": ["queue"], "unknown": secret}},
+                "sinks": {
+                    "queue": {
+                        "kind": "sqs", "region": "eu-west-1", "ordered": true,
+                        "secret_access_key": secret, "session_token": secret, "unknown": secret,
+                        "assume_role": {"session_name": "name", "external_id": secret},
+                    },
+                    "stream": {"kind": "nats", "subject": "a", "password": secret, "token": secret},
+                    "other": {"kind": "unknown", "region": secret},
+                },
+            })
+        };
+        for secret in [json!("secret"), json!(["new", "old"])] {
+            assert_eq!(redacted(config(secret)), config(REDACTED.into()));
+        }
+    }
+
+    #[test]
+    fn an_api_managed_source_hides_its_own_secrets_and_those_of_its_sinks() {
+        let spec = |secret: &str| {
+            json!({
+                "verify": {"type": "token", "location": "bearer", "secret": secret},
+                "sinks": [
+                    {"type": "configured", "name": "main"},
+                    {"type": "http", "timeout_ms": 1, "url": secret, "secret": secret, "headers": secret},
+                ],
+            })
+        };
+        let mut shown = spec("secret");
+        source(shown.as_object_mut().unwrap(), &Registry::linked().unwrap());
+        assert_eq!(shown, spec(REDACTED));
+    }
 }
