@@ -120,11 +120,12 @@ require_program nats-server
 REQUIRE_LIVE=1 run_built examples/sink-nats it conformance
 
 step "the store in PostgreSQL"
-scripts/with_postgres.sh env REQUIRE_LIVE=1 cargo test --quiet --workspace --test postgres --test operate \
-    --test compat -- --skip a_replay_that_is_killed
+require_program pgbouncer
+live=(scripts/with_postgres.sh env REQUIRE_LIVE=1 cargo test --quiet --workspace)
+# The contract suite, and the tests of this backend alone.
+"${live[@]}" --lib store::
+"${live[@]}" --test postgres --test operate --test compat --test connections -- --skip a_replay_that_is_killed
 scripts/with_postgres.sh .venv/bin/python scripts/integration/enqueue.py "$dispatcher"
-scripts/with_postgres.sh .venv/bin/python scripts/integration/handover.py "$dispatcher"
-scripts/with_postgres.sh .venv/bin/python scripts/integration/orders.py "$dispatcher"
 
 step "a standby promotion under load"
 scripts/scenarios.sh failover --dispatcher "$dispatcher" --hooks 100 --rate 80

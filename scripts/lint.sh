@@ -6,7 +6,7 @@ cd "$(dirname "$0")/.."
 # Listed by name, so that the check needs no git history.
 exempt=(
     scripts/{boto3_operations,nats_stream}.py
-    scripts/integration/{admin,emulator,enqueue,handover,orders,rates,waits}.py
+    scripts/integration/{admin,emulator,enqueue,rates,waits}.py
     scripts/{boto3,imports,instructions,nats,page,postgres,readme_walk,serve,with_postgres}.sh
 )
 files() {

@@ -218,7 +218,7 @@ impl Config {
         }
         let settings = raw.dispatch.settings(&mut problems);
         let store = raw.store.as_ref();
-        let store = store.and_then(|store| store.settings(&mut problems));
+        let store = store.and_then(|store| store.settings(&services, &mut problems));
         let (admin, access) = raw.admin.settings(&mut problems);
         let claim_check = raw.claim_check.as_ref();
         let claim_check = claim_check.and_then(|claims| claims.settings(&access, &mut problems));
@@ -454,10 +454,16 @@ fn forwarding(value: Option<&Value>, path: &str, problems: &mut Problems) -> Hea
 }
 
 impl RawStore {
-    fn settings(&self, problems: &mut Problems) -> Option<store::Settings> {
+    fn settings(
+        &self,
+        services: &HostServices,
+        problems: &mut Problems,
+    ) -> Option<store::Settings> {
         let mut settings = store::Settings::default();
         let url = self.url.as_deref().unwrap_or_default();
-        settings.location = problems.ok_at("store.url", url.parse())?;
+        let location = store::Location::parse(url, |name| services.env(name));
+        let location = location.map_err(|error| error.to_string());
+        settings.location = problems.ok_at("store.url", location)?;
         if let Some(keep) = &self.keep {
             match duration(keep) {
                 Some(keep) => settings.keep = keep,

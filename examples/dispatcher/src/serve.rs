@@ -16,7 +16,7 @@ use crate::live::Live;
 use crate::operate::{self, Operator, record_metrics};
 use crate::replay;
 use crate::signals::Signals;
-use crate::store::{Location, Settings, Store};
+use crate::store::{Location, Settings, Store, wait_for_server};
 use crate::terminal::{Exit, could_not_start, problems_in, tell};
 
 /// How long requests and deliveries may take once the host was told to stop.
@@ -47,6 +47,10 @@ async fn serve(path: &Path, registry: &Registry) -> Result<(), String> {
         location: Location::File(PathBuf::from(DEFAULT_STORE)),
         ..Settings::default()
     });
+    if let Location::Postgres(server) = &kept.location {
+        let available = wait_for_server(server).await;
+        available.map_err(|error| format!("the store {}: {error}", kept.location))?;
+    }
     let store = Store::open(&kept, &config.services).await?;
     // Again, with the sources that the API made, and with sinks whose metrics are recorded.
     drop(config);

@@ -1,10 +1,20 @@
 //! The database that `store.url` names.
 
+mod address;
+mod conninfo;
+mod error;
+mod parameters;
+#[cfg(test)]
+mod tests;
+mod tls_options;
+
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use tokio_postgres::config::Host;
+pub(super) use self::address::Address;
+use self::error::LocationError;
+pub(super) use self::tls_options::{TlsOptions, Verify};
 
 /// A database.
 #[derive(Clone, Debug, Default)]
@@ -19,21 +29,29 @@ pub enum Location {
     Postgres(Box<tokio_postgres::Config>),
 }
 
+impl Location {
+    /// Parses a store URL. The `PG*` variables of `environment` supply omitted parameters.
+    pub(crate) fn parse(
+        url: &str,
+        environment: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, LocationError> {
+        if let Some(file) = url.strip_prefix("sqlite:").filter(|path| !path.is_empty()) {
+            return super::sqlite::parse_path(file)
+                .map(Self::File)
+                .map_err(LocationError::Invalid);
+        }
+        let server = parameters::parse(url, environment)?;
+        Address::list(&server).map_err(LocationError::Invalid)?;
+        Ok(Self::Postgres(Box::new(server)))
+    }
+}
+
+/// Accepts `sqlite:FILE` or a libpq connection string. It does not read the environment.
 impl FromStr for Location {
     type Err = &'static str;
 
     fn from_str(url: &str) -> Result<Self, Self::Err> {
-        let file = url.strip_prefix("sqlite:").filter(|path| !path.is_empty());
-        match (file, url.parse()) {
-            (Some(file), _) => super::sqlite::parse_path(file).map(Self::File),
-            (None, Ok(server)) if url.starts_with("postgres") && url.matches('@').count() < 2 => {
-                Ok(Self::Postgres(Box::new(server)))
-            }
-            _ => Err(
-                "expected `sqlite:` and a file, such as sqlite:dispatcher.db, or postgres://user:password@host/database \
-                 with `%40` for `@` and `%2F` for `/` in the password, and `sslmode` `disable` or `require`",
-            ),
-        }
+        Self::parse(url, |_| None).map_err(|error| error.summary())
     }
 }
 
@@ -44,16 +62,8 @@ impl fmt::Display for Location {
             Self::Memory => f.write_str("in memory"),
             Self::File(path) => write!(f, "{}", path.display()),
             Self::Postgres(server) => {
-                // One for each host, or for all.
-                let ports = server.get_ports().iter().chain([&5432]).cycle();
-                let hosts = server
-                    .get_hosts()
-                    .iter()
-                    .zip(ports)
-                    .map(|(host, port)| match host {
-                        Host::Tcp(name) => format!("{name}:{port}"),
-                        Host::Unix(path) => path.display().to_string(),
-                    });
+                let addresses = Address::list(server).unwrap_or_default();
+                let hosts = addresses.iter().map(Address::to_string);
                 let hosts = hosts.collect::<Vec<_>>().join(",");
                 let database = server
                     .get_dbname()

@@ -32,7 +32,7 @@ pub use self::location::Location;
 pub(crate) use self::model::MadeSource;
 pub use self::model::{Kept, Key, NewHook, StoreError};
 pub use self::postgres::Postgres;
-pub(crate) use self::postgres::{connect_to, install};
+pub(crate) use self::postgres::{connect_to, install, wait_for_server};
 pub use self::settings::Settings;
 pub use self::sqlite::{Position, Sqlite};
 pub(crate) use self::sqlite::{backup, warn_about_path};

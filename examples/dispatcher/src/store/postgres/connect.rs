@@ -1,175 +1,147 @@
-//! Connections, and the values that go over them.
+//! Opens connections to the writable server among the configured hosts.
 
-use std::sync::Arc;
+mod endpoint;
+mod error;
+mod startup;
+mod tls;
+mod values;
+mod verifier;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use deadpool_postgres::{
-    Manager, ManagerConfig, Pool, PoolError, RecyclingMethod, Runtime, Timeouts,
+    Connect, Manager, ManagerConfig, Pool, RecyclingMethod, Runtime, Timeouts,
 };
-use rustls::ClientConfig;
-use rustls_platform_verifier::ConfigVerifierExt as _;
-use tokio_postgres::config::{Host, SslMode};
-use tokio_postgres::error::SqlState;
-use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
-use tokio_postgres::{Config, Error};
-use tokio_postgres_rustls::MakeRustlsConnect;
+use futures_util::future::BoxFuture;
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+use tokio_postgres::config::LoadBalanceHosts;
+use tokio_postgres::{Client, Config, Error};
 
-use crate::store::StoreError;
-use crate::store::sql::{Row, Value};
+use self::endpoint::{Connection, Endpoint};
+pub(super) use self::error::message;
+use self::error::{ConnectError, HostFailure};
+pub(crate) use self::startup::wait_for_server;
+pub(super) use self::values::{Parameter, portable};
+use crate::store::location::Address;
 
-/// Connections at once.
-const CONNECTIONS: usize = 16;
-/// How long a connection may take, and a network that does not answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MAX_CONNECTIONS: usize = 16;
+/// For a free connection of the pool, and by default for connecting to one host.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Every statement finds a few rows by an index, however many the planner expects. Whoever is gone or stopped
-/// holds no lock for long.
-const OPTIONS: &str = "-c search_path=dispatch -c statement_timeout=30s -c lock_timeout=1s -c client_connection_check_interval=1s \
-                       -c idle_in_transaction_session_timeout=5s -c tcp_user_timeout=10s \
-                       -c jit=off -c plan_cache_mode=force_generic_plan \
-                       -c enable_hashjoin=off -c enable_mergejoin=off -c enable_seqscan=off";
+/// Applied after connecting, because poolers reject or drop startup options.
+///
+/// The queries rely on read committed. The timeouts release the locks of a node that has stopped.
+/// Every query finds a few rows by an index, however many the planner expects.
+const NODE_SETTINGS: &str = "
+    SET search_path = dispatch;
+    SET default_transaction_isolation = 'read committed';
+    SET statement_timeout = '30s';
+    SET lock_timeout = '1s';
+    SET client_connection_check_interval = '1s';
+    SET idle_in_transaction_session_timeout = '5s';
+    SET tcp_user_timeout = '10s';
+    SET jit = off;
+    SET plan_cache_mode = force_generic_plan;
+    SET enable_hashjoin = off;
+    SET enable_mergejoin = off;
+    SET enable_seqscan = off";
 
-type AnyError = Box<dyn std::error::Error + Sync + Send>;
+/// Tries the hosts one by one. Unlike the driver's own loop, it bounds the whole handshake, so that
+/// a frozen server cannot hide the others.
+pub(super) struct Connector {
+    endpoints: Vec<Endpoint>,
+    /// The endpoint that last accepted a connection is tried first.
+    preferred: AtomicUsize,
+    timeout: Duration,
+}
 
-/// With TLS unless the server is this machine, or the URL says `sslmode`.
-pub(super) fn config(server: &Config) -> Config {
-    let mut config = server.clone();
-    let is_here = |host: &Host| match host {
-        Host::Tcp(name) => matches!(&**name, "localhost" | "127.0.0.1" | "::1"),
-        Host::Unix(_) => true,
-    };
-    if config.get_ssl_mode() == SslMode::Prefer {
-        let is_here = config.get_hosts().iter().all(is_here);
-        config.ssl_mode(if is_here {
-            SslMode::Disable
-        } else {
-            SslMode::Require
-        });
+impl Connector {
+    pub(super) fn new(server: &Config) -> Result<Self, ConnectError> {
+        let timeout = server.get_connect_timeout().copied().unwrap_or(TIMEOUT);
+        let mut addresses = Address::list(server).map_err(ConnectError::Addresses)?;
+        if server.get_load_balance_hosts() == LoadBalanceHosts::Random {
+            fastrand::shuffle(&mut addresses);
+        }
+        let endpoints = addresses
+            .into_iter()
+            .map(|address| Endpoint::new(server, address, timeout));
+        Ok(Self {
+            endpoints: endpoints.collect::<Result<_, _>>()?,
+            preferred: AtomicUsize::new(0),
+            timeout,
+        })
     }
-    let options = config.get_options().unwrap_or_default();
-    let options = format!("{options} {OPTIONS}");
-    config
-        .options(options.trim())
-        .application_name("dispatcher");
-    config.connect_timeout(PATIENCE).tcp_user_timeout(PATIENCE);
-    config
+
+    /// Connects without changing the session. The caller drives the connection.
+    pub(super) async fn open(&self) -> Result<(Client, Connection), ConnectError> {
+        let first = self.preferred.load(Ordering::Relaxed);
+        let mut failures = Vec::new();
+        for index in (first..self.endpoints.len()).chain(0..first) {
+            let endpoint = &self.endpoints[index];
+            let error = match timeout(self.timeout, endpoint.connect()).await {
+                Ok(Ok(connected)) => {
+                    self.preferred.store(index, Ordering::Relaxed);
+                    return Ok(connected);
+                }
+                Ok(Err(error)) => Some(error),
+                Err(_) => None,
+            };
+            let host = endpoint.address.to_string();
+            failures.push(HostFailure { host, error });
+        }
+        Err(ConnectError::Hosts(failures))
+    }
+
+    /// Like [`Self::open`], with the connection driven in the background.
+    pub(super) async fn client(&self) -> Result<Client, ConnectError> {
+        let (client, connection) = self.open().await?;
+        tokio::spawn(connection);
+        Ok(client)
+    }
 }
 
-/// Checks certificates as the system does.
-pub(super) fn tls() -> Result<MakeRustlsConnect, String> {
-    let config = ClientConfig::with_platform_verifier();
-    Ok(MakeRustlsConnect::new(
-        config.map_err(|error| format!("TLS: {error}"))?,
-    ))
+impl Connect for Connector {
+    fn connect(&self, _: &Config) -> BoxFuture<'_, Result<(Client, JoinHandle<()>), Error>> {
+        Box::pin(async {
+            let (client, connection) =
+                match self.open().await.map_err(ConnectError::into_driver_error) {
+                    Ok(connected) => connected,
+                    Err(Some(error)) => return Err(error),
+                    // Every host timed out. The driver has no error for that, but the pool's own
+                    // timeout is now due.
+                    Err(None) => std::future::pending().await,
+                };
+            // Queries report a broken connection.
+            let task = tokio::spawn(async { drop(connection.await) });
+            let task = scopeguard::guard(task, |task| task.abort());
+            client.batch_execute(NODE_SETTINGS).await?;
+            Ok((client, scopeguard::ScopeGuard::into_inner(task)))
+        })
+    }
 }
 
-pub(super) fn pool(server: &Config) -> Result<Pool, String> {
+/// Creates a node's pool, after checking that the server can be reached and keeps sessions.
+pub(super) async fn pool(server: &Config) -> Result<Pool, ConnectError> {
+    let connector = Connector::new(server)?;
+    connector.check_sessions().await?;
+    let timeouts = Timeouts {
+        wait: Some(TIMEOUT),
+        create: Some(
+            connector
+                .timeout
+                .saturating_mul(connector.endpoints.len() as u32),
+        ),
+        recycle: Some(TIMEOUT),
+    };
     let recycling = ManagerConfig {
         recycling_method: RecyclingMethod::Fast,
     };
-    let manager = Manager::from_config(config(server), tls()?, recycling);
-    let timeouts = Timeouts {
-        wait: Some(PATIENCE),
-        create: Some(PATIENCE),
-        recycle: Some(PATIENCE),
-    };
-    let pool = Pool::builder(manager).max_size(CONNECTIONS);
-    let pool = pool.runtime(Runtime::Tokio1).timeouts(timeouts).build();
-    pool.map_err(|error| error.to_string())
-}
-
-/// What the server says, else what happened to the connection.
-pub(super) fn message(error: &Error) -> String {
-    match (error.as_db_error(), std::error::Error::source(error)) {
-        (Some(said), _) => said.to_string(),
-        (None, Some(source)) if format!("{error} {source}").contains("TLS") => format!(
-            "{error}: {source}: `SSL_CERT_FILE` names a certificate to trust, and `?sslmode=disable` in the URL does without"
-        ),
-        (None, Some(source)) => format!("{error}: {source}"),
-        (None, None) => error.to_string(),
-    }
-}
-
-impl From<Error> for StoreError {
-    fn from(error: Error) -> Self {
-        if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) {
-            // A transaction that is open has the same event: whoever sends it tries again.
-            return Self::Overload;
-        }
-        Self::Unavailable(message(&error).into())
-    }
-}
-
-impl From<PoolError> for StoreError {
-    fn from(error: PoolError) -> Self {
-        match error {
-            PoolError::Backend(error) => error.into(),
-            PoolError::Timeout(_) => Self::Unavailable("the database does not answer".into()),
-            other => Self::Unavailable(other.to_string().into()),
-        }
-    }
-}
-
-/// A value of a portable statement, in the type that the server expects.
-#[derive(Debug)]
-pub(super) struct Parameter<'a>(pub(super) &'a Value);
-
-impl ToSql for Parameter<'_> {
-    fn to_sql(&self, ty: &Type, out: &mut bytes::BytesMut) -> Result<IsNull, AnyError> {
-        match self.0 {
-            Value::Null => Ok(IsNull::Yes),
-            Value::Integer(number) => match *ty {
-                Type::INT2 => i16::try_from(*number)?.to_sql(ty, out),
-                Type::INT4 => i32::try_from(*number)?.to_sql(ty, out),
-                _ => number.to_sql(ty, out),
-            },
-            Value::Text(text) => text.to_sql(ty, out),
-            Value::Blob(bytes) => bytes.to_sql(ty, out),
-        }
-    }
-
-    fn accepts(_: &Type) -> bool {
-        true
-    }
-
-    to_sql_checked!();
-}
-
-/// What the server returns for a column.
-struct Cell(Value);
-
-impl<'a> FromSql<'a> for Cell {
-    fn from_sql(ty: &Type, raw: &'a [u8]) -> Result<Self, AnyError> {
-        Ok(Self(match *ty {
-            Type::INT2 => i64::from(i16::from_sql(ty, raw)?).into(),
-            Type::INT4 => i64::from(i32::from_sql(ty, raw)?).into(),
-            Type::INT8 => i64::from_sql(ty, raw)?.into(),
-            Type::BYTEA => Vec::<u8>::from_sql(ty, raw)?.into(),
-            _ => String::from_sql(ty, raw)?.into(),
-        }))
-    }
-
-    fn accepts(_: &Type) -> bool {
-        true
-    }
-}
-
-/// The rows of a portable statement.
-pub(super) fn portable(rows: &[tokio_postgres::Row]) -> Result<Vec<Row>, StoreError> {
-    let columns = rows.first().map_or(&[][..], |row| row.columns());
-    let names: Arc<[String]> = columns
-        .iter()
-        .map(|column| column.name().to_owned())
-        .collect();
-    let rows = rows.iter().map(|row| {
-        let values = (0..names.len()).map(|column| {
-            let cell = row.try_get::<_, Option<Cell>>(column)?;
-            Ok(cell.map_or(Value::Null, |cell| cell.0))
-        });
-        Ok(Row {
-            names: Arc::clone(&names),
-            values: values.collect::<Result<_, Error>>()?,
-        })
-    });
-    rows.collect()
+    let pool = Pool::builder(Manager::from_connect(server.clone(), connector, recycling))
+        .max_size(MAX_CONNECTIONS)
+        .runtime(Runtime::Tokio1)
+        .timeouts(timeouts)
+        .build();
+    Ok(pool.expect("a runtime is set"))
 }

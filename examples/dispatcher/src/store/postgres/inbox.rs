@@ -6,8 +6,7 @@ use std::time::Duration;
 use futures_util::{StreamExt as _, stream};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_postgres::{AsyncMessage, Config};
-use tokio_postgres_rustls::MakeRustlsConnect;
+use tokio_postgres::AsyncMessage;
 
 use super::jobs::{POLL_INTERVAL, jittered};
 use super::retention::FailureLog;
@@ -53,10 +52,9 @@ pub(super) async fn drain(shared: Weak<Shared>, enqueued: Arc<Notify>) {
 }
 
 /// Forwards the notifications of `dispatch.enqueue`. A lost one only delays a hook until the next poll.
-pub(super) async fn listen(server: Config, tls: MakeRustlsConnect, enqueued: Arc<Notify>) {
-    let server = connect::config(&server);
+pub(super) async fn listen(connector: connect::Connector, enqueued: Arc<Notify>) {
     loop {
-        if let Ok((client, mut connection)) = server.connect(tls.clone()).await {
+        if let Ok((client, mut connection)) = connector.open().await {
             let mut messages = stream::poll_fn(|cx| connection.poll_message(cx));
             let receive = async {
                 while let Some(Ok(message)) = messages.next().await {

@@ -79,7 +79,8 @@ pub(super) fn start(
     tasks.spawn(retention::maintain(shared()));
     let enqueued = Arc::new(Notify::new());
     tasks.spawn(inbox::drain(shared(), Arc::clone(&enqueued)));
-    tasks.spawn(inbox::listen(server.clone(), connect::tls()?, enqueued));
+    let connector = connect::Connector::new(server).map_err(|error| error.to_string())?;
+    tasks.spawn(inbox::listen(connector, enqueued));
     Ok(tasks)
 }
 

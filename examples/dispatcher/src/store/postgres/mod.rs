@@ -35,6 +35,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_postgres::Config;
 
+pub(crate) use self::connect::wait_for_server;
 pub(crate) use self::schema::{connect as connect_to, install};
 
 use self::query::Encoding;

@@ -5,12 +5,13 @@ mod privileges;
 use std::time::Duration;
 
 use deadpool_postgres::Pool;
+use dispatch_api::plugin::HostServices;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, Error, Transaction};
 
 use self::privileges::Roles;
-use super::connect::{config, message, pool, tls};
+use super::connect::{Connector, message, pool};
 use crate::store::Location;
 
 /// The steps that lead to each version from the one before. Each step is a transaction, and all but
@@ -51,12 +52,16 @@ pub(crate) async fn install(
     serve: &[String],
     enqueue: &[String],
 ) -> Result<i64, String> {
-    let Location::Postgres(server) = url.parse()? else {
+    let services = HostServices::new();
+    let location = Location::parse(url, |name| services.env(name));
+    let Location::Postgres(server) = location.map_err(|error| error.to_string())? else {
         return Err("only a store in PostgreSQL needs it: expected postgres://…".to_owned());
     };
-    let connected = config(&server).connect(tls()?).await;
-    let (mut client, connection) = connected.map_err(|error| message(&error))?;
-    tokio::spawn(connection);
+    let connector = Connector::new(&server).map_err(|error| error.to_string())?;
+    let mut client = connector
+        .client()
+        .await
+        .map_err(|error| error.to_string())?;
     let installed = migrate(&mut client, Roles { serve, enqueue }).await;
     installed.map_err(|error| error.to_string())
 }
@@ -161,7 +166,7 @@ async fn create_schema(transaction: &Transaction<'_>) -> Result<(), InstallError
 
 /// Connects, if the tables are there that this program needs.
 pub(crate) async fn connect(server: &Config) -> Result<Pool, String> {
-    let pool = pool(server)?;
+    let pool = pool(server).await.map_err(|error| error.to_string())?;
     let client = pool.get().await.map_err(|error| match error {
         deadpool_postgres::PoolError::Backend(error) => message(&error),
         other => other.to_string(),
