@@ -34,6 +34,7 @@ pub(super) async fn drain(shared: Weak<Shared>, enqueued: Arc<Notify>) {
     let mut failures = FailureLog::default();
     let mut last_activity = Instant::now();
     while let Some(store) = shared.upgrade().map(Postgres) {
+        let started = Instant::now();
         match store.drain_inbox().await {
             Ok(true) => last_activity = Instant::now(),
             Ok(false) => {}
@@ -41,7 +42,8 @@ pub(super) async fn drain(shared: Weak<Shared>, enqueued: Arc<Notify>) {
         }
         drop(store);
         if last_activity.elapsed() < ACTIVE_PERIOD {
-            sleep(ACTIVE_POLL_INTERVAL).await;
+            // A backlog leaves at least half of the time to the application.
+            sleep(started.elapsed().clamp(ACTIVE_POLL_INTERVAL, POLL_INTERVAL)).await;
         } else if timeout(jittered(POLL_INTERVAL), enqueued.notified())
             .await
             .is_ok()
