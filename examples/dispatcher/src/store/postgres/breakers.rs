@@ -79,7 +79,7 @@ impl Exchange {
     /// Returns the changes that other nodes have made. `None` closes a breaker.
     fn merge(
         &mut self,
-        local: Breakers<Instant>,
+        mut local: Breakers<Instant>,
         shared: Breakers<i64>,
         now: Now,
     ) -> Breakers<Option<Instant>> {
@@ -91,6 +91,8 @@ impl Exchange {
             if is_news && local.get(lane).is_none_or(|own| *own < after(left)) {
                 let until = after(left + HEAD_START_MS);
                 self.adopted.insert(lane.clone(), until);
+                // Counts as open here, in case it closes again before the next exchange.
+                local.insert(lane.clone(), until);
                 changes.insert(lane.clone(), Some(until));
             }
         }
@@ -182,6 +184,7 @@ mod tests {
 
         let changes = exchange.merge(Breakers::new(), one(11_000), now);
         assert_eq!(changes, one(Some(after(2_000))));
+        assert_eq!(exchange.closed(&Breakers::new()).len(), 1);
         assert!(exchange.opened(&one(after(2_000)), now).is_empty());
 
         // An own failure counts, however little it extends the breaker.

@@ -2,6 +2,8 @@
 //!
 //! They need a server: `scripts/with_postgres.sh cargo test -p dispatcher --lib store::postgres`.
 
+#![allow(clippy::print_stderr, reason = "retried errors explain a timeout")]
+
 mod enqueue;
 mod failover;
 mod locks;
