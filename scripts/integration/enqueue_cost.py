@@ -38,14 +38,24 @@ DEDUPLICATED = f"SELECT dispatch.enqueue({EVENT}, dedupe_key => lastval()::text)
 def execute(sql: str) -> float:
     """Runs and commits the statement, and returns the seconds that it took."""
     start = time.monotonic()
-    subprocess.run([PROGRAMS / "psql", "-X", URL, "-c", sql], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        [PROGRAMS / "psql", "-X", URL, "-c", sql], check=True, stdout=subprocess.DEVNULL
+    )
     return time.monotonic() - start
 
 
 def commit_rate(statement: str, clients: int) -> float:
     script = f"BEGIN;\nINSERT INTO orders(total) VALUES (1);\n{statement};\nCOMMIT;\n"
-    options = ["--no-vacuum", "--file=-", f"--client={clients}", f"--time={DURATION}", f"--protocol={PROTOCOL}"]
-    report = subprocess.check_output([str(PROGRAMS / "pgbench"), *options, URL], input=script, text=True)
+    options = [
+        "--no-vacuum",
+        "--file=-",
+        f"--client={clients}",
+        f"--time={DURATION}",
+        f"--protocol={PROTOCOL}",
+    ]
+    report = subprocess.check_output(
+        [str(PROGRAMS / "pgbench"), *options, URL], input=script, text=True
+    )
     return float(re.findall(r"tps = ([\d.]+)", report)[0])
 
 
@@ -76,7 +86,9 @@ def compare_bulk() -> bool:
 
 
 def main(dispatcher: str) -> int:
-    subprocess.run([dispatcher, "schema", "--url", URL], check=True, stdout=subprocess.DEVNULL)
+    subprocess.run(
+        [dispatcher, "schema", "--url", URL], check=True, stdout=subprocess.DEVNULL
+    )
     execute(TABLES)
     results = [compare_rates(16), compare_rates(64), compare_bulk()]
     return 0 if all(results) else 1
