@@ -240,6 +240,7 @@ async fn a_hook_that_is_tried_again_much_later_is_shown_as_late_and_tried_when_a
     for (shown, expected) in [
         ("last_error/code", failed),
         ("oldest_tenant", json!("default")),
+        ("state", json!("failing")),
     ] {
         let shown = format!("/sinks/0/{shown}");
         api.until("/v1/sinks", &shown, expected).await;

@@ -23,6 +23,8 @@ use crate::store::SinkState;
 const EVERY: Duration = Duration::from_secs(1);
 /// So many tenants whose own sinks are down are named.
 const MOST_NAMED: usize = 10;
+/// Retries that succeed sooner are routine.
+const FAILING_AFTER_MS: i64 = 3_000;
 
 impl Operator {
     async fn look(&self) -> Result<Value, Refusal> {
@@ -79,13 +81,15 @@ fn view(
     let next_try = open.clone().map(|breaker| breaker.until).min();
     let next_try = next_try.map(|until| until.saturating_duration_since(Instant::now()));
     let tenants = open.filter_map(|breaker| breaker.tenant.as_ref());
+    let (age, tenant) = sink.oldest_due.unzip();
     let state = match (sink.paused_at, next_try) {
         (Some(_), _) => "paused",
         (None, Some(_)) => "down",
         (None, None) if sink.blocked_keys > 0 => "blocked",
+        // Too few hooks to open a circuit breaker.
+        (None, None) if sink.counts.scheduled > 0 && age >= Some(FAILING_AFTER_MS) => "failing",
         (None, None) => "healthy",
     };
-    let (age, tenant) = sink.oldest_due.unzip();
     let mut delivered = sink.delivered;
     delivered.resize(60, 0);
     json!({
@@ -95,6 +99,7 @@ fn view(
         "state": state,
         "waiting": sink.counts.pending,
         "tenants_waiting": sink.tenants_waiting,
+        "retrying": sink.counts.scheduled,
         "blocked_keys": sink.blocked_keys,
         "oldest_due_ms": age.unwrap_or(0),
         "oldest_tenant": tenant.as_deref(),

@@ -119,7 +119,8 @@ function problems({ ready, reason, sinks, dead, dead_letters: letters }) {
   if (down.length) {
     const error = down[0].last_error;
     const same = error && down.every((sink) => sink.last_error?.code === error.code);
-    const others = !late.length && sinks.length > down.length + paused.length ? ' Others are on time.' : '';
+    const healthy = sinks.filter((sink) => condition(sink) === 'healthy').length;
+    const others = healthy && healthy === sinks.length - down.length - paused.length ? ' Others are on time.' : '';
     const todo = same ? [errorCode(error), ' ', sentence(error.reason)] : link('See what each of them needs', 'sinks');
     add('bad', are(down, 'down') + others, todo, ' ', down.length === 1 && action('retry', down[0]));
   }
@@ -127,6 +128,12 @@ function problems({ ready, reason, sinks, dead, dead_letters: letters }) {
   if (blocked.length) {
     const keys = count(sum(blocked.map((sink) => sink.blocked_keys)), 'ordering key');
     add('warn', `Failing hooks block ${keys} at ${names(blocked)}.`, link('Show the blocking hooks', 'blocked'));
+  }
+  const failing = sinks.filter((sink) => condition(sink) === 'failing');
+  if (failing.length) {
+    const { name, last_error: error } = failing[0];
+    const why = error && [errorCode(error), ' ', sentence(error.reason), ' '];
+    add('warn', are(failing, 'failing'), why, link('Show the pending hooks', 'hooks', { sink: name, state: 'waiting' }));
   }
   if (late.length) {
     const rate = sum(late.map((sink) => sink.delivered.at(-2)));

@@ -21,13 +21,13 @@ const COLUMNS = {
   Actions: 'actions',
 };
 
-const ORDER = ['down', 'blocked', 'paused', 'late', 'healthy'];
+const ORDER = ['down', 'blocked', 'failing', 'paused', 'late', 'healthy'];
 
 /** What a person has to know of a sink: one of `ORDER`. */
 export function condition(sink) {
   if (sink.state === 'paused') return 'paused';
   if (sink.state === 'down' || sink.down_tenants.length) return 'down';
-  if (sink.state === 'blocked') return 'blocked';
+  if (sink.state !== 'healthy') return sink.state;
   return sink.oldest_due_ms > LATE_MS ? 'late' : 'healthy';
 }
 
@@ -68,7 +68,7 @@ function row(sink) {
     key: name,
     is,
     cells: [
-      [h('i', { class: `dot ${is === 'blocked' ? 'late' : is}` }), name],
+      [h('i', { class: `dot ${is}` }), name],
       sink.kind ? `${sink.kind} ${sink.to}` : 'not configured any more',
       state(sink),
       waiting ? link(number(waiting), 'hooks', { sink: name, state: 'waiting' }) : '0',
