@@ -181,7 +181,10 @@ impl Scenario {
         ] {
             if one_in(rng, 4) {
                 let start = within(rng, span);
-                let during = start..start + within(rng, span);
+                let longest = pick(rng, [self.latency + self.store_latency * 4, span, span]);
+                let during = start..start + within(rng, longest);
+                let affected = tenant.unwrap_or_else(|| rng.usize(..self.tenants));
+                self.add_contention(affected, start);
                 self.faults.push(Fault {
                     during,
                     tenant,
@@ -191,9 +194,28 @@ impl Scenario {
         }
     }
 
+    /// A burst of one tenant between two hooks of another. Random traffic seldom meets a fault so.
+    fn add_contention(&mut self, tenant: usize, at: Duration) {
+        let gap = self.latency * 2 + Duration::from_millis(200);
+        let other = (tenant + 1) % self.tenants;
+        for (at, tenant, count) in [
+            (at.saturating_sub(gap), other, 1),
+            (at, tenant, 25),
+            (at + gap, other, 1),
+        ] {
+            self.steps.push(Step {
+                at,
+                action: Action::Accept { tenant, count },
+            });
+        }
+    }
+
     fn draw_steps(&mut self, rng: &mut Rng, span: Duration) {
+        if let Some(tenant) = self.slow_tenant {
+            self.add_contention(tenant, within(rng, span));
+        }
         let mut actions = Vec::new();
-        for _ in 0..rng.usize(5..30) {
+        for _ in 0..rng.usize(3..24) {
             actions.push(Action::Accept {
                 tenant: rng.usize(..self.tenants),
                 count: pick(rng, [1, 1, 1, 1, 2, 3, 8, 40]),
