@@ -31,7 +31,7 @@ END
     allowed dispatch-api <<'END'
 dispatch claim departure drain envelope error message plugin rate_limited_log retry routes sink stop
 routes drain encoding envelope error field message plugin retry sink
-plugin claim drain envelope error message rate_limited_log retry sink
+plugin claim departure drain envelope error message rate_limited_log retry sink
 consume error message plugin rate_limited_log retry sink stop
 batch departure drain error runtime sink
 sink drain envelope error message

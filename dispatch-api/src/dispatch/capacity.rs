@@ -186,6 +186,14 @@ impl Capacity {
             .filter(|sink| !self.is_routed(sink))
     }
 
+    /// The tenants that have claimed deliveries at a sink.
+    pub(super) fn tenants_at(&self, sink: &str) -> impl Iterator<Item = &Arc<str>> {
+        self.sinks
+            .get(sink)
+            .into_iter()
+            .flat_map(|sink| sink.tenants.keys())
+    }
+
     fn is_routed(&self, sink: &str) -> bool {
         self.catalog
             .as_ref()

@@ -1,7 +1,7 @@
 //! The dispatcher's loop. It alternates between settling and claiming, and keeps the request slots
 //! filled while it waits for the outbox.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::attempt::Environment;
 use super::catalog::Catalog;
 use super::executor::Executor;
-use super::outbox::{Claim, End, Ended, Outbox, OutboxError, UNROUTED};
+use super::handover::Handover;
+use super::outbox::{Claim, End, Ended, Outbox, OutboxError};
 use super::scheduler::{OpenBreaker, Windows};
 use super::telemetry;
 use crate::drain::DrainReport;
@@ -50,8 +51,7 @@ pub(super) struct Driver<'a, O: Outbox> {
     claimed_with: Arc<Catalog>,
     swaps: watch::Receiver<()>,
     requests: watch::Receiver<Vec<RetryAt>>,
-    /// New ordered sinks. Each may be a renamed one, whose backlog has to arrive first.
-    awaiting_backlog: HashSet<Arc<str>>,
+    handover: Handover,
     /// The end of the lease when it was last read.
     leased_until: Option<Instant>,
     /// Something changed that the current round may not have seen.
@@ -78,7 +78,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             claimed_with: Arc::default(),
             swaps: routes.swaps(),
             requests: breakers.requests.subscribe(),
-            awaiting_backlog: HashSet::new(),
+            handover: Handover::default(),
             leased_until: None,
             needs_round: false,
             outbox_errors: RateLimitedLog::new(),
@@ -160,13 +160,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 claim.unordered.remove(&sink);
             }
         }
-        if is_current
-            && !self.awaiting_backlog.is_empty()
-            && claim.capacity.unrouted_sinks().all(|sink| sink == UNROUTED)
-        {
-            self.awaiting_backlog.clear();
-            self.needs_round = true;
-        }
+        self.needs_round |= is_current && self.handover.claimed(&claim.capacity);
         self.needs_round |= claim.capacity.has_filled_window();
         telemetry::in_flight(claim.capacity.in_flight());
         self.claim = claim;
@@ -192,10 +186,14 @@ impl<'a, O: Outbox> Driver<'a, O> {
             *claimed_with = Arc::clone(catalog);
         }
         let mut windows = self.executor.scheduler.windows(Instant::now());
-        let closed = |sink| (Arc::clone(sink), Windows::uniform(0));
-        windows.extend(self.awaiting_backlog.iter().map(closed));
+        self.handover.close_windows(&mut windows);
         if !self.outbox.supports_strict_order() {
-            windows.extend(claim.strict.keys().map(closed));
+            windows.extend(
+                claim
+                    .strict
+                    .keys()
+                    .map(|sink| (Arc::clone(sink), Windows::uniform(0))),
+            );
         }
         claim.capacity.begin_claim(Arc::clone(catalog), windows);
     }
@@ -320,7 +318,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
         let moves_at_once = self.environment.settings.route_patience.is_zero();
         for (name, sink) in new.iter() {
             if moves_at_once && sink.may_order && old.get(name).is_none() {
-                self.awaiting_backlog.insert(Arc::clone(name));
+                self.handover.begin(name);
             }
             if sink.options.ordered && !self.outbox.supports_strict_order() {
                 tracing::error!(

@@ -100,7 +100,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
         catalog: &Catalog,
     ) -> Option<Ordering> {
         let Some((sink, _)) = self.select(&delivery) else {
-            self.end_unroutable(delivery);
+            self.end_unroutable(delivery, catalog);
             return None;
         };
         let (options, guarantees) = (sink.options(), sink.guarantees());
@@ -131,11 +131,19 @@ impl<K: Send + Sync + 'static> Executor<K> {
         Some(guarantees.ordering)
     }
 
-    fn end_unroutable(&mut self, delivery: DueDelivery<K>) {
+    fn end_unroutable(&mut self, delivery: DueDelivery<K>, catalog: &Catalog) {
         let end = self.policy.unroutable(&delivery);
-        match end {
+        match &end {
             End::Retry(..) => {}
             End::Moved(..) if *delivery.sink == *UNROUTED => {}
+            End::Moved(successors, _) => {
+                self.log.failed(&delivery, &end);
+                for sink in successors {
+                    if catalog.get(sink).is_some_and(|sink| sink.options.ordered) {
+                        self.log.moved_to_strict(&delivery.sink, sink);
+                    }
+                }
+            }
             _ => self.log.failed(&delivery, &end),
         }
         self.ended.push(Ended::new(delivery, end));

@@ -63,6 +63,13 @@ impl FailureLog {
         }
     }
 
+    pub(super) fn moved_to_strict(&mut self, from: &str, sink: &Arc<str>) {
+        let text = "a backlog moved to a sink with `ordered = true`; strict order is not guaranteed across the move";
+        if let Some(count) = self.due(sink, from, text) {
+            tracing::warn!(sink = &**sink, from, count, "{text}");
+        }
+    }
+
     /// The number of such events since the last log line, if another line is due.
     fn due(&mut self, sink: &Arc<str>, code: &str, then: &'static str) -> Option<u64> {
         let kind = (Arc::clone(sink), code.to_owned(), then);

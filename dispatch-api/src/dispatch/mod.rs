@@ -6,6 +6,7 @@ mod catalog;
 mod dispatcher;
 mod driver;
 mod executor;
+mod handover;
 mod log;
 mod memory;
 mod outbox;

@@ -174,6 +174,23 @@ impl Checker<'_> {
                 );
             }
         }
+        // The backlog of a strict key moves one hook per claim, which delays its own tenant only.
+        if self.scenario.is_strict
+            && let Some(renamed) = self.trace.time_of(Action::Rename)
+        {
+            let backlog = self
+                .trace
+                .hooks
+                .iter()
+                .filter(|hook| hook.tenant == tenant && hook.accepted <= renamed)
+                .count();
+            excuses.push(
+                renamed
+                    ..renamed
+                        + self.round(self.scenario.max_latency())
+                        + self.scenario.store_latency * 2 * backlog as u32,
+            );
+        }
         // A slow tenant may fill the slots of a sink that no other tenant has used lately.
         let mut last_use: Option<&Request> = None;
         for (request, entry) in self.trace.entries() {
