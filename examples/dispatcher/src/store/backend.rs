@@ -31,6 +31,7 @@ pub(crate) trait Backend:
     async fn insert(&self, hook: NewHook) -> Result<Kept>;
 
     /// Deletes expired hooks and dedupe keys until none is left. A store also does this by itself.
+    #[cfg_attr(not(test), allow(dead_code, reason = "only tests wait for it"))]
     async fn prune(&self) -> Result<()>;
 
     /// Shuts down cleanly.

@@ -79,7 +79,7 @@ async fn the_store_is_an_outbox() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sink_that_fails_at_one_node_rests_at_all_until_one_reaches_it() {
+async fn a_breaker_opens_on_all_nodes_until_one_reaches_the_sink() {
     if server().is_none() {
         return;
     }
@@ -87,7 +87,7 @@ async fn a_sink_that_fails_at_one_node_rests_at_all_until_one_reaches_it() {
     let workplace = Workplace::new(&config(&sqs_sink(&queues.queue_url("hooks")), 0));
     let first = Service::start(&workplace, &[]).await;
     let second = Service::start(&workplace, &[]).await;
-    let client = reqwest::Client::new();
+    let client = support::client();
     let becomes = async |node: &Service, state: &str| {
         let sinks = format!("{}/v1/sinks", node.admin);
         let state = format!(r#""state":"{state}""#);
@@ -100,18 +100,23 @@ async fn a_sink_that_fails_at_one_node_rests_at_all_until_one_reaches_it() {
                 sleep(Duration::from_millis(50)).await;
             }
         };
-        timeout(Duration::from_secs(10), asked).await.expect(&state);
+        timeout(Duration::from_secs(60), asked).await.expect(&state);
     };
-    for event in 0..5 {
-        assert_eq!(post(&client, &first.url, event).await, Some(201));
-        // Failures that come together count as one.
-        sleep(Duration::from_millis(50)).await;
+    // Hooks that share a request count as one failure, so the number needed depends on timing.
+    let send = async {
+        for event in 1.. {
+            assert_eq!(post(&client, &first.url, event).await, Some(201));
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::select! {
+        () = send => {}
+        () = becomes(&first, "down") => {}
     }
-    becomes(&first, "down").await;
     becomes(&second, "down").await;
 
     queues.create_queue("hooks", []).await.unwrap();
-    assert_eq!(post(&client, &second.url, 5).await, Some(201));
+    assert_eq!(post(&client, &second.url, 0).await, Some(201));
     let resumed = run(&["resume", "main", "--url", &second.admin]).await;
     assert_eq!(resumed.status, 0, "{}", resumed.stderr);
     becomes(&first, "healthy").await;
@@ -131,7 +136,7 @@ async fn a_request_that_nobody_waits_for_any_more_holds_up_no_hook() {
                 SELECT * FROM dispatch.slow WHERE (SELECT pg_sleep(25)) IS NOT NULL";
     let database = connect(database_of(&config)).await;
     database.batch_execute(slow).await.unwrap();
-    let client = reqwest::Client::new();
+    let client = support::client();
     for event in 0..20 {
         let sources = client.get(format!("{}/v1/tenants/acme/sources", service.admin));
         let asked = sources.timeout(Duration::from_millis(50)).send().await;
@@ -188,7 +193,9 @@ async fn hooks_arrive_once_and_in_order_while_nodes_are_killed_and_stopped() {
         let node = trouble(Workplace::new(&config), seed, Arc::clone(&is_over));
         nodes.push(tokio::spawn(node));
     }
-    let client = reqwest::Client::builder().timeout(Duration::from_millis(300));
+    let client = reqwest::Client::builder()
+        .no_proxy()
+        .timeout(Duration::from_millis(300));
     let client = client.build().unwrap();
     let senders = (0..SENDERS).map(|sender| {
         let (urls, client) = (urls.clone(), client.clone());

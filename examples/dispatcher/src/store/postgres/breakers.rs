@@ -28,6 +28,9 @@ const OPEN: &str = "
 /// When each open breaker allows a probe. An empty tenant stands for the whole sink.
 type Breakers<T> = BTreeMap<Lane, T>;
 
+/// When the latest successful attempt of each lane began.
+pub(super) type Successes = BTreeMap<Lane, Instant>;
+
 #[derive(Serialize)]
 struct BreakerRow<'a> {
     #[serde(flatten)]
@@ -47,6 +50,8 @@ struct Now {
 struct Exchange {
     local: Breakers<Instant>,
     shared: Breakers<i64>,
+    /// When each shared breaker was last seen to change.
+    learned_at: Breakers<Instant>,
     /// Times taken over from other nodes. Publishing one would extend the breaker without a failure.
     adopted: Breakers<Instant>,
 }
@@ -67,11 +72,26 @@ impl Exchange {
         opened
     }
 
-    /// The shared breakers that were open on this node and have closed.
-    fn closed(&self, local: &Breakers<Instant>) -> Vec<BreakerRow<'_>> {
+    /// The shared breakers whose recovery this node has observed. An adopted breaker also disappears
+    /// from an idle node, so closing it takes a delivery that began after the news of the failure.
+    fn closed(&self, local: &Breakers<Instant>, successes: &Successes) -> Vec<BreakerRow<'_>> {
+        let was_own = |lane| {
+            self.local
+                .get(lane)
+                .is_some_and(|until| self.adopted.get(lane) != Some(until))
+        };
+        let has_succeeded = |scope: &Lane| {
+            successes.iter().any(|(lane, began)| {
+                lane.sink == scope.sink
+                    && (scope.tenant.is_empty() || lane.tenant == scope.tenant)
+                    && self.learned_at.get(scope) < Some(began)
+            })
+        };
         self.shared
             .iter()
-            .filter(|(lane, _)| self.local.contains_key(lane) && !local.contains_key(lane))
+            .filter(|(lane, _)| {
+                !local.contains_key(lane) && (was_own(*lane) || has_succeeded(lane))
+            })
             .map(|(lane, &until)| BreakerRow { lane, until })
             .collect()
     }
@@ -79,25 +99,27 @@ impl Exchange {
     /// Returns the changes that other nodes have made. `None` closes a breaker.
     fn merge(
         &mut self,
-        mut local: Breakers<Instant>,
+        local: Breakers<Instant>,
         shared: Breakers<i64>,
         now: Now,
     ) -> Breakers<Option<Instant>> {
         let mut changes = Breakers::new();
         let after = |ms: i64| now.instant + Duration::from_millis(ms.max(0) as u64);
         for (lane, until) in &shared {
+            if self.shared.get(lane) == Some(until) {
+                continue;
+            }
+            self.learned_at.insert(lane.clone(), now.instant);
             let left = until - now.store_ms;
-            let is_news = self.shared.get(lane) != Some(until) && left + HEAD_START_MS > 0;
-            if is_news && local.get(lane).is_none_or(|own| *own < after(left)) {
+            if left + HEAD_START_MS > 0 && local.get(lane).is_none_or(|own| *own < after(left)) {
                 let until = after(left + HEAD_START_MS);
                 self.adopted.insert(lane.clone(), until);
-                // Counts as open here, in case it closes again before the next exchange.
-                local.insert(lane.clone(), until);
                 changes.insert(lane.clone(), Some(until));
             }
         }
         for lane in self.shared.keys().filter(|lane| !shared.contains_key(lane)) {
             self.adopted.remove(lane);
+            self.learned_at.remove(lane);
             changes.insert(lane.clone(), None);
         }
         (self.local, self.shared) = (local, shared);
@@ -127,15 +149,23 @@ impl Postgres {
             instant: Instant::now(),
             store_ms: self.state().clock.now(),
         };
+        let successes = std::mem::take(&mut self.state().successes);
         let mut local = Breakers::new();
         for open in dispatcher.open_breakers() {
+            // The breaker of hooks without a tenant stays local: its row would mean the whole sink.
+            if open.tenant.as_deref() == Some("") {
+                continue;
+            }
             let lane = Lane {
                 sink: open.sink,
                 tenant: open.tenant.unwrap_or_default().into(),
             };
             local.insert(lane, open.until);
         }
-        let (closed, opened) = (exchange.closed(&local), exchange.opened(&local, now));
+        let (closed, opened) = (
+            exchange.closed(&local, &successes),
+            exchange.opened(&local, now),
+        );
         let [_, _, rows] = self
             .transaction(
                 Commit::Asynchronous,
@@ -180,12 +210,25 @@ mod tests {
 
         // A breaker whose probe is overdue is not adopted, and that is no sign of recovery.
         assert!(exchange.merge(Breakers::new(), one(5_000), now).is_empty());
-        assert!(exchange.closed(&Breakers::new()).is_empty());
+        assert!(
+            exchange
+                .closed(&Breakers::new(), &Successes::new())
+                .is_empty()
+        );
 
         let changes = exchange.merge(Breakers::new(), one(11_000), now);
         assert_eq!(changes, one(Some(after(2_000))));
-        assert_eq!(exchange.closed(&Breakers::new()).len(), 1);
         assert!(exchange.opened(&one(after(2_000)), now).is_empty());
+
+        // Neither its expiry nor an attempt that was already in flight closes it for the others.
+        exchange.merge(one(after(2_000)), one(11_000), now);
+        for (successes, closed) in [
+            (Successes::new(), 0),
+            (one(after(0)), 0),
+            (one(after(2_000)), 1),
+        ] {
+            assert_eq!(exchange.closed(&Breakers::new(), &successes).len(), closed);
+        }
 
         // An own failure counts, however little it extends the breaker.
         assert_eq!(exchange.opened(&one(after(2_100)), now)[0].until, 12_100);
@@ -195,7 +238,10 @@ mod tests {
                 .is_empty()
         );
 
-        assert_eq!(exchange.closed(&Breakers::new()).len(), 1);
+        assert_eq!(
+            exchange.closed(&Breakers::new(), &Successes::new()).len(),
+            1
+        );
         let changes = exchange.merge(one(after(2_100)), Breakers::new(), now);
         assert_eq!(changes, one(None));
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dispatch_api::dispatch::{Ended, OutboxError};
 use serde::Serialize;
+use tokio::time::Instant;
 
 use super::Postgres;
 use super::claim::HOLD_NODE;
@@ -131,6 +132,7 @@ impl Postgres {
 
     /// Commits transitions. Repeating the call has no further effect.
     pub(super) async fn apply(&self, transitions: &[Transition]) -> Result<()> {
+        let ended = Instant::now();
         let owned = OwnedLanes::after(transitions, &self.state());
         if transitions.is_empty() && owned.released.is_empty() {
             return Ok(());
@@ -175,10 +177,14 @@ impl Postgres {
         let now = state.clock.now();
         for transition in transitions {
             state.end_delivery(&lane_of(transition), transition.key.hook);
+            let is_delivered = transition.state == DeliveryState::Delivered;
+            if is_delivered && let Some(began) = ended.checked_sub(transition.took) {
+                state.successes.insert(lane_of(transition), began);
+            }
             if transition.moved_to.is_empty() {
                 // Provisional: the next refresh of the statistics replaces it.
                 let tally = Tally {
-                    delivered: u32::from(transition.state == DeliveryState::Delivered),
+                    delivered: u32::from(is_delivered),
                     failed: transition.failure.clone(),
                     ..Tally::default()
                 };

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use tokio_postgres::Row;
 
 use super::Postgres;
+use super::breakers::Successes;
 use crate::store::clock::Clock;
 use crate::store::figures::Counts;
 use crate::store::lanes::{Claimed, Lanes};
@@ -106,6 +107,8 @@ pub(super) struct NodeState {
     pub(super) in_flight: HashMap<Lane, HashSet<i64>>,
     pub(super) owned: HashMap<Lane, Ordering>,
     pub(super) reconciliation: Reconciliation,
+    /// Since breakers were last exchanged.
+    pub(super) successes: Successes,
 
     /// The ids of the hooks that are queued or being written.
     pub(super) inserting: HashSet<EnvelopeId>,
