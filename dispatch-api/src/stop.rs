@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
 /// Asks a [`Consumer`](crate::consume::Consumer) or a [`Dispatcher`](crate::dispatch::Dispatcher)
@@ -10,6 +10,8 @@ use tokio::time::{Instant, sleep_until};
 #[derive(Clone, Debug)]
 pub struct Stop {
     deadline: Arc<watch::Sender<Option<Instant>>>,
+    /// Wakes waiters in order, where `watch` wakes them at random: a seeded run has to repeat.
+    changed: Arc<Notify>,
 }
 
 impl Stop {
@@ -18,6 +20,7 @@ impl Stop {
     pub fn new() -> Self {
         Self {
             deadline: Arc::new(watch::Sender::new(None)),
+            changed: Arc::default(),
         }
     }
 
@@ -31,6 +34,7 @@ impl Stop {
                 true
             }
         });
+        self.changed.notify_waiters();
     }
 
     /// Whether somebody asked, and until when what runs has.
@@ -41,15 +45,17 @@ impl Stop {
 
     /// Returns when somebody asks.
     pub async fn requested(&self) {
-        // The sender lives as long as `self`.
-        let _ = self.watch().wait_for(Option::is_some).await;
+        let changed = self.changed.notified();
+        if self.deadline().is_none() {
+            changed.await;
+        }
     }
 
     /// Returns when somebody has asked and the deadline has come.
     pub async fn deadline_passed(&self) {
-        let mut changes = self.watch();
         loop {
-            let deadline = *changes.borrow_and_update();
+            let changed = self.changed.notified();
+            let deadline = self.deadline();
             let passed = async {
                 match deadline {
                     Some(deadline) => sleep_until(deadline).await,
@@ -57,8 +63,9 @@ impl Stop {
                 }
             };
             tokio::select! {
+                biased;
                 () = passed => return,
-                _ = changes.changed() => {}
+                () = changed => {}
             }
         }
     }

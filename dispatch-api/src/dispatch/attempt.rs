@@ -51,6 +51,7 @@ impl Environment {
             std::future::pending::<()>().await;
         };
         tokio::select! {
+            biased;
             () = self.stop.deadline_passed() => {}
             () = lease_over => {}
         }

@@ -133,6 +133,7 @@ impl<O: Outbox> Dispatcher<O> {
         driver.deliver().await;
         let draining = async {
             tokio::select! {
+                biased;
                 _ = self.routes.drain(stop.deadline().unwrap_or_else(Instant::now)) => {}
                 // It may have come nearer.
                 () = stop.deadline_passed() => {}

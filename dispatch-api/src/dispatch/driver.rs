@@ -160,7 +160,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 claim.unordered.remove(&sink);
             }
         }
-        self.needs_round |= is_current && self.handover.claimed(&claim.capacity);
+        self.needs_round |= is_current && self.handover.claimed(&claim.capacity, result.is_err());
         self.needs_round |= claim.capacity.has_filled_window();
         telemetry::in_flight(claim.capacity.in_flight());
         self.claim = claim;
@@ -231,6 +231,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             self.log_outbox_error("settle", &*error);
             let stop = self.environment.stop.clone();
             tokio::select! {
+                biased;
                 () = self.serve_until(sleep(backoff)) => {}
                 () = stop.deadline_passed() => {
                     tracing::error!(count = ended.len(), "not settled: these are delivered again");

@@ -99,19 +99,23 @@ impl Policy {
         // Such errors dead-letter at once, so each one counts until the breaker stops the losses.
         let is_final_config = error.class() == ErrorClass::Config && !error.has_grace_period();
         let request = request.filter(|_| settings.breaker && error.code() != CLAIM_CHECK_MISSING);
+        let first_attempt = Instant::now()
+            .checked_sub(tried_for)
+            .unwrap_or(self.started);
+        let failing_since = (is_retry && !is_final_config).then_some(first_attempt);
         let verdict = match (request, class) {
             (Some(_), ErrorClass::RetryAfter(delay)) => Verdict::Throttled {
                 delay: delay.min(RETRY_AFTER_CEILING),
                 backoff: backoff.unwrap_or_default(),
-                failing_since: Instant::now().checked_sub(tried_for).filter(|_| is_retry),
+                failing_since,
             },
-            (Some(request), ErrorClass::Transient) if is_final_config || !is_retry => {
-                Verdict::Failed(Evidence {
-                    departed: request.departed,
-                    is_batch: request.is_batch && !is_final_config,
-                    jitter: services.draw(),
-                })
-            }
+            (Some(request), ErrorClass::Transient) => Verdict::Failed(Evidence {
+                hook: delivery.envelope.id(),
+                failing_since,
+                departed: request.departed,
+                is_batch: request.is_batch && !is_final_config,
+                jitter: services.draw(),
+            }),
             _ => Verdict::HookFailed { took },
         };
         Failure {

@@ -509,7 +509,9 @@ impl TenantRoutes {
             self.swapped.send_replace(());
             replaced
         };
-        let drained = join_all(replaced.into_values().map(|named| async move {
+        let mut replaced: Vec<_> = replaced.into_values().collect();
+        replaced.sort_by(|one, other| one.name.cmp(&other.name));
+        let drained = join_all(replaced.into_iter().map(|named| async move {
             let Slot {
                 in_flight, sink, ..
             } = &*named.slot;

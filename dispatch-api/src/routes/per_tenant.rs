@@ -1,6 +1,6 @@
 //! `PerTenant`: one sink a tenant, built at its first hook and drained when idle.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -24,7 +24,7 @@ type Build = dyn Fn(&str) -> Result<BuiltSink, BuildError> + Send + Sync;
 
 pub(super) struct PerTenant {
     build: Box<Build>,
-    tenants: Mutex<HashMap<String, Tenant>>,
+    tenants: Mutex<BTreeMap<String, Tenant>>,
     in_flight: InFlight,
     this: Weak<Self>,
 }
@@ -71,7 +71,7 @@ impl PerTenant {
         sink
     }
 
-    fn tenants(&self) -> MutexGuard<'_, HashMap<String, Tenant>> {
+    fn tenants(&self) -> MutexGuard<'_, BTreeMap<String, Tenant>> {
         // Nothing is left half done under this lock.
         self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,9 +1,11 @@
 //! Circuit breakers as a host sees and sets them.
 
+use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::dispatch::MemoryOutbox;
-use dispatch_api::routes::NamedSink;
+use dispatch_api::routes::{DeliveryOptions, NamedSink};
 use dispatch_api::{Outcome, SinkError};
 use tokio::time::{Instant, sleep};
 
@@ -56,10 +58,10 @@ async fn the_scope_widens_with_distinct_hooks_and_tenants() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_outage_costs_few_probes_and_forced_ones_do_not_lengthen_the_delay() {
+async fn probes_are_spaced_by_the_length_of_the_outage_and_not_by_their_number() {
     let sink = Scripted::new(|_| (MILLI, busy()));
     let running = start(
-        outbox(0..300, "acme", "main"),
+        outbox(0..1_500, "acme", "main"),
         settings(),
         table([named("main", &sink)]),
     );
@@ -72,9 +74,9 @@ async fn a_long_outage_costs_few_probes_and_forced_ones_do_not_lengthen_the_dela
     }
     let delay = || running.dispatcher.open_breakers()[0].until - Instant::now();
     assert!(delay() <= SECOND);
-    sleep(3_600 * SECOND).await;
+    sleep(900 * SECOND).await;
     assert!(delay() <= 60 * SECOND);
-    assert!(sink.calls().len() < 150);
+    assert!(sink.calls().len() < 1_200);
 }
 
 #[tokio::test(start_paused = true)]
@@ -141,7 +143,7 @@ async fn a_hook_or_tenant_that_alone_is_throttled_stops_pausing_the_sink() {
                 .push(&hook(100 + second, other_tenant), ["main"]);
             sleep(SECOND / 2).await;
             assert!(
-                second < 125 || running.outbox.len() as u64 == throttled_hooks,
+                second < 62 || running.outbox.len() as u64 == throttled_hooks,
                 "{second}"
             );
         }
@@ -162,5 +164,73 @@ async fn without_breakers_only_the_retry_policy_applies() {
         sleep(50 * MILLI).await;
         assert_eq!(sink.calls().len(), 40);
         assert_eq!(open_tenants(&running), []);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_run_of_poison_hooks_does_not_block_its_tenant_for_long() {
+    for (poison, limit) in [(5, 2 * SECOND), (100, 45 * SECOND)] {
+        let sink = Scripted::new(move |call| {
+            (
+                MILLI,
+                if call.number < poison {
+                    busy()
+                } else {
+                    stored()
+                },
+            )
+        });
+        let running = start(
+            outbox(0..poison + 50, "acme", "main"),
+            settings(),
+            table([named("main", &sink)]),
+        );
+        sleep(limit).await;
+        assert_eq!(running.outbox.len() as u64, poison);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hooks_that_failed_before_a_restart_open_the_breaker_again() {
+    let mut outbox = outbox(0..6, "acme", "main");
+    for _ in 0..2 {
+        let sink = Scripted::new(|_| (MILLI, busy()));
+        let running = start(outbox, settings(), table([named("main", &sink)]));
+        sleep(30 * SECOND).await;
+        assert_eq!(open_tenants(&running), [Some("acme".to_owned())]);
+        running.stop.by(Instant::now());
+        running.run.await.unwrap();
+        drop(running.dispatcher);
+        outbox = Arc::into_inner(running.outbox).unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_tenant_that_only_sometimes_hangs_or_exceeds_its_quota_does_not_delay_others() {
+    for trouble in [(15 * SECOND, stored()), (MILLI, throttled())] {
+        let sink = Scripted::new(
+            move |call| match call.number < 1_000 && call.number % 20 == 19 {
+                true => trouble.clone(),
+                false => (MILLI, stored()),
+            },
+        );
+        let mut options = DeliveryOptions::default();
+        options.concurrency = NonZeroUsize::new(8);
+        let running = start(
+            outbox(0..1_000, "acme", "main"),
+            settings(),
+            table([named("main", &sink).with_options(options)]),
+        );
+        for second in 0..180 {
+            running
+                .outbox
+                .push(&hook(1_000 + second, "globex"), ["main"]);
+            sleep(SECOND).await;
+            // The first throttle pauses the whole sink.
+            assert!(
+                second < 62 || sink.numbers().contains(&(1_000 + second)),
+                "{second}"
+            );
+        }
     }
 }

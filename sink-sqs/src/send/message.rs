@@ -310,8 +310,7 @@ mod tests {
     use crate::options::SinkOptions;
     use crate::send::batch::tests::nowhere;
     use crate::wire;
-    use dispatch_api::message::EnvelopeId;
-    use dispatch_api::message::HeaderField;
+    use dispatch_api::message::{EnvelopeId, HeaderField};
     use dispatch_api::plugin::{HostServices, Problems};
     use proptest::prelude::*;
     use serde_json::{Value, json};

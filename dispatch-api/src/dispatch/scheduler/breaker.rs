@@ -1,12 +1,13 @@
 //! A circuit breaker over a set of members: the hooks of a tenant, or the tenants of a sink.
 //!
-//! Only a member's first failure is evidence. From then on the member is a *suspect* with a
+//! Each failing member is evidence once. From then on it is a *suspect* with a
 //! backoff of its own, and its failures say nothing about the other members.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::envelope::EnvelopeId;
 use crate::retry::Draw;
 
 /// The number of consecutive failed requests that opens a breaker.
@@ -15,12 +16,13 @@ const THRESHOLD: usize = 5;
 const OUTAGE_DIVISOR: u32 = 8;
 const MIN_DELAY: Duration = Duration::from_secs(1);
 const MAX_DELAY: Duration = Duration::from_secs(60);
+const MAX_PROBES_PER_ROUND: u64 = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Breaker {
     open: Option<Open>,
-    /// When the requests departed that failed since the last success.
-    failures: Vec<Instant>,
+    /// The evidence since the last success or delay.
+    failures: Vec<Evidence>,
     /// When the latest successful request departed.
     last_success: Option<Instant>,
     has_fresh_probe: bool,
@@ -32,7 +34,15 @@ pub(super) struct Breaker {
 struct Open {
     since: Instant,
     until: Instant,
-    is_throttle: bool,
+    cause: Cause,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    Failures,
+    Throttle,
+    /// Another dispatcher opened it, possibly for a throttle.
+    Adopted,
 }
 
 /// The terms on which a breaker admits a delivery.
@@ -46,6 +56,9 @@ pub(super) enum Admission {
 /// A failure that counts toward opening a breaker.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::dispatch) struct Evidence {
+    pub(in crate::dispatch) hook: EnvelopeId,
+    /// The hook's first attempt, if this was a later one.
+    pub(in crate::dispatch) failing_since: Option<Instant>,
     pub(in crate::dispatch) departed: Instant,
     /// Failures with the same departure time were one request, and count once.
     pub(in crate::dispatch) is_batch: bool,
@@ -76,41 +89,52 @@ impl Breaker {
         // A request that was already in flight does not cancel a Retry-After.
         if !self
             .open
-            .is_some_and(|open| open.is_throttle && departed < open.until)
+            .is_some_and(|open| open.cause != Cause::Failures && departed < open.until)
         {
             self.close();
         }
     }
 
     pub(super) fn failed(&mut self, evidence: Evidence, now: Instant) {
-        let Evidence {
-            departed,
-            is_batch,
-            jitter,
-        } = evidence;
-        if self.has_succeeded_since(departed) {
+        if !self.is_new(&evidence) {
             return;
         }
-        let since = match self.open {
-            Some(open) if departed < open.until => return,
-            Some(open) => open.since,
-            None => {
-                if !(is_batch && self.failures.contains(&departed)) {
-                    self.failures.push(departed);
-                }
-                if self.failures.len() < THRESHOLD {
-                    return;
-                }
-                now
-            }
+        self.failures.push(evidence);
+        let since = self.opened_at().unwrap_or(now);
+        let threshold = match self.open {
+            None => THRESHOLD,
+            Some(_) => probes_per_round(now - since),
         };
+        if self.failures.len() < threshold {
+            return;
+        }
+        self.failures.clear();
         let delay = probe_delay(now - since);
-        let until = now + (delay - jitter.of(delay / 5)).max(MIN_DELAY);
+        let until = now + (delay - evidence.jitter.of(delay / 5)).max(MIN_DELAY);
         self.open = Some(Open {
             since,
             until,
-            is_throttle: false,
+            cause: Cause::Failures,
         });
+    }
+
+    fn is_new(&self, evidence: &Evidence) -> bool {
+        let Evidence {
+            hook,
+            departed,
+            is_batch,
+            failing_since,
+            ..
+        } = *evidence;
+        let is_outdated = self.has_succeeded_since(failing_since.unwrap_or(departed));
+        let is_no_fresh_probe = self
+            .open
+            .is_some_and(|open| departed < open.until || failing_since.is_some());
+        let is_counted = self
+            .failures
+            .iter()
+            .any(|known| known.hook == hook || (is_batch && known.departed == departed));
+        !(is_outdated || is_no_fresh_probe || is_counted)
     }
 
     /// Opens for at least `delay`, and longer as the throttling goes on.
@@ -121,7 +145,7 @@ impl Breaker {
         self.open = Some(Open {
             since,
             until,
-            is_throttle: true,
+            cause: Cause::Throttle,
         });
     }
 
@@ -134,7 +158,7 @@ impl Breaker {
                 self.open = Some(Open {
                     since: now,
                     until,
-                    is_throttle: false,
+                    cause: Cause::Adopted,
                 });
             }
             (Some(_), None) => {}
@@ -146,7 +170,7 @@ impl Breaker {
         self.failures.clear();
     }
 
-    pub(super) fn opened_at(&self) -> Option<Instant> {
+    fn opened_at(&self) -> Option<Instant> {
         self.open.map(|open| open.since)
     }
 
@@ -154,8 +178,8 @@ impl Breaker {
         self.open.is_some()
     }
 
-    pub(super) fn is_throttled(&self) -> bool {
-        self.open.is_some_and(|open| open.is_throttle)
+    pub(super) fn may_be_throttled(&self) -> bool {
+        self.open.is_some_and(|open| open.cause != Cause::Failures)
     }
 
     pub(super) fn is_failing(&self) -> bool {
@@ -176,11 +200,17 @@ impl Breaker {
     /// The time of the next probe, for operators. A brief throttle is not an outage.
     pub(super) fn reported_until(&self) -> Option<Instant> {
         let open = self.open?;
-        (!open.is_throttle || open.until - open.since >= MIN_DELAY).then_some(open.until)
+        (open.cause != Cause::Throttle || open.until - open.since >= MIN_DELAY)
+            .then_some(open.until)
     }
 }
 
 /// Depends on time and not on the number of probes, so forced probes do not lengthen it.
 fn probe_delay(outage: Duration) -> Duration {
     (outage / OUTAGE_DIVISOR).min(MAX_DELAY)
+}
+
+/// A run of poison hooks looks like an outage, and one probe per delay would take hours to pass it.
+fn probes_per_round(outage: Duration) -> usize {
+    (outage.as_secs() / 2).clamp(1, MAX_PROBES_PER_ROUND) as usize
 }

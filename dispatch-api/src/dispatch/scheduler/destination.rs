@@ -7,12 +7,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::breaker::Breaker;
-use super::lane::Lane;
+use super::lane::{FAILURE_MEMORY, Lane};
 use super::{DestinationId, Job, Limits, PREFETCH, Permit, Sequence, Started, Verdict};
 
 /// A lane is slow if its latency exceeds this multiple of the best lane's, plus the margin.
 const SLOW_FACTOR: u32 = 4;
 const SLOW_MARGIN: Duration = Duration::from_millis(100);
+/// With fewer slots, keeping one free would cost more than a fifth of the throughput.
+const MIN_SLOTS_TO_RESERVE: usize = 5;
 
 pub(super) struct Destination<T> {
     pub(super) lanes: BTreeMap<Arc<str>, Lane<T>>,
@@ -125,21 +127,25 @@ impl<T> Destination<T> {
                 lane_admission,
                 sink_admission,
                 is_slow,
+                started: now,
             },
         })
     }
 
     /// A request cannot be preempted, so lanes that may hold a slot for long leave some free: each
-    /// gets about a third of the slots, and all slow lanes together three quarters.
+    /// gets about a third of the slots, and all slow lanes together three quarters. A fast lane
+    /// leaves one, in case it turns slow.
     fn is_within_share(&self, lane: &Lane<T>, is_slow: bool) -> bool {
         let Some(slots) = self.limits.concurrency.filter(|_| self.lanes.len() > 1) else {
             return true;
         };
-        let leaves_room = 2 * lane.running < slots - self.running;
-        match is_slow {
-            true => leaves_room && self.running_slow < (slots * 3 / 4).max(1),
-            false => leaves_room || (lane.latency.is_some() && !lane.breaker.is_failing()),
+        let leaves_room = 2 * lane.running() < slots - self.running;
+        if is_slow {
+            return leaves_room && self.running_slow < (slots * 3 / 4).max(1);
         }
+        let is_fast = lane.latency.is_some() && !lane.breaker.is_failing();
+        let reserved = usize::from(slots >= MIN_SLOTS_TO_RESERVE);
+        leaves_room || (is_fast && lane.running() + reserved < slots)
     }
 
     pub(super) fn finish(
@@ -158,7 +164,7 @@ impl<T> Destination<T> {
         if lane.breaker.blocked_until(now).is_some() {
             lane.recall(released);
         }
-        lane.finish(&permit.sequence, permit.lane_admission, now);
+        lane.finish(permit, now);
         self.running -= 1;
         self.running_slow -= usize::from(permit.is_slow);
         self.breaker.set_running(permit.sink_admission, false);
@@ -180,7 +186,7 @@ impl<T> Destination<T> {
             Verdict::HookFailed { took } => lane.record_latency(took),
             Verdict::Failed(evidence) => {
                 lane.record_latency(now - evidence.departed);
-                if !lane.breaker.is_failing() {
+                if !lane.breaker.is_failing() && evidence.failing_since.is_none() {
                     self.breaker.failed(evidence, now);
                 }
                 lane.breaker.failed(evidence, now);
@@ -190,10 +196,12 @@ impl<T> Destination<T> {
                 backoff,
                 failing_since,
             } => {
-                // A throttle that persists while other requests succeed is not the sink's.
-                let is_isolated = |since| self.breaker.has_succeeded_since(since);
-                let is_of_hook = failing_since.is_some_and(is_isolated);
-                let is_of_tenant = lane.breaker.opened_at().is_some_and(is_isolated);
+                // A throttle that keeps hitting the same hook or tenant is not the sink's.
+                let is_of_hook =
+                    failing_since.is_some_and(|since| self.breaker.has_succeeded_since(since));
+                let is_of_tenant =
+                    lane.was_throttled(now) && self.breaker.blocked_until(now).is_none();
+                lane.throttled_until = lane.throttled_until.max(Some(now + delay));
                 if permit.sequence != Sequence::Unordered {
                     // The hook keeps its position, so its lane waits out its backoff.
                     lane.breaker.throttled(backoff.max(delay), now);
@@ -258,7 +266,10 @@ impl<T> Destination<T> {
             .filter(|lane| !lane.breaker.is_failing());
         self.best_latency = healthy.filter_map(|lane| lane.latency).min();
         !self.lanes.is_empty()
-            || self.breaker.blocked_until(now).is_some()
+            || self
+                .breaker
+                .reported_until()
+                .is_some_and(|until| now < until + FAILURE_MEMORY)
             || now < self.bucket_full_at
     }
 }

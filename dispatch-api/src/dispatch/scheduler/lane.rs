@@ -8,13 +8,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::breaker::{Admission, Breaker};
-use super::{Job, PREFETCH, Sequence};
+use super::{Job, PREFETCH, Permit, Sequence};
 use crate::departure::Gate;
 
 /// How long an idle lane is remembered.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same for a failing lane: longer than the default maximum backoff of its hooks.
-const FAILING_IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long failures and throttles are remembered: longer than the default maximum backoff.
+pub(super) const FAILURE_MEMORY: Duration = Duration::from_secs(600);
 
 pub(super) struct Lane<T> {
     /// Jobs that wait only for the destination, in the order in which they became ready.
@@ -25,9 +25,12 @@ pub(super) struct Lane<T> {
     /// Jobs are being released. Later ones are not accepted, or they would overtake those.
     is_rewinding: bool,
     started_since_claim: usize,
-    /// When a job last finished, or the lane became busy.
+    /// When a job last finished.
     progress_at: Instant,
-    pub(super) running: usize,
+    /// When the running jobs started, oldest first.
+    running: VecDeque<Instant>,
+    /// The end of the latest throttle.
+    pub(super) throttled_until: Option<Instant>,
     /// Whether the lane is in its destination's round-robin.
     pub(super) has_turn: bool,
     /// The sink's own queue is full until then.
@@ -47,7 +50,8 @@ impl<T> Lane<T> {
             is_rewinding: false,
             started_since_claim: 0,
             progress_at: now,
-            running: 0,
+            running: VecDeque::new(),
+            throttled_until: None,
             has_turn: false,
             full_until: None,
             latency: None,
@@ -83,19 +87,17 @@ impl<T> Lane<T> {
         let admission = self.breaker.admit(self.ready.get(index)?.is_retry, now)?;
         let job = self.ready.remove(index)?;
         self.breaker.set_running(admission, true);
-        if self.running == 0 {
-            self.progress_at = now;
-        }
-        self.running += 1;
+        self.running.push_back(now);
         self.started_since_claim += 1;
         Some((job, admission))
     }
 
-    pub(super) fn finish(&mut self, sequence: &Sequence, admission: Admission, now: Instant) {
-        self.running -= 1;
+    pub(super) fn finish(&mut self, permit: &Permit, now: Instant) {
+        let index = self.running.partition_point(|at| *at < permit.started);
+        self.running.remove(index);
         self.progress_at = now;
-        self.breaker.set_running(admission, false);
-        if let Sequence::Serial(key) = sequence {
+        self.breaker.set_running(permit.lane_admission, false);
+        if let Sequence::Serial(key) = &permit.sequence {
             match self.blocked.get_mut(key).and_then(VecDeque::pop_front) {
                 Some(next) => self.ready.push_back(next),
                 None => _ = self.blocked.remove(key),
@@ -120,7 +122,7 @@ impl<T> Lane<T> {
 
     /// Ends a rewind, unless a running job could still return to an earlier position.
     pub(super) fn end_rewind(&mut self) {
-        if self.is_rewinding && (self.running == 0 || !self.is_ordered) {
+        if self.is_rewinding && (self.running.is_empty() || !self.is_ordered) {
             self.is_rewinding = false;
             if self.gate.is_closed() {
                 self.gate = Gate::default();
@@ -140,7 +142,7 @@ impl<T> Lane<T> {
             return PREFETCH.saturating_sub(self.ready.len() + blocked);
         }
         prefetch
-            .max(self.running + 2 * started)
+            .max(self.running() + 2 * started)
             .saturating_sub(self.ready.len())
     }
 
@@ -155,25 +157,42 @@ impl<T> Lane<T> {
     }
 
     pub(super) fn is_slower_than(&self, limit: Duration, now: Instant) -> bool {
-        self.latency > Some(limit) || (self.running > 0 && now - self.progress_at > limit)
+        self.latency > Some(limit)
+            || self
+                .running
+                .front()
+                .is_some_and(|oldest| now - *oldest > limit)
     }
 
     pub(super) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
+    pub(super) fn running(&self) -> usize {
+        self.running.len()
+    }
+
+    pub(super) fn was_throttled(&self, now: Instant) -> bool {
+        self.throttled_until
+            .is_some_and(|until| now < until + FAILURE_MEMORY)
+    }
+
+    pub(super) fn is_active(&self, now: Instant) -> bool {
+        !self.is_idle() || now - self.progress_at < Duration::from_secs(1)
+    }
+
     fn is_idle(&self) -> bool {
-        self.running == 0 && self.ready.is_empty()
+        self.running.is_empty() && self.ready.is_empty()
     }
 
     pub(super) fn is_expired(&self, now: Instant) -> bool {
         let timeout = match self.breaker.is_failing() {
-            true => FAILING_IDLE_TIMEOUT,
+            true => FAILURE_MEMORY,
             false => IDLE_TIMEOUT,
         };
         let active_at = self
             .blocked_until(self.progress_at)
             .unwrap_or(self.progress_at);
-        self.is_idle() && !self.has_turn && active_at + timeout <= now
+        self.is_idle() && !self.has_turn && !self.was_throttled(now) && active_at + timeout <= now
     }
 }

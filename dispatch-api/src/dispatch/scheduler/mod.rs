@@ -21,6 +21,8 @@ use crate::routes::RateLimit;
 
 /// How many deliveries a lane claims before its throughput is known.
 pub(super) const PREFETCH: usize = 8;
+/// Names the lane of hooks without a tenant at a shared sink, where `""` means the whole sink.
+const NO_TENANT: &str = "(none)";
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// An open circuit breaker: a sink, or one tenant at a sink, that fails or is throttled.
@@ -29,7 +31,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 pub struct OpenBreaker {
     /// The name of the sink.
     pub sink: Arc<str>,
-    /// The affected tenant, `""` for hooks without one, or `None` for the whole sink.
+    /// The affected tenant, or `None` for the whole sink. Hooks without a tenant appear as `""` at
+    /// a template and as `"(none)"` at a shared sink.
     pub tenant: Option<String>,
     /// When the next probe is allowed.
     pub until: Instant,
@@ -82,6 +85,7 @@ pub(super) struct Permit {
     lane_admission: Admission,
     sink_admission: Admission,
     is_slow: bool,
+    started: Instant,
 }
 
 /// What a finished job says about its destination.
@@ -241,8 +245,10 @@ impl<T> Scheduler<T> {
                 continue;
             }
             for (tenant, lane) in &mut destination.lanes {
+                let is_active = lane.is_active(now);
                 let window = lane.window(prefetch, now);
-                if window != windows.default {
+                // Most lanes are idle, and the default is enough for them.
+                if window < windows.default || (window > windows.default && is_active) {
                     windows.tenants.insert(Arc::clone(tenant), window);
                 }
             }
@@ -283,7 +289,7 @@ impl<T> Scheduler<T> {
             for breaker in lanes.chain([&mut destination.breaker]) {
                 if is_removed(&id.sink) {
                     breaker.retry_at(None, now);
-                } else if is_replaced(&id.sink) || !breaker.is_throttled() {
+                } else if is_replaced(&id.sink) || !breaker.may_be_throttled() {
                     breaker.retry_at(Some(now), now);
                 }
             }
@@ -305,6 +311,11 @@ impl<T> Scheduler<T> {
             .or_insert_with(|| Destination::new(now));
         self.have_breakers_changed = true;
         let is_whole_sink = tenant.is_empty() && id.tenant.is_none();
+        let tenant = if **tenant == *NO_TENANT {
+            &Arc::from("")
+        } else {
+            tenant
+        };
         match at {
             Some(until) if now < until => {
                 if is_whole_sink {
@@ -352,7 +363,10 @@ impl<T> Scheduler<T> {
             for (tenant, breaker) in lanes.chain([(None, &destination.breaker)]) {
                 open.extend(breaker.reported_until().map(|until| OpenBreaker {
                     sink: Arc::clone(&id.sink),
-                    tenant: tenant.map(str::to_owned),
+                    tenant: match tenant {
+                        Some("") if id.tenant.is_none() => Some(NO_TENANT.to_owned()),
+                        tenant => tenant.map(str::to_owned),
+                    },
                     until,
                 }));
             }

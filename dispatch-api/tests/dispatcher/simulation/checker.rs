@@ -227,6 +227,7 @@ impl Checker<'_> {
                 excuses.push(start..end + in_flight + recovery);
             }
         }
+        let mut last_throttle = BTreeMap::new();
         // Together with a fault, any first failure can be the one that opens a breaker.
         let is_mixed =
             faults.len() + usize::from(self.trace.hooks.iter().any(|hook| hook.is_poison)) > 1;
@@ -234,10 +235,17 @@ impl Checker<'_> {
             faults.iter().any(|fault| fault.tenant.is_none()) || self.scenario.tenants >= 5;
         for (request, entry) in self.trace.entries() {
             let Range { start, end } = request.during;
-            let is_own = self.trace.hooks[entry.hook].tenant == tenant;
+            let affected = self.trace.hooks[entry.hook].tenant;
+            let is_own = affected == tenant;
             let probe_delay = (end / 8).clamp(SECOND, 60 * SECOND);
             let delay = match entry.response {
                 Response::Throttled(delay) => {
+                    // Another tenant's throttles pause the sink once.
+                    let last =
+                        last_throttle.insert((affected, request.destination, request.epoch), end);
+                    if !is_own && last.is_some_and(|last| end < last + 600 * SECOND) {
+                        continue;
+                    }
                     let backoff = Duration::from_millis(50 << entry.attempt.min(13));
                     delay.max(backoff).max(probe_delay) * 6 / 5
                 }

@@ -62,7 +62,7 @@ fn every_seed_holds_the_invariants() {
 
 #[test]
 fn a_seed_reproduces_its_trace() {
-    for seed in 0..20 {
+    for seed in seeds().step_by(15) {
         let scenario = Scenario::draw(seed);
         assert!(
             simulate(&scenario).requests == simulate(&scenario).requests,

@@ -174,7 +174,7 @@ impl Scenario {
         let throttle = FaultKind::Throttle(millis(rng, [50, 2_000, 60_000]));
         let tenant = rng.usize(..self.tenants);
         for (kind, tenant) in [
-            (throttle, None),
+            (throttle, one_in(rng, 3).then_some(tenant)),
             (FaultKind::Outage, None),
             (FaultKind::Outage, Some(tenant)),
             (FaultKind::Flaky, None),

@@ -1,0 +1,66 @@
+//! Holds back a new ordered sink until the backlogs of removed sinks have moved.
+//!
+//! The new sink may be a renamed one, and new hooks must not overtake its backlog.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use super::capacity::Capacity;
+use super::outbox::UNROUTED;
+use super::scheduler::{PREFETCH, Windows};
+
+/// A failed claim may have missed a backlog, but a lasting fault of one lane must not block sinks.
+const MAX_FAILED_CLAIMS: u32 = 10;
+
+#[derive(Default)]
+pub(super) struct Handover {
+    sinks: HashSet<Arc<str>>,
+    /// The tenants whose backlog is still moving. `None` until a claim has shown them all.
+    tenants: Option<HashSet<Arc<str>>>,
+    failed_claims: u32,
+}
+
+impl Handover {
+    pub(super) fn begin(&mut self, sink: &Arc<str>) {
+        self.sinks.insert(Arc::clone(sink));
+        self.tenants = None;
+    }
+
+    pub(super) fn close_windows(&self, windows: &mut HashMap<Arc<str>, Windows>) {
+        for sink in &self.sinks {
+            let windows = windows
+                .entry(Arc::clone(sink))
+                .or_insert_with(|| Windows::uniform(PREFETCH));
+            match &self.tenants {
+                None => *windows = Windows::uniform(0),
+                Some(tenants) => windows
+                    .tenants
+                    .extend(tenants.iter().map(|tenant| (Arc::clone(tenant), 0))),
+            }
+        }
+    }
+
+    /// Updates the tenants after a claim. Returns whether they changed.
+    pub(super) fn claimed(&mut self, capacity: &Capacity, has_failed: bool) -> bool {
+        self.failed_claims = if has_failed {
+            self.failed_claims.saturating_add(1)
+        } else {
+            0
+        };
+        if self.sinks.is_empty() || (1..MAX_FAILED_CLAIMS).contains(&self.failed_claims) {
+            return false;
+        }
+        let mut moving = HashSet::new();
+        for sink in capacity.unrouted_sinks().filter(|sink| *sink != UNROUTED) {
+            if capacity.left_at(sink) == 0 {
+                // The claim may not have reached every tenant.
+                return false;
+            }
+            moving.extend(capacity.tenants_at(sink).cloned());
+        }
+        if moving.is_empty() {
+            self.sinks.clear();
+        }
+        self.tenants.replace(moving) != self.tenants
+    }
+}
