@@ -1,5 +1,7 @@
 //! `Publish` and `ManagedSink`: a sink made of one `send`.
 
+#[cfg(test)]
+mod tests;
 mod window;
 
 use std::fmt;

@@ -148,6 +148,9 @@ async fn a_delivery_without_a_reply_ends_in_time(context: &Context<'_>) -> Check
         ("the host's deadline", &patient),
         ("the sink's own limit", &hasty),
     ] {
+        // Connect first: a delivery that times out while connecting is known not to be stored.
+        let connected_by = Instant::now() + context.profile.patience();
+        let _ = sink.sink.check(connected_by).await;
         for ctx in [context.first_attempt(), DeliveryContext::direct()] {
             patient.play(Fault::Silence)?;
             let ctx = match step {
