@@ -6,20 +6,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use async_nats::client::{PublishError, PublishErrorKind};
 use async_nats::connection::State;
 use async_nats::{
-    AuthError, Client, ConnectOptions, Event, HeaderMap, HeaderValue, Message, Request,
-    RequestErrorKind, ServerAddr, ServerError, StatusCode,
+    AuthError, Client, ConnectOptions, Event, HeaderMap, HeaderValue, Message, ServerAddr,
+    ServerError, StatusCode,
 };
 use bytes::Bytes;
 use dispatch_api::SinkError;
 use dispatch_api::plugin::RateLimitedLog;
 use futures_util::StreamExt as _;
 use tokio::sync::broadcast::{self, error::RecvError};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::errors::{self, not_stored, unknown};
+use crate::inbox::Inbox;
 use crate::options::ConnectionConfig;
 
 /// How often an idle connection is tested. Two tests without an answer end it.
@@ -30,7 +32,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(10);
 const QUIET: Duration = Duration::from_millis(50);
 
 /// How many refusals a delivery may fall behind by before it misses one and times out.
-const REFUSALS_KEPT: usize = 64;
+const REFUSALS_KEPT: usize = 256;
 
 /// One connection to one server.
 ///
@@ -38,6 +40,7 @@ const REFUSALS_KEPT: usize = 64;
 /// its callers were told that it failed. What replaces it is a new one.
 pub(crate) struct Connection {
     client: Client,
+    inbox: Inbox,
     denials: Arc<Denials>,
     is_over: AtomicBool,
 }
@@ -163,7 +166,6 @@ impl Connection {
         .ignore_discovered_servers()
         .connection_timeout(config.connect_timeout)
         .ping_interval(PING_INTERVAL)
-        .request_timeout(None)
         .event_callback({
             let denials = Arc::clone(&denials);
             move |event| {
@@ -183,8 +185,13 @@ impl Connection {
         })?;
         let client = connected.map_err(errors::not_connected)?;
         was_open.store(true, Ordering::Release);
+        let inbox = Inbox::open(&client).await.map_err(|error| {
+            not_stored("ConnectFailed", "the connection ended after its handshake")
+                .with_source(error)
+        })?;
         Ok(Self {
             client,
+            inbox,
             denials,
             is_over: AtomicBool::new(false),
         })
@@ -196,7 +203,7 @@ impl Connection {
     }
 
     /// Sends a message and waits for the answer to it. `nobody` is the error where nobody
-    /// listens on the subject.
+    /// listens on the subject. Calls `on_queued` once no later message can overtake this one.
     ///
     /// # Errors
     ///
@@ -207,18 +214,25 @@ impl Connection {
         message: &Outgoing,
         deadline: Instant,
         nobody: impl FnOnce() -> SinkError,
+        on_queued: impl FnOnce(),
     ) -> Result<Message, Failure> {
         message.check_size(self.client.max_payload(), "the server's max_payload")?;
-        let mut request = Request::new()
-            .payload(message.payload.clone())
-            .timeout(None);
-        if !message.headers.is_empty() {
-            request = request.headers(message.headers.clone());
-        }
         let answering = async {
-            let subject = message.subject.clone();
-            let answered = self.client.send_request(subject, request).await;
-            answered.map_err(|error| self.failed(&error, nobody))
+            let reply = self.inbox.register().ok_or_else(|| self.not_sent())?;
+            let queued = self.publish(message, reply.subject.clone()).await;
+            queued.map_err(|error| self.failed(&error))?;
+            on_queued();
+            match reply.receive().await {
+                Some(reply) if reply.status == Some(StatusCode::NO_RESPONDERS) => {
+                    Err(nobody().into())
+                }
+                Some(reply) => Ok(reply),
+                None => {
+                    self.is_over.store(true, Ordering::Release);
+                    let text = "the connection ended before the stream's acknowledgement came";
+                    Err(unknown("ConnectionLost", text).into())
+                }
+            }
         };
         self.allowed(&message.subject, deadline, answering).await
     }
@@ -246,8 +260,7 @@ impl Connection {
                 Some(answers)
             };
             let Some(mut answers) = asking.await else {
-                self.is_over.store(true, Ordering::Release);
-                return Err(Failure::NotSent);
+                return Err(self.not_sent());
             };
             let mut left = max;
             let mut is_draining = false;
@@ -310,32 +323,38 @@ impl Connection {
         }
     }
 
-    fn failed(
-        &self,
-        error: &async_nats::RequestError,
-        nobody: impl FnOnce() -> SinkError,
-    ) -> Failure {
+    /// Appends a message to the client's queue, which is written to the socket in order.
+    async fn publish(&self, message: &Outgoing, reply: String) -> Result<(), PublishError> {
+        let (subject, payload) = (message.subject.clone(), message.payload.clone());
+        if message.headers.is_empty() {
+            return self
+                .client
+                .publish_with_reply(subject, reply, payload)
+                .await;
+        }
+        self.client
+            .publish_with_reply_and_headers(subject, reply, message.headers.clone(), payload)
+            .await
+    }
+
+    fn failed(&self, error: &PublishError) -> Failure {
         let error = match error.kind() {
-            RequestErrorKind::NoResponders => nobody(),
-            RequestErrorKind::MaxPayloadExceeded => SinkError::permanent(
+            PublishErrorKind::MaxPayloadExceeded => SinkError::permanent(
                 "MessageTooLarge",
                 "the message is over the server's max_payload",
             ),
-            RequestErrorKind::InvalidSubject => {
+            PublishErrorKind::InvalidSubject => {
                 SinkError::permanent("InvalidSubject", "the client refuses the subject")
             }
-            _ => {
-                self.is_over.store(true, Ordering::Release);
-                let was_handed_over = std::error::Error::source(error)
-                    .is_some_and(|source| source.is::<oneshot::error::RecvError>());
-                if !was_handed_over {
-                    return Failure::NotSent;
-                }
-                let text = "the connection ended before the stream's acknowledgement came";
-                unknown("ConnectionLost", text)
-            }
+            _ => return self.not_sent(),
         };
         error.into()
+    }
+
+    /// Marks the connection as ended before a message was queued.
+    fn not_sent(&self) -> Failure {
+        self.is_over.store(true, Ordering::Release);
+        Failure::NotSent
     }
 }
 

@@ -130,6 +130,17 @@ pub(crate) fn refused(refusal: &Refusal) -> SinkError {
     }
 }
 
+pub(crate) const NO_RESPONDERS: &str = "NoResponders";
+
+/// The subject has no subscriber at the moment.
+pub(crate) fn no_responders(subject: &str) -> SinkError {
+    let text = format!(
+        "no stream responds on the subject `{subject}`: a leader election may be in progress; if \
+         this persists, check that JetStream is enabled and that the stream exists"
+    );
+    not_stored(NO_RESPONDERS, text).with_status(503)
+}
+
 /// Nobody listens on the subject: no stream takes it, or JetStream is off.
 pub(crate) fn no_stream(subject: &str) -> SinkError {
     SinkError::config(

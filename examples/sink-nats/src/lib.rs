@@ -3,10 +3,12 @@
 mod connection;
 mod credentials;
 mod errors;
+mod inbox;
 mod link;
 mod options;
 mod sink;
 mod source;
+mod stream;
 mod subject;
 
 use dispatch_api::plugin::{Fingerprint, HostServices, SinkPlugin};

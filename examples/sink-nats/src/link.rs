@@ -6,7 +6,8 @@ use std::sync::Arc;
 use async_nats::Message;
 use dispatch_api::plugin::HostServices;
 use dispatch_api::{ErrorClass, SinkError};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
 use crate::connection::{Connection, Failure, Outgoing};
@@ -20,6 +21,7 @@ const SENDS: u32 = 2;
 /// Holds a connection, made when it is first needed and again when it is lost.
 pub(crate) struct Link {
     config: ConnectionConfig,
+    /// The lock is fair, so it also orders requests: each holds it until its message is queued.
     slot: Mutex<Slot>,
 }
 
@@ -53,7 +55,7 @@ impl Link {
     }
 
     /// Sends one message and returns the answer to it. `nobody` is the error where nobody
-    /// listens on the subject.
+    /// listens on the subject. Concurrent requests are sent in the order of their first poll.
     ///
     /// # Errors
     ///
@@ -64,11 +66,22 @@ impl Link {
         deadline: Instant,
         nobody: impl Fn() -> SinkError + Sync,
     ) -> Result<Message, SinkError> {
-        let nobody = &nobody;
-        self.exchange(deadline, |connection| async move {
-            connection.request(message, deadline, nobody).await
-        })
-        .await
+        let asked = Instant::now();
+        let mut turn = Some(self.lock(deadline).await?);
+        for _ in 0..SENDS {
+            // A message that was not queued keeps its turn for the next connection.
+            let Some(slot) = &mut turn else { break };
+            let connection = self.connection(slot, asked, deadline).await?;
+            match connection
+                .request(message, deadline, &nobody, || turn = None)
+                .await
+            {
+                Err(Failure::NotSent) => {}
+                Err(Failure::Error(error)) => return Err(error),
+                Ok(reply) => return Ok(reply),
+            }
+        }
+        Err(connections_lost())
     }
 
     /// Sends a message that is answered by up to `max` messages, and hands over each as it
@@ -84,57 +97,51 @@ impl Link {
         deadline: Instant,
         take: &(dyn Fn(Message) + Send + Sync),
     ) -> Result<(), SinkError> {
-        self.exchange(deadline, |connection| async move {
-            connection.pull(message, max, deadline, take).await
-        })
-        .await
-    }
-
-    async fn exchange<T, F>(
-        &self,
-        deadline: Instant,
-        exchange: impl Fn(Arc<Connection>) -> F,
-    ) -> Result<T, SinkError>
-    where
-        F: Future<Output = Result<T, Failure>>,
-    {
         for _ in 0..SENDS {
-            match exchange(self.connection(deadline).await?).await {
+            let asked = Instant::now();
+            let mut slot = self.lock(deadline).await?;
+            let connection = self.connection(&mut slot, asked, deadline).await?;
+            drop(slot);
+            match connection.pull(message, max, deadline, take).await {
                 Err(Failure::NotSent) => {}
                 Err(Failure::Error(error)) => return Err(error),
-                Ok(answer) => return Ok(answer),
+                Ok(()) => return Ok(()),
             }
         }
-        let text = "connections end before a message can be sent";
-        Err(not_stored("ConnectionLost", text))
+        Err(connections_lost())
     }
 
-    /// The open connection, or a new one. One caller connects, the others wait for it and
-    /// share its failure.
-    async fn connection(&self, deadline: Instant) -> Result<Arc<Connection>, SinkError> {
-        let asked = Instant::now();
-        let connecting = async {
-            let mut slot = self.slot.lock().await;
-            if let Some(connection) = slot.current.as_ref().filter(|current| current.is_open()) {
-                return Ok(Arc::clone(connection));
-            }
-            slot.current = None;
-            if let Some((at, error)) = &slot.failed
-                && *at > asked
-            {
-                return Err(error.clone());
-            }
-            let connected = self.connect().await.map(Arc::new);
-            match &connected {
-                Ok(connection) => slot.current = Some(Arc::clone(connection)),
-                Err(error) => slot.failed = Some((Instant::now(), error.clone())),
-            }
-            connected
-        };
-        timeout_at(deadline, connecting).await.unwrap_or_else(|_| {
-            let text = "no connection by the deadline of the delivery: check servers and network";
-            Err(not_stored("ConnectFailed", text))
-        })
+    /// Joins the lock's queue on the first poll, even if the task has no cooperative budget left.
+    async fn lock(&self, deadline: Instant) -> Result<MutexGuard<'_, Slot>, SinkError> {
+        timeout_at(deadline, unconstrained(self.slot.lock()))
+            .await
+            .map_err(|_| connect_timeout())
+    }
+
+    /// The open connection, or a new one. One caller connects, and those that have been waiting
+    /// since `asked` share its failure.
+    async fn connection(
+        &self,
+        slot: &mut Slot,
+        asked: Instant,
+        deadline: Instant,
+    ) -> Result<Arc<Connection>, SinkError> {
+        if let Some(connection) = slot.current.as_ref().filter(|current| current.is_open()) {
+            return Ok(Arc::clone(connection));
+        }
+        slot.current = None;
+        if let Some((at, error)) = &slot.failed
+            && *at > asked
+        {
+            return Err(error.clone());
+        }
+        let connected = timeout_at(deadline, self.connect()).await;
+        let connected = connected.map_err(|_| connect_timeout())?.map(Arc::new);
+        match &connected {
+            Ok(connection) => slot.current = Some(Arc::clone(connection)),
+            Err(error) => slot.failed = Some((Instant::now(), error.clone())),
+        }
+        connected
     }
 
     /// Tries the servers in their order. A refusal that an operator has to mend is told
@@ -152,6 +159,16 @@ impl Link {
         }
         Err(failed.expect("a configuration has at least one server"))
     }
+}
+
+fn connect_timeout() -> SinkError {
+    let text = "no connection by the deadline of the delivery: check servers and network";
+    not_stored("ConnectFailed", text)
+}
+
+fn connections_lost() -> SinkError {
+    let text = "connections end before a message can be sent";
+    not_stored("ConnectionLost", text)
 }
 
 impl fmt::Debug for Link {

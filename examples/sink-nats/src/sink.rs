@@ -11,17 +11,20 @@ use dispatch_api::plugin::{
     Description, Guarantees, HostServices, ManagedSink, Ordering, Problems, Publish, inline_limit,
 };
 use dispatch_api::{Receipt, SinkError};
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::connection::Outgoing;
-use crate::errors::{no_stream, read_ack};
+use crate::errors::no_stream;
 use crate::link::Link;
 use crate::options::SinkOptions;
+use crate::stream;
 use crate::subject::SubjectTemplate;
 
 /// The header by which a stream recognises a repeat.
 pub(crate) const MESSAGE_ID: &str = "Nats-Msg-Id";
+
+/// Unacknowledged messages per sink.
+const DEFAULT_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(128).expect("128 is not zero");
 
 /// Publishes deliveries to one subject, or one of a template, and waits for the stream's
 /// acknowledgement of each.
@@ -104,26 +107,18 @@ impl Publish for NatsPublisher {
 
     async fn send(&self, record: Outgoing, deadline: Instant) -> Result<Receipt, SinkError> {
         // The template names no tenant.
-        let nobody = || no_stream(self.subject.as_str());
-        let reply = self.link.request(&record, deadline, nobody).await?;
-        read_ack(&reply.payload)
+        stream::publish(&self.link, &record, self.subject.as_str(), deadline).await
     }
 
     async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
         let subject = self.subject.as_str();
         let tokens = subject.split('.');
         let tokens = tokens.map(|token| if token.starts_with('{') { "*" } else { token });
-        let filter = json!({ "subject": tokens.collect::<Vec<_>>().join(".") });
-        let asked = Outgoing::new("$JS.API.STREAM.NAMES", filter.to_string());
-        let answer = self.link.request(&asked, deadline, || no_stream(subject));
-        let answer = match answer.await {
-            Ok(answer) => answer,
-            Err(error) => return Some(Err(error)),
-        };
-        let streams: Value = serde_json::from_slice(&answer.payload).ok()?;
-        Some(match streams["total"].as_u64()? {
-            0 => Err(no_stream(subject)),
-            _ => Ok(()),
+        let filter = tokens.collect::<Vec<_>>().join(".");
+        let streams = stream::count(&self.link, &filter, subject, deadline).await;
+        Some(match streams.transpose()? {
+            Ok(0) => Err(no_stream(subject)),
+            other => other.map(drop),
         })
     }
 
@@ -136,7 +131,9 @@ impl Publish for NatsPublisher {
     }
 
     fn guarantees(&self) -> Guarantees {
-        let mut guarantees = Guarantees::new(true).with_ordering(Ordering::PerKeyWhenAwaited);
+        let mut guarantees = Guarantees::new(true)
+            .with_ordering(Ordering::PerKey)
+            .with_default_concurrency(DEFAULT_CONCURRENCY);
         // The stream's window is known only by the options, and promised only by them.
         if let Some(window) = self.duplicate_window.filter(|window| !window.is_zero()) {
             guarantees = guarantees.with_dedup_window(window);

@@ -15,6 +15,7 @@ use super::Settings;
 use crate::connection::Outgoing;
 use crate::errors::{self, Refusal};
 use crate::link::Link;
+use crate::stream;
 
 /// There is no consumer of this name.
 const NO_CONSUMER: u32 = 10014;
@@ -194,10 +195,8 @@ impl ConsumerApi {
         deadline: Instant,
     ) -> Result<(), SinkError> {
         let subject = &*message.subject;
-        let nobody = || errors::no_stream(subject);
-        let answer = self.link.request(message, deadline, nobody).await;
-        let answer = answer.map_err(|error| denied(error, subject))?;
-        errors::read_ack(&answer.payload).map(|_| ())
+        let stored = stream::publish(&self.link, message, subject, deadline).await;
+        stored.map(drop).map_err(|error| denied(error, subject))
     }
 
     /// Asks the API; the inner error is its refusal.

@@ -63,7 +63,7 @@ impl Adapter for Live {
 fn of_sink(mode: &str) -> Profile {
     let mut guarantees = Guarantees::new(true)
         .with_max_message_bytes(MAX_MESSAGE_BYTES)
-        .with_ordering(Ordering::PerKeyWhenAwaited);
+        .with_ordering(Ordering::PerKey);
     if mode == CONSTANT {
         guarantees = guarantees.with_dedup_window(DUPLICATE_WINDOW);
     }

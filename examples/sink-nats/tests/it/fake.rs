@@ -17,6 +17,8 @@ struct Shared {
     /// The number of the connection, and the message's id.
     published: Mutex<Vec<(usize, String)>>,
     connects: Mutex<Vec<Value>>,
+    /// How many messages must arrive before the first is acknowledged.
+    ack_threshold: Mutex<usize>,
     stalled: watch::Sender<bool>,
     /// Ends what runs on the connections so far.
     closed: watch::Sender<u64>,
@@ -76,6 +78,11 @@ impl FakeServer {
         self.shared.connects.lock().unwrap().clone()
     }
 
+    /// Sends no acknowledgement until `count` messages have arrived.
+    pub(crate) fn withhold_acks_until(&self, count: usize) {
+        *self.shared.ack_threshold.lock().unwrap() = count;
+    }
+
     /// Reads no further, or goes on reading.
     pub(crate) fn stall(&self, stalled: bool) {
         self.shared.stalled.send_replace(stalled);
@@ -103,6 +110,7 @@ async fn serve(mut socket: TcpStream, number: usize, shared: &Shared) -> std::io
     socket.write_all(greeting.as_bytes()).await?;
     let mut socket = BufReader::new(socket);
     let mut inbox = String::new();
+    let mut acks = String::new();
     let mut stalled = shared.stalled.subscribe();
     while let Some(bytes) = read_frame(&mut socket).await? {
         let _ = stalled.wait_for(|stalled| !stalled).await;
@@ -129,7 +137,12 @@ async fn serve(mut socket: TcpStream, number: usize, shared: &Shared) -> std::io
                     None => {
                         let ack = r#"{"stream":"HOOKS","seq":1}"#;
                         let size = ack.len();
-                        format!("MSG {} {inbox} {size}\r\n{ack}\r\n", frame.word(2))
+                        acks += &format!("MSG {} {inbox} {size}\r\n{ack}\r\n", frame.word(2));
+                        let arrived = shared.published.lock().unwrap().len();
+                        if arrived < *shared.ack_threshold.lock().unwrap() {
+                            continue;
+                        }
+                        std::mem::take(&mut acks)
                     }
                 }
             }

@@ -10,9 +10,11 @@
     reason = "helpers of tests are tests"
 )]
 
+mod cluster;
 mod connection;
 mod consuming;
 mod fake;
+mod pipelining;
 mod refusals;
 mod support;
 mod tls;

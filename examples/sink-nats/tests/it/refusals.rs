@@ -105,3 +105,25 @@ async fn a_check_finds_the_stream_or_says_that_none_takes_the_subject() {
         assert_eq!(error.as_ref().map(|error| error.code()), expected);
     }
 }
+
+#[tokio::test]
+async fn a_missing_stream_is_a_config_error_only_if_the_api_confirms_it() {
+    let server = server_or_skip!(
+        r#"accounts {
+          WITH_JETSTREAM { jetstream: enabled, users: [
+            { user: "admin", password: "p" }
+            { user: "no-api", password: "p", permissions: { publish: ["hooks.>"] } }
+          ] }
+          WITHOUT { users: [{ user: "no-jetstream", password: "p" }] }
+        }"#
+    );
+    for (user, class, code) in [
+        ("admin", "config", "NoStream"),
+        ("no-api", "transient", "NoResponders"),
+        ("no-jetstream", "transient", "NoResponders"),
+    ] {
+        let sink = sink(&server.address(), &json!({"user": user, "password": "p"}));
+        let error = sink.deliver(&envelope(), &ctx()).await.unwrap_err();
+        assert_eq!(parts(&error), (class, Outcome::NotStored, code), "{user}");
+    }
+}

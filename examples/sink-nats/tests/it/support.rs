@@ -7,7 +7,7 @@ pub(crate) mod server;
 use std::future::Future;
 use std::time::Duration;
 
-use dispatch_api::plugin::HostServices;
+use dispatch_api::plugin::{BuiltSink, HostServices, Registry};
 use dispatch_api::{DeliveryContext, Envelope, Outcome, SinkError};
 use serde_json::{Value, json};
 use sink_nats::NatsSink;
@@ -25,6 +25,16 @@ pub(crate) fn sink_in(services: &HostServices, server: &str, more: &Value) -> Na
     let members = options.as_object_mut().unwrap();
     members.extend(more.as_object().unwrap().clone());
     NatsSink::from_options(&options, services).unwrap()
+}
+
+/// A sink for a dispatcher, with these options and [`SUBJECT`].
+pub(crate) fn built(options: &Value) -> BuiltSink {
+    let mut options = options.clone();
+    options["subject"] = json!(SUBJECT);
+    let registry = Registry::linked().unwrap();
+    registry
+        .build("nats", &options, &HostServices::new())
+        .unwrap()
 }
 
 /// A new envelope of tenant `acme` and source `github`.

@@ -96,6 +96,24 @@ impl NatsServer {
         self.port
     }
 
+    /// The server's name in a cluster.
+    pub(crate) fn name(&self) -> String {
+        name_of(&self.directory)
+    }
+
+    /// The `host:port` on which a clustered server accepts its peers.
+    pub(crate) fn route_address(&self) -> String {
+        for _ in 0..200 {
+            if let Some((_, rest)) = self.log().split_once("Listening for route connections on ")
+                && let Some((address, _)) = rest.split_once('\n')
+            {
+                return address.to_owned();
+            }
+            pause();
+        }
+        panic!("nats-server does not listen for routes:\n{}", self.log());
+    }
+
     /// Ends the server as a crash does.
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();

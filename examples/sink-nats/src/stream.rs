@@ -1,0 +1,66 @@
+//! Publishes to a JetStream stream, and distinguishes a missing stream from one without a leader.
+
+use std::time::Duration;
+
+use dispatch_api::{Receipt, SinkError};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::time::Instant;
+
+use crate::connection::Outgoing;
+use crate::errors::{NO_RESPONDERS, Refusal, no_responders, no_stream, read_ack, refused};
+use crate::link::Link;
+
+/// The JetStream API may not respond at all while it elects its own leader.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Publishes `message` and waits for the stream's acknowledgement. Errors name `shown_subject`.
+pub(crate) async fn publish(
+    link: &Link,
+    message: &Outgoing,
+    shown_subject: &str,
+    deadline: Instant,
+) -> Result<Receipt, SinkError> {
+    let request = link.request(message, deadline, || no_responders(shown_subject));
+    match request.await {
+        Ok(reply) => read_ack(&reply.payload),
+        // Only a stream's leader subscribes to its subjects, so an election looks the same as a
+        // missing stream.
+        Err(error) if error.code() == NO_RESPONDERS => {
+            let deadline = deadline.min(Instant::now() + LOOKUP_TIMEOUT);
+            match count(link, &message.subject, shown_subject, deadline).await {
+                Ok(Some(0)) => Err(no_stream(shown_subject)),
+                _ => Err(error),
+            }
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Counts the streams whose subjects match `filter`. Returns `None` for an unreadable reply.
+pub(crate) async fn count(
+    link: &Link,
+    filter: &str,
+    shown_subject: &str,
+    deadline: Instant,
+) -> Result<Option<u64>, SinkError> {
+    let query = json!({ "subject": filter }).to_string();
+    let query = Outgoing::new("$JS.API.STREAM.NAMES", query);
+    let reply = link
+        .request(&query, deadline, || no_stream(shown_subject))
+        .await?;
+    match serde_json::from_slice(&reply.payload) {
+        // An error response also has a total of 0.
+        Ok(StreamNames {
+            error: Some(error), ..
+        }) => Err(refused(&error)),
+        Ok(StreamNames { total, .. }) => Ok(total),
+        Err(_) => Ok(None),
+    }
+}
+
+#[derive(Deserialize)]
+struct StreamNames {
+    error: Option<Refusal>,
+    total: Option<u64>,
+}
