@@ -123,6 +123,9 @@ impl TopicClient {
             .set("client.id", "sink-kafka")
             .set("queue.buffering.max.messages", "4096")
             .set("queue.buffering.max.kbytes", "131072");
+        // A batch over the topic's size limit is resent out of order, so batches stay below any
+        // usual limit. Much smaller ones would need too many round trips to drain the queue in time.
+        client.set("batch.size", "250000");
         for (name, value) in &self.properties {
             client.set(name, value.as_str());
         }
@@ -205,6 +208,7 @@ mod tests {
         let producer = client(5_000, &properties).producer(1_000_000);
         for (name, value) in [
             ("linger.ms", "7"),
+            ("batch.size", "250000"),
             ("message.max.bytes", "1001024"),
             ("message.timeout.ms", "4000"),
             ("queue.buffering.max.kbytes", "978"),

@@ -11,7 +11,8 @@ use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::message::{Header, OwnedHeaders};
 use rdkafka::producer::future_producer::Delivery;
 use rdkafka::producer::{DeliveryFuture, FutureProducer, FutureRecord, Producer as _, PurgeConfig};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::{Client, Refusals};
@@ -21,6 +22,7 @@ use crate::errors;
 pub(crate) struct Producers {
     topic: String,
     config: ClientConfig,
+    /// The lock is fair, so it also orders records: each holds it until the producer has queued it.
     slot: Mutex<Slot>,
     /// Of all its producers, whose credentials are the same.
     refusals: Refusals,
@@ -43,12 +45,22 @@ impl Producers {
         }
     }
 
-    /// A producer that works and has found the topic. One caller looks, the others wait
-    /// for it and share its failure.
-    async fn ready(&self, deadline: Instant) -> Result<Arc<Producer>, SinkError> {
-        let asked = Instant::now();
+    /// Joins the lock's queue on the first poll, even if the task has no cooperative budget left.
+    async fn lock(&self, deadline: Instant) -> Result<MutexGuard<'_, Slot>, SinkError> {
+        timeout_at(deadline, unconstrained(self.slot.lock()))
+            .await
+            .map_err(|_| self.refusals.no_answer(&self.topic, None))
+    }
+
+    /// A producer that works and has found the topic. One caller looks, and those that have been
+    /// waiting since `asked` share its failure.
+    async fn ready(
+        &self,
+        slot: &mut Slot,
+        asked: Instant,
+        deadline: Instant,
+    ) -> Result<Arc<Producer>, SinkError> {
         let looking = async {
-            let mut slot = self.slot.lock().await;
             let known = slot.current.take();
             let producer = match known.filter(|known| known.fatal().is_none()) {
                 Some(working) => working,
@@ -75,7 +87,9 @@ impl Producers {
 
     /// Whether the topic is there.
     pub(crate) async fn check(&self, deadline: Instant) -> Result<(), SinkError> {
-        self.ready(deadline).await.map(drop)
+        let asked = Instant::now();
+        let mut slot = self.lock(deadline).await?;
+        self.ready(&mut slot, asked, deadline).await.map(drop)
     }
 
     async fn find_topic(
@@ -93,7 +107,8 @@ impl Producers {
         found
     }
 
-    /// Stores a record, and returns when the brokers have acknowledged it.
+    /// Stores a record, and returns when the brokers have acknowledged it. Concurrent records are
+    /// queued in the order of their first poll, which the idempotent producer preserves.
     ///
     /// # Errors
     ///
@@ -103,12 +118,17 @@ impl Producers {
         record: &Record,
         deadline: Instant,
     ) -> Result<Delivery, SinkError> {
+        let asked = Instant::now();
+        let mut slot = self.lock(deadline).await?;
         // A producer can be beyond repair without anyone's fault. What it does not take
         // goes to the next.
         for _ in 0..2 {
-            let producer = self.ready(deadline).await?;
+            let producer = self.ready(&mut slot, asked, deadline).await?;
             match producer.send(&self.topic, record) {
-                Ok(delivery) => return self.answer(&producer, delivery, deadline).await,
+                Ok(delivery) => {
+                    drop(slot);
+                    return self.answer(&producer, delivery, deadline).await;
+                }
                 Err(code) => {
                     let fatal = producer.fatal();
                     let code = fatal.unwrap_or(code);
@@ -146,8 +166,8 @@ impl Producers {
         } else if code == Code::MessageTimedOut {
             // The client tells an unknown topic only later than this.
             producer.doubt_topic();
-            let looked = timeout_at(deadline, self.find_topic(producer, deadline)).await;
-            if let Ok(Err(error)) = looked
+            // Records time out together, and share one lookup.
+            if let Err(error) = self.check(deadline).await
                 && error.class() == ErrorClass::Config
                 && error.code() != "AuthenticationFailed"
             {

@@ -7,9 +7,9 @@ use async_trait::async_trait;
 use dispatch_api::message::Message;
 use dispatch_api::plugin::{
     ConcurrencyLimit, Description, Guarantees, HostServices, ManagedSink, Ordering, Problems,
-    Publish, inline_limit,
+    Publish, RateLimitedLog, inline_limit,
 };
-use dispatch_api::{Receipt, SinkError};
+use dispatch_api::{DeliveryContext, Envelope, Receipt, SinkError};
 use rdkafka::producer::future_producer::Delivery;
 use tokio::time::Instant;
 
@@ -63,10 +63,77 @@ impl Publish for KafkaPublisher {
     }
 
     fn encode(&self, message: &Message<'_>) -> Result<Record, SinkError> {
+        self.record(message, None)
+    }
+
+    fn encode_delivery(
+        &self,
+        envelope: &Envelope,
+        ctx: &DeliveryContext,
+    ) -> Result<Record, SinkError> {
+        let message = Message::for_delivery(envelope, ctx, self.inline_max_bytes);
+        self.record(&message, ctx.ordering_key())
+    }
+
+    async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
+        Some(self.producers.check(deadline).await)
+    }
+
+    async fn send(&self, record: Record, deadline: Instant) -> Result<Receipt, SinkError> {
+        let stored = match self.producers.store(&record, deadline).await {
+            // The brokers refuse a whole batch, and the others in it are not to blame.
+            Err(error) if error.code() == "MessageTooLarge" => {
+                let stored = self.alone.store(&record, deadline).await;
+                stored.inspect(|_| self.warn_of_rejected_batch())
+            }
+            stored => stored,
+        };
+        let Delivery {
+            partition, offset, ..
+        } = stored?;
+        Ok(match offset {
+            // The brokers had the message already and do not say where.
+            i64::MIN..=-1 => Receipt::new(),
+            _ => Receipt::new()
+                .with_provider_id(format!("{}/{partition}/{offset}", self.client.topic))
+                .with_sequence(offset.to_string()),
+        })
+    }
+
+    fn timeout(&self) -> Duration {
+        self.client.timeout
+    }
+
+    fn inline_max_bytes(&self) -> NonZeroUsize {
+        self.inline_max_bytes
+    }
+
+    fn guarantees(&self) -> Guarantees {
+        Guarantees::new(true)
+            .with_ordering(Ordering::PerKey)
+            .with_max_message_bytes(self.max_message_bytes)
+    }
+
+    fn concurrency_limit(&self) -> ConcurrencyLimit {
+        ConcurrencyLimit::SelfLimited
+    }
+
+    async fn flush(&self, deadline: Instant) {
+        tokio::join!(self.producers.flush(deadline), self.alone.flush(deadline));
+    }
+}
+
+impl KafkaPublisher {
+    fn record(
+        &self,
+        message: &Message<'_>,
+        ordering_key: Option<&str>,
+    ) -> Result<Record, SinkError> {
         let copy = message.redelivery.as_deref();
-        let key = match copy.and_then(|copy| copy.key.clone()) {
-            Some(key) => key,
-            None => {
+        let key = match (copy.and_then(|copy| copy.key.clone()), ordering_key) {
+            (Some(original), _) => original,
+            (None, Some(key)) => key.to_owned().into(),
+            (None, None) => {
                 let tenant = message.tenant_id.as_deref().unwrap_or_default();
                 format!("{tenant}/{}", message.source_id).into()
             }
@@ -99,49 +166,15 @@ impl Publish for KafkaPublisher {
         Ok(record)
     }
 
-    async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
-        Some(self.producers.check(deadline).await)
-    }
-
-    async fn send(&self, record: Record, deadline: Instant) -> Result<Receipt, SinkError> {
-        let stored = match self.producers.store(&record, deadline).await {
-            // The brokers refuse a whole batch, and the others in it are not to blame.
-            Err(error) if error.code() == "MessageTooLarge" => {
-                self.alone.store(&record, deadline).await
-            }
-            stored => stored,
-        };
-        let Delivery {
-            partition, offset, ..
-        } = stored?;
-        Ok(match offset {
-            // The brokers had the message already and do not say where.
-            i64::MIN..=-1 => Receipt::new(),
-            _ => Receipt::new()
-                .with_provider_id(format!("{}/{partition}/{offset}", self.client.topic))
-                .with_sequence(offset.to_string()),
-        })
-    }
-
-    fn timeout(&self) -> Duration {
-        self.client.timeout
-    }
-
-    fn inline_max_bytes(&self) -> NonZeroUsize {
-        self.inline_max_bytes
-    }
-
-    fn guarantees(&self) -> Guarantees {
-        Guarantees::new(true)
-            .with_ordering(Ordering::PerKeyWhenAwaited)
-            .with_max_message_bytes(self.max_message_bytes)
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        ConcurrencyLimit::SelfLimited
-    }
-
-    async fn flush(&self, deadline: Instant) {
-        tokio::join!(self.producers.flush(deadline), self.alone.flush(deadline));
+    fn warn_of_rejected_batch(&self) {
+        static REJECTED_BATCHES: RateLimitedLog = RateLimitedLog::new();
+        if let Some(count) = REJECTED_BATCHES.due() {
+            tracing::warn!(
+                topic = self.client.topic,
+                count,
+                "a batch was too large, and its records were resent singly, possibly out of \
+                 order: set the property batch.size below the topic's max.message.bytes"
+            );
+        }
     }
 }

@@ -96,7 +96,7 @@ fn of_sink(mode: &str) -> Profile {
 pub(crate) fn anywhere(mode: &str) -> Profile {
     let guarantees = Guarantees::new(true)
         .with_max_message_bytes(MAX_MESSAGE_BYTES)
-        .with_ordering(Ordering::PerKeyWhenAwaited);
+        .with_ordering(Ordering::PerKey);
     Profile::sink(mode, &sink_kafka::PLUGIN, guarantees).with_capabilities([
         Capability::Receipt,
         Capability::Unreachable,

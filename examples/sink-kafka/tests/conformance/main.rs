@@ -20,5 +20,5 @@ use std::process::ExitCode;
 use sink_testkit::conformance;
 
 fn main() -> ExitCode {
-    conformance::main(adapter::Mocked, 135)
+    conformance::main(adapter::Mocked, 137)
 }

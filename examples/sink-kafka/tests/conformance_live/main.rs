@@ -62,5 +62,5 @@ impl Adapter for Live {
 fn main() -> ExitCode {
     let brokers = std::env::var("KAFKA_BROKERS").unwrap_or_default();
     let topics = Topics::at(brokers);
-    topics.gone_after(conformance::main(Live(Arc::clone(&topics)), 58))
+    topics.gone_after(conformance::main(Live(Arc::clone(&topics)), 60))
 }

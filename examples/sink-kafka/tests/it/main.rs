@@ -5,5 +5,6 @@
 
 mod consuming;
 mod keeping;
+mod pipelining;
 mod sending;
 mod support;

@@ -125,3 +125,17 @@ async fn properties_that_contradict_each_other_are_a_config_error() {
     let expected = ("config", Outcome::NotStored, "InvalidConfiguration");
     assert_eq!(parts(&error), expected);
 }
+
+#[tokio::test]
+async fn the_ordering_key_is_the_record_key_and_changes_nothing_else() {
+    let cluster = Cluster::start(1);
+    let sink = cluster.sink(&json!({"timeout_ms": 20_000}));
+    let hook = envelope();
+    for context in [ctx(), ctx().with_ordering_key("acme/github/cus_7")] {
+        sink.deliver(&hook, &context).await.unwrap();
+    }
+    let records = cluster.stored(2);
+    assert_eq!(records[0].key().unwrap(), b"acme/github");
+    assert_eq!(records[1].key().unwrap(), b"acme/github/cus_7");
+    assert_eq!(records[0].payload(), records[1].payload());
+}

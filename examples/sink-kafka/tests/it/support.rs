@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dispatch_api::plugin::HostServices;
+use dispatch_api::plugin::{BuiltSink, HostServices, Registry};
 use dispatch_api::{DeliveryContext, Envelope, Outcome, SinkError};
 use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::message::OwnedMessage;
@@ -29,6 +29,18 @@ impl Cluster {
 
     /// The sink of these options, laid over this cluster and [`TOPIC`].
     pub(crate) fn sink(&self, more: &Value) -> KafkaSink {
+        KafkaSink::from_options(&self.options(more), &HostServices::new().with_seed(1)).unwrap()
+    }
+
+    /// [`Cluster::sink`], for a dispatcher.
+    pub(crate) fn built(&self, more: &Value) -> BuiltSink {
+        let registry = Registry::linked().unwrap();
+        registry
+            .build("kafka", &self.options(more), &HostServices::new())
+            .unwrap()
+    }
+
+    fn options(&self, more: &Value) -> Value {
         let mut options = json!({
             "brokers": [self.mock.bootstrap_servers()],
             "topic": TOPIC,
@@ -41,7 +53,7 @@ impl Cluster {
             usual.extend(properties);
         }
         options.as_object_mut().unwrap().extend(more);
-        KafkaSink::from_options(&options, &HostServices::new().with_seed(1)).unwrap()
+        options
     }
 
     /// Everything in the first partition of [`TOPIC`], of which there has to be `count`.
