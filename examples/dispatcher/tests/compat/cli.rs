@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use crate::json::has_shape;
+use crate::read;
 use crate::support::{Ran, Workplace, command, has, hooks, one_queue, run, signal};
-use crate::{list, read};
 
 fn parse(line: &str) -> String {
     let words = ["dispatcher"].into_iter().chain(line.split_whitespace());
@@ -66,8 +66,8 @@ async fn wrong_usage_is_status_2() {
 
 #[tokio::test]
 async fn configurations_stay_valid() {
-    for name in list("1e6cff7/configs", "") {
-        let workplace = Workplace::new(&read(&format!("1e6cff7/configs/{name}")));
+    for name in ["demo", "every-key", "manual", "postgres"] {
+        let workplace = Workplace::new(&read(&format!("1e6cff7/configs/{name}.toml")));
         let mut check = workplace.command(&["check", "--config", "dispatcher.toml"]);
         check
             .env("GITHUB_SECRET", "secret")

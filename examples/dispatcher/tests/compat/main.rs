@@ -24,14 +24,3 @@ fn data_path(path: &str) -> PathBuf {
 fn read(path: &str) -> String {
     std::fs::read_to_string(data_path(path)).expect(path)
 }
-
-/// The names in a data folder that start with `prefix`. There is at least one.
-fn list(folder: &str, prefix: &str) -> Vec<String> {
-    let names: Vec<_> = std::fs::read_dir(data_path(folder))
-        .unwrap()
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .filter(|name| name.starts_with(prefix))
-        .collect();
-    assert!(!names.is_empty(), "no {prefix}* in {folder}");
-    names
-}

@@ -4,14 +4,14 @@ use dispatch_api::message::{Content, Message};
 use serde_json::json;
 
 use crate::json::has_values;
-use crate::list;
 use crate::node::{Node, State, send};
-use crate::support::postgres;
+use crate::support::Workplace;
+use crate::support::postgres::{self, Database};
 
 #[tokio::test]
 async fn every_sqlite_format_opens_whole() {
-    for fixture in list("stores", "sqlite-") {
-        let mut node = Node::on_sqlite(&fixture).await;
+    for version in 1..=current_sqlite_version().await {
+        let mut node = Node::on_sqlite(&format!("sqlite-{version}")).await;
         verify(&node).await;
 
         // `send` uses a table that `serve` does not: the positions in its input files.
@@ -28,9 +28,27 @@ async fn every_postgres_format_opens_whole() {
     let Some(server) = postgres::server() else {
         return;
     };
-    for fixture in list("stores", "postgres-") {
-        verify(&Node::on_postgres(&fixture, &server).await).await;
+    let database = Database::create(&server).await;
+    let current = "SELECT max(version) FROM dispatch.version";
+    let current: i64 = database
+        .client
+        .query_one(current, &[])
+        .await
+        .unwrap()
+        .get(0);
+    for version in 1..=current {
+        verify(&Node::on_postgres(&format!("postgres-{version}"), &server).await).await;
     }
+}
+
+async fn current_sqlite_version() -> i64 {
+    let workplace =
+        Workplace::new("store.url = 'sqlite:hooks.db'\nsinks.log.kind = 'log'\n[sources]");
+    assert_eq!(workplace.send("", &[]).await.status, 0);
+    rusqlite::Connection::open(workplace.path("hooks.db"))
+        .unwrap()
+        .pragma_query_value(None, "user_version", |row| row.get(0))
+        .unwrap()
 }
 
 async fn verify(node: &Node) {

@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::server::Cluster;
 use crate::support::postgres::connect;
@@ -107,6 +107,7 @@ async fn libpq_connection_strings_work_and_certificates_are_verified() {
          postgres://app@/postgres?host={folder}&options=-cwork_mem=8MB  | | ok
          postgres://127.0.0.1?sslmode=prefer&gssencmode=disable         | | ok
          postgres://127.0.0.1?sslmode=disable                           | | no encryption
+         postgres://app@127.0.0.1/postgres                              | PGSSLMODE=disable | parameters from PGPORT, PGSSLMODE;
          postgres://app:wrong@127.0.0.1                                 | | password authentication failed
          postgres://localhost?sslmode=require&channel_binding=require   | SSL_CERT_FILE=ca.crt | ok
          postgres://localhost?ssl=true                                  | SSL_CERT_FILE=self.crt | sslmode=no-verify
@@ -139,7 +140,7 @@ async fn libpq_connection_strings_work_and_certificates_are_verified() {
 
     let _server = start("expired", "cert").await;
     // The certificate expires in the second in which it was written.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    sleep(Duration::from_secs(1)).await;
     assert_checks(
         &cluster,
         "postgres://localhost?sslmode=no-verify&sslcert=client.crt&sslkey=client.key | | ok
@@ -148,6 +149,39 @@ async fn libpq_connection_strings_work_and_certificates_are_verified() {
          postgres://localhost?sslmode=verify-ca&sslrootcert=expired.crt              | | Expired",
     )
     .await;
+}
+
+#[tokio::test]
+async fn a_renewed_certificate_needs_no_restart() {
+    let Some(cluster) = Cluster::create() else {
+        return;
+    };
+    let start_with_new_certificate = async || {
+        cluster.run(include_str!("certificates.sh"));
+        cluster
+            .start("--ssl=on --ssl_cert_file=../server.crt --ssl_key_file=../server.key")
+            .await
+    };
+    let server = start_with_new_certificate().await;
+    let url = format!(
+        "{}?sslmode=verify-ca&sslrootcert={}/ca.crt",
+        url(server.port),
+        cluster.folder()
+    );
+    install(&url).await;
+    let workplace = workplace(&url, LOG_SINK);
+    let service = Service::start(&workplace, &[]).await;
+
+    drop(server);
+    let _server = start_with_new_certificate().await;
+    let accepted = async {
+        while post(&client(), &service.url, 1).await != Some(201) {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(Duration::from_secs(60), accepted)
+        .await
+        .expect("the node reconnects");
 }
 
 #[tokio::test]

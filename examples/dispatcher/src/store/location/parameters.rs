@@ -1,5 +1,7 @@
 //! Turns libpq's connection parameters and environment variables into a driver configuration.
 
+use std::sync::Once;
+
 use tokio_postgres::Config;
 
 use super::address::DEFAULT_PORT;
@@ -57,6 +59,7 @@ pub(super) fn parse(
         problem,
     };
     let mut builder = Builder::default();
+    let mut applied = Vec::new();
     for (variable, name) in VARIABLES {
         // An address meant for another program must not redirect a URL that names its host.
         let is_given = given.has(name) || (name == "hostaddr" && given.has("host"));
@@ -64,7 +67,11 @@ pub(super) fn parse(
             builder
                 .set(name, value.as_bytes())
                 .map_err(|problem| rejected(variable, problem))?;
+            applied.extend((name != "password").then_some(variable));
         }
+    }
+    if given.has("host") && !applied.is_empty() {
+        warn_about_variables(&applied);
     }
     for (name, value) in &given.0 {
         builder
@@ -72,6 +79,18 @@ pub(super) fn parse(
             .map_err(|problem| rejected(name, problem))?;
     }
     builder.finish().map_err(LocationError::Invalid)
+}
+
+/// Variables meant for another program can select another database, or turn TLS off.
+fn warn_about_variables(variables: &[&str]) {
+    // The configuration is parsed again for every reload.
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        tracing::warn!(
+            "the store's URL takes parameters from {}; set them in the URL to override the environment",
+            variables.join(", ")
+        );
+    });
 }
 
 #[derive(Default)]
