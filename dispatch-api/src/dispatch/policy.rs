@@ -131,11 +131,13 @@ impl Policy {
         let DueDelivery { envelope, sink, .. } = delivery;
         let (source, tenant) = (envelope.source_id(), envelope.tenant_id());
         let mut successors = self.routes.names(source, tenant).unwrap_or_default();
-        let error = if tenant.is_some_and(|tenant| self.routes.is_of_removed_tenant(tenant, sink)) {
+        let is_tenant_removed = tenant.is_some_and(|tenant| match &**sink {
+            UNROUTED => self.routes.has_lost_tenant(source, tenant),
+            sink => self.routes.is_of_removed_tenant(tenant, sink),
+        });
+        let error = if is_tenant_removed {
             successors.clear();
-            let text = format!(
-                "the tenant of the sink `{sink}` was removed: configure it again and replay"
-            );
+            let text = "the hook's tenant was removed: configure it again and replay";
             SinkError::config("TenantRemoved", text)
         } else if successors.is_empty() {
             no_route(source)

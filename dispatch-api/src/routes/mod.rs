@@ -252,6 +252,10 @@ impl RouteTable {
             .collect()
     }
 
+    fn has_tenant(&self, tenant_id: &str) -> bool {
+        self.tenants.contains_key(tenant_id) || self.shared_tenants.contains(tenant_id)
+    }
+
     fn sinks_of(
         &self,
         source_id: &str,
@@ -349,11 +353,27 @@ impl TenantRoutes {
     #[must_use]
     pub fn is_of_removed_tenant(&self, tenant_id: &str, sink: &str) -> bool {
         let table = self.table.load();
-        if table.tenants.contains_key(tenant_id) || table.shared_tenants.contains(tenant_id) {
+        if table.has_tenant(tenant_id) {
             return false;
         }
         let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
         history.contains(&TenantSink::new(tenant_id, sink))
+    }
+
+    /// Whether this hook would have gone to its tenant's own sinks, had the tenant not been removed.
+    pub(crate) fn has_lost_tenant(&self, source_id: &str, tenant_id: &str) -> bool {
+        let table = self.table.load();
+        let is_shared = table
+            .sources
+            .get(source_id)
+            .is_some_and(|route| !route.keeps_sinks && route.tenant.is_none());
+        // Every shared source serves the default tenant, declared or not.
+        if !is_shared || tenant_id == "default" || table.has_tenant(tenant_id) {
+            return false;
+        }
+        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let first = history.range(TenantSink::new(tenant_id, "")..).next();
+        first.is_some_and(|known| known.tenant == tenant_id)
     }
 
     /// Changes with every swap.

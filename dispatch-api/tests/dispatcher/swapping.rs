@@ -1,6 +1,6 @@
 //! Routes that change while deliveries wait.
 
-use dispatch_api::dispatch::{End, MemoryOutbox};
+use dispatch_api::dispatch::{End, MemoryOutbox, UNROUTED};
 use dispatch_api::routes::{RouteTable, TenantSink};
 use tokio::time::{Instant, sleep};
 
@@ -82,6 +82,9 @@ async fn after_a_restart_only_the_backlog_of_a_removed_tenant_is_dead_lettered()
     outbox.push(&hook(3, "undeclared"), ["renamed"]);
     // Accepted after the removal, by a source that serves any tenant.
     outbox.push(&hook(4, "removed"), ["renamed"]);
+    for (number, tenant) in [(5, "removed"), (6, "swapped"), (7, "other")] {
+        outbox.push(&hook(number, tenant), [UNROUTED]);
+    }
     let table = table([named("main", &shared)]).with_shared_tenant("swapped");
     let running = start(outbox, settings(), table);
     let history = ["removed", "swapped"].map(|tenant| TenantSink::new(tenant, "own"));
@@ -89,7 +92,10 @@ async fn after_a_restart_only_the_backlog_of_a_removed_tenant_is_dead_lettered()
     sleep(5 * SECOND).await;
     let mut delivered = shared.numbers();
     delivered.sort_unstable();
-    assert_eq!(delivered, [2, 3, 4]);
+    assert_eq!(delivered, [2, 3, 4, 6, 7]);
     let dead = running.outbox.take_dead();
-    assert!(matches!(&dead[0].end, End::Dead(error) if error.code() == "TenantRemoved"));
+    assert_eq!(dead.len(), 2);
+    for ended in dead {
+        assert!(matches!(ended.end, End::Dead(error) if error.code() == "TenantRemoved"));
+    }
 }
