@@ -80,7 +80,7 @@ async fn verify_backlog(node: &Node) {
         let arrived: Vec<_> = queue
             .iter()
             .map(|message| Message::decode(message.body.as_bytes()).unwrap())
-            .filter(|message| message.id.to_string() == hook.id)
+            .filter(|message| message.id == hook.id)
             .map(|message| message.content)
             .collect();
         let expected = match hook.state {
