@@ -21,11 +21,13 @@ const ACTIVE_POLL_INTERVAL: Duration = Duration::from_millis(25);
 const LISTEN_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Postgres {
-    /// Drains one batch. Returns whether it produced any delivery.
+    /// Drains one batch. Returns whether there was one.
     pub(super) async fn drain_inbox(&self) -> Result<bool> {
-        let rows = self.query("SELECT * FROM drain_inbox()", &[]).await?;
+        let mut rows = self.query("SELECT * FROM drain_inbox()", &[]).await?;
+        let has_drained = !rows.is_empty();
+        rows.retain(|row| !matches!(row.try_get("hook"), Ok(None::<i64>)));
         self.wake(&rows)?;
-        Ok(!rows.is_empty())
+        Ok(has_drained)
     }
 }
 

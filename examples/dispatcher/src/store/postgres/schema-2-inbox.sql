@@ -97,7 +97,7 @@ BEGIN
         RAISE 'dispatch.enqueue: expected a tenant of up to 64 letters, digits, dashes and underscores'
             USING ERRCODE = 'invalid_parameter_value';
     END IF;
-    IF octet_length(body) > coalesce(nullif(current_setting('dispatch.max_body_bytes', true), '')::integer, 33554432) THEN
+    IF octet_length(body) > coalesce(pg_size_bytes(nullif(current_setting('dispatch.max_body_bytes', true), '')), 33554432) THEN
         RAISE 'dispatch.enqueue: a body of % bytes exceeds dispatch.max_body_bytes (default 32 MiB)', octet_length(body)
             USING ERRCODE = 'program_limit_exceeded';
     END IF;
@@ -152,7 +152,7 @@ BEGIN
 END $do$;
 
 -- Turns up to 1,000 inbox rows, or about 16 MiB, into hooks with an unrouted delivery. Returns the
--- first new pending delivery of each lane.
+-- first new pending delivery of each lane, and a row of nulls if it took only duplicates.
 --
 -- Hooks are numbered here, by one caller at a time. Those of a transaction therefore follow those
 -- of every transaction that committed before it, however long either was open.
@@ -205,6 +205,10 @@ BEGIN
         UPDATE deliveries SET state = 0, due = now_ms(), attempts = 0, first_at = NULL, replay = NULL
         WHERE state IN (2, 3) AND hook IN (SELECT seq FROM hooks WHERE id = ANY(duplicates))
         RETURNING sink, tenant, due, hook;
+    END IF;
+
+    IF numbers IS NULL THEN
+        RETURN NEXT;
     END IF;
 
     -- Last, so that `due` is close to the commit: claims look back only a short time.

@@ -2,6 +2,18 @@
 -- Delivery states: 0 pending, 1 delivered, 2 dead-lettered, 3 discarded.
 -- Trigger functions are SECURITY DEFINER, so that they work for any role that may change the table.
 
+-- Autovacuum yields only to a session that has waited for `deadlock_timeout`, which is too long to
+-- queue for an exclusive lock. This lock conflicts with vacuum, but not with reads or writes.
+CREATE FUNCTION exclude_vacuum(VARIADIC tables text[]) RETURNS void LANGUAGE plpgsql SET lock_timeout = '3s' AS $$
+DECLARE
+    name text;
+BEGIN
+    FOREACH name IN ARRAY tables LOOP
+        EXECUTE format('LOCK TABLE dispatch.%I IN SHARE UPDATE EXCLUSIVE MODE', name);
+    END LOOP;
+END $$;
+
+SELECT exclude_vacuum('hooks', 'nodes', 'deliveries', 'tallies');
 -- Waits for the transactions that called `enqueue` of version 1.
 LOCK TABLE hooks, nodes, deliveries, tallies IN ACCESS EXCLUSIVE MODE;
 
@@ -314,6 +326,8 @@ BEGIN
                 'hooks_' || old_day, 'deliveries_' || old_day)
             INTO discarded USING moved;
 
+            PERFORM exclude_vacuum('hooks_other', 'deliveries_other', 'failures_other',
+                'hooks_' || old_day, 'deliveries_' || old_day, 'failures_' || old_day);
             -- In the order in which ingest and claims lock them.
             LOCK TABLE ONLY hooks, ONLY deliveries, ONLY failures IN ACCESS EXCLUSIVE MODE;
             IF (hooks_to_move(old_day) <@ moved) IS NOT TRUE THEN
@@ -372,6 +386,7 @@ BEGIN
         WHERE to_regclass(parent || '_' || day) IS NULL
     LOOP
         CONTINUE WHEN EXISTS(SELECT FROM hooks WHERE seq >= first_of_day(part.day) AND seq < first_of_day(part.day + 1));
+        PERFORM exclude_vacuum('hooks_other', 'deliveries_other', 'failures_other');
         LOCK TABLE ONLY hooks, ONLY deliveries, ONLY failures IN ACCESS EXCLUSIVE MODE;
         EXECUTE format('CREATE TABLE IF NOT EXISTS %I PARTITION OF %I FOR VALUES FROM (%s) TO (%s) '
             || 'WITH (fillfactor = %s, autovacuum_vacuum_scale_factor = 0.02)',

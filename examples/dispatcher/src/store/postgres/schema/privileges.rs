@@ -13,7 +13,7 @@ pub(super) struct Roles<'a> {
     pub(super) enqueue: &'a [String],
 }
 
-/// Revokes all functions from PUBLIC, and grants these roles, and those of earlier runs, what they
+/// Revokes PUBLIC's default access, and grants these roles, and those of earlier runs, what they
 /// need.
 pub(super) async fn apply(transaction: &Transaction<'_>, roles: Roles<'_>) -> Result<(), Error> {
     let relations = [created("TABLE"), created("SEQUENCE")].concat();

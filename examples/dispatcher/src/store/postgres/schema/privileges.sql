@@ -15,7 +15,11 @@ enqueuing AS (
     SELECT unnest($2) AS role
     UNION
     SELECT pg_get_userbyid(grantee)::text FROM routine, aclexplode(proacl)
-    WHERE proname = 'enqueue' AND grantee NOT IN (0, proowner)),
+    WHERE proname = 'enqueue' AND grantee NOT IN (0, proowner)
+    UNION
+    -- An explicit grant to PUBLIC stays. A restore without privileges leaves `proacl` null.
+    SELECT 'public' FROM pg_proc, aclexplode(proacl)
+    WHERE oid = 'dispatch.enqueue(text, text, bytea, text, jsonb, text, text)'::regprocedure AND grantee = 0),
 statement(step, sql) AS (
     SELECT 1, format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', name) FROM routine
     UNION ALL

@@ -48,7 +48,7 @@ async fn arguments_become_the_hook_or_a_clear_error() {
         db.fails(&format!("SELECT enqueue({arguments})"), error)
             .await;
     }
-    let limited = "SET dispatch.max_body_bytes = 1; SELECT enqueue('s', 'a', '{}')";
+    let limited = "SET dispatch.max_body_bytes = '1 bytes'; SELECT enqueue('s', 'a', '{}')";
     db.fails(limited, "a body of 2 bytes").await;
 }
 
@@ -110,6 +110,16 @@ async fn a_duplicate_takes_no_lock_and_requeues_dead_letters() {
     second.run("COMMIT; SELECT drain_inbox()").await;
     assert_eq!(db.bodies().await, ["a", "b"]);
     assert_eq!(db.count("deliveries WHERE state = 0").await, 2);
+
+    // A batch of duplicates is progress, or the hooks behind it would wait for the next poll.
+    let node = db.node().await;
+    node.0.jobs.lock().await.shutdown().await;
+    first.run("COMMIT").await;
+    until("the duplicates are drained", async || {
+        db.run(&keyed("a")).await;
+        node.drain_inbox().await.unwrap()
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -137,3 +137,31 @@ async fn an_existing_store_in_a_legacy_encoding_takes_any_text() {
     node.refresh_stats().await.unwrap();
     assert_eq!(db.count("deliveries WHERE state = 2").await, 1);
 }
+
+#[tokio::test]
+async fn the_migration_keeps_a_grant_to_public_and_waits_for_vacuum_without_blocking_nodes() {
+    let Some(db) = Database::of_version_1("").await else {
+        return;
+    };
+    let (_, url) = db.role("anyone").await;
+    db.run(
+        "GRANT USAGE ON SCHEMA dispatch TO PUBLIC;
+         GRANT EXECUTE ON FUNCTION enqueue(text, text, bytea, text, jsonb, text, text) TO PUBLIC",
+    )
+    .await;
+    let vacuum = db
+        .begin("LOCK deliveries_other IN SHARE UPDATE EXCLUSIVE MODE")
+        .await;
+    let (version, ()) = tokio::join!(install(&db.url, &[], &[]), async {
+        db.until_blocked("second step;").await;
+        Session::open(&url)
+            .await
+            .run("SELECT enqueue('orders', 'acme', '1')")
+            .await;
+        db.run("SET LOCAL lock_timeout = 1; SELECT drain_inbox()")
+            .await;
+        vacuum.run("COMMIT").await;
+    });
+    assert_eq!(version, Ok(2));
+    assert_eq!(db.bodies().await, ["1"]);
+}
