@@ -1,6 +1,7 @@
 //! Runs replays: requeues their dead letters at the set rate, without delaying live hooks.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::plugin::RateLimitedLog;
@@ -46,6 +47,8 @@ pub(crate) async fn run(store: &dyn Backend) {
             match run.step(store, &replay).await {
                 Ok(requeued) => is_behind |= requeued == MAX_BATCH,
                 Err(error) => {
+                    // The next step scans from the start.
+                    runs.remove(&replay.id);
                     if let Some(count) = errors.due() {
                         tracing::warn!(count, %error, "a replay step failed; retrying");
                     }
@@ -66,6 +69,23 @@ struct Run {
     cursor: Option<DeadLetterCursor>,
     /// The current scan has skipped dead letters.
     needs_rescan: bool,
+    /// These stay skipped until the next scan, so that their dead letters keep their order.
+    skipped: HashSet<Lane>,
+}
+
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Lane {
+    sink: Arc<str>,
+    tenant: Arc<str>,
+}
+
+impl Lane {
+    fn of(letter: &DeadLetterRef) -> Self {
+        Self {
+            sink: Arc::clone(&letter.cursor.sink),
+            tenant: Arc::clone(&letter.tenant),
+        }
+    }
 }
 
 impl Run {
@@ -77,6 +97,7 @@ impl Run {
             letters: VecDeque::new(),
             cursor: None,
             needs_rescan: false,
+            skipped: HashSet::new(),
         }
     }
 
@@ -102,6 +123,7 @@ impl Run {
             self.cursor = self.letters.back().map(|last| last.cursor.clone());
         }
         if self.letters.is_empty() {
+            self.skipped.clear();
             match std::mem::take(&mut self.needs_rescan) {
                 true => self.pace.updated_at += RESCAN_DELAY,
                 false => {
@@ -111,6 +133,10 @@ impl Run {
                 }
             }
             return Ok(0);
+        }
+        if !self.skipped.is_empty() {
+            self.letters
+                .retain(|letter| !self.skipped.contains(&Lane::of(letter)));
         }
         let count = allowed.min(self.letters.len());
         self.requeue(store, replay, count).await
@@ -124,22 +150,23 @@ impl Run {
         count: usize,
     ) -> Result<usize, StoreError> {
         let mut lanes: BTreeMap<_, Vec<i64>> = BTreeMap::new();
-        for DeadLetterRef { cursor, tenant } in self.letters.drain(..count) {
-            let lane = lanes.entry((cursor.sink, tenant)).or_default();
-            lane.push(cursor.hook);
+        for letter in self.letters.drain(..count) {
+            let hooks = lanes.entry(Lane::of(&letter)).or_default();
+            hooks.push(letter.cursor.hook);
         }
-        // Stays set if the store fails below.
-        let needed_rescan = std::mem::replace(&mut self.needs_rescan, true);
         let (mut requeued, mut lagging) = (0, None);
-        for ((sink, tenant), hooks) in lanes {
-            match store.lag(&sink, &tenant).await? {
+        for (lane, hooks) in lanes {
+            match store.lag(&lane.sink, &lane.tenant).await? {
                 Some(lag) if lag <= replay.max_lag_ms => {
-                    requeued += store.requeue(&replay.id, &sink, &hooks).await?;
+                    requeued += store.requeue(&replay.id, &lane.sink, &hooks).await?;
                 }
-                _ => lagging = Some(sink),
+                _ => {
+                    lagging = Some(Arc::clone(&lane.sink));
+                    self.skipped.insert(lane);
+                }
             }
         }
-        self.needs_rescan = needed_rescan || requeued < count;
+        self.needs_rescan |= requeued < count;
         self.pace.spend(requeued);
         if requeued > 0 {
             self.progressed_at = Instant::now();

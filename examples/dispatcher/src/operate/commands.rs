@@ -236,7 +236,7 @@ impl Api {
             let last: DeadLettered = serde_json::from_value(response)
                 .map_err(|_| format!("the response of {} is not a dispatcher's", self.base))?;
             dead_lettered += last.dead_lettered;
-            filter["until"] = last.until.into();
+            filter["as_of"] = last.as_of.into();
             if (last.in_flight == 0 && !last.more) || progressed_at.elapsed() > IN_FLIGHT_TIMEOUT {
                 return Ok(DeadLettered {
                     dead_lettered,

@@ -80,7 +80,7 @@ impl Fields {
     }
 
     /// Unix milliseconds.
-    fn time(&mut self, name: &str) -> Result<Option<i64>, Refusal> {
+    pub(super) fn time(&mut self, name: &str) -> Result<Option<i64>, Refusal> {
         let expected = "expected unix milliseconds, such as 1767225600000";
         let time = self.number(name, 0..=i64::MAX);
         let Some(time) = time.map_err(|_| Refusal::field(name, expected))? else {

@@ -150,12 +150,13 @@ pub(super) async fn dead_letter(
 ) -> Result<Json<DeadLettered>, Refusal> {
     let mut fields = query.and_body(&body)?;
     let (filter, all) = (fields.filter()?, fields.flag("all")?);
+    let as_of = fields.time("as_of")?;
     fields.end()?;
     if filter.is_all() && !all {
         let message = "expected a filter such as id, sink or tenant, or `all` set to true";
         return Err(Refusal::field("all", message));
     }
-    let result = operator.store.backend().dead_letter(&filter).await?;
+    let result = operator.store.backend().dead_letter(&filter, as_of).await?;
     if result.dead_lettered > 0 {
         let count = result.dead_lettered;
         tracing::info!(count, "an operator dead-lettered pending deliveries");

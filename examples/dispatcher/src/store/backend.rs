@@ -104,7 +104,8 @@ pub(crate) trait Queues {
     async fn blocked_keys(&self, filter: &Filter, limit: usize) -> Result<Vec<BlockedKey>>;
 
     /// Dead-letters up to 10,000 matching deliveries that are pending and not in flight.
-    async fn dead_letter(&self, filter: &Filter) -> Result<DeadLettered>;
+    /// [`DeadLettered::as_of`] continues an earlier call.
+    async fn dead_letter(&self, filter: &Filter, as_of: Option<i64>) -> Result<DeadLettered>;
 }
 
 /// Dead letters.

@@ -1,5 +1,6 @@
 //! Operators' actions.
 
+use futures_util::future::try_join_all;
 use serde_json::json;
 
 use super::fixture::{
@@ -12,6 +13,7 @@ on_both_stores!(
     a_resend_reaches_only_the_named_sink,
     a_replay_requeues_and_counts_each_dead_letter_once,
     dead_lettering_takes_the_matches_that_are_not_in_flight,
+    a_backlog_that_is_dead_lettered_in_several_steps_is_replayed_in_order,
     a_blocked_key_is_visible_until_its_head_is_dead_lettered,
 );
 
@@ -77,7 +79,7 @@ async fn a_replay_requeues_and_counts_each_dead_letter_once(store: Fixture) {
     {
         store.settle([due], end).await;
     }
-    store.dead_letter(&all).await.unwrap();
+    store.dead_letter(&all, None).await.unwrap();
     store
         .stop_replay(&replay.id, ReplayState::Done, None)
         .await
@@ -111,7 +113,7 @@ async fn dead_lettering_takes_the_matches_that_are_not_in_flight(store: Fixture)
     );
 
     let result = store
-        .dead_letter(&filter(json!({"tenant": "acme"})))
+        .dead_letter(&filter(json!({"tenant": "acme"})), None)
         .await
         .unwrap();
     assert_eq!(
@@ -130,12 +132,27 @@ async fn dead_lettering_takes_the_matches_that_are_not_in_flight(store: Fixture)
     assert_eq!(letter.code.as_deref(), Some("DeadLetteredByOperator"));
     assert_eq!(letter.reason, "dead-lettered by an operator");
 
-    store.dead_letter(&Filter::default()).await.unwrap();
+    store.dead_letter(&Filter::default(), None).await.unwrap();
     eventually("the empty sink reports no lag", async || {
         let sinks = store.overview().await.unwrap().sinks;
         sinks.iter().all(|sink| sink.oldest_due.is_none())
     })
     .await;
+}
+
+async fn a_backlog_that_is_dead_lettered_in_several_steps_is_replayed_in_order(store: Fixture) {
+    let all = Filter::default();
+    store.add(hook()).await;
+    let in_flight = store.claim(1).await;
+    try_join_all((0..600).map(|_| store.insert(hook())))
+        .await
+        .unwrap();
+    let first = store.dead_letter(&all, None).await.unwrap();
+    store.settle(in_flight, retry(HOUR)).await;
+    store.dead_letter(&all, Some(first.as_of)).await.unwrap();
+    let letters = store.scan_dead_letters(&all, None, 1_000).await.unwrap();
+    assert_eq!(letters.len(), 601);
+    assert!(letters.is_sorted_by_key(|letter| letter.cursor.hook));
 }
 
 async fn a_blocked_key_is_visible_until_its_head_is_dead_lettered(mut store: Fixture) {
@@ -169,13 +186,13 @@ async fn a_blocked_key_is_visible_until_its_head_is_dead_lettered(mut store: Fix
     // Neither of these lets a hook overtake the head.
     store.resend(queued[1], None, new_id()).await.unwrap();
     store
-        .dead_letter(&filter(json!({"id": queued[0]})))
+        .dead_letter(&filter(json!({"id": queued[0]})), None)
         .await
         .unwrap();
     store.claim(0).await;
 
     store
-        .dead_letter(&filter(json!({"id": head})))
+        .dead_letter(&filter(json!({"id": head})), None)
         .await
         .unwrap();
     assert!(store.blocked_keys(&all, 10).await.unwrap().is_empty());
@@ -184,7 +201,10 @@ async fn a_blocked_key_is_visible_until_its_head_is_dead_lettered(mut store: Fix
 
     // Dead-lettering a whole key leaves it usable.
     store.settle(next, retry(HOUR)).await;
-    assert_eq!(store.dead_letter(&all).await.unwrap().dead_lettered, 3);
+    assert_eq!(
+        store.dead_letter(&all, None).await.unwrap().dead_lettered,
+        3
+    );
     store.add_ended(hook("order-1"), delivered()).await;
     store.expect_counts(0, 0, 5).await;
 }

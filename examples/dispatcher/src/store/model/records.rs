@@ -145,7 +145,7 @@ pub(crate) struct DeadLettered {
     pub(crate) in_flight: usize,
     /// The limit of one call was reached, so more may match.
     pub(crate) more: bool,
-    /// Hooks accepted after this time were not considered. A repeated call passes it on, so that it
-    /// does not affect hooks that arrived in between.
-    pub(crate) until: i64,
+    /// The time recorded for the dead letters. A call that continues this one passes it on. It then
+    /// spares hooks accepted since, and a replay finds all the dead letters in acceptance order.
+    pub(crate) as_of: i64,
 }

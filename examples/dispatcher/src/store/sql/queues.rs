@@ -133,10 +133,12 @@ impl<D: Database> Queues for D {
         rows.iter().map(decode_blocked_key).collect()
     }
 
-    async fn dead_letter(&self, filter: &Filter) -> Result<DeadLettered> {
-        let until = filter.until.unwrap_or(i64::MAX).min(self.now());
+    async fn dead_letter(&self, filter: &Filter, as_of: Option<i64>) -> Result<DeadLettered> {
+        let mut filter = filter.clone();
+        filter.until = filter.until.into_iter().chain(as_of).min();
+        let as_of = as_of.unwrap_or(i64::MAX).min(self.now());
         let mut values = Vec::new();
-        let matches = matches(filter, Pending, &mut values);
+        let matches = matches(&filter, Pending, &mut values);
         // Backwards, so that blocked deliveries go before their head, whose removal would release them.
         let sql = format!(
             "SELECT d.sink, d.hook FROM deliveries d WHERE {matches}
@@ -158,13 +160,13 @@ impl<D: Database> Queues for D {
         }
         let mut dead_lettered = 0;
         for batch in batches {
-            dead_lettered += self.update(batch.dead_letter(self.now())).await?;
+            dead_lettered += self.update(batch.dead_letter(as_of, self.now())).await?;
         }
         Ok(DeadLettered {
             dead_lettered,
             in_flight: rows.len().saturating_sub(dead_lettered),
             more: rows.len() == MAX_BULK,
-            until,
+            as_of,
         })
     }
 }
@@ -176,12 +178,12 @@ struct Batch {
 }
 
 impl Batch {
-    fn dead_letter(self, now: i64) -> Update {
+    fn dead_letter(self, as_of: i64, now: i64) -> Update {
         let selected = format!("sink = $2 AND hook IN ({})", list(self.hooks));
         let changed = format!("state = {Dead} AND due = $1 AND code = $3 AND {selected}");
         let record_reason = format!(
             "INSERT INTO failures(hook, sink, at, attempt, took, class, outcome, code, reason)
-             SELECT hook, sink, due, 0, 0, class, 'not_stored', code, 'dead-lettered by an operator'
+             SELECT hook, sink, {now}, 0, 0, class, 'not_stored', code, 'dead-lettered by an operator'
              FROM deliveries WHERE {changed}
              ON CONFLICT DO NOTHING"
         );
@@ -190,7 +192,7 @@ impl Batch {
              FROM (SELECT replay, count(*) AS count FROM deliveries WHERE {changed} GROUP BY replay) changed
              WHERE id = changed.replay"
         );
-        let values = values![now, &*self.sink, BY_OPERATOR];
+        let values = values![as_of, &*self.sink, BY_OPERATOR];
         let assignments = "due = $1, class = 'permanent', code = $3";
         Update {
             skip_claimed: Some(self.sink),

@@ -83,9 +83,16 @@ impl Writer {
         };
         let (seq, tenant): (i64, String) = (row.get("seq")?, row.get("tenant")?);
         let now = self.now();
-        for state in [Dead, Discarded] {
-            let update = Update::requeue(state, "hook = $3", values![now, Value::Null, seq]);
-            self.update(update, effects)?;
+        let sinks = match hook.adds_sinks {
+            true => hook.sinks.iter().map(|sink| Some(&**sink)).collect(),
+            false => vec![None],
+        };
+        for sink in sinks {
+            for state in [Dead, Discarded] {
+                let condition = "hook = $3 AND sink = coalesce($4, sink)";
+                let values = values![now, Value::Null, seq, sink];
+                self.update(Update::requeue(state, condition, values), effects)?;
+            }
         }
         if hook.adds_sinks
             && self.add_deliveries(&hook.sinks, &tenant, (now, seq), None, effects)?
