@@ -186,6 +186,8 @@ def populate(service: Service) -> list[Hook]:
 
 def record(service: Service, hooks: list[Hook]) -> dict[str, Any]:
     """Return the API responses that a restart must not change."""
+    # On PostgreSQL, totals lag behind the rows.
+    service.wait_for("/v1/dlq", lambda page: page["total"] == len(page["entries"]))
     paths = ["/v1/dlq", "/v1/replays", "/v1/tenants/acme/sources"]
     paths += [f"/v1/hooks/{hook.id}" for hook in hooks if hook.sink != "down"]
     return {path: service.api("GET", path) for path in paths}
