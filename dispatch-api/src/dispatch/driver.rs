@@ -213,10 +213,10 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 .release(sink, hook.tenant_id(), hook.body().len());
             match end {
                 End::Delivered(_) if is_stored => {
-                    self.executor.tenants.ended(sink, hook, "delivered")
+                    self.executor.tenants.ended(sink, hook, "delivered");
                 }
                 End::Dead(_) if is_stored => {
-                    self.executor.tenants.ended(sink, hook, "dead_lettered")
+                    self.executor.tenants.ended(sink, hook, "dead_lettered");
                 }
                 _ => {}
             }

@@ -234,3 +234,19 @@ async fn a_tenant_that_only_sometimes_hangs_or_exceeds_its_quota_does_not_delay_
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_poison_hook_that_probes_after_a_throttle_does_not_extend_it() {
+    let sink = Scripted::new(|call| match (call.at.as_secs(), call.number) {
+        (0, _) => (MILLI, throttled()),
+        (_, 4) => (MILLI, busy()),
+        _ => (MILLI, stored()),
+    });
+    let running = start(
+        outbox(0..20, "acme", "main"),
+        settings(),
+        table([named("main", &sink)]),
+    );
+    sleep(60 * SECOND + SECOND / 2).await;
+    assert_eq!(running.outbox.len(), 1);
+}

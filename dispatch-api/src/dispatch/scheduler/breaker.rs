@@ -99,6 +99,10 @@ impl Breaker {
         if !self.is_new(&evidence) {
             return;
         }
+        if self.open.is_some_and(|open| open.cause == Cause::Throttle) {
+            // The throttle is over, and one failure is no evidence of an outage.
+            self.close();
+        }
         self.failures.push(evidence);
         let since = self.opened_at().unwrap_or(now);
         let threshold = match self.open {

@@ -154,7 +154,7 @@ impl Checker<'_> {
                 match settlement.end {
                     End::Retry(backoff, _) => due = settlement.at + backoff,
                     _ if self.scenario.is_strict => {
-                        key_free_at[hook.key] = key_free_at[hook.key].max(settlement.at)
+                        key_free_at[hook.key] = key_free_at[hook.key].max(settlement.at);
                     }
                     _ => {}
                 }
