@@ -158,6 +158,9 @@ BEGIN
         WHERE state IN (2, 3) AND hook IN (SELECT seq FROM hooks WHERE id = ANY(duplicates))
         RETURNING sink, tenant, due, hook;
     END IF;
+    IF numbers IS NULL THEN
+        RETURN NEXT;
+    END IF;
     -- Last, so that `due` is close to the commit: claims look back only a short time.
     RETURN QUERY
     WITH added AS (
@@ -209,6 +212,8 @@ BEGIN
             EXECUTE format('SELECT ARRAY(SELECT id FROM %I JOIN %I ON seq = hook WHERE state = 3 AND hook <> ALL($1))',
                 'hooks_' || old_day, 'deliveries_' || old_day)
             INTO discarded USING moved;
+            PERFORM exclude_vacuum('hooks_other', 'deliveries_other', 'failures_other',
+                'hooks_' || old_day, 'deliveries_' || old_day, 'failures_' || old_day);
             -- In the order in which ingest and claims lock them.
             LOCK TABLE ONLY hooks, ONLY deliveries, ONLY failures IN ACCESS EXCLUSIVE MODE;
             IF (hooks_to_move(old_day) <@ moved) IS NOT TRUE THEN
@@ -276,7 +281,7 @@ BEGIN
         RAISE 'dispatch.enqueue: expected a tenant of up to 64 letters, digits, dashes and underscores'
             USING ERRCODE = 'invalid_parameter_value';
     END IF;
-    IF octet_length(body) > coalesce(nullif(current_setting('dispatch.max_body_bytes', true), '')::integer, 33554432) THEN
+    IF octet_length(body) > coalesce(pg_size_bytes(nullif(current_setting('dispatch.max_body_bytes', true), '')), 33554432) THEN
         RAISE 'dispatch.enqueue: a body of % bytes exceeds dispatch.max_body_bytes (default 32 MiB)', octet_length(body)
             USING ERRCODE = 'program_limit_exceeded';
     END IF;
@@ -345,6 +350,17 @@ CREATE FUNCTION dispatch.enqueue(source text, tenant uuid, body text, content_ty
             BEGIN
                 RETURN dispatch.enqueue(source, tenant::text, convert_to(body::text, 'UTF8'), content_type, headers, dedupe_key, traceparent);
             END $$;
+CREATE FUNCTION dispatch.exclude_vacuum(VARIADIC tables text[]) RETURNS void
+    LANGUAGE plpgsql
+    SET lock_timeout TO '3s'
+    AS $$
+DECLARE
+    name text;
+BEGIN
+    FOREACH name IN ARRAY tables LOOP
+        EXECUTE format('LOCK TABLE dispatch.%I IN SHARE UPDATE EXCLUSIVE MODE', name);
+    END LOOP;
+END $$;
 CREATE FUNCTION dispatch.first_of_day(day bigint) RETURNS bigint
     LANGUAGE sql IMMUTABLE
     AS $$SELECT (day * 86400000) << 20$$;
@@ -396,6 +412,7 @@ BEGIN
         WHERE to_regclass(parent || '_' || day) IS NULL
     LOOP
         CONTINUE WHEN EXISTS(SELECT FROM hooks WHERE seq >= first_of_day(part.day) AND seq < first_of_day(part.day + 1));
+        PERFORM exclude_vacuum('hooks_other', 'deliveries_other', 'failures_other');
         LOCK TABLE ONLY hooks, ONLY deliveries, ONLY failures IN ACCESS EXCLUSIVE MODE;
         EXECUTE format('CREATE TABLE IF NOT EXISTS %I PARTITION OF %I FOR VALUES FROM (%s) TO (%s) '
             || 'WITH (fillfactor = %s, autovacuum_vacuum_scale_factor = 0.02)',
@@ -981,47 +998,47 @@ ALTER TABLE ONLY dispatch.hooks ATTACH PARTITION dispatch.hooks_20090 FOR VALUES
 ALTER TABLE ONLY dispatch.hooks ATTACH PARTITION dispatch.hooks_20091 FOR VALUES FROM ('1820183651942400000') TO ('1820274248908800000');
 ALTER TABLE ONLY dispatch.hooks ATTACH PARTITION dispatch.hooks_20092 FOR VALUES FROM ('1820274248908800000') TO ('1820364845875200000');
 ALTER TABLE ONLY dispatch.hooks ATTACH PARTITION dispatch.hooks_other DEFAULT;
-INSERT INTO dispatch.claims VALUES ('main/01JGFJK6P4YB9HEAXC5YBQY000', '\x01941f299ac4746ba2ea5c27d0677f7d', '86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de', NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002466073149442, 'missing', 'missing', 3, 0, 1, 1735689607803, NULL, 1735689607778, 6, 'config', 'QueueDoesNotExist', NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002466256650243, 'main', 'main', 1, 0, 1, 1735689607951, NULL, 1735689607901, 26, NULL, NULL, 'cbbcc3a2-276b-4de6-a623-3112f0b6c734', NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002466286010372, 'main', 'main', 1, 0, 1, 1735689608055, NULL, 1735689607972, 8, NULL, NULL, '7513a870-422a-482c-8c60-3f754aae9a30', NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002466334244870, 'down', 'down', 0, 0, 1, 1735689848094, NULL, 1735689608063, 1, 'transient', 'ConnectFailed', NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002466361507847, 'acme.managed.log-e3b0c442', 'acme', 1, 0, 1, 1735689608094, NULL, 1735689608076, 4, NULL, NULL, NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002466361507847, 'main', 'acme', 1, 0, 1, 1735689608114, NULL, 1735689608097, 5, NULL, NULL, '35a544a4-39de-4a91-b570-2a7839b40093', NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002466647769096, 'down', 'down', 0, 0, 0, 253402300799999, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002466670837769, 'paused', 'paused', 0, 0, 0, 1735689608260, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002466306981893, 'missing', 'missing', 2, 0, 1, 1735689608465, NULL, 1735689608448, 8, 'config', 'QueueDoesNotExist', NULL, '01941f29-9c55-7bf7-a108-22c75cfb57cb');
-INSERT INTO dispatch.failures_20089 VALUES (1820002466073149442, 'missing', 1735689607804, 1, 6, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:39593/000000000000/missing); the service says: the specified queue does not exist');
-INSERT INTO dispatch.failures_20089 VALUES (1820002466306981893, 'missing', 1735689608055, 1, 13, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:39593/000000000000/missing); the service says: the specified queue does not exist');
-INSERT INTO dispatch.failures_20089 VALUES (1820002466334244870, 'down', 1735689608094, 1, 1, 'transient', 'not_stored', 'ConnectFailed', 'no connection to http://127.0.0.1:37171: check endpoint and the queue''s URL, the network, and http.proxy and http.root_certificates where they are set: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)');
-INSERT INTO dispatch.failures_20089 VALUES (1820002466306981893, 'missing', 1735689608465, 1, 8, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:39593/000000000000/missing); the service says: the specified queue does not exist');
+INSERT INTO dispatch.claims VALUES ('main/01JGFJK7P5PMXXXD6AMHB10000', '\x01941f299ec57ff385c449d72ffc03e3', '86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de', NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002466838609922, 'missing', 'missing', 3, 0, 1, 1735689608691, NULL, 1735689608627, 24, 'config', 'QueueDoesNotExist', NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002467326197763, 'main', 'main', 1, 0, 1, 1735689609029, NULL, 1735689608984, 16, NULL, NULL, '5e48bf0d-5858-4946-8f28-34dbf60ca4b6', NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002467354509316, 'main', 'main', 1, 0, 1, 1735689609127, NULL, 1735689609030, 45, NULL, NULL, '938dd63f-f785-4230-9aea-f66a5ef37688', NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002467438395398, 'down', 'down', 0, 0, 1, 1735689849212, NULL, 1735689609140, 15, 'transient', 'ConnectFailed', NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002467491872775, 'acme.managed.log-e3b0c442', 'acme', 1, 0, 1, 1735689609212, NULL, 1735689609160, 1, NULL, NULL, NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002467491872775, 'main', 'acme', 1, 0, 1, 1735689609261, NULL, 1735689609183, 10, NULL, NULL, 'cdf152c0-5133-4f52-945b-030d1a1ec7ce', NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002467951149065, 'paused', 'paused', 0, 0, 0, 1735689609481, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002467893477384, 'down', 'down', 0, 0, 0, 253402300799999, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002467396452357, 'missing', 'missing', 2, 0, 1, 1735689609844, NULL, 1735689609809, 21, 'config', 'QueueDoesNotExist', NULL, '01941f29-a11b-7c83-a36e-956530ed4704');
+INSERT INTO dispatch.failures_20089 VALUES (1820002466838609922, 'missing', 1735689608691, 1, 24, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:38111/000000000000/missing); the service says: the specified queue does not exist');
+INSERT INTO dispatch.failures_20089 VALUES (1820002467396452357, 'missing', 1735689609127, 1, 44, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:38111/000000000000/missing); the service says: the specified queue does not exist');
+INSERT INTO dispatch.failures_20089 VALUES (1820002467438395398, 'down', 1735689609212, 1, 15, 'transient', 'not_stored', 'ConnectFailed', 'no connection to http://127.0.0.1:41363: check endpoint and the queue''s URL, the network, and http.proxy and http.root_certificates where they are set: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)');
+INSERT INTO dispatch.failures_20089 VALUES (1820002467396452357, 'missing', 1735689609845, 1, 21, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:38111/000000000000/missing); the service says: the specified queue does not exist');
 INSERT INTO dispatch.features VALUES ('strict order', 2);
 INSERT INTO dispatch.hook_bytes VALUES (20089, 4900);
-INSERT INTO dispatch.hooks_20089 VALUES (1820002466073149442, '\x01941f2999fe75889a1b33aaa11d538c', 1735689607690, 'shop', 'missing', '{"received_at":1735689607678,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","discarded"]],"content_type":"application/octet-stream","dedupe_key":"discarded","idempotency_key":"missing:shop:discarded","verification":["skipped",false],"sha256":"1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb"}', '\x646973636172646564');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002466256650243, '\x01941f299ab6729a828159fa0501a7b2', 1735689607865, 'shop', 'main', '{"received_at":1735689607862,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","delivered"]],"content_type":"application/octet-stream","dedupe_key":"delivered","idempotency_key":"main:shop:delivered","verification":["skipped",false],"sha256":"373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20"}', '\x64656c697665726564');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002466286010372, '\x01941f299ac4746ba2ea5c27d0677f7d', 1735689607893, 'shop', 'main', '{"received_at":1735689607876,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","large"]],"content_type":"application/octet-stream","dedupe_key":"large","idempotency_key":"main:shop:large","verification":["skipped",false],"sha256":"86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de"}', '\x6c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c6172676520');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002466306981893, '\x01941f299ae47cf4859e4fa2aa35a7b2', 1735689607913, 'shop', 'missing', '{"received_at":1735689607908,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","dead"]],"content_type":"application/octet-stream","dedupe_key":"dead","idempotency_key":"missing:shop:dead","verification":["skipped",false],"sha256":"6745480df8578c0112a2ac86e3de0953b58f5112052bfd6e9e406d75fd2ea6cd"}', '\x646561643a205ac3bc72696368');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002466334244870, '\x01941f299afc7279ada9712f303cf74f', 1735689607939, 'shop', 'down', '{"received_at":1735689607932,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","retrying"]],"content_type":"application/octet-stream","dedupe_key":"retrying","idempotency_key":"down:shop:retrying","verification":["skipped",false],"sha256":"66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32"}', '\x7265747279696e67');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002466361507847, '\x01941f299b0b7b60990658e5438af721', 1735689607965, 'acme.managed', 'acme', '{"received_at":1735689607947,"method":"POST","path":"/webhooks/acme.managed","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","api"]],"content_type":"application/octet-stream","dedupe_key":"api","idempotency_key":"acme:acme.managed:api","verification":["ok",false],"sha256":"14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479"}', '\x617069');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002466647769096, '\x01941f299c1e71b0a495b5f9a5adab2a', 1735689608238, 'shop', 'down', '{"received_at":1735689608222,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","behind"]],"content_type":"application/octet-stream","dedupe_key":"behind","idempotency_key":"down:shop:behind","verification":["skipped",false],"sha256":"b1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1"}', '\x626568696e64');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002466670837769, '\x01941f299c3e7f0e8a3281fcb01e973d', 1735689608260, 'shop', 'paused', '{"received_at":1735689608254,"method":"POST","path":"/webhooks/paused/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","paused"]],"content_type":"application/octet-stream","dedupe_key":"paused","idempotency_key":"paused:shop:paused","verification":["skipped",false],"sha256":"899e49ab54024ffa4ade59a355ffcb7a3b50291e22d8e7a0d67d79d448d21b05"}', '\xff00706175736564');
-INSERT INTO dispatch.inbox OVERRIDING SYSTEM VALUE VALUES (1, 1735689613856, '\x01941f29b22077a38ec2e1251248acd7', 'shop', 'main', 'application/json', NULL, 'sql', NULL, '\x73716c');
-INSERT INTO dispatch.key_queue VALUES (1820002466334244870, 'down', 'down', 'down/shop', 1735689607939, 1);
-INSERT INTO dispatch.key_queue VALUES (1820002466647769096, 'down', 'down', 'down/shop', 1735689608238, 0);
-INSERT INTO dispatch.last_errors VALUES ('down', 1735689608109, '{"class":"transient","outcome":"not_stored","code":"ConnectFailed","reason":"no connection to http://127.0.0.1:37171: check endpoint and the queue''s URL, the network, and http.proxy and http.root_certificates where they are set: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)","at":1735689608109,"since":1735689608109,"hook":"01941f29-9afc-7279-ada9-712f303cf74f"}');
-INSERT INTO dispatch.last_errors VALUES ('missing', 1735689608471, '{"class":"config","outcome":"not_stored","code":"QueueDoesNotExist","reason":"create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:39593/000000000000/missing); the service says: the specified queue does not exist","at":1735689608471,"since":1735689607841,"hook":"01941f29-9ae4-7cf4-859e-4fa2aa35a7b2"}');
-INSERT INTO dispatch.pauses VALUES ('paused', 1735689607671);
-INSERT INTO dispatch.repeats VALUES ('missing', 'shop', '\x1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb', '\x01941f2999fe75889a1b33aaa11d538c', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\x373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20', '\x01941f299ab6729a828159fa0501a7b2', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\xd35c416a85b807e9b5384915d6ebb4a9f7352713efd89857b45a242f473728a9', '\x01941f299ac4746ba2ea5c27d0677f7d', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('missing', 'shop', '\x28a3a5e81d1e89f0efc70b63bf717b921373fc7fac70bc1b7e4d466799c0c6b0', '\x01941f299ae47cf4859e4fa2aa35a7b2', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('down', 'shop', '\x66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32', '\x01941f299afc7279ada9712f303cf74f', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('acme', 'acme.managed', '\x14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479', '\x01941f299b0b7b60990658e5438af721', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('down', 'shop', '\xb1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1', '\x01941f299c1e71b0a495b5f9a5adab2a', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('paused', 'shop', '\xa7a9dc5bcf71adb2edc202814060a5ab6fca515382e9f1133dcc47d52d9090a2', '\x01941f299c3e7f0e8a3281fcb01e973d', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\x4ec7c53222c8a758c722e2111541035ce700d5ae7bd0898c5f1b1a743e6450fd', '\x01941f29b22077a38ec2e1251248acd7', 7258118400000);
-INSERT INTO dispatch.replays VALUES ('01941f29-9c55-7bf7-a108-22c75cfb57cb', 'done', '{}', 1000, 2000, 1735689608284, 1735689608476, 1735689608476, 1, 1, 0, 1, 0, 0, NULL);
-INSERT INTO dispatch.retention VALUES (true, 0, 0, 2089, 1735689613287);
+INSERT INTO dispatch.hooks_20089 VALUES (1820002466838609922, '\x01941f299cd17d53a7b49d4fd6e9e5e7', 1735689608420, 'shop', 'missing', '{"received_at":1735689608401,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","discarded"]],"content_type":"application/octet-stream","dedupe_key":"discarded","idempotency_key":"missing:shop:discarded","verification":["skipped",false],"sha256":"1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb"}', '\x646973636172646564');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002467326197763, '\x01941f299eae75029e0959780c1cb100', 1735689608885, 'shop', 'main', '{"received_at":1735689608878,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","delivered"]],"content_type":"application/octet-stream","dedupe_key":"delivered","idempotency_key":"main:shop:delivered","verification":["skipped",false],"sha256":"373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20"}', '\x64656c697665726564');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002467354509316, '\x01941f299ec57ff385c449d72ffc03e3', 1735689608912, 'shop', 'main', '{"received_at":1735689608901,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","large"]],"content_type":"application/octet-stream","dedupe_key":"large","idempotency_key":"main:shop:large","verification":["skipped",false],"sha256":"86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de"}', '\x6c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c6172676520');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002467396452357, '\x01941f299eef737ab0abb0ece4275e0b', 1735689608952, 'shop', 'missing', '{"received_at":1735689608943,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","dead"]],"content_type":"application/octet-stream","dedupe_key":"dead","idempotency_key":"missing:shop:dead","verification":["skipped",false],"sha256":"6745480df8578c0112a2ac86e3de0953b58f5112052bfd6e9e406d75fd2ea6cd"}', '\x646561643a205ac3bc72696368');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002467438395398, '\x01941f299f157bdca0b95b3290236912', 1735689608992, 'shop', 'down', '{"received_at":1735689608981,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","retrying"]],"content_type":"application/octet-stream","dedupe_key":"retrying","idempotency_key":"down:shop:retrying","verification":["skipped",false],"sha256":"66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32"}', '\x7265747279696e67');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002467491872775, '\x01941f299f3c73ed86fde63d165c72f3', 1735689609043, 'acme.managed', 'acme', '{"received_at":1735689609020,"method":"POST","path":"/webhooks/acme.managed","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","api"]],"content_type":"application/octet-stream","dedupe_key":"api","idempotency_key":"acme:acme.managed:api","verification":["ok",false],"sha256":"14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479"}', '\x617069');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002467893477384, '\x01941f29a0a67ecc9ef8e1b3ff7459a4', 1735689609426, 'shop', 'down', '{"received_at":1735689609381,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","behind"]],"content_type":"application/octet-stream","dedupe_key":"behind","idempotency_key":"down:shop:behind","verification":["skipped",false],"sha256":"b1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1"}', '\x626568696e64');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002467951149065, '\x01941f29a0ef795385122f22527cc249', 1735689609481, 'shop', 'paused', '{"received_at":1735689609455,"method":"POST","path":"/webhooks/paused/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","paused"]],"content_type":"application/octet-stream","dedupe_key":"paused","idempotency_key":"paused:shop:paused","verification":["skipped",false],"sha256":"899e49ab54024ffa4ade59a355ffcb7a3b50291e22d8e7a0d67d79d448d21b05"}', '\xff00706175736564');
+INSERT INTO dispatch.inbox OVERRIDING SYSTEM VALUE VALUES (1, 1735689615529, '\x01941f29b8a97d98b3838ef8c0ea5161', 'shop', 'main', 'application/json', NULL, 'sql', NULL, '\x73716c');
+INSERT INTO dispatch.key_queue VALUES (1820002467438395398, 'down', 'down', 'down/shop', 1735689608992, 1);
+INSERT INTO dispatch.key_queue VALUES (1820002467893477384, 'down', 'down', 'down/shop', 1735689609426, 0);
+INSERT INTO dispatch.last_errors VALUES ('down', 1735689609256, '{"class":"transient","outcome":"not_stored","code":"ConnectFailed","reason":"no connection to http://127.0.0.1:41363: check endpoint and the queue''s URL, the network, and http.proxy and http.root_certificates where they are set: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)","at":1735689609256,"since":1735689609256,"hook":"01941f29-9f15-7bdc-a0b9-5b3290236912"}');
+INSERT INTO dispatch.last_errors VALUES ('missing', 1735689609853, '{"class":"config","outcome":"not_stored","code":"QueueDoesNotExist","reason":"create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:38111/000000000000/missing); the service says: the specified queue does not exist","at":1735689609853,"since":1735689608707,"hook":"01941f29-9eef-737a-b0ab-b0ece4275e0b"}');
+INSERT INTO dispatch.pauses VALUES ('paused', 1735689608392);
+INSERT INTO dispatch.repeats VALUES ('missing', 'shop', '\x1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb', '\x01941f299cd17d53a7b49d4fd6e9e5e7', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\x373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20', '\x01941f299eae75029e0959780c1cb100', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\xd35c416a85b807e9b5384915d6ebb4a9f7352713efd89857b45a242f473728a9', '\x01941f299ec57ff385c449d72ffc03e3', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('missing', 'shop', '\x28a3a5e81d1e89f0efc70b63bf717b921373fc7fac70bc1b7e4d466799c0c6b0', '\x01941f299eef737ab0abb0ece4275e0b', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('down', 'shop', '\x66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32', '\x01941f299f157bdca0b95b3290236912', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('acme', 'acme.managed', '\x14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479', '\x01941f299f3c73ed86fde63d165c72f3', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('down', 'shop', '\xb1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1', '\x01941f29a0a67ecc9ef8e1b3ff7459a4', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('paused', 'shop', '\xa7a9dc5bcf71adb2edc202814060a5ab6fca515382e9f1133dcc47d52d9090a2', '\x01941f29a0ef795385122f22527cc249', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\x4ec7c53222c8a758c722e2111541035ce700d5ae7bd0898c5f1b1a743e6450fd', '\x01941f29b8a97d98b3838ef8c0ea5161', 7258118400000);
+INSERT INTO dispatch.replays VALUES ('01941f29-a11b-7c83-a36e-956530ed4704', 'done', '{}', 1000, 2000, 1735689609510, 1735689609807, 1735689609807, 1, 1, 0, 1, 0, 0, NULL);
+INSERT INTO dispatch.retention VALUES (true, 0, 0, 2089, 1735689612193);
 INSERT INTO dispatch.sources VALUES ('acme', 'managed', '{"dedupe":{"header":"X-Event-Id"},"sinks":[{"name":"main","type":"configured"},{"type":"log"}],"verify":{"location":"bearer","secret":"fixture-token","type":"token"}}');
 INSERT INTO dispatch.strict_lanes VALUES ('down', 'down');
 INSERT INTO dispatch.tallies VALUES ('main', 28928160, 0, 0, 0, 3, 0, 0);
@@ -1036,11 +1053,11 @@ INSERT INTO dispatch.tenant_sinks VALUES ('missing', 'missing');
 INSERT INTO dispatch.tenant_sinks VALUES ('paused', 'paused');
 INSERT INTO dispatch.version VALUES (1);
 INSERT INTO dispatch.version VALUES (2);
-SELECT pg_catalog.setval('dispatch.claim_log_id_seq', 8, true);
+SELECT pg_catalog.setval('dispatch.claim_log_id_seq', 7, true);
 SELECT pg_catalog.setval('dispatch.hook_count', 9, true);
 SELECT pg_catalog.setval('dispatch.inbox_position_seq', 1, true);
 SELECT pg_catalog.setval('dispatch.nodes_id_seq', 1, false);
-SELECT pg_catalog.setval('dispatch.notified_at', 1735689613863, true);
+SELECT pg_catalog.setval('dispatch.notified_at', 1735689615540, true);
 SELECT pg_catalog.setval('dispatch.sweep_queue_id_seq', 1, false);
 ALTER TABLE ONLY dispatch.breakers
     ADD CONSTRAINT breakers_pkey PRIMARY KEY (sink, tenant);
@@ -1222,6 +1239,7 @@ REVOKE ALL ON FUNCTION dispatch.enqueue(source text, tenant uuid, body bytea, co
 REVOKE ALL ON FUNCTION dispatch.enqueue(source text, tenant uuid, body json, content_type text, headers jsonb, dedupe_key text, traceparent text) FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.enqueue(source text, tenant uuid, body jsonb, content_type text, headers jsonb, dedupe_key text, traceparent text) FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.enqueue(source text, tenant uuid, body text, content_type text, headers jsonb, dedupe_key text, traceparent text) FROM PUBLIC;
+REVOKE ALL ON FUNCTION dispatch.exclude_vacuum(VARIADIC tables text[]) FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.first_of_day(day bigint) FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.forget_dedupe_keys(ids bytea[]) FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.hook_size(request text, body bytea) FROM PUBLIC;
