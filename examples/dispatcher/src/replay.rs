@@ -129,7 +129,7 @@ impl Run {
                 false => {
                     store
                         .stop_replay(&replay.id, ReplayState::Done, None)
-                        .await?
+                        .await?;
                 }
             }
             return Ok(0);
