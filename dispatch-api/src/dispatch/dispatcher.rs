@@ -3,10 +3,11 @@
 use std::fmt;
 use std::sync::Arc;
 
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::attempt::Environment;
-use super::driver::{Breakers, Driver, RetryAt};
+use super::driver::{Controls, Driver, RetryAt};
 use super::outbox::Outbox;
 use super::scheduler::OpenBreaker;
 use super::settings::DispatchSettings;
@@ -42,7 +43,7 @@ pub struct Dispatcher<O: Outbox> {
     routes: Arc<TenantRoutes>,
     services: HostServices,
     settings: DispatchSettings,
-    breakers: Breakers,
+    controls: Controls,
 }
 
 impl<O: Outbox> Dispatcher<O> {
@@ -62,7 +63,7 @@ impl<O: Outbox> Dispatcher<O> {
             routes,
             services,
             settings,
-            breakers: Breakers::default(),
+            controls: Controls::default(),
         }
     }
 
@@ -90,7 +91,7 @@ impl<O: Outbox> Dispatcher<O> {
     /// The circuit breakers that are open now.
     #[must_use]
     pub fn open_breakers(&self) -> Vec<OpenBreaker> {
-        self.breakers.open.borrow().clone()
+        self.controls.open.borrow().clone()
     }
 
     /// Ends the delay of the breakers that block this tenant at this sink, so that a probe is sent
@@ -112,9 +113,17 @@ impl<O: Outbox> Dispatcher<O> {
             tenant: Arc::from(tenant.into()),
             until,
         };
-        self.breakers
+        self.controls
             .requests
             .send_modify(|retries| retries.push(retry));
+    }
+
+    /// Returns the sink's unsent deliveries to the outbox, and claims none until the guard is
+    /// dropped, so that the caller can change them there. They are released shortly after this call.
+    pub fn hold(&self, sink: impl Into<Arc<str>>) -> Hold {
+        let (sink, holds) = (sink.into(), self.controls.holds.clone());
+        holds.send_modify(|held| held.push(Arc::clone(&sink)));
+        Hold { sink, holds }
     }
 
     /// Delivers until it is stopped, and reports what was in flight then. Dropping the future loses
@@ -129,7 +138,7 @@ impl<O: Outbox> Dispatcher<O> {
             stop: stop.clone(),
             leased_until,
         };
-        let mut driver = Driver::new(&*self.outbox, &self.routes, &self.breakers, environment);
+        let mut driver = Driver::new(&*self.outbox, &self.routes, &self.controls, environment);
         driver.deliver().await;
         let draining = async {
             tokio::select! {
@@ -149,6 +158,24 @@ impl<O: Outbox> fmt::Debug for Dispatcher<O> {
         f.debug_struct("Dispatcher")
             .field("settings", &self.settings)
             .finish_non_exhaustive()
+    }
+}
+
+/// The guard of [`Dispatcher::hold`].
+#[derive(Debug)]
+#[must_use = "the hold ends when this is dropped"]
+pub struct Hold {
+    sink: Arc<str>,
+    holds: watch::Sender<Vec<Arc<str>>>,
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        self.holds.send_modify(|held| {
+            if let Some(index) = held.iter().position(|sink| *sink == self.sink) {
+                held.swap_remove(index);
+            }
+        });
     }
 }
 

@@ -26,11 +26,13 @@ use crate::sink::Ordering;
 const OUTBOX_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_OUTBOX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// How a host reads and sets the breakers of a running dispatcher.
+/// How a host observes and controls a running dispatcher.
 #[derive(Default)]
-pub(super) struct Breakers {
+pub(super) struct Controls {
     pub(super) open: watch::Sender<Vec<OpenBreaker>>,
     pub(super) requests: watch::Sender<Vec<RetryAt>>,
+    /// The sink of each live hold.
+    pub(super) holds: watch::Sender<Vec<Arc<str>>>,
 }
 
 pub(super) struct RetryAt {
@@ -42,7 +44,7 @@ pub(super) struct RetryAt {
 pub(super) struct Driver<'a, O: Outbox> {
     outbox: &'a O,
     routes: &'a TenantRoutes,
-    breakers: &'a Breakers,
+    controls: &'a Controls,
     environment: Arc<Environment>,
     executor: Executor<O::Key>,
     claim: Claim<O::Key>,
@@ -51,6 +53,7 @@ pub(super) struct Driver<'a, O: Outbox> {
     claimed_with: Arc<Catalog>,
     swaps: watch::Receiver<()>,
     requests: watch::Receiver<Vec<RetryAt>>,
+    holds: watch::Receiver<Vec<Arc<str>>>,
     handover: Handover,
     /// The end of the lease when it was last read.
     leased_until: Option<Instant>,
@@ -63,21 +66,22 @@ impl<'a, O: Outbox> Driver<'a, O> {
     pub(super) fn new(
         outbox: &'a O,
         routes: &'a Arc<TenantRoutes>,
-        breakers: &'a Breakers,
+        controls: &'a Controls,
         environment: Environment,
     ) -> Self {
         let environment = Arc::new(environment);
         let mut driver = Self {
             outbox,
             routes,
-            breakers,
+            controls,
             executor: Executor::new(Arc::clone(&environment), Arc::clone(routes)),
             claim: Claim::new(&environment.settings),
             environment,
             catalog: Arc::default(),
             claimed_with: Arc::default(),
             swaps: routes.swaps(),
-            requests: breakers.requests.subscribe(),
+            requests: controls.requests.subscribe(),
+            holds: controls.holds.subscribe(),
             handover: Handover::default(),
             leased_until: None,
             needs_round: false,
@@ -154,11 +158,17 @@ impl<'a, O: Outbox> Driver<'a, O> {
             if !is_current && self.catalog.get(&sink) != self.claimed_with.get(&sink) {
                 // It was claimed under options that no longer apply.
                 self.executor.release(due);
-            } else if self.executor.accept(due, &self.catalog) == Some(Ordering::None) {
+            } else if self.executor.accept(due, &self.catalog, claim.has_peers)
+                == Some(Ordering::None)
+            {
                 claim.unordered.insert(sink);
             } else {
                 claim.unordered.remove(&sink);
             }
+        }
+        if claim.has_peers && !self.environment.settings.route_patience.is_zero() {
+            // The backlog moves minutes later, which is too long to wait.
+            self.needs_round |= self.handover.cancel();
         }
         self.needs_round |= is_current && self.handover.claimed(&claim.capacity, result.is_err());
         self.needs_round |= claim.capacity.has_filled_window();
@@ -187,6 +197,9 @@ impl<'a, O: Outbox> Driver<'a, O> {
         }
         let mut windows = self.executor.scheduler.windows(Instant::now());
         self.handover.close_windows(&mut windows);
+        for sink in &*self.holds.borrow() {
+            windows.insert(Arc::clone(sink), Windows::uniform(0));
+        }
         if !self.outbox.supports_strict_order() {
             windows.extend(
                 claim
@@ -273,6 +286,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             biased;
             Ok(()) = self.swaps.changed() => self.load_routes(),
             Ok(()) = self.requests.changed() => self.apply_requests(),
+            Ok(()) = self.holds.changed() => {}
             () = self.executor.finish_attempts() => {}
             () = until(timer) => {}
         }
@@ -283,6 +297,9 @@ impl<'a, O: Outbox> Driver<'a, O> {
     }
 
     fn start_attempts(&mut self) {
+        for held in &*self.holds.borrow() {
+            self.executor.scheduler.recall(|sink| *sink == **held);
+        }
         if !self.is_stopping() {
             self.executor.start_attempts();
         }
@@ -315,10 +332,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
             |sink| new.get(sink).is_none(),
             Instant::now(),
         );
-        // With route patience a backlog moves minutes later, which is too long to wait.
-        let moves_at_once = self.environment.settings.route_patience.is_zero();
         for (name, sink) in new.iter() {
-            if moves_at_once && sink.may_order && old.get(name).is_none() {
+            if sink.may_order && old.get(name).is_none() {
                 self.handover.begin(name);
             }
             if sink.options.ordered && !self.outbox.supports_strict_order() {
@@ -334,7 +349,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
 
     fn apply_requests(&mut self) {
         let mut requests = Vec::new();
-        self.breakers.requests.send_if_modified(|pending| {
+        self.controls.requests.send_if_modified(|pending| {
             requests.append(pending);
             false
         });
@@ -361,7 +376,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
         let Some(open) = self.executor.scheduler.changed_breakers() else {
             return;
         };
-        let before = self.breakers.open.send_replace(open.clone());
+        let before = self.controls.open.send_replace(open.clone());
         let (before, open) = (scopes(&before), scopes(&open));
         for scope @ (sink, tenant) in before.symmetric_difference(&open) {
             let is_open = open.contains(scope);

@@ -98,9 +98,10 @@ impl<K: Send + Sync + 'static> Executor<K> {
         &mut self,
         delivery: DueDelivery<K>,
         catalog: &Catalog,
+        has_peers: bool,
     ) -> Option<Ordering> {
         let Some((sink, _)) = self.select(&delivery) else {
-            self.end_unroutable(delivery, catalog);
+            self.end_unroutable(delivery, catalog, has_peers);
             return None;
         };
         let (options, guarantees) = (sink.options(), sink.guarantees());
@@ -131,8 +132,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
         Some(guarantees.ordering)
     }
 
-    fn end_unroutable(&mut self, delivery: DueDelivery<K>, catalog: &Catalog) {
-        let end = self.policy.unroutable(&delivery);
+    fn end_unroutable(&mut self, delivery: DueDelivery<K>, catalog: &Catalog, has_peers: bool) {
+        let end = self.policy.unroutable(&delivery, has_peers);
         match &end {
             End::Retry(..) => {}
             End::Moved(..) if *delivery.sink == *UNROUTED => {}

@@ -26,6 +26,11 @@ impl Handover {
         self.tenants = None;
     }
 
+    /// Returns whether a handover was in progress.
+    pub(super) fn cancel(&mut self) -> bool {
+        !std::mem::take(self).sinks.is_empty()
+    }
+
     pub(super) fn close_windows(&self, windows: &mut HashMap<Arc<str>, Windows>) {
         for sink in &self.sinks {
             let windows = windows

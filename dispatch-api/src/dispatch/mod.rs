@@ -15,7 +15,7 @@ mod scheduler;
 mod settings;
 mod telemetry;
 
-pub use self::dispatcher::{Dispatcher, StrictOrderUnsupported};
+pub use self::dispatcher::{Dispatcher, Hold, StrictOrderUnsupported};
 pub use self::memory::MemoryOutbox;
 pub use self::outbox::{Claim, DueDelivery, End, Ended, Outbox, OutboxError, Tries, UNROUTED};
 pub use self::scheduler::OpenBreaker;

@@ -88,6 +88,7 @@ pub struct Claim<K> {
     /// The sinks that are known not to order.
     pub(super) unordered: BTreeSet<Arc<str>>,
     pub(super) paused: BTreeSet<Arc<str>>,
+    pub(super) has_peers: bool,
     due: Vec<DueDelivery<K>>,
 }
 
@@ -99,6 +100,7 @@ impl<K> Default for Claim<K> {
             strict: HashMap::new(),
             unordered: BTreeSet::new(),
             paused: BTreeSet::new(),
+            has_peers: true,
             due: Vec::new(),
         }
     }
@@ -168,6 +170,13 @@ impl<K> Claim<K> {
     /// begins, the dispatcher releases the deliveries that it claimed earlier and has not sent.
     pub fn mark_paused(&mut self, sink: &Arc<str>) {
         self.paused.insert(Arc::clone(sink));
+    }
+
+    /// Reports whether other dispatchers shared the outbox when the deliveries were read. Without
+    /// any, the backlog of a removed sink does not wait for
+    /// [`route_patience`](DispatchSettings::route_patience). Until this is called, peers are assumed.
+    pub fn set_has_peers(&mut self, has_peers: bool) {
+        self.has_peers = has_peers;
     }
 
     /// Hands out a delivery. It is delivered even if nothing was left.

@@ -127,7 +127,7 @@ impl Policy {
     }
 
     /// The end of a delivery whose sink is not on its hook's route.
-    pub(super) fn unroutable<K>(&self, delivery: &DueDelivery<K>) -> End {
+    pub(super) fn unroutable<K>(&self, delivery: &DueDelivery<K>, has_peers: bool) -> End {
         let DueDelivery { envelope, sink, .. } = delivery;
         let (source, tenant) = (envelope.source_id(), envelope.tenant_id());
         let mut successors = self.routes.names(source, tenant).unwrap_or_default();
@@ -158,8 +158,12 @@ impl Policy {
             .unix_ms()
             .cast_signed()
             .saturating_sub(envelope.received_at());
-        let is_first_routing = **sink == *UNROUTED && !successors.is_empty();
-        if age < settings.route_patience.as_millis() as i64 && !is_first_routing {
+        let may_get_route = match &**sink {
+            // An application may enqueue hooks before their source is configured.
+            UNROUTED => successors.is_empty(),
+            _ => has_peers,
+        };
+        if age < settings.route_patience.as_millis() as i64 && may_get_route {
             End::Retry(ROUTE_BACKOFF, error)
         } else if successors.is_empty() {
             End::Dead(error)

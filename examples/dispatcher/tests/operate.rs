@@ -441,6 +441,55 @@ async fn the_backlog_of_a_tenant_removed_at_a_restart_never_reaches_the_shared_s
     assert!(ids(&server, "hooks").is_empty());
 }
 
+/// A service whose strictly ordered or plain sink has sent one of five hooks, and sends no more.
+async fn rate_limited(server: &SqsServer, is_ordered: bool) -> (Workplace, Service) {
+    let sink = sqs_sink(&server.queue_url("hooks.fifo"));
+    let sink = format!("{sink}ordered = {is_ordered}\nrate_limit = {{ rate = 0.001 }}\n");
+    let config = config(&sink, 0).replace("timeout_ms = 500", "timeout_ms = 30000");
+    let workplace = Workplace::new(&config);
+    let service = Service::start(&workplace, &[]).await;
+    let api = Api(&service, support::client());
+    for event in 0..5 {
+        assert_eq!(post(&api.1, &service.url, event).await, Some(201));
+    }
+    api.until(
+        "/v1/hooks",
+        "/entries/4/deliveries/0/state",
+        json!("delivered"),
+    )
+    .await;
+    (workplace, service)
+}
+
+#[tokio::test]
+async fn abandoning_recalls_the_hooks_that_wait_for_a_rate_limit() {
+    let server = server_with(&["hooks.fifo"]).await;
+    let (_workplace, service) = rate_limited(&server, false).await;
+    let api = Api(&service, support::client());
+    // A slow store may need more than one request.
+    for _ in 0..10 {
+        api.post("/v1/dlq", json!({"all": true})).await;
+    }
+    api.until("/v1/dlq", "/total", json!(4)).await;
+}
+
+#[tokio::test]
+async fn on_a_single_node_a_backlog_follows_a_rename_at_once_and_in_order() {
+    let server = server_with(&["hooks.fifo"]).await;
+    let (workplace, mut service) = rate_limited(&server, true).await;
+    let config = workplace.read("dispatcher.toml");
+    let renamed = config
+        .replace("main", "renamed")
+        .replace("rate = 0.001", "rate = 1000");
+    workplace.write("dispatcher.toml", &renamed);
+    support::signal(&service.child, "-HUP");
+    service.says("were read again").await;
+    assert_eq!(post(&support::client(), &service.url, 5).await, Some(201));
+    until("all arrive", || ids(&server, "hooks.fifo").len() == 6).await;
+    let expected = [0, 1, 2, 3, 4, 5].map(|event| json!({"event": event}).to_string());
+    assert_eq!(support::stored_bodies(&server, "hooks.fifo"), expected);
+}
+
 /// `scripts/serve.sh` plays this with 100,000 dead letters, while a million hooks wait for another sink.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replay_that_is_killed_goes_on_runs_once_and_leaves_live_hooks_on_time() {

@@ -57,6 +57,21 @@ pub(super) fn extract(
     if extracted.is_empty() {
         return delivery;
     }
+    for (key, example) in [
+        (
+            "ordering_key",
+            r#"{ json = "data.customer" } or { header = "x-customer" }"#,
+        ),
+        ("rate_limit", "{ rate = 50, burst = 100 }"),
+    ] {
+        if extracted
+            .get(key)
+            .is_some_and(|value| !value.is_object() && !value.is_null())
+        {
+            extracted.remove(key);
+            problems.add(key, format!("expected a table such as {example}"));
+        }
+    }
     let raw: RawOptions = read_options(&extracted.into(), problems);
     delivery.ordering_key = raw.ordering_key.and_then(|key| key.validate(problems));
     delivery.ordered = raw.ordered;

@@ -253,7 +253,9 @@ impl Api {
     /// Waits until the replay is over or paused, and all that it moved has ended.
     async fn follow(&self, mut replay: Value) -> Result<Value, String> {
         let id = replay["id"].as_str().unwrap_or_default().to_owned();
-        tell(&format!("replay {id}: it goes on if this is stopped"));
+        tell(&format!(
+            "replay {id}: waiting for its deliveries, including their retries; it continues if this command is stopped"
+        ));
         loop {
             let count = |name: &str| replay[name].as_i64().unwrap_or_default();
             let is_over = match replay["state"].as_str() {

@@ -1,6 +1,7 @@
 //! `/v1/hooks` and `/v1/dlq`: what became of hooks, and to send them again.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::body::Bytes;
@@ -9,6 +10,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use dispatch_api::message::EnvelopeId;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::fields::Fields;
 use super::{Operator, Refusal};
@@ -16,6 +18,8 @@ use crate::store::model::{DeadLetterCursor, DeadLettered, DeliveryState, HookQue
 
 /// The limit of `total` in a filtered list of dead letters.
 const MAX_COUNTED: usize = 10_000;
+/// The waits for recalled deliveries to return to the store. Their sink sends nothing meanwhile.
+const RECALL_DELAYS_MS: [u64; 4] = [20, 80, 200, 700];
 
 type Asked = State<Arc<Operator>>;
 
@@ -156,7 +160,23 @@ pub(super) async fn dead_letter(
         let message = "expected a filter such as id, sink or tenant, or `all` set to true";
         return Err(Refusal::field("all", message));
     }
-    let result = operator.store.backend().dead_letter(&filter, as_of).await?;
+    let store = operator.store.backend();
+    let mut result = store.dead_letter(&filter, as_of).await?;
+    // Most claimed deliveries only wait for a slot or a rate limit, and can be recalled. A client
+    // that polls for those that were really sent must not hold their sinks again and again.
+    if as_of.is_none() || result.dead_lettered > 0 {
+        let sinks = result.in_flight_at.iter().cloned();
+        let _holds: Vec<_> = sinks.map(|sink| operator.dispatcher.hold(sink)).collect();
+        for delay in RECALL_DELAYS_MS {
+            if result.in_flight == 0 || result.more {
+                break;
+            }
+            sleep(Duration::from_millis(delay)).await;
+            let earlier = result.dead_lettered;
+            result = store.dead_letter(&filter, Some(result.as_of)).await?;
+            result.dead_lettered += earlier;
+        }
+    }
     if result.dead_lettered > 0 {
         let count = result.dead_lettered;
         tracing::info!(count, "an operator dead-lettered pending deliveries");

@@ -80,7 +80,9 @@ fn view(
     let open = open.iter().filter(|breaker| *breaker.sink == *name);
     let next_try = open.clone().map(|breaker| breaker.until).min();
     let next_try = next_try.map(|until| until.saturating_duration_since(Instant::now()));
-    let tenants = open.filter_map(|breaker| breaker.tenant.as_ref());
+    // Naming some tenants would suggest that the others are served.
+    let is_down_for_all = open.clone().any(|breaker| breaker.tenant.is_none());
+    let tenants = open.filter_map(|breaker| breaker.tenant.as_ref().filter(|_| !is_down_for_all));
     let (age, tenant) = sink.oldest_due.unzip();
     let state = match (sink.paused_at, next_try) {
         (Some(_), _) => "paused",

@@ -10,7 +10,7 @@ const COLUMNS = {
   'Blocking hook': 'id',
   Since: '',
   Attempts: 'number',
-  Queued: 'number',
+  Waiting: 'number',
   'Last error': 'rest quiet',
   Actions: 'actions',
 };
@@ -48,7 +48,7 @@ export function abandon(id, sink) {
   const dialog = {
     title: `Abandon the delivery to ${sink}`,
     text: 'It becomes a dead letter, which you can replay. Later hooks with the same ordering key proceed without it.',
-    go: 'Dead-letter 1 hook',
+    go: 'Abandon 1 hook',
     async run() {
       const result = await (await request('POST', 'dlq', { body: { id, sink } })).json();
       if (result.in_flight) throw new Error('The hook is in flight. Try again when its attempt has finished.');

@@ -130,7 +130,10 @@ async fn dead_lettering_takes_the_matches_that_are_not_in_flight(store: Fixture)
         .entries
         .remove(0);
     assert_eq!(letter.code.as_deref(), Some("DeadLetteredByOperator"));
-    assert_eq!(letter.reason, "dead-lettered by an operator");
+    assert_eq!(
+        letter.reason,
+        "dead-lettered by an operator after: the queue is down"
+    );
 
     store.dead_letter(&Filter::default(), None).await.unwrap();
     eventually("the empty sink reports no lag", async || {

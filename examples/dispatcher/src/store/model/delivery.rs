@@ -34,7 +34,7 @@ impl DeliveryState {
     /// The state with this name in the API.
     pub(crate) fn from_name(name: &str) -> Option<Self> {
         match name {
-            "waiting" => Some(Self::Pending),
+            "waiting" | "pending" => Some(Self::Pending),
             "delivered" => Some(Self::Delivered),
             "dead" => Some(Self::Dead),
             "discarded" => Some(Self::Discarded),

@@ -1,7 +1,10 @@
 //! What queries return. The admin API serializes these types, so their field names are public.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use dispatch_api::message::EnvelopeId;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::delivery::DeliveryState;
 
@@ -138,11 +141,14 @@ pub(crate) struct Backlog {
 }
 
 /// The result of dead-lettering pending deliveries.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DeadLettered {
     pub(crate) dead_lettered: usize,
     /// Matches that were left unchanged because a dispatcher had claimed them.
     pub(crate) in_flight: usize,
+    /// The sinks of those matches.
+    #[serde(skip)]
+    pub(crate) in_flight_at: BTreeSet<Arc<str>>,
     /// The limit of one call was reached, so more may match.
     pub(crate) more: bool,
     /// The time recorded for the dead letters. A call that continues this one passes it on. It then

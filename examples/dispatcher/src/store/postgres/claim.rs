@@ -136,6 +136,7 @@ impl Postgres {
         while !reads.is_empty() {
             for row in self.read_lanes(node, &mut reads).await? {
                 let read = &mut reads[index_of_read(&row)?];
+                claim.set_has_peers(row.try_get("has_peers")?);
                 decode(&row, node, read, &mut unused)?;
             }
             self.park_blocked(node, &mut reads, claim).await?;

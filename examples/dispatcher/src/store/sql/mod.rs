@@ -29,7 +29,7 @@ const BULK_BATCH: usize = 500;
 const LAST_REASON: &str = "coalesce((
     SELECT f.reason FROM failures f
     WHERE f.hook = d.hook AND f.sink = d.sink
-    ORDER BY f.at DESC LIMIT 1), '')";
+    ORDER BY f.at DESC, f.attempt = 0 DESC LIMIT 1), '')";
 
 /// What a database provides to run the shared operations.
 #[async_trait]

@@ -1,5 +1,6 @@
 //! Inspects and controls pending deliveries.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -158,12 +159,17 @@ impl<D: Database> Queues for D {
                 }),
             }
         }
-        let mut dead_lettered = 0;
+        let (mut dead_lettered, mut in_flight_at) = (0, BTreeSet::new());
         for batch in batches {
-            dead_lettered += self.update(batch.dead_letter(as_of, self.now())).await?;
+            let changed = self.update(batch.dead_letter(as_of, self.now())).await?;
+            dead_lettered += changed;
+            if changed < batch.hooks.len() {
+                in_flight_at.insert(batch.sink);
+            }
         }
         Ok(DeadLettered {
             dead_lettered,
+            in_flight_at,
             in_flight: rows.len().saturating_sub(dead_lettered),
             more: rows.len() == MAX_BULK,
             as_of,
@@ -178,13 +184,17 @@ struct Batch {
 }
 
 impl Batch {
-    fn dead_letter(self, as_of: i64, now: i64) -> Update {
-        let selected = format!("sink = $2 AND hook IN ({})", list(self.hooks));
+    fn dead_letter(&self, as_of: i64, now: i64) -> Update {
+        let selected = format!(
+            "sink = $2 AND hook IN ({})",
+            list(self.hooks.iter().copied())
+        );
         let changed = format!("state = {Dead} AND due = $1 AND code = $3 AND {selected}");
         let record_reason = format!(
             "INSERT INTO failures(hook, sink, at, attempt, took, class, outcome, code, reason)
-             SELECT hook, sink, {now}, 0, 0, class, 'not_stored', code, 'dead-lettered by an operator'
-             FROM deliveries WHERE {changed}
+             SELECT hook, sink, {now}, 0, 0, class, 'not_stored', code,
+                 'dead-lettered by an operator' || CASE WHEN attempts > 0 THEN ' after: ' || {LAST_REASON} ELSE '' END
+             FROM deliveries d WHERE {changed}
              ON CONFLICT DO NOTHING"
         );
         let count_in_replays = format!(
@@ -195,7 +205,7 @@ impl Batch {
         let values = values![as_of, &*self.sink, BY_OPERATOR];
         let assignments = "due = $1, class = 'permanent', code = $3";
         Update {
-            skip_claimed: Some(self.sink),
+            skip_claimed: Some(Arc::clone(&self.sink)),
             then: vec![
                 Statement::new(record_reason, values.clone()),
                 Statement::new(count_in_replays, values.clone()),

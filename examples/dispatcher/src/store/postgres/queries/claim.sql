@@ -39,5 +39,7 @@ claimed AS (
 logged AS (
     INSERT INTO claim_log(node, hooks) SELECT $2, array_agg(hook) FROM claimed HAVING count(*) > 0)
 SELECT c.number, c.hook, c.due, c.attempts, c.first_at, c.maybe_stored, c.replay, h.id, h.source, h.tenant, h.request, h.body,
-    coalesce((SELECT is_head = 1 FROM key_queue q WHERE q.hook = c.hook AND q.sink = c.sink), false) AS is_head
+    coalesce((SELECT is_head = 1 FROM key_queue q WHERE q.hook = c.hook AND q.sink = c.sink), false) AS is_head,
+    -- In the snapshot of the deliveries, so that a node that has just accepted one of them is seen.
+    EXISTS(SELECT FROM nodes WHERE id <> $2) AS has_peers
 FROM claimed c LEFT JOIN hooks h ON h.seq = c.hook
