@@ -20,6 +20,8 @@ use crate::store::request;
 
 /// The most lanes that one claim reads.
 const MAX_LANES: usize = 256;
+/// Few lanes share this many rows, so that the round trips of a claim do not limit their rate.
+const ROWS_PER_CLAIM: usize = 512;
 /// How many deliveries each further round of a claim reads from the lanes in which blocked keys
 /// used up the previous round. The next claim continues from there.
 const READ_AHEAD: [usize; 2] = [32, 256];
@@ -100,11 +102,12 @@ impl Postgres {
         }
         ranked.sort_by_key(|(rank, first)| (*rank, first.due));
         ranked.truncate(MAX_LANES);
+        let longest_turn = LONGEST_TURN.max(ROWS_PER_CLAIM / ranked.len().max(1));
 
         let reads = ranked.into_iter().map(|(_, first)| {
             let Lane { sink, tenant } = &first.lane;
             let share = claim.left_at(sink) / lanes_at[sink];
-            let quota = share.clamp(1, LONGEST_TURN).min(left(sink, tenant));
+            let quota = share.clamp(1, longest_turn).min(left(sink, tenant));
             let quota = state.lanes.turn(sink, quota);
             let ordering = match (claim.is_strict(sink), claim.is_ordered(sink)) {
                 (true, _) => Ordering::Strict,
