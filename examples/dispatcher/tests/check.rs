@@ -42,6 +42,8 @@ kind = "sqs"
 queue_url = "${NO_SUCH_VARIABLE}"
 region = "us-east-1"
 http = { porxy = "http://127.0.0.1:3128" }
+orderd = true
+rate_limit = 5
 
 [sinks.four]
 kind = 5
@@ -78,6 +80,8 @@ sinks = []
         "sinks.three.queue_url: the environment variable NO_SUCH_VARIABLE is not set",
         &format!("sinks.four.kind: expected a string: one of {known}"),
         "sinks.three.http.porxy: unknown key `porxy`, did you mean `proxy`?",
+        "sinks.three.orderd: unknown key `orderd`, did you mean `ordered`?",
+        "sinks.three.rate_limit: expected a table such as { rate = 50, burst = 100 }",
         "sources.github.sinks: unknown sink `tow`, did you mean `two`? known: four, one, three, two",
         "sources.github.forward_heders: unknown key `forward_heders`, did you mean `forward_headers`?",
         "sources.github.tenant: expected 1 to 64 letters, digits, `_` or `-`",

@@ -3,7 +3,7 @@
 use std::num::{NonZeroU32, NonZeroUsize};
 
 use dispatch_api::Field;
-use dispatch_api::plugin::{Problems, SinkPlugin, read_options};
+use dispatch_api::plugin::{Problems, SinkPlugin, read_options, unknown};
 use dispatch_api::routes::{DeliveryOptions, OrderingKey, RateLimit};
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -78,6 +78,23 @@ pub(super) fn extract(
     delivery.concurrency = raw.concurrency.and_then(NonZeroUsize::new);
     delivery.rate_limit = raw.rate_limit.and_then(|limit| limit.validate(problems));
     delivery
+}
+
+/// Adds these options to the keys that a plugin suggests for an unknown one.
+pub(super) fn suggest_keys(plugin: &SinkPlugin, problems: &mut Problems) {
+    let schema = (plugin.schema)();
+    let Some(properties) = schema["properties"].as_object() else {
+        return;
+    };
+    let own = || properties.keys().map(String::as_str);
+    let unknown_keys: Vec<_> = problems
+        .iter()
+        .filter(|problem| problem.text == unknown("key", &problem.path, own()))
+        .map(|problem| problem.path.clone())
+        .collect();
+    for key in unknown_keys {
+        problems.explain(&key, unknown("key", &key, own().chain(KEYS)));
+    }
 }
 
 impl RawOrderingKey {

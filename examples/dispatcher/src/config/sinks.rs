@@ -41,7 +41,11 @@ pub(super) fn build_sinks<'a>(
                         None
                     }
                     Err(error) => {
-                        problems.add_all_under(&path, error.into_problems());
+                        let mut found = error.into_problems();
+                        if let Some(plugin) = plugin {
+                            delivery::suggest_keys(plugin, &mut found);
+                        }
+                        problems.add_all_under(&path, found);
                         None
                     }
                 }
