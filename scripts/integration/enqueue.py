@@ -1,4 +1,4 @@
-"""The programs of POSTGRES.md, as they stand there, at the server of POSTGRES_URL: enqueue.py DISPATCHER"""
+"""The programs of docs/postgres.md, as they stand there, at the server of POSTGRES_URL: enqueue.py DISPATCHER"""
 
 import json
 import os
@@ -30,7 +30,7 @@ async fn main() -> Result<(), tokio_postgres::Error> {
 }
 """
 
-page = Path("examples/dispatcher/POSTGRES.md").read_text()
+page = Path("docs/postgres.md").read_text()
 programs = dict(re.findall(r"^```(\w+)[^\n]*\n(.*?)^```$", page, re.M | re.S))
 work = Path(".integration")
 (work / "enqueue/src").mkdir(parents=True, exist_ok=True)
