@@ -7,7 +7,7 @@ use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimRef, redeem};
 use dispatch_api::consume::Received;
 use dispatch_api::message::{Content, Message};
 use dispatch_api::plugin::ErrorChain;
-use dispatcher::traces::{self, Span};
+use host_common::traces::{self, Span};
 use tokio::time::{Instant, sleep};
 
 /// A decoded message whose body is here.

@@ -2,7 +2,7 @@
 #![deny(
     clippy::print_stderr,
     clippy::print_stdout,
-    reason = "these panic when nobody reads: use the functions of `dispatcher`"
+    reason = "these panic when nobody reads: use the functions of `host_common::terminal`"
 )]
 
 mod claims;
@@ -23,7 +23,9 @@ use std::time::Duration;
 use clap::Parser;
 use dispatch_api::consume::Stop;
 use dispatch_api::plugin::HostServices;
-use dispatcher::{Signals, log_to_standard_error, problems_in, tell, traces};
+use host_common::signals::Signals;
+use host_common::terminal::{log_to_standard_error, problems_in, tell};
+use host_common::traces;
 use tokio::task::JoinSet;
 
 use crate::config::Config;

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use axum::Router;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
-use dispatcher::{listen, record_metrics};
+use host_common::listen;
+use host_common::metrics::record as record_metrics;
 
 /// Records metrics, and serves `/metrics` and `/health`, from now until the process ends.
 ///

@@ -10,7 +10,7 @@ use dispatch_api::consume::{
 };
 use dispatch_api::plugin::{ErrorChain, HostServices, RateLimitedLog};
 use dispatch_api::retry::RetryPolicy;
-use dispatcher::tell;
+use host_common::terminal::tell;
 use metrics::gauge;
 use tokio::time::{Instant, sleep};
 
@@ -188,10 +188,11 @@ impl Worker {
 
 #[cfg(test)]
 mod tests {
+    use dispatch_api::consume::Observer as _;
+
     use super::*;
     use crate::config::Config;
     use crate::stop::Stops;
-    use dispatch_api::consume::Observer as _;
 
     #[tokio::test(start_paused = true)]
     async fn a_server_that_is_away_is_waited_for_as_long_as_patience_lasts() {

@@ -14,7 +14,7 @@ use dispatch_api::consume::{
 };
 use dispatch_api::message::Message;
 use dispatch_api::plugin::{ErrorChain, RateLimitedLog};
-use dispatcher::tell;
+use host_common::terminal::tell;
 use metrics::counter;
 use serde::Serialize;
 use tokio::time::Instant;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use dispatch_api::consume::Stop;
-use dispatcher::{Signals, tell};
+use host_common::signals::Signals;
+use host_common::terminal::tell;
 use tokio::time::{Instant, timeout};
 
 /// Queues that are stopped together.

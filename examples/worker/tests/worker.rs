@@ -5,13 +5,14 @@ mod compat;
 mod support;
 
 use std::process::Stdio;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use dispatch_api::claim::{ClaimCheck as _, ClaimId, ClaimRef};
 use dispatch_api::message::HeaderField;
-use dispatcher::ObjectClaimCheck;
+use host_common::claim_check::ObjectClaimCheck;
 use serde_json::json;
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation, Visibility};
 use tokio::net::TcpListener;

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::capture::parse_field;
+use crate::ingest::parse_field;
 
 pub(super) const KEYS: [&str; 4] = ["ordering_key", "ordered", "concurrency", "rate_limit"];
 

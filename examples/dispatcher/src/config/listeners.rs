@@ -5,43 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::plugin::Problems;
+use host_common::claim_check::ObjectClaimCheck;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
-use crate::claims::ObjectClaimCheck;
-
-/// Who may ask.
-#[derive(Clone, Default)]
-#[non_exhaustive]
-pub struct Access {
-    /// SHA-256 digests of the tokens, each of which may do everything. Without one, nobody is asked.
-    pub tokens: Vec<[u8; 32]>,
-    /// A proxy in front has checked who calls, and under which name.
-    pub is_behind_proxy: bool,
-}
-
-impl std::fmt::Debug for Access {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Access")
-            .field("tokens", &self.tokens.len())
-            .finish_non_exhaustive()
-    }
-}
-
-/// Where large bodies are kept, for how long, and who gets them where.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct ClaimSettings {
-    /// The bodies.
-    pub bodies: Arc<ObjectClaimCheck>,
-    /// Where consumers get them.
-    pub address: SocketAddr,
-    /// Who gets them.
-    pub access: Access,
-    /// How long a body stays after its hook left the store.
-    pub redeem_grace: Duration,
-}
+use crate::claim_check::ClaimSettings;
+use crate::http::auth::Access;
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use dispatch_api::plugin::{BuildError, BuiltSink, HostServices, Problems, Registry, SinkKey};
 use dispatch_api::routes::NamedSink;
+use host_common::traces::traced;
 use serde_json::{Value, json};
 
 use super::{SinkInfo, delivery};
-use crate::traces::traced;
 
 pub(super) fn build_sinks<'a>(
     sinks: &'a BTreeMap<String, Value>,

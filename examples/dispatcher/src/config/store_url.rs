@@ -3,9 +3,10 @@
 use std::path::Path;
 
 use dispatch_api::plugin::{HostServices, Problems};
+use host_common::document::{environment, file};
 use serde_json::Value;
 
-use super::{Config, environment, file};
+use super::Config;
 
 pub(crate) fn store_url(path: &Path) -> Result<Option<String>, Problems> {
     let document = file::parse(&Config::read(path)?)?;

@@ -1,0 +1,49 @@
+//! The page: files that are part of the program.
+
+use axum::Router;
+use axum::http::{HeaderName, header};
+use axum::response::IntoResponse;
+use axum::routing::get;
+
+/// A file under `/page/`.
+macro_rules! file {
+    ($name:literal, $kind:expr) => {
+        (concat!("/page/", $name), $kind, include_str!($name))
+    };
+}
+
+const HTML: &str = "text/html; charset=utf-8";
+const CSS: &str = "text/css; charset=utf-8";
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+const FILES: &[(&str, &str, &str)] = &[
+    ("/", HTML, include_str!("index.html")),
+    file!("style.css", CSS),
+    file!("api.js", SCRIPT),
+    file!("blocked-keys.js", SCRIPT),
+    file!("dead-letters.js", SCRIPT),
+    file!("hooks.js", SCRIPT),
+    file!("main.js", SCRIPT),
+    file!("parts.js", SCRIPT),
+    file!("replays.js", SCRIPT),
+    file!("sinks.js", SCRIPT),
+];
+
+/// Scripts, styles and data of this host alone.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
+    img-src 'self' data:; form-action 'none'; base-uri 'none'; frame-ancestors 'none'";
+
+pub(super) fn routes() -> Router {
+    FILES
+        .iter()
+        .fold(Router::new(), |router, (path, kind, text)| {
+            let headers: [(HeaderName, &str); 5] = [
+                (header::CONTENT_TYPE, kind),
+                (header::CONTENT_SECURITY_POLICY, POLICY),
+                (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+                (header::REFERRER_POLICY, "no-referrer"),
+                (header::CACHE_CONTROL, "no-cache"),
+            ];
+            router.route(path, get(async move || (headers, *text).into_response()))
+        })
+}

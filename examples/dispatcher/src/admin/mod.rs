@@ -1,0 +1,69 @@
+//! What an operator and their tools ask the dispatcher: the admin API, the page, metrics, health.
+
+mod dashboard;
+mod fields;
+mod routes;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::http::{Uri, header};
+use axum::middleware::from_fn_with_state;
+use axum::response::IntoResponse;
+use axum::routing::get;
+use dispatch_api::dispatch::Dispatcher;
+use dispatch_api::plugin::HostServices;
+use host_common::listen;
+use metrics_exporter_prometheus::PrometheusHandle;
+
+use crate::health::Health;
+use crate::http::auth::{self, Access};
+use crate::http::error::{ApiError, text_of_json};
+use crate::reload::Live;
+use crate::store::Store;
+
+/// What the API acts on.
+#[derive(Debug)]
+pub(crate) struct Operator {
+    pub(crate) store: Store,
+    pub(crate) dispatcher: Arc<Dispatcher<Store>>,
+    pub(crate) services: HostServices,
+    pub(crate) health: Health,
+    pub(crate) live: Live,
+}
+
+/// Serves `/metrics`, `/health` and `/ready` at this address, and the API where there is somebody
+/// to ask, from now until the process ends. Returns the address.
+///
+/// # Errors
+///
+/// When nothing can listen there.
+pub(crate) async fn serve(
+    address: SocketAddr,
+    access: Access,
+    metrics: PrometheusHandle,
+    health: Health,
+    operator: Option<Arc<Operator>>,
+) -> Result<SocketAddr, String> {
+    let scraped = async move || {
+        let text = [(header::CONTENT_TYPE, "text/plain; version=0.0.4")];
+        (text, metrics.render())
+    };
+    let asked = async move |path: Uri| match health.answer(path.path()) {
+        Some((status, text)) => text_of_json(status, text),
+        None => ApiError::not_found("not_found").into_response(),
+    };
+    let mut router = Router::new().route("/metrics", get(scraped));
+    if let Some(operator) = operator {
+        router = router.merge(routes::api(operator));
+    }
+    // The page has nothing to hide: it asks for the token.
+    let router = router
+        .layer(from_fn_with_state(Arc::new(access), auth::guard))
+        .merge(dashboard::routes());
+    let router = router
+        .fallback(asked.clone())
+        .method_not_allowed_fallback(asked);
+    listen(address, router).await
+}

@@ -1,0 +1,136 @@
+//! `GET /v1/claims/{tenant}/{claim id}`: consumers get the bodies that were too large for their message.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::{Method, StatusCode, header};
+use axum::middleware::from_fn_with_state;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use dispatch_api::claim::{ClaimCheck as _, ClaimError, ClaimId, ClaimRef, redeem};
+use host_common::claim_check::{ObjectClaimCheck, path};
+use host_common::listen;
+use metrics::counter;
+
+use super::{ClaimSettings, gc};
+use crate::http::auth::guard;
+use crate::http::error::{ApiError, text_of_json};
+use crate::store::Store;
+
+#[derive(Debug)]
+struct Gateway {
+    bodies: Arc<ObjectClaimCheck>,
+    store: Store,
+}
+
+/// Serves bodies, and deletes those that nobody needs, from now until the process ends. Returns the
+/// address.
+///
+/// # Errors
+///
+/// When nothing can listen there.
+pub(crate) async fn serve(claims: ClaimSettings, store: Store) -> Result<SocketAddr, String> {
+    claims.bodies.set_index(store.clone());
+    let gateway = Arc::new(Gateway {
+        bodies: Arc::clone(&claims.bodies),
+        store: store.clone(),
+    });
+    let health = async || text_of_json(StatusCode::OK, r#"{"status":"ok"}"#.to_owned());
+    let unknown = async || ApiError::not_found("not_found");
+    let router = Router::new()
+        .route("/v1/claims/{tenant}/{claim_id}", get(answer))
+        .layer(from_fn_with_state(Arc::new(claims.access), guard))
+        .route("/health", get(health))
+        .fallback(unknown)
+        .method_not_allowed_fallback(unknown)
+        .with_state(gateway);
+    let address = listen(claims.address, router).await?;
+    tokio::spawn(async move { gc::run(&claims.bodies, &store, claims.redeem_grace).await });
+    Ok(address)
+}
+
+async fn answer(
+    State(gateway): State<Arc<Gateway>>,
+    method: Method,
+    Path((tenant, claim_id)): Path<(String, String)>,
+) -> Response {
+    let answer = gateway.body(&tenant, &claim_id).await.into_response();
+    let labels = [
+        ("method", method.to_string()),
+        ("status", answer.status().as_u16().to_string()),
+    ];
+    counter!("ankusa_claim_check_gateway_requests_total", &labels).increment(1);
+    answer
+}
+
+impl Gateway {
+    async fn body(&self, tenant: &str, claim_id: &str) -> Result<impl IntoResponse, ApiError> {
+        let refused = |code| ApiError::new(StatusCode::BAD_REQUEST, code);
+        let any = ClaimRef::new(tenant, ClaimId::new(0, 0, 0));
+        any.map_err(|_| refused("invalid_tenant"))?;
+        let claim = format!("urn:ankusa:claim:v1:{tenant}:{claim_id}").parse();
+        let claim: ClaimRef = claim.map_err(|_| refused("invalid_id"))?;
+        // Unknown for a body of another store.
+        let sha256 = self.store.backend().digest_of_body(&path(&claim)).await?;
+        let body = match &sha256 {
+            Some(sha256) => redeem(&*self.bodies, &claim, sha256).await,
+            None => self.bodies.fetch(&claim).await,
+        };
+        let body = body.map_err(|error| match error {
+            ClaimError::NotFound => ApiError::not_found("not_found"),
+            ClaimError::Integrity => ApiError::new(StatusCode::BAD_GATEWAY, "integrity_mismatch"),
+            error => {
+                tracing::warn!(%error, "a large body cannot be read");
+                ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "store_unavailable")
+            }
+        })?;
+        let headers = [
+            (header::CONTENT_TYPE, "application/octet-stream"),
+            (
+                header::CACHE_CONTROL,
+                "private, max-age=31536000, immutable",
+            ),
+        ];
+        let sha256 = sha256.map(|sha256| [("x-ankusa-sha256", sha256)]);
+        Ok((headers, sha256, body))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dispatch_api::Envelope;
+    use dispatch_api::plugin::HostServices;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn what_is_no_claim_is_missing_or_is_damaged_has_an_answer_of_its_own() {
+        let folder = tempfile::tempdir().unwrap();
+        let url = format!("file://{}", folder.path().display());
+        let services = HostServices::new();
+        let gateway = Gateway {
+            bodies: Arc::new(ObjectClaimCheck::at_url(&url).unwrap()),
+            store: Store::Sqlite(
+                crate::store::Sqlite::open(&crate::store::Settings::default(), &services).unwrap(),
+            ),
+        };
+        gateway.bodies.set_index(gateway.store.clone());
+        let envelope = Envelope::new(services.new_envelope_id(), "github", 0, "a large body");
+        let claim = gateway.bodies.check_in(&envelope).await.unwrap();
+        std::fs::write(folder.path().join(path(&claim)), "another body").unwrap();
+        for (tenant, claim_id, status, code) in [
+            ("a.b", claim.id().as_str(), 400, "invalid_tenant"),
+            ("default", "01kdvdna3v24h36h2ncsvrg000", 400, "invalid_id"),
+            ("default", "01KDVDNA3V24H36H2NCSVRG000", 404, "not_found"),
+            ("default", claim.id().as_str(), 502, "integrity_mismatch"),
+        ] {
+            let refused = gateway.body(tenant, claim_id).await.err().unwrap();
+            assert_eq!(
+                (refused.0.as_u16(), &refused.1["error"]),
+                (status, &code.into())
+            );
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Deletes expired bodies from the claim-check store.
+
+use std::time::Duration;
+
+use dispatch_api::plugin::RateLimitedLog;
+use futures_util::{StreamExt as _, stream};
+use host_common::claim_check::ObjectClaimCheck;
+use tokio::time::sleep;
+
+use crate::store::Store;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const CONCURRENCY: usize = 16;
+
+/// Deletes bodies `grace` after they expire, and retries a failure after another `grace`. Never
+/// returns.
+pub(super) async fn run(bodies: &ObjectClaimCheck, store: &Store, grace: Duration) {
+    let log = RateLimitedLog::new();
+    let delete = async |path: String| match bodies.delete(&path).await {
+        // If the index cannot be updated, the body is deleted again later.
+        Ok(()) => drop(store.backend().forget_body(&path).await),
+        Err(error) => {
+            if let Some(count) = log.due() {
+                tracing::warn!(count, %error, "cannot delete an expired body; retrying later");
+            }
+        }
+    };
+    loop {
+        sleep(INTERVAL).await;
+        let paths = store.backend().bodies_to_delete(grace).await;
+        let paths = stream::iter(paths.unwrap_or_default());
+        paths.for_each_concurrent(CONCURRENCY, &delete).await;
+    }
+}

@@ -1,0 +1,153 @@
+//! `dispatcher send`: delivers the hooks of a file or pipe, then exits.
+
+mod dead_letters;
+pub(crate) mod hook;
+pub(crate) mod input;
+mod pipeline;
+mod report;
+
+use std::path::Path;
+
+use dispatch_api::dispatch::Stop;
+use dispatch_api::plugin::{HostServices, Problems, Registry};
+use host_common::metrics;
+use host_common::signals::Signals;
+use host_common::terminal::{Exit, problems_in, tell};
+use metrics_exporter_prometheus::PrometheusHandle;
+use tokio::time::Instant;
+
+use self::dead_letters::DeadLetters;
+use self::input::Input;
+use self::pipeline::{Output, drain_deadline, send};
+use self::report::Summary;
+use super::args::SendArgs;
+use super::serve;
+use crate::admin;
+use crate::config::Config;
+use crate::health::Health;
+use crate::http::auth::Access;
+use crate::store::{Location, Sqlite, Store, StoreError};
+
+pub(super) async fn run(args: SendArgs, registry: &Registry) -> Result<Exit, String> {
+    let metrics = args.metrics_addr.map(|_| metrics::record(Some("default")));
+    let metrics = metrics.transpose().map_err(|error| error.to_string())?;
+    let (config, store) = open_for_send(&args.config, registry).await?;
+    let summary = send_input(args, config, store.clone(), metrics).await;
+    serve::close(&Store::Sqlite(store)).await;
+    let summary = summary?;
+    tell(&summary);
+    Ok(match summary.is_complete() {
+        true => Exit::Done,
+        false => Exit::SomeNotDelivered,
+    })
+}
+
+async fn send_input(
+    args: SendArgs,
+    config: Config,
+    store: Sqlite,
+    metrics: Option<PrometheusHandle>,
+) -> Result<Summary, String> {
+    // Whoever starts it again has mended what was wrong.
+    let position = async {
+        store.revive_dead_letters().await?;
+        store.position(&Input::name_of(&args.input)).await
+    };
+    let read = position.await.map_err(|error| error.to_string())?;
+    let path = args.input.display();
+    let input = Input::open(&args.input, read).await;
+    let input = input.map_err(|error| format!("cannot read {path}: {error}"))?;
+    let stop = Stop::new();
+    let mut output = Output {
+        json: args.json,
+        ..Output::default()
+    };
+    if let Some(letters) = &args.dead_letters {
+        let (name, opened) = (letters.display(), DeadLetters::open(letters).await);
+        let opened = opened.map_err(|error| format!("cannot write {name}: {error}"))?;
+        output.dead_letters = Some(opened);
+        if same_file(letters, &args.input) {
+            return Err(format!(
+                "{name} is both the input and the file of dead letters: it would never end; name two"
+            ));
+        }
+    }
+    if let (Some(address), Some(metrics)) = (args.metrics_addr, metrics) {
+        let health = Health::new("default", Store::Sqlite(store.clone()), stop.clone());
+        let open_to_all = Access {
+            is_behind_proxy: true,
+            ..Access::default()
+        };
+        admin::serve(address, open_to_all, metrics, health, None).await?;
+    }
+    if input.line() > 0 {
+        let line = input.line();
+        tell(&format!(
+            "{path}: goes on after line {line}, where an earlier run stopped"
+        ));
+    }
+    let signals = Signals::listen();
+    let signals = signals.map_err(|error| format!("cannot listen for signals: {error}"))?;
+    tokio::spawn(stop_on_request(signals, stop.clone()));
+    let summary = send(config, store, input, output, stop).await;
+    summary.map_err(|error| error.to_string())
+}
+
+/// The configuration, with the sources that the API made in its store.
+async fn open_for_send(path: &Path, registry: &Registry) -> Result<(Config, Sqlite), String> {
+    let wrong = |problems: Problems| problems_in(path, &problems);
+    let (text, services) = (Config::read(path).map_err(wrong)?, HostServices::new());
+    let config = Config::parse(&text, registry, services.clone()).map_err(wrong)?;
+    let settings = config.store.clone().unwrap_or_default();
+    if let Location::Postgres(_) = settings.location {
+        return Err(
+            "`send` keeps hooks in a store of its own: set `store.url` to a file of SQLite, or \
+                    leave `[store]` out; to add hooks to PostgreSQL, call `dispatch.enqueue` there"
+                .to_owned(),
+        );
+    }
+    let sqlite = Sqlite::open(&settings, &config.services)?;
+    let store = Store::Sqlite(sqlite.clone());
+    let known = async {
+        Ok::<_, StoreError>((
+            store.backend().overview().await?,
+            store.backend().sources().await?,
+        ))
+    };
+    let (overview, made) = known.await.map_err(|error| error.to_string())?;
+    let mut sinks = overview.sinks.iter();
+    if let Some(sink) = sinks.find(|sink| sink.paused_at.is_some()) {
+        return Err(format!(
+            "the sink `{}` is paused in this store, and its hooks would wait for ever: start `serve`, \
+             and resume it there",
+            sink.name
+        ));
+    }
+    let config = match made.is_empty() {
+        true => config,
+        false => Config::parse_with(&text, &made, registry, services).map_err(wrong)?,
+    };
+    if let Some(claims) = &config.claim_check {
+        claims.bodies.set_index(store);
+    }
+    Ok((config, sqlite))
+}
+
+fn same_file(one: &Path, other: &Path) -> bool {
+    match (one.canonicalize(), other.canonicalize()) {
+        (Ok(one), Ok(other)) => one == other,
+        _ => false,
+    }
+}
+
+/// The first request stops in order, the second ends what still runs, and the third the
+/// process, whatever it does.
+async fn stop_on_request(mut signals: Signals, stop: Stop) {
+    signals.next().await;
+    tell(&"stopping: what is in flight is finished; a second request stops at once");
+    stop.by(drain_deadline());
+    signals.next().await;
+    stop.by(Instant::now());
+    signals.next().await;
+    std::process::exit(130);
+}

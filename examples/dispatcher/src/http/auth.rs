@@ -1,0 +1,158 @@
+//! Who may ask: tokens where there are some, else whoever reaches the listener, but no page of
+//! another site through the operator's browser.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderMap, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use sha2::{Digest as _, Sha256};
+
+use crate::http::error::ApiError;
+
+/// Who may ask.
+#[derive(Clone, Default)]
+#[non_exhaustive]
+pub struct Access {
+    /// SHA-256 digests of the tokens, each of which may do everything. Without one, nobody is asked.
+    pub tokens: Vec<[u8; 32]>,
+    /// A proxy in front has checked who calls, and under which name.
+    pub is_behind_proxy: bool,
+}
+
+impl std::fmt::Debug for Access {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Access")
+            .field("tokens", &self.tokens.len())
+            .finish_non_exhaustive()
+    }
+}
+
+impl Access {
+    fn check(&self, method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
+        let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
+        let host = text(header::HOST).unwrap_or_default();
+        if !method.is_safe()
+            && let Some(origin) = text(header::ORIGIN)
+            && origin.split_once("://").map(|(_, host)| host) != Some(host)
+        {
+            return Err(ApiError::new(StatusCode::FORBIDDEN, "cross_origin"));
+        }
+        if self.tokens.is_empty() {
+            // Else a site could give its own name this address, and read everything.
+            return match self.is_behind_proxy || is_address(host) {
+                true => Ok(()),
+                false => Err(ApiError::new(StatusCode::FORBIDDEN, "unknown_host")),
+            };
+        }
+        let shown = text(header::AUTHORIZATION).and_then(token);
+        let shown: Option<[u8; 32]> = shown.map(|token| Sha256::digest(token).into());
+        // Digests tell nothing of a token, however long they take to compare.
+        match shown.is_some_and(|shown| self.tokens.contains(&shown)) {
+            true => Ok(()),
+            false => Err(ApiError::new(StatusCode::UNAUTHORIZED, "unauthenticated")),
+        }
+    }
+}
+
+/// The token of `Bearer TOKEN`, or the password of `Basic`: some clients have no other way.
+fn token(authorization: &str) -> Option<Vec<u8>> {
+    let (scheme, value) = authorization.split_once(' ')?;
+    if scheme.eq_ignore_ascii_case("bearer") {
+        return Some(value.trim().as_bytes().to_vec());
+    }
+    let value = scheme
+        .eq_ignore_ascii_case("basic")
+        .then(|| STANDARD.decode(value.trim()).ok())??;
+    let colon = value.iter().position(|byte| *byte == b':')?;
+    Some(value[colon + 1..].to_vec())
+}
+
+fn is_address(host: &str) -> bool {
+    let name = match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        _ => host,
+    };
+    let name = name.trim_start_matches('[').trim_end_matches(']');
+    name == "localhost" || name.parse::<IpAddr>().is_ok()
+}
+
+/// Lets through who may ask.
+pub(crate) async fn guard(
+    State(access): State<Arc<Access>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    match access.check(request.method(), request.headers()) {
+        Ok(()) => match next.run(request).await {
+            // In words that clients read.
+            response if response.status() == StatusCode::PAYLOAD_TOO_LARGE => {
+                ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "payload_too_large").into_response()
+            }
+            response => response,
+        },
+        Err(refusal) if refusal.0 == StatusCode::UNAUTHORIZED => {
+            let asks = [(header::WWW_AUTHENTICATE, "Bearer realm=\"ankusa\"")];
+            (asks, refusal).into_response()
+        }
+        Err(refusal) => refusal.into_response(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::http::HeaderName;
+
+    use super::*;
+
+    fn check(access: &Access, method: Method, headers: &[(HeaderName, &str)]) -> u16 {
+        let headers = headers.iter();
+        let headers = headers.map(|(name, value)| (name.clone(), value.parse().unwrap()));
+        match access.check(&method, &headers.collect()) {
+            Ok(()) => 200,
+            Err(ApiError(status, _)) => status.as_u16(),
+        }
+    }
+
+    #[test]
+    fn a_page_of_another_site_can_neither_read_nor_act() {
+        let access = Access::default();
+        let local = "127.0.0.1:4002";
+        for (method, host, origin, expected) in [
+            (Method::GET, local, "", 200),
+            (Method::GET, "localhost:4002", "", 200),
+            (Method::GET, "[::1]:4002", "", 200),
+            (Method::GET, "evil.example:4002", "", 403),
+            (Method::POST, local, "", 200),
+            (Method::POST, local, "http://127.0.0.1:4002", 200),
+            (Method::POST, local, "http://127.0.0.1:80", 403),
+            (Method::POST, local, "null", 403),
+        ] {
+            let headers = [(header::HOST, host), (header::ORIGIN, origin)];
+            let headers = &headers[..1 + usize::from(!origin.is_empty())];
+            assert_eq!(check(&access, method, headers), expected, "{headers:?}");
+        }
+    }
+
+    #[test]
+    fn a_token_is_shown_as_bearer_or_as_password() {
+        let mut access = Access::default();
+        access.tokens.push(Sha256::digest("s3cret").into());
+        for (shown, expected) in [
+            ("Bearer s3cret", 200),
+            ("bearer s3cret", 200),
+            ("Basic OnMzY3JldA==", 200),
+            ("Basic b3BzOnMzY3JldA==", 200),
+            ("Bearer s3cre", 401),
+            ("s3cret", 401),
+        ] {
+            let headers = [(header::AUTHORIZATION, shown)];
+            assert_eq!(check(&access, Method::GET, &headers), expected, "{shown}");
+        }
+        assert_eq!(check(&access, Method::GET, &[]), 401);
+    }
+}

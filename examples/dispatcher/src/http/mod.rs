@@ -1,0 +1,4 @@
+//! Authentication and error responses, shared by the listeners.
+
+pub(crate) mod auth;
+pub(crate) mod error;

@@ -1,0 +1,210 @@
+//! Bodies too large for their message: in a folder, or in S3, GCS or Azure.
+
+use std::fmt;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimId, ClaimRef};
+use dispatch_api::{Envelope, Outcome, SinkError};
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::local::LocalFileSystem;
+use object_store::path::Path;
+use object_store::{Error, ObjectStore, ObjectStoreExt as _, ObjectStoreScheme, RetryConfig};
+use sha2::{Digest as _, Sha256};
+use tokio::time::timeout;
+
+/// Less than an attempt may take: a store that hangs is no failure of the sink.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Records stored bodies, so that they can be deleted when they expire.
+#[async_trait]
+pub trait BodyIndex: Send + Sync {
+    /// Records that the hook's body is about to be stored at `path`. Returns whether it was
+    /// recorded before.
+    async fn add(
+        &self,
+        path: &str,
+        envelope: &Envelope,
+    ) -> Result<bool, Box<dyn std::error::Error + Send + Sync>>;
+}
+
+/// Stores bodies as `<tenant>/<claim id>` in a folder or a bucket. A hook has one claim id, so that
+/// its body is stored once for all its sinks and attempts.
+pub struct ObjectClaimCheck {
+    objects: Box<dyn ObjectStore>,
+    prefix: Path,
+    index: OnceLock<Box<dyn BodyIndex>>,
+}
+
+impl ObjectClaimCheck {
+    /// Keeps bodies below `file:///folder`, `s3://bucket/prefix`, `gs://bucket/prefix` or
+    /// `az://container/prefix`. A folder is made when the first body comes. Credentials and endpoint are those
+    /// of the environment of the process. No network is needed.
+    ///
+    /// # Errors
+    ///
+    /// What is wrong with the URL or the environment.
+    pub fn at_url(url: &str) -> Result<Self, String> {
+        let expected = || {
+            "expected file:///folder, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix"
+                .to_owned()
+        };
+        let parsed = url::Url::parse(url).map_err(|_| expected())?;
+        let (scheme, prefix) = ObjectStoreScheme::parse(&parsed).map_err(|_| expected())?;
+        // The dispatcher retries too, with a backoff that does not delay the hook's ordering key.
+        let retry = RetryConfig {
+            max_retries: 2,
+            retry_timeout: TIMEOUT,
+            ..RetryConfig::default()
+        };
+        let objects = match scheme {
+            ObjectStoreScheme::Local => {
+                Ok(Box::new(LocalFileSystem::new().with_fsync(true)) as Box<dyn ObjectStore>)
+            }
+            ObjectStoreScheme::AmazonS3 => {
+                let builder = AmazonS3Builder::from_env().with_url(url).with_retry(retry);
+                builder.build().map(|store| Box::new(store) as _)
+            }
+            ObjectStoreScheme::GoogleCloudStorage => {
+                let builder = GoogleCloudStorageBuilder::from_env()
+                    .with_url(url)
+                    .with_retry(retry);
+                builder.build().map(|store| Box::new(store) as _)
+            }
+            ObjectStoreScheme::MicrosoftAzure => {
+                let builder = MicrosoftAzureBuilder::from_env()
+                    .with_url(url)
+                    .with_retry(retry);
+                builder.build().map(|store| Box::new(store) as _)
+            }
+            _ => return Err(expected()),
+        };
+        Ok(Self {
+            objects: objects.map_err(|error| error.to_string())?,
+            prefix,
+            index: OnceLock::new(),
+        })
+    }
+
+    /// Records every body in `index` before storing it. Only the first call has an effect.
+    pub fn set_index(&self, index: impl BodyIndex + 'static) {
+        self.index.get_or_init(|| Box::new(index));
+    }
+
+    /// Deletes the body at a [`path`], if it exists.
+    ///
+    /// # Errors
+    ///
+    /// The object store is unavailable or denies access.
+    pub async fn delete(&self, path: &str) -> Result<(), ClaimError> {
+        match self.objects.delete(&self.place(path)).await {
+            Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(ClaimError::Unavailable(error.into())),
+        }
+    }
+
+    /// Where the body `<tenant>/<claim id>` is. Neither has a character that could leave the folder.
+    fn place(&self, path: &str) -> Path {
+        path.split('/').fold(self.prefix.clone(), Path::join)
+    }
+
+    async fn store(
+        &self,
+        claim: &ClaimRef,
+        envelope: &Envelope,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let path = path(claim);
+        // Before the body: none is left that nobody knows of.
+        let is_known = match self.index.get() {
+            Some(index) => index.add(&path, envelope).await?,
+            None => false,
+        };
+        let place = self.place(&path);
+        if !is_known || self.objects.head(&place).await.is_err() {
+            let body = envelope.body().clone();
+            self.objects.put(&place, body.into()).await?;
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for ObjectClaimCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.objects, self.prefix)
+    }
+}
+
+/// A body's name in its store.
+pub fn path(claim: &ClaimRef) -> String {
+    format!("{}/{}", claim.tenant(), claim.id())
+}
+
+fn claim_id(envelope: &Envelope) -> ClaimId {
+    let digest = Sha256::new()
+        .chain_update(envelope.id().as_bytes())
+        .chain_update(envelope.sha256());
+    let digest = digest.finalize();
+    let number = digest
+        .iter()
+        .take(8)
+        .fold(0, |number, byte| number << 8 | u64::from(*byte));
+    ClaimId::new(envelope.received_at().unsigned_abs(), number, 0)
+}
+
+#[async_trait]
+impl ClaimCheck for ObjectClaimCheck {
+    async fn check_in(&self, envelope: &Envelope) -> Result<ClaimRef, SinkError> {
+        let tenant = envelope.tenant_id().unwrap_or("default");
+        let claim = ClaimRef::new(tenant, claim_id(envelope)).map_err(|error| {
+            SinkError::permanent(
+                "InvalidClaimTenant",
+                "the body is over inline_max_bytes, and the tenant of the hook cannot stand in a \
+                 claim reference",
+            )
+            .with_source(error)
+        })?;
+        let stored = timeout(TIMEOUT, self.store(&claim, envelope)).await;
+        stored
+            .unwrap_or_else(|late| Err(late.into()))
+            .map_err(|error| {
+                SinkError::transient(
+                    Outcome::NotStored,
+                    "ClaimStoreUnavailable",
+                    "cannot store a body at claim_check.url",
+                )
+                .with_source(error)
+            })?;
+        Ok(claim)
+    }
+
+    async fn fetch(&self, claim: &ClaimRef) -> Result<Bytes, ClaimError> {
+        let place = self.place(&path(claim));
+        let read = async { self.objects.get(&place).await?.bytes().await };
+        match timeout(TIMEOUT, read).await {
+            Ok(Ok(body)) => Ok(body),
+            Ok(Err(Error::NotFound { .. })) => Err(ClaimError::NotFound),
+            Ok(Err(error)) => Err(ClaimError::Unavailable(error.into())),
+            Err(late) => Err(ClaimError::Unavailable(late.into())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dispatch_api::plugin::HostServices;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_tenant_that_no_reference_can_name_is_refused_for_good() {
+        let bodies = ObjectClaimCheck::at_url("file:///nowhere").unwrap();
+        let id = HostServices::new().new_envelope_id();
+        let envelope = Envelope::new(id, "github", 0, "a large body").with_tenant("../other");
+        let error = bodies.check_in(&envelope).await.unwrap_err();
+        assert_eq!(error.code(), "InvalidClaimTenant");
+    }
+}

@@ -1,0 +1,16 @@
+#![doc = include_str!("../README.md")]
+#![deny(
+    clippy::print_stderr,
+    clippy::print_stdout,
+    reason = "these panic on a closed stream: use the functions of `terminal`"
+)]
+
+pub mod claim_check;
+pub mod document;
+mod listener;
+pub mod metrics;
+pub mod signals;
+pub mod terminal;
+pub mod traces;
+
+pub use crate::listener::listen;

@@ -1,0 +1,23 @@
+//! Serves an axum router in the background.
+
+use std::net::SocketAddr;
+
+use axum::Router;
+use tokio::net::TcpListener;
+
+/// Serves this from now until the process ends. Returns the address.
+///
+/// # Errors
+///
+/// When nothing can listen there.
+pub async fn listen(address: SocketAddr, router: Router) -> Result<SocketAddr, String> {
+    let failed = |error| format!("cannot listen at {address}: {error}");
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let bound = listener.local_addr().map_err(failed)?;
+    tokio::spawn(async move {
+        if let Err(error) = axum::serve(listener, router).await {
+            tracing::error!(%error, "nothing is served at {bound} any more");
+        }
+    });
+    Ok(bound)
+}

@@ -1,0 +1,60 @@
+//! Requests to stop: Ctrl-C, SIGTERM, and SIGHUP of a terminal that closes.
+
+use std::io;
+
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// Listens from its making on, so that no request is missed.
+#[derive(Debug)]
+pub struct Signals {
+    interrupt: Signal,
+    terminate: Signal,
+    /// None where the process was started to outlive its terminal.
+    hang_up: Option<Signal>,
+}
+
+impl Signals {
+    /// Listens from now on.
+    ///
+    /// # Errors
+    ///
+    /// When the system takes no handler.
+    pub fn listen() -> io::Result<Self> {
+        Ok(Self {
+            interrupt: signal(SignalKind::interrupt())?,
+            terminate: signal(SignalKind::terminate())?,
+            hang_up: match ignores_hang_up() {
+                true => None,
+                false => Some(signal(SignalKind::hangup())?),
+            },
+        })
+    }
+
+    /// As [`Signals::listen`] for a service, which SIGHUP does not stop: that asks it to read its
+    /// configuration again.
+    pub fn of_service() -> io::Result<(Self, Signal)> {
+        let mut signals = Self::listen()?;
+        signals.hang_up = None;
+        Ok((signals, signal(SignalKind::hangup())?))
+    }
+
+    /// Returns when the process is asked to stop.
+    pub async fn next(&mut self) {
+        tokio::select! {
+            _ = self.interrupt.recv() => {}
+            _ = self.terminate.recv() => {}
+            Some(_) = async { self.hang_up.as_mut()?.recv().await } => {}
+        }
+    }
+}
+
+/// Whether SIGHUP is ignored, as `nohup` has it: listening would end that. Linux alone says so
+/// without unsafe code.
+fn ignores_hang_up() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mut lines = status.lines();
+    let ignored = lines.find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    // The lowest bit is signal 1.
+    ignored.is_some_and(|mask| mask & 1 == 1)
+}

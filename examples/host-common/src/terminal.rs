@@ -1,0 +1,126 @@
+//! Writes to standard output and standard error; a closed stream is no error.
+
+use std::fmt::Display;
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::Path;
+use std::process::ExitCode;
+use std::sync::OnceLock;
+
+use dispatch_api::plugin::Problems;
+use serde_json::json;
+use tracing_subscriber::Layer as _;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+/// How to log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum LogFormat {
+    /// Lines for people.
+    #[default]
+    Text,
+    /// A JSON object a line.
+    Json,
+}
+
+/// How a command ended.
+///
+/// Closed on purpose: these are the exit statuses that scripts rely on. Status 2, wrong
+/// usage, comes from the parser of the command line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// 0: everything was done.
+    Done,
+    /// 1: it could not start.
+    CouldNotStart,
+    /// 3: some hooks were not delivered.
+    SomeNotDelivered,
+}
+
+impl From<Exit> for ExitCode {
+    fn from(exit: Exit) -> Self {
+        Self::from(match exit {
+            Exit::Done => 0,
+            Exit::CouldNotStart => 1,
+            Exit::SomeNotDelivered => 3,
+        })
+    }
+}
+
+/// Logs to standard error what `RUST_LOG` names, such as `debug` or `sink_sqs=debug`; without
+/// it warnings, and the lines of the `log` sink. In colours on a terminal, unless `NO_COLOR` is
+/// set.
+pub fn log_to_standard_error() {
+    log(LogFormat::Text);
+}
+
+static FORMAT: OnceLock<LogFormat> = OnceLock::new();
+
+/// Like [`log_to_standard_error`], in the given format.
+pub fn log(format: LogFormat) {
+    let _ = FORMAT.set(format);
+    let filter = std::env::var("RUST_LOG")
+        .ok()
+        .and_then(|spec| spec.parse::<Targets>().ok())
+        .unwrap_or_else(|| {
+            Targets::new()
+                .with_default(tracing::Level::WARN)
+                // What it warns of, the store says in its own words.
+                .with_target("deadpool", tracing::Level::ERROR)
+                .with_target("dispatcher::log_sink", tracing::Level::INFO)
+        });
+    let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr);
+    let layer = match format {
+        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+        // It looks at NO_COLOR itself, and not at where it writes.
+        LogFormat::Text if io::stderr().is_terminal() => lines.boxed(),
+        LogFormat::Text => lines.with_ansi(false).boxed(),
+    };
+    // A second call finds the first one's subscriber, which is as good.
+    let _ = tracing_subscriber::registry()
+        .with(layer)
+        .with(filter)
+        .try_init();
+}
+
+/// The problems of a file, a line each, which begins with the file's name.
+#[must_use]
+pub fn problems_in(file: &Path, problems: &Problems) -> String {
+    let lines = problems.iter();
+    let lines = lines.map(|problem| format!("{}: {problem}", file.display()));
+    lines.collect::<Vec<_>>().join("\n")
+}
+
+/// Writes to standard output. A reader that has gone away has seen enough.
+pub fn print(text: &dyn Display) -> Exit {
+    let mut out = io::stdout().lock();
+    match write!(out, "{text}").and_then(|()| out.flush()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            could_not_start(&format!("cannot write to standard output: {error}"))
+        }
+        _ => Exit::Done,
+    }
+}
+
+/// Reports a fatal error.
+pub fn could_not_start(problem: &dyn Display) -> Exit {
+    tell(problem);
+    Exit::CouldNotStart
+}
+
+/// Writes a line to standard error, if anybody reads it: one of the log where that is JSON.
+pub fn tell(text: &dyn Display) {
+    let mut out = io::stderr().lock();
+    let _ = match FORMAT.get() {
+        Some(LogFormat::Json) => {
+            let mut timestamp = String::new();
+            let _ = SystemTime.format_time(&mut Writer::new(&mut timestamp));
+            let (level, message) = ("INFO", text.to_string());
+            let line = json!({"timestamp": timestamp, "level": level, "message": message});
+            writeln!(out, "{line}")
+        }
+        _ => writeln!(out, "{text}"),
+    };
+}

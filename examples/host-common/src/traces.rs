@@ -1,0 +1,221 @@
+//! Traces: spans below the sender's `traceparent`, by OTLP over HTTP.
+//!
+//! On where `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is set. The SDK
+//! reads the other `OTEL_*` variables.
+
+use std::collections::HashMap;
+use std::fmt::Display;
+use std::num::NonZeroUsize;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
+
+use async_trait::async_trait;
+use dispatch_api::message::Message;
+use dispatch_api::plugin::{
+    BuiltSink, ConcurrencyLimit, Description, DrainReport, Guarantees, RateLimitedLog,
+};
+use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
+use opentelemetry::propagation::TextMapPropagator as _;
+use opentelemetry::trace::{Span as _, SpanBuilder, SpanKind, Status, TracerProvider as _};
+use opentelemetry::{Context, KeyValue, Value};
+use opentelemetry_otlp::SpanExporter;
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::propagation::TraceContextPropagator;
+use opentelemetry_sdk::trace::{self, SdkTracerProvider, SpanData};
+use tokio::time::Instant;
+
+/// How long a process that ends waits for the collector.
+const FLUSH_TIME: Duration = Duration::from_secs(5);
+
+/// `None`: tracing is off.
+static PROVIDER: OnceLock<Option<SdkTracerProvider>> = OnceLock::new();
+
+fn provider() -> Option<&'static SdkTracerProvider> {
+    let provider = PROVIDER.get_or_init(|| {
+        let variable = |name| std::env::var(name).unwrap_or_default();
+        let endpoint = variable("OTEL_EXPORTER_OTLP_ENDPOINT");
+        let endpoint = endpoint + &variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT");
+        if endpoint.is_empty()
+            || variable("OTEL_SDK_DISABLED").eq_ignore_ascii_case("true")
+            || variable("OTEL_TRACES_EXPORTER") == "none"
+        {
+            return None;
+        }
+        let Ok(otlp) = SpanExporter::builder().with_http().build() else {
+            // The error quotes the URL, which may hold a password.
+            tracing::error!("no traces: expected OTEL_EXPORTER_OTLP_ENDPOINT=http://HOST:4318");
+            return None;
+        };
+        let exporter = Exporter(otlp, RateLimitedLog::new());
+        let provider = SdkTracerProvider::builder().with_batch_exporter(exporter);
+        Some(provider.build())
+    });
+    provider.as_ref()
+}
+
+/// Exports what is left, for up to five seconds. Later spans are lost.
+pub async fn flush() {
+    if let Some(Some(provider)) = PROVIDER.get() {
+        let flushed = tokio::task::spawn_blocking(|| provider.shutdown_with_timeout(FLUSH_TIME));
+        let _ = flushed.await;
+    }
+}
+
+/// Logs once a minute that the collector fails. The SDK would at each batch.
+#[derive(Debug)]
+struct Exporter(SpanExporter, RateLimitedLog);
+
+impl trace::SpanExporter for Exporter {
+    async fn export(&self, mut batch: Vec<SpanData>) -> OTelSdkResult {
+        // There the sink tried nothing.
+        let unsent = ["BatchQueueFull", "Recalled"].map(Status::error);
+        batch.retain(|span| !unsent.contains(&span.status));
+        if let Err(error) = self.0.export(batch).await
+            && let Some(count) = self.1.due()
+        {
+            tracing::warn!(count, %error, "traces are lost: the collector does not take them");
+        }
+        Ok(())
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.0.set_resource(resource);
+    }
+}
+
+/// A part of a trace; nothing where tracing is off. Dropped before its end, it counts as failed.
+#[derive(Debug)]
+#[must_use]
+pub struct Span(Option<trace::Span>);
+
+impl Span {
+    /// Ends it, with the code of the error if there was one.
+    pub fn end(mut self, error: Option<&str>) {
+        if let Some(error) = error {
+            self.set("error.type", error.to_owned());
+        }
+        if let Some(span) = &mut self.0 {
+            span.set_status(error.map_or(Status::Ok, |error| Status::error(error.to_owned())));
+        }
+    }
+
+    fn set(&mut self, name: &'static str, value: impl Into<Value>) {
+        if let Some(span) = &mut self.0 {
+            span.set_attribute(KeyValue::new(name, value));
+        }
+    }
+}
+
+/// Begins a span of this hook below `traceparent` and `tracestate`, or a trace where they say
+/// nothing. Returns it with its own two. `None`: tracing is off.
+fn begin(
+    span: SpanBuilder,
+    id: &dyn Display,
+    traceparent: Option<&str>,
+    tracestate: Option<&str>,
+) -> Option<(Span, String, Option<String>)> {
+    let tracer = provider()?.tracer("dispatcher");
+    let sent = [("traceparent", traceparent), ("tracestate", tracestate)].into_iter();
+    let sent = sent.filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned())));
+    let sent: HashMap<String, String> = sent.collect();
+    let parent = TraceContextPropagator::new().extract_with_context(&Context::new(), &sent);
+    let mut span = span.start_with_context(&tracer, &parent);
+    span.set_attribute(KeyValue::new("messaging.message.id", id.to_string()));
+    span.set_status(Status::error(""));
+    let own = span.span_context();
+    let (trace, id, flags) = (own.trace_id(), own.span_id(), own.trace_flags());
+    let traceparent = format!("00-{trace}-{id}-{flags:02x}");
+    let tracestate = Some(own.trace_state().header()).filter(|state| !state.is_empty());
+    Some((Span(Some(span)), traceparent, tracestate))
+}
+
+/// Begins a span of this hook, which is sent on with its context.
+fn begin_with(span: SpanBuilder, hook: Envelope) -> (Span, Envelope) {
+    match begin(span, &hook.id(), hook.traceparent(), hook.tracestate()) {
+        Some((span, traceparent, tracestate)) => (span, hook.with_trace(traceparent, tracestate)),
+        None => (Span(None), hook),
+    }
+}
+
+/// Begins the span of the request that a hook came in with.
+pub fn ingest(hook: Envelope, began: SystemTime) -> (Span, Envelope) {
+    let span = SpanBuilder::from_name("ankusa.ingest").with_kind(SpanKind::Server);
+    begin_with(span.with_start_time(began), hook)
+}
+
+/// Begins the span of a received message, whose context becomes that of the message.
+pub fn process(message: &mut Message<'_>) -> Span {
+    let span = SpanBuilder::from_name("ankusa.process").with_kind(SpanKind::Consumer);
+    let (parent, state) = (&message.traceparent, &message.tracestate);
+    match begin(span, &message.id, parent.as_deref(), state.as_deref()) {
+        Some((span, traceparent, tracestate)) => {
+            message.traceparent = Some(traceparent.into());
+            message.tracestate = tracestate.map(Into::into);
+            span
+        }
+        None => Span(None),
+    }
+}
+
+/// Makes a span of each attempt at this sink, if tracing is on.
+pub fn traced(mut built: BuiltSink) -> BuiltSink {
+    if provider().is_some() {
+        built.sink = Arc::new(Traced(built.sink));
+    }
+    built
+}
+
+#[derive(Debug)]
+struct Traced(Arc<dyn Sink>);
+
+#[async_trait]
+impl Sink for Traced {
+    async fn deliver(&self, hook: &Envelope, ctx: &DeliveryContext) -> Result<Receipt, SinkError> {
+        let span = SpanBuilder::from_name("ankusa.dispatch.attempt").with_kind(SpanKind::Producer);
+        let (mut span, hook) = begin_with(span, hook.clone());
+        span.set("ankusa.attempt", i64::from(ctx.attempt_number().get()));
+        if let Some(to) = self.0.describe() {
+            span.set("messaging.system", to.protocol);
+            span.set("messaging.destination.name", to.address);
+        }
+        let answer = self.0.deliver(&hook, ctx).await;
+        if let Err(error) = &answer {
+            span.set("ankusa.error_class", error.class().as_str());
+        }
+        span.end(answer.as_ref().err().map(SinkError::code));
+        answer
+    }
+
+    fn durable(&self) -> bool {
+        self.0.durable()
+    }
+
+    fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
+        self.0.inline_max_bytes()
+    }
+
+    fn guarantees(&self) -> Guarantees {
+        self.0.guarantees()
+    }
+
+    fn concurrency_limit(&self) -> ConcurrencyLimit {
+        self.0.concurrency_limit()
+    }
+
+    fn describe(&self) -> Option<Description> {
+        self.0.describe()
+    }
+
+    async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
+        self.0.check(deadline).await
+    }
+
+    fn flush(&self) {
+        self.0.flush();
+    }
+
+    async fn drain(&self, deadline: Instant) -> DrainReport {
+        self.0.drain(deadline).await
+    }
+}
