@@ -19,7 +19,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 
 use crate::health::Health;
 use crate::http::auth::{self, Access};
-use crate::http::error::{ApiError, text_of_json};
+use crate::http::error::{ApiError, json_text_response};
 use crate::reload::Live;
 use crate::store::Store;
 
@@ -51,7 +51,7 @@ pub(crate) async fn serve(
         (text, metrics.render())
     };
     let asked = async move |path: Uri| match health.answer(path.path()) {
-        Some((status, text)) => text_of_json(status, text),
+        Some((status, text)) => json_text_response(status, text).into_response(),
         None => ApiError::not_found("not_found").into_response(),
     };
     let mut router = Router::new().route("/metrics", get(scraped));

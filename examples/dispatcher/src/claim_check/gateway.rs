@@ -16,7 +16,7 @@ use metrics::counter;
 
 use super::{ClaimSettings, gc};
 use crate::http::auth::guard;
-use crate::http::error::{ApiError, text_of_json};
+use crate::http::error::{ApiError, json_text_response};
 use crate::store::Store;
 
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(crate) async fn serve(claims: ClaimSettings, store: Store) -> Result<SocketA
         bodies: Arc::clone(&claims.bodies),
         store: store.clone(),
     });
-    let health = async || text_of_json(StatusCode::OK, r#"{"status":"ok"}"#.to_owned());
+    let health = async || json_text_response(StatusCode::OK, r#"{"status":"ok"}"#.to_owned());
     let unknown = async || ApiError::not_found("not_found");
     let router = Router::new()
         .route("/v1/claims/{tenant}/{claim_id}", get(answer))
@@ -82,7 +82,7 @@ impl Gateway {
             ClaimError::NotFound => ApiError::not_found("not_found"),
             ClaimError::Integrity => ApiError::new(StatusCode::BAD_GATEWAY, "integrity_mismatch"),
             error => {
-                tracing::warn!(%error, "a large body cannot be read");
+                tracing::warn!(%error, "cannot read a body from the claim-check store");
                 ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "store_unavailable")
             }
         })?;
@@ -127,10 +127,7 @@ mod tests {
             ("default", claim.id().as_str(), 502, "integrity_mismatch"),
         ] {
             let refused = gateway.body(tenant, claim_id).await.err().unwrap();
-            assert_eq!(
-                (refused.0.as_u16(), &refused.1["error"]),
-                (status, &code.into())
-            );
+            assert_eq!((refused.status().as_u16(), refused.code()), (status, code));
         }
     }
 }

@@ -95,7 +95,7 @@ pub(crate) async fn guard(
             }
             response => response,
         },
-        Err(refusal) if refusal.0 == StatusCode::UNAUTHORIZED => {
+        Err(refusal) if refusal.status() == StatusCode::UNAUTHORIZED => {
             let asks = [(header::WWW_AUTHENTICATE, "Bearer realm=\"ankusa\"")];
             (asks, refusal).into_response()
         }
@@ -114,7 +114,7 @@ mod tests {
         let headers = headers.map(|(name, value)| (name.clone(), value.parse().unwrap()));
         match access.check(&method, &headers.collect()) {
             Ok(()) => 200,
-            Err(ApiError(status, _)) => status.as_u16(),
+            Err(error) => error.status().as_u16(),
         }
     }
 

@@ -33,8 +33,7 @@ pub(crate) async fn create(
     match fields.text("kind")?.as_deref() {
         Some("dlq") => {}
         Some("archive") => {
-            let refused = json!({ "error": "role_not_enabled", "role": "storage" });
-            return Err(ApiError(StatusCode::CONFLICT, refused));
+            return Err(ApiError::role_not_enabled("storage"));
         }
         _ => return Err(ApiError::field("kind", "expected dlq")),
     }

@@ -30,8 +30,7 @@ pub(crate) async fn config(State(operator): Asked) -> Json<Value> {
 
 /// What is wrong with a specification, as clients show it.
 fn invalid(message: &str) -> ApiError {
-    let told = json!({ "error": "invalid_source", "message": message });
-    ApiError(StatusCode::BAD_REQUEST, told)
+    ApiError::bad_request("invalid_source").with_message(message)
 }
 
 /// The source of a URL, with this specification.
@@ -182,9 +181,7 @@ pub(crate) async fn delete(
     let source = operator.find(&tenant, &name).await?;
     let Backlog { pending, in_flight } = operator.store.backend().backlog_of(&source.id()).await?;
     if pending > 0 && deliveries.as_deref() != Some("dead_letter") {
-        let error = "source_has_deliveries";
-        let told = json!({ "error": error, "pending": pending, "inflight": in_flight });
-        return Err(ApiError(StatusCode::CONFLICT, told));
+        return Err(ApiError::conflict("source_has_deliveries").with_backlog(pending, in_flight));
     }
     let (asked, wanted) = (Arc::clone(&operator), source.clone());
     let result = to_the_end(async move { asked.live.delete(&wanted).await }).await;
