@@ -8,6 +8,7 @@
 mod admin;
 mod claim_check;
 mod cli;
+mod compat;
 mod config;
 mod health;
 mod http;
@@ -21,6 +22,7 @@ pub mod store;
 use sink_http as _;
 #[cfg(feature = "kafka")]
 use sink_kafka as _;
+#[cfg(feature = "nats")]
 use sink_nats as _;
 use sink_sqs as _;
 
@@ -36,6 +38,8 @@ pub use crate::cli::args::{Cli, Command, Operate, SendArgs};
 pub use crate::cli::send::hook::Hook;
 pub use crate::cli::send::input::Input;
 pub use crate::cli::{main, run};
+#[doc(hidden)]
+pub use crate::compat::*;
 pub use crate::config::{Config, SinkInfo};
 pub use crate::health::Health;
 pub use crate::http::auth::Access;

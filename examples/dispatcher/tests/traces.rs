@@ -97,3 +97,30 @@ async fn what_is_left_is_exported_at_the_end() {
     assert!(send.status().await.unwrap().success());
     assert_eq!(spans.lock().unwrap().len(), 3);
 }
+
+#[tokio::test]
+async fn spans_are_exported_as_protobuf_by_default() {
+    let (sender, mut content_types) = tokio::sync::mpsc::unbounded_channel();
+    let export = async move |headers: axum::http::HeaderMap, _: axum::body::Bytes| {
+        sender.send(headers["content-type"].clone()).unwrap();
+    };
+    let router = axum::Router::new().route("/v1/traces", post(export));
+    let address = dispatcher::listen(([127, 0, 0, 1], 0).into(), router)
+        .await
+        .unwrap();
+    let workplace = Workplace::new("sources.github.sinks = ['main']\nsinks.main.kind = 'log'");
+    workplace.write("hooks.ndjson", &hooks("acme", 1));
+    let mut send = workplace.command(&["send", "--config", "dispatcher.toml"]);
+    send.args(["--input", "hooks.ndjson"])
+        .env("OTEL_EXPORTER_OTLP_ENDPOINT", format!("http://{address}"));
+    assert!(send.status().await.unwrap().success());
+    assert_eq!(content_types.try_recv().unwrap(), "application/x-protobuf");
+}
+
+#[tokio::test]
+async fn a_fatal_error_is_logged_at_level_error() {
+    let workplace = Workplace::new("not TOML");
+    let mut serve = workplace.command(&["--log", "json", "serve", "--config", "dispatcher.toml"]);
+    let line: Value = serde_json::from_slice(&serve.output().await.unwrap().stderr).unwrap();
+    assert_eq!(line["level"], "ERROR");
+}

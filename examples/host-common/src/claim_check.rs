@@ -1,5 +1,8 @@
 //! Bodies too large for their message: in a folder, or in S3, GCS or Azure.
 
+#[cfg(feature = "cloud")]
+mod cloud;
+
 use std::fmt;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -7,13 +10,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimId, ClaimRef};
+use dispatch_api::plugin::HostServices;
 use dispatch_api::{Envelope, Outcome, SinkError};
-use object_store::aws::AmazonS3Builder;
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{Error, ObjectStore, ObjectStoreExt as _, ObjectStoreScheme, RetryConfig};
+use object_store::{Error, ObjectStore, ObjectStoreExt as _, ObjectStoreScheme};
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 
@@ -55,36 +57,21 @@ impl ObjectClaimCheck {
         };
         let parsed = url::Url::parse(url).map_err(|_| expected())?;
         let (scheme, prefix) = ObjectStoreScheme::parse(&parsed).map_err(|_| expected())?;
-        // The dispatcher retries too, with a backoff that does not delay the hook's ordering key.
-        let retry = RetryConfig {
-            max_retries: 2,
-            retry_timeout: TIMEOUT,
-            ..RetryConfig::default()
-        };
-        let objects = match scheme {
-            ObjectStoreScheme::Local => {
-                Ok(Box::new(LocalFileSystem::new().with_fsync(true)) as Box<dyn ObjectStore>)
+        let objects: Box<dyn ObjectStore> = match scheme {
+            ObjectStoreScheme::Local => Box::new(LocalFileSystem::new().with_fsync(true)),
+            #[cfg(feature = "cloud")]
+            _ => cloud::open(&scheme, url)
+                .map_err(|error| error.to_string())?
+                .ok_or_else(expected)?,
+            #[cfg(not(feature = "cloud"))]
+            _ => {
+                return Err(
+                    "expected file:///folder: this build lacks the `cloud` feature".to_owned(),
+                );
             }
-            ObjectStoreScheme::AmazonS3 => {
-                let builder = AmazonS3Builder::from_env().with_url(url).with_retry(retry);
-                builder.build().map(|store| Box::new(store) as _)
-            }
-            ObjectStoreScheme::GoogleCloudStorage => {
-                let builder = GoogleCloudStorageBuilder::from_env()
-                    .with_url(url)
-                    .with_retry(retry);
-                builder.build().map(|store| Box::new(store) as _)
-            }
-            ObjectStoreScheme::MicrosoftAzure => {
-                let builder = MicrosoftAzureBuilder::from_env()
-                    .with_url(url)
-                    .with_retry(retry);
-                builder.build().map(|store| Box::new(store) as _)
-            }
-            _ => return Err(expected()),
         };
         Ok(Self {
-            objects: objects.map_err(|error| error.to_string())?,
+            objects,
             prefix,
             index: OnceLock::new(),
         })
@@ -104,6 +91,47 @@ impl ObjectClaimCheck {
         match self.objects.delete(&self.place(path)).await {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(ClaimError::Unavailable(error.into())),
+        }
+    }
+
+    /// Deletes every body of a tenant, whether or not the index has it.
+    ///
+    /// # Errors
+    ///
+    /// The object store is unavailable or denies access.
+    pub async fn delete_tenant(&self, tenant: &str) -> Result<(), ClaimError> {
+        // No body is stored under such a name, and an empty one would select every tenant.
+        if ClaimRef::new(tenant, ClaimId::new(0, 0, 0)).is_err() {
+            return Ok(());
+        }
+        let listed = self.objects.list(Some(&self.place(tenant)));
+        let paths = listed.map_ok(|object| object.location).boxed();
+        let mut deleted = self.objects.delete_stream(paths);
+        while let Some(result) = deleted.next().await {
+            match result {
+                Ok(_) | Err(Error::NotFound { .. }) => {}
+                Err(error) => return Err(ClaimError::Unavailable(error.into())),
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes, reads and deletes a test object.
+    ///
+    /// # Errors
+    ///
+    /// The bucket is missing or unreachable, or denies one of the three operations.
+    pub async fn probe(&self) -> Result<(), ClaimError> {
+        // No tenant's folder has a name with a dot.
+        let path = self.place(&format!(".probe-{}", HostServices::new().new_envelope_id()));
+        let probe = async {
+            self.objects.put(&path, "probe".into()).await?;
+            let read = self.objects.head(&path).await;
+            read.and(self.objects.delete(&path).await)
+        };
+        match timeout(TIMEOUT, probe).await {
+            Ok(result) => result.map_err(|error| ClaimError::Unavailable(error.into())),
+            Err(elapsed) => Err(ClaimError::Unavailable(elapsed.into())),
         }
     }
 
@@ -162,7 +190,7 @@ impl ClaimCheck for ObjectClaimCheck {
         let claim = ClaimRef::new(tenant, claim_id(envelope)).map_err(|error| {
             SinkError::permanent(
                 "InvalidClaimTenant",
-                "the body is over inline_max_bytes, and the tenant of the hook cannot stand in a \
+                "the body exceeds inline_max_bytes, and the name of its tenant is not valid in a \
                  claim reference",
             )
             .with_source(error)
@@ -195,7 +223,6 @@ impl ClaimCheck for ObjectClaimCheck {
 
 #[cfg(test)]
 mod tests {
-    use dispatch_api::plugin::HostServices;
 
     use super::*;
 
@@ -206,5 +233,28 @@ mod tests {
         let envelope = Envelope::new(id, "github", 0, "a large body").with_tenant("../other");
         let error = bodies.check_in(&envelope).await.unwrap_err();
         assert_eq!(error.code(), "InvalidClaimTenant");
+    }
+
+    #[tokio::test]
+    async fn deleting_a_tenant_leaves_the_bodies_of_others() {
+        let folder = tempfile::tempdir().unwrap();
+        let url = format!("file://{}", folder.path().display());
+        let bodies = ObjectClaimCheck::at_url(&url).unwrap();
+        let hook = Envelope::new(HostServices::new().new_envelope_id(), "github", 0, "body");
+        let erased = bodies
+            .check_in(&hook.clone().with_tenant("acme"))
+            .await
+            .unwrap();
+        let other = bodies.check_in(&hook.with_tenant("acme2")).await.unwrap();
+
+        for tenant in ["acme", "unknown", "", ".."] {
+            bodies.delete_tenant(tenant).await.unwrap();
+        }
+
+        assert!(matches!(
+            bodies.fetch(&erased).await,
+            Err(ClaimError::NotFound)
+        ));
+        assert_eq!(bodies.fetch(&other).await.unwrap(), "body");
     }
 }

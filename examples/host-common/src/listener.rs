@@ -16,7 +16,7 @@ pub async fn listen(address: SocketAddr, router: Router) -> Result<SocketAddr, S
     let bound = listener.local_addr().map_err(failed)?;
     tokio::spawn(async move {
         if let Err(error) = axum::serve(listener, router).await {
-            tracing::error!(%error, "nothing is served at {bound} any more");
+            tracing::error!(%error, "the listener at {bound} failed");
         }
     });
     Ok(bound)

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use axum::Router;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
 /// Upper bounds of buckets in seconds: those that OpenTelemetry advises for a client's requests.
@@ -45,4 +49,19 @@ pub fn record(instance: Option<&str>) -> Result<PrometheusHandle, BuildError> {
         }
     });
     Ok(metrics)
+}
+
+/// The response to a scrape.
+#[must_use]
+pub fn render(metrics: &PrometheusHandle) -> Response {
+    (
+        [(CONTENT_TYPE, "text/plain; version=0.0.4")],
+        metrics.render(),
+    )
+        .into_response()
+}
+
+/// Serves `/metrics`.
+pub fn router(metrics: PrometheusHandle) -> Router {
+    Router::new().route("/metrics", get(async move || render(&metrics)))
 }

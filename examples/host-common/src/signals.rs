@@ -1,8 +1,13 @@
 //! Requests to stop: Ctrl-C, SIGTERM, and SIGHUP of a terminal that closes.
 
 use std::io;
+use std::time::Duration;
 
+use dispatch_api::dispatch::Stop;
 use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::time::Instant;
+
+use crate::terminal::tell;
 
 /// Listens from its making on, so that no request is missed.
 #[derive(Debug)]
@@ -36,6 +41,18 @@ impl Signals {
         let mut signals = Self::listen()?;
         signals.hang_up = None;
         Ok((signals, signal(SignalKind::hangup())?))
+    }
+
+    /// Escalates a shutdown, and never returns. The first signal allows `drain` for the work in
+    /// flight, the second aborts that work, and the third exits with status 130.
+    pub async fn escalate(mut self, stop: Stop, drain: Duration) {
+        self.next().await;
+        tell(&"shutting down: draining in-flight deliveries; signal again to abort them");
+        stop.by(Instant::now() + drain);
+        self.next().await;
+        stop.by(Instant::now());
+        self.next().await;
+        std::process::exit(130);
     }
 
     /// Returns when the process is asked to stop.

@@ -1,5 +1,6 @@
 //! Writes to standard output and standard error; a closed stream is no error.
 
+use std::borrow::Cow;
 use std::fmt::Display;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
@@ -8,6 +9,7 @@ use std::sync::OnceLock;
 
 use dispatch_api::plugin::Problems;
 use serde_json::json;
+use tracing::Level;
 use tracing_subscriber::Layer as _;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
@@ -18,10 +20,10 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 /// How to log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum LogFormat {
-    /// Lines for people.
+    /// Human-readable lines.
     #[default]
     Text,
-    /// A JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -49,9 +51,9 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Logs to standard error what `RUST_LOG` names, such as `debug` or `sink_sqs=debug`; without
-/// it warnings, and the lines of the `log` sink. In colours on a terminal, unless `NO_COLOR` is
-/// set.
+/// Logs to standard error, filtered by `RUST_LOG` (such as `debug` or `sink_sqs=debug`). The default
+/// level is `info` for the programs and `warn` for libraries. A terminal gets colours unless
+/// `NO_COLOR` is set.
 pub fn log_to_standard_error() {
     log(LogFormat::Text);
 }
@@ -66,10 +68,11 @@ pub fn log(format: LogFormat) {
         .and_then(|spec| spec.parse::<Targets>().ok())
         .unwrap_or_else(|| {
             Targets::new()
-                .with_default(tracing::Level::WARN)
+                .with_default(Level::WARN)
                 // What it warns of, the store says in its own words.
-                .with_target("deadpool", tracing::Level::ERROR)
-                .with_target("dispatcher::log_sink", tracing::Level::INFO)
+                .with_target("deadpool", Level::ERROR)
+                .with_target("dispatcher", Level::INFO)
+                .with_target("worker", Level::INFO)
         });
     let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr);
     let layer = match format {
@@ -106,21 +109,53 @@ pub fn print(text: &dyn Display) -> Exit {
 
 /// Reports a fatal error.
 pub fn could_not_start(problem: &dyn Display) -> Exit {
-    tell(problem);
+    error(problem);
     Exit::CouldNotStart
 }
 
-/// Writes a line to standard error, if anybody reads it: one of the log where that is JSON.
+/// Writes a status message to standard error, whatever the log filter. In a JSON log its level is
+/// `INFO`.
 pub fn tell(text: &dyn Display) {
+    report(Level::INFO, text);
+}
+
+/// Like [`tell`], at level `WARN`.
+pub fn warn(text: &dyn Display) {
+    report(Level::WARN, text);
+}
+
+/// Like [`tell`], at level `ERROR`.
+pub fn error(text: &dyn Display) {
+    report(Level::ERROR, text);
+}
+
+fn report(level: Level, text: &dyn Display) {
     let mut out = io::stderr().lock();
     let _ = match FORMAT.get() {
         Some(LogFormat::Json) => {
             let mut timestamp = String::new();
             let _ = SystemTime.format_time(&mut Writer::new(&mut timestamp));
-            let (level, message) = ("INFO", text.to_string());
+            let (level, message) = (level.as_str(), text.to_string());
             let line = json!({"timestamp": timestamp, "level": level, "message": message});
             writeln!(out, "{line}")
         }
+        _ if level == Level::WARN => writeln!(out, "warning: {text}"),
         _ => writeln!(out, "{text}"),
     };
+}
+
+/// Escapes control characters, so that untrusted text cannot forge lines or control a terminal.
+#[must_use]
+pub fn escape(text: &str) -> Cow<'_, str> {
+    if !text.contains(char::is_control) {
+        return text.into();
+    }
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        match character.is_control() {
+            true => escaped.extend(character.escape_debug()),
+            false => escaped.push(character),
+        }
+    }
+    escaped.into()
 }

@@ -16,9 +16,11 @@ use dispatch_api::plugin::{
 };
 use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use opentelemetry::propagation::TextMapPropagator as _;
-use opentelemetry::trace::{Span as _, SpanBuilder, SpanKind, Status, TracerProvider as _};
+use opentelemetry::trace::{
+    Span as _, SpanBuilder, SpanKind, Status, TraceContextExt as _, TracerProvider as _,
+};
 use opentelemetry::{Context, KeyValue, Value};
-use opentelemetry_otlp::SpanExporter;
+use opentelemetry_otlp::{Protocol, SpanExporter, WithExportConfig as _};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
@@ -42,9 +44,21 @@ fn provider() -> Option<&'static SdkTracerProvider> {
         {
             return None;
         }
-        let Ok(otlp) = SpanExporter::builder().with_http().build() else {
+        let mut otlp = SpanExporter::builder().with_http();
+        // The specification's default is protobuf; the library's is JSON.
+        if variable("OTEL_EXPORTER_OTLP_PROTOCOL").is_empty()
+            && variable("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL").is_empty()
+        {
+            otlp = otlp.with_protocol(Protocol::HttpBinary);
+        }
+        if !variable("OTEL_EXPORTER_OTLP_CERTIFICATE").is_empty() {
+            tracing::warn!("OTEL_EXPORTER_OTLP_CERTIFICATE is not supported; use SSL_CERT_FILE");
+        }
+        let Ok(otlp) = otlp.build() else {
             // The error quotes the URL, which may hold a password.
-            tracing::error!("no traces: expected OTEL_EXPORTER_OTLP_ENDPOINT=http://HOST:4318");
+            tracing::error!(
+                "tracing is disabled: expected OTEL_EXPORTER_OTLP_ENDPOINT=http://HOST:4318"
+            );
             return None;
         };
         let exporter = Exporter(otlp, RateLimitedLog::new());
@@ -74,7 +88,7 @@ impl trace::SpanExporter for Exporter {
         if let Err(error) = self.0.export(batch).await
             && let Some(count) = self.1.due()
         {
-            tracing::warn!(count, %error, "traces are lost: the collector does not take them");
+            tracing::warn!(count, %error, "cannot export spans; they are dropped");
         }
         Ok(())
     }
@@ -123,10 +137,13 @@ fn begin(
     let mut span = span.start_with_context(&tracer, &parent);
     span.set_attribute(KeyValue::new("messaging.message.id", id.to_string()));
     span.set_status(Status::error(""));
-    let own = span.span_context();
-    let (trace, id, flags) = (own.trace_id(), own.span_id(), own.trace_flags());
-    let traceparent = format!("00-{trace}-{id}-{flags:02x}");
-    let tracestate = Some(own.trace_state().header()).filter(|state| !state.is_empty());
+    let own = Context::new().with_remote_span_context(span.span_context().clone());
+    let mut headers = HashMap::new();
+    TraceContextPropagator::new().inject_context(&own, &mut headers);
+    let traceparent = headers.remove("traceparent")?;
+    let tracestate = headers
+        .remove("tracestate")
+        .filter(|state| !state.is_empty());
     Some((Span(Some(span)), traceparent, tracestate))
 }
 

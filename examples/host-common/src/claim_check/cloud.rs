@@ -1,0 +1,31 @@
+//! S3, Google Cloud Storage and Azure, configured from the environment.
+
+use object_store::aws::AmazonS3Builder;
+use object_store::azure::MicrosoftAzureBuilder;
+use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::{ObjectStore, ObjectStoreScheme, Result, RetryConfig};
+
+/// Returns `None` for any other scheme.
+pub(super) fn open(scheme: &ObjectStoreScheme, url: &str) -> Result<Option<Box<dyn ObjectStore>>> {
+    // The dispatcher retries too, with a backoff that does not delay the hook's ordering key.
+    let retry = RetryConfig {
+        max_retries: 2,
+        retry_timeout: super::TIMEOUT,
+        ..RetryConfig::default()
+    };
+    Ok(Some(match scheme {
+        ObjectStoreScheme::AmazonS3 => {
+            let builder = AmazonS3Builder::from_env().with_url(url);
+            Box::new(builder.with_retry(retry).build()?)
+        }
+        ObjectStoreScheme::GoogleCloudStorage => {
+            let builder = GoogleCloudStorageBuilder::from_env().with_url(url);
+            Box::new(builder.with_retry(retry).build()?)
+        }
+        ObjectStoreScheme::MicrosoftAzure => {
+            let builder = MicrosoftAzureBuilder::from_env().with_url(url);
+            Box::new(builder.with_retry(retry).build()?)
+        }
+        _ => return Ok(None),
+    }))
+}
