@@ -24,7 +24,8 @@ use super::body::{Held, Memory};
 use super::meters::{Meters, Outcome};
 use super::settings::HttpSettings;
 use super::signature::Verifier;
-use super::source::{Source, Sources};
+use super::source::Source;
+use super::sources::{Endpoint, Sources};
 use crate::health::Health;
 use crate::store::{Kept, NewHook, Store, StoreError};
 
@@ -97,7 +98,11 @@ impl Intake {
         if body.size_hint().lower() > most as u64 {
             return Err(Refusal::too_large(most));
         }
-        let (source, tenant) = self.sources.load().find(tenant, name).ok_or_else(unknown)?;
+        let Endpoint { source, tenant, .. } = self
+            .sources
+            .load()
+            .find(tenant, name)
+            .map_err(|_| unknown())?;
         let mut headers = head.headers.iter();
         if let Some((name, _)) = headers.find(|(_, value)| value.to_str().is_err()) {
             let more = format!(r#","header":"{name}""#);

@@ -23,7 +23,7 @@ use super::body::Memory;
 use super::http::Intake;
 use super::meters::Meters;
 use super::settings::HttpSettings;
-use super::source::Sources;
+use super::sources::Sources;
 use crate::health::Health;
 use crate::store::Store;
 

@@ -1,4 +1,4 @@
-//! `[http]`: where hooks come in, and what a request may take.
+//! `[http]` and `[quarantine]`: the ingest listener and its limits.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
@@ -6,38 +6,50 @@ use std::time::Duration;
 use dispatch_api::plugin::Problems;
 use schemars::JsonSchema;
 use serde::Deserialize;
+use url::Url;
 
-/// `[http]` as it is written.
+use super::limiter::Rate;
+
+/// The listener that receives hooks.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct RawHttp {
+    /// The IP address to listen on. Default: `0.0.0.0`.
     ip: Option<String>,
+    /// The TCP port; 0 picks a free one. Default: 4000.
     port: Option<u16>,
+    /// The path that source URLs start with. Default: `/webhooks`.
     prefix: Option<String>,
+    /// The base URL at which senders reach this listener, such as `https://hooks.example.com`.
+    /// Required by sources whose signature covers the URL. Default: none.
+    public_url: Option<String>,
+    /// The largest request body in bytes, 1 to 128 MiB. Default: 8,000,000.
     max_body_bytes: Option<usize>,
 }
 
-/// Where hooks come in, and what their requests may take.
+/// The address and limits of the listener that receives hooks.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct HttpSettings {
-    /// Where to listen. Default: port 4000 of all IPv4 addresses.
+    /// The address to listen on. Default: port 4000 of all IPv4 addresses.
     pub address: SocketAddr,
-    /// What the path of a source begins with. Default: `/webhooks`.
+    /// The path that source URLs start with. Default: `/webhooks`.
     pub prefix: String,
-    /// The longest body. Default: 8,000,000.
+    /// The part of a source's public URL that precedes `prefix`, without a trailing slash.
+    pub public_url: Option<String>,
+    /// The largest request body. Default: 8,000,000.
     pub max_body_bytes: usize,
-    /// Bytes of all bodies that are not answered yet. Default: 256 MiB.
+    /// The total size of the bodies of all requests in flight. Default: 256 MiB.
     pub max_memory: usize,
-    /// Connections at once; fewer where the process may not open as many files. Default: 20,000.
+    /// Concurrent connections; fewer if the open-file limit is lower. Default: 20,000.
     pub max_connections: usize,
-    /// From the end of the headers to the end of the body. Default: 30 s.
+    /// The time from the end of the headers to the end of the body. Default: 30 s.
     pub body_timeout: Duration,
-    /// For the headers, and between two parts of a body. Default: 10 s.
+    /// The time for the headers, and between two chunks of a body. Default: 10 s.
     pub read_timeout: Duration,
-    /// From the request to stop, when `/ready` begins to say so, to the end of listening.
-    /// Default: 5 s.
+    /// How long `/ready` reports a shutdown before the listener closes. Default: 5 s.
     pub drain_delay: Duration,
+    pub(crate) quarantine: QuarantineSettings,
 }
 
 impl Default for HttpSettings {
@@ -45,12 +57,14 @@ impl Default for HttpSettings {
         Self {
             address: SocketAddr::from((Ipv4Addr::UNSPECIFIED, 4000)),
             prefix: "/webhooks".to_owned(),
+            public_url: None,
             max_body_bytes: 8_000_000,
             max_memory: 256 << 20,
             max_connections: 20_000,
             body_timeout: Duration::from_secs(30),
             read_timeout: Duration::from_secs(10),
             drain_delay: Duration::from_secs(5),
+            quarantine: RawQuarantine::default().validate(),
         }
     }
 }
@@ -72,10 +86,19 @@ impl RawHttp {
         }
         if let Some(prefix) = self.prefix {
             if !prefix.starts_with('/') || prefix.ends_with('/') || prefix.contains(['?', '#']) {
-                let text = "expected a path such as /webhooks, without a `/` at its end";
+                let text = "expected a path such as /webhooks, without a trailing slash";
                 problems.add("http.prefix", text);
             }
             settings.prefix = prefix;
+        }
+        if let Some(url) = &self.public_url {
+            // Signatures cover the URL as it is written, so it is not normalized.
+            let url = url.trim().trim_end_matches('/');
+            if !is_base_url(url) {
+                let text = "expected a URL such as https://hooks.example.com, without credentials or a query";
+                problems.add("http.public_url", text);
+            }
+            settings.public_url = Some(url.to_owned());
         }
         if let Some(bytes) = self.max_body_bytes {
             if !(1..=LARGEST_BODY).contains(&bytes) {
@@ -87,5 +110,57 @@ impl RawHttp {
             settings.max_body_bytes = bytes;
         }
         settings
+    }
+}
+
+fn is_base_url(url: &str) -> bool {
+    (url.starts_with("https://") || url.starts_with("http://"))
+        && !url.contains(['?', '#', '@', ' '])
+        && Url::parse(url).is_ok()
+}
+
+/// Limits on the requests stored by `on_verify_failure = "quarantine"`.
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(crate) struct RawQuarantine {
+    /// Requests per second that each node quarantines for one source, 0.001 to 1,000,000.
+    /// Default: 100.
+    #[schemars(range(min = 0.001, max = 1_000_000))]
+    rate: Option<f64>,
+    /// Requests of one source quarantined at once before `rate` applies, 1 or more. Default: 5,000.
+    #[schemars(range(min = 1))]
+    burst: Option<u32>,
+    /// The size of the quarantine in bytes, 1 or more. Default: 1 GiB.
+    #[schemars(range(min = 1))]
+    max_bytes: Option<u64>,
+    /// The bytes that one source may use, 1 or more. Default: half of `max_bytes`.
+    #[schemars(range(min = 1))]
+    max_source_bytes: Option<u64>,
+    /// Days until a quarantined request is deleted, 1 to 366. Default: 14.
+    #[schemars(range(min = 1, max = 366))]
+    retention_days: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct QuarantineSettings {
+    pub(super) rate: Rate,
+    pub(super) max_bytes: u64,
+    pub(super) max_source_bytes: u64,
+    pub(super) retention: Duration,
+}
+
+impl RawQuarantine {
+    /// Applies the defaults. The schema has checked the ranges.
+    pub(crate) fn validate(&self) -> QuarantineSettings {
+        let max_bytes = self.max_bytes.unwrap_or(1 << 30);
+        QuarantineSettings {
+            rate: Rate {
+                per_second: self.rate.unwrap_or(100.0),
+                burst: self.burst.unwrap_or(5_000),
+            },
+            max_bytes,
+            max_source_bytes: self.max_source_bytes.unwrap_or(max_bytes.div_ceil(2)),
+            retention: Duration::from_secs(self.retention_days.unwrap_or(14) * 86_400),
+        }
     }
 }

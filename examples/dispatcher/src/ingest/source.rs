@@ -1,7 +1,5 @@
 //! The sources: who sends hooks, and how each is verified and recognised as a repeat.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::Field;
@@ -14,9 +12,6 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::signature::{Verifier, check_name};
-
-/// The tenant of hooks that name none.
-const DEFAULT_TENANT: &str = "default";
 
 /// `[sources.NAME]` as it is written. It may hold secrets, so it has no `Debug`.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -38,12 +33,12 @@ pub(crate) struct RawSource {
 pub struct Source {
     pub(super) id: String,
     /// Its only tenant. `None`: it is shared by all.
-    tenant: Option<String>,
+    pub(super) tenant: Option<String>,
     /// `None`: it verifies nothing.
     pub(super) verifier: Option<Verifier>,
     pub(super) accepts_failed: bool,
     pub(super) dedupe: Option<Dedupe>,
-    trusts_url_tenant: bool,
+    pub(super) trusts_url_tenant: bool,
     pub(super) accepted_status: StatusCode,
 }
 
@@ -108,55 +103,6 @@ pub(crate) fn is_tenant(name: &str) -> bool {
     let mut bytes = name.bytes();
     (1..=64).contains(&name.len())
         && bytes.all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'))
-}
-
-/// All sources, and the tenants that are configured.
-#[derive(Debug, Default)]
-pub struct Sources {
-    sources: HashMap<String, Arc<Source>>,
-    tenants: HashSet<String>,
-}
-
-impl Sources {
-    /// These sources, and these tenants that a URL may name.
-    pub fn new(
-        sources: impl IntoIterator<Item = Source>,
-        tenants: impl IntoIterator<Item = String>,
-    ) -> Self {
-        let sources = sources.into_iter();
-        Self {
-            sources: sources
-                .map(|source| (source.id.clone(), Arc::new(source)))
-                .collect(),
-            tenants: tenants.into_iter().collect(),
-        }
-    }
-
-    /// Whether there is a source with this id.
-    pub(crate) fn has(&self, id: &str) -> bool {
-        self.sources.contains_key(id)
-    }
-
-    /// The source of a URL, and whose hook it is. `None` too where the source does not serve the
-    /// tenant in the URL, as if there were no such source.
-    pub(super) fn find(&self, tenant: Option<&str>, name: &str) -> Option<(Arc<Source>, String)> {
-        let source = match tenant {
-            Some(tenant) => self.sources.get(&format!("{tenant}.{name}")),
-            None => None,
-        };
-        let source = source.or_else(|| self.sources.get(name))?;
-        let own = source.tenant.as_deref();
-        let tenant = tenant.unwrap_or(own.unwrap_or(DEFAULT_TENANT));
-        let is_served = match own {
-            Some(own) => own == tenant,
-            None => {
-                tenant == DEFAULT_TENANT
-                    || self.tenants.contains(tenant)
-                    || source.trusts_url_tenant && is_tenant(tenant)
-            }
-        };
-        is_served.then(|| (Arc::clone(source), tenant.to_owned()))
-    }
 }
 
 /// Which hooks of a source are the same event.

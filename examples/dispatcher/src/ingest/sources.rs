@@ -1,0 +1,131 @@
+//! The table that resolves a URL to a source and a tenant.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use super::quota::{Quota, Quotas};
+use super::source::{Source, is_tenant};
+
+/// The tenant of hooks that name none.
+pub(super) const DEFAULT_TENANT: &str = "default";
+
+/// The webhook sources, the tenants that a URL may name, and the tenants' quotas.
+#[derive(Debug, Default)]
+pub struct Sources(RwLock<Table>);
+
+#[derive(Debug, Default)]
+struct Table {
+    /// `None` marks a source that exists but could not be built.
+    sources: HashMap<String, Option<Arc<Source>>>,
+    tenants: HashSet<String>,
+    quotas: Quotas,
+}
+
+/// The source and tenant that a request is for.
+#[derive(Debug)]
+pub(crate) struct Endpoint {
+    pub(crate) source: Arc<Source>,
+    pub(crate) tenant: String,
+    pub(super) quota: Quota,
+}
+
+/// Why a URL has no endpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NoEndpoint {
+    /// There is no such source, or it does not serve the tenant.
+    Unknown,
+    /// The source exists, but this node could not build it.
+    Unavailable,
+}
+
+impl Sources {
+    /// Creates a table of `sources`, and of the `tenants` that a URL may name.
+    pub fn new(
+        sources: impl IntoIterator<Item = Source>,
+        tenants: impl IntoIterator<Item = String>,
+    ) -> Self {
+        let entry = |source: Source| (source.id.clone(), Some(Arc::new(source)));
+        Self(RwLock::new(Table {
+            sources: sources.into_iter().map(entry).collect(),
+            tenants: tenants.into_iter().collect(),
+            quotas: Quotas::default(),
+        }))
+    }
+
+    pub(crate) fn has(&self, id: &str) -> bool {
+        self.read().sources.contains_key(id)
+    }
+
+    /// Adds a source, or replaces the one with its id.
+    pub(crate) fn insert(&self, source: impl Into<Arc<Source>>) {
+        let source = source.into();
+        self.write().sources.insert(source.id.clone(), Some(source));
+    }
+
+    /// Marks a source that could not be built. Its senders get 503, so that they retry.
+    pub(crate) fn insert_unavailable(&self, id: &str) {
+        self.write().sources.insert(id.to_owned(), None);
+    }
+
+    pub(crate) fn remove(&self, id: &str) {
+        self.write().sources.remove(id);
+    }
+
+    pub(crate) fn insert_tenant(&self, tenant: &str) {
+        self.write().tenants.insert(tenant.to_owned());
+    }
+
+    pub(crate) fn remove_tenant(&self, tenant: &str) {
+        self.write().tenants.remove(tenant);
+    }
+
+    pub(crate) fn set_quotas(&self, quotas: Quotas) {
+        self.write().quotas = quotas;
+    }
+
+    /// Resolves the segments of a URL. A tenant's own source takes precedence over a shared one.
+    pub(crate) fn find(&self, tenant: Option<&str>, name: &str) -> Result<Endpoint, NoEndpoint> {
+        let own = tenant.map(|tenant| format!("{tenant}.{name}"));
+        let table = self.read();
+        let own = own.filter(|id| table.sources.contains_key(id));
+        table.endpoint(tenant, own.as_deref().unwrap_or(name))
+    }
+
+    /// Resolves the source with exactly this id.
+    pub(super) fn get(&self, tenant: Option<&str>, id: &str) -> Result<Endpoint, NoEndpoint> {
+        self.read().endpoint(tenant, id)
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Table> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Table> {
+        self.0.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Table {
+    fn endpoint(&self, tenant: Option<&str>, id: &str) -> Result<Endpoint, NoEndpoint> {
+        let source = self.sources.get(id).ok_or(NoEndpoint::Unknown)?;
+        let source = source.as_ref().ok_or(NoEndpoint::Unavailable)?;
+        let owner = source.tenant.as_deref();
+        let tenant = tenant.or(owner).unwrap_or(DEFAULT_TENANT);
+        let is_served = match owner {
+            Some(owner) => owner == tenant,
+            None => {
+                tenant == DEFAULT_TENANT
+                    || self.tenants.contains(tenant)
+                    || source.trusts_url_tenant && is_tenant(tenant)
+            }
+        };
+        if !is_served {
+            return Err(NoEndpoint::Unknown);
+        }
+        Ok(Endpoint {
+            source: Arc::clone(source),
+            tenant: tenant.to_owned(),
+            quota: self.quotas.of(tenant),
+        })
+    }
+}
