@@ -9,7 +9,8 @@ mod drain;
 mod encoding;
 mod envelope;
 mod error;
-mod field;
+pub mod field;
+pub mod filter;
 pub mod message;
 pub mod plugin;
 mod rate_limited_log;
@@ -18,6 +19,7 @@ pub mod routes;
 mod runtime;
 mod sink;
 mod stop;
+pub mod value;
 
 pub use crate::departure::Departure;
 pub use crate::envelope::Envelope;

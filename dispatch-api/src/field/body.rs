@@ -1,0 +1,137 @@
+//! Decodes a body for reading: gzip, a byte order mark, then JSON or a form.
+
+use std::borrow::Cow;
+use std::io::Read as _;
+
+use flate2::bufread::GzDecoder;
+
+use super::{FieldValue, json, media_type, path};
+
+const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
+/// Each member costs a new decoder, even if it is empty.
+const MAX_GZIP_MEMBERS: usize = 1_024;
+const FORM: &str = "application/x-www-form-urlencoded";
+/// The form field in which GitHub and Slack send JSON.
+const PAYLOAD: &str = "payload";
+
+/// Why no field can be read from a body.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum BodyError {
+    /// The body is neither JSON in UTF-8 nor a form.
+    #[error("the body is neither valid JSON nor a form")]
+    Malformed,
+    /// The body starts like gzip, but cannot be decompressed.
+    #[error("the gzip body is corrupt")]
+    CorruptGzip,
+    /// The decompressed body exceeds the limit.
+    #[error("the decompressed body is too large")]
+    TooLarge,
+}
+
+/// Decompresses a gzip body, and returns any other body as it is.
+///
+/// Gzip is recognized by its magic bytes, since not every hook has its original headers.
+///
+/// # Errors
+///
+/// The data is corrupt, or expands to more than `limit` bytes. Decompression stops at the limit.
+pub fn inflate(body: &[u8], limit: usize) -> Result<Cow<'_, [u8]>, BodyError> {
+    if !body.starts_with(GZIP_MAGIC) {
+        return Ok(Cow::Borrowed(body));
+    }
+    let mut rest = body;
+    let mut inflated = Vec::new();
+    for _ in 0..MAX_GZIP_MEMBERS {
+        let room = (limit - inflated.len()) as u64;
+        GzDecoder::new(&mut rest)
+            .take(room.saturating_add(1))
+            .read_to_end(&mut inflated)
+            .map_err(|_| BodyError::CorruptGzip)?;
+        if inflated.len() > limit {
+            break;
+        }
+        if rest.is_empty() {
+            return Ok(Cow::Owned(inflated));
+        }
+    }
+    Err(BodyError::TooLarge)
+}
+
+pub(super) struct Body<'a> {
+    pub(super) bytes: &'a [u8],
+    pub(super) content_type: Option<&'a str>,
+    pub(super) inflate_limit: usize,
+}
+
+impl Body<'_> {
+    /// One value per path.
+    pub(super) fn read(&self, paths: &[String]) -> Vec<FieldValue<'static>> {
+        self.try_read(paths)
+            .unwrap_or_else(|error| vec![FieldValue::Unreadable(error); paths.len()])
+    }
+
+    fn try_read(&self, paths: &[String]) -> Result<Vec<FieldValue<'static>>, BodyError> {
+        let bytes = inflate(self.bytes, self.inflate_limit)?;
+        let text = std::str::from_utf8(&bytes).map_err(|_| BodyError::Malformed)?;
+        let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+        let is_form = self
+            .content_type
+            .is_some_and(|declared| media_type(declared).eq_ignore_ascii_case(FORM));
+        // Clients such as `curl -d` label any body as a form.
+        if is_form && text.contains('=') && !is_document(text) {
+            Ok(read_form(text, paths))
+        } else {
+            json::read(text, paths).ok_or(BodyError::Malformed)
+        }
+    }
+}
+
+/// Whether the text starts like JSON or XML.
+fn is_document(text: &str) -> bool {
+    text.trim_start().starts_with(['{', '[', '<'])
+}
+
+fn read_form(form: &str, paths: &[String]) -> Vec<FieldValue<'static>> {
+    let names: Vec<_> = paths.iter().map(|path| form_name(path)).collect();
+    let mut values = vec![FieldValue::Missing; paths.len()];
+    let mut payload = None;
+    for (name, text) in form_urlencoded::parse(form.trim_end().as_bytes()) {
+        for (index, value) in values.iter_mut().enumerate() {
+            if paths[index] == name || names[index].as_deref() == Some(&*name) {
+                *value = FieldValue::Text(text.to_string().into());
+            }
+        }
+        if name == PAYLOAD && is_document(&text) {
+            payload = Some(text);
+        }
+    }
+
+    if let Some(payload) = payload {
+        let nested = json::read(&payload, paths)
+            .unwrap_or_else(|| vec![FieldValue::Unreadable(BodyError::Malformed); paths.len()]);
+        for (value, nested) in values.iter_mut().zip(nested) {
+            if *value == FieldValue::Missing {
+                *value = nested;
+            }
+        }
+    }
+
+    // Decoding replaces bytes that are not UTF-8, which would make distinct ids equal.
+    for value in &mut values {
+        if value
+            .as_text()
+            .is_some_and(|text| text.contains(char::REPLACEMENT_CHARACTER))
+        {
+            *value = FieldValue::Unreadable(BodyError::Malformed);
+        }
+    }
+    values
+}
+
+/// The conventional name of a nested form field: `data[id]` for `data.id`.
+fn form_name(path: &str) -> Option<String> {
+    let mut segments = path::parse(path).ok()?.into_iter();
+    let first = segments.next()?.into_owned();
+    Some(segments.fold(first, |name, segment| format!("{name}[{segment}]")))
+}

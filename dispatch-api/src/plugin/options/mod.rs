@@ -1,0 +1,162 @@
+//! Reads a plugin's options and reports every problem at once, each with its key.
+
+mod coerce;
+mod problems;
+mod schema;
+#[cfg(test)]
+mod tests;
+mod validate;
+
+use std::num::NonZeroUsize;
+
+use schemars::JsonSchema;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use self::coerce::coerce;
+pub use self::coerce::normalize;
+pub(crate) use self::problems::join;
+use self::problems::{MAX_ERRORS, is_within};
+pub use self::problems::{Problem, Problems, shown, unknown};
+use self::validate::{check_table, remove_unknown_keys};
+use crate::message::DEFAULT_INLINE_MAX_BYTES;
+
+/// Reads options into a struct whose fields all have defaults.
+///
+/// Unknown keys are reported at every depth, with the nearest known one; of the
+/// rest every value of a wrong type is reported and read as its default, so that
+/// one run shows every error. Values never appear in a problem.
+///
+/// Values are first [normalized](normalize), so that a field `timeout_ms: u64` also accepts `"5s"`.
+///
+/// The struct's JSON schema says which keys are known, and what is checked further:
+///
+/// | Attribute | Problem |
+/// |---|---|
+/// | `#[schemars(range(min = 1, max = 60_000))]` | `expected 1 to 60000` |
+/// | `#[schemars(length(min = 1, max = 255))]`, of a text or a list | `expected 1 to 255 characters` or `entries` |
+/// | `#[schemars(extend("required" = ["path"]))]`, of the struct | `missing`, for what is absent, blank or an empty list |
+/// | `#[schemars(example = "/var/log/hooks")]`, of a required field | `missing: set it, such as "/var/log/hooks"` |
+pub fn read_options<T>(options: &Value, problems: &mut Problems) -> T
+where
+    T: DeserializeOwned + Default + JsonSchema,
+{
+    if !options.is_object() {
+        problems.add_unreadable(
+            "",
+            format!("expected a table, found {}", name_of_type(options)),
+        );
+        return T::default();
+    }
+    let mut options = options.clone();
+    let schema = schema::cached::<T>();
+    remove_unknown_keys(&mut options, &schema, &schema, "", problems);
+    let failures = coerce(&mut options, &schema, problems);
+    let mut is_checked = false;
+    for _ in 0..MAX_ERRORS {
+        let error = match serde_path_to_error::deserialize::<_, T>(&options) {
+            Ok(read) if is_checked => return read,
+            // Again, without what the schema refuses.
+            Ok(_) => {
+                check_table(&mut options, &schema, &schema, "", problems);
+                is_checked = true;
+                continue;
+            }
+            Err(error) => error,
+        };
+        let keys: Vec<String> = error
+            .path()
+            .iter()
+            .map_while(|segment| match segment {
+                serde_path_to_error::Segment::Map { key } => Some(key.clone()),
+                _ => None,
+            })
+            .collect();
+        let path = error.path().to_string();
+        let path = if keys.is_empty() { "" } else { &*path };
+        match failures
+            .iter()
+            .find(|failure| is_within(&failure.path, path))
+        {
+            Some(failure) => problems.add_unreadable(&failure.path, failure.error),
+            None => problems.add_unreadable(path, expectation(&error.inner().to_string())),
+        }
+        if !remove(&mut options, &keys) {
+            break;
+        }
+    }
+    T::default()
+}
+
+/// The option `inline_max_bytes` of a sink: 64 KiB unless it is set, or half of
+/// `max_message_bytes` if that is less. Adds a problem where a body of that size would not fit
+/// its message.
+pub fn inline_limit(
+    inline_max_bytes: Option<u64>,
+    max_message_bytes: Option<u64>,
+    problems: &mut Problems,
+) -> NonZeroUsize {
+    let half = max_message_bytes.unwrap_or(u64::MAX) / 2;
+    let bytes = inline_max_bytes.unwrap_or(half.min(DEFAULT_INLINE_MAX_BYTES.get() as u64));
+    // Base64 makes four bytes of three, and a message is more than its body.
+    if let Some(max) = max_message_bytes
+        && inline_max_bytes.is_some()
+        && bytes / 3 * 4 >= max
+    {
+        problems.add(
+            "inline_max_bytes",
+            format!(
+                "expected less than three quarters of max_message_bytes ({max}): bodies are \
+                 base64-encoded, so a larger one would not fit in a message"
+            ),
+        );
+    }
+    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+    NonZeroUsize::new(bytes).unwrap_or(NonZeroUsize::MIN)
+}
+
+/// Removes the value at `keys`, so that its default is read instead.
+fn remove(value: &mut Value, keys: &[String]) -> bool {
+    let Some((last, parents)) = keys.split_last() else {
+        return false;
+    };
+    parents
+        .iter()
+        .try_fold(value, |value, key| value.get_mut(key))
+        .and_then(Value::as_object_mut)
+        .and_then(|members| members.remove(last))
+        .is_some()
+}
+
+/// What was expected, from a deserializer's message, without the value it quotes.
+fn expectation(message: &str) -> String {
+    let Some((_, expected)) = message.rsplit_once("expected ") else {
+        return "invalid value for this key".to_owned();
+    };
+    let expected = match expected {
+        "u8" => "a whole number, 0 to 255",
+        "u16" => "a whole number, 0 to 65535",
+        "u32" | "u64" | "usize" => "a whole number, 0 or more",
+        "i16" | "i32" | "i64" | "isize" => "a whole number",
+        "f32" | "f64" => "a number",
+        "a boolean" => "true or false",
+        "a sequence" => "a list",
+        "a map" => "a table",
+        "a tuple of size 2" => "a list of two",
+        // A name that only the program knows.
+        expected if expected.starts_with("struct ") => "a table",
+        other => other,
+    };
+    format!("expected {expected}")
+}
+
+fn name_of_type(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "null",
+        Value::Bool(_) => "a boolean",
+        Value::Number(_) => "a number",
+        Value::String(_) => "a string",
+        Value::Array(_) => "a list",
+        Value::Object(_) => "a table",
+    }
+}

@@ -1,0 +1,247 @@
+//! Errors and warnings about a configuration, each with the path of its key.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+/// Errors beyond this number are dropped, which bounds the cost of rejecting a large input.
+pub(super) const MAX_ERRORS: usize = 1_000;
+
+/// One thing wrong with a configuration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Problem {
+    /// Where: keys joined by dots, such as `sinks.main.queue_url`. Empty for the
+    /// whole.
+    pub path: String,
+    /// What is wrong, and what is accepted. Never the value itself, which may be
+    /// a secret.
+    pub text: String,
+    /// Whether it is about a value that cannot be read.
+    is_unreadable: bool,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.path.is_empty() {
+            f.write_str(&self.text)
+        } else {
+            write!(f, "{}: {}", shown(&self.path, 256), self.text)
+        }
+    }
+}
+
+/// The errors in a configuration, in the order in which they were found, up to 1,000.
+///
+/// [Warnings](Self::warn) are collected separately: they do not count as problems and are not
+/// displayed with them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Problems {
+    errors: Vec<Problem>,
+    warnings: Vec<Problem>,
+}
+
+/// Text of unknown origin as it may be shown: on one line, without control characters,
+/// cut after `max` characters.
+#[must_use]
+pub fn shown(text: &str, max: usize) -> String {
+    let mut shown = String::new();
+    for (index, character) in text.chars().enumerate() {
+        if index == max {
+            shown.push('…');
+            break;
+        }
+        if character.is_control() {
+            shown.extend(character.escape_debug());
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
+}
+
+impl Problems {
+    /// None so far.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds one, unless it follows from a value that [cannot be read](Self::add_unreadable).
+    pub fn add(&mut self, path: impl Into<String>, text: impl Into<String>) {
+        self.push(Problem {
+            path: path.into(),
+            text: text.into(),
+            is_unreadable: false,
+        });
+    }
+
+    /// Adds one about a value that cannot be read, such as one of a wrong type. Problems added
+    /// later for the same place, inside it or around it, are dropped: the value is not missing
+    /// as well.
+    pub fn add_unreadable(&mut self, path: impl Into<String>, text: impl Into<String>) {
+        self.push(Problem {
+            path: path.into(),
+            text: text.into(),
+            is_unreadable: true,
+        });
+    }
+
+    fn push(&mut self, new: Problem) {
+        if self.errors.len() >= MAX_ERRORS {
+            return;
+        }
+        let follows = self.errors.iter().any(|known| {
+            known.is_unreadable
+                && (is_within(&new.path, &known.path)
+                    || !new.path.is_empty() && is_within(&known.path, &new.path))
+        });
+        if !follows {
+            self.errors.push(new);
+        }
+    }
+
+    /// The value, or `None` after adding what is wrong with it.
+    pub fn ok_at<T>(
+        &mut self,
+        path: impl Into<String>,
+        value: Result<T, impl Into<String>>,
+    ) -> Option<T> {
+        value.map_err(|problem| self.add(path, problem)).ok()
+    }
+
+    /// Adds those of a part that stands at `prefix`.
+    pub fn add_all_under(&mut self, prefix: &str, part: Self) {
+        for problem in part.errors {
+            self.push(Problem {
+                path: join(prefix, &problem.path),
+                ..problem
+            });
+        }
+        for warning in part.warnings {
+            self.warn(join(prefix, &warning.path), warning.text);
+        }
+    }
+
+    /// Adds a warning about a value that is accepted but probably not intended.
+    pub fn warn(&mut self, path: impl Into<String>, text: impl Into<String>) {
+        self.warnings.push(Problem {
+            path: path.into(),
+            text: text.into(),
+            is_unreadable: false,
+        });
+    }
+
+    /// The distinct warnings, in the order in which they were found.
+    pub fn warnings(&self) -> impl Iterator<Item = &Problem> {
+        let mut seen = BTreeSet::new();
+        self.warnings
+            .iter()
+            .filter(move |&warning| seen.insert((&warning.path, &warning.text)))
+    }
+
+    /// Removes and returns the warnings. Call it before [`Self::into_result`], which drops them
+    /// on success.
+    pub fn take_warnings(&mut self) -> Vec<Problem> {
+        let warnings = self.warnings().cloned().collect();
+        self.warnings.clear();
+        warnings
+    }
+
+    /// Drops every problem at `path` but the first. Superseded by [`Self::add_unreadable`].
+    #[doc(hidden)]
+    pub fn keep_first_at(&mut self, path: &str) {
+        let mut found = false;
+        self.errors
+            .retain(|problem| problem.path != path || !std::mem::replace(&mut found, true));
+    }
+
+    /// Replaces whatever was found at `path` and below it by one problem with this text,
+    /// if anything was.
+    pub fn explain(&mut self, path: &str, text: impl Into<String>) {
+        let before = self.errors.len();
+        self.errors
+            .retain(|problem| !is_within(&problem.path, path));
+        if self.errors.len() < before {
+            self.add(path, text);
+        }
+    }
+
+    /// Whether there are none.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.errors.is_empty()
+    }
+
+    /// Goes through them.
+    pub fn iter(&self) -> impl Iterator<Item = &Problem> {
+        self.errors.iter()
+    }
+
+    /// `value`, if there are no problems.
+    ///
+    /// # Errors
+    ///
+    /// The problems, if there are any.
+    pub fn into_result<T>(self, value: T) -> Result<T, Self> {
+        if self.is_empty() {
+            Ok(value)
+        } else {
+            Err(self)
+        }
+    }
+}
+
+impl fmt::Display for Problems {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (index, problem) in self.errors.iter().enumerate() {
+            if index > 0 {
+                f.write_str("\n")?;
+            }
+            write!(f, "{problem}")?;
+        }
+        Ok(())
+    }
+}
+
+impl std::error::Error for Problems {}
+
+/// Says that `word` is unknown, which is the nearest known one, and what is known.
+pub fn unknown<'a>(what: &str, word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
+    const LONGEST_SHOWN: usize = 64;
+    let known: BTreeSet<&str> = known.into_iter().collect();
+    let is_a_word = word.len() <= LONGEST_SHOWN;
+    let nearest = known
+        .iter()
+        // A long text is nobody's misspelt key, and costly to compare.
+        .filter(|_| is_a_word)
+        .map(|name| (strsim::damerau_levenshtein(name, word), *name))
+        .filter(|(distance, name)| *distance <= 1.max(name.chars().count() / 3))
+        .min();
+    let known = match known.is_empty() {
+        true => "none".to_owned(),
+        false => known.into_iter().collect::<Vec<_>>().join(", "),
+    };
+    let word = shown(word, LONGEST_SHOWN);
+    match nearest {
+        Some((_, name)) => {
+            format!("unknown {what} `{word}`, did you mean `{name}`? known: {known}")
+        }
+        None => format!("unknown {what} `{word}`, known: {known}"),
+    }
+}
+
+/// Whether `path` is `place`, or inside it.
+pub(super) fn is_within(path: &str, place: &str) -> bool {
+    place.is_empty()
+        || path
+            .strip_prefix(place)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+}
+
+pub(crate) fn join(prefix: &str, path: &str) -> String {
+    match (prefix.is_empty(), path.is_empty()) {
+        (true, _) => path.to_owned(),
+        (_, true) => prefix.to_owned(),
+        _ => format!("{prefix}.{path}"),
+    }
+}
