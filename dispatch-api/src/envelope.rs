@@ -180,6 +180,7 @@ pub struct Envelope {
     body: Bytes,
     dedupe_key: Option<String>,
     idempotency_key: Option<String>,
+    event_type: Option<String>,
     verification: Option<Verification>,
     traceparent: Option<String>,
     tracestate: Option<String>,
@@ -207,6 +208,7 @@ impl Envelope {
             body: body.into(),
             dedupe_key: None,
             idempotency_key: None,
+            event_type: None,
             verification: None,
             traceparent: None,
             tracestate: None,
@@ -255,6 +257,14 @@ impl Envelope {
     #[must_use]
     pub fn with_idempotency_key(mut self, key: impl Into<String>) -> Self {
         self.idempotency_key = Some(key.into()).filter(|key| !key.is_empty());
+        self
+    }
+
+    /// Records the event type for display. Messages do not carry it, and filters read it from the
+    /// request itself.
+    #[must_use]
+    pub fn with_event_type(mut self, event_type: impl Into<String>) -> Self {
+        self.event_type = Some(event_type.into());
         self
     }
 
@@ -337,6 +347,12 @@ impl Envelope {
         self.dedupe_key.as_deref()
     }
 
+    /// The event type that was recorded when the hook was accepted.
+    #[must_use]
+    pub fn event_type(&self) -> Option<&str> {
+        self.event_type.as_deref()
+    }
+
     /// How the hook was verified.
     #[must_use]
     pub fn verification(&self) -> Option<&Verification> {
@@ -409,6 +425,7 @@ impl PartialEq for Envelope {
             && self.body == other.body
             && self.dedupe_key == other.dedupe_key
             && self.idempotency_key == other.idempotency_key
+            && self.event_type == other.event_type
             && self.verification == other.verification
             && self.traceparent == other.traceparent
             && self.tracestate == other.tracestate
