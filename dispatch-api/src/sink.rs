@@ -81,6 +81,12 @@ pub trait Sink: fmt::Debug + Send + Sync + 'static {
 
     /// Who bounds the number of deliveries that run at once.
     fn concurrency_limit(&self) -> ConcurrencyLimit {
+        self.admission()
+    }
+
+    /// The former name of [`Sink::concurrency_limit`], which older plugins implement.
+    #[doc(hidden)]
+    fn admission(&self) -> ConcurrencyLimit {
         ConcurrencyLimit::HostLimited
     }
 
@@ -294,6 +300,16 @@ impl Description {
     pub fn with_property(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.properties.insert(name.into(), value.into());
         self
+    }
+}
+
+/// The address, followed by the `region` property if there is one.
+impl fmt::Display for Description {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.properties.get("region") {
+            Some(region) => write!(f, "{} ({region})", self.address),
+            None => f.write_str(&self.address),
+        }
     }
 }
 

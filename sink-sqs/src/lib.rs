@@ -15,6 +15,7 @@ mod wire;
 use std::sync::Arc;
 
 use dispatch_api::Sink;
+use dispatch_api::consume::SourcePlugin;
 use dispatch_api::plugin::{Fingerprint, HostServices, Problems, SinkPlugin};
 use serde_json::Value;
 
@@ -33,6 +34,17 @@ pub static PLUGIN: SinkPlugin = SinkPlugin::new(
 .with_credentials(credentials_fingerprint);
 
 dispatch_api::register_sink!(pub static REGISTRATION = PLUGIN);
+
+/// The queue source of kind `sqs`, for
+/// [`SourceRegistry::with`](dispatch_api::consume::SourceRegistry::with).
+pub static SOURCE_PLUGIN: SourcePlugin = SourcePlugin::new(
+    "sqs",
+    "Amazon SQS queues, standard and FIFO",
+    SqsQueue::options_schema,
+    receive::build,
+);
+
+dispatch_api::register_source!(pub static SOURCE_REGISTRATION = SOURCE_PLUGIN);
 
 fn build(options: &Value, services: &HostServices) -> Result<Arc<dyn Sink>, Problems> {
     Ok(Arc::new(SqsSink::from_options(options, services)?))

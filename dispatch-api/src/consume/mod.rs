@@ -9,6 +9,7 @@ mod handler;
 mod lease;
 mod meter;
 mod receive;
+mod registry;
 mod settings;
 mod source;
 
@@ -19,6 +20,7 @@ pub use self::handler::{Handler, LogObserver, Observer};
 pub use self::lease::{Lease, LeaseExtender};
 pub use self::meter::SourceMeter;
 pub use self::receive::receive_detached;
+pub use self::registry::{BuildSource, BuiltSource, LINKED_SOURCES, SourcePlugin, SourceRegistry};
 pub use self::settings::{ConsumerReport, ConsumerSettings};
 pub use self::source::{
     Registration, RepublishesRetries, Source, SourceExt, Subscription, SubscriptionPlan,

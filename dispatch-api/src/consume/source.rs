@@ -8,6 +8,7 @@ use async_trait::async_trait;
 
 use super::delivery::Delivery;
 use super::error::SourceError;
+use crate::error::ErrorClass;
 use crate::sink::Sink;
 
 /// Where deliveries come from: a queue, a stream, a topic. It describes; nothing is
@@ -37,6 +38,15 @@ pub trait Source: fmt::Debug + Send + Sync + 'static {
     /// `Config` for what an operator has to change, such as a missing queue or half a plan.
     /// It fails in bounded time; dropping the future changes nothing but what the plan wrote.
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError>;
+
+    /// Whether this error of [`Source::open`] means that the broker is temporarily unavailable, so
+    /// that a host should wait for it instead of failing at startup.
+    fn is_unavailable(&self, error: &SourceError) -> bool {
+        matches!(
+            error.class(),
+            ErrorClass::Transient | ErrorClass::RetryAfter(_)
+        )
+    }
 }
 
 /// An open subscription.

@@ -10,6 +10,7 @@ use crate::claim::ClaimRef;
 use crate::departure::Departure;
 use crate::envelope::EnvelopeId;
 use crate::error::{Outcome, SinkError};
+use crate::message::Format;
 use crate::message::headers::HeaderForwarding;
 use crate::message::redelivery::Redelivery;
 
@@ -46,6 +47,7 @@ pub struct DeliveryContext {
     direct: bool,
     ordering_key: Option<Arc<str>>,
     departure: Option<Departure>,
+    format: Format,
 }
 
 impl DeliveryContext {
@@ -64,6 +66,7 @@ impl DeliveryContext {
             direct: false,
             ordering_key: None,
             departure: None,
+            format: Format::Message,
         }
     }
 
@@ -127,6 +130,15 @@ impl DeliveryContext {
     pub fn with_ordering_key(mut self, key: impl Into<Arc<str>>) -> Self {
         self.ordering_key = Some(key.into());
         self
+    }
+
+    pub(crate) fn with_format(mut self, format: Format) -> Self {
+        self.format = format;
+        self
+    }
+
+    pub(crate) fn format(&self) -> Format {
+        self.format
     }
 
     pub(crate) fn with_departure(mut self, departure: Departure) -> Self {

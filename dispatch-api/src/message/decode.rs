@@ -124,6 +124,7 @@ impl<'a> Message<'a> {
             instance: self.instance.map(own),
             region: self.region.map(own),
             redelivery: self.redelivery,
+            format: self.format,
         }
     }
 }
@@ -224,6 +225,7 @@ impl<'a> Members<'a> {
             instance,
             region,
             redelivery: None,
+            format: super::Format::Message,
         })
     }
 }

@@ -52,7 +52,7 @@ pub enum HeaderForwarding {
     #[default]
     Default,
     /// These names, in any letter case, less those that never are. An empty
-    /// list forwards nothing.
+    /// list forwards nothing. A trailing `*` matches any suffix, as in `X-GitHub-*`.
     Only(Vec<String>),
 }
 
@@ -112,8 +112,36 @@ impl HeaderForwarding {
             Self::Default => true,
             Self::Only(names) => names
                 .iter()
-                .any(|name| name.eq_ignore_ascii_case(lower_case_name)),
+                .any(|pattern| matches(pattern, lower_case_name)),
         }
+    }
+
+    /// The listed entries that select nothing: invalid names, headers that are never forwarded,
+    /// and patterns with a `*` before their end. A host should warn about them.
+    #[must_use]
+    pub fn unmatchable(&self) -> Vec<&str> {
+        let Self::Only(patterns) = self else {
+            return Vec::new();
+        };
+        let can_match = |pattern: &str| {
+            let prefix = pattern.strip_suffix('*').unwrap_or(pattern);
+            !prefix.contains('*')
+                && lower_case(pattern).is_some_and(|name| is_ever_forwarded(&name))
+        };
+        patterns
+            .iter()
+            .map(String::as_str)
+            .filter(|pattern| !can_match(pattern))
+            .collect()
+    }
+}
+
+fn matches(pattern: &str, name: &str) -> bool {
+    match pattern.strip_suffix('*') {
+        Some(prefix) => name
+            .get(..prefix.len())
+            .is_some_and(|start| start.eq_ignore_ascii_case(prefix)),
+        None => pattern.eq_ignore_ascii_case(name),
     }
 }
 
@@ -218,6 +246,23 @@ mod tests {
         let listed = HeaderForwarding::Only(names.map(str::to_owned).collect());
         for forwarding in [HeaderForwarding::Default, listed] {
             assert_eq!(forward(&forwarding, &fields), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn a_pattern_matches_by_prefix_or_is_reported() {
+        let fields = [("X-GitHub-Event", "push"), ("X", "1"), ("Cookie", "c")];
+        for (pattern, expected) in [
+            ("x-GITHUB-*", &["x-github-event: push"][..]),
+            ("*", &["x-github-event: push", "x: 1"]),
+            ("Cookie", &[]),
+            ("X-Ankusa-*", &[]),
+            ("X-*-Event", &[]),
+            ("X, Y", &[]),
+        ] {
+            let forwarding = HeaderForwarding::Only(vec![pattern.to_owned()]);
+            assert_eq!(forward(&forwarding, &fields), expected);
+            assert_eq!(forwarding.unmatchable() == [pattern], expected.is_empty());
         }
     }
 

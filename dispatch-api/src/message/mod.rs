@@ -13,6 +13,8 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use schemars::JsonSchema;
+use serde::Deserialize;
 
 pub use self::context::Origin;
 pub use self::decode::{DecodeError, DecodeErrorCode};
@@ -85,6 +87,20 @@ pub struct Message<'a> {
     /// What is said of it as a copy for a later attempt. It travels beside the message, so
     /// that a decoded one has none: see [`Redelivery::from_attribute`].
     pub redelivery: Option<Arc<Redelivery>>,
+    /// Selects what [`Message::payload`] returns.
+    pub format: Format,
+}
+
+/// What a queue sink sends as the message body.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Format {
+    /// The JSON object of [`Message::encode`].
+    #[default]
+    Message,
+    /// The hook's own body.
+    Raw,
 }
 
 /// How a message carries its body.
@@ -109,7 +125,8 @@ impl<'a> Message<'a> {
         inline_max_bytes: NonZeroUsize,
     ) -> Self {
         let size = envelope.body().len();
-        let content = match ctx.claim() {
+        let format = ctx.format();
+        let content = match ctx.claim().filter(|_| format == Format::Message) {
             Some(claim) if size > inline_max_bytes.get() => Content::Claim(claim.clone()),
             _ => Content::Inline(envelope.body().clone()),
         };
@@ -136,7 +153,34 @@ impl<'a> Message<'a> {
                 .and_then(|origin| origin.region.as_deref())
                 .map(Cow::Borrowed),
             redelivery: ctx.shared_redelivery().cloned(),
+            format,
         }
+    }
+
+    /// The body to publish: the hook's own in [`Format::Raw`], and otherwise [`Message::encode`].
+    #[must_use]
+    pub fn payload(&self) -> Bytes {
+        match self.raw_body() {
+            Some(body) => body.clone(),
+            None => self.encode().into(),
+        }
+    }
+
+    fn raw_body(&self) -> Option<&Bytes> {
+        match (self.format, &self.content) {
+            (Format::Raw, Content::Inline(body)) => Some(body),
+            _ => None,
+        }
+    }
+
+    fn payload_content_type(&self) -> &str {
+        if self.raw_body().is_none() {
+            return "application/json";
+        }
+        self.content_type
+            .as_deref()
+            .filter(|content_type| !content_type.is_empty())
+            .unwrap_or("application/octet-stream")
     }
 
     /// The key by which to recognise a repeat: the one the producer shipped,
@@ -210,9 +254,6 @@ impl fmt::Debug for Content {
     }
 }
 
-/// The content type of every message, whatever its hook's own.
-const MESSAGE_CONTENT_TYPE: &str = "application/json";
-
 impl Message<'_> {
     /// The one list of metadata names and values that every queue sink sends, in
     /// this order: as message attributes, as record headers, or the like.
@@ -233,7 +274,7 @@ impl Message<'_> {
             ),
             ("ankusa_message_version", Cow::Borrowed("1")),
             ("ankusa_idempotency_key", self.idempotency_key()),
-            ("content_type", Cow::Borrowed(MESSAGE_CONTENT_TYPE)),
+            ("content_type", Cow::Borrowed(self.payload_content_type())),
         ]);
         if let Some(key) = self.dedupe_key.as_deref() {
             attributes.push(("ankusa_dedupe_key", Cow::Borrowed(key)));

@@ -1,16 +1,22 @@
 //! What the author of a plugin works with, and how a host builds plugins by name.
 
+mod format;
 pub(crate) mod options;
 mod publish;
 pub(crate) mod registry;
+mod restrictions;
+mod schema;
 pub(crate) mod services;
 mod template;
 
+pub use self::format::WithFormat;
 pub use self::options::{Problem, Problems, inline_limit, read_options, shown, unknown};
 pub use self::publish::{ManagedSink, Publish};
 pub use self::registry::{
     BuildError, BuildSink, BuiltSink, DuplicateKind, Fingerprint, Registry, SinkKey, SinkPlugin,
 };
+pub use self::restrictions::{InvalidEndpoint, Restrictions};
+pub use self::schema::{OptionsSchema, REDACTED, legacy_sink_name};
 pub use self::services::{Clock, HostServices, Pool};
 pub use self::template::{Piece, Template};
 pub use crate::drain::{DrainReport, InFlight, InFlightGuard};

@@ -6,11 +6,11 @@ mod window;
 
 use std::fmt;
 use std::num::NonZeroUsize;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use metrics::{SharedString, counter, histogram};
+use metrics::{SharedString, counter, describe_counter, describe_histogram, histogram};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -25,7 +25,8 @@ use crate::drain::{DrainReport, InFlight};
 use crate::envelope::Envelope;
 use crate::error::{ErrorClass, Outcome, SinkError};
 use crate::message::context::DeliveryContext;
-use crate::message::{DEFAULT_INLINE_MAX_BYTES, Message};
+use crate::message::{DEFAULT_INLINE_MAX_BYTES, Format, Message};
+use crate::plugin::format::WithFormat;
 use crate::plugin::options::{Problems, read_options};
 use crate::plugin::registry::SinkPlugin;
 use crate::plugin::services::HostServices;
@@ -88,6 +89,10 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
 
     /// The operation in metrics and spans, in the destination's own word.
     const OPERATION: &'static str = "send";
+
+    /// Whether the sink has the `format` option. Set it if [`Publish::encode`] publishes
+    /// [`Message::payload`].
+    const SUPPORTS_RAW: bool = false;
 
     /// Checks the options, without a network. `problems` are those that reading them found; the
     /// options in question have their defaults.
@@ -184,7 +189,10 @@ pub struct ManagedSink<P> {
     /// Present if the publisher pipelines.
     window: Option<Window>,
     system: SharedString,
-    destination: SharedString,
+    destination: String,
+    /// The destination in metrics, assigned at the first send.
+    label: OnceLock<SharedString>,
+    format: Format,
 }
 
 impl<P: Publish> ManagedSink<P> {
@@ -207,7 +215,14 @@ impl<P: Publish> ManagedSink<P> {
     /// Every problem at once, each with its key.
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
-        let options = read_options(options, &mut problems);
+        let WithFormat { options, format } = if P::SUPPORTS_RAW {
+            WithFormat::read(options, &mut problems)
+        } else {
+            WithFormat {
+                options: read_options(options, &mut problems),
+                format: Format::Message,
+            }
+        };
         let publish = P::new(options, services, problems)?;
         let description = publish.describe();
         let pipelines = publish.guarantees().ordering == Ordering::PerKey;
@@ -218,14 +233,20 @@ impl<P: Publish> ManagedSink<P> {
             window: pipelines.then(Window::new),
             // Shared, and not copied for each message.
             system: Arc::<str>::from(description.protocol).into(),
-            destination: Arc::<str>::from(description.address).into(),
+            destination: description.address,
+            label: OnceLock::new(),
+            format,
         })
     }
 
     /// The JSON schema of the options. Their descriptions are the reference.
     #[must_use]
     pub fn options_schema() -> Value {
-        schemars::schema_for!(P::Options).to_value()
+        if P::SUPPORTS_RAW {
+            WithFormat::<P::Options>::schema()
+        } else {
+            schemars::schema_for!(P::Options).to_value()
+        }
     }
 
     async fn send(
@@ -234,7 +255,13 @@ impl<P: Publish> ManagedSink<P> {
         ctx: &DeliveryContext,
         deadline: Instant,
     ) -> Result<Receipt, SinkError> {
-        let record = self.publish.encode_delivery(envelope, ctx)?;
+        let record = match self.format {
+            Format::Message => self.publish.encode_delivery(envelope, ctx)?,
+            format => {
+                let ctx = ctx.clone().with_format(format);
+                self.publish.encode_delivery(envelope, &ctx)?
+            }
+        };
         let began = Instant::now();
         let span = self.span();
         let sending = self.publish.send(record, deadline);
@@ -287,13 +314,17 @@ impl<P: Publish> ManagedSink<P> {
         if !error.is_empty() {
             span.record("error.type", error);
         }
+        let destination = self.label.get_or_init(|| {
+            catch_recorder_panic(describe_metrics);
+            self.services.destination_label(&self.destination).into()
+        });
         let labels = [
             ("messaging_system", self.system.clone()),
             (
                 "messaging_operation_name",
                 SharedString::const_str(P::OPERATION),
             ),
-            ("messaging_destination_name", self.destination.clone()),
+            ("messaging_destination_name", destination.clone()),
             ("error_type", SharedString::from(error.to_owned())),
         ];
         catch_recorder_panic(|| {
@@ -302,6 +333,17 @@ impl<P: Publish> ManagedSink<P> {
             counter!("messaging_client_sent_messages_total", &labels).increment(1);
         });
     }
+}
+
+fn describe_metrics() {
+    describe_histogram!(
+        "messaging_client_operation_duration_seconds",
+        "Duration of requests to a broker or endpoint."
+    );
+    describe_counter!(
+        "messaging_client_sent_messages_total",
+        "Messages that a sink attempted to send."
+    );
 }
 
 #[async_trait]
@@ -330,7 +372,7 @@ impl<P: Publish> Sink for ManagedSink<P> {
     }
 
     fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
-        Some(self.publish.inline_max_bytes())
+        (self.format == Format::Message).then(|| self.publish.inline_max_bytes())
     }
 
     fn guarantees(&self) -> Guarantees {
@@ -341,6 +383,10 @@ impl<P: Publish> Sink for ManagedSink<P> {
 
     fn concurrency_limit(&self) -> ConcurrencyLimit {
         self.publish.concurrency_limit()
+    }
+
+    fn admission(&self) -> ConcurrencyLimit {
+        self.concurrency_limit()
     }
 
     fn describe(&self) -> Option<Description> {

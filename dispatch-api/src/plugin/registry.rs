@@ -8,6 +8,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use crate::plugin::options::{Problems, unknown};
+use crate::plugin::schema::OptionsSchema;
 use crate::plugin::services::HostServices;
 use crate::sink::Sink;
 
@@ -86,7 +87,13 @@ macro_rules! register_sink {
 /// The kinds of sink that a host can build.
 #[derive(Clone, Debug, Default)]
 pub struct Registry {
-    plugins: BTreeMap<&'static str, &'static SinkPlugin>,
+    entries: Arc<BTreeMap<&'static str, Entry>>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    plugin: &'static SinkPlugin,
+    schema: OptionsSchema,
 }
 
 impl Registry {
@@ -107,18 +114,30 @@ impl Registry {
     pub fn with(
         plugins: impl IntoIterator<Item = &'static SinkPlugin>,
     ) -> Result<Self, DuplicateKind> {
-        let mut registry = Self::default();
+        let mut entries = BTreeMap::new();
         for plugin in plugins {
-            if registry.plugins.insert(plugin.kind, plugin).is_some() {
+            let schema = OptionsSchema::new((plugin.schema)());
+            if entries
+                .insert(plugin.kind, Entry { plugin, schema })
+                .is_some()
+            {
                 return Err(DuplicateKind { kind: plugin.kind });
             }
         }
-        Ok(registry)
+        Ok(Self {
+            entries: Arc::new(entries),
+        })
     }
 
     /// The plugins, by kind.
     pub fn plugins(&self) -> impl Iterator<Item = &'static SinkPlugin> {
-        self.plugins.values().copied()
+        self.entries.values().map(|entry| entry.plugin)
+    }
+
+    /// The options schema of the plugin of this kind.
+    #[must_use]
+    pub fn schema(&self, kind: &str) -> Option<&OptionsSchema> {
+        self.entries.get(kind).map(|entry| &entry.schema)
     }
 
     /// Builds a sink. Two builds with the same [`SinkKey`] deliver to the same
@@ -133,16 +152,54 @@ impl Registry {
         options: &Value,
         services: &HostServices,
     ) -> Result<BuiltSink, BuildError> {
-        let plugin = self
-            .plugins
+        // The key comes first: if a file changes in between, the next build gets a new key.
+        let key = self.key(kind, options, services)?;
+        let build = self.entry(kind)?.plugin.build;
+        let sink = build(options, services).map_err(BuildError::Options)?;
+        Ok(BuiltSink { key, sink })
+    }
+
+    /// The key that [`Registry::build`] would return. It covers the contents of the files that the
+    /// options name, so a host can use it to decide whether to rebuild a sink.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kind is unknown, or if the services' restrictions forbid one of the files.
+    pub fn key(
+        &self,
+        kind: &str,
+        options: &Value,
+        services: &HostServices,
+    ) -> Result<SinkKey, BuildError> {
+        let Entry { plugin, schema } = self.entry(kind)?;
+        let files = schema.files(options);
+        if let Some(restrictions) = services.restrictions() {
+            let mut problems = Problems::new();
+            for file in files
+                .iter()
+                .filter(|file| !restrictions.allows_path(file.path))
+            {
+                let text = "the host's configuration does not allow this sink to read this file";
+                problems.add(&file.option, text);
+            }
+            problems.into_result(()).map_err(BuildError::Options)?;
+        }
+        let mut credentials = (plugin.credentials)(options, services);
+        for file in files {
+            // The plugin reports an unreadable file when the sink is built.
+            let content = std::fs::read(file.path).unwrap_or_default();
+            credentials = Fingerprint::of([credentials.0.as_slice(), &content]);
+        }
+        Ok(SinkKey::new(kind, options, credentials))
+    }
+
+    fn entry(&self, kind: &str) -> Result<&Entry, BuildError> {
+        self.entries
             .get(kind)
             .ok_or_else(|| BuildError::UnknownKind {
                 kind: kind.to_owned(),
-                known: self.plugins.keys().copied().collect(),
-            })?;
-        let sink = (plugin.build)(options, services).map_err(BuildError::Options)?;
-        let key = SinkKey::new(kind, options, (plugin.credentials)(options, services));
-        Ok(BuiltSink { key, sink })
+                known: self.entries.keys().copied().collect(),
+            })
     }
 }
 
@@ -178,6 +235,13 @@ impl SinkKey {
             options: Fingerprint::of([canonical.as_bytes()]),
             credentials,
         }
+    }
+
+    /// Extends the key with a host setting that the sink depends on, such as its concurrency.
+    #[must_use]
+    pub fn with_setting(mut self, setting: impl fmt::Display) -> Self {
+        self.options = Fingerprint::of([self.options.0.as_slice(), setting.to_string().as_bytes()]);
+        self
     }
 
     /// The key of a template with these options: no other sink has it.
@@ -246,7 +310,7 @@ impl fmt::Debug for Fingerprint {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("two linked plugins have the kind `{kind}`: link only one of them")]
 pub struct DuplicateKind {
-    kind: &'static str,
+    pub(crate) kind: &'static str,
 }
 
 /// A sink cannot be built.

@@ -2,7 +2,7 @@
 //! connections.
 
 use std::any::{Any, TypeId};
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -12,12 +12,16 @@ use tokio::time::Instant;
 
 use crate::claim::{ClaimCheck, ClaimId};
 use crate::envelope::EnvelopeId;
+use crate::plugin::restrictions::Restrictions;
 use crate::retry::Draw;
 
 /// How many deliveries a host runs at once for a sink that does not bound
 /// itself, unless configured otherwise.
 pub(crate) const DEFAULT_SINK_CONCURRENCY: NonZeroUsize =
     NonZeroUsize::new(8).expect("8 is not zero");
+
+/// Each labelled destination adds up to about 8 kB to a Prometheus scrape.
+const MAX_DESTINATION_LABELS: usize = 64;
 
 type Environment = dyn Fn(&str) -> Option<String> + Send + Sync;
 /// Until when deliveries are this host's alone, where several share an outbox.
@@ -35,6 +39,8 @@ pub struct HostServices {
     environment: Arc<Environment>,
     pool: Arc<Pool>,
     lease: Arc<Mutex<Option<Lease>>>,
+    restrictions: Option<Arc<Restrictions>>,
+    destination_labels: Arc<Mutex<HashSet<Arc<str>>>>,
 }
 
 impl Default for HostServices {
@@ -56,6 +62,8 @@ impl HostServices {
             environment: Arc::new(|name| std::env::var(name).ok()),
             pool: Arc::default(),
             lease: Arc::default(),
+            restrictions: None,
+            destination_labels: Arc::default(),
         }
     }
 
@@ -95,6 +103,35 @@ impl HostServices {
     ) -> Self {
         self.environment = Arc::new(environment);
         self
+    }
+
+    /// Limits what the sinks built with these services may use of the host's files and credentials.
+    #[must_use]
+    pub fn with_restrictions(mut self, restrictions: impl Into<Arc<Restrictions>>) -> Self {
+        self.restrictions = Some(restrictions.into());
+        self
+    }
+
+    /// The limits on this sink, or `None` if its options come from the host's operator.
+    #[must_use]
+    pub fn restrictions(&self) -> Option<&Restrictions> {
+        self.restrictions.as_deref()
+    }
+
+    /// The metric label for a destination. The host's first 64 destinations keep their names, and
+    /// all later ones share `other`. Call it on first use, so that idle sinks take no label.
+    #[must_use]
+    pub fn destination_label(&self, destination: &str) -> Arc<str> {
+        let mut labels = self
+            .destination_labels
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        if labels.len() < MAX_DESTINATION_LABELS {
+            labels.insert(destination.into());
+        }
+        labels
+            .get(destination)
+            .map_or_else(|| "other".into(), Arc::clone)
     }
 
     /// Where bodies too large for a message are stored.
@@ -238,7 +275,12 @@ impl Pool {
             return Ok(shared);
         }
         let made = Arc::new(make()?);
-        entries.retain(|_, entry| entry.strong_count() > 0);
+        // Sweeping only when the map is full keeps insertion at amortized constant time.
+        if entries.len() == entries.capacity() {
+            entries.retain(|_, entry| entry.strong_count() > 0);
+            let live = entries.len();
+            entries.reserve(live);
+        }
         let shared: Arc<dyn Any + Send + Sync> = Arc::<T>::clone(&made);
         entries.insert(id, Arc::downgrade(&shared));
         Ok(made)

@@ -18,6 +18,7 @@ pub(crate) struct HttpOptions {
     /// The endpoint, required. Errors, logs and metrics show it without what can be a token: its
     /// query, and parts of its path that have a digit and 16 characters or more.
     #[schemars(example = "https://example.com/hooks", extend("writeOnly" = true))]
+    #[schemars(extend("x-destination" = "address", "x-template" = "tenant"))]
     url: String,
     /// Signs hooks by Standard Webhooks: `whsec_` and base64, or any other text. Each of a list
     /// signs, for a rotation. Default: hooks are not signed.

@@ -11,6 +11,7 @@ mod source;
 mod stream;
 mod subject;
 
+use dispatch_api::consume::SourcePlugin;
 use dispatch_api::plugin::{Fingerprint, HostServices, SinkPlugin};
 use serde_json::Value;
 
@@ -23,6 +24,17 @@ pub static PLUGIN: SinkPlugin =
     SinkPlugin::of::<NatsPublisher>("nats", "NATS JetStream streams").with_credentials(rotated);
 
 dispatch_api::register_sink!(pub static REGISTRATION = PLUGIN);
+
+/// The queue source of kind `nats`, for
+/// [`SourceRegistry::with`](dispatch_api::consume::SourceRegistry::with).
+pub static SOURCE_PLUGIN: SourcePlugin = SourcePlugin::new(
+    "nats",
+    "NATS JetStream streams",
+    NatsSource::options_schema,
+    source::build,
+);
+
+dispatch_api::register_source!(pub static SOURCE_REGISTRATION = SOURCE_PLUGIN);
 
 /// Credentials in the options are part of their fingerprint already; what a file holds
 /// is not.

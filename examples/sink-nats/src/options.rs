@@ -28,6 +28,7 @@ macro_rules! options_with_connection {
             /// The servers, tried in this order, required: `host`, `host:port` (4222 is the
             /// default), `nats://host:port` or, with TLS, `tls://host:port`.
             #[schemars(example = ["127.0.0.1:4222"])]
+            #[schemars(extend("x-destination" = "server"))]
             pub servers: Option<Vec<String>>,
             $($own)*
             /// How long a delivery or another request may take in milliseconds, from connecting
@@ -49,6 +50,7 @@ macro_rules! options_with_connection {
             pub password: Option<String>,
             /// The path of a credentials file (a user's JWT and seed). It is read at every
             /// connection, so that a new one is found.
+            #[schemars(extend("x-file" = true))]
             pub credentials_file: Option<String>,
             /// How connections are encrypted.
             pub tls: Option<TlsOptions>,
@@ -101,6 +103,7 @@ options_with_connection! {
         /// token, such as `hooks.{tenant_id}.{source_id}`. In what they stand for, every
         /// character that has a meaning in subjects is written as `%` and hex digits.
         #[schemars(example = "hooks.{tenant_id}")]
+        #[schemars(extend("x-destination" = "address", "x-template" = "message"))]
         pub subject: Option<String>,
         /// The largest body in bytes that travels inside its message; a larger one goes by
         /// claim where the host has a claim check, and else inside as long as the message
@@ -189,6 +192,7 @@ impl SourceOptions {
 pub struct TlsOptions {
     /// PEM files of root certificates to trust instead of the system's. Where there are
     /// any, every connection is encrypted. Default none.
+    #[schemars(extend("x-file" = true))]
     pub root_certificates: Option<Vec<String>>,
 }
 

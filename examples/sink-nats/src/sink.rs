@@ -48,6 +48,7 @@ impl Publish for NatsPublisher {
     type Record = Outgoing;
 
     const OPERATION: &'static str = "publish";
+    const SUPPORTS_RAW: bool = true;
 
     fn new(
         options: SinkOptions,
@@ -97,7 +98,7 @@ impl Publish for NatsPublisher {
         let record = Outgoing {
             subject,
             headers,
-            payload: message.encode().into(),
+            payload: message.payload(),
         };
         if let Some(max) = self.max_message_bytes {
             record.check_size(max, "max_message_bytes")?;

@@ -39,6 +39,7 @@ macro_rules! options_with_connection {
             pub region: Option<String>,
             /// Where requests go: scheme, host and port. Default: those of the queue's URL, else
             /// the region's own. Set it for an emulator or a VPC endpoint.
+            #[schemars(extend("x-destination" = "server"))]
             pub endpoint: Option<String>,
             /// How long a delivery or another request may take in milliseconds, from connecting to
             /// the last byte of the answer; a receive has its waiting time and 10 seconds. 1 to
@@ -108,11 +109,13 @@ options_with_connection! {
     SinkOptions {
         /// The queue's URL, required. A name that ends in `.fifo` is a FIFO queue's.
         #[schemars(example = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks")]
+        #[schemars(extend("x-destination" = "address", "x-template" = "tenant"))]
         pub queue_url: Option<String>,
         /// The message group: constant, or with the placeholders `{tenant_id}` and
         /// `{source_id}` (`{{` and `}}` stand for braces), 1 to 128 letters, digits and
         /// ASCII punctuation marks. Default: `{tenant_id}/{source_id}` on a FIFO queue,
         /// none on a standard queue, where a group makes it a fair queue.
+        #[schemars(extend("x-template" = "message"))]
         pub message_group_id: Option<String>,
         /// The largest body in bytes that travels inside its message; a larger one goes by
         /// claim where the host has a claim check, and else inside as long as the message
@@ -216,6 +219,7 @@ pub struct HttpOptions {
     #[schemars(range(min = 1, max = 60_000))]
     pub pool_idle_timeout_ms: Option<u64>,
     /// PEM files of root certificates to trust beside the system's. Default none.
+    #[schemars(extend("x-file" = true))]
     pub root_certificates: Option<Vec<String>>,
 }
 

@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::consume::{Source, SourceError, Subscription, SubscriptionPlan};
+use dispatch_api::ErrorClass;
+use dispatch_api::consume::{BuiltSource, Source, SourceError, Subscription, SubscriptionPlan};
 use dispatch_api::plugin::{HostServices, Problems, read_options};
 use serde_json::{Value, json};
 
@@ -96,6 +97,12 @@ impl SqsQueue {
     }
 }
 
+pub(crate) fn build(options: &Value, services: &HostServices) -> Result<BuiltSource, Problems> {
+    let queue = SqsQueue::from_options(options, services)?;
+    let (name, wait) = (queue.name().to_owned(), queue.wait());
+    Ok(BuiltSource::new(name, queue, wait))
+}
+
 #[async_trait]
 impl Source for SqsQueue {
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
@@ -157,6 +164,18 @@ impl Source for SqsQueue {
             api,
             settles_in_batches: self.config.batch_settlement,
         })))
+    }
+
+    fn is_unavailable(&self, error: &SourceError) -> bool {
+        match error.status() {
+            // 501 comes from a server that does not implement SQS.
+            Some(status) => matches!(status, 408 | 429 | 500 | 502..),
+            None => {
+                let is_retryable =
+                    !matches!(error.class(), ErrorClass::Config | ErrorClass::Permanent);
+                is_retryable && !matches!(error.code(), "NoCredentials" | "InvalidCredentials")
+            }
+        }
     }
 }
 

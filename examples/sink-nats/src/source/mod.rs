@@ -14,7 +14,9 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::consume::{Source, SourceError, SourceMeter, Subscription, SubscriptionPlan};
+use dispatch_api::consume::{
+    BuiltSource, Source, SourceError, SourceMeter, Subscription, SubscriptionPlan,
+};
 use dispatch_api::plugin::{HostServices, Problems, read_options};
 use serde_json::Value;
 
@@ -120,6 +122,12 @@ impl NatsSource {
     pub fn durable(&self) -> &str {
         &self.settings.durable
     }
+}
+
+pub(crate) fn build(options: &Value, services: &HostServices) -> Result<BuiltSource, Problems> {
+    let source = NatsSource::from_options(options, services)?;
+    let (name, wait) = (source.settings.name.clone(), source.settings.wait);
+    Ok(BuiltSource::new(name, source, wait))
 }
 
 /// A name is a token of the subjects by which the server is asked.

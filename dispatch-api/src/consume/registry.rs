@@ -1,0 +1,215 @@
+//! Builds queue sources by kind, from plugins registered at link time or by hand.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use super::error::SourceError;
+use super::source::{Source, Subscription, SubscriptionPlan};
+use crate::plugin::{BuildError, DuplicateKind, HostServices, Problems, read_options};
+
+/// Builds a queue source from its options, without network access. Reports all problems at once.
+pub type BuildSource = fn(&Value, &HostServices) -> Result<BuiltSource, Problems>;
+
+/// One kind of queue source, as a plugin crate registers it.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct SourcePlugin {
+    /// The name used in configurations, such as `sqs`.
+    pub kind: &'static str,
+    /// A one-line description.
+    pub summary: &'static str,
+    schema: fn() -> Value,
+    build: BuildSource,
+}
+
+impl SourcePlugin {
+    /// Defines a plugin. `schema` and `build` cover the plugin's own options; the registry adds
+    /// `max_attempts` and `dead_letter`.
+    #[must_use]
+    pub const fn new(
+        kind: &'static str,
+        summary: &'static str,
+        schema: fn() -> Value,
+        build: BuildSource,
+    ) -> Self {
+        Self {
+            kind,
+            summary,
+            schema,
+            build,
+        }
+    }
+
+    /// The JSON schema of all options that [`SourceRegistry::build`] accepts for this plugin.
+    #[must_use]
+    pub fn options_schema(&self) -> Value {
+        let mut schema = (self.schema)();
+        let mut plan = schemars::schema_for!(PlanOptions).to_value();
+        for key in PlanOptions::KEYS {
+            schema["properties"][key] = plan["properties"][key].take();
+        }
+        schema
+    }
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct PlanOptions {
+    /// The number of deliveries, 1 or more, after which a message moves to `dead_letter`. Set both
+    /// options or neither. Default: the broker's own policy.
+    max_attempts: Option<u32>,
+    /// The existing queue, subject or topic that receives a message after `max_attempts`
+    /// deliveries. Default: none.
+    dead_letter: Option<String>,
+}
+
+impl PlanOptions {
+    const KEYS: [&str; 2] = ["max_attempts", "dead_letter"];
+
+    fn extract(options: &mut Value, problems: &mut Problems) -> Self {
+        let extracted: Map<_, _> = Self::KEYS
+            .into_iter()
+            .filter_map(|key| options.as_object_mut()?.remove_entry(key))
+            .collect();
+        read_options(&extracted.into(), problems)
+    }
+}
+
+/// A configured queue source, ready to be opened.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct BuiltSource {
+    /// The queue's name for logs and metrics. Contains no secret.
+    pub name: String,
+    /// The source.
+    pub source: Arc<dyn Source>,
+    /// How long one receive waits for messages. A graceful shutdown needs at least this long.
+    pub wait: Duration,
+    /// How messages are retried and dead-lettered.
+    pub plan: SubscriptionPlan,
+}
+
+impl BuiltSource {
+    /// A source with an empty plan.
+    pub fn new(name: impl Into<String>, source: impl Source, wait: Duration) -> Self {
+        Self {
+            name: name.into(),
+            source: Arc::new(source),
+            wait,
+            plan: SubscriptionPlan::new(),
+        }
+    }
+
+    /// Opens a subscription with the plan.
+    ///
+    /// # Errors
+    ///
+    /// See [`Source::open`].
+    pub async fn open(&self) -> Result<Arc<dyn Subscription>, SourceError> {
+        self.source.open(&self.plan).await
+    }
+
+    /// See [`Source::is_unavailable`].
+    #[must_use]
+    pub fn is_unavailable(&self, error: &SourceError) -> bool {
+        self.source.is_unavailable(error)
+    }
+}
+
+/// The source plugins of all linked crates.
+#[doc(hidden)]
+#[linkme::distributed_slice]
+pub static LINKED_SOURCES: [&'static SourcePlugin];
+
+/// Registers a `static` [`SourcePlugin`] at link time, as [`register_sink!`](crate::register_sink)
+/// does for sinks: `dispatch_api::register_source!(pub static REGISTRATION = SOURCE_PLUGIN);`
+#[macro_export]
+macro_rules! register_source {
+    ($visibility:vis static $name:ident = $plugin:path) => {
+        #[doc = "The link-time registration of this crate's queue source."]
+        #[$crate::__private::linkme::distributed_slice($crate::consume::LINKED_SOURCES)]
+        #[linkme(crate = $crate::__private::linkme)]
+        $visibility static $name: &$crate::consume::SourcePlugin = &$plugin;
+    };
+}
+
+/// The kinds of queue source that a host can build.
+#[derive(Clone, Debug, Default)]
+pub struct SourceRegistry {
+    plugins: BTreeMap<&'static str, &'static SourcePlugin>,
+}
+
+impl SourceRegistry {
+    /// The plugins linked into this program.
+    ///
+    /// # Errors
+    ///
+    /// Fails if two plugins have the same kind.
+    pub fn linked() -> Result<Self, DuplicateKind> {
+        Self::with(LINKED_SOURCES.iter().copied())
+    }
+
+    /// Exactly these plugins.
+    ///
+    /// # Errors
+    ///
+    /// Fails if two plugins have the same kind.
+    pub fn with(
+        plugins: impl IntoIterator<Item = &'static SourcePlugin>,
+    ) -> Result<Self, DuplicateKind> {
+        let mut registry = Self::default();
+        for plugin in plugins {
+            if registry.plugins.insert(plugin.kind, plugin).is_some() {
+                return Err(DuplicateKind { kind: plugin.kind });
+            }
+        }
+        Ok(registry)
+    }
+
+    /// The plugins, sorted by kind.
+    pub fn plugins(&self) -> impl Iterator<Item = &'static SourcePlugin> {
+        self.plugins.values().copied()
+    }
+
+    /// The plugin of this kind.
+    #[must_use]
+    pub fn get(&self, kind: &str) -> Option<&'static SourcePlugin> {
+        self.plugins.get(kind).copied()
+    }
+
+    /// Builds a source, without network access.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the kind is unknown, or with all problems in the options.
+    pub fn build(
+        &self,
+        kind: &str,
+        options: &Value,
+        services: &HostServices,
+    ) -> Result<BuiltSource, BuildError> {
+        let plugin = self.get(kind).ok_or_else(|| BuildError::UnknownKind {
+            kind: kind.to_owned(),
+            known: self.plugins.keys().copied().collect(),
+        })?;
+        let mut problems = Problems::new();
+        let mut options = options.clone();
+        let plan = PlanOptions::extract(&mut options, &mut problems);
+        match (plugin.build)(&options, services) {
+            Ok(mut built) => {
+                built.plan.max_attempts = plan.max_attempts;
+                built.plan.dead_letter = plan.dead_letter;
+                problems.into_result(built).map_err(BuildError::Options)
+            }
+            Err(found) => {
+                problems.add_all_under("", found);
+                Err(BuildError::Options(problems))
+            }
+        }
+    }
+}

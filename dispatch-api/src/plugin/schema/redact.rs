@@ -1,0 +1,85 @@
+//! Hides the secrets in a plugin's options.
+
+use serde_json::Value;
+
+use super::{Marks, OptionsSchema};
+
+/// Replaces a value that must not be shown.
+pub const REDACTED: &str = "[REDACTED]";
+
+/// Parts of option names that indicate a secret, in lower case and without separators.
+const SECRET_WORDS: [&str; 9] = [
+    "apikey",
+    "authorization",
+    "credential",
+    "passphrase",
+    "passwd",
+    "password",
+    "privatekey",
+    "secret",
+    "token",
+];
+
+impl OptionsSchema {
+    /// Hides options that are marked `writeOnly`, are named like a password, secret or token, or
+    /// are unknown to the schema. In other options it hides the credentials and queries of URLs.
+    pub fn redact(&self, options: &mut Value) {
+        if options.is_object() {
+            self.redact_value(options, &self.0);
+        } else {
+            *options = REDACTED.into();
+        }
+    }
+
+    fn redact_value(&self, value: &mut Value, schema: &Value) {
+        match value {
+            _ if self.marks(schema, Marks::default()).is_secret => *value = REDACTED.into(),
+            Value::Object(members) => {
+                for (name, member) in members {
+                    match self.property(schema, name) {
+                        Some(schema) if self.may_show(name, member, schema) => {
+                            self.redact_value(member, schema);
+                        }
+                        _ => *member = REDACTED.into(),
+                    }
+                }
+            }
+            Value::Array(items) => {
+                let schema = self.keyword(schema, "items").unwrap_or(&Value::Null);
+                for item in items {
+                    self.redact_value(item, schema);
+                }
+            }
+            Value::String(text) => *text = without_url_secrets(text),
+            _ => {}
+        }
+    }
+
+    fn may_show(&self, name: &str, value: &Value, schema: &Value) -> bool {
+        // Such as `use_token` or `credentials_file`.
+        let is_harmless = value.is_boolean() || self.marks(schema, Marks::default()).is_file;
+        schema.is_object() && (is_harmless || !is_secret_name(name))
+    }
+}
+
+pub(super) fn is_secret_name(name: &str) -> bool {
+    let name = name.replace(['_', '-', '.'], "").to_ascii_lowercase();
+    SECRET_WORDS.iter().any(|word| name.contains(word))
+}
+
+/// Works on text, because templates, server lists and URLs with unescaped passwords do not parse.
+pub(super) fn without_url_secrets(text: &str) -> String {
+    let Some((scheme, rest)) = text.split_once("://") else {
+        return text.to_owned();
+    };
+    let (location, query) = match rest.split_once(['?', '#']) {
+        // Either side of the `@` could be the secret.
+        Some((_, query)) if query.contains('@') => return REDACTED.to_owned(),
+        Some((location, _)) => (location, "?REDACTED"),
+        None => (rest, ""),
+    };
+    match location.rsplit_once('@') {
+        Some((_, address)) => format!("{scheme}://REDACTED@{address}{query}"),
+        None => format!("{scheme}://{location}{query}"),
+    }
+}

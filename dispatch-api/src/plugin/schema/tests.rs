@@ -1,0 +1,119 @@
+use schemars::{JsonSchema, schema_for};
+use serde_json::json;
+
+use super::*;
+
+#[derive(JsonSchema)]
+#[expect(dead_code, reason = "only the schema is used")]
+struct Options {
+    #[schemars(extend("x-destination" = "server"))]
+    servers: Vec<String>,
+    #[schemars(extend("x-destination" = "address", "x-template" = "tenant"))]
+    stream: String,
+    #[schemars(extend("x-destination" = "address", "writeOnly" = true))]
+    url: String,
+    #[schemars(extend("x-template" = "message"))]
+    group: String,
+    #[schemars(extend("x-file" = true))]
+    credentials_file: String,
+    label: String,
+    password: String,
+    api_key: String,
+    fallback: Option<Box<Self>>,
+    mirrors: Vec<Self>,
+}
+
+fn schema() -> OptionsSchema {
+    OptionsSchema::new(schema_for!(Options).to_value())
+}
+
+#[test]
+fn identity_covers_the_servers_and_the_address_only() {
+    let first = schema().identity(&json!({"servers": ["a", "b"], "stream": "s"}));
+    for (options, is_same) in [
+        (
+            json!({"servers": ["b", "a"], "stream": "s", "url": ""}),
+            true,
+        ),
+        (
+            json!({"servers": ["a", "b"], "stream": "s", "label": "l"}),
+            true,
+        ),
+        (json!({"servers": ["c"], "stream": "s"}), false),
+        (json!({"servers": ["a", "b"], "stream": "t"}), false),
+    ] {
+        assert_eq!(schema().identity(&options) == first, is_same, "{options}");
+    }
+}
+
+#[test]
+fn an_undeclared_identity_survives_a_password_rotation() {
+    let identity = |host: &str, password: &str| {
+        OptionsSchema::default().identity(&json!({"host": host, "password": password}))
+    };
+    assert_eq!(identity("a", "old"), identity("a", "new"));
+    assert_ne!(identity("a", "old"), identity("b", "old"));
+}
+
+#[test]
+fn stored_names_do_not_change() {
+    let identity = schema().identity(&json!({"stream": "s"})).to_hex();
+    assert_eq!(&identity[..16], "55a546eadf2f9588");
+    assert_eq!(legacy_sink_name("log", &json!({})), "log-e3b0c442");
+    for key in ["queue_url", "url", "subject", "topic"] {
+        assert_eq!(legacy_sink_name("x", &json!({key: "a"})), "x-ca978112");
+    }
+}
+
+#[test]
+fn only_tenant_templates_are_expanded() {
+    let options = |tenant: &str| {
+        json!({
+            "stream": format!("t-{tenant}"),
+            "mirrors": [{"fallback": {"stream": tenant}}],
+            "group": "{tenant_id}",
+            "label": "{tenant_id}",
+        })
+    };
+    let (schema, template) = (schema(), options("{tenant_id}"));
+    assert!(schema.is_per_tenant(&template));
+    assert!(!schema.is_per_tenant(&options("acme")));
+    assert_eq!(schema.for_tenant(&template, "acme"), Ok(options("acme")));
+    assert_eq!(schema.literal_placeholders(&template), ["label"]);
+    for tenant in ["..", "a/b", "a?b", "a@b", "müller"] {
+        assert!(schema.for_tenant(&template, tenant).is_err(), "{tenant}");
+    }
+}
+
+#[test]
+fn secrets_and_unknown_options_are_redacted_at_any_depth() {
+    let options = |secret: &str| {
+        json!({
+            "stream": "s", "credentials_file": "user.creds",
+            "url": secret, "password": secret, "api_key": secret, "unknown": secret,
+            "fallback": {"label": "l", "url": secret},
+            "mirrors": [{"label": "l", "password": secret}],
+        })
+    };
+    let mut shown = options("canary");
+    schema().redact(&mut shown);
+    assert_eq!(shown, options(REDACTED));
+}
+
+#[test]
+fn urls_are_shown_without_credentials() {
+    for (url, expected) in [
+        ("redis://h/0", "redis://h/0"),
+        ("redis://u:can/ary@h/0", "redis://REDACTED@h/0"),
+        ("nats://canary@a,nats://canary@b", "nats://REDACTED@b"),
+        ("https://h/p?key=canary", "https://h/p?REDACTED"),
+        ("redis://u:can?ary@h", REDACTED),
+    ] {
+        let mut options = json!({"stream": url});
+        assert_eq!(schema().describe(&options), expected);
+        schema().redact(&mut options);
+        assert_eq!(options["stream"], expected);
+    }
+    let secret = json!({"url": "https://u:canary@h/canary"});
+    assert_eq!(schema().describe(&secret), "https://h");
+}
