@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::catalog::Catalog;
 use super::scheduler::{PREFETCH, Windows};
 use super::settings::DispatchSettings;
+use crate::routes::RouteSnapshot;
 
 /// The maximum number of claimed deliveries per sink and tenant.
 const TENANT_DELIVERIES: usize = 1_024;
@@ -51,7 +51,7 @@ pub(super) struct Capacity {
     held: Load,
     sinks: HashMap<Arc<str>, SinkLoad>,
     /// `None` outside a dispatcher, where each sink gets [`PREFETCH`] deliveries in total.
-    catalog: Option<Arc<Catalog>>,
+    routes: Option<Arc<RouteSnapshot>>,
     windows: HashMap<Arc<str>, Windows>,
     has_filled_window: bool,
 }
@@ -75,10 +75,10 @@ impl Capacity {
 
     pub(super) fn begin_claim(
         &mut self,
-        catalog: Arc<Catalog>,
+        routes: Arc<RouteSnapshot>,
         windows: HashMap<Arc<str>, Windows>,
     ) {
-        self.catalog = Some(catalog);
+        self.routes = Some(routes);
         self.windows = windows;
         self.has_filled_window = false;
     }
@@ -97,14 +97,17 @@ impl Capacity {
             .unwrap_or_default();
         let mut free = self.max;
         free.subtract(self.held);
-        if self.catalog.is_none() {
+        if self.routes.is_none() {
             free.deliveries = free.deliveries.min(PREFETCH);
         }
         let is_closed = self
             .windows
             .get(sink)
             .is_some_and(|windows| windows.default == 0);
-        if (is_closed && self.is_routed(sink)) || held.bytes >= free.bytes {
+        let profile = self.routes.as_ref().and_then(|routes| routes.profile(sink));
+        if profile.is_some_and(|profile| is_closed || !profile.is_available)
+            || held.bytes >= free.bytes
+        {
             return 0;
         }
         free.deliveries.saturating_sub(held.deliveries)
@@ -116,7 +119,11 @@ impl Capacity {
             .sinks
             .get(sink)
             .and_then(|sink| sink.tenants.get(tenant));
-        if held.is_some_and(|held| held.bytes >= self.max.bytes / TENANT_BYTES) {
+        let is_suspended = self
+            .routes
+            .as_ref()
+            .is_some_and(|routes| routes.is_suspended(sink, tenant));
+        if is_suspended || held.is_some_and(|held| held.bytes >= self.max.bytes / TENANT_BYTES) {
             return 0;
         }
         let held = held.map_or(0, |held| held.deliveries);
@@ -194,9 +201,9 @@ impl Capacity {
             .flat_map(|sink| sink.tenants.keys())
     }
 
-    fn is_routed(&self, sink: &str) -> bool {
-        self.catalog
+    pub(super) fn is_routed(&self, sink: &str) -> bool {
+        self.routes
             .as_ref()
-            .is_some_and(|catalog| catalog.get(sink).is_some())
+            .is_some_and(|routes| routes.has_sink(sink))
     }
 }

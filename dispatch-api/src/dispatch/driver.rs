@@ -10,16 +10,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::attempt::Environment;
-use super::catalog::Catalog;
 use super::executor::Executor;
 use super::handover::Handover;
-use super::outbox::{Claim, End, Ended, Outbox, OutboxError};
-use super::scheduler::{OpenBreaker, Windows};
-use super::telemetry;
+use super::outbox::{Claim, End, Ended, Outbox, OutboxError, Recall};
+use super::scheduler::{DestinationId, OpenBreaker, Windows};
 use crate::drain::DrainReport;
 use crate::error::ErrorChain;
 use crate::rate_limited_log::RateLimitedLog;
-use crate::routes::TenantRoutes;
+use crate::routes::{DeliveryOptions, RouteSnapshot, TenantRoutes, telemetry};
 use crate::sink::Ordering;
 
 /// The delay after a failed call of the outbox. It doubles up to the maximum.
@@ -48,9 +46,9 @@ pub(super) struct Driver<'a, O: Outbox> {
     environment: Arc<Environment>,
     executor: Executor<O::Key>,
     claim: Claim<O::Key>,
-    catalog: Arc<Catalog>,
-    /// The catalog that `claim` was last prepared for.
-    claimed_with: Arc<Catalog>,
+    snapshot: Arc<RouteSnapshot>,
+    /// The snapshot that `claim` was last prepared for.
+    claimed_with: Arc<RouteSnapshot>,
     swaps: watch::Receiver<()>,
     requests: watch::Receiver<Vec<RetryAt>>,
     holds: watch::Receiver<Vec<Arc<str>>>,
@@ -77,7 +75,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             executor: Executor::new(Arc::clone(&environment), Arc::clone(routes)),
             claim: Claim::new(&environment.settings),
             environment,
-            catalog: Arc::default(),
+            snapshot: Arc::default(),
             claimed_with: Arc::default(),
             swaps: routes.swaps(),
             requests: controls.requests.subscribe(),
@@ -87,6 +85,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             needs_round: false,
             outbox_errors: RateLimitedLog::new(),
         };
+        telemetry::start();
         driver.load_routes();
         driver.apply_requests();
         driver
@@ -147,18 +146,21 @@ impl<'a, O: Outbox> Driver<'a, O> {
         let result = self.serve_until(self.outbox.claim(&mut claim)).await;
         self.observe();
 
-        if claim.paused != paused_before {
-            let is_newly_paused =
-                |sink: &str| claim.paused.contains(sink) && !paused_before.contains(sink);
-            self.executor.scheduler.recall(is_newly_paused);
+        for sink in claim.paused.difference(&paused_before) {
+            self.executor.scheduler.recall(Some(sink), None);
         }
-        let is_current = Arc::ptr_eq(&self.catalog, &self.claimed_with);
+        for Recall { sink, tenant } in claim.recalls.drain(..) {
+            self.executor
+                .scheduler
+                .recall(sink.as_ref(), tenant.as_deref());
+        }
+        let is_current = Arc::ptr_eq(&self.snapshot, &self.claimed_with);
         for due in claim.take_due() {
             let sink = Arc::clone(&due.sink);
-            if !is_current && self.catalog.get(&sink) != self.claimed_with.get(&sink) {
+            if !is_current && self.snapshot.profile(&sink) != self.claimed_with.profile(&sink) {
                 // It was claimed under options that no longer apply.
                 self.executor.release(due);
-            } else if self.executor.accept(due, &self.catalog, claim.has_peers)
+            } else if self.executor.accept(due, &self.snapshot, claim.has_peers)
                 == Some(Ordering::None)
             {
                 claim.unordered.insert(sink);
@@ -181,19 +183,21 @@ impl<'a, O: Outbox> Driver<'a, O> {
     fn prepare_claim(&mut self) {
         let Self {
             claim,
-            catalog,
+            snapshot,
             claimed_with,
             ..
         } = self;
-        if !Arc::ptr_eq(catalog, claimed_with) {
-            let strict = catalog.iter().filter(|(_, sink)| sink.options.ordered);
-            claim.strict = strict
-                .map(|(name, sink)| (Arc::clone(name), sink.options.clone()))
-                .collect();
-            claim
-                .unordered
-                .retain(|sink| catalog.get(sink) == claimed_with.get(sink));
-            *claimed_with = Arc::clone(catalog);
+        if !Arc::ptr_eq(snapshot, claimed_with) {
+            for sink in snapshot.changed_sinks(claimed_with) {
+                claim.unordered.remove(&sink);
+                match snapshot.profile(&sink).filter(|sink| sink.options.ordered) {
+                    Some(strict) => claim
+                        .strict
+                        .insert(sink, DeliveryOptions::clone(&strict.options)),
+                    None => claim.strict.remove(&sink),
+                };
+            }
+            *claimed_with = Arc::clone(snapshot);
         }
         let mut windows = self.executor.scheduler.windows(Instant::now());
         self.handover.close_windows(&mut windows);
@@ -208,7 +212,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
                     .map(|sink| (Arc::clone(sink), Windows::uniform(0))),
             );
         }
-        claim.capacity.begin_claim(Arc::clone(catalog), windows);
+        claim.capacity.begin_claim(Arc::clone(snapshot), windows);
     }
 
     /// Settles the deliveries that have ended, and frees their capacity.
@@ -219,17 +223,23 @@ impl<'a, O: Outbox> Driver<'a, O> {
         }
         self.publish_breakers();
         let is_stored = self.store(&ended).await;
-        for Ended { delivery, end, .. } in &ended {
+        for Ended {
+            delivery,
+            end,
+            is_filtered,
+            ..
+        } in &ended
+        {
             let (sink, hook) = (&delivery.sink, &delivery.envelope);
             self.claim
                 .capacity
                 .release(sink, hook.tenant_id(), hook.body().len());
             match end {
-                End::Delivered(_) if is_stored => {
-                    self.executor.tenants.ended(sink, hook, "delivered");
+                End::Delivered(_) if is_stored && !is_filtered => {
+                    self.routes.meters().delivered(sink, hook.tenant_id());
                 }
                 End::Dead(_) if is_stored => {
-                    self.executor.tenants.ended(sink, hook, "dead_lettered");
+                    self.routes.meters().dead_lettered(sink, hook.tenant_id());
                 }
                 _ => {}
             }
@@ -247,7 +257,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 biased;
                 () = self.serve_until(sleep(backoff)) => {}
                 () = stop.deadline_passed() => {
-                    tracing::error!(count = ended.len(), "not settled: these are delivered again");
+                    tracing::error!(count = ended.len(), "could not settle deliveries before shutdown; they will be delivered again");
                     return false;
                 }
             }
@@ -298,7 +308,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
 
     fn start_attempts(&mut self) {
         for held in &*self.holds.borrow() {
-            self.executor.scheduler.recall(|sink| *sink == **held);
+            self.executor.scheduler.recall(Some(held), None);
         }
         if !self.is_stopping() {
             self.executor.start_attempts();
@@ -315,7 +325,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             .leased_until
             .is_some_and(|until| until <= Instant::now())
         {
-            self.executor.scheduler.recall(|_| true);
+            self.executor.scheduler.recall(None, None);
         }
         self.leased_until = self.outbox.leased_until();
     }
@@ -326,14 +336,22 @@ impl<'a, O: Outbox> Driver<'a, O> {
             // The sinks are draining, and may send what they have queued.
             return;
         }
-        let (old, new) = (&self.catalog, Catalog::of(self.routes));
-        self.executor.scheduler.swapped(
-            |sink| old.get(sink) != new.get(sink),
-            |sink| new.get(sink).is_none(),
-            Instant::now(),
-        );
-        for (name, sink) in new.iter() {
-            if sink.may_order && old.get(name).is_none() {
+        let (old, new, now) = (&self.snapshot, self.routes.snapshot(), Instant::now());
+        if new.reloads != old.reloads {
+            self.executor.scheduler.probe_failing(now);
+        }
+        let mut changed = Vec::from_iter(new.changed_sinks(old));
+        // Shared sinks are the first to get a metric label.
+        changed.sort_by_key(|sink| new.owner(sink).is_some());
+        for name in &changed {
+            self.executor
+                .scheduler
+                .replaced(name, !new.has_sink(name), now);
+            let Some(sink) = new.profile(name) else {
+                continue;
+            };
+            self.routes.meters().configured(name, new.owner(name));
+            if sink.may_order && !old.has_sink(name) {
                 self.handover.begin(name);
             }
             if sink.options.ordered && !self.outbox.supports_strict_order() {
@@ -343,7 +361,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 );
             }
         }
-        self.catalog = Arc::new(new);
+        self.snapshot = new;
         self.needs_round = true;
     }
 
@@ -359,7 +377,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             until,
         } in requests
         {
-            let destination = self.catalog.destination(&sink, &tenant);
+            let destination = DestinationId::of(&self.snapshot, &sink, &tenant);
             self.executor
                 .scheduler
                 .retry_at(destination, &tenant, until, Instant::now());
@@ -380,7 +398,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
         let (before, open) = (scopes(&before), scopes(&open));
         for scope @ (sink, tenant) in before.symmetric_difference(&open) {
             let is_open = open.contains(scope);
-            telemetry::breaker_changed(sink, is_open);
+            self.routes.meters().breaker_changed(sink, is_open);
             self.executor.log.breaker_changed(sink, *tenant, is_open);
         }
     }
@@ -392,7 +410,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
     fn log_outbox_error(&self, call: &str, error: &(dyn Error + 'static)) {
         if let Some(count) = self.outbox_errors.due() {
             let error = ErrorChain(error);
-            tracing::error!(call, count, %error, "the outbox fails; trying again");
+            tracing::error!(call, count, %error, "outbox call failed; retrying");
         }
     }
 }

@@ -11,16 +11,14 @@ use tokio::task::{JoinError, JoinSet};
 use tokio::time::Instant;
 
 use super::attempt::{Attempt, Attempted, Environment, Request, Turn};
-use super::catalog::Catalog;
 use super::log::FailureLog;
-use super::outbox::{DueDelivery, End, Ended, UNROUTED};
+use super::outbox::{DueDelivery, End, Ended};
 use super::policy::Policy;
-use super::scheduler::{Job, Limits, Permit, Scheduler, Sequence, Started, Verdict};
-use super::telemetry;
+use super::scheduler::{DestinationId, Job, Limits, Permit, Scheduler, Sequence, Started, Verdict};
 use crate::drain::DrainReport;
 use crate::error::{Outcome, SinkError};
 use crate::message::headers::HeaderForwarding;
-use crate::routes::{SinkGuard, TenantRoutes};
+use crate::routes::{NamedSink, RouteSnapshot, SinkGuard, TenantRoutes, UNROUTED};
 use crate::sink::{ConcurrencyLimit, Guarantees, Ordering};
 
 /// The minimum delay of a lane whose sink's own queue is full.
@@ -35,7 +33,6 @@ pub(super) struct Executor<K> {
     ended: Vec<Ended<K>>,
     pub(super) scheduler: Scheduler<Claimed<K>>,
     pub(super) log: FailureLog,
-    pub(super) tenants: telemetry::Tenants,
     /// The attempts that ended after the stop was requested.
     pub(super) report: DrainReport,
 }
@@ -48,6 +45,7 @@ pub(super) struct Claimed<K> {
 
 struct Finished<K> {
     delivery: Box<DueDelivery<K>>,
+    sink: NamedSink,
     permit: Permit,
     attempted: Attempted,
 }
@@ -88,7 +86,6 @@ impl<K: Send + Sync + 'static> Executor<K> {
             ended: Vec::new(),
             scheduler: Scheduler::new(Instant::now()),
             log: FailureLog::default(),
-            tenants: telemetry::Tenants::default(),
             report: DrainReport::default(),
         }
     }
@@ -97,11 +94,11 @@ impl<K: Send + Sync + 'static> Executor<K> {
     pub(super) fn accept(
         &mut self,
         delivery: DueDelivery<K>,
-        catalog: &Catalog,
+        snapshot: &RouteSnapshot,
         has_peers: bool,
     ) -> Option<Ordering> {
         let Some((sink, _)) = self.select(&delivery) else {
-            self.end_unroutable(delivery, catalog, has_peers);
+            self.end_unroutable(delivery, snapshot, has_peers);
             return None;
         };
         let (options, guarantees) = (sink.options(), sink.guarantees());
@@ -116,7 +113,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
             Ordering::PerKeyWhenAwaited => Sequence::Serial(key()),
         };
         let tenant = Arc::from(delivery.envelope.tenant_id().unwrap_or_default());
-        let destination = catalog.destination(&delivery.sink, &tenant);
+        let destination = DestinationId::of(snapshot, &delivery.sink, &tenant);
         let job = Job {
             tenant,
             sequence,
@@ -132,22 +129,31 @@ impl<K: Send + Sync + 'static> Executor<K> {
         Some(guarantees.ordering)
     }
 
-    fn end_unroutable(&mut self, delivery: DueDelivery<K>, catalog: &Catalog, has_peers: bool) {
-        let end = self.policy.unroutable(&delivery, has_peers);
-        match &end {
+    fn end_unroutable(
+        &mut self,
+        delivery: DueDelivery<K>,
+        snapshot: &RouteSnapshot,
+        has_peers: bool,
+    ) {
+        let ended = self.policy.unroutable(delivery, has_peers);
+        let Ended { delivery, end, .. } = &ended;
+        match end {
             End::Retry(..) => {}
             End::Moved(..) if *delivery.sink == *UNROUTED => {}
             End::Moved(successors, _) => {
-                self.log.failed(&delivery, &end);
+                self.log.failed(delivery, end);
                 for sink in successors {
-                    if catalog.get(sink).is_some_and(|sink| sink.options.ordered) {
+                    if snapshot
+                        .profile(sink)
+                        .is_some_and(|sink| sink.options.ordered)
+                    {
                         self.log.moved_to_strict(&delivery.sink, sink);
                     }
                 }
             }
-            _ => self.log.failed(&delivery, &end),
+            _ => self.log.failed(delivery, end),
         }
-        self.ended.push(Ended::new(delivery, end));
+        self.ended.push(ended);
     }
 
     /// Returns a claimed delivery to the outbox untried.
@@ -178,7 +184,10 @@ impl<K: Send + Sync + 'static> Executor<K> {
             self.routes
                 .select_one(hook.source_id(), hook.tenant_id(), &delivery.sink)?;
         Some((
-            selection.sinks.into_iter().next()?,
+            selection
+                .sinks
+                .into_iter()
+                .find(|sink| sink.named.is_available())?,
             selection.forward_headers,
         ))
     }
@@ -211,9 +220,11 @@ impl<K: Send + Sync + 'static> Executor<K> {
                 gate,
             };
             self.attempts.spawn(async move {
+                let sink = attempt.sink.named.clone();
                 let attempted = attempt.run(&delivery, turn).await;
                 Finished {
                     delivery,
+                    sink,
                     permit,
                     attempted,
                 }
@@ -269,6 +280,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
     fn finish(&mut self, finished: Finished<K>) {
         let Finished {
             delivery,
+            sink,
             permit,
             attempted,
         } = finished;
@@ -286,14 +298,17 @@ impl<K: Send + Sync + 'static> Executor<K> {
                 let delay = delay.max(MIN_FULL_DELAY);
                 (Verdict::QueueFull { delay }, End::NotTried)
             }
-            Attempted::CheckInFailed(error) => return self.fail(delivery, permit, None, error),
+            Attempted::CheckInFailed(error) => {
+                return self.fail(delivery, &sink, permit, None, error);
+            }
             Attempted::Answered(request, Err(error)) => {
-                return self.fail(delivery, permit, Some(request), error);
+                return self.fail(delivery, &sink, permit, Some(request), error);
             }
             Attempted::Answered(Request { departed, .. }, Ok(receipt)) => {
                 took = now - departed;
-                self.tenants
-                    .attempted(&delivery.sink, &delivery.envelope, None);
+                self.routes
+                    .meters()
+                    .attempted(&delivery.sink, delivery.envelope.tenant_id(), None);
                 self.policy.count(&mut delivery.tries, took, None);
                 (Verdict::Succeeded { departed }, End::Delivered(receipt))
             }
@@ -308,32 +323,38 @@ impl<K: Send + Sync + 'static> Executor<K> {
         };
         self.scheduler.finish(permit, verdict, now);
         self.ended.push(Ended {
-            delivery,
-            end,
             took,
+            ..Ended::new(delivery, end)
         });
     }
 
     fn fail(
         &mut self,
         mut delivery: DueDelivery<K>,
+        sink: &NamedSink,
         permit: Permit,
         request: Option<Request>,
         error: SinkError,
     ) {
         let now = Instant::now();
-        self.tenants
-            .attempted(&delivery.sink, &delivery.envelope, Some(&error));
+        self.routes
+            .meters()
+            .attempted(&delivery.sink, delivery.envelope.tenant_id(), Some(&error));
         let failure = self.policy.failed(&mut delivery, request, error);
-        let is_ordered = permit.sequence != Sequence::Unordered;
-        let is_breaker_open = self.scheduler.finish(permit, failure.verdict, now);
-        let end = failure.end(is_ordered, is_breaker_open);
+        let end = if self.routes.has_replaced(sink, &delivery.envelope) {
+            // The failure says nothing about the sink that has this name now.
+            self.scheduler.finish(permit, Verdict::Released, now);
+            failure.end_after_swap()
+        } else {
+            let is_ordered = permit.sequence != Sequence::Unordered;
+            let is_breaker_open = self.scheduler.finish(permit, failure.verdict, now);
+            failure.end(is_ordered, is_breaker_open)
+        };
         self.log.failed(&delivery, &end);
         let took = request.map_or(Duration::ZERO, |request| now - request.departed);
         self.ended.push(Ended {
-            delivery,
-            end,
             took,
+            ..Ended::new(delivery, end)
         });
     }
 

@@ -1,13 +1,14 @@
 //! Holds back a new ordered sink until the backlogs of removed sinks have moved.
 //!
-//! The new sink may be a renamed one, and new hooks must not overtake its backlog.
+//! The new sink may be a renamed one, and new hooks must not overtake its backlog. This serves
+//! outboxes that move a backlog only by claiming it, and not by a `RoutePlan`.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use super::capacity::Capacity;
-use super::outbox::UNROUTED;
 use super::scheduler::{PREFETCH, Windows};
+use crate::routes::UNROUTED;
 
 /// A failed claim may have missed a backlog, but a lasting fault of one lane must not block sinks.
 const MAX_FAILED_CLAIMS: u32 = 10;

@@ -23,9 +23,9 @@ impl FailureLog {
     /// A delivery failed, with this end.
     pub(super) fn failed<K>(&mut self, delivery: &DueDelivery<K>, end: &End) {
         let (error, pause, then) = match end {
-            End::Retry(pause, error) => (error, Some(*pause), "trying again"),
+            End::Retry(pause, error) => (error, Some(*pause), "retrying"),
             End::Dead(error) => (error, None, "dead-lettered"),
-            End::Moved(_, error) => (error, None, "moved to the sinks that take its place"),
+            End::Moved(_, error) => (error, None, "moved to its successors"),
             End::Delivered(_) | End::NotTried => return,
         };
         let (sink, tenant) = (&delivery.sink, delivery.envelope.tenant_id());
@@ -64,7 +64,7 @@ impl FailureLog {
     }
 
     pub(super) fn moved_to_strict(&mut self, from: &str, sink: &Arc<str>) {
-        let text = "a backlog moved to a sink with `ordered = true`; strict order is not guaranteed across the move";
+        let text = "a claimed delivery moved to a sink with `ordered = true`; later hooks may have overtaken it";
         if let Some(count) = self.due(sink, from, text) {
             tracing::warn!(sink = &**sink, from, count, "{text}");
         }

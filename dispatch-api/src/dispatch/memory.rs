@@ -186,7 +186,7 @@ impl State {
                 had.retain(|sink| *sink != delivery.sink);
                 let new = to.iter().filter(|sink| !had.contains(sink));
                 let new: Vec<_> = new.map(Arc::clone).collect();
-                if new.is_empty() {
+                if new.is_empty() && !ended.is_replaced {
                     self.dead.push(Ended {
                         end: End::Dead(error.clone()),
                         ..ended.clone()

@@ -2,7 +2,6 @@
 
 mod attempt;
 mod capacity;
-mod catalog;
 mod dispatcher;
 mod driver;
 mod executor;
@@ -13,12 +12,11 @@ mod outbox;
 mod policy;
 mod scheduler;
 mod settings;
-mod telemetry;
 
 pub use self::dispatcher::{Dispatcher, Hold, StrictOrderUnsupported};
 pub use self::memory::MemoryOutbox;
-pub use self::outbox::{Claim, DueDelivery, End, Ended, Outbox, OutboxError, Tries, UNROUTED};
+pub use self::outbox::{Claim, DueDelivery, End, Ended, Outbox, OutboxError, Tries};
 pub use self::scheduler::OpenBreaker;
 pub use self::settings::DispatchSettings;
-pub use crate::routes::OrderingKey;
+pub use crate::routes::{OrderingKey, UNROUTED};
 pub use crate::stop::Stop;

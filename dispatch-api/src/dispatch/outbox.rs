@@ -15,9 +15,6 @@ use crate::error::SinkError;
 use crate::routes::{DeliveryOptions, OrderingKey};
 use crate::sink::Receipt;
 
-/// The sink of a delivery whose sinks the routes have yet to name: it is [moved](End::Moved) to them.
-pub const UNROUTED: &str = "(unrouted)";
-
 /// Whatever went wrong in a store. The dispatcher logs it and tries again after a pause.
 pub type OutboxError = Box<dyn Error + Send + Sync>;
 
@@ -88,8 +85,16 @@ pub struct Claim<K> {
     /// The sinks that are known not to order.
     pub(super) unordered: BTreeSet<Arc<str>>,
     pub(super) paused: BTreeSet<Arc<str>>,
+    pub(super) recalls: Vec<Recall>,
     pub(super) has_peers: bool,
     due: Vec<DueDelivery<K>>,
+}
+
+/// See [`Claim::recall`].
+#[derive(Debug)]
+pub(super) struct Recall {
+    pub(super) sink: Option<Arc<str>>,
+    pub(super) tenant: Option<Arc<str>>,
 }
 
 /// Nothing is left, for anybody.
@@ -100,6 +105,7 @@ impl<K> Default for Claim<K> {
             strict: HashMap::new(),
             unordered: BTreeSet::new(),
             paused: BTreeSet::new(),
+            recalls: Vec::new(),
             has_peers: true,
             due: Vec::new(),
         }
@@ -172,8 +178,21 @@ impl<K> Claim<K> {
         self.paused.insert(Arc::clone(sink));
     }
 
-    /// Reports whether other dispatchers shared the outbox when the deliveries were read. Without
-    /// any, the backlog of a removed sink does not wait for
+    /// Asks the dispatcher to release the deliveries that it claimed earlier and has not sent, for
+    /// example because their tenant was paused. `None` matches every sink, or every tenant.
+    pub fn recall(&mut self, sink: Option<Arc<str>>, tenant: Option<Arc<str>>) {
+        self.recalls.push(Recall { sink, tenant });
+    }
+
+    /// Whether the dispatcher has a sink of this name. Otherwise it can only move or dead-letter
+    /// the sink's deliveries.
+    #[must_use]
+    pub fn is_routed(&self, sink: &str) -> bool {
+        self.capacity.is_routed(sink)
+    }
+
+    /// Reports whether another dispatcher may have had other routes when the deliveries were read.
+    /// If not, the backlog of a removed sink does not wait for
     /// [`route_patience`](DispatchSettings::route_patience). Until this is called, peers are assumed.
     pub fn set_has_peers(&mut self, has_peers: bool) {
         self.has_peers = has_peers;
@@ -264,6 +283,12 @@ pub struct Ended<K> {
     pub end: End,
     /// How long the attempt took; nothing if there was none.
     pub took: Duration,
+    /// With [`End::Delivered`]: nothing was sent, because the delivery was unrouted or its sink was
+    /// replaced, and no filter selects the hook. An outbox may delete the delivery.
+    pub is_filtered: bool,
+    /// With [`End::Moved`]: the new sinks replace the old one. If the hook has a delivery for each
+    /// of them already, an outbox may delete this one instead of dead-lettering it.
+    pub is_replaced: bool,
 }
 
 impl<K> Ended<K> {
@@ -273,6 +298,8 @@ impl<K> Ended<K> {
             delivery,
             end,
             took: Duration::ZERO,
+            is_filtered: false,
+            is_replaced: false,
         }
     }
 }
@@ -291,8 +318,8 @@ pub enum End {
     Dead(SinkError),
     /// Nothing was tried. It is due as before, in its old place.
     NotTried,
-    /// No route leads to its sink any more. In its place, also in the order, the hook gets a
-    /// delivery for each of these sinks that has or had none beside it; where none is left, it is
-    /// given up with this error.
+    /// Its sink has left the hook's route. Add a delivery, at the same position, for each of these
+    /// sinks for which the hook has none in any state. If any was added, delete this delivery, so
+    /// that the hook can move back later. Otherwise dead-letter it with this error.
     Moved(Vec<Arc<str>>, SinkError),
 }

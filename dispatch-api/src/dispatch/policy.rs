@@ -7,11 +7,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::attempt::{Environment, Request};
-use super::outbox::{DueDelivery, End, Tries, UNROUTED};
+use super::outbox::{DueDelivery, End, Ended, Tries};
 use super::scheduler::{Evidence, Verdict};
 use crate::error::{ErrorClass, Outcome, SinkError};
 use crate::retry::{Draw, RETRY_AFTER_CEILING};
-use crate::routes::{TenantRoutes, no_route};
+use crate::routes::{Reroute, TenantRoutes, UNROUTED, route_removed};
+use crate::sink::Receipt;
 
 /// How long a hook is retried after an error [with a grace period](SinkError::with_grace_period).
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
@@ -19,6 +20,8 @@ const GRACE_PERIOD: Duration = Duration::from_secs(300);
 const MIN_RECOVERY: Duration = Duration::from_secs(2);
 /// The backoff of a hook that waits for a route.
 const ROUTE_BACKOFF: Duration = Duration::from_secs(3);
+/// The backoff of a hook whose route is suspended, at a sink that its tenant's other routes use.
+const SUSPENDED_BACKOFF: Duration = Duration::from_secs(30);
 /// A `Config` error that concerns only hooks with a large body.
 const CLAIM_CHECK_MISSING: &str = "ClaimCheckMissing";
 
@@ -126,31 +129,9 @@ impl Policy {
         }
     }
 
-    /// The end of a delivery whose sink is not on its hook's route.
-    pub(super) fn unroutable<K>(&self, delivery: &DueDelivery<K>, has_peers: bool) -> End {
-        let DueDelivery { envelope, sink, .. } = delivery;
-        let (source, tenant) = (envelope.source_id(), envelope.tenant_id());
-        let mut successors = self.routes.names(source, tenant).unwrap_or_default();
-        let is_tenant_removed = tenant.is_some_and(|tenant| match &**sink {
-            UNROUTED => self.routes.has_lost_tenant(source, tenant),
-            sink => self.routes.is_of_removed_tenant(tenant, sink),
-        });
-        let error = if is_tenant_removed {
-            successors.clear();
-            let text = "the hook's tenant was removed: configure it again and replay";
-            SinkError::config("TenantRemoved", text)
-        } else if successors.is_empty() {
-            no_route(source)
-        } else {
-            SinkError::config(
-                "RouteRemoved",
-                format!("no route leads to the sink `{sink}` any more"),
-            )
-        };
-        // The routes may have been drained or swapped since the caller looked.
-        if self.routes.is_drained() || successors.contains(sink) {
-            return End::NotTried;
-        }
+    /// Ends a delivery whose sink is not on its hook's route.
+    pub(super) fn unroutable<K>(&self, delivery: DueDelivery<K>, has_peers: bool) -> Ended<K> {
+        let DueDelivery { envelope, sink, .. } = &delivery;
         let Environment {
             services, settings, ..
         } = &*self.environment;
@@ -158,22 +139,46 @@ impl Policy {
             .unix_ms()
             .cast_signed()
             .saturating_sub(envelope.received_at());
-        let may_get_route = match &**sink {
+        let is_young = age < settings.route_patience.as_millis() as i64;
+        let is_unrouted = **sink == *UNROUTED;
+        let reroute = self.routes.snapshot().reroute(envelope, sink);
+        let is_replaced = matches!(reroute, Reroute::Replace(_));
+        let end = match reroute {
+            // The routes were drained or swapped since the caller looked.
+            Reroute::Stay => End::NotTried,
+            Reroute::Suspended => {
+                let text = "the configuration of the hook's tenant or source cannot be loaded";
+                End::Retry(SUSPENDED_BACKOFF, SinkError::config("RouteSuspended", text))
+            }
             // An application may enqueue hooks before their source is configured.
-            UNROUTED => successors.is_empty(),
-            _ => has_peers,
+            Reroute::Orphaned(_, error) if is_young && (has_peers || is_unrouted) => {
+                End::Retry(ROUTE_BACKOFF, error)
+            }
+            _ if is_young && has_peers && !is_unrouted => {
+                End::Retry(ROUTE_BACKOFF, route_removed(sink))
+            }
+            Reroute::Orphaned(sinks, error) if sinks.is_empty() => End::Dead(error),
+            Reroute::Orphaned(sinks, error) => End::Moved(sinks, error),
+            Reroute::Replace(sinks) => End::Moved(sinks, route_removed(sink)),
+            Reroute::Filtered => End::Delivered(Receipt::new()),
         };
-        if age < settings.route_patience.as_millis() as i64 && may_get_route {
-            End::Retry(ROUTE_BACKOFF, error)
-        } else if successors.is_empty() {
-            End::Dead(error)
-        } else {
-            End::Moved(successors, error)
+        Ended {
+            is_filtered: matches!(end, End::Delivered(_)),
+            is_replaced: is_replaced && matches!(end, End::Moved(..)),
+            ..Ended::new(delivery, end)
         }
     }
 }
 
 impl Failure {
+    /// The end if the sink was replaced during the attempt: its successor is tried at once.
+    pub(super) fn end_after_swap(self) -> End {
+        match self.backoff {
+            Some(_) => End::Retry(Duration::ZERO, self.error),
+            None => End::Dead(self.error),
+        }
+    }
+
     pub(super) fn end(self, is_ordered: bool, is_breaker_open: bool) -> End {
         let Some(backoff) = self.backoff else {
             return End::Dead(self.error);

@@ -140,7 +140,7 @@ impl fmt::Debug for PerTenant {
 
 /// Refuses the deliveries of a tenant whose sink cannot be built.
 #[derive(Debug)]
-struct Unbuilt(String);
+pub(super) struct Unbuilt(pub(super) String);
 
 #[async_trait]
 impl Sink for Unbuilt {

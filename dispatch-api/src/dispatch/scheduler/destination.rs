@@ -1,6 +1,6 @@
 //! One instance of a sink: its request slots, rate limit and breaker, shared by its lanes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,16 +8,20 @@ use tokio::time::Instant;
 
 use super::breaker::Breaker;
 use super::lane::{FAILURE_MEMORY, Lane};
-use super::{DestinationId, Job, Limits, PREFETCH, Permit, Sequence, Started, Verdict};
+use super::{DestinationId, Job, Limits, PREFETCH, Permit, Sequence, Started, Verdict, Windows};
 
 /// A lane is slow if its latency exceeds this multiple of the best lane's, plus the margin.
 const SLOW_FACTOR: u32 = 4;
 const SLOW_MARGIN: Duration = Duration::from_millis(100);
 /// With fewer slots, keeping one free would cost more than a fifth of the throughput.
 const MIN_SLOTS_TO_RESERVE: usize = 5;
+/// How long an idle sink that limits itself keeps its wide window.
+const WIDE_WINDOW_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Destination<T> {
     pub(super) lanes: BTreeMap<Arc<str>, Lane<T>>,
+    /// The lanes that may not be at rest. Each claim visits only these.
+    pub(super) active: BTreeSet<Arc<str>>,
     pub(super) breaker: Breaker,
     /// The round-robin of tenants with ready jobs.
     turns: VecDeque<Arc<str>>,
@@ -27,12 +31,15 @@ pub(super) struct Destination<T> {
     best_latency: Option<Duration>,
     /// When the rate limit's token bucket is full again.
     bucket_full_at: Instant,
+    /// When a job last finished.
+    active_at: Instant,
 }
 
 impl<T> Destination<T> {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             lanes: BTreeMap::new(),
+            active: BTreeSet::new(),
             breaker: Breaker::default(),
             turns: VecDeque::new(),
             limits: Limits {
@@ -43,10 +50,12 @@ impl<T> Destination<T> {
             running_slow: 0,
             best_latency: None,
             bucket_full_at: now,
+            active_at: now,
         }
     }
 
     pub(super) fn lane(&mut self, tenant: &Arc<str>, now: Instant) -> &mut Lane<T> {
+        self.active.insert(Arc::clone(tenant));
         self.lanes
             .entry(Arc::clone(tenant))
             .or_insert_with(|| Lane::new(now))
@@ -165,6 +174,7 @@ impl<T> Destination<T> {
             lane.recall(released);
         }
         lane.finish(permit, now);
+        self.active_at = now;
         self.running -= 1;
         self.running_slow -= usize::from(permit.is_slow);
         self.breaker.set_running(permit.sink_admission, false);
@@ -230,13 +240,57 @@ impl<T> Destination<T> {
     }
 
     pub(super) fn recall(&mut self, released: &mut Vec<T>) {
+        self.for_each_active(|lane| lane.recall(released));
+    }
+
+    pub(super) fn for_each_active(&mut self, mut visit: impl FnMut(&mut Lane<T>)) {
+        for tenant in &self.active {
+            if let Some(lane) = self.lanes.get_mut(tenant) {
+                visit(lane);
+            }
+        }
+    }
+
+    pub(super) fn for_each_breaker(&mut self, mut visit: impl FnMut(&mut Breaker)) {
         self.lanes
             .values_mut()
-            .for_each(|lane| lane.recall(released));
+            .for_each(|lane| visit(&mut lane.breaker));
+        visit(&mut self.breaker);
+    }
+
+    /// Adds its lanes to the windows of their sink. Returns whether the next claim must ask again.
+    pub(super) fn fill_windows(
+        &mut self,
+        id: &DestinationId,
+        windows: &mut Windows,
+        now: Instant,
+    ) -> bool {
+        let prefetch = self.prefetch(now);
+        if id.tenant.is_none() {
+            windows.default = prefetch;
+        }
+        if prefetch == 0 {
+            return true;
+        }
+        self.active.retain(|tenant| {
+            let Some(lane) = self.lanes.get_mut(tenant) else {
+                return false;
+            };
+            let window = lane.window(prefetch, now);
+            let is_listed =
+                window < windows.default || (window > windows.default && lane.is_active(now));
+            if is_listed {
+                windows.tenants.insert(Arc::clone(tenant), window);
+            }
+            is_listed || !lane.is_at_rest(now)
+        });
+        !self.active.is_empty()
+            || self.breaker.is_open()
+            || (windows.default > PREFETCH && now < self.active_at + WIDE_WINDOW_TIMEOUT)
     }
 
     /// How many ready jobs each lane may have at least.
-    pub(super) fn prefetch(&self, now: Instant) -> usize {
+    fn prefetch(&self, now: Instant) -> usize {
         if self.breaker.blocked_until(now).is_some() {
             0
         } else if self.breaker.is_open()

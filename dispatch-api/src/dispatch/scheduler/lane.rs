@@ -181,6 +181,14 @@ impl<T> Lane<T> {
         !self.is_idle() || now - self.progress_at < Duration::from_secs(1)
     }
 
+    /// Whether it has no jobs, and nothing keeps it from taking some.
+    pub(super) fn is_at_rest(&self, now: Instant) -> bool {
+        self.is_idle()
+            && !self.is_rewinding
+            && !self.breaker.is_open()
+            && self.blocked_until(now).is_none()
+    }
+
     fn is_idle(&self) -> bool {
         self.running.is_empty() && self.ready.is_empty()
     }

@@ -17,7 +17,7 @@ pub(super) use self::breaker::Evidence;
 use self::destination::Destination;
 use self::lane::Lane;
 use crate::departure::Gate;
-use crate::routes::RateLimit;
+use crate::routes::{RateLimit, RouteSnapshot};
 
 /// How many deliveries a lane claims before its throughput is known.
 pub(super) const PREFETCH: usize = 8;
@@ -43,6 +43,21 @@ pub struct OpenBreaker {
 pub(super) struct DestinationId {
     pub(super) sink: Arc<str>,
     pub(super) tenant: Option<Arc<str>>,
+}
+
+impl DestinationId {
+    pub(super) fn of(routes: &RouteSnapshot, sink: &Arc<str>, tenant: &Arc<str>) -> Self {
+        let is_per_tenant = routes.profile(sink).is_some_and(|sink| sink.is_per_tenant);
+        Self {
+            sink: Arc::clone(sink),
+            tenant: is_per_tenant.then(|| Arc::clone(tenant)),
+        }
+    }
+
+    /// Sorts before all other destinations of the sink.
+    fn first_of(sink: Arc<str>) -> Self {
+        Self { sink, tenant: None }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -134,6 +149,8 @@ impl Windows {
 
 pub(super) struct Scheduler<T> {
     destinations: BTreeMap<DestinationId, Destination<T>>,
+    /// Those that may have jobs or an open breaker. Each claim visits only these.
+    active: BTreeSet<DestinationId>,
     /// Destinations that changed since they last had nothing to start.
     runnable: BTreeSet<DestinationId>,
     timers: BTreeSet<(Instant, DestinationId)>,
@@ -146,6 +163,7 @@ impl<T> Scheduler<T> {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             destinations: BTreeMap::new(),
+            active: BTreeSet::new(),
             runnable: BTreeSet::new(),
             timers: BTreeSet::new(),
             released: Vec::new(),
@@ -161,6 +179,7 @@ impl<T> Scheduler<T> {
             .entry(id.clone())
             .or_insert_with(|| Destination::new(now));
         destination.push(job, limits, now, &mut self.released);
+        self.active.insert(id.clone());
         self.runnable.insert(id);
     }
 
@@ -218,8 +237,10 @@ impl<T> Scheduler<T> {
     /// Takes the jobs to return untried. The caller must settle them, and all finished jobs,
     /// before it claims again.
     pub(super) fn take_released(&mut self) -> Vec<T> {
-        for destination in self.destinations.values_mut() {
-            destination.lanes.values_mut().for_each(Lane::end_rewind);
+        for id in &self.active {
+            if let Some(destination) = self.destinations.get_mut(id) {
+                destination.for_each_active(Lane::end_rewind);
+            }
         }
         std::mem::take(&mut self.released)
     }
@@ -233,34 +254,30 @@ impl<T> Scheduler<T> {
             self.have_breakers_changed = true;
         }
         let mut sinks = HashMap::new();
-        for (id, destination) in &mut self.destinations {
+        self.active.retain(|id| {
             let windows = sinks
                 .entry(Arc::clone(&id.sink))
                 .or_insert_with(|| Windows::uniform(PREFETCH));
-            let prefetch = destination.prefetch(now);
-            if id.tenant.is_none() {
-                windows.default = prefetch;
-            }
-            if prefetch == 0 {
-                continue;
-            }
-            for (tenant, lane) in &mut destination.lanes {
-                let is_active = lane.is_active(now);
-                let window = lane.window(prefetch, now);
-                // Most lanes are idle, and the default is enough for them.
-                if window < windows.default || (window > windows.default && is_active) {
-                    windows.tenants.insert(Arc::clone(tenant), window);
-                }
-            }
-        }
+            let destination = self.destinations.get_mut(id);
+            destination.is_some_and(|destination| destination.fill_windows(id, windows, now))
+        });
         sinks
     }
 
-    /// Releases every unsent job of the matching sinks, including those queued inside a sink.
-    pub(super) fn recall(&mut self, matches: impl Fn(&str) -> bool) {
-        for (id, destination) in &mut self.destinations {
-            if matches(&id.sink) {
-                destination.recall(&mut self.released);
+    /// Releases the unsent jobs of a sink and tenant, including those queued inside the sink.
+    /// `None` matches all.
+    pub(super) fn recall(&mut self, sink: Option<&Arc<str>>, tenant: Option<&str>) {
+        let first = DestinationId::first_of(sink.cloned().unwrap_or_default());
+        let ids = self.active.range(first..);
+        for id in ids.take_while(|id| sink.is_none_or(|sink| id.sink == *sink)) {
+            match (self.destinations.get_mut(id), tenant) {
+                (Some(destination), None) => destination.recall(&mut self.released),
+                (Some(destination), Some(tenant)) => {
+                    if let Some(lane) = destination.lanes.get_mut(tenant) {
+                        lane.recall(&mut self.released);
+                    }
+                }
+                (None, _) => {}
             }
         }
     }
@@ -274,25 +291,30 @@ impl<T> Scheduler<T> {
         }
     }
 
-    /// The routes changed. Unsent jobs of replaced sinks are recalled, and failing sinks are
-    /// probed at once. A throttle stays in force unless its sink was replaced.
-    pub(super) fn swapped(
-        &mut self,
-        is_replaced: impl Fn(&str) -> bool,
-        is_removed: impl Fn(&str) -> bool,
-        now: Instant,
-    ) {
-        self.recall(&is_replaced);
+    /// Recalls the unsent jobs of a sink that was replaced or removed. Its open breakers admit a
+    /// probe at once, or close if it was removed.
+    pub(super) fn replaced(&mut self, sink: &Arc<str>, is_removed: bool, now: Instant) {
+        let first = DestinationId::first_of(Arc::clone(sink));
+        let destinations = self.destinations.range_mut(first..);
+        for (id, destination) in destinations.take_while(|(id, _)| id.sink == *sink) {
+            destination.recall(&mut self.released);
+            destination.for_each_breaker(|breaker| {
+                self.have_breakers_changed |= breaker.is_open();
+                breaker.retry_at((!is_removed).then_some(now), now);
+            });
+            self.runnable.insert(id.clone());
+        }
+    }
+
+    /// Probes every failing sink at once. Throttles stay in force.
+    pub(super) fn probe_failing(&mut self, now: Instant) {
         self.have_breakers_changed = true;
         for (id, destination) in &mut self.destinations {
-            let lanes = destination.lanes.values_mut().map(|lane| &mut lane.breaker);
-            for breaker in lanes.chain([&mut destination.breaker]) {
-                if is_removed(&id.sink) {
-                    breaker.retry_at(None, now);
-                } else if is_replaced(&id.sink) || !breaker.may_be_throttled() {
+            destination.for_each_breaker(|breaker| {
+                if !breaker.may_be_throttled() {
                     breaker.retry_at(Some(now), now);
                 }
-            }
+            });
             self.runnable.insert(id.clone());
         }
     }
@@ -346,6 +368,7 @@ impl<T> Scheduler<T> {
                 }
             }
         }
+        self.active.insert(id.clone());
         self.runnable.insert(id);
     }
 
@@ -355,10 +378,15 @@ impl<T> Scheduler<T> {
             return None;
         }
         let mut open = Vec::new();
-        for (id, destination) in &self.destinations {
+        for (id, destination) in self
+            .active
+            .iter()
+            .filter_map(|id| self.destinations.get_key_value(id))
+        {
             let lanes = destination
-                .lanes
+                .active
                 .iter()
+                .filter_map(|tenant| destination.lanes.get_key_value(tenant))
                 .map(|(tenant, lane)| (Some(&**tenant), &lane.breaker));
             for (tenant, breaker) in lanes.chain([(None, &destination.breaker)]) {
                 open.extend(breaker.reported_until().map(|until| OpenBreaker {

@@ -1,0 +1,194 @@
+//! What a change of the routes means for pending deliveries.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::history::{RouteHistory, RouteId, find};
+use super::table::TenantRoute;
+use super::{NamedSink, RouteChange, RouteSnapshot};
+
+/// The effects of a [`RouteChange`], for an outbox that moves backlogs itself.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RoutePlan {
+    /// The routes after the change.
+    pub routes: RouteSnapshot,
+    /// The routes whose sinks change.
+    pub updates: Vec<RouteUpdate>,
+    /// The sinks that keep their name and get other options. Their backoffs no longer apply.
+    pub rebuilt: BTreeSet<Arc<str>>,
+}
+
+/// The change of one route.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct RouteUpdate {
+    /// The route.
+    pub id: RouteId,
+    /// Its history after the change.
+    pub history: RouteHistory,
+    /// The backlogs that leave their sinks.
+    pub transfers: BTreeSet<Transfer>,
+}
+
+/// A backlog that leaves a sink. [`RouteSnapshot::reroute`] decides for each of its deliveries.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct Transfer {
+    /// The sink that left a route. Other routes may still use it.
+    pub sink: Arc<str>,
+    /// The only tenant that is affected.
+    pub tenant: Option<Arc<str>>,
+    /// A sink that takes its place. Each has a transfer of its own.
+    pub successor: Option<Arc<str>>,
+    /// The successor keeps order, so its new hooks must wait for the backlog.
+    pub is_ordered: bool,
+    /// Some route had the successor before the change.
+    pub is_successor_in_use: bool,
+}
+
+impl RouteSnapshot {
+    /// Computes the effects of a change without applying it.
+    #[must_use]
+    pub fn plan(&self, change: &RouteChange) -> RoutePlan {
+        let mut routes = self.clone();
+        routes.apply(change);
+        routes.is_planned = true;
+
+        let affected = self.affected_by(change);
+        let histories = affected.iter().filter_map(|id| self.active_history(id));
+        let members = histories.flat_map(|history| &history.sinks);
+        let mut planner = Planner {
+            before: self,
+            after: &routes,
+            recorded: members.map(|member| &*member.name).collect(),
+            rebuilt: routes.changed_sinks(self),
+        };
+        planner.rebuilt.retain(|sink| {
+            let profiles = self.profile(sink).zip(routes.profile(sink));
+            profiles.is_some_and(|(old, new)| old.key != new.key)
+        });
+        let updates = affected
+            .iter()
+            .filter_map(|id| planner.update(id))
+            .collect();
+        let rebuilt = planner.rebuilt;
+        RoutePlan {
+            routes,
+            updates,
+            rebuilt,
+        }
+    }
+
+    fn active_history(&self, id: &RouteId) -> Option<&RouteHistory> {
+        self.histories.get(id).filter(|history| history.is_active)
+    }
+}
+
+struct Planner<'a> {
+    before: &'a RouteSnapshot,
+    after: &'a RouteSnapshot,
+    /// The previous sinks of the affected routes. After a restart, only histories know them.
+    recorded: BTreeSet<&'a str>,
+    rebuilt: BTreeSet<Arc<str>>,
+}
+
+impl<'a> Planner<'a> {
+    fn update(&mut self, id: &RouteId) -> Option<RouteUpdate> {
+        let history = self.after.histories.get(id)?;
+        if self.before.histories.get(id) == Some(history) {
+            return None;
+        }
+        let mut transfers = BTreeSet::new();
+        for previous in self.previous(id) {
+            let tenant = match id {
+                RouteId::Source(_) => previous.tenant.as_deref(),
+                RouteId::Tenant(tenant) => Some(&**tenant),
+            };
+            for next in self.next(id) {
+                self.compare(previous, next, tenant, &mut transfers);
+            }
+        }
+        Some(RouteUpdate {
+            id: id.clone(),
+            history: history.clone(),
+            transfers,
+        })
+    }
+
+    /// The lists of sinks that the route's hooks went to.
+    fn previous(&self, id: &RouteId) -> Vec<&'a RouteHistory> {
+        match (self.before.active_history(id), id) {
+            (Some(history), _) => vec![history],
+            (None, RouteId::Source(_)) => Vec::new(),
+            (None, RouteId::Tenant(tenant)) => self
+                .replaceable_sources(tenant)
+                .filter_map(|source| self.before.active_history(&source))
+                .collect(),
+        }
+    }
+
+    /// The lists of sinks that the route's hooks go to now. A removed route has an empty one.
+    fn next(&self, id: &RouteId) -> Vec<&'a [NamedSink]> {
+        match id {
+            RouteId::Source(id) => {
+                let source = self.after.sources.get(id);
+                vec![source.map(|source| &*source.sinks).unwrap_or_default()]
+            }
+            RouteId::Tenant(tenant) => match self.after.tenants.get(tenant) {
+                Some(TenantRoute::Shared) => self
+                    .replaceable_sources(tenant)
+                    .flat_map(|source| self.next(&source))
+                    .collect(),
+                own => vec![own.map(TenantRoute::sinks).unwrap_or_default()],
+            },
+        }
+    }
+
+    /// The sources whose sinks a tenant's own sinks replace.
+    fn replaceable_sources(&self, tenant: &str) -> impl Iterator<Item = RouteId> {
+        self.after
+            .sources_of(tenant)
+            .filter(|id| {
+                self.after
+                    .sources
+                    .get(*id)
+                    .is_some_and(|source| !source.keeps_sinks)
+            })
+            .map(|id| RouteId::Source(id.clone()))
+    }
+
+    fn compare(
+        &mut self,
+        previous: &RouteHistory,
+        next: &[NamedSink],
+        tenant: Option<&str>,
+        transfers: &mut BTreeSet<Transfer>,
+    ) {
+        for member in &previous.sinks {
+            if let Some(kept) = find(next, &member.name) {
+                if !member.has_destination_of(kept) {
+                    self.rebuilt.insert(Arc::clone(&kept.name));
+                }
+                continue;
+            }
+            let transfer = |successor: Option<Arc<str>>| Transfer {
+                sink: member.name.as_str().into(),
+                tenant: tenant.map(Arc::from),
+                is_ordered: successor
+                    .as_deref()
+                    .and_then(|sink| self.after.profile(sink))
+                    .is_some_and(|profile| profile.may_order),
+                is_successor_in_use: successor
+                    .as_deref()
+                    .is_some_and(|sink| self.before.has_sink(sink) || self.recorded.contains(sink)),
+                successor,
+            };
+            let successors = previous.successors(&member.name, next);
+            if successors.is_empty() {
+                transfers.insert(transfer(None));
+            }
+            transfers.extend(successors.into_iter().map(Some).map(transfer));
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! Selects the sinks of a new hook, and of a pending delivery whose sink has left its route.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::history::{RouteId, find};
+use super::snapshot::{Route, RouteSnapshot};
+use super::{NamedSink, no_route, telemetry};
+use crate::envelope::Envelope;
+use crate::error::SinkError;
+use crate::field::{FieldValue, Fields};
+use crate::filter::Verdict;
+use crate::plugin::shown;
+
+/// The sink of a delivery whose sinks are not selected yet. A dispatcher
+/// [moves](crate::dispatch::End::Moved) it to them.
+pub const UNROUTED: &str = "(unrouted)";
+
+/// A longer event type is shortened for display. Filters see all of it.
+const MAX_EVENT_TYPE_CHARS: usize = 256;
+
+/// The sinks of a hook's route, divided by their filters.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Routed {
+    /// The selected sinks, in the order of the configuration. Empty if the hook is filtered out,
+    /// and [`UNROUTED`] alone if its route is suspended.
+    pub sinks: Vec<Arc<str>>,
+    /// The sinks whose filter rejects the hook.
+    pub skipped: Vec<Arc<str>>,
+    /// Those of `sinks` that are selected because their filter cannot read the body.
+    pub undecided: Vec<Arc<str>>,
+    /// The hook's event type, for display.
+    pub event_type: Option<String>,
+}
+
+/// Where a pending delivery belongs.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Reroute {
+    /// Its sink is on its route.
+    Stay,
+    /// Its route is suspended or its sink unavailable, so it stays pending.
+    Suspended,
+    /// These sinks took its sink's place. The hook gets a delivery for each that it has none for.
+    Replace(Vec<Arc<str>>),
+    /// The sinks that took its sink's place do not select the hook. The delivery is deleted.
+    Filtered,
+    /// No sink took its sink's place. It moves to those of these sinks that the hook has no
+    /// delivery for, or else is dead-lettered with this error.
+    Orphaned(Vec<Arc<str>>, SinkError),
+}
+
+impl RouteSnapshot {
+    pub(super) fn route(&self, hook: &Envelope) -> Option<Routed> {
+        let route = self.find_route(hook.source_id(), hook.tenant_id())?;
+        if route.is_suspended {
+            return Some(Routed {
+                sinks: vec![UNROUTED.into()],
+                ..Routed::default()
+            });
+        }
+        (!route.sinks.is_empty()).then(|| route.select(hook, |_| true))
+    }
+
+    /// Whether [`RouteSnapshot::reroute`] needs the hook's headers and body. Otherwise it reads only
+    /// the source and the tenant.
+    #[must_use]
+    pub fn needs_request(&self, source_id: &str, tenant_id: Option<&str>, sink: &str) -> bool {
+        self.find_route(source_id, tenant_id).is_some_and(|route| {
+            find(route.sinks, sink).is_none()
+                && route.sinks.iter().any(|sink| sink.filter.is_some())
+        })
+    }
+
+    /// Decides where the hook's pending delivery to `sink` belongs.
+    #[must_use]
+    pub fn reroute(&self, hook: &Envelope, sink: &str) -> Reroute {
+        let route = self.find_route(hook.source_id(), hook.tenant_id());
+        let on_route = route.as_ref().and_then(|route| find(route.sinks, sink));
+        if self.is_drained || on_route.is_some_and(NamedSink::is_available) {
+            return Reroute::Stay;
+        }
+        if on_route.is_some() || route.as_ref().is_some_and(|route| route.is_suspended) {
+            return Reroute::Suspended;
+        }
+        let is_tenant_removed = hook.tenant_id().is_some_and(|tenant| match sink {
+            UNROUTED => self.has_lost_tenant(hook.source_id(), tenant),
+            sink => self.is_of_removed_tenant(tenant, sink),
+        });
+        if is_tenant_removed {
+            let text = "the hook's tenant was removed: configure it again and replay";
+            return Reroute::Orphaned(Vec::new(), SinkError::config("TenantRemoved", text));
+        }
+        match route.filter(|route| !route.sinks.is_empty()) {
+            Some(route) => self.follow(&route, hook, sink),
+            None => Reroute::Orphaned(Vec::new(), no_route(hook.source_id())),
+        }
+    }
+
+    fn follow(&self, route: &Route<'_>, hook: &Envelope, sink: &str) -> Reroute {
+        let tenant = hook.tenant_id().filter(|_| !route.source.keeps_sinks);
+        let mut ids = vec![RouteId::Source(hook.source_id().to_owned())];
+        ids.extend(tenant.map(|tenant| RouteId::Tenant(tenant.to_owned())));
+        if route.is_of_tenant {
+            ids.reverse();
+        }
+        let history = ids
+            .iter()
+            .filter_map(|id| self.histories.get(id))
+            .find(|history| history.knows(sink));
+        let successors = history.map_or_else(BTreeSet::new, |history| {
+            history.successors(sink, route.sinks)
+        });
+        let is_orphaned = successors.is_empty() && sink != UNROUTED;
+        let routed = if successors.is_empty() {
+            // The successor of another sink may have received the hook under its earlier name.
+            let taken =
+                history.map_or_else(BTreeSet::new, |history| history.all_successors(route.sinks));
+            route.select(hook, |sink| !taken.contains(sink.name()))
+        } else {
+            route.select(hook, |sink| successors.contains(sink.name()))
+        };
+        if !self.is_planned && !is_orphaned {
+            telemetry::routed(&routed);
+        }
+        match routed.sinks {
+            sinks if is_orphaned => Reroute::Orphaned(sinks, route_removed(sink)),
+            sinks if sinks.is_empty() => Reroute::Filtered,
+            sinks => Reroute::Replace(sinks),
+        }
+    }
+
+    pub(super) fn is_of_removed_tenant(&self, tenant: &str, sink: &str) -> bool {
+        self.tenants.get(tenant).is_none() && self.own_sinks_ever(tenant).any(|own| own == sink)
+    }
+
+    /// Whether this hook would have gone to its tenant's own sinks, had the tenant not been removed.
+    fn has_lost_tenant(&self, source_id: &str, tenant: &str) -> bool {
+        let source = self.sources.get(source_id);
+        // Every shared source serves the default tenant, declared or not.
+        source.is_some_and(|source| !source.keeps_sinks && source.tenant.is_none())
+            && tenant != "default"
+            && self.tenants.get(tenant).is_none()
+            && self.own_sinks_ever(tenant).next().is_some()
+    }
+
+    fn own_sinks_ever(&self, tenant: &str) -> impl Iterator<Item = &str> {
+        let remembered = self.remembered.get(tenant).into_iter().flatten();
+        let history = self.histories.get(&RouteId::Tenant(tenant.to_owned()));
+        let recorded = history.into_iter().flat_map(|history| history.names());
+        remembered.map(String::as_str).chain(recorded)
+    }
+}
+
+impl Route<'_> {
+    /// Applies the filters of the candidates, in one pass over the body.
+    fn select(&self, hook: &Envelope, is_candidate: impl Fn(&NamedSink) -> bool) -> Routed {
+        let candidates = || self.sinks.iter().filter(|sink| is_candidate(sink));
+        let filters = candidates().filter_map(|sink| sink.filter.as_ref());
+        let wanted = filters.flat_map(|filter| filter.fields());
+        let fields = Fields::of(hook, wanted.chain(&self.source.event_type));
+        let event_type = self.event_type(&fields);
+        let mut routed = Routed {
+            event_type: event_type
+                .as_text()
+                .map(|text| shown(text, MAX_EVENT_TYPE_CHARS)),
+            ..Routed::default()
+        };
+        for sink in candidates() {
+            let verdict = sink.filter.as_ref().map_or(Verdict::Match, |filter| {
+                filter.evaluate(&fields, hook.tenant_id(), &event_type)
+            });
+            if matches!(verdict, Verdict::Undecided) {
+                routed.undecided.push(Arc::clone(&sink.name));
+            }
+            match verdict.selects() {
+                true => routed.sinks.push(Arc::clone(&sink.name)),
+                false => routed.skipped.push(Arc::clone(&sink.name)),
+            }
+        }
+        routed
+    }
+
+    /// The first of the source's fields that has a value.
+    fn event_type<'a>(&self, fields: &'a Fields<'_>) -> FieldValue<'a> {
+        let mut absent = FieldValue::Missing;
+        for field in &self.source.event_type {
+            match fields.get(field) {
+                value if value.as_text().is_some() => return value,
+                value @ FieldValue::Unreadable(_) => absent = value,
+                _ => {}
+            }
+        }
+        absent
+    }
+}
+
+pub(crate) fn route_removed(sink: &str) -> SinkError {
+    SinkError::config(
+        "RouteRemoved",
+        format!("the sink `{sink}` is no longer on the hook's route"),
+    )
+}

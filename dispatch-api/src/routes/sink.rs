@@ -1,0 +1,215 @@
+//! A sink in a route, and the guard that holds it during a delivery.
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::DeliveryOptions;
+use super::per_tenant::{Held, PerTenant, Unbuilt};
+use super::shards::hash_of;
+use super::snapshot::Profile;
+use crate::drain::{InFlight, InFlightGuard};
+use crate::filter::Filter;
+use crate::plugin::registry::{BuildError, BuiltSink, Fingerprint, SinkKey};
+use crate::sink::{Ordering, Sink};
+
+/// A sink under the name that a configuration gives it.
+#[derive(Clone, Debug)]
+pub struct NamedSink {
+    pub(super) name: Arc<str>,
+    pub(super) slot: Arc<Slot>,
+    pub(super) filter: Option<Filter>,
+    pub(super) destination: Option<Arc<str>>,
+    options: Arc<DeliveryOptions>,
+    is_available: bool,
+}
+
+/// One sink in use. Shared by every route that leads to it.
+#[derive(Debug)]
+pub(super) struct Slot {
+    pub(super) key: SinkKey,
+    sink: Arc<dyn Sink>,
+    /// The same as `sink`, where each tenant has its own.
+    per_tenant: Option<Arc<PerTenant>>,
+    pub(super) in_flight: InFlight,
+}
+
+impl NamedSink {
+    /// Names a sink. Clone it to put the same sink into several routes.
+    pub fn new(name: impl Into<Arc<str>>, built: BuiltSink) -> Self {
+        Self::in_slot(name.into(), built, None)
+    }
+
+    /// Names a template: each tenant has a sink of its own, built at its first hook and drained
+    /// when it was idle for ten minutes. Hooks without a tenant count as those of `default`.
+    ///
+    /// `key` identifies the template: over a swap to one of the same key the sinks stay. `build` is
+    /// given the tenant; what it refuses is the error of that delivery, of class `Config`.
+    ///
+    /// Use it within a tokio runtime.
+    pub fn per_tenant(
+        name: impl Into<Arc<str>>,
+        key: SinkKey,
+        build: impl Fn(&str) -> Result<BuiltSink, BuildError> + Send + Sync + 'static,
+    ) -> Self {
+        let template = PerTenant::new(Box::new(build));
+        let sink: Arc<dyn Sink> = Arc::<PerTenant>::clone(&template);
+        let key = key.per_tenant();
+        Self::in_slot(name.into(), BuiltSink { key, sink }, Some(template))
+    }
+
+    /// Stands in for a sink that cannot be built. A dispatcher leaves its deliveries pending.
+    pub fn unavailable(name: impl Into<Arc<str>>) -> Self {
+        let built = BuiltSink {
+            key: SinkKey::new("(unavailable)", &Value::Null, Fingerprint::of([])),
+            sink: Arc::new(Unbuilt("the sink could not be built".to_owned())),
+        };
+        Self {
+            destination: None,
+            is_available: false,
+            ..Self::new(name, built)
+        }
+    }
+
+    fn in_slot(name: Arc<str>, built: BuiltSink, per_tenant: Option<Arc<PerTenant>>) -> Self {
+        let slot = Arc::new(Slot {
+            key: built.key,
+            sink: built.sink,
+            per_tenant,
+            in_flight: InFlight::new(),
+        });
+        Self::sharing(name, slot)
+    }
+
+    pub(super) fn sharing(name: Arc<str>, slot: Arc<Slot>) -> Self {
+        Self {
+            name,
+            destination: Some(format!("{:016x}", hash_of(&slot.key)).into()),
+            slot,
+            filter: None,
+            options: Arc::default(),
+            is_available: true,
+        }
+    }
+
+    /// Sets how deliveries are ordered and limited. Use the same options wherever the name is routed.
+    #[must_use]
+    pub fn with_options(mut self, options: DeliveryOptions) -> Self {
+        self.options = Arc::new(options);
+        self
+    }
+
+    /// Selects this sink only for hooks that match. Each place in a route has its own filter.
+    #[must_use]
+    pub fn with_filter(mut self, filter: Filter) -> Self {
+        self.filter = Some(filter);
+        self
+    }
+
+    /// Identifies the queue or endpoint, so that a backlog follows it when the sink is renamed.
+    /// It must contain no secret. Default: a hash of all options.
+    #[must_use]
+    pub fn with_destination(mut self, identity: impl Into<Arc<str>>) -> Self {
+        self.destination = Some(identity.into());
+        self
+    }
+
+    /// How deliveries are ordered and limited.
+    #[must_use]
+    pub fn options(&self) -> &DeliveryOptions {
+        &self.options
+    }
+
+    pub(super) fn profile(&self) -> Profile {
+        Profile {
+            key: self.slot.key.clone(),
+            options: Arc::clone(&self.options),
+            is_per_tenant: self.is_per_tenant(),
+            is_available: self.is_available,
+            may_order: self.options.ordered
+                || self.is_per_tenant()
+                || self.guarantees().ordering != Ordering::None,
+        }
+    }
+
+    pub(crate) fn is_available(&self) -> bool {
+        self.is_available
+    }
+
+    pub(crate) fn is_per_tenant(&self) -> bool {
+        self.slot.per_tenant.is_some()
+    }
+
+    /// The name used in routes, logs and metrics.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+impl Deref for NamedSink {
+    type Target = dyn Sink;
+
+    fn deref(&self) -> &Self::Target {
+        &*self.slot.sink
+    }
+}
+
+/// A sink held for a delivery: a swap waits until it is dropped.
+pub struct SinkGuard {
+    pub(crate) named: NamedSink,
+    /// The tenant's own, of a template.
+    own: Option<Held>,
+    /// `None`: the sink is drained already.
+    pub(super) guard: Option<InFlightGuard>,
+}
+
+impl SinkGuard {
+    pub(super) fn take(named: &NamedSink, tenant_id: Option<&str>) -> Self {
+        let guard = named.slot.in_flight.try_enter();
+        let template = named.slot.per_tenant.as_ref();
+        Self {
+            // A drained template answers for itself.
+            own: template
+                .filter(|_| guard.is_some())
+                .map(|all| all.of(tenant_id)),
+            guard,
+            named: named.clone(),
+        }
+    }
+
+    /// The name used in routes, logs and metrics.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.named.name()
+    }
+
+    /// Whether each tenant has a sink of its own under this name.
+    #[must_use]
+    pub fn is_per_tenant(&self) -> bool {
+        self.named.is_per_tenant()
+    }
+
+    pub(crate) fn options(&self) -> &DeliveryOptions {
+        self.named.options()
+    }
+}
+
+impl Deref for SinkGuard {
+    type Target = dyn Sink;
+
+    fn deref(&self) -> &Self::Target {
+        match &self.own {
+            Some(own) => &***own,
+            None => &*self.named,
+        }
+    }
+}
+
+impl fmt::Debug for SinkGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("SinkGuard").field(&self.named.name).finish()
+    }
+}

@@ -1,0 +1,277 @@
+//! An immutable version of the routes. Deriving the next one costs in proportion to the change.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::history::{RouteHistory, RouteId, find};
+use super::shards::ShardedMap;
+use super::table::{RouteChange, SourceRoute, TenantRoute};
+use super::{DeliveryOptions, NamedSink};
+use crate::plugin::registry::SinkKey;
+
+/// The routes at one moment.
+#[derive(Clone, Debug, Default)]
+pub struct RouteSnapshot {
+    pub(super) sources: ShardedMap<String, SourceRoute>,
+    pub(super) tenants: ShardedMap<String, TenantRoute>,
+    pub(super) histories: ShardedMap<RouteId, RouteHistory>,
+    /// By tenant, from [`TenantRoutes::remember`](super::TenantRoutes::remember).
+    pub(super) remembered: ShardedMap<String, BTreeSet<String>>,
+    /// The ids of the sources of one tenant. Those that serve any tenant are under `None`.
+    source_ids: ShardedMap<Option<String>, BTreeSet<String>>,
+    names: ShardedMap<Arc<str>, Name>,
+    instances: ShardedMap<SinkKey, Instance>,
+    suspended_routes: usize,
+    /// How often all routes were replaced.
+    pub(crate) reloads: u64,
+    /// Left by [`TenantRoutes::drain`](super::TenantRoutes::drain): a missing route means nothing.
+    pub(crate) is_drained: bool,
+    /// It is not in use, so it records no metrics.
+    pub(super) is_planned: bool,
+}
+
+/// What the dispatcher needs to know about a sink's name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Profile {
+    pub(crate) key: SinkKey,
+    pub(crate) options: Arc<DeliveryOptions>,
+    pub(crate) is_per_tenant: bool,
+    pub(crate) is_available: bool,
+    /// True for every template, because its instances may not exist yet.
+    pub(crate) may_order: bool,
+}
+
+#[derive(Clone, Debug)]
+struct Name {
+    profile: Profile,
+    /// The only tenant whose routes have used it.
+    owner: Option<String>,
+    uses: usize,
+}
+
+#[derive(Clone, Debug)]
+struct Instance {
+    sink: NamedSink,
+    uses: usize,
+}
+
+/// The route of one source and tenant.
+pub(super) struct Route<'a> {
+    pub(super) source: &'a SourceRoute,
+    pub(super) sinks: &'a [NamedSink],
+    pub(super) is_of_tenant: bool,
+    pub(super) is_suspended: bool,
+}
+
+impl RouteSnapshot {
+    /// Whether any route has a sink of this name.
+    #[must_use]
+    pub fn has_sink(&self, name: &str) -> bool {
+        self.profile(name).is_some()
+    }
+
+    pub(crate) fn profile(&self, sink: &str) -> Option<&Profile> {
+        Some(&self.names.get(sink)?.profile)
+    }
+
+    pub(super) fn instance(&self, key: &SinkKey) -> Option<&NamedSink> {
+        let sink = &self.instances.get(key)?.sink;
+        (!sink.slot.in_flight.is_closed()).then_some(sink)
+    }
+
+    pub(crate) fn owner(&self, sink: &str) -> Option<&str> {
+        self.names.get(sink)?.owner.as_deref()
+    }
+
+    /// The sinks that were added, removed or reconfigured since an earlier snapshot.
+    pub(crate) fn changed_sinks(&self, earlier: &Self) -> BTreeSet<Arc<str>> {
+        let written = self.names.written_keys(&earlier.names).into_iter();
+        written
+            .filter(|sink| self.profile(sink) != earlier.profile(sink))
+            .cloned()
+            .collect()
+    }
+
+    /// Whether the tenant has a suspended route, and no other that leads to this sink.
+    pub(crate) fn is_suspended(&self, sink: &str, tenant: &str) -> bool {
+        let routes = || {
+            self.sources_of(tenant)
+                .filter_map(|source| self.find_route(source, Some(tenant)))
+        };
+        self.suspended_routes > 0
+            && routes().any(|route| route.is_suspended)
+            && routes().all(|route| find(route.sinks, sink).is_none())
+    }
+
+    pub(super) fn find_route(&self, source_id: &str, tenant_id: Option<&str>) -> Option<Route<'_>> {
+        let source = self.sources.get(source_id)?;
+        if let (Some(only), Some(tenant)) = (&source.tenant, tenant_id)
+            && only != tenant
+        {
+            return None;
+        }
+        let own = tenant_id
+            .filter(|_| !source.keeps_sinks)
+            .and_then(|tenant| self.tenants.get(tenant))
+            .filter(|own| !matches!(own, TenantRoute::Shared));
+        Some(Route {
+            source,
+            sinks: own.map_or(&*source.sinks, TenantRoute::sinks),
+            is_of_tenant: own.is_some(),
+            is_suspended: source.is_suspended || matches!(own, Some(TenantRoute::Suspended)),
+        })
+    }
+
+    /// The ids of the sources that serve a tenant.
+    pub(super) fn sources_of(&self, tenant: &str) -> impl Iterator<Item = &String> {
+        [None, Some(tenant.to_owned())]
+            .into_iter()
+            .filter_map(|owner| self.source_ids.get(&owner))
+            .flatten()
+    }
+
+    /// Every sink, once per place in a route.
+    pub(super) fn sinks(&self) -> impl Iterator<Item = &NamedSink> {
+        let of_sources = self
+            .sources
+            .iter()
+            .flat_map(|(_, route)| route.sinks.iter());
+        of_sources.chain(self.tenants.iter().flat_map(|(_, route)| route.sinks()))
+    }
+
+    /// The routes that a change sets or removes.
+    pub(super) fn affected_by(&self, change: &RouteChange) -> BTreeSet<RouteId> {
+        let mut ids: BTreeSet<_> = change.ids().collect();
+        if change.replaces_all() {
+            ids.extend(
+                self.sources
+                    .iter()
+                    .map(|(id, _)| RouteId::Source(id.clone())),
+            );
+            ids.extend(
+                self.tenants
+                    .iter()
+                    .map(|(id, _)| RouteId::Tenant(id.clone())),
+            );
+            let active = self
+                .histories
+                .iter()
+                .filter(|(_, history)| history.is_active);
+            ids.extend(active.map(|(id, _)| id.clone()));
+        }
+        ids
+    }
+
+    /// Returns the sinks that no route uses any more.
+    pub(super) fn apply(&mut self, change: &RouteChange) -> Vec<NamedSink> {
+        self.reloads += u64::from(change.replaces_all());
+        self.is_drained &= !change.replaces_all();
+        let mut replaced = Vec::new();
+        for id in self.affected_by(change) {
+            replaced.extend(match &id {
+                RouteId::Source(id) => self.set_source(id, change.table().sources.get(id).cloned()),
+                RouteId::Tenant(id) => self.set_tenant(id, change.table().tenants.get(id).cloned()),
+            });
+        }
+        // Last, so that a sink which passes from one route to another is kept.
+        replaced
+            .iter()
+            .filter_map(|sink| self.release(sink))
+            .collect()
+    }
+
+    /// Returns the source's previous sinks.
+    fn set_source(&mut self, id: &str, mut new: Option<SourceRoute>) -> Vec<NamedSink> {
+        let old = self.sources.get(id).cloned();
+        if let Some(old) = &old {
+            self.suspended_routes -= usize::from(old.is_suspended);
+            self.source_ids
+                .update(old.tenant.clone(), |ids| _ = ids.remove(id));
+        }
+        if let Some(new) = &new {
+            self.source_ids
+                .update(new.tenant.clone(), |ids| _ = ids.insert(id.to_owned()));
+        }
+        let route = RouteId::Source(id.to_owned());
+        match &mut new {
+            Some(new) if new.is_suspended => self.suspended_routes += 1,
+            Some(new) => new.sinks = self.activate(route, &new.sinks, new.tenant.as_deref()),
+            None => self.deactivate(route),
+        }
+        self.sources.set(id.to_owned(), new);
+        old.map_or_else(Vec::new, |old| old.sinks.to_vec())
+    }
+
+    /// Returns the tenant's previous sinks.
+    fn set_tenant(&mut self, id: &str, mut new: Option<TenantRoute>) -> Vec<NamedSink> {
+        let old = self.tenants.get(id).cloned();
+        self.suspended_routes -= usize::from(matches!(old, Some(TenantRoute::Suspended)));
+        let route = RouteId::Tenant(id.to_owned());
+        match &mut new {
+            Some(TenantRoute::Suspended) => self.suspended_routes += 1,
+            Some(TenantRoute::Own(sinks)) => *sinks = self.activate(route, sinks, Some(id)),
+            Some(TenantRoute::Shared) | None => self.deactivate(route),
+        }
+        self.tenants.set(id.to_owned(), new);
+        old.map_or_else(Vec::new, |old| old.sinks().to_vec())
+    }
+
+    fn activate(
+        &mut self,
+        id: RouteId,
+        sinks: &[NamedSink],
+        tenant: Option<&str>,
+    ) -> Arc<[NamedSink]> {
+        self.histories
+            .update(id, |history| *history = history.advance(sinks, tenant));
+        sinks
+            .iter()
+            .map(|sink| self.retain(sink.clone(), tenant))
+            .collect()
+    }
+
+    fn deactivate(&mut self, id: RouteId) {
+        if self.histories.get(&id).is_some() {
+            self.histories
+                .update(id, |history| history.is_active = false);
+        }
+    }
+
+    /// Counts a use of a sink. Returns it with the running instance of the same key, if any.
+    fn retain(&mut self, mut sink: NamedSink, tenant: Option<&str>) -> NamedSink {
+        let known = self.instances.get(&sink.slot.key);
+        if let Some(running) = self.instance(&sink.slot.key) {
+            sink.slot = Arc::clone(&running.slot);
+        }
+        let instance = Instance {
+            sink: sink.clone(),
+            uses: known.map_or(0, |known| known.uses) + 1,
+        };
+        self.instances.set(sink.slot.key.clone(), Some(instance));
+
+        let known = self.names.get(sink.name());
+        let owner = tenant.filter(|_| known.is_none_or(|known| known.owner.as_deref() == tenant));
+        let name = Name {
+            profile: sink.profile(),
+            owner: owner.map(str::to_owned),
+            uses: known.map_or(0, |known| known.uses) + 1,
+        };
+        self.names.set(Arc::clone(&sink.name), Some(name));
+        sink
+    }
+
+    /// Ends a use of a sink. Returns its instance if that was the last use.
+    fn release(&mut self, sink: &NamedSink) -> Option<NamedSink> {
+        let mut name = self.names.get(sink.name())?.clone();
+        name.uses -= 1;
+        self.names
+            .set(Arc::clone(&sink.name), (name.uses > 0).then_some(name));
+
+        let mut instance = self.instances.get(&sink.slot.key)?.clone();
+        instance.uses -= 1;
+        let retired = (instance.uses == 0).then(|| instance.sink.clone());
+        self.instances
+            .set(sink.slot.key.clone(), retired.is_none().then_some(instance));
+        retired
+    }
+}

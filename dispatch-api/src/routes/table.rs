@@ -1,0 +1,312 @@
+//! Routes as a host declares them, and changes to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::json;
+
+use super::{NamedSink, RouteId};
+use crate::encoding::sha256_hex;
+use crate::field::Field;
+use crate::message::headers::HeaderForwarding;
+use crate::retry::RetryPolicy;
+
+/// A sink that a tenant has, or once had, in place of its sources' sinks.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub struct TenantSink {
+    /// The tenant's id.
+    pub tenant: String,
+    /// The sink's name.
+    pub sink: String,
+}
+
+impl TenantSink {
+    /// Pairs a tenant with a sink.
+    pub fn new(tenant: impl Into<String>, sink: impl Into<String>) -> Self {
+        Self {
+            tenant: tenant.into(),
+            sink: sink.into(),
+        }
+    }
+}
+
+/// Who receives what: sinks by source, replaced for a tenant that has its own.
+#[derive(Clone, Debug, Default)]
+pub struct RouteTable {
+    pub(super) sources: BTreeMap<String, SourceRoute>,
+    pub(super) tenants: BTreeMap<String, TenantRoute>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct SourceRoute {
+    pub(super) sinks: Arc<[NamedSink]>,
+    pub(super) forward_headers: Arc<HeaderForwarding>,
+    pub(super) retry: Option<RetryPolicy>,
+    pub(super) event_type: Vec<Field>,
+    pub(super) keeps_sinks: bool,
+    pub(super) tenant: Option<String>,
+    pub(super) is_suspended: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum TenantRoute {
+    Own(Arc<[NamedSink]>),
+    /// It deliberately uses its sources' sinks.
+    Shared,
+    Suspended,
+}
+
+impl TenantRoute {
+    pub(super) fn sinks(&self) -> &[NamedSink] {
+        match self {
+            Self::Own(sinks) => sinks,
+            Self::Shared | Self::Suspended => &[],
+        }
+    }
+}
+
+impl RouteTable {
+    /// No routes.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Routes the hooks of a source, and says which of their headers travel.
+    #[must_use]
+    pub fn with_source(
+        mut self,
+        source_id: impl Into<String>,
+        sinks: impl IntoIterator<Item = NamedSink>,
+        forward_headers: HeaderForwarding,
+    ) -> Self {
+        let route = SourceRoute {
+            sinks: sinks.into_iter().collect(),
+            forward_headers: Arc::new(forward_headers),
+            retry: None,
+            keeps_sinks: false,
+            tenant: None,
+            event_type: Vec::new(),
+            is_suspended: false,
+        };
+        self.sources.insert(source_id.into(), route);
+        self
+    }
+
+    /// Gives a source that is routed a retry policy of its own.
+    #[must_use]
+    pub fn with_retry(mut self, source_id: &str, retry: RetryPolicy) -> Self {
+        if let Some(route) = self.sources.get_mut(source_id) {
+            route.retry = Some(retry);
+        }
+        self
+    }
+
+    /// Sets where the hooks of a routed source have their event type. The first field with a value wins.
+    #[must_use]
+    pub fn with_event_type(
+        mut self,
+        source_id: &str,
+        fields: impl IntoIterator<Item = Field>,
+    ) -> Self {
+        if let Some(route) = self.sources.get_mut(source_id) {
+            route.event_type = fields.into_iter().collect();
+        }
+        self
+    }
+
+    /// Lets a source that is routed keep its sinks for every tenant.
+    #[must_use]
+    pub fn with_own_sinks(mut self, source_id: &str) -> Self {
+        if let Some(route) = self.sources.get_mut(source_id) {
+            route.keeps_sinks = true;
+        }
+        self
+    }
+
+    /// Gives the hooks of a source that is routed no route where they are of another tenant.
+    #[must_use]
+    pub fn with_only_tenant(mut self, source_id: &str, tenant_id: impl Into<String>) -> Self {
+        if let Some(route) = self.sources.get_mut(source_id) {
+            route.tenant = Some(tenant_id.into());
+        }
+        self
+    }
+
+    /// Replaces the sinks of every source for one tenant, but for
+    /// [those that keep theirs](RouteTable::with_own_sinks).
+    #[must_use]
+    pub fn with_tenant(
+        mut self,
+        tenant_id: impl Into<String>,
+        sinks: impl IntoIterator<Item = NamedSink>,
+    ) -> Self {
+        self.tenants.insert(
+            tenant_id.into(),
+            TenantRoute::Own(sinks.into_iter().collect()),
+        );
+        self
+    }
+
+    /// Declares a tenant that uses its sources' sinks. If it had sinks of its own, their backlog
+    /// moves there; the backlog of a tenant that the table omits is dead-lettered instead.
+    #[must_use]
+    pub fn with_shared_tenant(mut self, tenant_id: impl Into<String>) -> Self {
+        self.tenants
+            .entry(tenant_id.into())
+            .or_insert(TenantRoute::Shared);
+        self
+    }
+
+    /// Declares a tenant whose sinks are unknown, for example because its configuration cannot be
+    /// read. Its deliveries stay pending, and its new hooks are
+    /// [unrouted](super::UNROUTED).
+    #[must_use]
+    pub fn with_suspended_tenant(mut self, tenant_id: impl Into<String>) -> Self {
+        self.tenants
+            .insert(tenant_id.into(), TenantRoute::Suspended);
+        self
+    }
+
+    /// Like [`RouteTable::with_suspended_tenant`], for one source of a tenant.
+    #[must_use]
+    pub fn with_suspended_source(
+        mut self,
+        source_id: impl Into<String>,
+        tenant_id: impl Into<String>,
+    ) -> Self {
+        let route = SourceRoute {
+            sinks: Arc::default(),
+            forward_headers: Arc::new(HeaderForwarding::Default),
+            retry: None,
+            event_type: Vec::new(),
+            keeps_sinks: true,
+            tenant: Some(tenant_id.into()),
+            is_suspended: true,
+        };
+        self.sources.insert(source_id.into(), route);
+        self
+    }
+
+    /// Adds the sources and tenants of another table. They replace those with the same id.
+    #[must_use]
+    pub fn merge(mut self, other: Self) -> Self {
+        self.sources.extend(other.sources);
+        self.tenants.extend(other.tenants);
+        self
+    }
+
+    /// The tenants' own sinks, for [`TenantRoutes::remember`](super::TenantRoutes::remember) after a restart.
+    #[must_use]
+    pub fn tenant_sinks(&self) -> BTreeSet<TenantSink> {
+        self.tenants
+            .iter()
+            .flat_map(|(tenant, route)| {
+                route
+                    .sinks()
+                    .iter()
+                    .map(move |sink| TenantSink::new(tenant, sink.name()))
+            })
+            .collect()
+    }
+
+    /// The names of the routed sinks that require [strict order](super::DeliveryOptions::ordered).
+    #[must_use]
+    pub fn strict_sinks(&self) -> BTreeSet<&str> {
+        self.sinks()
+            .filter(|sink| sink.options().ordered)
+            .map(NamedSink::name)
+            .collect()
+    }
+
+    /// Whether any sink has a filter.
+    #[must_use]
+    pub fn has_filters(&self) -> bool {
+        self.sinks().any(|sink| sink.filter.is_some())
+    }
+
+    /// A digest of the names of the sources, the tenants and their sinks. Nodes with the same
+    /// fingerprint agree on whether a delivery's sink is on its route.
+    #[must_use]
+    pub fn fingerprint(&self) -> String {
+        fn names(sinks: &[NamedSink]) -> BTreeSet<&str> {
+            sinks.iter().map(NamedSink::name).collect()
+        }
+        let sources = self.sources.iter().map(|(id, source)| {
+            json!([id, names(&source.sinks), source.tenant, source.keeps_sinks])
+        });
+        let tenants = self
+            .tenants
+            .iter()
+            .map(|(id, tenant)| json!([id, names(tenant.sinks())]));
+        let routes: serde_json::Value = sources.chain(tenants).collect();
+        sha256_hex(routes.to_string().as_bytes())
+    }
+
+    fn sinks(&self) -> impl Iterator<Item = &NamedSink> {
+        let of_sources = self.sources.values().flat_map(|source| source.sinks.iter());
+        of_sources.chain(self.tenants.values().flat_map(TenantRoute::sinks))
+    }
+}
+
+/// Sources and tenants to set or remove in one step.
+#[derive(Clone, Debug, Default)]
+pub struct RouteChange {
+    table: RouteTable,
+    removed: BTreeSet<RouteId>,
+    replaces_all: bool,
+}
+
+impl RouteChange {
+    /// Sets the sources and tenants of this table, and leaves the others as they are.
+    #[must_use]
+    pub fn set(table: RouteTable) -> Self {
+        Self {
+            table,
+            ..Self::default()
+        }
+    }
+
+    /// Sets the sources and tenants of this table, and removes all others.
+    #[must_use]
+    pub fn replace_all(table: RouteTable) -> Self {
+        Self {
+            replaces_all: true,
+            ..Self::set(table)
+        }
+    }
+
+    /// Also removes a source, unless the table sets it.
+    #[must_use]
+    pub fn without_source(mut self, source_id: impl Into<String>) -> Self {
+        self.removed.insert(RouteId::Source(source_id.into()));
+        self
+    }
+
+    /// Also removes a tenant, unless the table sets it. The backlog of its own sinks is dead-lettered.
+    #[must_use]
+    pub fn without_tenant(mut self, tenant_id: impl Into<String>) -> Self {
+        self.removed.insert(RouteId::Tenant(tenant_id.into()));
+        self
+    }
+
+    /// The routes that it sets.
+    #[must_use]
+    pub fn table(&self) -> &RouteTable {
+        &self.table
+    }
+
+    /// Whether it removes every route that it does not set.
+    #[must_use]
+    pub fn replaces_all(&self) -> bool {
+        self.replaces_all
+    }
+
+    /// The routes that it sets, or removes by name.
+    pub fn ids(&self) -> impl Iterator<Item = RouteId> {
+        let sources = self.table.sources.keys().cloned().map(RouteId::Source);
+        let tenants = self.table.tenants.keys().cloned().map(RouteId::Tenant);
+        sources.chain(tenants).chain(self.removed.iter().cloned())
+    }
+}

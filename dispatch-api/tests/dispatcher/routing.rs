@@ -1,0 +1,173 @@
+//! Filters, successors and placeholders.
+
+use dispatch_api::dispatch::{MemoryOutbox, UNROUTED};
+use dispatch_api::filter::Filter;
+use dispatch_api::message::EnvelopeId;
+use dispatch_api::routes::{NamedSink, Reroute, RouteChange, RouteTable, TenantRoutes};
+use dispatch_api::{Envelope, Field, Outcome, SinkError};
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::support::{
+    SECOND, Scripted, built, busy, hook, named, outbox, settings, start, stored, table,
+};
+
+/// `a=1 b=2 | c=3`: the source has the sinks `a` and `b`, with the destinations 1 and 2. The tenant
+/// `acme` has `c` instead. With nothing after the bar, it uses the source's sinks.
+fn routes(text: &str) -> RouteTable {
+    let sink = |text: &str| {
+        let (name, destination) = text.split_once('=').unwrap();
+        named(name, &Scripted::new(|_| (SECOND, stored()))).with_destination(destination)
+    };
+    let sinks = |text: &str| text.split_whitespace().map(sink).collect::<Vec<_>>();
+    match text.split_once('|') {
+        None => table(sinks(text)),
+        Some((shared, "")) => table(sinks(shared)).with_shared_tenant("acme"),
+        Some((shared, own)) => table(sinks(shared)).with_tenant("acme", sinks(own)),
+    }
+}
+
+#[test]
+fn a_backlog_follows_its_destination_or_else_the_sinks_that_joined_also_across_restarts() {
+    for (versions, expected) in [
+        ("a=1 b=2, y=2 x=1", "x"),
+        ("b=1 a=1, x=1 y=1", "y"),
+        ("a=1 b=2, x=3 y=2", "x"),
+        ("a=1 b=2, b=2 x=3 y=4", "x y"),
+        ("a=1 b=2, x=3 b=2, x=3 y=4, z=5 y=4", "z"),
+        ("b=2, a=1, x=2", "x"),
+        ("a=1, x=2, a=3", "Stay"),
+        ("a=1, a=1 x=2, x=2", "x or RouteRemoved"),
+        ("a=1 b=2, y=2", " or RouteRemoved"),
+        ("a=1 b=2, a=1 b=2 | b=2 x=3", "x"),
+        ("x=1 y=2 | a=2 b=1, x=1 y=2 |", "y"),
+        ("x=1 | a=2, x=1 | b=3, x=1", " or TenantRemoved"),
+    ] {
+        let running = TenantRoutes::new(RouteTable::new());
+        let mut restarted = TenantRoutes::new(RouteTable::new());
+        let mut stored = Vec::new();
+        for version in versions.split(", ") {
+            let change = RouteChange::replace_all(routes(version));
+            restarted = TenantRoutes::new(RouteTable::new());
+            restarted.restore(stored.clone());
+            let updates = restarted.snapshot().plan(&change).updates;
+            stored.extend(
+                updates
+                    .into_iter()
+                    .map(|update| (update.id, update.history)),
+            );
+            drop((running.apply(&change), restarted.apply(&change)));
+        }
+        for routes in [running, restarted] {
+            let outcome = match routes.snapshot().reroute(&hook(1, "acme"), "a") {
+                Reroute::Replace(sinks) => sinks.join(" "),
+                Reroute::Orphaned(sinks, error) => {
+                    format!("{} or {}", sinks.join(" "), error.code())
+                }
+                other => format!("{other:?}"),
+            };
+            assert_eq!(outcome, expected, "{versions}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_filter_selects_the_same_hooks_at_ingest_when_unrouted_and_after_a_move() {
+    let bodies = [
+        r#"{"type":"invoice.paid"}"#,
+        r#"{"type":"ping","kind":"invoice.paid"}"#,
+        r#"{"kind":"invoice.sent"}"#,
+        "{}",
+        "not JSON",
+    ];
+    let filter = Filter::parse(&json!({"event_type": {"prefix": "invoice."}})).unwrap();
+    for stored_for in [None, Some(UNROUTED), Some("old")] {
+        let sink = Scripted::new(|_| (SECOND, stored()));
+        let running = start(MemoryOutbox::new(), settings(), routes("old=1"));
+        let filtered = table([named("new", &sink).with_filter(filter.clone())]).with_event_type(
+            "github",
+            ["type", "kind"].map(|path| Field::Json(path.into())),
+        );
+        drop(running.routes.apply(&RouteChange::set(filtered)));
+        for (number, body) in (0..).zip(bodies) {
+            let hook = Envelope::new(
+                EnvelopeId::v7(number, &[0; 10]),
+                "github",
+                number as i64,
+                body,
+            );
+            let routed = running.routes.route(&hook).unwrap();
+            assert_eq!(routed.undecided.len(), usize::from(body == "not JSON"));
+            running.outbox.push(
+                &hook,
+                stored_for.map_or(routed.sinks, |sink| vec![sink.into()]),
+            );
+        }
+        sleep(5 * SECOND).await;
+        assert_eq!(sink.numbers(), [0, 2, 4], "{stored_for:?}");
+        assert!(running.outbox.is_empty() && running.outbox.take_dead().is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_backlog_of_a_broken_route_stays_pending_until_it_is_fixed() {
+    for broken in [
+        RouteTable::new().with_tenant("acme", [NamedSink::unavailable("own")]),
+        RouteTable::new().with_suspended_tenant("acme"),
+        RouteTable::new().with_suspended_source("github", "acme"),
+    ] {
+        let [shared, own] = [(); 2].map(|()| Scripted::new(|_| (SECOND, stored())));
+        let table = table([named("main", &shared)]);
+        let running = start(
+            outbox([1], "acme", "own"),
+            settings(),
+            table.clone().merge(broken),
+        );
+        let new = hook(2, "acme");
+        running
+            .outbox
+            .push(&new, running.routes.route(&new).unwrap().sinks);
+        sleep(100_000 * SECOND).await;
+        assert_eq!(running.outbox.len(), 2);
+
+        let fixed = table.with_tenant("acme", [named("own", &own)]);
+        drop(running.routes.apply(&RouteChange::set(fixed)));
+        sleep(2 * SECOND).await;
+        assert_eq!((own.numbers(), shared.numbers()), (vec![1, 2], vec![]));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_throttle_of_a_replaced_sink_does_not_delay_its_successor() {
+    let throttle =
+        || SinkError::retry_after(3_600 * SECOND, Outcome::NotStored, "Throttled", "slow down");
+    let old = Scripted::new(move |_| (2 * SECOND, Err(throttle())));
+    let new = Scripted::new(|_| (SECOND, stored()));
+    let running = start(
+        outbox(0..8, "acme", "main"),
+        settings(),
+        table([named("main", &old)]),
+    );
+    sleep(SECOND).await;
+    let swapped = table([NamedSink::new("main", built("other options", &new))]);
+    drop(running.routes.apply(&RouteChange::set(swapped)));
+    sleep(5 * SECOND).await;
+    assert_eq!(new.calls().len(), 8);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_change_of_one_tenant_does_not_probe_the_sinks_of_others() {
+    let down = Scripted::new(|_| (SECOND / 100, busy()));
+    let running = start(
+        outbox(0..5_000, "acme", "main"),
+        settings(),
+        table([named("main", &down)]),
+    );
+    sleep(100 * SECOND).await;
+    let next_probe = || running.dispatcher.open_breakers()[0].until;
+    let before = next_probe();
+    let other = RouteTable::new().with_tenant("globex", [named("own", &down)]);
+    drop(running.routes.apply(&RouteChange::set(other)));
+    sleep(SECOND / 100).await;
+    assert_eq!(next_probe(), before);
+}
