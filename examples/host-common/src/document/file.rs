@@ -14,12 +14,32 @@ pub fn parse(text: &str) -> Result<Value, Problems> {
             format!("line {line}, column {column}: ")
         });
         let mut problems = Problems::new();
-        problems.add("", format!("{place}not TOML: {}", error.message()));
+        let hint = error.span().map_or("", |span| hint(text, span.start));
+        problems.add("", format!("{place}not TOML: {}{hint}", error.message()));
         problems
     })?;
     let mut problems = Problems::new();
     let value = to_json(toml::Value::Table(table), "", &mut problems);
     problems.into_result(value)
+}
+
+/// Advice for common mistakes in the line that contains `offset`.
+fn hint(text: &str, offset: usize) -> &'static str {
+    let before = text.get(..offset).unwrap_or(text);
+    let start = before.rfind('\n').map_or(0, |end| end + 1);
+    let line = text[start..].lines().next().unwrap_or_default();
+    if line
+        .split('=')
+        .any(|value| value.trim_start().starts_with('$'))
+    {
+        r#"; put placeholders in quotes, also for numbers: port = "${PORT}""#
+    } else if line.contains(['“', '”', '‘', '’']) {
+        "; replace typographic quotes with straight ones"
+    } else if line.contains(['\u{a0}', '\u{200b}']) {
+        "; the line contains a no-break or zero-width space"
+    } else {
+        ""
+    }
 }
 
 /// The value without TOML's own kinds: a date is its text, and what JSON has no number
@@ -32,7 +52,7 @@ fn to_json(value: toml::Value, path: &str, problems: &mut Problems) -> Value {
         toml::Value::Datetime(time) => Value::String(time.to_string()),
         toml::Value::Float(number) => {
             if !number.is_finite() {
-                problems.add(path, "expected a number, and nan and inf are none");
+                problems.add(path, "expected a number other than nan and inf");
             }
             number.into()
         }
@@ -70,6 +90,18 @@ mod tests {
             let problems = parse(&format!("[sinks.main]\ntimeout_ms = {number}\n"));
             let problems = problems.unwrap_err().to_string();
             assert!(problems.starts_with("sinks.main.timeout_ms: expected a number"));
+        }
+    }
+
+    #[test]
+    fn common_mistakes_get_a_hint() {
+        for (text, hint) in [
+            ("[http]\nport = ${PORT}", "put placeholders in quotes"),
+            ("kind = “log”", "typographic quotes"),
+            ("port\u{a0}= 1", "no-break"),
+        ] {
+            let problems = parse(text).unwrap_err().to_string();
+            assert!(problems.contains(hint), "{problems}");
         }
     }
 

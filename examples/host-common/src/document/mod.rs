@@ -2,36 +2,89 @@
 
 pub mod environment;
 pub mod file;
+pub mod text;
+
+use std::path::Path;
 
 use dispatch_api::plugin::{HostServices, Problems};
 use serde_json::Value;
 
-/// A configuration file as a value, its placeholders filled.
+use self::environment::Filler;
+
+const MAX_FILE_MIB: u64 = 256;
+
+/// A parsed configuration file.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Document {
-    /// What stands in it.
+    /// The content, with its placeholders expanded.
     pub value: Value,
-    /// The same with its placeholders.
+    /// The content as it is written.
     pub written: Value,
-    /// The variables that are missing.
+    /// Errors and warnings about placeholders.
     pub problems: Problems,
 }
 
+/// Exempts a command line from part of the placeholder expansion.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ParseOptions {
+    /// The key, at any depth, whose strings a shell may expand. `$NAME` is not reported there.
+    pub shell_key: Option<&'static str>,
+    /// Under that key, unset variables with this prefix are left to the shell.
+    pub shell_prefix: &'static str,
+}
+
 impl Document {
-    /// Reads TOML, and fills `${NAME}` and `${NAME:-default}` from the environment.
+    /// Reads the text of a file in UTF-8 or UTF-16.
     ///
     /// # Errors
     ///
-    /// A text that is no TOML, by line and column.
+    /// The file cannot be read, or has another encoding.
+    pub fn read(path: &Path) -> Result<String, Problems> {
+        text::read(path, MAX_FILE_MIB).map_err(|error| {
+            let mut problems = Problems::new();
+            problems.add("", format!("cannot be read: {error}"));
+            problems
+        })
+    }
+
+    /// Parses TOML and expands `${NAME}`, `${NAME:-default}` and `${file:PATH}`.
+    /// Every call reads the files again.
+    ///
+    /// # Errors
+    ///
+    /// A syntax error, with its line and column.
     pub fn parse(text: &str, services: &HostServices) -> Result<Self, Problems> {
+        Self::parse_with(text, services, ParseOptions::default())
+    }
+
+    /// Like [`Document::parse`], with options.
+    ///
+    /// # Errors
+    ///
+    /// A syntax error, with its line and column.
+    pub fn parse_with(
+        text: &str,
+        services: &HostServices,
+        options: ParseOptions,
+    ) -> Result<Self, Problems> {
+        Ok(Self::from_value(file::parse(text)?, services, options))
+    }
+
+    /// Expands the placeholders of a file that is already [parsed](file::parse).
+    #[must_use]
+    pub fn from_value(written: Value, services: &HostServices, options: ParseOptions) -> Self {
         let mut problems = Problems::new();
-        let written = file::parse(text)?;
-        let value = environment::fill(written.clone(), "", services, &mut problems);
-        Ok(Self {
+        let mut filler = Filler {
+            services,
+            options,
+            problems: &mut problems,
+        };
+        let value = filler.value(written.clone(), "");
+        Self {
             value,
             written,
             problems,
-        })
+        }
     }
 }
