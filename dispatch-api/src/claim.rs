@@ -206,7 +206,8 @@ fn is_url_safe(byte: u8) -> bool {
 /// The text is not a claim reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "not a claim reference: expected urn:ankusa:claim:v1:<tenant>:<claim id>, the tenant 1 to 64 letters, digits, `_` or `-`"
+    "not a claim reference: expected urn:ankusa:claim:v1:<tenant>:<claim id>, where the tenant \
+     has 1 to 64 letters, digits, `_` or `-`"
 )]
 pub struct InvalidClaimRef;
 
@@ -267,7 +268,7 @@ pub enum ClaimError {
     #[error("no body is stored under this claim")]
     NotFound,
     /// The store refuses this reference.
-    #[error("the claim store refuses this reference")]
+    #[error("the claim store rejected this reference")]
     Rejected,
     /// The store cannot be reached now.
     #[error("the claim store is unavailable")]

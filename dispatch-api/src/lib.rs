@@ -2,6 +2,7 @@
 
 pub mod batch;
 pub mod claim;
+mod compat;
 pub mod consume;
 mod departure;
 pub mod dispatch;
@@ -21,6 +22,8 @@ mod sink;
 mod stop;
 pub mod value;
 
+#[doc(hidden)]
+pub use crate::compat::*;
 pub use crate::departure::Departure;
 pub use crate::envelope::Envelope;
 pub use crate::error::{ErrorClass, Outcome, SinkError};

@@ -112,12 +112,12 @@ async fn panics_time_outs_and_failed_settlements_are_each_logged_once_a_minute()
     })
     .await;
     assert_eq!(log.count("a handler panicked"), 2, "at 0 s and at 70 s");
-    assert_eq!(log.count("took longer than handler_timeout"), 2);
+    assert_eq!(log.count("exceeded handler_timeout"), 2);
     assert_eq!(
         log.count("count=2"),
         2,
         "the one that was not logged is counted"
     );
-    assert_eq!(log.count("not known to have taken effect"), 1);
+    assert_eq!(log.count("was not confirmed"), 1);
     assert_eq!(log.count("consumer{source=\"scripted\"}"), 5);
 }

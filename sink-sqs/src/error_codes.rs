@@ -40,7 +40,7 @@ pub(crate) fn classify<'a>(
     let meaning = known.unwrap_or(CodeMeaning {
         code: UNKNOWN_CODE,
         class: Transient,
-        hint: "the service answered with a code that this sink does not know",
+        hint: "SQS returned an unknown error code",
     });
     // A row that is transient for want of a better class knows less than the status.
     if meaning.class == Transient && is_throttle_status(status) {
@@ -93,9 +93,8 @@ const fn row(
     Row { meaning, aliases }
 }
 
-const SINKS_FAULT: &str =
-    "the request should never have been sent like this: report it as a fault of the sink";
-const OTHER_OPERATION: &str = "no answer to a send: something else answers at this endpoint";
+const SINKS_FAULT: &str = "the sink sent an invalid request: report this as a bug";
+const OTHER_OPERATION: &str = "unexpected error for a send: check that the endpoint is SQS";
 
 /// What is not known to be permanent, a fault of the configuration or a throttle is transient: the
 /// policy bounds retries, and a lost message stays lost.
@@ -103,30 +102,34 @@ const OTHER_OPERATION: &str = "no answer to a send: something else answers at th
 const TABLE: &[Row] = &[
     // The message itself is refused.
     row("InvalidMessageContents", &[], Permanent,
-        "the body holds characters that the service refuses"),
+        "the body contains characters that SQS does not allow"),
     row("InvalidParameterValue", &[], Permanent,
-        "the service refuses a value: compare max_message_bytes with the queue's MaximumMessageSize, and message_group_id with the queue's type"),
+        "SQS rejected a parameter: compare max_message_bytes with the queue's MaximumMessageSize, \
+         and message_group_id with the queue's type"),
     row("MissingRequiredParameter", &["MissingParameter"], Permanent,
-        "the service misses a value: a FIFO queue needs a URL that ends in .fifo"),
+        "a required parameter is missing: a FIFO queue needs a URL that ends in .fifo"),
     row("InvalidAttributeName", &[], Permanent,
-        "the service refuses the name of an attribute"),
+        "SQS rejected an attribute name"),
     row("InvalidAttributeValue", &[], Permanent,
-        "the service refuses the value of an attribute"),
+        "SQS rejected an attribute value"),
 
     // The configuration or the credentials are refused.
     row("QueueDoesNotExist", &["NonExistentQueue"], Config,
         "create the queue or correct queue_url; the sink never creates one"),
     row("AccessDenied", &[], Config,
-        "allow these credentials sqs:SendMessage on the queue, or correct queue_url: a missing queue can look like this"),
+        "grant sqs:SendMessage on the queue, or correct queue_url: a missing queue can also cause \
+         this error"),
     row("UnrecognizedClient", &["InvalidClientTokenId"], Config,
-        "correct access_key_id and session_token, or the environment they come from: the service does not know them"),
+        "AWS does not recognize the credentials: correct access_key_id and session_token, or \
+         their environment variables"),
     row("InvalidAccessKeyId", &[], Config,
-        "correct access_key_id, or the environment it comes from: the service does not know it"),
+        "AWS does not recognize the access key: correct access_key_id or AWS_ACCESS_KEY_ID"),
     row("InvalidSignature", &["SignatureDoesNotMatch"], Config,
-        "correct secret_access_key and region, and set the host's clock: the signature does not match or is not of this time"),
+        "the signature is invalid or has expired: correct secret_access_key and region, and check \
+         the host's clock"),
     // The service's own word for a request without credentials, and an emulator's.
     row("IncompleteSignature", &["MissingAuthenticationToken"], Config,
-        "the service finds no complete signature: something between here and there removes or alters the authorization header"),
+        "the signature is incomplete: a proxy may be removing or changing the authorization header"),
 
     // The service asks for a pause.
     row("Throttling", &[
@@ -134,55 +137,55 @@ const TABLE: &[Row] = &[
             "TransactionInProgress", "RequestLimitExceeded", "BandwidthLimitExceeded",
             "LimitExceeded", "SlowDown", "PriorRequestNotComplete", "EC2Throttled",
         ], Throttled,
-        "the rate of requests is over what the service allows"),
+        "the request rate exceeds the SQS limit"),
     row("RequestThrottled", &["QueueThrottledError"], Throttled,
-        "the rate of requests is over what the service allows"),
+        "the request rate exceeds the SQS limit"),
     row("ServiceUnavailable", &[], Throttled,
-        "the service is not available now"),
+        "SQS is temporarily unavailable"),
     row("KmsThrottled", &["KMS.Throttling", "KMS.Throttled", "KmsThrottling"], Throttled,
-        "the key service limits the queue's encryption"),
+        "KMS is throttling requests for the queue's key"),
 
     // Time or an operator may heal it.
     row("ExpiredToken", &[], Transient,
-        "the session token is past its end: fresh credentials are needed"),
+        "the session token has expired: refresh the credentials"),
     row("KmsAccessDenied", &["KMS.AccessDenied"], Transient,
-        "allow these credentials the use of the queue's encryption key"),
+        "grant kms:GenerateDataKey and kms:Decrypt on the queue's key"),
     row("KmsDisabled", &["KMS.Disabled"], Transient,
         "enable the queue's encryption key"),
     row("KmsInvalidKeyUsage", &["KMS.InvalidKeyUsage"], Transient,
-        "give the queue an encryption key that is meant for encryption"),
+        "the queue's KMS key cannot be used for encryption: choose another key"),
     row("KmsInvalidState", &["KMS.InvalidState"], Transient,
         "the queue's encryption key is in a state that forbids its use"),
     row("KmsNotFound", &["KMS.NotFound"], Transient,
         "the queue's encryption key does not exist"),
     row("KmsOptInRequired", &["KMS.OptInRequired"], Transient,
-        "the account is not subscribed to the key service"),
+        "the account is not subscribed to KMS"),
     row("OverLimit", &[], Transient,
-        "the account or the queue is at a limit"),
+        "the account or the queue has reached a quota"),
     row("InvalidAddress", &[], Transient,
         "the queue belongs to another region or host: compare queue_url, region and endpoint"),
     row("InvalidSecurity", &[], Transient,
-        "the service demands https: correct endpoint or queue_url"),
+        "SQS requires https: correct endpoint or queue_url"),
     row("UnsupportedOperation", &[], Transient,
         "the queue does not support this request"),
     row("InternalFailure", &["InternalError", "InternalServerError"], Transient,
-        "the service failed"),
+        "SQS reported an internal error"),
     row("RequestTimeout", &[], Transient,
-        "the service gave up waiting for the request"),
+        "SQS timed out waiting for the request"),
     row("RequestExpired", &[], Transient,
-        "the request came too late: set the host's clock"),
+        "the request has expired: check the host's clock"),
     row("RequestTimeTooSkewed", &[], Transient,
-        "the request is not of this time: set the host's clock"),
+        "the request time differs too much from the server's: check the host's clock"),
     row("AuthFailure", &[], Transient,
-        "the service could not verify the credentials"),
+        "AWS could not verify the credentials"),
     row("NotAuthorized", &[], Transient,
-        "the service does not authorize the request"),
+        "the request is not authorized"),
     row("OptInRequired", &[], Transient,
-        "the account is not subscribed to the service"),
+        "the account is not subscribed to SQS"),
     row("ValidationError", &[], Transient,
-        "the request does not meet a constraint of the service"),
+        "the request failed validation"),
     row("RequestEntityTooLarge", &[], Transient,
-        "something before the queue takes no request of this size: lower max_message_bytes"),
+        "a proxy in front of the queue rejects requests of this size: lower max_message_bytes"),
 
     // Only a fault of this crate can cause these.
     row("UnknownOperation", &["InvalidAction"], Transient, OTHER_OPERATION),
@@ -211,7 +214,7 @@ mod tests {
     fn every_code_in_every_spelling_has_the_class_and_the_hint_of_its_row() {
         for row in TABLE {
             let hint = row.meaning.hint;
-            assert!(hint.starts_with(|c: char| c.is_lowercase()) && !hint.ends_with('.'));
+            assert!(!hint.is_empty() && !hint.ends_with('.'));
             for name in row.aliases.iter().chain([&row.meaning.code]) {
                 for spelling in [
                     (*name).to_owned(),

@@ -48,7 +48,7 @@ impl ReplyContext<'_> {
     pub(crate) fn request_error(&self) -> SinkError {
         let reply = &self.exchange.reply;
         if (200..=299).contains(&reply.status) {
-            return reply.identify(unexpected("another status than 200 on success"));
+            return reply.identify(unexpected("unexpected success status other than 200"));
         }
         let document = ErrorDocument::parse(&reply.body);
         let codes = codes(reply, &document);
@@ -93,11 +93,8 @@ impl ReplyContext<'_> {
     fn not_from_sqs(&self) -> SinkError {
         let status = self.exchange.reply.status;
         let text = match status {
-            300..=399 => "a redirect, which is not followed: correct endpoint or queue_url",
-            _ => {
-                "a reply that is not the service's: check endpoint, and what stands between it \
-                 and here"
-            }
+            300..=399 => "redirects are not followed: correct endpoint or queue_url",
+            _ => "the response is not from SQS: check endpoint and any proxy",
         };
         let meaning = CodeMeaning {
             code: "HttpStatus",
@@ -151,9 +148,11 @@ impl ReplyContext<'_> {
         match message {
             None => text,
             Some(message) if self.is_safe_to_quote(message) => {
-                format!("{text}; the service says: {}", shown(message, 300))
+                format!("{text}; SQS message: {}", shown(message, 300))
             }
-            Some(_) => format!("{text}; what the service says repeats a secret or the message"),
+            Some(_) => format!(
+                "{text}; the SQS message is withheld because it contains a secret or the payload"
+            ),
         }
     }
 
@@ -188,15 +187,15 @@ impl ReplyContext<'_> {
 fn consuming_hint(meaning: &CodeMeaning) -> &'static str {
     match meaning.code {
         "AccessDenied" => {
-            "allow these credentials what consuming needs, as the README of sink-sqs lists it, or \
-             correct queue: a missing queue can look like this"
+            "grant sqs:ReceiveMessage and the other permissions in the sink-sqs README, or \
+             correct queue: a missing queue can also cause this error"
         }
         "QueueDoesNotExist" => "create the queue or correct queue; a source never creates one",
-        "InvalidParameterValue" => "the service refuses a value of this request",
-        "MissingRequiredParameter" => "the service misses a value of this request",
-        "OverLimit" => "too many messages of the queue are in flight",
+        "InvalidParameterValue" => "SQS rejected a request parameter",
+        "MissingRequiredParameter" => "a required request parameter is missing",
+        "OverLimit" => "the queue has too many messages in flight",
         "ReceiptHandleIsInvalid" | "MessageNotInflight" => {
-            "the message's visibility timeout is over, or the receipt handle is another queue's"
+            "the visibility timeout has expired, or the receipt handle belongs to another queue"
         }
         _ => meaning.hint,
     }
@@ -207,12 +206,12 @@ pub(crate) fn unexpected(what: &str) -> SinkError {
     SinkError::transient(
         Outcome::Unknown,
         "UnexpectedReply",
-        format!("{what}: check endpoint, and what stands between it and here"),
+        format!("{what}: check endpoint and any proxy"),
     )
 }
 
 pub(crate) fn not_json() -> SinkError {
-    unexpected("a 200 whose body is not the service's JSON")
+    unexpected("the 200 response is not valid SQS JSON")
 }
 
 /// The code with which the service refused a whole request before carrying it out.

@@ -123,10 +123,11 @@ impl HttpPool {
         let tls = connection.needs_tls();
         // What certificates say counts, not the names of their files.
         let identity = format!(
-            "{:?} {:?} {tls} {}",
+            "{:?} {:?} {tls} {} {}",
             connection.http,
             connection.timeout,
             roots.fingerprint.to_hex(),
+            services.system_roots_fingerprint().to_hex(),
         );
         services.pool().get_or_try_create(&identity, || {
             let builder = builder(connection, roots, tls, Proxy::all)?
@@ -236,7 +237,8 @@ impl Body for ObservedBody {
 /// As for [`HttpPool::shared`].
 #[cfg(feature = "default-chain")]
 pub(crate) fn credentials_client(connection: &Connection) -> Result<reqwest::Client, Problems> {
-    const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+    // The AWS SDK's default. Its 1 s read timeout still bounds a request for instance metadata.
+    const CONNECT_TIMEOUT: Duration = Duration::from_millis(3_100);
     let builder = builder(connection, Roots::read(connection)?, true, Proxy::https)?;
     build(builder.connect_timeout(CONNECT_TIMEOUT))
 }
@@ -267,7 +269,7 @@ fn builder(
         return Ok(builder);
     };
     let proxy = proxied(proxy.clone())
-        .map_err(|error| problem("http.proxy", format!("refused: {}", chain(error))))?;
+        .map_err(|error| problem("http.proxy", format!("invalid proxy: {}", chain(error))))?;
     Ok(builder.proxy(proxy))
 }
 
@@ -301,7 +303,7 @@ impl Roots {
                 let found = Certificate::from_pem_bundle(&pem).map_err(chain)?;
                 contents.push(pem);
                 match found.is_empty() {
-                    true => Err("it holds no certificate".to_owned()),
+                    true => Err("it contains no certificate".to_owned()),
                     false => Ok(found),
                 }
             });

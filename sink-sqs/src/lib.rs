@@ -1,6 +1,7 @@
 #![doc = include_str!("../README.md")]
 
 mod client;
+mod compat;
 mod credential_chain;
 mod credentials;
 mod error_codes;
@@ -19,6 +20,8 @@ use dispatch_api::consume::SourcePlugin;
 use dispatch_api::plugin::{Fingerprint, HostServices, Problems, SinkPlugin};
 use serde_json::Value;
 
+#[doc(hidden)]
+pub use crate::compat::{SqsQueueBuilder, SqsSinkConfig, SqsSinkConfigBuilder};
 use crate::credential_chain::environment_fingerprint;
 pub use crate::options::{AssumeRoleOptions, HttpOptions, QueueOptions, SinkOptions};
 pub use crate::receive::SqsQueue;
@@ -55,10 +58,12 @@ fn credentials_fingerprint(options: &Value, services: &HostServices) -> Fingerpr
         let value = options.get(key).and_then(Value::as_str);
         value.is_some_and(|value| !value.trim().is_empty())
     };
-    if is_set("access_key_id") && is_set("secret_access_key") {
+    let keys = if is_set("access_key_id") && is_set("secret_access_key") {
         // They are part of the options' own fingerprint.
         Fingerprint::default()
     } else {
         environment_fingerprint(services)
-    }
+    };
+    let parts = [keys, services.system_roots_fingerprint()].map(Fingerprint::to_hex);
+    Fingerprint::of(parts.iter().map(String::as_bytes))
 }

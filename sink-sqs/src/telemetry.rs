@@ -1,13 +1,15 @@
 //! The metrics, spans and rate-limited warnings of both directions: the README's table.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dispatch_api::batch::{Answer, Flush};
-use dispatch_api::plugin::{ErrorChain, RateLimitedLog, catch_recorder_panic};
+use dispatch_api::plugin::{ErrorChain, HostServices, RateLimitedLog, catch_recorder_panic};
 use dispatch_api::{ErrorClass, SinkError};
-use metrics::{SharedString, counter, gauge, histogram};
+use metrics::{
+    SharedString, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
+};
 use tracing::Span;
 use tracing::field::Empty;
 
@@ -15,6 +17,56 @@ use crate::wire::{Operation, RECEIVE_MESSAGE};
 
 /// The `messaging.system` of OpenTelemetry.
 const SYSTEM: &str = "aws_sqs";
+
+fn describe_metrics() {
+    describe_histogram!(
+        "messaging_client_operation_duration_seconds",
+        "Duration of requests to a broker or endpoint."
+    );
+    describe_counter!(
+        "messaging_client_sent_messages_total",
+        "Messages that a sink attempted to send."
+    );
+    describe_counter!(
+        "messaging_client_consumed_messages_total",
+        "Messages received from a broker."
+    );
+    describe_histogram!("ankusa_sqs_batch_entries", "Messages per batch.");
+    describe_histogram!("ankusa_sqs_batch_bytes", "Bytes per batch.");
+    describe_histogram!(
+        "ankusa_sqs_batch_wait_seconds",
+        "Time that the oldest message of a batch waited."
+    );
+    describe_gauge!(
+        "ankusa_sqs_unanswered_messages",
+        "Batched messages that are queued or in flight."
+    );
+    describe_gauge!("ankusa_sqs_requests_in_flight", "Batches in flight.");
+    describe_gauge!(
+        "ankusa_sqs_held_messages",
+        "Messages received and not yet settled."
+    );
+    describe_counter!(
+        "ankusa_sqs_credential_refreshes_total",
+        "Completed credential refreshes."
+    );
+    describe_counter!(
+        "ankusa_sqs_settlements_total",
+        "Attempts to settle a message."
+    );
+    describe_counter!(
+        "ankusa_sqs_extensions_total",
+        "Attempts to extend a visibility timeout."
+    );
+    describe_counter!(
+        "ankusa_sqs_lost_holds_total",
+        "Visibility timeouts that expired before settlement."
+    );
+    describe_counter!(
+        "ankusa_sqs_receive_errors_total",
+        "Failed receive requests."
+    );
+}
 
 /// Records how long a request took; `code` is empty where it succeeded.
 fn record_duration(
@@ -43,15 +95,27 @@ fn record_duration(
 #[derive(Clone, Debug)]
 pub(crate) struct SinkTelemetry {
     queue: SharedString,
+    /// The queue in metrics, assigned on first use.
+    label: OnceLock<SharedString>,
+    services: HostServices,
     unknown_entries_log: Arc<RateLimitedLog>,
 }
 
 impl SinkTelemetry {
-    pub(crate) fn new(queue_name: &str) -> Self {
+    pub(crate) fn new(queue_name: &str, services: &HostServices) -> Self {
         Self {
             queue: Arc::<str>::from(queue_name).into(),
+            label: OnceLock::new(),
+            services: services.clone(),
             unknown_entries_log: Arc::default(),
         }
+    }
+
+    fn label(&self) -> &SharedString {
+        self.label.get_or_init(|| {
+            catch_recorder_panic(describe_metrics);
+            self.services.destination_label(&self.queue).into()
+        })
     }
 
     /// The span of one request.
@@ -82,14 +146,14 @@ impl SinkTelemetry {
         }
         // A request fails when all its messages do; the empty code sorts first.
         let error = by_code.first_key_value().map_or("", |(code, _)| code);
-        record_duration(operation, &self.queue, took, error, span);
+        record_duration(operation, self.label(), took, error, span);
         catch_recorder_panic(|| {
             for (code, count) in by_code {
                 counter!(
                     "messaging_client_sent_messages_total",
                     "messaging_system" => SYSTEM,
                     "messaging_operation_name" => operation.name,
-                    "messaging_destination_name" => self.queue.clone(),
+                    "messaging_destination_name" => self.label().clone(),
                     "error_type" => code.to_owned(),
                 )
                 .increment(count);
@@ -100,7 +164,7 @@ impl SinkTelemetry {
     /// Records a request that was too long for the destination. Its messages leave in shorter
     /// ones, and are counted with those.
     pub(crate) fn request_cut(&self, operation: Operation, took: Duration, span: &Span) {
-        record_duration(operation, &self.queue, took, "BatchRequestTooLong", span);
+        record_duration(operation, self.label(), took, "BatchRequestTooLong", span);
     }
 
     /// Warns that a reply names entries that were not in its request.
@@ -111,14 +175,14 @@ impl SinkTelemetry {
                 unknown,
                 request_id,
                 count,
-                "the reply to a batch names entries that were not in it"
+                "the batch response lists entries that were not in the request"
             );
         }
     }
 
     pub(crate) fn batch_left(&self, entries: usize, flush: Flush) {
         let labels = [
-            ("queue", self.queue.clone()),
+            ("queue", self.label().clone()),
             ("reason", SharedString::const_str(flush.reason.as_str())),
         ];
         catch_recorder_panic(|| {
@@ -130,8 +194,14 @@ impl SinkTelemetry {
 
     /// The batcher catches a panic of this.
     pub(crate) fn load_changed(&self, entries: usize, requests: usize) {
-        gauge!("ankusa_sqs_unanswered_messages", "queue" => self.queue.clone()).set(entries as f64);
-        gauge!("ankusa_sqs_requests_in_flight", "queue" => self.queue.clone()).set(requests as f64);
+        // Queues that share the overflow label would overwrite each other's values.
+        if *self.label() != self.queue {
+            return;
+        }
+        gauge!("ankusa_sqs_unanswered_messages", "queue" => self.label().clone())
+            .set(entries as f64);
+        gauge!("ankusa_sqs_requests_in_flight", "queue" => self.label().clone())
+            .set(requests as f64);
     }
 }
 
@@ -152,6 +222,7 @@ struct Warnings {
 
 impl QueueTelemetry {
     pub(crate) fn new(queue_name: &str) -> Self {
+        catch_recorder_panic(describe_metrics);
         Self {
             queue: Arc::<str>::from(queue_name).into(),
             warnings: Arc::default(),
@@ -208,7 +279,7 @@ impl QueueTelemetry {
                 message_id,
                 error = code,
                 count,
-                "a received message is damaged: it is left unsettled"
+                "received a corrupt message; leaving it unsettled"
             );
         }
     }
@@ -265,12 +336,12 @@ impl QueueTelemetry {
         match error.class() {
             ErrorClass::Config | ErrorClass::Permanent => tracing::error!(
                 queue, messages, count, error = %error_chain,
-                "visibility timeouts cannot be extended: what takes longer to handle is handled \
-                 again; allow sqs:ChangeMessageVisibility"
+                "cannot extend visibility timeouts, so slow messages will be redelivered: grant \
+                 sqs:ChangeMessageVisibility"
             ),
             _ => tracing::warn!(
                 queue, messages, count, error = %error_chain,
-                "visibility timeouts were not extended; trying again while they last"
+                "failed to extend visibility timeouts; retrying until they expire"
             ),
         }
     }
@@ -281,8 +352,7 @@ impl QueueTelemetry {
             tracing::warn!(
                 queue = &*self.queue,
                 count,
-                "a message was received nearly twelve hours ago, and SQS extends its visibility \
-                 timeout no further: it comes back when that ends"
+                "a message has reached the 12-hour visibility limit of SQS and will be redelivered"
             );
         }
     }
@@ -295,8 +365,7 @@ impl QueueTelemetry {
                 asked_seconds,
                 seconds,
                 count,
-                "a delay reaches past the twelve hours from the receive, and is shortened to end \
-                 there"
+                "shortened a retry delay to the 12-hour visibility limit of SQS"
             );
         }
     }

@@ -267,14 +267,14 @@ impl<S: BatchSender> Batcher<S> {
             None if pending.cancel() => Err(SinkError::transient(
                 Outcome::NotStored,
                 "Timeout",
-                "the delivery's deadline came while it waited for its batch",
+                "the delivery's deadline passed while it waited for its batch",
             )),
             // The answer may have come in this moment.
             None => answer.try_recv().unwrap_or_else(|_| {
                 Err(SinkError::transient(
                     Outcome::Unknown,
                     "Timeout",
-                    "no answer to its batch by the delivery's deadline",
+                    "the batch had no response by the delivery's deadline",
                 ))
             }),
         }
@@ -449,7 +449,7 @@ fn closed() -> SinkError {
     SinkError::transient(
         Outcome::NotStored,
         "SinkClosed",
-        "the sink is drained and takes no more deliveries",
+        "the sink is drained and accepts no more deliveries",
     )
 }
 
@@ -465,7 +465,7 @@ fn stopped() -> SinkError {
     SinkError::transient(
         Outcome::Unknown,
         "BatcherStopped",
-        "the runtime that sends the batches ended before the answer came",
+        "the batcher's runtime shut down before the response arrived",
     )
 }
 
@@ -568,7 +568,7 @@ fn missing() -> SinkError {
     SinkError::transient(
         Outcome::Unknown,
         "BatchEntryMissing",
-        "the answer to the batch does not mention this entry",
+        "the batch response does not list this entry",
     )
 }
 
@@ -597,7 +597,7 @@ impl<S: BatchSender> Drop for Stopped<S> {
             slot.caller.answer(Err(SinkError::transient(
                 Outcome::NotStored,
                 "BatcherStopped",
-                "the runtime that sends the batches ended before this entry left",
+                "the batcher's runtime shut down before this entry was sent",
             )));
         }
     }

@@ -66,12 +66,12 @@ impl BatchReply {
                 Said::Nothing => Err(SinkError::transient(
                     Outcome::Unknown,
                     "BatchEntryMissing",
-                    "the answer to the batch does not mention this entry",
+                    "the batch response does not list this entry",
                 )),
                 Said::MoreThanOnce => Err(SinkError::transient(
                     Outcome::Unknown,
                     "BatchEntryContradicted",
-                    "the answer to the batch mentions this entry more than once",
+                    "the batch response lists this entry more than once",
                 )),
             })
             .collect()

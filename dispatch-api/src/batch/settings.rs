@@ -69,17 +69,15 @@ impl QueueFull {
     #[must_use]
     pub fn into_error(self, pause: Duration) -> SinkError {
         let what = match self {
-            Self::Bytes => "as many bytes as it may (batch_queue_max_bytes)",
-            Self::Entries => "as many messages as it may (batch_queue_max)",
-            Self::TenantEntries => {
-                "as many messages of this tenant as it may (batch_queue_tenant_max)"
-            }
+            Self::Bytes => "its byte limit (batch_queue_max_bytes)",
+            Self::Entries => "its message limit (batch_queue_max)",
+            Self::TenantEntries => "its limit for this tenant (batch_queue_tenant_max)",
         };
         SinkError::retry_after(
             pause,
             Outcome::NotStored,
             "BatchQueueFull",
-            format!("{}: the queue holds {what}", self.as_str()),
+            format!("{}: the batch queue has reached {what}", self.as_str()),
         )
     }
 }

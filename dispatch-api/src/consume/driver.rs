@@ -529,7 +529,7 @@ async fn settle(
             unknown("SourcePanicked", "the source panicked during this settlement")
         }),
         () = interrupted => {
-            unknown("Interrupted", "the consumer stopped before the settlement was answered")
+            unknown("Interrupted", "the consumer stopped before the settlement was confirmed")
         }
     };
     tell(observer, |observer| {

@@ -145,7 +145,7 @@ pub enum SettleError {
     #[error("the lease on the message ended before the delivery was settled")]
     Lost(#[source] Option<SourceError>),
     /// The broker refuses the settlement, or cannot do such a one. Nothing was changed.
-    #[error("the settlement was refused")]
+    #[error("the settlement was rejected")]
     Refused(#[source] SourceError),
     /// There is no answer: it may have taken effect.
     #[error("it is not known whether the settlement took effect")]

@@ -89,7 +89,7 @@ impl Observer for LogObserver {
                 settlement = settlement.as_str(),
                 count,
                 error = %ErrorChain(error),
-                "a settlement is not known to have taken effect: the message may come again"
+                "a settlement was not confirmed; the message may be redelivered"
             );
         }
     }
@@ -99,7 +99,7 @@ impl Observer for LogObserver {
             tracing::warn!(
                 message_id = received.id(),
                 count,
-                "a handler panicked: its message comes again later"
+                "a handler panicked; its message will be retried"
             );
         }
     }
@@ -109,7 +109,7 @@ impl Observer for LogObserver {
             tracing::warn!(
                 message_id = received.id(),
                 count,
-                "a handler took longer than handler_timeout: its message comes again later"
+                "a handler exceeded handler_timeout; its message will be retried"
             );
         }
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use metrics::{Label, SharedString, counter};
+use metrics::{Label, SharedString, counter, describe_counter};
 
 use crate::sink::catch_recorder_panic;
 
@@ -19,6 +19,7 @@ impl SourceMeter {
     /// A meter of this `messaging.system`, such as `nats`.
     #[must_use]
     pub fn new(system: &'static str, destination: &str, group: &str) -> Self {
+        catch_recorder_panic(|| describe_metrics(system));
         Self {
             system,
             destination: Arc::<str>::from(destination).into(),
@@ -72,5 +73,20 @@ impl SourceMeter {
             Label::new("messaging_consumer_group_name", self.group.clone()),
         ]);
         catch_recorder_panic(|| counter!(name, labels).increment(count));
+    }
+}
+
+fn describe_metrics(system: &str) {
+    describe_counter!(
+        "messaging_client_consumed_messages_total",
+        "Messages received from a broker."
+    );
+    for (name, help) in [
+        ("receive_errors", "Failed receive requests."),
+        ("settlements", "Attempts to settle a message."),
+        ("dead_letters", "Attempts to dead-letter a message."),
+        ("lost_holds", "Leases that ended before settlement."),
+    ] {
+        describe_counter!(format!("ankusa_{system}_{name}_total"), help);
     }
 }

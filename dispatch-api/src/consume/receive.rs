@@ -44,7 +44,7 @@ where
     receiver.await.unwrap_or_else(|_| {
         Err(SourceError::transient(
             "ReceiveStopped",
-            "the runtime ended that the receive ran on, or the receive panicked",
+            "the receive panicked, or its runtime shut down",
         ))
     })
 }

@@ -11,6 +11,7 @@ use serde_json::{Map, Value};
 use super::error::SourceError;
 use super::source::{Source, Subscription, SubscriptionPlan};
 use crate::plugin::{BuildError, DuplicateKind, HostServices, Problems, read_options};
+use crate::value::normalize;
 
 /// Builds a queue source from its options, without network access. Reports all problems at once.
 pub type BuildSource = fn(&Value, &HostServices) -> Result<BuiltSource, Problems>;
@@ -199,6 +200,7 @@ impl SourceRegistry {
         })?;
         let mut problems = Problems::new();
         let mut options = options.clone();
+        normalize(&mut options, &(plugin.schema)(), &mut problems);
         let plan = PlanOptions::extract(&mut options, &mut problems);
         match (plugin.build)(&options, services) {
             Ok(mut built) => {

@@ -135,7 +135,7 @@ impl SubscriptionPlan {
         };
         Err(SourceError::config(
             "IncompleteRedrive",
-            format!("{missing} is missing beside {set}: set both, or neither"),
+            format!("{missing} is missing, but {set} is set: set both or neither"),
         ))
     }
 }

@@ -26,14 +26,14 @@ impl Message<'_> {
         let id = self
             .id
             .parse()
-            .map_err(|_| not_repeatable("its id is no UUID"))?;
+            .map_err(|_| not_repeatable("its id is not a UUID"))?;
         let is_its_body = body.len() as u64 == self.size
             && self
                 .sha256
                 .as_deref()
                 .is_none_or(|digest| digest == sha256_hex(&body));
         if !is_its_body {
-            return Err(not_repeatable("the body is another's"));
+            return Err(not_repeatable("the body belongs to another message"));
         }
         let headers = self.headers.iter();
         let headers = headers.map(|(name, value)| HeaderField::new(&**name, &**value));
@@ -74,7 +74,7 @@ impl Message<'_> {
 fn not_repeatable(why: &str) -> SinkError {
     SinkError::permanent(
         "NotRepeatable",
-        format!("the message cannot be sent once more: {why}"),
+        format!("cannot republish the message: {why}"),
     )
 }
 

@@ -11,6 +11,7 @@ use crate::plugin::options::{Problems, unknown};
 use crate::plugin::schema::OptionsSchema;
 use crate::plugin::services::HostServices;
 use crate::sink::Sink;
+use crate::value::normalize;
 
 /// Builds a sink from its options. It needs no network, and reports everything
 /// wrong with the options at once.
@@ -154,8 +155,10 @@ impl Registry {
     ) -> Result<BuiltSink, BuildError> {
         // The key comes first: if a file changes in between, the next build gets a new key.
         let key = self.key(kind, options, services)?;
-        let build = self.entry(kind)?.plugin.build;
-        let sink = build(options, services).map_err(BuildError::Options)?;
+        let Entry { plugin, schema } = self.entry(kind)?;
+        let mut options = options.clone();
+        normalize(&mut options, schema.as_json(), &mut Problems::new());
+        let sink = (plugin.build)(&options, services).map_err(BuildError::Options)?;
         Ok(BuiltSink { key, sink })
     }
 
@@ -322,7 +325,7 @@ pub enum BuildError {
     Options(Problems),
     /// No plugin of this kind is linked.
     #[error(
-        "{}; a kind is known when its plugin crate is linked, as by `use sink_sqs as _;`",
+        "{}; to add a kind, link its plugin crate, as in `use sink_sqs as _;`",
         unknown("kind", kind, known.iter().copied())
     )]
     UnknownKind {
@@ -392,8 +395,8 @@ mod tests {
         );
         assert_eq!(
             error(&registry, "sqss"),
-            "unknown kind `sqss`, did you mean `sqs`? known: log, sqs; a kind is known when its \
-             plugin crate is linked, as by `use sink_sqs as _;`"
+            "unknown kind `sqss`, did you mean `sqs`? known: log, sqs; to add a kind, link its \
+             plugin crate, as in `use sink_sqs as _;`"
         );
         let none = error(&Registry::default(), "sqs");
         assert!(

@@ -12,16 +12,22 @@ use tokio::time::Instant;
 
 use crate::claim::{ClaimCheck, ClaimId};
 use crate::envelope::EnvelopeId;
+use crate::plugin::registry::Fingerprint;
 use crate::plugin::restrictions::Restrictions;
 use crate::retry::Draw;
 
 /// How many deliveries a host runs at once for a sink that does not bound
 /// itself, unless configured otherwise.
-pub(crate) const DEFAULT_SINK_CONCURRENCY: NonZeroUsize =
-    NonZeroUsize::new(8).expect("8 is not zero");
+pub const DEFAULT_SINK_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(8).expect("8 is not zero");
 
 /// Each labelled destination adds up to about 8 kB to a Prometheus scrape.
 const MAX_DESTINATION_LABELS: usize = 64;
+
+/// The root certificate bundles of Debian and Alpine, and of Red Hat.
+const SYSTEM_ROOTS: [&str; 2] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+];
 
 type Environment = dyn Fn(&str) -> Option<String> + Send + Sync;
 /// Until when deliveries are this host's alone, where several share an outbox.
@@ -167,6 +173,22 @@ impl HostServices {
         (self.environment)(name).filter(|value| !value.trim().is_empty())
     }
 
+    /// Changes when the files of the system's root certificates do, without reading them. Put it
+    /// in the [`Pool`] key of a shared TLS client, so that a rebuilt sink sees new roots.
+    #[must_use]
+    pub fn system_roots_fingerprint(&self) -> Fingerprint {
+        let configured = ["SSL_CERT_FILE", "SSL_CERT_DIR"].map(|name| self.env(name));
+        let stamps: Vec<_> = configured
+            .iter()
+            .flatten()
+            .flat_map(std::env::split_paths)
+            .chain(SYSTEM_ROOTS.map(Into::into))
+            .filter_map(|path| path.metadata().ok())
+            .map(|file| format!("{} {:?}", file.len(), file.modified().ok()))
+            .collect();
+        Fingerprint::of(stamps.iter().map(String::as_bytes))
+    }
+
     /// A fresh draw for jitter.
     #[must_use]
     pub fn draw(&self) -> Draw {
@@ -228,7 +250,8 @@ pub trait Clock: Send + Sync + 'static {
 }
 
 /// The clock of the operating system.
-struct SystemClock;
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SystemClock;
 
 impl Clock for SystemClock {
     #[expect(

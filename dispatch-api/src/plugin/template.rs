@@ -26,8 +26,8 @@ impl Template {
     ///
     /// What is wrong with it.
     pub fn parse(text: &str) -> Result<Self, String> {
-        const LONE: &str = "a lone brace: write `{tenant_id}` or `{source_id}`, and `{{` or `}}` \
-                            for a brace itself";
+        const LONE: &str = "unmatched brace: write `{tenant_id}` or `{source_id}`, or `{{` and `}}` for literal \
+             braces";
         let mut pieces = Vec::new();
         let mut literal = String::new();
         let mut rest = text;
@@ -101,11 +101,11 @@ mod tests {
             ("", Ok("")),
             ("{tenat_id}", Err("did you mean `tenant_id`")),
             ("{}", Err("known: source_id, tenant_id")),
-            ("{", Err("a lone brace")),
-            ("}", Err("a lone brace")),
-            ("a{tenant_id", Err("a lone brace")),
-            ("{tenant_id}}", Err("a lone brace")),
-            ("{a{tenant_id}", Err("a lone brace")),
+            ("{", Err("unmatched brace")),
+            ("}", Err("unmatched brace")),
+            ("a{tenant_id", Err("unmatched brace")),
+            ("{tenant_id}}", Err("unmatched brace")),
+            ("{a{tenant_id}", Err("unmatched brace")),
         ] {
             let text = Template::parse(template)
                 .map(|template| template.expand(Some("quay-7"), "harbor", String::push_str));

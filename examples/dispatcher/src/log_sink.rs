@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// Sinks of kind `log`.
 pub static PLUGIN: SinkPlugin = SinkPlugin::new(
     "log",
-    "writes one line a hook to the log and keeps nothing",
+    "logs one line per hook and stores nothing",
     || schema_for!(Options).to_value(),
     build,
 );
@@ -25,7 +25,7 @@ dispatch_api::register_sink!(pub static REGISTRATION = PLUGIN);
 #[derive(Debug, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct Options {
-    /// Words put in front of each line. Default: none.
+    /// Text at the start of each log message. Default: none.
     prefix: String,
 }
 

@@ -39,7 +39,7 @@ pub(crate) fn rejected(
 pub(crate) fn unanswered(error: reqwest::Error) -> SinkError {
     let (outcome, code, text) = match error.is_connect() {
         true => (NotStored, "ConnectFailed", "cannot connect: check url"),
-        false => (Unknown, "NoAnswer", "no answer of the endpoint"),
+        false => (Unknown, "NoAnswer", "no response from the endpoint"),
     };
     SinkError::transient(outcome, code, text).with_source(error.without_url())
 }

@@ -87,9 +87,14 @@ impl HeaderFilter {
         hook: &Envelope,
         forwarding: &HeaderForwarding,
     ) -> impl Fn(&str) -> bool {
-        let is_listed = matches!(forwarding, HeaderForwarding::Only(_));
+        let listed = match forwarding {
+            HeaderForwarding::Only(names) => names.as_slice(),
+            _ => &[],
+        };
         let hop_by_hop = hop_by_hop(hook);
         move |name| {
+            // A pattern such as `x-*` is no decision to forward a proxy's credentials.
+            let is_listed = listed.iter().any(|entry| entry.eq_ignore_ascii_case(name));
             let name = canonical(name);
             let is_reserved = !is_ever_forwarded(&name) || self.reserved.contains(&name);
             let is_from_proxy = is_proxy_header(&name) || hop_by_hop.contains(&name);

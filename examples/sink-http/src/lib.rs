@@ -1,6 +1,7 @@
 #![doc = include_str!("../README.md")]
 
 mod addresses;
+mod client;
 mod errors;
 mod forwarding;
 mod options;
@@ -12,6 +13,7 @@ mod tests;
 use dispatch_api::plugin::SinkPlugin;
 
 /// The plugin of kind `http`, for [`Registry::with`](dispatch_api::plugin::Registry::with).
-pub static PLUGIN: SinkPlugin = SinkPlugin::of::<sink::HttpPublisher>("http", "HTTP endpoints");
+pub static PLUGIN: SinkPlugin = SinkPlugin::of::<sink::HttpPublisher>("http", "HTTP endpoints")
+    .with_credentials(|_, services| services.system_roots_fingerprint());
 
 dispatch_api::register_sink!(pub static REGISTRATION = PLUGIN);

@@ -15,21 +15,25 @@ const DEFAULT_FINAL_STATUSES: &[u16] = &[400, 413, 422, 451];
 #[serde(default)]
 #[schemars(extend("required" = ["url"]))]
 pub(crate) struct HttpOptions {
-    /// The endpoint, required. Errors, logs and metrics show it without what can be a token: its
-    /// query, and parts of its path that have a digit and 16 characters or more.
+    /// The endpoint. With `{tenant_id}`, each tenant has its own. Errors, logs and metrics omit the
+    /// query, and path segments of 16 or more characters that contain a digit.
     #[schemars(example = "https://example.com/hooks", extend("writeOnly" = true))]
     #[schemars(extend("x-destination" = "address", "x-template" = "tenant"))]
     url: String,
-    /// Signs hooks by Standard Webhooks: `whsec_` and base64, or any other text. Each of a list
-    /// signs, for a rotation. Default: hooks are not signed.
+    /// The Standard Webhooks signing secret: `whsec_` followed by base64. With a list, each secret
+    /// signs, which allows rotation. Default: hooks are not signed.
     #[schemars(extend("writeOnly" = true))]
     secret: Option<Secrets>,
-    /// Headers of every request, such as `authorization`.
+    /// Whether the sink may be configured without a `secret`. Default: true.
+    allow_unsigned: Option<bool>,
+    /// Headers for every request, such as `authorization`. They replace headers of the same name.
+    /// Default: none.
     #[schemars(extend("writeOnly" = true))]
     pub(crate) headers: HashMap<String, String>,
-    /// Allows addresses of private networks and of this machine. Default false.
+    /// Allows loopback, private and other special-use addresses. Default: false.
     pub(crate) allow_private: bool,
-    /// How long one delivery may take, in milliseconds. 1 to 300000, default 15000.
+    /// The delivery timeout in milliseconds; connecting may take half of it. 1 to 300000. Default:
+    /// 15000.
     #[schemars(range(min = 1, max = 300_000))]
     pub(crate) timeout_ms: Option<u64>,
     /// Response statuses, 300 to 599, that dead-letter a hook without a retry. Replaces the
@@ -50,12 +54,15 @@ impl HttpOptions {
         let url = Url::parse(self.url.trim()).ok();
         url.filter(|url| matches!(url.scheme(), "http" | "https"))
             .filter(|url| url.username().is_empty() && url.password().is_none())
-            .ok_or("expected a URL such as https://example.com/hooks, without a user")
+            .ok_or("expected a URL such as https://example.com/hooks, without credentials")
     }
 
     /// A key for each secret.
     pub(crate) fn keys(&self) -> Result<Vec<SigningKey>, &'static str> {
         let secrets = match &self.secret {
+            None if self.allow_unsigned == Some(false) => {
+                return Err("required when allow_unsigned is false");
+            }
             None => return Ok(Vec::new()),
             Some(Secrets::One(secret)) => std::slice::from_ref(secret),
             Some(Secrets::Many(secrets)) => secrets,

@@ -13,11 +13,12 @@ use dispatch_api::{DeliveryContext, Envelope, Receipt, SinkError};
 use http::header::{
     CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT,
 };
-use reqwest::{Client, Response, redirect, retry};
+use reqwest::Response;
 use tokio::time::{Instant, timeout};
 use url::Url;
 
-use crate::addresses::{PublicAddresses, is_public};
+use crate::addresses::is_public;
+use crate::client::{ClientSettings, SharedClient};
 use crate::errors::{rejected, retry_after, unanswered};
 use crate::forwarding::HeaderFilter;
 use crate::options::HttpOptions;
@@ -40,7 +41,7 @@ pub(crate) struct HttpPublisher {
     final_statuses: Vec<u16>,
     headers: HeaderMap,
     timeout: Duration,
-    client: Client,
+    client: Arc<SharedClient>,
     services: HostServices,
 }
 
@@ -59,11 +60,18 @@ impl Publish for HttpPublisher {
         let keys = problems.ok_at("secret", options.keys()).unwrap_or_default();
         let final_statuses = problems.ok_at("final_statuses", options.final_statuses());
         let headers = HeaderMap::try_from(&options.headers);
-        let headers = headers.map_err(|_| "expected names and values that HTTP can carry");
+        let headers = headers.map_err(|_| "expected valid HTTP header names and values");
         let headers = problems.ok_at("headers", headers).unwrap_or_default();
-        let url = options.endpoint();
-        let url = url.and_then(|url| Ok((client(&url, timeout, options.allow_private)?, url)));
-        let Some((client, url)) = problems.ok_at("url", url) else {
+        let Some(url) = problems.ok_at("url", options.endpoint()) else {
+            return Err(problems);
+        };
+        let settings = ClientSettings {
+            is_https: url.scheme() == "https",
+            allow_private: options.allow_private,
+            // Shorter than the delivery, so that the error can say that nothing was sent.
+            connect_timeout: timeout / 2,
+        };
+        let Some(client) = problems.ok_at("url", SharedClient::get(settings, services)) else {
             return Err(problems);
         };
         // Where a name leads is seen when it is connected to.
@@ -114,7 +122,10 @@ impl Publish for HttpPublisher {
 
     fn encode(&self, message: &Message<'_>) -> Result<Self::Record, SinkError> {
         let Content::Inline(body) = &message.content else {
-            return Err(SinkError::permanent("BodyElsewhere", "the body is a claim"));
+            return Err(SinkError::permanent(
+                "BodyElsewhere",
+                "an HTTP sink cannot send a claim-check reference",
+            ));
         };
         let received_at = message.received_at.to_string();
         let verification = message.verification.as_ref();
@@ -135,16 +146,22 @@ impl Publish for HttpPublisher {
             ("x-ankusa-body-sha256", message.sha256.as_deref()),
             ("x-ankusa-verification", verification.map(|it| &*it.status)),
             ("x-ankusa-verification-flagged", flagged),
+            ("traceparent", message.traceparent.as_deref()),
+            ("tracestate", message.tracestate.as_deref()),
             ("webhook-id", is_signed.then_some(&id)),
             ("webhook-timestamp", is_signed.then_some(&timestamp)),
             ("webhook-signature", is_signed.then_some(&signatures)),
         ];
-        let forwarded = message.headers.iter();
+        // The sender's trace state belongs to the context that the attempt's replaces.
+        let forwarded = message
+            .headers
+            .iter()
+            .filter(|(name, _)| name != "tracestate" || message.traceparent.is_none());
         let forwarded = forwarded.map(|(name, value)| (&**name, Some(&**value)));
         let mut headers = HeaderMap::new();
         // Room for these, those of the options and the client's.
         let reserved = headers.try_reserve(message.headers.len() + self.headers.len() + 32);
-        let text = "the hook has more headers than a request can";
+        let text = "the hook has too many headers for an HTTP request";
         reserved.map_err(|_| SinkError::permanent("TooManyHeaders", text))?;
         for (name, value) in forwarded.chain(own) {
             let value = value.map(|value| HeaderValue::from_bytes(value.as_bytes()));
@@ -229,26 +246,6 @@ async fn discard_body(mut response: Response, deadline: Instant) {
     let _ = timeout(DISCARD_TIMEOUT.min(remaining / 2), read).await;
 }
 
-fn client(url: &Url, timeout: Duration, allow_private: bool) -> Result<Client, &'static str> {
-    let mut builder = Client::builder()
-        .http1_only()
-        .redirect(redirect::Policy::none())
-        .retry(retry::never())
-        // A proxy would connect to private addresses as well.
-        .no_proxy()
-        // Sooner than the delivery ends, to tell that nothing was sent.
-        .connect_timeout(timeout / 2);
-    if !allow_private {
-        builder = builder.dns_resolver(PublicAddresses);
-    }
-    if url.scheme() == "http" {
-        // The system's certificates are not needed, and need not exist.
-        builder = builder.tls_certs_only([]);
-    }
-    let client = builder.build();
-    client.map_err(|_| "https needs root certificates: install the system's")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -303,7 +300,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_of_this_machine_is_not_connected_to() {
-        let publisher = publisher(&json!({ "url": "http://localhost:9" }));
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://localhost:{}", listener.local_addr().unwrap().port());
+        let publisher = publisher(&json!({ "url": url }));
         let deadline = Instant::now() + Duration::from_secs(5);
         let sent = publisher.send(Default::default(), deadline).await;
         let causes = ErrorChain(&sent.unwrap_err()).to_string();

@@ -112,8 +112,11 @@ async fn proxy_headers_are_forwarded_only_if_the_source_lists_them() {
                  forwarded via x-amzn-oidc-data x-goog-iap-jwt-assertion x-hop x-other-hop";
     for name in names.split_whitespace() {
         let sent = [(name, "v"), ("Connection", "close, X-Hop ,x-other-hop")];
-        let arrived = endpoint.forward(&sent, HeaderForwarding::Default).await;
-        assert!(!arrived.contains_key(name), "{name}");
+        let pattern = HeaderForwarding::Only(vec!["*".to_owned()]);
+        for forwarding in [HeaderForwarding::Default, pattern] {
+            let arrived = endpoint.forward(&sent, forwarding).await;
+            assert!(!arrived.contains_key(name), "{name}");
+        }
         let listed = HeaderForwarding::Only(vec![name.to_owned()]);
         assert_eq!(endpoint.forward(&sent, listed).await[name], "v");
     }
@@ -246,5 +249,52 @@ async fn the_sink_reports_its_timeout_to_the_dispatcher() {
     for (options, seconds) in [(json!({}), 15), (json!({"timeout_ms": 60_000}), 60)] {
         let guarantees = Endpoint::start(OK, options).await.sink.guarantees();
         assert_eq!(guarantees.timeout, Some(Duration::from_secs(seconds)));
+    }
+}
+
+#[tokio::test]
+async fn a_non_ascii_header_arrives_as_utf8() {
+    let endpoint = Endpoint::start(OK, json!({})).await;
+    let sent = [("x-city", "São Paulo")];
+    let arrived = endpoint.forward(&sent, HeaderForwarding::Default).await;
+    assert_eq!(arrived["x-city"], "São Paulo");
+}
+
+#[tokio::test]
+async fn the_attempts_trace_context_replaces_the_senders() {
+    let endpoint = Endpoint::start(OK, json!({})).await;
+    let parent = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    for state in [Some("a=1"), None] {
+        let sent = ["traceparent", "tracestate"].map(|name| HeaderField::new(name, "sender"));
+        let hook = hook()
+            .with_headers(sent)
+            .with_trace(parent, state.map(str::to_owned));
+        endpoint
+            .sink
+            .deliver(&hook, &DeliveryContext::direct())
+            .await
+            .unwrap();
+        let arrived = endpoint.received.lock().unwrap().last_headers.clone();
+        assert_eq!(arrived["traceparent"], parent);
+        assert_eq!(
+            arrived
+                .get("tracestate")
+                .map(|value| value.to_str().unwrap()),
+            state
+        );
+    }
+}
+
+#[test]
+fn a_secret_is_required_only_if_allow_unsigned_is_false() {
+    for (allow_unsigned, secret, is_valid) in [
+        (true, None, true),
+        (false, None, false),
+        (false, Some("s"), true),
+    ] {
+        let options =
+            json!({"url": "http://a.example", "allow_unsigned": allow_unsigned, "secret": secret});
+        let sink = HttpSink::from_options(&options, &HostServices::new());
+        assert_eq!(sink.is_ok(), is_valid, "{options}");
     }
 }

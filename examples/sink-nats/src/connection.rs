@@ -92,9 +92,9 @@ impl Outgoing {
         Err(SinkError::permanent(
             "MessageTooLarge",
             format!(
-                "the message of {size} bytes, headers included, is over {limit} ({max}): lower \
-                 inline_max_bytes, so that large bodies go through the host's claim check, or \
-                 raise {limit}"
+                "the message of {size} bytes, including headers, exceeds {limit} ({max}): raise \
+                 that limit, or use a claim check and lower inline_max_bytes (not with the raw \
+                 format)"
             ),
         ))
     }
@@ -134,11 +134,13 @@ impl Connection {
     ) -> Result<Self, SinkError> {
         let credentials = config.credentials.clone();
         let loaded = tokio::task::spawn_blocking(move || credentials.load()).await;
-        let loaded = loaded.unwrap_or_else(|_| Err("is not read: the runtime ends".to_owned()));
+        let loaded = loaded.unwrap_or_else(|_| {
+            Err("was not read because the runtime is shutting down".to_owned())
+        });
         let identity = loaded.map_err(|error| {
             static UNUSABLE: RateLimitedLog = RateLimitedLog::new();
             if let Some(count) = UNUSABLE.due() {
-                tracing::warn!(%error, count, "credentials_file is of no use: nothing is sent");
+                tracing::warn!(%error, count, "cannot load credentials_file; nothing is sent");
             }
             // It was good when the sink was built, and may just be written anew.
             not_stored("InvalidCredentials", format!("credentials_file {error}"))
@@ -154,9 +156,7 @@ impl Connection {
                 // The client connects again after a loss, at least once. Without an
                 // identity it gives up, and with it what was waiting.
                 ready(match was_open.load(Ordering::Acquire) {
-                    true => Err(AuthError::new(
-                        "the connection is over; a new one replaces it",
-                    )),
+                    true => Err(AuthError::new("the connection closed; reconnecting")),
                     false => identity.answer(&nonce).map_err(AuthError::new),
                 })
             }
@@ -186,7 +186,7 @@ impl Connection {
         let client = connected.map_err(errors::not_connected)?;
         was_open.store(true, Ordering::Release);
         let inbox = Inbox::open(&client).await.map_err(|error| {
-            not_stored("ConnectFailed", "the connection ended after its handshake")
+            not_stored("ConnectFailed", "the connection closed after the handshake")
                 .with_source(error)
         })?;
         Ok(Self {
@@ -229,7 +229,7 @@ impl Connection {
                 Some(reply) => Ok(reply),
                 None => {
                     self.is_over.store(true, Ordering::Release);
-                    let text = "the connection ended before the stream's acknowledgement came";
+                    let text = "the connection closed before the stream acknowledged the message";
                     Err(unknown("ConnectionLost", text).into())
                 }
             }
@@ -282,7 +282,7 @@ impl Connection {
                         break;
                     }
                     self.is_over.store(true, Ordering::Release);
-                    let text = "the connection ended during the receive";
+                    let text = "the connection closed during the receive";
                     return Err(unknown("ConnectionLost", text).into());
                 };
                 match message.status {
@@ -319,7 +319,7 @@ impl Connection {
             biased;
             ended = exchange => ended,
             error = denied => Err(error.into()),
-            () = sleep_until(deadline) => Err(unknown("Timeout", "no answer in time").into()),
+            () = sleep_until(deadline) => Err(unknown("Timeout", "timed out waiting for a response").into()),
         }
     }
 
@@ -341,10 +341,10 @@ impl Connection {
         let error = match error.kind() {
             PublishErrorKind::MaxPayloadExceeded => SinkError::permanent(
                 "MessageTooLarge",
-                "the message is over the server's max_payload",
+                "the message exceeds the server's max_payload",
             ),
             PublishErrorKind::InvalidSubject => {
-                SinkError::permanent("InvalidSubject", "the client refuses the subject")
+                SinkError::permanent("InvalidSubject", "the client rejected the subject")
             }
             _ => return self.not_sent(),
         };

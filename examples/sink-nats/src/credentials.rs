@@ -82,8 +82,8 @@ impl Identity {
         let text = text.map_err(|error| format!("cannot be read ({})", error.kind()))?;
         let missing = |what: &str| {
             format!(
-                "holds no {what}: expected a file with the sections NATS USER JWT and USER NKEY \
-                 SEED"
+                "contains no {what}: expected a file with the sections NATS USER JWT and USER \
+                 NKEY SEED"
             )
         };
         let jwt = section(&text, "NATS USER JWT").ok_or_else(|| missing("user JWT"))?;
@@ -136,9 +136,9 @@ mod tests {
         let jwt = "-----BEGIN NATS USER JWT-----\ncanary\n------END NATS USER JWT------\n";
         let seeded = |seed| format!("{jwt}\n-----BEGIN USER NKEY SEED-----\n{seed}\n------END\n");
         for (text, lacks) in [
-            ("canary", "holds no user JWT"),
-            (jwt, "holds no valid seed"),
-            (&seeded("canary"), "holds no valid seed"),
+            ("canary", "contains no user JWT"),
+            (jwt, "contains no valid seed"),
+            (&seeded("canary"), "contains no valid seed"),
         ] {
             let problem = load(text).err().unwrap();
             assert!(problem.starts_with(lacks), "{problem}");

@@ -47,7 +47,8 @@ pub(crate) fn read_ack(payload: &[u8]) -> Result<Receipt, SinkError> {
             .with_sequence(seq.to_string())),
         _ => Err(unknown(
             "UnexpectedReply",
-            "the reply is no stream's acknowledgement: something else answers on this subject",
+            "the response is not a stream acknowledgement: another subscriber responds on this \
+             subject",
         )),
     }
 }
@@ -66,12 +67,12 @@ pub(crate) fn refused(refusal: &Refusal) -> SinkError {
                 10002 => "ResourcesExceeded",
                 _ => "InsufficientResources",
             },
-            "account or server are at a limit of memory, storage or JetStream resources",
+            "the account or server has reached a memory, storage or JetStream limit",
         ),
         10008 | 10009 => (
             Transient,
             "JetStreamUnavailable",
-            "JetStream is not available now, or has no leader for the stream",
+            "JetStream is temporarily unavailable, or the stream has no leader",
         ),
         10039 | 10076 => (
             Config,
@@ -81,25 +82,29 @@ pub(crate) fn refused(refusal: &Refusal) -> SinkError {
         10054 => (
             Permanent,
             "MessageTooLarge",
-            "the message is over the stream's max_msg_size: lower inline_max_bytes, so that \
-             large bodies go through the claim check, or raise the stream's limit",
+            "the message exceeds the stream's max_msg_size: raise that limit, or use a claim \
+             check and lower inline_max_bytes (not with the raw format)",
         ),
         10059 => (
             Config,
             "NoStream",
-            "create a stream that takes the subject, or correct subject; none is ever created",
+            "create a stream for the subject, or correct subject; the sink never creates one",
         ),
         10077 if is_full => (
             LATER,
             "StreamFull",
-            "the stream is at a limit and discards new messages: consume, raise its limits, or \
-             let it discard old ones",
+            "the stream is full and discards new messages: consume it, raise its limits, or let \
+             it discard old messages",
         ),
-        10077 => (Transient, "StoreFailed", "the stream could not store it"),
+        10077 => (
+            Transient,
+            "StoreFailed",
+            "the stream could not store the message",
+        ),
         10097 => (
             Permanent,
             "HeadersTooLarge",
-            "the headers are over the 64 KiB that a stream takes",
+            "the headers exceed the 64 KiB limit of JetStream",
         ),
         10109 => (Config, "StreamSealed", "the stream is sealed: use another"),
         10118 | 10194 => (Transient, "StreamOffline", "the stream is offline"),
@@ -108,8 +113,12 @@ pub(crate) fn refused(refusal: &Refusal) -> SinkError {
             "DuplicateInProcess",
             "the stream is still storing an earlier attempt of this message",
         ),
-        _ if refusal.code == 429 => (LATER, "TooManyRequests", "the server asks to slow down"),
-        _ => (Transient, "StreamError", "the stream refuses the message"),
+        _ if refusal.code == 429 => (
+            LATER,
+            "TooManyRequests",
+            "the server is throttling requests",
+        ),
+        _ => (Transient, "StreamError", "the stream rejected the message"),
     };
     let text = format!("{advice} (err_code {})", refusal.err_code);
     // The server's own failures may come after it began to store.
@@ -146,7 +155,7 @@ pub(crate) fn no_stream(subject: &str) -> SinkError {
     SinkError::config(
         "NoStream",
         format!(
-            "no stream takes the subject `{subject}`: create one, enable JetStream, or correct \
+            "no stream matches the subject `{subject}`: create one, enable JetStream, or correct \
              subject; the sink never creates a stream"
         ),
     )
@@ -162,18 +171,18 @@ pub(crate) fn pull_refused(status: u16, words: &str) -> SinkError {
     } else if says("push") || says("maxrequest") {
         SinkError::config(
             "ConsumerDiffers",
-            "the durable consumer pushes now, or takes only smaller or shorter pulls: name \
-             another in durable, or open the source again",
+            "the durable consumer is now a push consumer, or has lower pull limits: change \
+             durable, or reopen the source",
         )
     } else if says("maxwaiting") {
         not_stored(
             "TooManyReceives",
-            "the durable consumer has as many open pulls as its max_waiting allows",
+            "the durable consumer has reached its max_waiting limit",
         )
     } else {
         not_stored(
             CONSUMER_UNAVAILABLE,
-            "nobody serves the consumer now: it was deleted, or a cluster elects its leader",
+            "the consumer is unavailable: it was deleted, or a leader election is in progress",
         )
     };
     error.with_status(status)
@@ -195,20 +204,20 @@ pub(crate) fn not_connected(error: ConnectError) -> SinkError {
     match error.kind() {
         ConnectErrorKind::AuthorizationViolation => SinkError::config(
             "AuthorizationViolation",
-            "the server refuses the credentials: correct token, user and password, or \
+            "the server rejected the credentials: correct token, user and password, or \
              credentials_file",
         ),
         ConnectErrorKind::Authentication => SinkError::config(
             "InvalidCredentials",
-            "the credentials cannot answer the server's challenge: correct credentials_file",
+            "cannot sign the server's challenge: correct credentials_file",
         ),
         ConnectErrorKind::Tls => SinkError::config(
             "InvalidTls",
-            "encryption cannot be set up: correct tls.root_certificates or the server's name",
+            "TLS setup failed: correct tls.root_certificates or the server name",
         ),
         _ => not_stored(
             "ConnectFailed",
-            "no server could be connected to: check servers, network and certificates",
+            "cannot connect to any server: check servers, the network and certificates",
         ),
     }
     .with_source(error)
@@ -228,15 +237,15 @@ pub(crate) fn unknown(code: &'static str, text: &'static str) -> SinkError {
 pub(crate) fn publish_denied() -> SinkError {
     SinkError::config(
         "PermissionDenied",
-        "the server forbids this user to publish to the subject: allow it, or correct subject",
+        "this user may not publish to the subject: grant the permission, or correct subject",
     )
 }
 
 /// The server forbids listening for answers: the first message may be stored, and no
 /// further one is sent.
 pub(crate) fn inbox_denied(sent: bool) -> SinkError {
-    const TEXT: &str = "the server forbids this user to subscribe to _INBOX.>, where \
-                        acknowledgements arrive: allow it";
+    const TEXT: &str = "this user may not subscribe to _INBOX.>, where acknowledgements arrive: grant the \
+         permission";
     match sent {
         true => unknown("InboxDenied", TEXT),
         false => SinkError::config("InboxDenied", TEXT),

@@ -1,5 +1,6 @@
 #![doc = include_str!("../README.md")]
 
+mod compat;
 mod connection;
 mod credentials;
 mod errors;
@@ -12,16 +13,16 @@ mod stream;
 mod subject;
 
 use dispatch_api::consume::SourcePlugin;
-use dispatch_api::plugin::{Fingerprint, HostServices, SinkPlugin};
-use serde_json::Value;
+use dispatch_api::plugin::SinkPlugin;
 
+#[doc(hidden)]
+pub use crate::compat::NatsSourceBuilder;
 pub use crate::options::{SinkOptions, SourceOptions, TlsOptions};
 pub use crate::sink::{NatsPublisher, NatsSink};
 pub use crate::source::NatsSource;
 
 /// The plugin of kind `nats`, for [`Registry::with`](dispatch_api::plugin::Registry::with).
-pub static PLUGIN: SinkPlugin =
-    SinkPlugin::of::<NatsPublisher>("nats", "NATS JetStream streams").with_credentials(rotated);
+pub static PLUGIN: SinkPlugin = SinkPlugin::of::<NatsPublisher>("nats", "NATS JetStream streams");
 
 dispatch_api::register_sink!(pub static REGISTRATION = PLUGIN);
 
@@ -35,13 +36,3 @@ pub static SOURCE_PLUGIN: SourcePlugin = SourcePlugin::new(
 );
 
 dispatch_api::register_source!(pub static SOURCE_REGISTRATION = SOURCE_PLUGIN);
-
-/// Credentials in the options are part of their fingerprint already; what a file holds
-/// is not.
-fn rotated(options: &Value, _: &HostServices) -> Fingerprint {
-    options
-        .get("credentials_file")
-        .and_then(Value::as_str)
-        .and_then(|path| std::fs::read(path).ok())
-        .map_or_else(Fingerprint::default, |file| Fingerprint::of([&*file]))
-}

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_nats::Message;
-use dispatch_api::plugin::HostServices;
+use dispatch_api::plugin::{Fingerprint, HostServices};
 use dispatch_api::{ErrorClass, SinkError};
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::coop::unconstrained;
@@ -35,8 +35,17 @@ struct Slot {
 impl Link {
     /// The link of this configuration, one for all of a host that agree on it.
     pub(crate) fn shared(config: ConnectionConfig, services: &HostServices) -> Arc<Self> {
+        let roots: Vec<_> = config
+            .root_certificates
+            .iter()
+            .map(|path| std::fs::read(path).unwrap_or_default())
+            .collect();
+        let roots = Fingerprint::of(roots.iter().map(Vec::as_slice)).to_hex();
         // Holds no secret.
-        let key = format!("{config:?} {}", config.credentials.fingerprint().to_hex());
+        let key = format!(
+            "{config:?} {roots} {}",
+            config.credentials.fingerprint().to_hex()
+        );
         let make = || {
             let slot = Mutex::default();
             Ok::<_, std::convert::Infallible>(Self { config, slot })
@@ -162,12 +171,12 @@ impl Link {
 }
 
 fn connect_timeout() -> SinkError {
-    let text = "no connection by the deadline of the delivery: check servers and network";
+    let text = "timed out waiting for a connection: check servers and the network";
     not_stored("ConnectFailed", text)
 }
 
 fn connections_lost() -> SinkError {
-    let text = "connections end before a message can be sent";
+    let text = "the connection closed repeatedly before the message was sent";
     not_stored("ConnectionLost", text)
 }
 

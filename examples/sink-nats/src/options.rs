@@ -25,34 +25,34 @@ macro_rules! options_with_connection {
         $(#[$attribute])*
         #[serde(default)]
         pub struct $name {
-            /// The servers, tried in this order, required: `host`, `host:port` (4222 is the
-            /// default), `nats://host:port` or, with TLS, `tls://host:port`.
+            /// The servers, tried in order: `host`, `host:port`, `nats://host:port` or
+            /// `tls://host:port`. The default port is 4222.
             #[schemars(example = ["127.0.0.1:4222"])]
             #[schemars(extend("x-destination" = "server"))]
             pub servers: Option<Vec<String>>,
             $($own)*
-            /// How long a delivery or another request may take in milliseconds, from connecting
-            /// to its answer; a receive has its waiting time in addition. 1 to 300000, default
-            /// 5000.
+            /// The request timeout in milliseconds, including connecting. A receive adds `wait_ms`.
+            /// 1 to 300000. Default: 5000.
             #[schemars(range(min = 1, max = 300_000))]
             pub timeout_ms: Option<u64>,
             /// How long connecting to one server may take in milliseconds. 1 to `timeout_ms`,
             /// default 2000 or `timeout_ms`, if that is less.
             #[schemars(range(min = 1, max = 300_000))]
             pub connect_timeout_ms: Option<u64>,
-            /// A token. Not beside `user` or `credentials_file`.
-            #[schemars(extend("writeOnly" = true))]
+            /// An authentication token. Cannot be combined with `user` or `credentials_file`.
+            /// Default: none.
+            #[schemars(extend("writeOnly" = true, "x-verbatim" = true))]
             pub token: Option<String>,
-            /// A user's name. Needs `password`.
+            /// A user name. Requires `password`. Default: none.
             pub user: Option<String>,
             /// The user's password.
-            #[schemars(extend("writeOnly" = true))]
+            #[schemars(extend("writeOnly" = true, "x-verbatim" = true))]
             pub password: Option<String>,
-            /// The path of a credentials file (a user's JWT and seed). It is read at every
-            /// connection, so that a new one is found.
+            /// The path of a credentials file with a user JWT and seed. It is read for every
+            /// connection. Default: none.
             #[schemars(extend("x-file" = true))]
             pub credentials_file: Option<String>,
-            /// How connections are encrypted.
+            /// TLS settings.
             pub tls: Option<TlsOptions>,
         }
 
@@ -94,32 +94,26 @@ macro_rules! options_with_connection {
 options_with_connection! {
     /// Publishes messages to a NATS JetStream stream.
     ///
-    /// `None` stands for an option's default. End a literal with `..SinkOptions::default()`:
-    /// options are added over time.
+    /// In Rust, `None` selects an option's default.
     #[schemars(rename = "NatsSinkOptions", extend("required" = ["servers", "subject"]))]
     SinkOptions {
-        /// The subject, required: constant, such as `hooks.acme`, or with the placeholders
-        /// `{tenant_id}` and `{source_id}` (`{{` and `}}` stand for braces), each a whole
-        /// token, such as `hooks.{tenant_id}.{source_id}`. In what they stand for, every
-        /// character that has a meaning in subjects is written as `%` and hex digits.
+        /// The subject. `{tenant_id}` and `{source_id}` may be used as whole tokens; special
+        /// characters in their values are percent-encoded. Write `{{` and `}}` for literal braces.
         #[schemars(example = "hooks.{tenant_id}")]
         #[schemars(extend("x-destination" = "address", "x-template" = "message"))]
         pub subject: Option<String>,
-        /// The largest body in bytes that travels inside its message; a larger one goes by
-        /// claim where the host has a claim check, and else inside as long as the message
-        /// fits. 1 and more, default 65536, or half of `max_message_bytes` if that is less. A
-        /// message holds its body in base64.
+        /// The largest body, in bytes, that is sent inside its message. A larger body goes to the
+        /// claim check if the host has one. At least 1, and less than three quarters of
+        /// `max_message_bytes`. Default: 65536, or half of `max_message_bytes` if that is less.
         #[schemars(range(min = 1))]
         pub inline_max_bytes: Option<u64>,
-        /// The largest message in bytes, headers and body together; a larger one is refused
-        /// without a request. 1 and more, default the server's `max_payload`, which also
-        /// bounds a larger value.
+        /// The maximum message size in bytes, including headers. At least 1. Default and upper
+        /// limit: the server's `max_payload`.
         #[schemars(range(min = 1))]
         pub max_message_bytes: Option<u64>,
-        /// The stream's `duplicate_window` in milliseconds, for the guarantees to promise: it is
-        /// the stream's to set, and not asked for. 0: messages carry no `Nats-Msg-Id`, and no
-        /// repeat is recognised. 0 to 31536000000 (a year), default unknown: messages carry the
-        /// id, and nothing is promised.
+        /// The stream's `duplicate_window` in milliseconds. The sink reports it as a guarantee and
+        /// does not change the stream. 0 omits `Nats-Msg-Id`, which disables deduplication. 0 to
+        /// 31536000000. Default: the id is sent, and no window is reported.
         #[schemars(range(max = 31_536_000_000_u64))]
         pub duplicate_window_ms: Option<u64>,
     }
@@ -128,28 +122,27 @@ options_with_connection! {
 options_with_connection! {
     /// Consumes a NATS JetStream stream through a durable pull consumer.
     ///
-    /// `None` stands for an option's default. End a literal with `..SourceOptions::default()`:
-    /// options are added over time.
+    /// In Rust, `None` selects an option's default.
     #[schemars(rename = "NatsSourceOptions", extend("required" = ["servers", "stream", "durable"]))]
     SourceOptions {
-        /// The stream, required. It has to exist: none is ever created.
+        /// The name of an existing stream.
         pub stream: Option<String>,
-        /// The durable consumer's name, required. One that exists is used as it is; else it is
-        /// created when the source is opened. Subscribers of the same name share its messages.
+        /// The name of the durable consumer, which is created if it does not exist. Subscribers
+        /// with the same name share its messages.
         pub durable: Option<String>,
-        /// The only subject to consume, with `*` and `>` as wildcards. Default: of a consumer
-        /// that exists its own, else every subject of the stream.
+        /// The subject to consume, with optional `*` and `>` wildcards. Default: the existing
+        /// consumer's filter, or all subjects.
         pub filter_subject: Option<String>,
-        /// The consumer's `ack_wait`: how long the server waits for an acknowledgement, in
-        /// milliseconds. 100 to 86400000 (a day), default that of a consumer that exists, else
-        /// 30000.
+        /// How long the server waits for an acknowledgement, in milliseconds. 100 to 86400000.
+        /// Default: the existing consumer's value, or 30000.
         #[schemars(range(min = 100, max = 86_400_000))]
         pub ack_wait_ms: Option<u64>,
-        /// The most messages that are out unsettled, over all subscribers of the consumer. 1 to
-        /// 1000000, default that of a consumer that exists, else 1000.
+        /// The maximum number of unsettled messages across all subscribers. 1 to 1000000. Default:
+        /// the existing consumer's value, or 1000.
         #[schemars(range(min = 1, max = 1_000_000))]
         pub max_ack_pending: Option<u64>,
-        /// How long a receive waits for a message, in milliseconds. 0 to 60000, default 20000.
+        /// How long a receive waits for a message, in milliseconds. 0 to 60000, and at most the
+        /// consumer's `max_expires`. Default: 20000.
         #[schemars(range(min = 0, max = 60_000))]
         pub wait_ms: Option<u64>,
     }
@@ -190,8 +183,8 @@ impl SourceOptions {
 #[serde(default)]
 #[schemars(rename = "NatsTlsOptions")]
 pub struct TlsOptions {
-    /// PEM files of root certificates to trust instead of the system's. Where there are
-    /// any, every connection is encrypted. Default none.
+    /// PEM files of root certificates to trust instead of the system's. Setting this makes TLS
+    /// mandatory. Default: none.
     #[schemars(extend("x-file" = true))]
     pub root_certificates: Option<Vec<String>>,
 }
@@ -218,8 +211,8 @@ fn parse_server(text: &str) -> Result<ServerAddr, &'static str> {
     let address: ServerAddr = text.trim().parse().map_err(|_| EXPECTED)?;
     if address.has_user_pass() || address.password().is_some() {
         return Err(
-            "holds credentials, which would be shown with it: set user and password, \
-             token or credentials_file instead",
+            "contains credentials, which would appear in logs: set user and password, token or \
+             credentials_file instead",
         );
     }
     let url = address.clone().into_inner();
@@ -237,7 +230,7 @@ fn connect_timeout(millis: Option<u64>, timeout: Duration, problems: &mut Proble
         let timeout = timeout.as_millis();
         problems.add(
             "connect_timeout_ms",
-            format!("expected at most timeout_ms ({timeout}), which it is a part of"),
+            format!("expected at most timeout_ms ({timeout})"),
         );
     }
     connect_timeout
@@ -259,12 +252,12 @@ fn credentials(texts: [&Option<String>; 4], problems: &mut Problems) -> Credenti
         }
         (token, user, _, file) => {
             let (place, text) = match (token, user, file) {
-                (None, Some(_), None) => ("password", "missing beside user"),
-                (None, None, None) => ("user", "missing beside password"),
+                (None, Some(_), None) => ("password", "required with user"),
+                (None, None, None) => ("user", "required with password"),
                 (_, _, file) => (
                     file.map_or("user", |_| "credentials_file"),
-                    "names other credentials: keep one of token, user with password, and \
-                     credentials_file",
+                    "conflicts with other credentials: set only one of token, user with password, \
+                     and credentials_file",
                 ),
             };
             problems.add(place, text);
@@ -289,7 +282,7 @@ fn check_certificates(path: &Path) -> Result<(), String> {
     let certificates = CertificateDer::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>();
     match certificates {
         Ok(found) if !found.is_empty() => Ok(()),
-        _ => Err("holds no certificate: expected a PEM file of certificates".to_owned()),
+        _ => Err("contains no certificate: expected a PEM file".to_owned()),
     }
 }
 
@@ -322,8 +315,8 @@ mod tests {
             ("http://canary", "expected host"),
             ("nats://canary/path", "expected host"),
             ("host:canary", "expected host"),
-            ("u:canary@host", "holds credentials"),
-            ("canary@host", "holds credentials"),
+            ("u:canary@host", "contains credentials"),
+            ("canary@host", "contains credentials"),
         ] {
             let expected = format!("servers[0]: {problem}");
             check(&json!({"servers": [server]}), &[&expected]);
@@ -331,10 +324,10 @@ mod tests {
         let no_certificate = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(no_certificate.path(), "canary").unwrap();
         let tls = json!({"root_certificates": [no_certificate.path()]});
-        let problem = "tls.root_certificates[0]: holds no certificate";
+        let problem = "tls.root_certificates[0]: contains no certificate";
         check(&json!({"tls": tls}), &[problem]);
         let subject = json!({"subject": "canary.*"});
-        check(&subject, &["subject: holds a wildcard"]);
+        check(&subject, &["subject: contains a wildcard"]);
         let times = json!({"timeout_ms": 700, "connect_timeout_ms": 701});
         check(&times, &["connect_timeout_ms: expected at most timeout"]);
     }
@@ -342,13 +335,16 @@ mod tests {
     #[test]
     fn credentials_are_of_one_kind_and_whole() {
         for (options, expected) in [
-            (json!({"token": "t", "password": "canary"}), "user: names"),
+            (
+                json!({"token": "t", "password": "canary"}),
+                "user: conflicts",
+            ),
             (
                 json!({"token": "t", "credentials_file": "canary"}),
-                "credentials_file: names",
+                "credentials_file: conflicts",
             ),
-            (json!({"user": "canary"}), "password: missing beside user"),
-            (json!({"password": "canary"}), "user: missing beside pass"),
+            (json!({"user": "canary"}), "password: required with user"),
+            (json!({"password": "canary"}), "user: required with pass"),
             (
                 json!({"credentials_file": "/canary"}),
                 "credentials_file: cannot be read",

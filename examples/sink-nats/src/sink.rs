@@ -119,6 +119,8 @@ impl Publish for NatsPublisher {
         let streams = stream::count(&self.link, &filter, subject, deadline).await;
         Some(match streams.transpose()? {
             Ok(0) => Err(no_stream(subject)),
+            // A user who may publish hooks need not have access to the JetStream API.
+            Err(error) if error.code() == "PermissionDenied" => return None,
             other => other.map(drop),
         })
     }
@@ -153,8 +155,7 @@ fn check_header(name: &str, value: &str) -> Result<(), SinkError> {
         Some(at) => Err(SinkError::permanent(
             "InvalidHeader",
             format!(
-                "{name} holds U+{:04X}, which a header cannot carry: it takes neither line \
-                 breaks nor NUL",
+                "{name} contains U+{:04X}; a NATS header cannot contain line breaks or NUL",
                 u32::from(value.as_bytes()[at])
             ),
         )),

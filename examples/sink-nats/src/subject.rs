@@ -35,8 +35,8 @@ impl SubjectTemplate {
         });
         if !is_bound {
             return Err(
-                "holds a placeholder inside a token: expected it as a whole token, so \
-                        that no tenant can be taken for another"
+                "contains a placeholder inside a token: it must be a whole token, so that tenants \
+                 cannot collide"
                     .to_owned(),
             );
         }
@@ -68,8 +68,8 @@ impl SubjectTemplate {
             length => Err(SinkError::permanent(
                 "InvalidSubject",
                 format!(
-                    "the subject has {length} bytes, over the maximum of {MAX_SUBJECT_BYTES}: a \
-                     tenant or source is too long for it"
+                    "the subject has {length} bytes, over the maximum of {MAX_SUBJECT_BYTES}: the \
+                     tenant or source id is too long"
                 ),
             )),
         }
@@ -96,16 +96,16 @@ fn push_token(subject: &mut String, value: &str) {
 /// Checks a subject that may hold wildcards.
 pub(crate) fn check_filter(subject: &str) -> Result<(), &'static str> {
     if subject.len() > MAX_SUBJECT_BYTES {
-        return Err("is too long for a server: expected at most 2048 bytes");
+        return Err("is too long: expected at most 2048 bytes");
     }
     if subject.contains(|c: char| c.is_whitespace() || c.is_control()) {
-        return Err("holds white space or a control character");
+        return Err("contains white space or a control character");
     }
     if subject.split('.').any(str::is_empty) {
-        return Err("holds an empty token: expected tokens joined by single dots");
+        return Err("contains an empty token: expected tokens joined by single dots");
     }
     if subject.starts_with(">.") || subject.contains(".>.") {
-        return Err("holds `>` before its end: expected it as the last token");
+        return Err("contains `>` before its end: it must be the last token");
     }
     Ok(())
 }
@@ -114,10 +114,10 @@ pub(crate) fn check_filter(subject: &str) -> Result<(), &'static str> {
 pub(crate) fn check_plain(subject: &str) -> Result<(), &'static str> {
     check_filter(subject)?;
     if subject.contains(['*', '>']) {
-        return Err("holds a wildcard: messages are published to one subject");
+        return Err("contains a wildcard: messages are published to one subject");
     }
     if subject.starts_with('$') || subject.starts_with("_INBOX") {
-        return Err("begins like a subject of the server's own: expected one of a stream of yours");
+        return Err("starts with a prefix that is reserved for the server");
     }
     Ok(())
 }
@@ -195,8 +195,8 @@ mod tests {
             ("hooks..a", "empty token"),
             ("hooks.", "empty token"),
             ("hooks a", "white space"),
-            ("$JS.API.x", "server's own"),
-            ("_INBOX.x", "server's own"),
+            ("$JS.API.x", "reserved"),
+            ("_INBOX.x", "reserved"),
         ] {
             let found = SubjectTemplate::parse(template).unwrap_err();
             assert!(found.contains(problem), "{template}: {found}");

@@ -54,7 +54,7 @@ impl Client {
             pool.identity,
         );
         let time_limit = format!(
-            "timeout_ms is {}, and the delivery's deadline can be sooner",
+            "timeout_ms is {}; the delivery's deadline may be earlier",
             connection.timeout.as_millis()
         );
         Ok(Self {
@@ -210,7 +210,7 @@ impl Client {
                 code = error.code(),
                 error = error.text(),
                 count,
-                "no credentials to sign with: requests wait for some"
+                "no AWS credentials are available; requests will be retried"
             );
         }
     }
@@ -219,10 +219,7 @@ impl Client {
         SinkError::transient(
             Outcome::NotStored,
             "CredentialsUnavailable",
-            format!(
-                "no credentials in time: their sources are still being asked; {}",
-                self.time_limit
-            ),
+            format!("timed out loading credentials; {}", self.time_limit),
         )
     }
 
@@ -236,15 +233,15 @@ impl Client {
                 Outcome::NotStored,
                 "ConnectFailed",
                 format!(
-                    "no connection to {endpoint}: check endpoint and the queue's URL, the \
-                     network, and http.proxy and http.root_certificates where they are set"
+                    "cannot connect to {endpoint}: check endpoint, the queue's URL, the network, \
+                     http.proxy and http.root_certificates"
                 ),
             )
             .with_source(error),
             HttpError::NoReply(error) => SinkError::transient(
                 outcome(progress),
                 "ConnectionLost",
-                format!("the connection to {endpoint} broke off before a reply"),
+                format!("the connection to {endpoint} closed before a response"),
             )
             .with_source(error),
             HttpError::Cut(reply, error) => {
@@ -253,7 +250,7 @@ impl Client {
                     false => SinkError::transient(
                         Outcome::Unknown,
                         "ConnectionLost",
-                        format!("the connection to {endpoint} broke off within the reply"),
+                        format!("the connection to {endpoint} closed during the response"),
                     ),
                 };
                 reply.identify(cut).with_source(error)
@@ -262,7 +259,7 @@ impl Client {
                 Outcome::Unknown,
                 "UnexpectedReply",
                 format!(
-                    "the reply is longer than {} bytes, so it is not the service's: check endpoint",
+                    "the response is longer than {} bytes, so it is not from SQS: check endpoint",
                     self.max_reply_bytes
                 ),
             )),
@@ -272,13 +269,13 @@ impl Client {
     fn timed_out(&self, progress: &BodyProgress) -> SinkError {
         let missing = match progress.has_started() {
             false => "connection to",
-            true => "complete reply from",
+            true => "complete response from",
         };
         SinkError::transient(
             outcome(progress),
             "Timeout",
             format!(
-                "no {missing} {} in time: {}",
+                "timed out waiting for a {missing} {}: {}",
                 self.connection.endpoint(),
                 self.time_limit
             ),

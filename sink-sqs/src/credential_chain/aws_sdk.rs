@@ -33,7 +33,9 @@ use crate::http::{Connection, credentials_client};
 /// The keys of the library's chain, or of the role; `at_hand` win over the chain.
 pub(super) async fn load(connection: &Connection, at_hand: Option<Credentials>) -> Fetched {
     let client = credentials_client(connection).map_err(|problems| {
-        unavailable(format!("no source of credentials can be asked: {problems}"))
+        unavailable(format!(
+            "cannot create a client for credential providers: {problems}"
+        ))
     })?;
     // The library logs what it sends and receives, keys among it.
     let found = find(connection, at_hand, client).with_subscriber(NoSubscriber::default());
@@ -41,7 +43,7 @@ pub(super) async fn load(connection: &Connection, at_hand: Option<Credentials>) 
     let fits = |part: &str| is_token(part) && !part.is_empty();
     if !credentials.secrets().all(fits) {
         return Err(unavailable(format!(
-            "the keys found are refused: {TOKEN_RULE}"
+            "the loaded credentials are invalid: {TOKEN_RULE}"
         )));
     }
     Ok(credentials)
@@ -104,15 +106,15 @@ fn failed(connection: &Connection, error: &CredentialsError) -> SinkError {
             refusal.code()
         } else if cause.is::<std::io::Error>() || cause.is::<reqwest::Error>() {
             return unavailable(format!(
-                "a source of credentials fails: {}",
+                "a credential provider failed: {}",
                 ErrorChain(cause)
             ));
         } else {
             continue;
         };
         return unavailable(format!(
-            "the token service gives no keys of the role: {}; if it is AccessDenied, check the \
-             role's ARN, external id and trust policy: a new role can need some minutes",
+            "STS could not assume the role: {}; for AccessDenied, check the role's ARN, external \
+             id and trust policy (a new role can take a few minutes)",
             code.unwrap_or("no code")
         ));
     }
@@ -126,7 +128,9 @@ fn failed(connection: &Connection, error: &CredentialsError) -> SinkError {
     match error {
         CredentialsError::CredentialsNotLoaded(_) => none(&shown()),
         CredentialsError::InvalidConfiguration(_) => unavailable(shown()),
-        _ => unavailable("a source of credentials fails; what it says is not shown"),
+        _ => unavailable(
+            "a credential provider failed; its message is withheld because it may contain secrets",
+        ),
     }
 }
 

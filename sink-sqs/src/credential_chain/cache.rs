@@ -82,7 +82,7 @@ impl<S: Source> Cache<S> {
         let refresh = tokio::spawn(Arc::clone(self).refresh(alone));
         refresh
             .await
-            .unwrap_or_else(|_| Err(unavailable("the refresh of the credentials was broken off")))
+            .unwrap_or_else(|_| Err(unavailable("the credential refresh was cancelled")))
     }
 
     /// Gives up credentials that the service refuses. Returns whether asking again may give
@@ -122,8 +122,7 @@ impl<S: Source> Cache<S> {
         let now = self.services.now();
         let fetched = match fetched {
             Ok(Ok(credentials)) if !credentials.is_valid(now) => Err(unavailable(
-                "the credentials obtained are past their end: compare the host's clock with \
-                 their source's",
+                "the loaded credentials have already expired: check the host's clock",
             )),
             Ok(Ok(credentials)) => {
                 let keys = credentials.for_signing();
@@ -132,9 +131,7 @@ impl<S: Source> Cache<S> {
                 Ok(credentials)
             }
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(unavailable(
-                "the sources of credentials did not answer in time",
-            )),
+            Err(_) => Err(unavailable("the credential providers timed out")),
         };
         crate::telemetry::credentials_refreshed(fetched.as_ref().err());
         let mut state = self.state();
@@ -145,7 +142,7 @@ impl<S: Source> Cache<S> {
                         code = error.code(),
                         error = error.text(),
                         count,
-                        "the credentials could not be replaced: those at hand are used on"
+                        "cannot refresh the credentials; continuing with the current ones"
                     );
                 }
                 Ok(held)

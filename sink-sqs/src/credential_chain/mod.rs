@@ -112,7 +112,7 @@ impl Source for Sources {
             #[cfg(feature = "default-chain")]
             at_hand => aws_sdk::load(&self.connection, at_hand).await,
             #[cfg(not(feature = "default-chain"))]
-            _ => Err(none("neither the options nor the environment have any")),
+            _ => Err(none("none found in the options or the environment")),
         }
     }
 }
@@ -136,8 +136,8 @@ fn of_environment(services: &HostServices) -> Result<Option<Credentials>, SinkEr
         // What comes after the environment may be somebody else's.
         _ => {
             return refused(
-                "the environment has one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY: set \
-                 both, or none"
+                "only one of AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY is set: set both or \
+                 neither"
                     .to_owned(),
             );
         }
@@ -146,8 +146,8 @@ fn of_environment(services: &HostServices) -> Result<Option<Credentials>, SinkEr
     let credentials = Credentials::new(&id, &secret, token, "environment");
     if !credentials.secrets().all(is_token) {
         return refused(format!(
-            "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY or AWS_SESSION_TOKEN of the environment \
-             is refused: {TOKEN_RULE}"
+            "AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY or AWS_SESSION_TOKEN is invalid: \
+             {TOKEN_RULE}"
         ));
     }
     Ok(Some(credentials))

@@ -88,7 +88,7 @@ impl fmt::Display for InvalidId {
         match *self {
             Self::Empty => f.write_str("it is empty")?,
             Self::Long(length) => write!(f, "it has {length} characters")?,
-            Self::Character(c) => write!(f, "it holds U+{:04X}", u32::from(c))?,
+            Self::Character(c) => write!(f, "it contains U+{:04X}", u32::from(c))?,
         }
         f.write_str(
             "; expected 1 to 128 letters, digits and ASCII punctuation marks, without a space",

@@ -1,5 +1,6 @@
 //! What users write: the options of both directions, checked with every problem at once.
 
+mod endpoint;
 pub(crate) mod group_id;
 pub(crate) mod queue_url;
 
@@ -9,15 +10,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use dispatch_api::batch::BatchSettings;
+use dispatch_api::message::Format;
 use dispatch_api::plugin::{HostServices, Problems, inline_limit};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use url::Url;
 
+use self::endpoint::{Location, check_restrictions};
 use self::group_id::MessageGroup;
-use self::queue_url::{
-    QueueRef, QueueUrl, aws_region, origin, parse_endpoint, parse_http_url, regional_endpoint,
-};
+use self::queue_url::{QueueRef, QueueUrl, parse_http_url};
 use crate::credentials::{AssumeRole, Credentials, TOKEN_RULE, is_token};
 use crate::http::{Connection, HttpSettings};
 
@@ -33,62 +33,69 @@ macro_rules! options_with_connection {
         #[serde(default)]
         pub struct $name {
             $($own)*
-            /// The queue's region, such as `us-east-1`, required. It has to fit the hosts of the
-            /// queue's URL and of `endpoint` where these are the service's.
+            /// The queue's region. It must match any AWS host in the queue's URL or `endpoint`.
+            /// Default: the region of that host or ARN, then `AWS_REGION`, then
+            /// `AWS_DEFAULT_REGION`.
             #[schemars(example = "us-east-1")]
             pub region: Option<String>,
-            /// Where requests go: scheme, host and port. Default: those of the queue's URL, else
-            /// the region's own. Set it for an emulator or a VPC endpoint.
+            /// The scheme, host and port of an emulator or a VPC endpoint. Default: the origin of
+            /// the queue's URL; for a name or an ARN, `AWS_ENDPOINT_URL_SQS`, then the regional
+            /// endpoint.
             #[schemars(extend("x-destination" = "server"))]
             pub endpoint: Option<String>,
-            /// How long a delivery or another request may take in milliseconds, from connecting to
-            /// the last byte of the answer; a receive has its waiting time and 10 seconds. 1 to
-            /// 300000, default 5000.
+            /// The request timeout in milliseconds, including connecting. A receive uses `wait_ms`
+            /// plus 10 seconds instead. 1 to 300000. Default: 5000.
             #[schemars(range(min = 1, max = 300_000))]
             pub timeout_ms: Option<u64>,
-            /// The access key's id. Default: `AWS_ACCESS_KEY_ID` of the environment.
+            /// The access key id. Default: `AWS_ACCESS_KEY_ID`.
             pub access_key_id: Option<String>,
-            /// The secret access key. Default: `AWS_SECRET_ACCESS_KEY` of the environment.
+            /// The secret access key. Default: `AWS_SECRET_ACCESS_KEY`.
             #[schemars(extend("writeOnly" = true))]
             pub secret_access_key: Option<String>,
-            /// The session token of temporary credentials. Default: `AWS_SESSION_TOKEN` of
-            /// the environment, where the keys come from there too.
+            /// The session token of temporary credentials. Default: `AWS_SESSION_TOKEN`, if the
+            /// keys also come from the environment.
             #[schemars(extend("writeOnly" = true))]
             pub session_token: Option<String>,
-            /// The profile of the shared configuration files whose credentials are used when
-            /// neither the options nor the environment hold keys. No other source is tried
-            /// after it. Default: the whole chain, with the profile that `AWS_PROFILE` names,
-            /// else `default`. Needs the cargo feature `default-chain`.
+            /// The AWS profile to use as the only source of credentials. Cannot be combined with
+            /// `access_key_id`. Requires the `default-chain` feature. Default: the AWS credential
+            /// chain.
             pub profile: Option<String>,
-            /// A role to assume, with the credentials found as without this option. Needs the
-            /// cargo feature `default-chain`.
+            /// A role to assume with the base credentials. Requires the `default-chain` feature.
+            /// Default: none.
             pub assume_role: Option<AssumeRoleOptions>,
-            /// How connections are made.
+            /// HTTP connection settings.
             pub http: Option<HttpOptions>,
         }
 
         impl $name {
-            /// Where requests go, and with whose keys; `None` only beside a problem. `queue` is the
-            /// key of the queue's URL, and the URL.
+            /// Resolves the endpoint and the credentials. Returns `None` only after adding a problem.
             fn connection(
                 &self,
-                queue: (&str, Option<&Url>),
+                queue_key: &str,
+                queue: Option<&QueueUrl>,
+                services: &HostServices,
                 problems: &mut Problems,
             ) -> Option<Connection> {
-                let endpoint = parsed("endpoint", &self.endpoint, parse_endpoint, problems);
-                let hosts = [queue, ("endpoint", endpoint.as_ref())];
-                let region = region(&self.region, hosts, problems);
-                let endpoint = endpoint.or_else(|| queue.1.map(origin));
-                let endpoint = endpoint.or_else(|| own_endpoint(region.as_deref()?, problems));
+                let location = Location {
+                    queue_key,
+                    queue,
+                    endpoint: present(&self.endpoint),
+                    region: present(&self.region),
+                };
+                let target = location.resolve(services, problems);
                 let keys = [&self.access_key_id, &self.secret_access_key, &self.session_token];
                 let credentials = credentials(keys, problems);
                 let profile = profile(&self.profile, credentials.is_some(), problems);
                 let role = self.assume_role.as_ref();
                 let assume_role = role.and_then(|role| assume_role(role, problems));
                 let http = http(self.http.as_ref(), problems);
+                let target = target?;
+                if credentials.is_none() {
+                    check_restrictions(&target, http.proxy.as_ref(), services, problems);
+                }
                 Some(Connection {
-                    endpoint: endpoint?,
-                    region: region?,
+                    endpoint: target.endpoint,
+                    region: target.region,
                     timeout: Duration::from_millis(self.timeout_ms.unwrap_or(5_000)),
                     credentials,
                     profile,
@@ -103,30 +110,27 @@ macro_rules! options_with_connection {
 options_with_connection! {
     /// Sends messages to an Amazon SQS queue, standard or FIFO.
     ///
-    /// `None` stands for an option's default. End a literal with `..SinkOptions::default()`:
-    /// options are added over time.
-    #[schemars(rename = "SqsSinkOptions", extend("required" = ["queue_url", "region"]))]
+    /// In Rust, `None` selects an option's default.
+    #[schemars(rename = "SqsSinkOptions", extend("required" = ["queue_url"]))]
     SinkOptions {
-        /// The queue's URL, required. A name that ends in `.fifo` is a FIFO queue's.
+        /// The queue's URL or ARN. A name that ends in `.fifo` is a FIFO queue. With `{tenant_id}`,
+        /// each tenant has its own queue.
         #[schemars(example = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks")]
         #[schemars(extend("x-destination" = "address", "x-template" = "tenant"))]
         pub queue_url: Option<String>,
-        /// The message group: constant, or with the placeholders `{tenant_id}` and
-        /// `{source_id}` (`{{` and `}}` stand for braces), 1 to 128 letters, digits and
-        /// ASCII punctuation marks. Default: `{tenant_id}/{source_id}` on a FIFO queue,
-        /// none on a standard queue, where a group makes it a fair queue.
+        /// The message group: 1 to 128 ASCII letters, digits and punctuation marks. May contain
+        /// `{tenant_id}` and `{source_id}`; write `{{` and `}}` for literal braces. On a standard
+        /// queue, a group enables fair queuing. Default: `{tenant_id}/{source_id}` on a FIFO queue,
+        /// otherwise none.
         #[schemars(extend("x-template" = "message"))]
         pub message_group_id: Option<String>,
-        /// The largest body in bytes that travels inside its message; a larger one goes by
-        /// claim where the host has a claim check, and else inside as long as the message
-        /// fits. 1 and more, default 65536, or half of `max_message_bytes` if that is less. A
-        /// message holds its body in base64, so about three quarters of `max_message_bytes`
-        /// is the most that fits.
+        /// The largest body, in bytes, that is sent inside its message. A larger body goes to the
+        /// claim check if the host has one. At least 1, and less than three quarters of
+        /// `max_message_bytes`. Default: 65536, or half of `max_message_bytes` if that is less.
         #[schemars(range(min = 1))]
         pub inline_max_bytes: Option<u64>,
-        /// The largest message in bytes, body and attributes together; a larger one is
-        /// refused without a request. 1 to 1048576, default 1048576. Lower it to the
-        /// queue's own `MaximumMessageSize`.
+        /// The maximum message size in bytes, including attributes. Set it to the queue's
+        /// `MaximumMessageSize`. 1 to 1048576. Default: 1048576.
         #[schemars(range(min = 1, max = 1_048_576))]
         pub max_message_bytes: Option<u64>,
         /// Whether deliveries are sent in batches. Default true.
@@ -134,25 +138,24 @@ options_with_connection! {
         /// How long a batch waits to fill, in milliseconds. 1 to 60000, default 20.
         #[schemars(range(min = 1, max = 60_000))]
         pub batch_linger_ms: Option<u64>,
-        /// The most messages in a batch. 1 to 10, default 10.
+        /// The maximum number of messages per batch. 1 to 10. Default: 10.
         #[schemars(range(min = 1, max = 10))]
         pub batch_max_entries: Option<u64>,
-        /// The most bytes in a batch, as the service counts them. 1 to 1048576, default
-        /// 262144.
+        /// The maximum batch size in bytes, as SQS counts it. 1 to 1048576. Default: 262144.
         #[schemars(range(min = 1, max = 1_048_576))]
         pub batch_max_bytes: Option<u64>,
-        /// The most messages that wait for the queue. 1 and more, default 4096.
+        /// The maximum number of messages waiting to be sent. At least 1. Default: 4096.
         #[schemars(range(min = 1))]
         pub batch_queue_max: Option<u64>,
-        /// The most bytes that wait for the queue. 1 and more, default 134217728 (128 MiB).
+        /// The maximum number of bytes waiting to be sent. At least `max_message_bytes`. Default:
+        /// 134217728 (128 MiB).
         #[schemars(range(min = 1))]
         pub batch_queue_max_bytes: Option<u64>,
-        /// The most messages of one tenant that wait for the queue. 1 and more, default
-        /// 1024.
+        /// The maximum number of waiting messages per tenant. At least 1. Default: 1024.
         #[schemars(range(min = 1))]
         pub batch_queue_tenant_max: Option<u64>,
-        /// The most batches under way at once. 1 to 1024, default the host's
-        /// `sink_concurrency` (8).
+        /// The maximum number of batches in flight. 1 to 1024. Default: the sink's `concurrency`,
+        /// or the host's `sink_concurrency` (8).
         #[schemars(range(min = 1, max = 1_024))]
         pub batch_max_inflight: Option<u64>,
     }
@@ -161,26 +164,22 @@ options_with_connection! {
 options_with_connection! {
     /// Consumes an Amazon SQS queue, standard or FIFO.
     ///
-    /// `None` stands for an option's default. End a literal with `..QueueOptions::default()`:
-    /// options are added over time.
-    #[schemars(rename = "SqsQueueOptions", extend("required" = ["queue", "region"]))]
+    /// In Rust, `None` selects an option's default.
+    #[schemars(rename = "SqsQueueOptions", extend("required" = ["queue"]))]
     QueueOptions {
-        /// The queue's URL, or its name, required. A name is resolved when the queue is opened.
-        /// One that ends in `.fifo` is a FIFO queue's.
+        /// The queue's URL, ARN or name. A name that ends in `.fifo` is a FIFO queue.
         #[schemars(example = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks")]
         pub queue: Option<String>,
-        /// How long a receive waits for a message, in milliseconds; the service counts whole
-        /// seconds, and a fraction is rounded up. 0 to 20000, default 20000; 0 asks a part of
-        /// the service's servers only, and can miss messages.
+        /// The long-polling time in milliseconds, rounded up to whole seconds. 0 selects short
+        /// polling, which can miss messages. 0 to 20000. Default: 20000.
         #[schemars(range(min = 0, max = 20_000))]
         pub wait_ms: Option<u64>,
-        /// The visibility timeout of a received message, in milliseconds, which is extended until
-        /// the message is settled; the service counts whole seconds, and a fraction is rounded
-        /// up. 1000 to 43200000, default the queue's own, read once when it is opened.
+        /// The visibility timeout in milliseconds, rounded up to whole seconds. It is extended
+        /// until the message is settled. 1000 to 43200000. Default: the queue's setting when it is
+        /// opened.
         #[schemars(range(min = 1_000, max = 43_200_000))]
         pub visibility_ms: Option<u64>,
-        /// Whether up to ten messages are settled in one call. Default false: each settlement is
-        /// a call of its own.
+        /// Whether to settle up to ten messages per request. Default: false.
         pub batch_settlement: Option<bool>,
     }
 }
@@ -193,12 +192,11 @@ pub struct AssumeRoleOptions {
     /// The role's ARN, required.
     #[schemars(example = "arn:aws:iam::123456789012:role/sender")]
     pub role_arn: Option<String>,
-    /// The external id that the role's owner demands, 2 to 1224 letters, digits and
-    /// `_+=,.@:/-`. Default none.
+    /// The external id that the role's trust policy requires: 2 to 1224 letters, digits and
+    /// `_+=,.@:/-`. Default: none.
     #[schemars(extend("writeOnly" = true))]
     pub external_id: Option<String>,
-    /// The session's name, which the owner's logs show, 2 to 64 letters, digits and
-    /// `_+=,.@-`. Default `sink-sqs`.
+    /// The role session name: 2 to 64 letters, digits and `_+=,.@-`. Default: `sink-sqs`.
     pub session_name: Option<String>,
 }
 
@@ -211,14 +209,14 @@ pub struct HttpOptions {
     /// `http://proxy.internal:3128`. Default none; the environment's proxy settings
     /// are not read.
     pub proxy: Option<String>,
-    /// The most idle connections kept for a host. 0 to 1024, default 64.
+    /// The maximum number of idle connections per host. 0 to 1024. Default: 64.
     #[schemars(range(min = 0, max = 1_024))]
     pub pool_max_idle_per_host: Option<u64>,
-    /// How long an idle connection is kept, in milliseconds: less than the service
-    /// keeps it. 1 to 60000, default 20000.
+    /// The time in milliseconds after which an idle connection is closed. 1 to 60000. Default:
+    /// 20000.
     #[schemars(range(min = 1, max = 60_000))]
     pub pool_idle_timeout_ms: Option<u64>,
-    /// PEM files of root certificates to trust beside the system's. Default none.
+    /// PEM files of root certificates to trust in addition to the system's. Default: none.
     #[schemars(extend("x-file" = true))]
     pub root_certificates: Option<Vec<String>>,
 }
@@ -247,10 +245,11 @@ pub(crate) struct SinkConfig {
     pub(crate) max_message_bytes: usize,
     /// `None`: every delivery is a request of its own.
     pub(crate) batch: Option<BatchSettings>,
+    pub(crate) format: Format,
 }
 
 impl SinkOptions {
-    /// The two options without a default.
+    /// Default options for a queue URL or ARN in this region.
     #[must_use]
     pub fn new(queue_url: impl Into<String>, region: impl Into<String>) -> Self {
         Self {
@@ -271,8 +270,7 @@ impl SinkOptions {
         mut problems: Problems,
     ) -> Result<SinkConfig, Problems> {
         let queue = parsed("queue_url", &self.queue_url, QueueUrl::parse, &mut problems);
-        let url = queue.as_ref().map(QueueUrl::url);
-        let connection = self.connection(("queue_url", url), &mut problems);
+        let connection = self.connection("queue_url", queue.as_ref(), services, &mut problems);
         let is_fifo = queue.as_ref().is_some_and(QueueUrl::is_fifo);
         let of_fifo = is_fifo.then_some("{tenant_id}/{source_id}");
         let group = present(&self.message_group_id).or(of_fifo);
@@ -297,8 +295,8 @@ impl SinkOptions {
             problems.add(
                 "batch_queue_max_bytes",
                 format!(
-                    "expected max_message_bytes ({max}) or more, or the largest message would be \
-                     accepted only while nothing else waits: raise it, or lower max_message_bytes"
+                    "expected max_message_bytes ({max}) or more, so that the largest message \
+                     fits: raise it, or lower max_message_bytes"
                 ),
             );
         }
@@ -313,6 +311,7 @@ impl SinkOptions {
             inline_max_bytes,
             max_message_bytes,
             batch,
+            format: Format::Message,
         })
     }
 }
@@ -330,7 +329,7 @@ pub(crate) struct QueueConfig {
 }
 
 impl QueueOptions {
-    /// The two options without a default: the queue's URL or name, and its region.
+    /// Default options for a queue URL, ARN or name in this region.
     #[must_use]
     pub fn new(queue: impl Into<String>, region: impl Into<String>) -> Self {
         Self {
@@ -341,10 +340,14 @@ impl QueueOptions {
     }
 
     /// As [`SinkOptions::check`].
-    pub(crate) fn check(&self, mut problems: Problems) -> Result<QueueConfig, Problems> {
+    pub(crate) fn check(
+        &self,
+        services: &HostServices,
+        mut problems: Problems,
+    ) -> Result<QueueConfig, Problems> {
         let queue = parsed("queue", &self.queue, QueueRef::parse, &mut problems);
         let url = queue.as_ref().and_then(QueueRef::url);
-        let connection = self.connection(("queue", url), &mut problems);
+        let connection = self.connection("queue", url, services, &mut problems);
         // What is missing here is among the problems.
         let (Some(queue), Some(connection)) = (queue, connection) else {
             return Err(problems);
@@ -392,52 +395,6 @@ fn parsed<T>(
     problems.ok_at(path, parse(present(value)?))
 }
 
-/// The region, which has to fit the service's hosts, as their scheme has to be https.
-fn region(
-    value: &Option<String>,
-    hosts: [(&str, Option<&Url>); 2],
-    problems: &mut Problems,
-) -> Option<String> {
-    let region = present(value).map(str::trim);
-    for (key, url) in hosts {
-        let Some((url, of_host)) = url.and_then(|url| Some((url, aws_region(url)?))) else {
-            continue;
-        };
-        if url.scheme() != "https" {
-            problems.add(key, "its host belongs to the service: expected https");
-        }
-        if region.is_none() {
-            let text = format!("missing: set it to {of_host}, as the host of {key} suggests");
-            problems.explain("region", text);
-        } else if region != Some(of_host) {
-            problems.add(
-                "region",
-                format!(
-                    "it contradicts {key}, whose host belongs to {of_host}: set it to {of_host} or \
-                     correct {key}"
-                ),
-            );
-        }
-    }
-    let region = region?;
-    let is_region = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    if region.len() > 64 || !region.bytes().all(is_region) {
-        problems.add(
-            "region",
-            "expected up to 64 lower-case letters, digits and hyphens, such as us-east-1",
-        );
-        return None;
-    }
-    Some(region.to_owned())
-}
-
-fn own_endpoint(region: &str, problems: &mut Problems) -> Option<Url> {
-    let endpoint = regional_endpoint(region).ok_or(
-        "missing: the hosts of this region are not known, so set the endpoint, or the queue's URL",
-    );
-    problems.ok_at("endpoint", endpoint)
-}
-
 fn credentials(keys: [&Option<String>; 3], problems: &mut Problems) -> Option<Credentials> {
     let keys = keys.map(present);
     let names = ["access_key_id", "secret_access_key", "session_token"];
@@ -458,8 +415,8 @@ fn credentials(keys: [&Option<String>; 3], problems: &mut Problems) -> Option<Cr
     problems.add(
         missing,
         format!(
-            "missing beside {set}: set access_key_id and secret_access_key, or none to use the \
-             environment's"
+            "required with {set}: set both access_key_id and secret_access_key, or neither to use \
+             the environment"
         ),
     );
     None
@@ -477,7 +434,7 @@ fn profile(value: &Option<String>, has_keys: bool, problems: &mut Problems) -> O
     if has_keys {
         problems.add(
             "profile",
-            "names other credentials beside access_key_id and secret_access_key: keep one",
+            "cannot be combined with access_key_id and secret_access_key",
         );
     }
     Some(name.to_owned())
@@ -487,8 +444,8 @@ fn needs_chain(path: &str, problems: &mut Problems) {
     if !cfg!(feature = "default-chain") {
         problems.add(
             path,
-            "it needs the cargo feature default-chain of sink-sqs, which is off: switch it on, or \
-             remove this and set access_key_id and secret_access_key",
+            "requires the default-chain feature of sink-sqs: enable it, or use access_key_id and \
+             secret_access_key instead",
         );
     }
 }

@@ -26,25 +26,29 @@ pub(crate) struct QueueUrl {
     text: String,
     url: Url,
     name: String,
+    is_from_arn: bool,
 }
 
 impl QueueUrl {
-    /// Reads a queue URL; slashes at its end do not count.
+    /// Parses a queue URL or ARN. Trailing slashes are ignored.
     ///
     /// # Errors
     ///
     /// What is wrong with it. The text is never part of that.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim().trim_end_matches('/');
+        if text.starts_with("arn:") {
+            return Self::parse_arn(text);
+        }
         let url = parse_http_url(text, EXAMPLE)?;
         let name = match url.path().rsplit('/').next() {
             Some(name) if !name.is_empty() => name.to_owned(),
-            _ => return Err(format!("it names no queue: {EXAMPLE}")),
+            _ => return Err(format!("the URL has no queue name: {EXAMPLE}")),
         };
         if !is_queue_name(&name) {
             return Err(
-                "its last part is not a queue name: expected 1 to 80 letters, digits, `-` and \
-                 `_`, with `.fifo` at the end of a FIFO queue's"
+                "invalid queue name in the URL: expected 1 to 80 letters, digits, `-` and `_`, \
+                 ending in `.fifo` for a FIFO queue"
                     .to_owned(),
             );
         }
@@ -52,7 +56,31 @@ impl QueueUrl {
             text: text.to_owned(),
             url,
             name,
+            is_from_arn: false,
         })
+    }
+
+    fn parse_arn(arn: &str) -> Result<Self, String> {
+        const EXPECTED: &str = "expected an ARN such as arn:aws:sqs:us-east-1:123456789012:hooks";
+        let parts: Vec<&str> = arn.split(':').collect();
+        let ["arn", _, "sqs", region, account, name] = parts[..] else {
+            return Err(EXPECTED.to_owned());
+        };
+        let is_account = account.len() == 12 && account.bytes().all(|byte| byte.is_ascii_digit());
+        if !is_region(region) || !is_account || !is_queue_name(name) {
+            return Err(EXPECTED.to_owned());
+        }
+        let endpoint = regional_endpoint(region)
+            .ok_or("the endpoint of the ARN's region is unknown: use the queue's URL")?;
+        Ok(Self {
+            is_from_arn: true,
+            ..Self::parse(&format!("{endpoint}{account}/{name}"))?
+        })
+    }
+
+    /// Whether the URL was derived from an ARN, so that the user did not choose its host.
+    pub(crate) fn is_from_arn(&self) -> bool {
+        self.is_from_arn
     }
 
     /// The URL as it was written, less slashes at the end.
@@ -90,15 +118,15 @@ impl QueueRef {
     /// What is wrong with it. The text is never part of that.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        if text.contains("://") {
+        if text.contains("://") || text.starts_with("arn:") {
             return QueueUrl::parse(text).map(Self::Url);
         }
         match is_queue_name(text) {
             true => Ok(Self::Name(text.to_owned())),
             false => Err(
                 "expected a URL such as https://sqs.us-east-1.amazonaws.com/123456789012/hooks, \
-                 or a name: 1 to 80 letters, digits, `-` and `_`, with `.fifo` at the end of a \
-                 FIFO queue's"
+                 an ARN, or a name of 1 to 80 letters, digits, `-` and `_`, ending in `.fifo` for \
+                 a FIFO queue"
                     .to_owned(),
             ),
         }
@@ -111,9 +139,9 @@ impl QueueRef {
         }
     }
 
-    pub(crate) fn url(&self) -> Option<&Url> {
+    pub(crate) fn url(&self) -> Option<&QueueUrl> {
         match self {
-            Self::Url(url) => Some(url.url()),
+            Self::Url(url) => Some(url),
             Self::Name(_) => None,
         }
     }
@@ -136,7 +164,7 @@ pub(crate) fn parse_endpoint(text: &str) -> Result<Url, String> {
     let url = parse_http_url(text.trim(), EXAMPLE)?;
     match url.path().trim_matches('/').is_empty() {
         true => Ok(origin(&url)),
-        false => Err(format!("it has a path: {EXAMPLE}")),
+        false => Err(format!("the URL must not have a path: {EXAMPLE}")),
     }
 }
 
@@ -144,18 +172,22 @@ pub(crate) fn parse_endpoint(text: &str) -> Result<Url, String> {
 pub(crate) fn parse_http_url(text: &str, example: &str) -> Result<Url, String> {
     let url = Url::parse(text).map_err(|_| example.to_owned())?;
     if !matches!(url.scheme(), "http" | "https") {
-        return Err(format!("its scheme is neither http nor https: {example}"));
+        return Err(format!("the scheme must be http or https: {example}"));
     }
     if !url.username().is_empty() || url.password().is_some() {
-        return Err(
-            "it holds user information (`user:password@`), which is not accepted in a URL"
-                .to_owned(),
-        );
+        return Err("the URL must not contain credentials (`user:password@`)".to_owned());
     }
     if url.query().is_some() || url.fragment().is_some() {
-        return Err(format!("it has a query or a fragment: {example}"));
+        return Err(format!(
+            "the URL must not have a query or a fragment: {example}"
+        ));
     }
     Ok(url)
+}
+
+pub(crate) fn is_region(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 fn is_queue_name(name: &str) -> bool {

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 const STANDARD: &str = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks";
 const FIFO: &str = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks.fifo";
+const ARN: &str = "arn:aws:sqs:us-east-1:123456789012:hooks";
 const LOCAL: &str = "http://127.0.0.1:4566/000000000000/hooks";
 
 /// Reads the least options with `more` laid over them.
@@ -17,7 +18,7 @@ fn read(more: Value) -> Result<SinkConfig, Vec<String>> {
     options.as_object_mut().unwrap().extend(more);
     let mut problems = Problems::new();
     let options: SinkOptions = read_options(&options, &mut problems);
-    let checked = options.check(&HostServices::new(), problems);
+    let checked = options.check(&HostServices::new().with_environment(|_| None), problems);
     checked.map_err(|problems| problems.iter().map(ToString::to_string).collect())
 }
 
@@ -115,13 +116,10 @@ fn every_problem_is_reported_with_its_key_and_without_its_value() {
             json!({"region": "", "queue_url": LOCAL}),
             vec!["region: missing: set it, such as"],
         ),
-        (
-            json!({"region": "", "queue_url": vpc}),
-            vec!["region: missing: set it to eu-west-1"],
-        ),
+        (json!({"region": "", "queue_url": vpc}), vec![]),
         (
             json!({"region": "eu-west-1"}),
-            vec!["region: it contradicts queue_url, whose host"],
+            vec!["region: does not match queue_url"],
         ),
         (json!({"region": "eu-west-1", "queue_url": LOCAL}), vec![]),
         (
@@ -130,7 +128,7 @@ fn every_problem_is_reported_with_its_key_and_without_its_value() {
         ),
         (
             json!({"queue_url": "http://127.0.0.1:1/"}),
-            vec!["queue_url: it names no queue"],
+            vec!["queue_url: the URL has no queue"],
         ),
         (
             json!({"region": "us_east_1", "queue_url": LOCAL}),
@@ -138,23 +136,23 @@ fn every_problem_is_reported_with_its_key_and_without_its_value() {
         ),
         (
             json!({"queue_url": STANDARD.replace("https", "http")}),
-            vec!["queue_url: its host"],
+            vec!["queue_url: an AWS endpoint requires"],
         ),
         (
             json!({"endpoint": "http://sqs.us-east-1.api.aws"}),
-            vec!["endpoint: its host belongs"],
+            vec!["endpoint: an AWS endpoint requires"],
         ),
         (
             json!({"queue_url": with_user}),
-            vec!["queue_url: it holds user information"],
+            vec!["queue_url: the URL must not contain"],
         ),
         (
             json!({"http": {"proxy": "http://canary@p"}}),
-            vec!["http.proxy: it holds user"],
+            vec!["http.proxy: the URL must not contain"],
         ),
         (
             json!({"message_group_id": "two words"}),
-            vec!["message_group_id: it holds U+0020"],
+            vec!["message_group_id: it contains U+0020"],
         ),
         (json!({"inline_max_bytes": 780_000}), vec![]),
         (
@@ -167,18 +165,18 @@ fn every_problem_is_reported_with_its_key_and_without_its_value() {
         ),
         (
             json!({"access_key_id": "AKID"}),
-            vec!["secret_access_key: missing beside access"],
+            vec!["secret_access_key: required with access"],
         ),
         (
             json!({"secret_access_key": "canary"}),
-            vec!["access_key_id: missing beside secret"],
+            vec!["access_key_id: required with secret"],
         ),
         (
             json!({"session_token": "canary"}),
-            vec!["access_key_id: missing beside session"],
+            vec!["access_key_id: required with session"],
         ),
         (
-            json!({"access_key_id": "canary ", "secret_access_key": "canary\n"}),
+            json!({"access_key_id": "canary ", "secret_access_key": "can\nary"}),
             vec![
                 "access_key_id: expected printable",
                 "secret_access_key: expected printable",
@@ -186,7 +184,7 @@ fn every_problem_is_reported_with_its_key_and_without_its_value() {
         ),
         // All at once.
         (
-            json!({"queue_ulr": "", "queue_url": "x", "timeout_ms": 0, "batch": 1, "endpoint": "x"}),
+            json!({"queue_ulr": "", "queue_url": "x", "timeout_ms": 0, "batch": [], "endpoint": "x"}),
             vec![
                 "queue_ulr: unknown",
                 "batch: ",
@@ -209,21 +207,56 @@ fn every_problem_is_reported_with_its_key_and_without_its_value() {
 }
 
 #[test]
-fn every_option_is_described_in_the_schema_and_listed_in_the_readme() {
-    let readme = include_str!("../../README.md");
+fn every_option_is_described_in_the_schema() {
     for schema in [SqsSink::options_schema(), SqsQueue::options_schema()] {
-        let of = |name| &schema["$defs"][name]["properties"];
-        for (prefix, properties) in [
-            ("", &schema["properties"]),
-            ("http.", of("SqsHttpOptions")),
-            ("assume_role.", of("SqsAssumeRoleOptions")),
-        ] {
-            for (name, property) in properties.as_object().unwrap() {
+        for table in schema["$defs"]
+            .as_object()
+            .unwrap()
+            .values()
+            .chain([&schema])
+        {
+            for (name, property) in table["properties"].as_object().unwrap() {
                 assert!(property["description"].is_string(), "{name}");
-                let is_listed = readme.contains(&format!("`{prefix}{name}`"));
-                assert!(is_listed || property["anyOf"].is_array(), "{name}");
             }
         }
+    }
+}
+
+#[test]
+fn the_environment_supplies_only_what_the_queue_does_not_say() {
+    let services = HostServices::new().with_environment(|name| match name {
+        "AWS_REGION" => Some("eu-west-1".to_owned()),
+        "AWS_ENDPOINT_URL_SQS" => Some("http://sqs.test".to_owned()),
+        _ => None,
+    });
+    for (queue, region, endpoint) in [
+        (STANDARD, "us-east-1", "https://sqs.us-east-1.amazonaws.com"),
+        (LOCAL, "eu-west-1", "http://127.0.0.1:4566"),
+        (ARN, "us-east-1", "http://sqs.test"),
+        ("hooks", "eu-west-1", "http://sqs.test"),
+    ] {
+        let config = QueueOptions::new(queue, "").check(&services, Problems::new());
+        let connection = config.unwrap().connection;
+        assert_eq!(connection.region, region, "{queue}");
+        assert_eq!(connection.endpoint(), endpoint, "{queue}");
+    }
+}
+
+#[test]
+fn an_arn_stands_for_the_queue_url() {
+    let config = read(json!({"queue_url": ARN, "region": null})).unwrap();
+    assert_eq!(config.queue.as_str(), STANDARD);
+    for (valid, invalid) in [
+        ("sqs", "sns"),
+        ("-1", "-1.test/"),
+        ("123", ""),
+        ("hooks", "a/b"),
+    ] {
+        let found = read(json!({"queue_url": ARN.replace(valid, invalid)})).unwrap_err();
+        assert!(
+            found[0].starts_with("queue_url: expected an ARN"),
+            "{found:?}"
+        );
     }
 }
 

@@ -232,7 +232,7 @@ impl QueueAttributes {
 fn incomplete(name: &str) -> SourceError {
     SourceError::transient(
         "UnexpectedReply",
-        format!("the queue's attributes come without a usable {name}: check endpoint"),
+        format!("the queue's attributes have no valid {name}: check endpoint"),
     )
 }
 
@@ -257,7 +257,7 @@ fn receipt_handle_error(error: SinkError, message: Option<&str>) -> SinkError {
     };
     let mut expired = SinkError::permanent(
         code,
-        "the message is no longer ours: its visibility timeout is over, or it is deleted",
+        "the message's visibility timeout has expired, or the message was deleted",
     );
     if let Some(status) = error.status() {
         expired = expired.with_status(status);

@@ -58,7 +58,7 @@ impl SqsQueue {
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
         let options: QueueOptions = read_options(options, &mut problems);
-        let config = options.check(problems)?;
+        let config = options.check(services, problems)?;
         Ok(Self {
             client: Client::new(&config.connection, services)?,
             config: Arc::new(config),
@@ -129,8 +129,8 @@ impl Source for SqsQueue {
             return Err(SourceError::config(
                 "NoVisibility",
                 format!(
-                    "{name} has a VisibilityTimeout of 0, so that others receive a message while \
-                     it is handled: set visibility_ms, or change the queue"
+                    "{name} has a VisibilityTimeout of 0, so other consumers would receive a \
+                     message while it is being handled: set visibility_ms, or change the queue"
                 ),
             ));
         }
@@ -144,7 +144,7 @@ impl Source for SqsQueue {
         }
         let wait = self.config.wait;
         let time_limit = format!(
-            "a receive has {} s, its waiting time and {} s more",
+            "the receive timeout is {} s (wait_ms plus {} s)",
             (wait + RECEIVE_MARGIN).as_secs(),
             RECEIVE_MARGIN.as_secs(),
         );

@@ -48,7 +48,7 @@ impl RedrivePolicy {
             return Err(SourceError::config(
                 "OutRetry",
                 format!(
-                    "{queue} delays retries itself, so it takes no out_retry: settle with \
+                    "{queue} delays retries itself and does not support out_retry: settle with \
                      retry_after"
                 ),
             ));
@@ -77,7 +77,7 @@ impl RedrivePolicy {
         let dead_letter = DeadLetter::parse(dead_letter).map_err(|why| {
             SourceError::config(
                 "InvalidDeadLetter",
-                format!("dead_letter of {queue} is no queue's name, URL or ARN: {why}"),
+                format!("dead_letter of {queue} is not a queue name, URL or ARN: {why}"),
             )
         })?;
         Ok(Some(Self {
@@ -110,8 +110,8 @@ impl RedrivePolicy {
             return Err(SourceError::config(
                 "DeadLetterElsewhere",
                 format!(
-                    "the dead-letter queue {target} of {queue} belongs to another account or \
-                     region: name one of the same"
+                    "the dead-letter queue {target} must be in the same account and region as \
+                     {queue}"
                 ),
             ));
         }
@@ -125,7 +125,7 @@ impl RedrivePolicy {
                 "DeadLetterType",
                 format!(
                     "the dead-letter queue {dead_letter} of {queue} has the wrong type: expected \
-                     {expected} queue, as {queue} is one"
+                     {expected} queue"
                 ),
             ));
         }
@@ -143,7 +143,7 @@ impl RedrivePolicy {
             queue,
             dead_letter,
             max_attempts = self.max_attempts,
-            "the redrive policy was written onto the queue"
+            "updated the queue's redrive policy"
         );
         Ok(())
     }

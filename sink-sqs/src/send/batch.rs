@@ -49,7 +49,7 @@ impl SharedBatcher {
             let sender = QueueSender {
                 queue_url: queue_url.to_owned(),
                 services: services.clone(),
-                telemetry: SinkTelemetry::new(queue_name),
+                telemetry: SinkTelemetry::new(queue_name, services),
             };
             Ok::<_, Infallible>(Batcher::new(sender, settings))
         });
@@ -62,8 +62,8 @@ impl SharedBatcher {
                 queue = queue_name,
                 ?before,
                 now = ?settings,
-                "the sinks of a FIFO queue share their batches: the options batch_* of the last \
-                 one hold for all"
+                "sinks of one FIFO queue share their batches: the batch_* options of the last \
+                 sink apply to all"
             );
         }
         Self {
@@ -108,7 +108,7 @@ impl QueueSender {
             return Some(Vec::new());
         };
         if self.services.is_lease_over() {
-            let text = "another dispatcher may have it by now";
+            let text = "this node's lease expired, so another node may have claimed the delivery";
             let error = SinkError::transient(Outcome::NotStored, "DeadlinePassed", text);
             return Some(vec![Err(error); messages.len()]);
         }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use dispatch_api::message::{Message, push_json_string};
+use dispatch_api::message::{Content, Format, Message, push_json_string};
 use dispatch_api::{DeliveryContext, Envelope, SinkError};
 
 use crate::client::Client;
@@ -22,7 +22,7 @@ const DATA_TYPE: &str = "String";
 /// What one message is made of, checked by every rule of the service that needs no request.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct MessageFields<'a> {
-    /// The message's JSON text.
+    /// The message's JSON text, or the hook's body in the raw format.
     pub(crate) body: &'a str,
     /// The same as a JSON string.
     pub(crate) quoted_body: &'a str,
@@ -40,7 +40,7 @@ pub(crate) struct MessageFields<'a> {
 ///
 /// # Errors
 ///
-/// `Permanent`: `MessageTooLarge`, `InvalidCharacters`, `InvalidGroupId` or
+/// `Permanent`: `MessageTooLarge`, `EmptyBody`, `InvalidCharacters`, `InvalidGroupId` or
 /// `InvalidDeduplicationId`.
 pub(crate) fn checked<T>(
     config: &SinkConfig,
@@ -48,9 +48,19 @@ pub(crate) fn checked<T>(
     ctx: &DeliveryContext,
     read: impl FnOnce(MessageFields<'_>) -> T,
 ) -> Result<T, SinkError> {
-    let message = Message::for_delivery(envelope, ctx, config.inline_max_bytes);
+    let is_raw = config.format == Format::Raw;
+    let mut message = Message::for_delivery(envelope, ctx, config.inline_max_bytes);
+    if is_raw {
+        message.format = Format::Raw;
+        message.content = Content::Inline(envelope.body().clone());
+    }
     with_buffer(|buffer| {
-        message.encode_quoted_into(&mut buffer.text, &mut buffer.quoted);
+        if is_raw {
+            buffer.text.push_str(raw_text(envelope.body())?);
+            push_json_string(&mut buffer.quoted, &buffer.text);
+        } else {
+            message.encode_quoted_into(&mut buffer.text, &mut buffer.quoted);
+        }
         let body = &*buffer.text;
         let mut attributes = message.attributes();
         // The service refuses an empty value, and has no other way to say "none".
@@ -246,14 +256,32 @@ fn accounted_size(body: &str, attributes: &[(&'static str, Cow<'_, str>)]) -> us
     body.len() + attributes
 }
 
+/// A hook's body as an SQS message body, which must be non-empty text.
+fn raw_text(body: &[u8]) -> Result<&str, SinkError> {
+    let rejected = |code, cause: &str| {
+        let text = format!("SQS cannot carry this raw body: {cause}; use format = \"message\"");
+        SinkError::permanent(code, text)
+    };
+    let text =
+        str::from_utf8(body).map_err(|_| rejected("InvalidCharacters", "it is not UTF-8"))?;
+    if text.is_empty() {
+        return Err(rejected("EmptyBody", "it is empty"));
+    }
+    if let Some(character) = first_refused(text) {
+        let cause = format!("it contains U+{:04X}", u32::from(character));
+        return Err(rejected("InvalidCharacters", &cause));
+    }
+    Ok(text)
+}
+
 fn check_characters(name: &str, text: &str) -> Result<(), SinkError> {
     match first_refused(text) {
         None => Ok(()),
         Some(refused) => Err(SinkError::permanent(
             "InvalidCharacters",
             format!(
-                "{name} holds U+{:04X}, which the service refuses: it takes tab, line feed, \
-                 carriage return and everything from U+0020 but U+FFFE and U+FFFF",
+                "{name} contains U+{:04X}; SQS allows only tab, line feed, carriage return and \
+                 characters from U+0020, except U+FFFE and U+FFFF",
                 u32::from(refused)
             ),
         )),
@@ -280,9 +308,9 @@ fn too_large(size: usize, max: usize) -> SinkError {
     SinkError::permanent(
         "MessageTooLarge",
         format!(
-            "the message of {size} bytes, attributes included, is over the maximum of {max}: \
-             lower inline_max_bytes, so that large bodies go through the host's claim check, or \
-             raise max_message_bytes if the queue takes more"
+            "the message of {size} bytes, including attributes, exceeds the maximum of {max}: \
+             raise max_message_bytes if the queue allows it, or use a claim check and lower \
+             inline_max_bytes (not with the raw format)"
         ),
     )
 }
@@ -290,7 +318,7 @@ fn too_large(size: usize, max: usize) -> SinkError {
 fn invalid_group_id(fault: InvalidId) -> SinkError {
     SinkError::permanent(
         "InvalidGroupId",
-        format!("the message group id is refused: {fault}; set message_group_id"),
+        format!("invalid message group id: {fault}; set message_group_id"),
     )
 }
 
@@ -298,8 +326,8 @@ fn invalid_deduplication_id(fault: InvalidId) -> SinkError {
     SinkError::permanent(
         "InvalidDeduplicationId",
         format!(
-            "the deduplication id is refused: {fault}; it is the envelope's id, on a replay \
-             with the replay's id behind it"
+            "invalid deduplication id: {fault}; it consists of the hook id and the replay id, if \
+             any"
         ),
     )
 }

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::batch::BatchEntry;
+use dispatch_api::message::Format;
 use dispatch_api::plugin::{
     ConcurrencyLimit, Description, DrainReport, Guarantees, HostServices, InFlight, Ordering,
-    Problems, read_options,
+    Problems, WithFormat,
 };
-use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
+use dispatch_api::{DeliveryContext, Envelope, Outcome, Receipt, Sink, SinkError};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use tracing::Instrument as _;
@@ -24,11 +25,15 @@ use self::batch::SharedBatcher;
 use self::message::{EncodedMessage, SendingSink, checked};
 use self::reply::read_reply;
 use crate::client::Client;
+use crate::compat;
 use crate::errors::ReplyContext;
 use crate::options::group_id::MessageGroup;
 use crate::options::{SinkConfig, SinkOptions};
 use crate::telemetry::SinkTelemetry;
-use crate::wire::{GET_QUEUE_ATTRIBUTES, GetQueueAttributes, SEND_MESSAGE, send_message, to_json};
+use crate::wire::{
+    GET_QUEUE_ATTRIBUTES, GetQueueAttributes, QueueAttributesReply, SEND_MESSAGE, send_message,
+    to_json,
+};
 
 /// For how long a FIFO queue recognises a deduplication id.
 const DEDUP_WINDOW: Duration = Duration::from_secs(300);
@@ -36,10 +41,15 @@ const DEDUP_WINDOW: Duration = Duration::from_secs(300);
 /// How many attributes a message can carry.
 const MAX_ATTRIBUTES: usize = 10;
 
+/// Room for everything in a message except its body, chiefly the forwarded headers.
+const METADATA_ALLOWANCE: usize = 64 * 1_024;
+
 /// Sends deliveries to one queue: in batches unless the option `batch` is false, and direct ones
 /// alone.
 pub struct SqsSink {
     config: SinkConfig,
+    /// Kept for [`compat`] only.
+    pub(crate) options: SinkOptions,
     sending: Arc<SendingSink>,
     /// `None`: every delivery is a request of its own.
     batcher: Option<SharedBatcher>,
@@ -55,7 +65,11 @@ impl SqsSink {
     ///
     /// Every problem at once, each with its key.
     pub fn new(options: SinkOptions, services: &HostServices) -> Result<Self, Problems> {
-        Self::from_options(&json!(options), services)
+        let (plain, group) = compat::split_group(&options);
+        let mut sink = Self::from_options(&json!(plain), services)?;
+        sink.config.group = group.or(sink.config.group);
+        sink.options.message_group_id = options.message_group_id;
+        Ok(sink)
     }
 
     /// As [`SqsSink::new`], from options as they stand in a configuration file.
@@ -65,8 +79,13 @@ impl SqsSink {
     /// Every problem at once, each with its key.
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
-        let options: SinkOptions = read_options(options, &mut problems);
-        let config = options.check(services, problems)?;
+        let WithFormat {
+            options, format, ..
+        } = WithFormat::<SinkOptions>::read(options, &mut problems);
+        let config = SinkConfig {
+            format,
+            ..options.check(services, problems)?
+        };
         let client = Client::new(&config.connection, services)?;
         let sending = SendingSink::new(client, config.connection.timeout);
         let batcher = config
@@ -75,7 +94,8 @@ impl SqsSink {
         Ok(Self {
             batcher,
             sending,
-            telemetry: SinkTelemetry::new(config.queue.name()),
+            telemetry: SinkTelemetry::new(config.queue.name(), services),
+            options: compat::resolved(options, &config),
             config,
             services: services.clone(),
             in_flight: InFlight::new(),
@@ -85,7 +105,7 @@ impl SqsSink {
     /// The JSON schema of the options. Their descriptions are the reference.
     #[must_use]
     pub fn options_schema() -> Value {
-        schemars::schema_for!(SinkOptions).to_value()
+        WithFormat::<SinkOptions>::schema()
     }
 
     /// Sets the message group to what `group` makes of an envelope, in place of the option
@@ -127,6 +147,33 @@ impl SqsSink {
             let ordering_key = fields.group_id.filter(|_| self.config.queue.is_fifo());
             (message, ordering_key)
         })
+    }
+
+    /// Fails if the queue would reject a message that this sink is configured to send.
+    fn check_queue_attributes(&self, reply: &[u8]) -> Result<(), SinkError> {
+        let reply: QueueAttributesReply = serde_json::from_slice(reply).map_err(|_| {
+            let text = "the response is not from SQS: check queue_url and endpoint";
+            SinkError::transient(Outcome::NotStored, "UnexpectedReply", text)
+        })?;
+        let limit = reply.attributes.get("MaximumMessageSize");
+        match limit.and_then(|limit| limit.parse::<usize>().ok()) {
+            Some(limit) if limit < self.largest_message() => Err(SinkError::config(
+                "QueueLimitTooLow",
+                format!(
+                    "the queue's MaximumMessageSize is {limit}, but this sink can send larger \
+                     messages: raise it, or set max_message_bytes = {limit}"
+                ),
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn largest_message(&self) -> usize {
+        let max = self.config.max_message_bytes;
+        match (self.inline_max_bytes(), self.services.claim_check()) {
+            (Some(inline), Some(_)) => max.min(inline.get().div_ceil(3) * 4 + METADATA_ALLOWANCE),
+            _ => max,
+        }
     }
 
     /// Sends one message in a `SendMessage` of its own.
@@ -194,8 +241,12 @@ impl Sink for SqsSink {
         }
     }
 
+    fn admission(&self) -> ConcurrencyLimit {
+        self.concurrency_limit()
+    }
+
     fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
-        Some(self.config.inline_max_bytes)
+        (self.config.format == Format::Message).then_some(self.config.inline_max_bytes)
     }
 
     fn guarantees(&self) -> Guarantees {
@@ -238,12 +289,14 @@ impl Sink for SqsSink {
         let queue_url = self.config.queue.as_str();
         let request = to_json(&GetQueueAttributes {
             queue_url,
-            attribute_names: &["QueueArn"],
+            attribute_names: &["QueueArn", "MaximumMessageSize"],
         });
         let client = &self.sending.client;
         let call = client.call(GET_QUEUE_ATTRIBUTES.target, request, deadline);
         let error = match call.await {
-            Ok(exchange) if exchange.reply.status == 200 => return Some(Ok(())),
+            Ok(exchange) if exchange.reply.status == 200 => {
+                return Some(self.check_queue_attributes(&exchange.reply.body));
+            }
             Ok(exchange) => ReplyContext {
                 exchange: &exchange,
                 queue_url,

@@ -75,9 +75,8 @@ fn request_error(context: &ReplyContext<'_>, message: &EncodedMessage, count: us
     if count == 1 && is_too_long(reply) {
         return reply.identify(SinkError::permanent(
             "MessageTooLarge",
-            "the queue, or something before it, takes no request as large as this message alone: \
-             lower inline_max_bytes, so that large bodies go through the host's claim check, or \
-             raise that limit",
+            "the queue or a proxy rejected this message as too large: raise that limit, or use a \
+             claim check and lower inline_max_bytes (not with the raw format)",
         ));
     }
     sending(context, message).request_error()
@@ -96,7 +95,7 @@ fn sending<'a>(context: &ReplyContext<'a>, message: &'a EncodedMessage) -> Reply
 fn receipt(reply: &HttpReply, message: &EncodedMessage, sent: Sent) -> Answer {
     let body_md5 = sent
         .body_md5
-        .ok_or_else(|| unexpected("a 200 without the digest of the body"))?;
+        .ok_or_else(|| unexpected("the 200 response has no body digest"))?;
     if !message.body_md5.matches(&body_md5) {
         return Err(mismatch("body"));
     }
@@ -107,7 +106,7 @@ fn receipt(reply: &HttpReply, message: &EncodedMessage, sent: Sent) -> Answer {
         // The service always shows one; some emulators do not.
         (Some(_), None) => tracing::debug!(
             request_id = reply.request_id(),
-            "the reply shows no digest of the attributes"
+            "the response has no attribute digest"
         ),
         _ => {}
     }
@@ -125,7 +124,7 @@ fn mismatch(what: &str) -> SinkError {
     SinkError::transient(
         Outcome::Unknown,
         "Md5Mismatch",
-        format!("the digest of the {what} is not that of what was sent"),
+        format!("the digest of the {what} does not match what was sent"),
     )
 }
 

@@ -120,7 +120,7 @@ async fn any_want_of_credentials_is_transient_and_logged_once_without_a_secret()
     };
     for (name, code, text) in [
         ("absent", "NoCredentials", "the profile absent: "),
-        ("process", "CredentialsUnavailable", "not shown"),
+        ("process", "CredentialsUnavailable", "withheld"),
         ("refused", "CredentialsUnavailable", "AccessDenied"),
     ] {
         let observer = Observer::new();
@@ -133,7 +133,7 @@ async fn any_want_of_credentials_is_transient_and_logged_once_without_a_secret()
             assert!(!format!("{error} {error:?}").contains(SECRET), "{error}");
         }
         let log = observer.text();
-        let warnings = log.matches("no credentials to sign with").count();
+        let warnings = log.matches("no AWS credentials are available").count();
         assert_eq!(warnings, 1, "{log}");
         assert!(!log.contains(SECRET), "{log}");
     }

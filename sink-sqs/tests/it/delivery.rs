@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use dispatch_api::Sink as _;
-use sink_sqs::SinkOptions;
+use dispatch_api::message::{HeaderField, Message};
+use dispatch_api::plugin::HostServices;
+use serde_json::json;
+use sink_sqs::{SinkOptions, SqsSink};
 use sink_testkit::sqs::{Operation, SqsServer};
 use tokio::time::Instant;
 
-use crate::bench::{Bench, FIFO_QUEUE, QUEUE, config, ctx, envelope, sink};
+use crate::bench::{Bench, FIFO_QUEUE, QUEUE, attempt, config, ctx, envelope, envelope_of, sink};
 
 #[tokio::test]
 async fn a_closure_can_make_the_group() {
@@ -81,4 +84,58 @@ async fn a_check_finds_the_queue_or_says_what_to_correct() {
         assert_eq!(error.as_ref().map(|error| error.code()), expected);
     }
     assert!(bench.stored().is_empty());
+}
+
+#[tokio::test]
+async fn a_check_compares_the_size_limits() {
+    let server = SqsServer::start().await.unwrap();
+    let limit = [("MaximumMessageSize", "262144")];
+    let url = server.create_queue(QUEUE, limit).await.unwrap();
+    let deadline = Instant::now() + Duration::from_secs(30);
+    for (max_message_bytes, expected) in [(None, Some("QueueLimitTooLow")), (Some(262_144), None)] {
+        let sink = sink(SinkOptions {
+            max_message_bytes,
+            ..config(&url)
+        });
+        let error = sink.check(deadline).await.unwrap().err();
+        assert_eq!(error.as_ref().map(|error| error.code()), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_raw_body_arrives_unchanged_or_fails_permanently_with_the_cause() {
+    let bench = Bench::standard().await;
+    let mut options = json!(config(&bench.server.queue_url(QUEUE)));
+    options["format"] = json!("raw");
+    let sink = SqsSink::from_options(&options, &HostServices::new()).unwrap();
+    assert_eq!(sink.inline_max_bytes(), None);
+    for (body, cause) in [
+        (vec![], "empty"),
+        (vec![0xff], "not UTF-8"),
+        (vec![0], "U+0000"),
+        (vec![b'x'; 1 << 20], "maximum of 1048576"),
+    ] {
+        let error = sink.deliver(&envelope_of(body), &ctx()).await.unwrap_err();
+        assert_eq!(error.class().as_str(), "permanent");
+        assert!(error.text().contains(cause), "{error}");
+    }
+
+    let body = "\"São\\Paulo\"\r\n".repeat(6_000);
+    let hook = envelope_of(&*body).with_content_type("text/csv");
+    sink.deliver(&hook, &attempt(1)).await.unwrap();
+    assert_eq!(bench.stored()[0].body, body);
+    let attributes = &bench.batches()[0][0]["MessageAttributes"];
+    assert_eq!(attributes["content_type"]["StringValue"], "text/csv");
+    assert_eq!(attributes["ankusa_tenant_id"]["StringValue"], "quay-7");
+}
+
+#[tokio::test]
+async fn a_non_ascii_header_reaches_the_consumer() {
+    let bench = Bench::standard().await;
+    let value = "München \u{85}\u{ffff}";
+    let hook = envelope().with_headers([HeaderField::new("x-city", value)]);
+    bench.sink.deliver(&hook, &ctx()).await.unwrap();
+    let stored = bench.stored();
+    let message = Message::decode(stored[0].body.as_bytes()).unwrap();
+    assert_eq!(message.headers, [("x-city".into(), value.into())]);
 }

@@ -8,6 +8,7 @@
 
 mod batching;
 mod bench;
+mod compat;
 mod consuming;
 mod consuming_secrets;
 mod consuming_soak;

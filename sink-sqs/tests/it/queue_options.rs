@@ -11,7 +11,7 @@ use crate::consuming::{Consuming, SECOND, open, options, receive};
 const URL: &str = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks";
 
 fn problems(options: Value) -> Vec<String> {
-    match SqsQueue::from_options(&options, &HostServices::new()) {
+    match SqsQueue::from_options(&options, &HostServices::new().with_environment(|_| None)) {
         Ok(_) => Vec::new(),
         Err(problems) => problems.iter().map(ToString::to_string).collect(),
     }
@@ -36,7 +36,7 @@ fn every_problem_is_reported_at_once_with_its_key() {
         "visibility_ms": 43_200_001_u64,
         "timeout_ms": 0,
         "access_key_id": "only half",
-        "batch_settlement": "yes",
+        "batch_settlement": "sometimes",
     }));
     for expected in [
         "queue:",

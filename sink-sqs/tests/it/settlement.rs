@@ -151,7 +151,7 @@ async fn a_delay_past_the_twelve_hours_is_shortened_to_end_there_with_a_warning(
         assert!((expected - 50..=expected).contains(&asked), "{asked}");
         assert_eq!(queue.hidden_for(), asked, "the service took it");
         let warnings = observer.warnings().concat();
-        assert_eq!(warnings.matches("twelve hours").count(), shortened);
+        assert_eq!(warnings.matches("12-hour").count(), shortened);
         assert_eq!(warnings.contains("hooks"), shortened == 1, "{warnings}");
     }
 }

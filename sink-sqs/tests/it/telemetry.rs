@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dispatch_api::Sink as _;
+use dispatch_api::plugin::HostServices;
 use metrics_util::debugging::{DebugValue, DebuggingRecorder, Snapshotter};
-use sink_testkit::sqs::{EntryFault, Fault, Operation};
+use sink_testkit::sqs::{EntryFault, Fault, Operation, SqsServer};
 
-use crate::bench::{Bench, QUEUE, attempt, envelope, numbered, ten};
+use crate::bench::{Bench, QUEUE, attempt, config, envelope, numbered, sink_of, ten};
 
 /// Metrics by name and labels, as `name{label=value,…}`.
 pub(crate) fn seen(snapshotter: &Snapshotter) -> BTreeMap<String, DebugValue> {
@@ -143,4 +144,26 @@ async fn a_message_whose_request_was_signed_again_is_counted_once() {
         .collect();
     let once = format!("messaging_client_sent_messages_total{{error_type=,{labels}}}");
     assert_eq!(sent, [(once, DebugValue::Counter(1))]);
+}
+
+#[tokio::test]
+async fn queues_beyond_the_first_64_share_one_label() {
+    let recorder = DebuggingRecorder::new();
+    let _recording = metrics::set_default_local_recorder(&recorder);
+    let (server, services) = (SqsServer::start().await.unwrap(), HostServices::new());
+    for number in 0..70 {
+        let mut options = config(
+            &server
+                .create_queue(&format!("q{number}"), [])
+                .await
+                .unwrap(),
+        );
+        options.batch_max_entries = Some(1);
+        let sink = sink_of(options, &services);
+        sink.deliver(&envelope(), &attempt(1)).await.unwrap();
+    }
+    let seen = seen(&recorder.snapshotter());
+    assert!(!seen.keys().any(|key| key.contains("q64")));
+    let other = "ankusa_sqs_batch_entries{queue=other,reason=entries}";
+    assert_eq!(samples(&seen[other]).len(), 6);
 }

@@ -174,8 +174,8 @@ impl ConsumerApi {
         let nobody = || {
             errors::not_stored(
                 errors::CONSUMER_UNAVAILABLE,
-                "nobody takes acknowledgements of the consumer now: it was deleted, or a cluster \
-                 elects its leader",
+                "the consumer is not accepting acknowledgements: it was deleted, or a leader \
+                 election is in progress",
             )
         };
         let confirmed = self.link.request(&message, deadline, nobody).await;
@@ -210,7 +210,7 @@ impl ConsumerApi {
         let nobody = || {
             SinkError::config(
                 "JetStreamNotEnabled",
-                "nobody answers for JetStream: enable it on the server or for the account",
+                "JetStream does not respond: enable it for the server and the account",
             )
         };
         let answer = self.link.request(&message, deadline, nobody).await;
@@ -239,7 +239,7 @@ impl ConsumerApi {
             "StreamError" if (400..500).contains(&refusal.code) => (
                 "ConsumerRefused",
                 format!(
-                    "the server refuses the durable consumer `{durable}` of `{stream}` (err_code \
+                    "the server rejected the durable consumer `{durable}` of `{stream}` (err_code \
                      {}): correct filter_subject, ack_wait_ms or max_ack_pending, or raise the \
                      stream's limits",
                     refusal.err_code
@@ -256,14 +256,15 @@ fn denied(error: SinkError, subject: &str) -> SinkError {
     match (error.class(), error.code()) {
         (ErrorClass::Config, "PermissionDenied") => SinkError::config(
             "PermissionDenied",
-            format!("the server forbids this user to publish to `{subject}`: allow it"),
+            format!("this user may not publish to `{subject}`: grant the permission"),
         ),
         _ => error,
     }
 }
 
 fn unexpected(error: serde_json::Error) -> SinkError {
-    let text = "the reply is none of the JetStream API: something else answers on its subject";
+    let text =
+        "the response is not from the JetStream API: another subscriber responds on its subject";
     errors::unknown("UnexpectedReply", text).with_source(error)
 }
 

@@ -41,7 +41,7 @@ pub(super) async fn bind(api: &ConsumerApi, deadline: Instant) -> Result<Durable
             None => api.consumer(deadline).await?.ok_or_else(|| {
                 SourceError::transient(
                     "ConsumerUnavailable",
-                    "the durable consumer is created and deleted by somebody else",
+                    "another client keeps creating and deleting the durable consumer",
                 )
             })?,
         },
@@ -72,29 +72,29 @@ fn checked(config: &Settings, found: ConsumerConfig) -> Result<Durable, SourceEr
     let ack_wait = Duration::from_nanos(ack_wait.unwrap_or(found.ack_wait));
     let wanted_pending = config.max_ack_pending.map(i64::try_from);
     let problem = if found.deliver_subject.is_some_and(|to| !to.is_empty()) {
-        "is a push consumer: name a pull consumer, or a new one".to_owned()
+        "is a push consumer: use a pull consumer or a new name".to_owned()
     } else if found.ack_policy != "explicit" {
         let policy = found.ack_policy;
-        format!("has ack_policy {policy}: name one with `explicit`, or a new one")
+        format!("has ack_policy {policy}: use a consumer with `explicit` or a new name")
     } else if found.max_deliver > 0 {
         format!(
-            "has max_deliver {}, after which it delivers a message no more and moves it nowhere: \
-             set it to -1, and use max_attempts with dead_letter",
+            "has max_deliver {}, which abandons messages without dead-lettering them: set it to \
+             -1, and use max_attempts with dead_letter",
             found.max_deliver
         )
     } else if let Some(wanted) = &config.filter_subject
         && filters != [wanted.as_str()]
     {
-        format!("delivers {filters:?}, and filter_subject is `{wanted}`: make them agree")
+        format!("delivers {filters:?}, but filter_subject is `{wanted}`")
     } else if config.ack_wait.is_some_and(|wanted| wanted != ack_wait) {
         let millis = ack_wait.as_millis();
-        format!("has an ack_wait of {millis} ms, and ack_wait_ms is another: make them agree")
+        format!("has an ack_wait of {millis} ms, which differs from ack_wait_ms")
     } else if ack_wait.is_zero() {
-        "has no ack_wait, so that a delivery would be everybody's".to_owned()
+        "has no ack_wait, so messages would be redelivered while being handled".to_owned()
     } else if let (Some(wanted), Some(has)) = (wanted_pending, found.max_ack_pending)
         && wanted != Ok(has)
     {
-        format!("has a max_ack_pending of {has}, and the option is another: make them agree")
+        format!("has a max_ack_pending of {has}, which differs from the option")
     } else {
         // 0 stands for none.
         let most = found.max_batch.filter(|max| *max > 0);
@@ -111,8 +111,8 @@ fn checked(config: &Settings, found: ConsumerConfig) -> Result<Durable, SourceEr
     Err(SourceError::config(
         "ConsumerDiffers",
         format!(
-            "the durable consumer `{}` of `{}` {problem}; the source never changes one that is \
-             there",
+            "the durable consumer `{}` of `{}` {problem}; the source never changes an existing \
+             consumer",
             config.durable, config.stream
         ),
     ))

@@ -30,7 +30,7 @@ impl DeadLetter {
         if plan.out_retry.is_some() {
             return Err(SourceError::config(
                 "OutRetry",
-                "JetStream delays retries itself, so the source takes no out_retry: settle with \
+                "JetStream delays retries itself and does not support out_retry: settle with \
                  retry_after",
             ));
         }
@@ -65,8 +65,8 @@ impl DeadLetter {
             return Err(SourceError::config(
                 "DeadLetterMissing",
                 format!(
-                    "no stream takes the dead-letter subject `{subject}`: create one, or correct \
-                     dead_letter; the source never creates one"
+                    "no stream matches the dead-letter subject `{subject}`: create one, or \
+                     correct dead_letter; the source never creates one"
                 ),
             ));
         }
@@ -76,8 +76,8 @@ impl DeadLetter {
             return Err(SourceError::config(
                 "DeadLetterIsSource",
                 format!(
-                    "the dead-letter subject `{subject}` is one that this consumer delivers: \
-                     name another, or set filter_subject"
+                    "this consumer also reads the dead-letter subject `{subject}`: choose \
+                     another, or set filter_subject"
                 ),
             ));
         }

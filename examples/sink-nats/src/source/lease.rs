@@ -110,7 +110,7 @@ async fn extend(
                 tracing::debug!(
                     source = api.settings.name,
                     error = %ErrorChain(&error),
-                    "the ack_wait of a message was not extended; trying again until it ends"
+                    "failed to extend a message's ack_wait; retrying until it expires"
                 );
             }
         }

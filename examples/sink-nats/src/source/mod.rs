@@ -42,7 +42,7 @@ use crate::subject::check_filter;
 /// are the headers. `Debug` shows no credential.
 #[derive(Clone)]
 pub struct NatsSource {
-    settings: Arc<Settings>,
+    pub(crate) settings: Arc<Settings>,
     /// Shared with sinks and sources of the host with the same servers and credentials.
     link: Arc<Link>,
     services: HostServices,
@@ -50,16 +50,16 @@ pub struct NatsSource {
 
 /// What of the options is the consumer's.
 #[derive(Debug)]
-struct Settings {
+pub(crate) struct Settings {
     /// `<stream>/<durable>`.
     name: String,
     stream: String,
     durable: String,
-    filter_subject: Option<String>,
-    ack_wait: Option<Duration>,
+    pub(crate) filter_subject: Option<String>,
+    pub(crate) ack_wait: Option<Duration>,
     max_ack_pending: Option<u64>,
-    wait: Duration,
-    timeout: Duration,
+    pub(crate) wait: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl NatsSource {

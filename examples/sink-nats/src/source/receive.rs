@@ -103,8 +103,7 @@ impl Shared {
                 message_id = delivery.received.id(),
                 error = %ErrorChain(&error),
                 count,
-                "a spent message could not be moved to the dead-letter subject: it stays, and is \
-                 moved when it comes back"
+                "cannot move a message to the dead-letter subject; retrying when it is redelivered"
             );
         }
     }
@@ -118,7 +117,7 @@ impl Shared {
                 tracing::warn!(
                     source = self.api.settings.name,
                     count,
-                    "a message came that is none of the consumer's: it is left alone"
+                    "ignoring a message that does not belong to this consumer"
                 );
             }
             return None;

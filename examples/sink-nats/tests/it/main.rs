@@ -15,6 +15,7 @@ mod connection;
 mod consuming;
 mod fake;
 mod pipelining;
+mod plugin;
 mod refusals;
 mod support;
 mod tls;

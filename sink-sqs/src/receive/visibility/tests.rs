@@ -214,7 +214,7 @@ async fn an_extension_never_reaches_past_twelve_hours_and_their_end_is_one_warni
         assert!(*at + Duration::from_secs(messages[0].1) < limit, "{at:?}");
     }
     let shown = observer.warnings().concat();
-    assert_eq!(shown.matches("twelve hours").count(), 1, "{shown}");
+    assert_eq!(shown.matches("12-hour").count(), 1, "{shown}");
     assert!(shown.contains("hooks"), "{shown}");
 }
 

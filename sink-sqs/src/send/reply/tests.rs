@@ -256,7 +256,7 @@ fn the_services_words_and_an_unknown_code_are_quoted_on_one_short_line() {
     };
     let quoted = text("Reason: must be shorter\nthan 1024 bytes.");
     assert!(quoted.contains("`BrandNew`"), "{quoted}");
-    assert!(quoted.ends_with("the service says: Reason: must be shorter\\nthan 1024 bytes."));
+    assert!(quoted.ends_with("SQS message: Reason: must be shorter\\nthan 1024 bytes."));
     assert!(text(&"x".repeat(10_000)).len() < 600);
 }
 
@@ -288,7 +288,7 @@ fn a_refused_signature_shows_how_far_the_clocks_are_apart() {
             "Mon, 30 Nov 2026 11:50:00 GMT",
             "(the host's clock is 600 s ahead of the service's)",
         ),
-        ("Mon, 30 Nov 2026 12:01:00 GMT", "not of this time"),
+        ("Mon, 30 Nov 2026 12:01:00 GMT", "check the host's clock"),
     ] {
         let error = error(
             403,

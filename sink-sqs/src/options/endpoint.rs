@@ -1,0 +1,122 @@
+//! Chooses the endpoint and the region from the options, the queue's URL and the environment.
+
+use dispatch_api::plugin::{HostServices, Problems};
+use url::Url;
+
+use super::queue_url::{
+    QueueUrl, aws_region, is_region, origin, parse_endpoint, regional_endpoint,
+};
+
+/// `AWS_ENDPOINT_URL` is deliberately ignored: users set it for their claim store alone.
+const ENDPOINT_VARIABLE: &str = "AWS_ENDPOINT_URL_SQS";
+
+/// The options that locate a queue.
+pub(super) struct Location<'a> {
+    /// The name of the option that holds the queue.
+    pub(super) queue_key: &'a str,
+    /// `None` for a queue given by name.
+    pub(super) queue: Option<&'a QueueUrl>,
+    pub(super) endpoint: Option<&'a str>,
+    pub(super) region: Option<&'a str>,
+}
+
+/// Where requests go.
+pub(super) struct Target<'a> {
+    pub(super) endpoint: Url,
+    pub(super) region: String,
+    /// The option or variable that determined the endpoint.
+    set_by: &'a str,
+}
+
+impl<'a> Location<'a> {
+    pub(super) fn resolve(
+        &self,
+        services: &HostServices,
+        problems: &mut Problems,
+    ) -> Option<Target<'a>> {
+        let variable = services
+            .env(ENDPOINT_VARIABLE)
+            .filter(|_| self.queue.is_none_or(QueueUrl::is_from_arn));
+        let (set_by, endpoint) = match (self.endpoint, variable) {
+            (Some(text), _) => ("endpoint", problems.ok_at("endpoint", parse_endpoint(text))),
+            (None, Some(text)) => {
+                let parsed = parse_endpoint(&text)
+                    .map_err(|why| format!("invalid {ENDPOINT_VARIABLE}: {why}"));
+                (ENDPOINT_VARIABLE, problems.ok_at("endpoint", parsed))
+            }
+            (None, None) => (self.queue_key, None),
+        };
+        let region = self.region(endpoint.as_ref(), services, problems)?;
+        let endpoint = endpoint
+            .or_else(|| self.queue.map(QueueUrl::url).map(origin))
+            .or_else(|| regional_endpoint(&region))
+            .ok_or("missing: this region's endpoint is unknown; set it, or use the queue's URL");
+        Some(Target {
+            endpoint: problems.ok_at("endpoint", endpoint)?,
+            region,
+            set_by,
+        })
+    }
+
+    /// The option, else the region of an AWS host, else that of the environment.
+    fn region(
+        &self,
+        endpoint: Option<&Url>,
+        services: &HostServices,
+        problems: &mut Problems,
+    ) -> Option<String> {
+        let mut region = self.region.map(str::trim);
+        for (key, url) in [
+            (self.queue_key, self.queue.map(QueueUrl::url)),
+            ("endpoint", endpoint),
+        ] {
+            let Some(url) = url else { continue };
+            let Some(of_host) = aws_region(url) else {
+                continue;
+            };
+            if url.scheme() != "https" {
+                problems.add(key, "an AWS endpoint requires https");
+            }
+            if *region.get_or_insert(of_host) != of_host {
+                let text = format!("does not match {key}, which is in {of_host}");
+                problems.add("region", text);
+            }
+        }
+        let region = region
+            .map(str::to_owned)
+            .or_else(|| services.env("AWS_REGION"))
+            .or_else(|| services.env("AWS_DEFAULT_REGION"));
+        let problem = match region.as_deref().map(str::trim) {
+            Some(region) if is_region(region) => return Some(region.to_owned()),
+            Some(_) => {
+                "expected up to 64 lower-case letters, digits and hyphens, such as us-east-1"
+            }
+            None => "missing: set it, such as \"us-east-1\", or set AWS_REGION",
+        };
+        problems.add("region", problem);
+        None
+    }
+}
+
+/// For a sink without keys of its own. Its requests carry the host's session token and a signature
+/// that can be replayed, so a restricted sink may send them only to AWS and to allowed endpoints.
+pub(super) fn check_restrictions(
+    target: &Target<'_>,
+    proxy: Option<&Url>,
+    services: &HostServices,
+    problems: &mut Problems,
+) {
+    const PROBLEM: &str = "the host's AWS credentials may not be used with this address: set \
+        access_key_id and secret_access_key, or allow the address in the host's configuration";
+    let Some(restrictions) = services.restrictions() else {
+        return;
+    };
+    let is_allowed = |url: &Url| restrictions.allows_endpoint(crate::PLUGIN.kind, url.as_str());
+    let is_trusted = aws_region(&target.endpoint).is_some() || target.set_by == ENDPOINT_VARIABLE;
+    if !is_trusted && !is_allowed(&target.endpoint) {
+        problems.add(target.set_by, PROBLEM);
+    }
+    if !proxy.is_none_or(is_allowed) {
+        problems.add("http.proxy", PROBLEM);
+    }
+}
