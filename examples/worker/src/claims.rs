@@ -8,6 +8,7 @@ use bytes::Bytes;
 use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimRef};
 use dispatch_api::{Envelope, SinkError};
 use reqwest::{Client, Url, redirect, retry};
+use secrecy::{ExposeSecret as _, SecretString};
 
 const EXPECTED: &str = "expected the URL of a claim gateway, such as http://127.0.0.1:4001, or of \
                         a folder, such as file:///var/lib/dispatcher/claims";
@@ -16,7 +17,7 @@ const EXPECTED: &str = "expected the URL of a claim gateway, such as http://127.
 /// connect, and fails where nothing comes for 10 seconds.
 pub(crate) struct ClaimGateway {
     base: String,
-    token: Option<String>,
+    token: Option<SecretString>,
     client: Client,
 }
 
@@ -26,7 +27,7 @@ impl ClaimGateway {
     /// # Errors
     ///
     /// What is wrong with the URL, or that the system has no certificates for `https`.
-    pub(crate) fn new(url: &str, token: Option<String>) -> Result<Self, &'static str> {
+    pub(crate) fn new(url: &str, token: Option<SecretString>) -> Result<Self, &'static str> {
         let url = Url::parse(url).map_err(|_| EXPECTED)?;
         let mut builder = Client::builder()
             .redirect(redirect::Policy::none())
@@ -52,7 +53,7 @@ impl ClaimGateway {
 #[async_trait]
 impl ClaimCheck for ClaimGateway {
     async fn check_in(&self, _: &Envelope) -> Result<ClaimRef, SinkError> {
-        let text = "a claim gateway hands out bodies, and takes none";
+        let text = "a claim gateway is read-only";
         Err(SinkError::permanent("ReadOnlyClaims", text))
     }
 
@@ -61,18 +62,18 @@ impl ClaimCheck for ClaimGateway {
         let failed = |error: reqwest::Error| ClaimError::Unavailable(error.without_url().into());
         let mut request = self.client.get(self.base.clone() + &claim.gateway_path());
         if let Some(token) = &self.token {
-            request = request.bearer_auth(token);
+            request = request.bearer_auth(token.expose_secret());
         }
         let answer = request.send().await.map_err(failed)?;
         let hint = match answer.status().as_u16() {
             200 => return answer.bytes().await.map_err(failed),
             404 => return Err(ClaimError::NotFound),
-            401 | 403 => ": correct claim_check.token",
+            401 | 403 => ": check claim_check.token",
             408 | 429 => "",
             400..=499 => return Err(ClaimError::Rejected),
             _ => "",
         };
-        let text = format!("the gateway answers {}{hint}", answer.status());
+        let text = format!("the gateway responded with {}{hint}", answer.status());
         Err(ClaimError::Unavailable(text.into()))
     }
 }

@@ -76,7 +76,10 @@ fn outcome(status: ExitStatus, output: &[u8]) -> (Option<Settlement>, Option<Str
         Some(DROP) => (Some(Settlement::Drop), None),
         Some(RETRY) => (asked_delay(output).map(Settlement::RetryAfter), None),
         Some(code) => (None, Some(format!("exit status {code}"))),
-        None => (None, Some(format!("the command ended by {status}"))),
+        None => (
+            None,
+            Some(format!("the command was terminated by {status}")),
+        ),
     }
 }
 

@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::claim::ClaimCheck;
-use dispatch_api::consume::{ConsumerSettings, Registration};
-use dispatch_api::plugin::{HostServices, Problems, read_options, unknown};
+use dispatch_api::consume::{BuiltSource, ConsumerSettings, SourceRegistry};
+use dispatch_api::plugin::{HostServices, Problem, Problems, read_options, unknown};
 use host_common::claim_check::ObjectClaimCheck;
-use host_common::document::Document;
-use schemars::JsonSchema;
+use host_common::document::{Document, ParseOptions};
+use schemars::{JsonSchema, schema_for};
+use secrecy::SecretString;
 use serde::Deserialize;
-use serde_json::{Map, Value};
-use sink_sqs::SqsQueue;
+use serde_json::{Map, Value, json};
 
 use crate::claims::ClaimGateway;
 
@@ -25,10 +25,15 @@ type Table = Map<String, Value>;
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct RawConfig {
+    /// The address of `/metrics` and `/health`, such as `127.0.0.1:9091`. Default: not served.
     metrics_addr: Option<String>,
+    /// The queue to consume.
     source: Option<Table>,
+    /// Several queues, instead of `source`.
     sources: BTreeMap<String, Table>,
+    /// The handler of every source that has none of its own.
     handler: Option<Table>,
+    /// Where large bodies are read from.
     claim_check: Option<RawClaimCheck>,
 }
 
@@ -37,34 +42,35 @@ struct RawConfig {
 #[serde(default)]
 #[schemars(extend("required" = ["kind"]))]
 struct RawSource {
-    #[schemars(example = &"sqs")]
-    kind: Option<SourceKind>,
-    max_attempts: Option<u32>,
-    dead_letter: Option<String>,
+    /// The name of the plugin. Its options go in the same table.
+    kind: Option<String>,
+    /// The number of hooks handled concurrently. Default: 8.
     #[schemars(range(min = 1, max = 1_024))]
     concurrency: Option<usize>,
+    /// Overrides the common handler.
     handler: Option<Table>,
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[serde(rename_all = "snake_case")]
-enum SourceKind {
-    Sqs,
 }
 
 #[derive(Clone, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(extend("required" = ["kind"]))]
 struct RawHandler {
+    /// `command` runs a program. `print` writes the hook to standard output and acknowledges it.
     #[schemars(example = &"command")]
     kind: Option<HandlerKind>,
+    /// The program and its arguments. Required for the kind `command`.
     command: Option<Vec<String>>,
+    /// After this time the command and its children are killed. Default: 60000.
     #[schemars(range(min = 1, max = 43_200_000))]
     timeout_ms: Option<u64>,
+    /// The first retry delay, which doubles with each attempt. Default: 1000.
     #[schemars(range(min = 1, max = 43_200_000))]
     retry_pause_ms: Option<u64>,
+    /// The longest retry delay. Default: 900000.
     #[schemars(range(min = 1, max = 43_200_000))]
     max_retry_pause_ms: Option<u64>,
+    /// Acknowledges duplicates of the last 65,536 handled hooks without handling them. Replays and
+    /// concurrent duplicates are still handled. Default: false.
     dedupe: bool,
 }
 
@@ -79,18 +85,17 @@ enum HandlerKind {
 #[serde(default)]
 #[schemars(extend("required" = ["url"]))]
 struct RawClaimCheck {
+    /// The dispatcher's `claim_check.url`, or the HTTP(S) URL of its claim gateway.
     #[schemars(example = "http://127.0.0.1:4001")]
     url: Option<String>,
-    token: Option<String>,
+    /// The bearer token for the claim gateway.
+    #[schemars(with = "Option<String>", extend("writeOnly" = true))]
+    token: Option<SecretString>,
 }
 
 /// A queue to consume.
 pub(crate) struct SourceConfig {
-    /// The queue's name.
-    pub(crate) name: String,
-    pub(crate) queue: Registration<SqsQueue>,
-    /// How long a receive waits.
-    pub(crate) wait: Duration,
+    pub(crate) queue: BuiltSource,
     /// How many deliveries are handled at once, for how long, and the pauses of retries.
     pub(crate) settings: ConsumerSettings,
     /// A program and its arguments, run once a delivery; `None`: the hook is printed.
@@ -106,6 +111,19 @@ pub(crate) struct Config {
     pub(crate) claims: Option<Arc<dyn ClaimCheck>>,
     /// One at least.
     pub(crate) sources: Vec<SourceConfig>,
+    pub(crate) warnings: Vec<Problem>,
+}
+
+/// The JSON schemas of the file's tables and of each plugin's options.
+pub(crate) fn schemas(registry: &SourceRegistry) -> Value {
+    let plugins = registry.plugins();
+    let plugins = plugins.map(|plugin| (plugin.kind.to_owned(), plugin.options_schema()));
+    json!({
+        "file": schema_for!(RawConfig),
+        "source": schema_for!(RawSource),
+        "handler": schema_for!(RawHandler),
+        "plugins": plugins.collect::<Table>(),
+    })
 }
 
 impl Config {
@@ -114,17 +132,25 @@ impl Config {
     /// # Errors
     ///
     /// Everything wrong with it, each with the path of its key.
-    pub(crate) fn load(path: &Path, services: &HostServices) -> Result<Self, Problems> {
-        let text = std::fs::read_to_string(path).map_err(|error| {
-            let mut problems = Problems::new();
-            problems.add("", format!("cannot be read: {error}"));
-            problems
-        })?;
-        Self::parse(&text, services)
+    pub(crate) fn load(
+        path: &Path,
+        registry: &SourceRegistry,
+        services: &HostServices,
+    ) -> Result<Self, Problems> {
+        Self::parse(&Document::read(path)?, registry, services)
     }
 
-    pub(crate) fn parse(text: &str, services: &HostServices) -> Result<Self, Problems> {
-        let document = Document::parse(text, services)?;
+    pub(crate) fn parse(
+        text: &str,
+        registry: &SourceRegistry,
+        services: &HostServices,
+    ) -> Result<Self, Problems> {
+        // These variables are set for each hook, and expanded by the command's shell.
+        let options = ParseOptions {
+            shell_key: Some("command"),
+            shell_prefix: "DISPATCH_",
+        };
+        let document = Document::parse_with(text, services, options)?;
         let mut problems = document.problems;
         let raw: RawConfig = read_options(&document.value, &mut problems);
         let metrics_addr = raw.metrics_addr.and_then(|address| {
@@ -141,7 +167,7 @@ impl Config {
         match raw.source {
             Some(_) if !tables.is_empty() => problems.add(
                 "source",
-                "stands beside [sources.NAME]: name this one too, as [sources.NAME]",
+                "cannot be combined with [sources.NAME]: give this source a name too",
             ),
             None if !tables.is_empty() => {}
             source => tables.push(("source".to_owned(), source.unwrap_or_default())),
@@ -154,13 +180,21 @@ impl Config {
         let mut sources = Vec::with_capacity(tables.len());
         for (path, table) in tables {
             let mut found = Problems::new();
-            sources.extend(read_source(table, handler.as_ref(), services, &mut found));
+            sources.extend(read_source(
+                table,
+                handler.as_ref(),
+                registry,
+                services,
+                &mut found,
+            ));
             problems.add_all_under(&path, found);
         }
+        let warnings = problems.take_warnings();
         problems.into_result(Self {
             metrics_addr,
             claims,
             sources,
+            warnings,
         })
     }
 }
@@ -169,41 +203,47 @@ impl Config {
 fn read_source(
     table: Table,
     common: Option<&RawHandler>,
+    registry: &SourceRegistry,
     services: &HostServices,
     problems: &mut Problems,
 ) -> Option<SourceConfig> {
-    let schemas = (schemars::schema_for!(RawSource), SqsQueue::options_schema());
-    let own_keys = schemas.0.get("properties")?.as_object()?;
-    let queue_keys = schemas.1["properties"].as_object()?;
-    let (mut own, mut of_queue) = (Table::new(), Table::new());
-    for (key, value) in table {
-        if own_keys.contains_key(&key) {
-            own.insert(key, value);
-        } else if queue_keys.contains_key(&key) {
-            of_queue.insert(key, value);
-        } else {
-            let known = own_keys.keys().chain(queue_keys.keys());
-            problems.add(&*key, unknown("key", &key, known.map(String::as_str)));
-        }
-    }
+    let schema = schema_for!(RawSource);
+    let own_keys = schema.get("properties")?.as_object()?;
+    let (own, mut options): (Table, Table) = table
+        .into_iter()
+        .partition(|(key, _)| own_keys.contains_key(key));
     let own: RawSource = read_options(&own.into(), problems);
-    let queue = SqsQueue::from_options(&of_queue.into(), services);
-    let queue = queue
-        .map_err(|found| problems.add_all_under("", found))
-        .ok();
+    let queue = own.kind.and_then(|kind| {
+        let Some(plugin) = registry.get(&kind) else {
+            let kinds = registry.plugins().map(|plugin| plugin.kind);
+            let text = unknown("kind", &kind, kinds);
+            problems.add(
+                "kind",
+                format!("{text} (cargo features add further plugins)"),
+            );
+            return None;
+        };
+        // Reported here, so that a suggestion can also be one of the worker's own keys.
+        if let Some(plugin_keys) = plugin.options_schema()["properties"].as_object() {
+            options.retain(|key, _| {
+                let is_known = plugin_keys.contains_key(key);
+                if !is_known {
+                    let known = own_keys.keys().chain(plugin_keys.keys());
+                    problems.add(&**key, unknown("key", key, known.map(String::as_str)));
+                }
+                is_known
+            });
+        }
+        let built = registry.build(&kind, &options.into(), services);
+        built
+            .map_err(|error| problems.add_all_under("", error.into_problems()))
+            .ok()
+    });
     let handler = match own.handler {
         Some(table) => read_handler(table, problems),
         None => common.cloned(),
     };
     let (queue, handler) = (queue?, handler?);
-    let (name, wait) = (queue.name().to_owned(), queue.wait());
-    let mut queue = Registration::new(queue);
-    if let Some(attempts) = own.max_attempts {
-        queue = queue.max_attempts(attempts);
-    }
-    if let Some(name) = own.dead_letter {
-        queue = queue.dead_letter(name);
-    }
     let millis = |millis: Option<u64>, default| millis.map_or(default, Duration::from_millis);
     let mut settings = ConsumerSettings::default();
     let concurrency = own.concurrency.and_then(NonZeroUsize::new);
@@ -216,9 +256,7 @@ fn read_source(
     settings.retry_pause = millis(handler.retry_pause_ms, settings.retry_pause);
     settings.max_retry_pause = millis(handler.max_retry_pause_ms, settings.max_retry_pause);
     Some(SourceConfig {
-        name,
         queue,
-        wait,
         settings,
         command: handler.command,
         dedupe: handler.dedupe,
@@ -230,14 +268,12 @@ fn read_handler(table: Table, problems: &mut Problems) -> Option<RawHandler> {
     let handler: RawHandler = read_options(&table.into(), &mut found);
     let problem = match (&handler.kind, &handler.command) {
         (Some(HandlerKind::Command), Some(command)) if command.first().is_none_or(is_missing) => {
-            "expected a program and its arguments, the program an executable file or on the PATH"
+            "expected a program and its arguments; the program must be an executable file or on the PATH"
         }
         (Some(HandlerKind::Command), None) => {
             "missing: set it to a program and its arguments, such as [\"./handle.sh\"]"
         }
-        (Some(HandlerKind::Print), Some(_)) => {
-            "belongs to kind command, and kind is print: keep one"
-        }
+        (Some(HandlerKind::Print), Some(_)) => "requires the kind `command`",
         _ => "",
     };
     if !problem.is_empty() {
@@ -276,25 +312,38 @@ impl RawClaimCheck {
 mod tests {
     use super::*;
 
+    fn parse(text: &str) -> Result<Config, Problems> {
+        let services = HostServices::new().with_environment(|_| None);
+        Config::parse(text, &SourceRegistry::linked().unwrap(), &services)
+    }
+
     #[test]
-    fn the_documented_examples_are_accepted() {
-        let examples = include_str!("../README.md").split("```toml\n").skip(1);
-        let examples: Vec<_> = examples
-            .map(|rest| {
-                let (example, _) = rest.split_once("```").unwrap();
-                // Programs have to be there.
-                let example = example.replace("./handle.sh", "/bin/sh");
-                let services = HostServices::new().with_environment(|_| Some("t".to_owned()));
-                Config::parse(&example, &services).unwrap().sources
-            })
-            .collect();
-        let names = examples.iter().flatten().map(|source| &*source.name);
-        assert_eq!(names.collect::<Vec<_>>(), ["hooks", "invoices", "orders"]);
-        let plan = examples[0][0].queue.plan();
-        let redrive = (plan.max_attempts, plan.dead_letter.as_deref());
-        assert_eq!(redrive, (Some(5), Some("hooks-dead")));
-        let prints = |source: &SourceConfig| source.command.is_none();
-        assert!(prints(&examples[1][0]) && !prints(&examples[1][1]));
+    fn a_source_uses_its_own_handler_or_the_common_one() {
+        let text = r#"
+            handler = { kind = "command", command = ["sh", "-c", "echo ${DISPATCH_ID}"], timeout_ms = "2m" }
+
+            [sources.invoices]
+            kind = "sqs"
+            queue = "invoices"
+            region = "us-east-1"
+            max_attempts = 5
+            dead_letter = "dead"
+            handler = { kind = "print" }
+
+            [sources.orders]
+            kind = "sqs"
+            queue = "orders"
+            region = "us-east-1"
+            concurrency = "${N:-4}"
+        "#;
+        let sources = parse(text).unwrap().sources;
+        let (invoices, orders) = (&sources[0], &sources[1]);
+        assert_eq!(invoices.command, None);
+        assert_eq!(invoices.queue.plan.max_attempts, Some(5));
+        assert_eq!(invoices.queue.plan.dead_letter.as_deref(), Some("dead"));
+        assert_eq!(orders.command.as_ref().unwrap()[2], "echo ${DISPATCH_ID}");
+        assert_eq!(orders.settings.concurrency.get(), 4);
+        assert_eq!(orders.settings.handler_timeout, Duration::from_secs(120));
     }
 
     #[test]
@@ -305,20 +354,12 @@ mod tests {
             "[sources.a]\n{QUEUE}[sources.a.handler]\nkind = \"command\"\ncommand = [\"./none\"]"
         );
         for (text, expected) in [
-            (
-                "",
-                &[
-                    "source.kind: missing",
-                    "source.queue: missing",
-                    "source.region: missing",
-                    "handler.kind: missing",
-                ][..],
-            ),
+            ("", &["source.kind: missing", "handler.kind: missing"][..]),
             (
                 r#"
                 metrics_addr = "9091"
                 [source]
-                kind = "sqz"
+                kind = "sqs"
                 queue = "${QUEUE}"
                 region = "us-east-1"
                 wait_ms = 30000
@@ -333,7 +374,6 @@ mod tests {
                 "#,
                 &[
                     "metrics_addr: expected an IP address and a port",
-                    "source.kind: expected",
                     "source.queue: the environment variable QUEUE is not set",
                     "source.wait_ms: expected 0 to 20000",
                     "source.concurrency: expected 1 to 1024",
@@ -344,11 +384,14 @@ mod tests {
                     "claim_check.url: expected",
                 ],
             ),
-            (&both, &["source: stands beside [sources.NAME]"]),
+            (
+                "source.kind = 'sqz'\nhandler.kind = 'print'",
+                &["source.kind: unknown kind `sqz`, did you mean `sqs`?"],
+            ),
+            (&both, &["source: cannot be combined with [sources.NAME]"]),
             (&no_program, &["sources.a.handler.command: expected"]),
         ] {
-            let services = HostServices::new().with_environment(|_| None);
-            let problems = Config::parse(text, &services).err().unwrap();
+            let problems = parse(text).err().unwrap();
             let found: Vec<_> = problems.iter().map(ToString::to_string).collect();
             assert_eq!(found.len(), expected.len(), "{found:?}");
             for start in expected {

@@ -32,7 +32,7 @@ impl<'a> Hook<'a> {
         patience: Duration,
     ) -> Result<(Self, Span), Unfit> {
         let mut message = received.message().map_err(|error| {
-            let text = format!("not a message of this format: {}", ErrorChain(&error));
+            let text = format!("cannot decode the message: {}", ErrorChain(&error));
             ("undecodable", text)
         })?;
         let span = traces::process(&mut message);

@@ -10,7 +10,7 @@ use dispatch_api::consume::{
 };
 use dispatch_api::plugin::{ErrorChain, HostServices, RateLimitedLog};
 use dispatch_api::retry::RetryPolicy;
-use host_common::terminal::tell;
+use host_common::terminal::{self, tell};
 use metrics::gauge;
 use tokio::time::{Instant, sleep};
 
@@ -32,7 +32,7 @@ pub(crate) async fn consume(
     output: Arc<Output>,
     stop: Stop,
 ) -> bool {
-    let is_open = gauge!("ankusa_worker_queue_open", "queue" => source.name.clone());
+    let is_open = gauge!("ankusa_worker_queue_open", "queue" => source.queue.name.clone());
     is_open.set(0);
     let patience = match source.settings.until_empty {
         true => PATIENCE,
@@ -58,7 +58,7 @@ pub(crate) async fn consume(
             consumer.run(subscription, worker, stop).await
         }
         Err(error) => {
-            tell(&cannot_consume(&source.name, &error));
+            terminal::error(&cannot_consume(&source.queue.name, &error));
             return false;
         }
     };
@@ -85,32 +85,26 @@ async fn open(
         let error = match source.queue.open().await {
             Ok(subscription) => {
                 if attempt > NonZeroU32::MIN {
-                    tracing::warn!(queue = source.name, "the server is there: consuming");
+                    tracing::info!(
+                        queue = source.queue.name,
+                        "the server is available; consuming"
+                    );
                 }
                 return Ok(subscription);
             }
             Err(error) => error,
         };
         let pause = policy.pause(attempt, began.elapsed(), error.class(), services.draw());
-        let Some(pause) = pause.filter(|_| is_away(&error)) else {
+        let Some(pause) = pause.filter(|_| source.queue.is_unavailable(&error)) else {
             return Err(error);
         };
         if log.due().is_some() {
             let error = ErrorChain(&error);
-            tracing::warn!(queue = source.name, %error, "waiting for the server");
+            tracing::warn!(queue = source.queue.name, %error, "waiting for the server");
         }
         // A server may ask for more.
         sleep(pause.min(policy.max)).await;
         attempt = attempt.saturating_add(1);
-    }
-}
-
-/// Whether the server gave no answer, or one that it may not give later.
-fn is_away(error: &SourceError) -> bool {
-    match error.status() {
-        // 501 is of something that knows no SQS.
-        Some(status) => matches!(status, 408 | 429 | 500 | 502..),
-        None => !matches!(error.code(), "NoCredentials" | "InvalidCredentials"),
     }
 }
 
@@ -143,7 +137,7 @@ impl Handler for Worker {
         if let Some(handled) = &self.handled
             && handled.knows(&key)
         {
-            let text = "handled before: not handled again";
+            let text = "duplicate of a handled hook; skipped";
             self.reporter.note(&received, "repeat", text.to_owned());
             span.end(None);
             return Settlement::Ack;
@@ -188,11 +182,11 @@ impl Worker {
 
 #[cfg(test)]
 mod tests {
-    use dispatch_api::consume::Observer as _;
+    use dispatch_api::consume::{Observer as _, SourceRegistry};
 
     use super::*;
     use crate::config::Config;
-    use crate::stop::Stops;
+    use crate::shutdown::Shutdown;
 
     #[tokio::test(start_paused = true)]
     async fn a_server_that_is_away_is_waited_for_as_long_as_patience_lasts() {
@@ -200,15 +194,20 @@ mod tests {
         let text = "source = { kind = \"sqs\", queue = \"http://127.0.0.1:1/000000000000/hooks\", \
                     region = \"us-east-1\", access_key_id = \"t\", secret_access_key = \"t\" }\n\
                     handler = { kind = \"print\" }";
-        let config = Config::parse(text, &HostServices::new()).unwrap();
+        let config = Config::parse(
+            text,
+            &SourceRegistry::linked().unwrap(),
+            &HostServices::new(),
+        )
+        .unwrap();
         let began = Instant::now();
         let error = open(&config.sources[0], PATIENCE).await.unwrap_err();
         assert_eq!(error.code(), "ConnectFailed");
         let waited = began.elapsed();
         assert!((PATIENCE..PATIENCE * 2).contains(&waited), "{waited:?}");
 
-        let (queues, time, stop) = (Vec::new(), PATIENCE, Stop::new());
-        let output = Arc::new(Output::new(false, false, Stops { queues, time }));
+        let stop = Stop::new();
+        let output = Arc::new(Output::new(false, false, Shutdown::new(PATIENCE)));
         let reporter = Reporter::new(output, &config.sources[0], stop.clone(), PATIENCE);
         for (in_a_row, gave_up) in [(1, false), (2, true)] {
             reporter.receive_failed(&error, in_a_row, PATIENCE);

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{self, IsTerminal as _, Read as _, Seek as _, SeekFrom, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -14,14 +14,14 @@ use dispatch_api::consume::{
 };
 use dispatch_api::message::Message;
 use dispatch_api::plugin::{ErrorChain, RateLimitedLog};
-use host_common::terminal::tell;
+use host_common::terminal::{self, escape};
 use metrics::counter;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::config::SourceConfig;
 use crate::hook::Hook;
-use crate::stop::Stops;
+use crate::shutdown::Shutdown;
 
 /// Standard output, which all queues share. The first write that fails is the last, and stops the
 /// worker.
@@ -30,17 +30,17 @@ pub(crate) struct Output {
     pub(crate) json: bool,
     /// Whether there are several queues, so that lines name theirs.
     pub(crate) names_queues: bool,
-    stops: Stops,
+    shutdown: Shutdown,
     has_failed: AtomicBool,
 }
 
 impl Output {
-    pub(crate) fn new(json: bool, names_queues: bool, stops: Stops) -> Self {
+    pub(crate) fn new(json: bool, names_queues: bool, shutdown: Shutdown) -> Self {
         end_half_a_line();
         Self {
             json,
             names_queues,
-            stops,
+            shutdown,
             has_failed: AtomicBool::new(false),
         }
     }
@@ -55,10 +55,10 @@ impl Output {
         if let Err(error) = &written {
             // Under the lock: nobody writes behind half a line.
             self.has_failed.store(true, Ordering::Relaxed);
-            tell(&format!(
-                "stopping: cannot write to standard output: {error}"
+            terminal::error(&format!(
+                "shutting down: cannot write to standard output: {error}"
             ));
-            self.stops.in_order();
+            self.shutdown.begin();
         }
         written.is_ok()
     }
@@ -145,7 +145,7 @@ impl Reporter {
     ) -> Self {
         Self {
             output,
-            queue: source.name.clone(),
+            queue: source.queue.name.clone(),
             prints: source.command.is_none(),
             stop,
             patience,
@@ -174,8 +174,15 @@ impl Reporter {
         let message = &hook.message;
         if !self.output.json {
             let tenant = message.tenant_id.as_deref().unwrap_or("-");
-            let head = format!("{} {} {tenant}\n", message.id, message.source_id);
-            return [head.as_bytes(), &hook.body, b"\n"].concat();
+            let head = format!("{} {} {tenant}", message.id, message.source_id);
+            // Programs get the exact bytes; a terminal must not interpret them.
+            let body = match io::stdout().is_terminal() {
+                true => escape(&String::from_utf8_lossy(&hook.body))
+                    .into_owned()
+                    .into(),
+                false => hook.body.clone(),
+            };
+            return [escape(&head).as_bytes(), b"\n", &body, b"\n"].concat();
         }
         let mut line = self.line(received, Some(message), Settlement::Ack);
         match std::str::from_utf8(&hook.body) {
@@ -196,10 +203,10 @@ impl Reporter {
             report.received, report.acked, report.retried, report.dropped
         ));
         for (count, what) in [
-            (report.given_back, "given back unhandled"),
-            (report.abandoned, "given back at the deadline"),
-            (report.postponed, "back only after more than a minute"),
-            (report.unsettled, "not known to be settled"),
+            (report.given_back, "released unhandled"),
+            (report.abandoned, "released at the deadline"),
+            (report.postponed, "delayed by more than a minute"),
+            (report.unsettled, "with an unconfirmed settlement"),
             (report.failed_receives, "failed receives"),
         ] {
             if count > 0 {
@@ -254,13 +261,18 @@ impl Observer for Reporter {
         .increment(1);
         let failed = result.err().map(|error| ErrorChain(error).to_string());
         if let Some(error) = &failed {
-            tracing::warn!(id = received.id(), outcome, error, "not settled");
+            tracing::warn!(
+                id = received.id(),
+                outcome,
+                error,
+                "cannot settle a message"
+            );
         }
         if let (Some(note), true) = (&note, settlement.brings_it_back())
             && let Some(count) = self.unhandled.due()
         {
             let (id, deliveries) = (received.id(), received.redelivery_count());
-            tracing::warn!(id, deliveries, count, "not handled, and retried: {note}");
+            tracing::warn!(id, deliveries, count, "the message will be retried: {note}");
         }
         let is_written = self.prints && settlement == Settlement::Ack && note.is_none();
         if !self.output.json || is_written {
@@ -293,8 +305,9 @@ impl Observer for Reporter {
             *since = Instant::now();
         }
         if since.elapsed() >= self.patience && !self.gave_up.swap(true, Ordering::Relaxed) {
-            tell(&cannot_consume(&self.queue, error));
-            self.stop.by(Instant::now() + self.output.stops.time);
+            terminal::error(&cannot_consume(&self.queue, error));
+            self.stop
+                .by(Instant::now() + self.output.shutdown.drain_time);
         }
     }
 

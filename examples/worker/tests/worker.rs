@@ -31,7 +31,7 @@ async fn the_exit_status_settles_the_delivery() {
         (
             "kill -9 $$$$",
             "retry_after",
-            Some("the command ended by signal: 9 (SIGKILL)"),
+            Some("the command was terminated by signal: 9 (SIGKILL)"),
         ),
     ];
     for (script, outcome, error) in cases {
@@ -169,9 +169,13 @@ async fn a_large_body_is_fetched_from_a_claim_gateway_and_comes_back_later_where
         (200, "a large body", "none"),
         (200, "another body", "match the digest of its message"),
         (400, "", "the claim store refuses this reference"),
-        (401, "", "401 Unauthorized: correct claim_check.token"),
+        (401, "", "401 Unauthorized: check claim_check.token"),
         (404, "", "no body is stored under this claim"),
-        (503, "", "the gateway answers 503 Service Unavailable"),
+        (
+            503,
+            "",
+            "the gateway responded with 503 Service Unavailable",
+        ),
     ];
     let claim = |index| ClaimRef::new("acme", ClaimId::new(0, 0, index)).unwrap();
     static IS_UP: AtomicBool = AtomicBool::new(false);
@@ -314,7 +318,7 @@ async fn what_cannot_be_written_stops_the_worker_and_stays_in_the_queue() {
         let ran = timeout(30 * SECOND, child.wait_with_output()).await;
         let ran: Ran = ran.unwrap().unwrap().into();
         assert_eq!(ran.status, 1, "{}", ran.stderr);
-        ran.says(&["stopping: cannot write to standard output: "]);
+        ran.says(&["shutting down: cannot write to standard output: "]);
         let handled = match prints {
             true => 0,
             false => place.read("handled").lines().count(),
@@ -378,7 +382,11 @@ async fn a_server_that_is_not_ready_is_waited_for() {
     place.configure("exit 0", "");
     let ran = place.run(&["--until-empty"]).await;
     assert_eq!(ran.status, 0, "{}", ran.stderr);
-    ran.says(&["waiting for the server", "the server is there", "1 acked"]);
+    ran.says(&[
+        "waiting for the server",
+        "the server is available",
+        "1 acked",
+    ]);
 }
 
 #[tokio::test]

@@ -1,0 +1,29 @@
+#![doc = include_str!("../README.md")]
+#![deny(
+    clippy::print_stderr,
+    clippy::print_stdout,
+    reason = "these panic when nobody reads: use the functions of `host_common::terminal`"
+)]
+
+mod claims;
+mod cli;
+mod command;
+mod compat;
+mod config;
+mod dedupe;
+mod hook;
+mod queue;
+mod report;
+mod shutdown;
+mod telemetry;
+
+// Linking a plugin registers its queue source.
+#[cfg(feature = "kafka")]
+use sink_kafka as _;
+#[cfg(feature = "nats")]
+use sink_nats as _;
+use sink_sqs as _;
+
+pub use crate::cli::main;
+#[doc(hidden)]
+pub use crate::compat::*;
