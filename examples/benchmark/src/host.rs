@@ -53,7 +53,7 @@ pub(crate) struct Options {
 struct Served {
     hooks_per_second: f64,
     cpu_us: f64,
-    /// 99 of 100 answers came within so many milliseconds.
+    /// p99 came within so many milliseconds.
     p99_ms: f64,
 }
 
@@ -89,7 +89,9 @@ fn measure(options: &Options, folder: &Path) -> Result<String, Failure> {
         served.push(run);
         let send = send(options, &server, folder)?;
         let peer = client(Kind::SdkBatched, &server, SIZE, 50_000)?.cpu_us();
-        eprintln!("round {round}: send {send:>6.1} µs a hook, aws-sdk-sqs batched {peer:>6.1} µs");
+        eprintln!(
+            "round {round}: send {send:>6.1} µs per hook, aws-sdk-sqs batched {peer:>6.1} µs"
+        );
         sent.push(send);
         send_ratios.push(send / peer);
         serve_ratios.push(cpu / peer);
@@ -101,7 +103,7 @@ fn measure(options: &Options, folder: &Path) -> Result<String, Failure> {
     let median_of = |values: Vec<f64>| median(values.into_iter()).unwrap_or(f64::NAN);
     Ok(format!(
         "{machine}, {rounds} rounds. The disk syncs in {sync:.1} ms, {place}.\n\n\
-         | | hooks/s | CPU, µs a hook | × SDK batched | 99 of 100 answers |\n|---|---:|---:|---:|---:|\n\
+         | | hooks/s | CPU, µs per hook | × SDK batched | p99 |\n|---|---:|---:|---:|---:|\n\
          | `serve`, {connections} connections | {rate:.0} | {cpu:.0} | {serve_ratio:.1} | {p99:.0} ms |\n\
          | `send`, {hooks} hooks from a file | | {send:.0} | {ratio:.2} | |\n",
         machine = Machine::this(),

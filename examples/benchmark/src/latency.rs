@@ -13,7 +13,7 @@ use crate::Failure;
 use crate::client::{endpoint, queue_url, sink};
 use crate::workload::{Workload, context};
 
-/// The rate of the steady stream, in messages a second.
+/// The rate of the steady stream, in messages per second.
 pub(crate) const RATE: u64 = 2_000;
 
 /// Lone messages for every second that the stream takes.
@@ -28,7 +28,7 @@ pub(crate) struct Latency {
     pub(crate) lone_worst: f64,
     /// Half of the stream was answered within.
     pub(crate) steady_median: f64,
-    /// 99 of 100 messages of the stream were answered within.
+    /// p99 messages of the stream were answered within.
     pub(crate) steady_p99: f64,
 }
 

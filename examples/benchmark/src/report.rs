@@ -115,7 +115,7 @@ impl fmt::Display for Report {
             writeln!(f, "\n### Hooks of {}, {over}\n", Bytes(*size))?;
             writeln!(
                 f,
-                "| Client | CPU, µs a message | × SDK batched | × SDK single | messages/s | \
+                "| Client | CPU, µs per message | × SDK batched | × SDK single | messages/s | \
                  × SDK batched |\n|---|---:|---:|---:|---:|---:|"
             )?;
             for &kind in &series.order {
@@ -133,12 +133,12 @@ impl fmt::Display for Report {
         if !self.latencies.is_empty() {
             writeln!(
                 f,
-                "\n### Waits for an answer, sink-sqs batched, linger 20 ms\n\n\
+                "\n### Latency, sink-sqs batched, linger 20 ms\n\n\
                  | | ms |\n|---|---:|\n\
                  | a lone message on an idle sink, median | {:.1} |\n\
                  | a lone message on an idle sink, worst | {:.1} |\n\
-                 | steady {RATE} messages a second, median | {:.1} |\n\
-                 | steady {RATE} messages a second, 99 of 100 | {:.1} |",
+                 | steady {RATE} messages per second, median | {:.1} |\n\
+                 | steady {RATE} messages per second, p99 | {:.1} |",
                 self.latency(|latency| latency.lone_median),
                 self.latency(|latency| latency.lone_worst),
                 self.latency(|latency| latency.steady_median),
@@ -179,7 +179,7 @@ impl fmt::Display for ConsumingReport {
             f,
             "{machine}; medians of {rounds} rounds.\n\n\
              ### Consuming hooks of {}, plain HTTP\n\n\
-             | Client | CPU, µs a message | × SDK batched | × SDK each | messages/s | \
+             | Client | CPU, µs per message | × SDK batched | × SDK each | messages/s | \
              × SDK batched | × SDK each |\n|---|---:|---:|---:|---:|---:|---:|",
             Bytes(HOOK_BYTES)
         )?;

@@ -52,11 +52,11 @@ pub(crate) enum Kind {
     SdkBatched,
     /// aws-sdk-sqs, a message a request
     SdkSingle,
-    /// sink-sqs consuming, a call an outcome
+    /// sink-sqs consuming, one call per settlement
     ConsumeEach,
     /// sink-sqs consuming with `batch_settlement = true`
     ConsumeGathered,
-    /// aws-sdk-sqs receiving ten, a delete a message
+    /// aws-sdk-sqs receiving ten, one delete per message
     SdkConsumeEach,
     /// aws-sdk-sqs receiving ten, deletes batched by hand
     SdkConsumeBatched,
@@ -70,9 +70,9 @@ impl fmt::Display for Kind {
             Self::SinkSingle => "sink-sqs, single",
             Self::SdkBatched => "aws-sdk-sqs, batches by hand",
             Self::SdkSingle => "aws-sdk-sqs, single",
-            Self::ConsumeEach => "sink-sqs, a call an outcome",
-            Self::ConsumeGathered => "sink-sqs, outcomes gathered",
-            Self::SdkConsumeEach => "aws-sdk-sqs, a delete a message",
+            Self::ConsumeEach => "sink-sqs, one call per settlement",
+            Self::ConsumeGathered => "sink-sqs, batched settlements",
+            Self::SdkConsumeEach => "aws-sdk-sqs, one delete per message",
             Self::SdkConsumeBatched => "aws-sdk-sqs, deletes batched by hand",
         })
     }
