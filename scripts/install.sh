@@ -1,0 +1,46 @@
+#!/usr/bin/env bash
+# Installs the dispatcher outside the checkout, from a git URL and from the built packages, and runs
+# the demo of each installation. Compiled dependencies are shared with the workspace.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+source scripts/ci.sh
+
+CARGO_BUILD_BUILD_DIR=$(target_dir)
+work=$(mktemp -d)
+trap 'end_step; rm -rf "$work"' EXIT
+export CARGO_BUILD_BUILD_DIR CARGO_TARGET_DIR=$work/target
+
+# A repository of its own includes uncommitted changes, and works in a shallow clone.
+mkdir "$work/repository" "$work/packages"
+git ls-files -z --cached --others --exclude-standard |
+    tar --create --null --ignore-failed-read --files-from - | tar --extract -C "$work/repository"
+cd "$work/repository"
+git init --quiet
+git add --all
+git -c user.name=install -c user.email=install@localhost -c commit.gpgsign=false commit --quiet --message Snapshot
+
+step "packages"
+cargo package --workspace --no-verify --exclude-lockfile --quiet
+cd "$work"
+# The packages replace the registry for each other. The profiles are those of the shared artifacts.
+sed -n '/^\[profile\./,$p' repository/Cargo.toml >packages.toml
+echo '[patch.crates-io]' >>packages.toml
+for package in target/package/*.crate; do
+    name=$(basename "${package%-*}")
+    mkdir "packages/$name"
+    tar --extract --strip-components 1 --file "$package" -C "packages/$name"
+    for licence in LICENSE-APACHE LICENSE-MIT; do
+        cmp "repository/$licence" "packages/$name/$licence"
+    done
+    echo "$name.path = '$work/packages/$name'" >>packages.toml
+done
+
+step "installation from git"
+cargo install --quiet --debug --locked --root from-git --git "file://$work/repository" dispatcher
+from-git/bin/dispatcher demo
+
+step "installation from the packages"
+cp repository/Cargo.lock packages/dispatcher
+rm -rf repository
+cargo install --quiet --debug --locked --root from-packages --config "$work/packages.toml" --path packages/dispatcher
+from-packages/bin/dispatcher demo
