@@ -37,6 +37,13 @@ target_dir() {
     realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}"
 }
 
+# Builds `dispatcher` and `worker` with every plugin, and puts them first on the PATH. Selecting the
+# examples too gives the dependencies the features that they have in tests, which avoids a rebuild.
+build_programs() {
+    cargo build --quiet --workspace --bins --examples --features dispatcher/kafka,worker/kafka
+    PATH=$(target_dir)/debug:$PATH
+}
+
 # Runs cargo in the baseline's sources. Compiled dependencies are shared with the current tree;
 # binaries and documentation go to "$(target_dir)/baseline".
 baseline_cargo() {

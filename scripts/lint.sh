@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 exempt=(
     scripts/{boto3_operations,nats_stream}.py
     scripts/integration/{admin,emulator,enqueue,rates,waits}.py
-    scripts/{boto3,imports,instructions,nats,page,postgres,readme_walk,serve,with_postgres}.sh
+    scripts/{boto3,imports,instructions,nats,page,postgres,quickstart,serve,with_postgres}.sh
 )
 files() {
     git ls-files --cached --others --exclude-standard -- "$@" "${exempt[@]/#/:!}"

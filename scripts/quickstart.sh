@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Plays the README's section "From GitHub to a queue": its blocks of sh are an SQS server, the
-# service, a sender and a worker, whose last lines have to be those that the README shows.
+# Runs the `sh` blocks of docs/quickstart.md: an SQS server, the dispatcher, a sender and a worker.
+# Their output must match the page.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-readme=$PWD/README.md
+readme=$PWD/docs/quickstart.md
 
 block() { # NUMBER of the block of sh
     awk -v wanted="$1" '
@@ -12,9 +12,9 @@ block() { # NUMBER of the block of sh
         inside && number == wanted' "$readme"
 }
 
-cargo build --quiet --package dispatcher
-cargo build --quiet --package worker
-# A new folder, so that no hook is a repeat. Cargo finds the workspace from here.
+source scripts/ci.sh
+build_programs
+# A new folder, so that no hook is a repeat.
 rm -rf target/readme
 mkdir -p target/readme
 cd target/readme
@@ -40,5 +40,5 @@ printf '%s\n' "$seen"
 for expected in '{"status":"accepted","id":"' 'github sent: {"ref":"refs/heads/main"}' \
     '"tenant_id":"default","redelivery_count":1,"outcome":"ack","settled":true' \
     '1 received: 1 acked, 0 retried, 0 dropped'; do
-    grep -qF "$expected" <<<"$seen" || { echo "the README shows: $expected" >&2; exit 1; }
+    grep -qF "$expected" <<<"$seen" || { echo "the quickstart shows: $expected" >&2; exit 1; }
 done

@@ -1,0 +1,22 @@
+#!/usr/bin/env bash
+# Checks and tests the Prometheus alert rules with promtool.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+PATH=$PATH:$PWD/.integration/prometheus/usr/bin
+if ! command -v promtool >/dev/null; then
+    # Unpacked only: installing Debian's package would start a server.
+    mkdir -p .integration/prometheus
+    (
+        cd .integration/prometheus
+        apt-get download --quiet prometheus
+        dpkg-deb --extract prometheus_*.deb .
+    )
+fi
+
+rules=examples/dispatcher/prometheus
+promtool check rules "$rules/alerts.yml"
+promtool test rules "$rules/alerts.test.yml"
+grep -oE 'ankusa_\w+' "$rules/alerts.yml" | while read -r metric; do
+    grep -qw "$metric" docs/reference/metrics.md || { echo "alerts.yml: no metric $metric" >&2; exit 1; }
+done

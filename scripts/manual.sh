@@ -1,0 +1,8 @@
+#!/usr/bin/env bash
+# Checks the manual's links, configuration examples and generated pages. --write regenerates those pages.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+source scripts/ci.sh
+
+build_programs
+PYTHONPATH=scripts python3 -B -m manual "$@"

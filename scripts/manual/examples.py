@@ -1,0 +1,54 @@
+"""Validates every TOML block of a page with the program that reads it."""
+
+import os
+import re
+import subprocess
+import tempfile
+import textwrap
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+
+CHECKS = {
+    "": ["dispatcher", "check", "--config"],
+    "worker": ["worker", "--check", "--config"],
+}
+# Valid as a token, and as a key in hex or base64.
+SECRET = "0123456789abcdef" * 4
+
+
+def complete(fragment: str) -> str:
+    """Adds what a fragment of the dispatcher's configuration may leave out."""
+    document = tomllib.loads(fragment)
+    if "sources" not in document:
+        fragment += "\n[sources]\n"
+    if "main" not in document.get("sinks", {}):
+        fragment += '\n[sinks.main]\nkind = "log"\n'
+    return fragment
+
+
+def check(program: str, example: str, folder: Path) -> subprocess.CompletedProcess[str]:
+    (folder / "handle.sh").touch(mode=0o700)
+    (folder / "secret").write_text(SECRET + "\n")
+    example = re.sub(r"\$\{file:[^}]+}", "${file:secret}", example)
+    (folder / "example.toml").write_text(example if program else complete(example))
+    variables = dict.fromkeys(re.findall(r"\$\{(\w+)}", example), SECRET)
+    return subprocess.run(
+        [*CHECKS[program], "example.toml"],
+        cwd=folder,
+        env={"PATH": os.environ["PATH"], **variables},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
+def problems(page: Path) -> Iterator[str]:
+    text = page.read_text()
+    for block in re.finditer(r"(?ms)^ *```toml ?(worker|)\n(.*?)^ *```$", text):
+        with tempfile.TemporaryDirectory() as folder:
+            result = check(block[1], textwrap.dedent(block[2]), Path(folder))
+        # An example must not cause a warning either.
+        if result.returncode or result.stderr:
+            line = text.count("\n", 0, block.start()) + 1
+            yield f"{page}:{line}: {result.stderr.strip()}"
