@@ -12,6 +12,8 @@ use host_common::claim_check::ObjectClaimCheck;
 pub use host_common::terminal::print;
 use url::Url;
 
+pub use crate::cli::send::input::Line;
+
 /// How long `send` drains deliveries after a signal.
 pub const DRAIN_TIME: Duration = Duration::from_secs(10);
 
@@ -58,3 +60,7 @@ impl ClaimCheck for DirectoryClaimCheck {
         self.0.as_ref().ok_or_else(invalid)?.fetch(claim).await
     }
 }
+
+#[cfg(all(doctest, feature = "nats"))]
+#[doc = include_str!("../tests/compat/0e7d60a/examples.md")]
+struct Examples;
