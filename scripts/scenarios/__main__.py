@@ -8,7 +8,17 @@ import subprocess
 import sys
 from pathlib import Path
 
-from . import drain, failover, isolation, ordering, retention, sweep, upgrade
+from . import (
+    drain,
+    failover,
+    isolation,
+    ordering,
+    retention,
+    swap,
+    sweep,
+    tenants,
+    upgrade,
+)
 from .harness.checks import ScenarioError
 from .harness.options import REPOSITORY, existing_file
 
@@ -20,6 +30,8 @@ SCENARIOS = {
     "isolation": isolation,
     "ordering": ordering,
     "drain": drain,
+    "swap": swap,
+    "tenants": tenants,
 }
 
 
@@ -44,8 +56,10 @@ def parse_arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def build_release() -> Path:
+def build_release(with_kafka: bool) -> Path:
     build = ["cargo", "build", "--quiet", "--release", "--package", "dispatcher"]
+    if with_kafka:
+        build += ["--features", "kafka"]
     subprocess.run(build, cwd=REPOSITORY, check=True)
     target = REPOSITORY / os.environ.get("CARGO_TARGET_DIR", "target")
     return target / "release/dispatcher"
@@ -60,7 +74,8 @@ async def run(args: argparse.Namespace) -> None:
 
 def main() -> None:
     args = parse_arguments()
-    args.dispatcher = args.dispatcher or build_release()
+    with_kafka = args.name == "swap" and "kafka" in args.sinks
+    args.dispatcher = args.dispatcher or build_release(with_kafka)
     print(f"{args.name} on {args.store}")
     try:
         asyncio.run(run(args))

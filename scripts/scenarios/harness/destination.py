@@ -1,10 +1,10 @@
 """A mock HTTP endpoint and SQS service with injectable latency and faults."""
 
 import asyncio
-import base64
 import hashlib
 import json
 import random
+import ssl
 import time
 from dataclasses import dataclass
 from enum import StrEnum
@@ -12,7 +12,7 @@ from typing import Self
 
 from aiohttp import web
 
-from .ledger import EVENT_HEADER, Ledger
+from .ledger import EVENT_HEADER, Recorder, record_message
 from .node import Config
 from .testbed import HOST, Testbed
 
@@ -53,7 +53,7 @@ class Request:
 class Destination:
     """Does not deduplicate or reorder: the ledger sees what the dispatcher sent."""
 
-    def __init__(self, ledger: Ledger, port: int) -> None:
+    def __init__(self, ledger: Recorder, url: str) -> None:
         self.default = Behavior()
         # By tenant for HTTP, and by queue name for SQS.
         self.overrides: dict[str, Behavior] = {}
@@ -61,19 +61,22 @@ class Destination:
         self.in_flight = 0
         self.failures = 0
         self._ledger = ledger
-        self._url = f"http://{HOST}:{port}"
+        self._url = url
 
     @classmethod
-    async def start(cls, bed: Testbed, ledger: Ledger) -> Self:
+    async def start(
+        cls, bed: Testbed, ledger: Recorder, tls: ssl.SSLContext | None = None
+    ) -> Self:
         port = bed.reserve_port()
-        destination = cls(ledger, port)
+        scheme = "https" if tls else "http"
+        destination = cls(ledger, f"{scheme}://{HOST}:{port}")
         app = web.Application(client_max_size=16 << 20)
-        app.router.add_post("/hooks", destination._handle_http)
+        app.router.add_post("/hooks{suffix:.*}", destination._handle_http)
         app.router.add_post("/", destination._handle_sqs)
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
         await runner.setup()
         bed.cleanup.push_async_callback(runner.cleanup)
-        await web.TCPSite(runner, HOST, port).start()
+        await web.TCPSite(runner, HOST, port, ssl_context=tls).start()
         return destination
 
     def sink(self, kind: SinkKind, **options: object) -> Config:
@@ -122,14 +125,9 @@ class Destination:
         return web.json_response({"Successful": successful, "Failed": failed})
 
     def _store_message(self, text: str) -> dict[str, str]:
-        message = json.loads(text)
-        self._ledger.record_arrival(
-            message["headers"][EVENT_HEADER],
-            message["tenant_id"],
-            base64.b64decode(message["body_base64"]),
-        )
+        message_id = record_message(self._ledger, text)
         digest = hashlib.md5(text.encode(), usedforsecurity=False).hexdigest()
-        return {"MessageId": message["id"], "MD5OfMessageBody": digest}
+        return {"MessageId": message_id, "MD5OfMessageBody": digest}
 
     async def _delay(self, behavior: Behavior) -> None:
         started_at = time.monotonic()

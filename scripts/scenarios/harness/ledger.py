@@ -1,11 +1,14 @@
 """The record of hooks sent and received, and the checks for loss and disorder."""
 
 import asyncio
+import base64
+import json
 import math
 import time
 import uuid
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from typing import Protocol
 
 from .checks import STALL_TIMEOUT, require
 
@@ -38,6 +41,21 @@ class Hook:
     @property
     def delivery_delay(self) -> float:
         return self.arrived_at - self.sent_at
+
+
+class Recorder(Protocol):
+    def record_arrival(self, event_id: str, tenant: str, body: bytes) -> None: ...
+
+
+def record_message(recorder: Recorder, text: str | bytes) -> str:
+    """Records the arrival of a queue message, and returns its ID."""
+    message = json.loads(text)
+    recorder.record_arrival(
+        message["headers"][EVENT_HEADER],
+        message["tenant_id"],
+        base64.b64decode(message["body_base64"]),
+    )
+    return str(message["id"])
 
 
 class Ledger:

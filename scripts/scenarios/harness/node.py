@@ -1,6 +1,8 @@
 """A `dispatcher serve` process and its configuration."""
 
 import asyncio
+import os
+import signal
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
@@ -10,7 +12,7 @@ import tomli_w
 
 from .checks import poll, require
 from .ledger import EVENT_HEADER
-from .testbed import ENVIRONMENT, HOST, Testbed
+from .testbed import HOST, Testbed
 
 Config = dict[str, Any]
 
@@ -38,6 +40,7 @@ class Node:
         self._admin_url = f"http://{HOST}:{admin_port}"
         self._http = bed.http
         self._binary = binary
+        self._environment = bed.node_environment
         self._config = bed.directory / f"{name}.toml"
         listeners = {
             "http": {"ip": HOST, "port": ingest_port},
@@ -84,10 +87,26 @@ class Node:
         async with self._http.get(self._admin_url + path) as response:
             return response.status
 
-    async def post(self, path: str, **body: object) -> None:
-        async with self._http.post(self._admin_url + path, json=body) as response:
+    async def request(self, method: str, path: str, body: object = None) -> str:
+        url = self._admin_url + path
+        async with self._http.request(method, url, json=body) as response:
             text = await response.text()
-            require(response.ok, f"POST {path} returned {response.status}: {text}")
+        require(response.ok, f"{method} {path} returned {response.status}: {text}")
+        return text
+
+    async def post(self, path: str, **body: object) -> None:
+        await self.request("POST", path, body)
+
+    async def put_sinks(self, tenant: str, *sinks: Config) -> None:
+        await self.request("PUT", f"/v1/tenants/{tenant}/sinks", {"sinks": sinks})
+
+    async def reload(self) -> None:
+        log = self._config.with_suffix(".log")
+        start = log.stat().st_size
+        self._process.send_signal(signal.SIGHUP)
+        async for _ in poll(f"{self.name} to reload its configuration"):
+            if b"configuration reloaded" in log.read_bytes()[start:]:
+                return
 
     async def pause(self, sink: str) -> None:
         await self.post(f"/v1/sinks/{sink}/pause")
@@ -115,6 +134,11 @@ class Node:
         fields = dict(line.split(":", 1) for line in lines)
         return int(fields[name].split()[0])
 
+    def cpu_seconds(self) -> float:
+        stat = Path(f"/proc/{self._process.pid}/stat").read_text()
+        user, system = stat.rpartition(")")[2].split()[11:13]
+        return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
     async def _spawn(self) -> None:
         with self._config.with_suffix(".log").open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
@@ -123,5 +147,5 @@ class Node:
                 f"--config={self._config}",
                 stdout=log,
                 stderr=log,
-                env=ENVIRONMENT,
+                env=self._environment,
             )

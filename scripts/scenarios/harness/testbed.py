@@ -6,7 +6,7 @@ import sys
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 import aiohttp
@@ -24,6 +24,7 @@ class Testbed:
     directory: Path
     http: aiohttp.ClientSession
     cleanup: AsyncExitStack
+    node_environment: dict[str, str] = field(default_factory=ENVIRONMENT.copy)
 
     def reserve_port(self) -> int:
         """Returns a port that stays reserved even while its server is down.
