@@ -15,25 +15,36 @@ pub(super) const KEYS: [&str; 4] = ["ordering_key", "ordered", "concurrency", "r
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
-struct RawOptions {
+pub(super) struct RawOptions {
+    /// The field that splits the hooks of one tenant and source into independently ordered
+    /// sequences. Default: one sequence per tenant and source.
     ordering_key: Option<RawOrderingKey>,
+    /// Strict order: a failing hook blocks its ordering key until it is delivered or dead-lettered.
+    /// Default false: later hooks can overtake a retry.
     ordered: bool,
+    /// The maximum number of requests in flight, per node. 1 to 1024. Default: the plugin's own
+    /// limit, or `dispatch.sink_concurrency`.
     #[schemars(range(min = 1, max = 1_024))]
     concurrency: Option<usize>,
+    /// Limits the rate of delivery attempts, per node. Default: no limit.
     rate_limit: Option<RawRateLimit>,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct RawOrderingKey {
+    /// The name of a request header. Set either this or `json`.
     header: Option<String>,
+    /// A path in the JSON body, such as `data.customer`.
     json: Option<String>,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct RawRateLimit {
+    /// Attempts per second, 0.001 to 1000000. Required.
     rate: f64,
+    /// Attempts allowed at once after an idle period. 1 to 1000000. Default: `rate`, rounded up.
     #[schemars(range(min = 1, max = 1_000_000))]
     burst: Option<u32>,
 }

@@ -1,4 +1,4 @@
-//! `[admin]` and `[claim_check]`: who may ask there.
+//! `[admin]` and `[claim_check]`: their addresses and tokens.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -7,71 +7,108 @@ use std::time::Duration;
 use dispatch_api::plugin::Problems;
 use host_common::claim_check::ObjectClaimCheck;
 use schemars::JsonSchema;
+use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 use crate::claim_check::ClaimSettings;
 use crate::http::auth::Access;
 
+const MIN_TOKEN_LENGTH: usize = 16;
+
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct RawAdmin {
+    /// The address to listen on. A non-loopback address requires `auth.tokens` or
+    /// `allow_insecure`. Default `127.0.0.1`.
     ip: Option<String>,
+    /// The port to listen on; 0 selects a free one. Default 4002.
     port: Option<u16>,
+    /// Allows a non-loopback address without tokens. Use it only behind an authenticating proxy.
+    /// Default false.
     allow_insecure: bool,
+    /// Authentication of operators. Every token grants full access.
     auth: RawAuth,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct RawClaimCheck {
+    /// Where bodies are stored: `file:///folder`, `s3://bucket/prefix`, `gs://bucket/prefix` or
+    /// `az://container/prefix`. Required.
     url: Option<String>,
+    /// The address of the gateway from which consumers fetch bodies. A non-loopback address
+    /// requires tokens or `allow_insecure`. Default `127.0.0.1`.
     ip: Option<String>,
+    /// The port of the gateway; 0 selects a free one. Default 4001.
     port: Option<u16>,
+    /// Allows a non-loopback address without tokens. Use it only behind an authenticating proxy.
+    /// Default false.
     allow_insecure: bool,
+    /// How long a body is retained beyond `store.keep`, in milliseconds. Default 86400000
+    /// (24 hours).
     redeem_grace_ms: Option<u64>,
+    /// Authentication of consumers. The tokens of `admin.auth` are also accepted.
     auth: RawAuth,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct RawAuth {
+    /// `token` or `none`. Default: `token` if there are tokens.
     mode: Option<String>,
+    /// The accepted bearer tokens. SIGHUP reloads them. Default: none.
     tokens: Vec<RawToken>,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct RawToken {
-    /// Whose it is, for the reader of the file.
+    /// A label for the token, shown in configuration errors. Default: none.
     id: Option<String>,
-    token: Option<String>,
+    /// The token, at least 16 characters long. Set either this or `sha256`.
+    #[schemars(with = "Option<String>", extend("writeOnly" = true))]
+    token: Option<SecretString>,
+    /// The SHA-256 digest of the token, in hex.
+    #[schemars(extend("writeOnly" = true))]
     sha256: Option<String>,
 }
 
+impl RawToken {
+    fn digest(&self) -> Option<[u8; 32]> {
+        match (&self.token, &self.sha256) {
+            (Some(token), None) => {
+                let token = token.expose_secret();
+                (token.len() >= MIN_TOKEN_LENGTH).then(|| Sha256::digest(token).into())
+            }
+            (None, Some(digest)) => hex::decode(digest).ok()?.try_into().ok(),
+            _ => None,
+        }
+    }
+}
+
 impl RawAuth {
-    fn access(&self, section: &str, allow_insecure: bool, problems: &mut Problems) -> Access {
+    fn validate(&self, section: &str, allow_insecure: bool, problems: &mut Problems) -> Access {
         let mut access = Access {
             tokens: Vec::new(),
             is_behind_proxy: allow_insecure,
         };
         for (index, token) in self.tokens.iter().enumerate() {
-            let digest: Option<[u8; 32]> = match (token.token.as_deref(), token.sha256.as_deref()) {
-                (Some(token), None) if token.len() >= 16 => Some(Sha256::digest(token).into()),
-                (None, Some(digest)) => hex::decode(digest).ok().and_then(|it| it.try_into().ok()),
-                _ => None,
-            };
-            if digest.is_none() {
-                let id = token.id.as_deref().unwrap_or("without id");
-                let text = "expected `token` with 16 characters or more, or its `sha256` in hex";
-                let path = format!("{section}.auth.tokens[{index}]");
-                problems.add(path, format!("{id}: {text}"));
+            match token.digest() {
+                Some(digest) => access.tokens.push(digest),
+                None => problems.add(
+                    format!("{section}.auth.tokens[{index}]"),
+                    format!(
+                        "{}: expected `token` with {MIN_TOKEN_LENGTH} characters or more, or its \
+                         `sha256` in hex",
+                        token.id.as_deref().unwrap_or("unnamed token")
+                    ),
+                ),
             }
-            access.tokens.extend(digest);
         }
         let problem = match (self.mode.as_deref(), self.tokens.is_empty()) {
-            (Some("token"), true) => "needs tokens beside it",
-            (Some("none"), false) => "leaves the tokens beside it unused: remove one of them",
+            (Some("token"), true) => "`token` requires at least one entry in `tokens`",
+            (Some("none"), false) => "`none` conflicts with `tokens`; remove one of them",
             (None | Some("token" | "none"), _) => return access,
             _ => "expected `none` or `token`",
         };
@@ -80,58 +117,54 @@ impl RawAuth {
     }
 }
 
-/// Where a section listens: for others only where somebody asks who calls.
-fn listener(
-    section: &str,
-    ip: Option<&str>,
-    port: u16,
-    access: &Access,
-    problems: &mut Problems,
-) -> SocketAddr {
-    let mut address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let Some(ip) = ip else { return address };
-    let is_guarded = access.is_behind_proxy || !access.tokens.is_empty();
-    let problem = match ip.parse::<IpAddr>() {
-        Ok(ip) if ip.is_loopback() || is_guarded => {
-            address.set_ip(ip);
-            return address;
-        }
+/// Whether other machines could use a listener without authentication.
+pub(crate) fn is_exposed(ip: IpAddr, access: &Access) -> bool {
+    !ip.is_loopback() && !access.is_behind_proxy && access.tokens.is_empty()
+}
+
+fn listen_ip(section: &str, ip: Option<&str>, access: &Access, problems: &mut Problems) -> IpAddr {
+    let default = Ipv4Addr::LOCALHOST.into();
+    let problem = match ip.map_or(Ok(default), str::parse) {
+        Ok(ip) if !is_exposed(ip, access) => return ip,
         Ok(_) => format!(
-            "expected a loopback address such as 127.0.0.1: nothing asks who calls; give \
-             {section}.auth.tokens, or set {section}.allow_insecure = true where a proxy asks"
+            "a non-loopback address requires {section}.auth.tokens, or \
+             {section}.allow_insecure = true behind an authenticating proxy"
         ),
         Err(_) => "expected an IP address, such as 127.0.0.1".to_owned(),
     };
     problems.add(format!("{section}.ip"), problem);
-    address
+    default
+}
+
+/// Whether two listeners cannot both be bound.
+pub(super) fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    let share_ip =
+        one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();
+    share_ip && one.port() == other.port() && one.port() != 0
 }
 
 impl RawAdmin {
-    pub(super) fn settings(&self, problems: &mut Problems) -> (SocketAddr, Access) {
-        let access = self.auth.access("admin", self.allow_insecure, problems);
-        let port = self.port.unwrap_or(4002);
-        let address = listener("admin", self.ip.as_deref(), port, &access, problems);
-        (address, access)
+    pub(super) fn validate(&self, problems: &mut Problems) -> (SocketAddr, Access) {
+        let access = self.auth.validate("admin", self.allow_insecure, problems);
+        let ip = listen_ip("admin", self.ip.as_deref(), &access, problems);
+        (SocketAddr::new(ip, self.port.unwrap_or(4002)), access)
     }
 }
 
 impl RawClaimCheck {
-    /// Who may do everything may also read bodies.
-    pub(super) fn settings(
+    pub(super) fn validate(
         &self,
         admin: &Access,
         problems: &mut Problems,
     ) -> Option<ClaimSettings> {
         let section = "claim_check";
-        let mut access = self.auth.access(section, self.allow_insecure, problems);
+        let mut access = self.auth.validate(section, self.allow_insecure, problems);
         access.tokens.extend(&admin.tokens);
-        let port = self.port.unwrap_or(4001);
-        let address = listener(section, self.ip.as_deref(), port, &access, problems);
+        let ip = listen_ip(section, self.ip.as_deref(), &access, problems);
         let bodies = ObjectClaimCheck::at_url(self.url.as_deref().unwrap_or_default());
-        let bodies = bodies.map_err(|problem| problems.add("claim_check.url", problem));
         Some(ClaimSettings {
-            bodies: Arc::new(bodies.ok()?),
-            address,
+            bodies: Arc::new(problems.ok_at("claim_check.url", bodies)?),
+            address: SocketAddr::new(ip, self.port.unwrap_or(4001)),
             access,
             redeem_grace: Duration::from_millis(self.redeem_grace_ms.unwrap_or(86_400_000)),
         })

@@ -1,0 +1,112 @@
+//! `[dispatch]`: limits and retries of the delivery engine.
+
+use std::num::{NonZeroU32, NonZeroUsize};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch_api::dispatch::DispatchSettings;
+use dispatch_api::message::Origin;
+use dispatch_api::plugin::Problems;
+use dispatch_api::retry::RetryPolicy;
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+const MAX_INFLIGHT_BYTES: u64 = 64 << 30;
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct RawDispatch {
+    /// The default of `sinks.NAME.concurrency`, unless the plugin has its own. 1 to 1024, default 8.
+    #[schemars(range(min = 1, max = 1_024))]
+    sink_concurrency: Option<usize>,
+    /// The maximum number of deliveries in flight; those in backoff do not count. One sink gets at
+    /// most half, and one tenant at most 1024 per sink. 1 to 1000000, default 4096.
+    #[schemars(range(min = 1, max = 1_000_000))]
+    max_inflight: Option<usize>,
+    /// The maximum size of the deliveries in flight, in bytes. One sink gets at most half, and one
+    /// tenant at most a quarter per sink. A larger hook is sent alone. 1 byte to 64 GiB, default
+    /// 128 MiB.
+    #[schemars(range(min = 1, max = MAX_INFLIGHT_BYTES))]
+    max_inflight_bytes: Option<usize>,
+    /// Obsolete. It is ignored, with a warning.
+    #[schemars(extend("deprecated" = true))]
+    max_retrying_per_sink: Option<usize>,
+    /// When failed deliveries are retried.
+    retry: RawRetry,
+    /// The name of this installation in messages and metrics. Default: none in messages, `default`
+    /// in metrics.
+    pub(super) instance: Option<String>,
+    /// The region named in messages. Requires `instance`. Default: none.
+    region: Option<String>,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct RawRetry {
+    /// The first backoff, in milliseconds. It doubles with each attempt. At least 1, default 100.
+    base_ms: Option<u64>,
+    /// The longest backoff, in milliseconds, unless the destination requests a longer one. At least
+    /// `base_ms`, default 300000 (5 minutes).
+    max_ms: Option<u64>,
+    /// The maximum number of attempts per hook and sink. At least 1. Default: no limit.
+    #[schemars(range(min = 1))]
+    max_attempts: Option<u32>,
+    /// The longest time from the first attempt to the last, in milliseconds. Default 86400000
+    /// (24 hours).
+    max_elapsed_ms: Option<u64>,
+    /// Varies each backoff by up to 20%. Default true.
+    jitter: Option<bool>,
+}
+
+impl RawDispatch {
+    pub(super) fn sink_concurrency(&self) -> Option<NonZeroUsize> {
+        self.sink_concurrency.and_then(NonZeroUsize::new)
+    }
+
+    pub(super) fn validate(&self, problems: &mut Problems) -> DispatchSettings {
+        let mut settings = DispatchSettings::default();
+        if let Some(count) = self.max_inflight.and_then(NonZeroUsize::new) {
+            settings.max_inflight = count;
+        }
+        if let Some(bytes) = self.max_inflight_bytes.and_then(NonZeroUsize::new) {
+            settings.max_inflight_bytes = bytes;
+        }
+        if self.max_retrying_per_sink.is_some() {
+            problems.add(
+                "dispatch.max_retrying_per_sink",
+                "has no effect, because deliveries in backoff use no capacity; remove it",
+            );
+        }
+        settings.retry = super::under("dispatch.retry", problems, |problems| {
+            self.retry.validate(settings.retry, problems)
+        });
+        if let Some(instance) = &self.instance {
+            settings.origin = Some(Arc::new(Origin::new(instance, self.region.clone())));
+        } else if self.region.is_some() {
+            problems.add("dispatch.region", "requires dispatch.instance");
+        }
+        settings
+    }
+}
+
+impl RawRetry {
+    /// Overrides `policy` with the keys that are set.
+    pub(super) fn validate(&self, mut policy: RetryPolicy, problems: &mut Problems) -> RetryPolicy {
+        let millis = Duration::from_millis;
+        policy.base = self.base_ms.map_or(policy.base, millis);
+        policy.max = self.max_ms.map_or(policy.max, millis);
+        policy.max_elapsed = self.max_elapsed_ms.map_or(policy.max_elapsed, millis);
+        policy.jitter = self.jitter.unwrap_or(policy.jitter);
+        if let Some(attempts) = self.max_attempts {
+            policy.max_attempts = NonZeroU32::new(attempts);
+        }
+        if policy.base.is_zero() {
+            problems.add("base_ms", "expected 1 or more (milliseconds)");
+        }
+        if policy.max < policy.base {
+            let base = policy.base.as_millis();
+            problems.add("max_ms", format!("expected base_ms ({base}) or more"));
+        }
+        policy
+    }
+}
