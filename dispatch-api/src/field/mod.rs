@@ -25,6 +25,7 @@ use std::sync::OnceLock;
 use self::body::Body;
 pub use self::body::{BodyError, inflate};
 use crate::envelope::{Envelope, HeaderField};
+use crate::message::is_header_name;
 
 const DEFAULT_INFLATE_LIMIT: usize = 16 << 20;
 
@@ -71,9 +72,7 @@ impl Field {
     ///
     /// `name` is not a valid HTTP header name.
     pub fn header(name: &str) -> Result<Self, FieldError> {
-        let is_token =
-            |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
-        if name.is_empty() || !name.bytes().all(is_token) {
+        if !is_header_name(name) {
             return Err(FieldError::HeaderName);
         }
         Ok(Self::Header(name.to_owned()))

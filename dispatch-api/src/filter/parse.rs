@@ -5,6 +5,7 @@ use serde_json::Value;
 use super::Parsed;
 use super::expression::{Expression, Predicate, Subject};
 use crate::field::Field;
+use crate::message::is_ever_forwarded;
 use crate::plugin::options::{Problems, join, unknown};
 use crate::value::{self, ValueError};
 
@@ -123,6 +124,8 @@ impl Parser {
             ("event_type", _) => Some(Subject::EventType),
             ("tenant", _) => Some(Subject::Tenant),
             ("content_type", _) => Some(Subject::ContentType),
+            _ if key.eq_ignore_ascii_case("header.content-type") => Some(Subject::ContentType),
+            (_, Some(("header", name))) if !is_ever_forwarded(&name.to_ascii_lowercase()) => self.reject(path, "credential and connection headers are not stored, so a filter cannot read them"),
             (_, Some(("header", name))) => self
                 .problems
                 .ok_at(path, Field::header(name).map(Subject::Field)),

@@ -37,6 +37,7 @@ fn evaluates_every_field_and_operator() {
         (json!({"content_type": {"suffix": "utf-8"}}), Match),
         (json!({"header.X-Region": {"in": ["eu"]}}), Match),
         (json!({"header": {"X-Region": {"not_in": ["eu"]}}}), NoMatch),
+        (json!({"header.Content-Type": "application/json"}), Match),
         (json!({"json.n": "7"}), Match),
         (json!({"json": {"n": {"eq": 7}}}), Match),
         (json!({"json.live": "true"}), Match),
@@ -80,6 +81,10 @@ fn an_unreadable_body_matters_only_if_the_result_depends_on_it() {
 #[test]
 fn errors_name_the_field_and_the_cause() {
     for (filter, expected) in [
+        (
+            json!({"header.Host": "a"}),
+            "header.Host: credential and connection headers",
+        ),
         (json!("push"), "expected a table with one key"),
         (
             json!({"tenant": "a", "json.a": 1}),

@@ -204,7 +204,25 @@ async fn lines_that_are_no_hooks_are_reported_by_number_and_stop_nothing() {
     assert_eq!(server.messages("hooks").unwrap().len(), 2);
     has(&ran.stderr, "line 2: not JSON: ");
     has(&ran.stderr, "line 4: needs `body`");
-    has(&ran.stderr, "2 lines were no hooks");
+    has(&ran.stderr, "2 invalid");
+}
+
+#[tokio::test]
+async fn a_repeated_error_or_warning_is_explained_once() {
+    let server = server_with(&["hooks"]).await;
+    let workplace = Workplace::new(&one_queue(&server.queue_url("hooks")));
+    let input = "github,{}\n".repeat(50) + &hooks("acme.com", 2) + "github,{}\n";
+    let ran = workplace.send(&input, &[]).await;
+    assert_eq!(ran.status, 3);
+    has(
+        &ran.stderr,
+        "line 1: not JSON: expected one object per line",
+    );
+    has(&ran.stderr, "the same error in 49 more, up to line 50");
+    has(&ran.stderr, "warning: line 51: tenant_id: ");
+    assert!(!ran.stderr.contains("line 52"), "{}", ran.stderr);
+    has(&ran.stderr, "line 53: not JSON");
+    has(&ran.stderr, "2 delivered, 0 dead-lettered, 51 invalid");
 }
 
 #[tokio::test]
@@ -305,7 +323,7 @@ async fn what_cannot_be_read_written_or_served_is_status_1() {
         (vec!["--input", "."], "cannot read .: "),
         (
             vec!["--input", "hooks", "--dead-letters", "hooks"],
-            "is both the input and the file of",
+            "is both the input and the dead-letter file",
         ),
         (vec!["--metrics-addr", &taken], "cannot listen at "),
     ] {
@@ -354,7 +372,10 @@ async fn a_killed_run_goes_on_where_it_was_unless_its_input_changed() {
     killed(&hooks("acme", 1_000)).await;
     let ran = workplace.run(&arguments).await;
     assert_eq!(ran.status, 0, "{}", ran.stderr);
-    has(&ran.stderr, "in.ndjson: goes on after line ");
+    has(
+        &ran.stderr,
+        "in.ndjson: resuming an interrupted run after line ",
+    );
     let expected: Vec<_> = (0..1_000).map(|number| format!("hook {number}")).collect();
     assert_eq!(stored_bodies(&server, "hooks.fifo"), expected);
 
@@ -362,7 +383,7 @@ async fn a_killed_run_goes_on_where_it_was_unless_its_input_changed() {
     let other = hooks("acme", 3).replace("hook", "cook");
     workplace.write("in.ndjson", &other);
     let ran = workplace.run(&arguments).await;
-    has(&ran.stderr, "read from its beginning");
+    has(&ran.stderr, "reading it from the start");
     let stored = stored_bodies(&server, "hooks.fifo");
     assert_eq!(stored[1_003..], ["cook 0", "cook 1", "cook 2"]);
 }
@@ -459,7 +480,7 @@ async fn a_stopped_server_is_told_once_with_its_cause_while_hooks_are_tried_agai
     );
     assert_eq!(ran.json_lines()[0]["attempts"], 4, "as the policy says");
     assert!(!ran.stderr.contains('\u{1b}'), "no colours in a file");
-    has(&ran.stderr, "kept nowhere: name a file");
+    has(&ran.stderr, "not saved: use --dead-letters");
 }
 
 #[tokio::test]
@@ -476,7 +497,7 @@ async fn a_reader_that_reads_no_more_does_not_keep_a_host_that_is_told_to_stop()
         }
         signal(&child, "-TERM");
         while let Some(line) = stderr.next_line().await.unwrap() {
-            if line.starts_with("stopping: ") {
+            if line.starts_with("shutting down: ") {
                 break;
             }
         }
@@ -499,6 +520,6 @@ async fn output_that_is_closed_is_told_and_every_hook_is_delivered_all_the_same(
     assert_eq!(ran.status.code(), Some(3));
     let stderr = String::from_utf8(ran.stderr).unwrap();
     has(&stderr, "300 hooks: 300 delivered");
-    has(&stderr, "standard output took no more lines");
+    has(&stderr, "writing to standard output failed");
     assert_eq!(server.messages("hooks").unwrap().len(), 300);
 }

@@ -3,13 +3,15 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use dispatch_api::SinkError;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use dispatch_api::dispatch::DueDelivery;
+use dispatch_api::{Outcome, SinkError};
+use serde::Serialize;
 use tokio::fs::{File, OpenOptions};
 use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _, AsyncWriteExt as _};
 
-use super::hook::dead_letter_line;
-use crate::store::Key;
+use crate::store::{Key, reason};
 
 /// A file of dead letters, one hook a line, appended to. Made readable for its owner
 /// only, because hooks hold what their senders sent.
@@ -69,6 +71,72 @@ async fn ends_within_a_line(file: &mut File) -> io::Result<bool> {
     }
     file.seek(io::SeekFrom::End(-1)).await?;
     Ok(file.read_u8().await? != b'\n')
+}
+
+/// A dead letter in the input format of `send`.
+#[derive(Serialize)]
+struct DeadLetterLine<'a> {
+    source_id: &'a str,
+    tenant_id: Option<&'a str>,
+    id: String,
+    received_at: i64,
+    method: &'a str,
+    path: &'a str,
+    headers: Vec<[&'a str; 2]>,
+    content_type: Option<&'a str>,
+    dedupe_key: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    body: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    body_base64: Option<String>,
+    dead_letter: Failure<'a>,
+}
+
+#[derive(Serialize)]
+struct Failure<'a> {
+    /// The sink that failed, so that no other receives the hook twice. `None` if no route leads
+    /// there any more, so that the hook is routed again.
+    sink: Option<&'a str>,
+    class: String,
+    code: &'a str,
+    reason: String,
+    outcome: String,
+    attempts: u32,
+}
+
+pub(super) fn dead_letter_line(delivery: &DueDelivery<Key>, error: &SinkError) -> String {
+    let envelope = &delivery.envelope;
+    let outcome = match delivery.tries.maybe_stored {
+        true => Outcome::Unknown,
+        false => error.outcome(),
+    };
+    let body = std::str::from_utf8(envelope.body()).ok();
+    let headers = envelope.headers().iter();
+    let line = DeadLetterLine {
+        source_id: envelope.source_id(),
+        tenant_id: envelope.tenant_id(),
+        id: envelope.id().to_string(),
+        received_at: envelope.received_at(),
+        method: envelope.method(),
+        path: envelope.path(),
+        headers: headers
+            .map(|header| [header.name(), header.value()])
+            .collect(),
+        content_type: envelope.content_type(),
+        dedupe_key: envelope.dedupe_key(),
+        body,
+        body_base64: body.is_none().then(|| STANDARD.encode(envelope.body())),
+        dead_letter: Failure {
+            sink: Some(&*delivery.sink)
+                .filter(|sink| !sink.is_empty() && error.code() != "RouteRemoved"),
+            class: error.class().to_string(),
+            code: error.code(),
+            reason: reason(error),
+            outcome: outcome.to_string(),
+            attempts: delivery.tries.attempts,
+        },
+    };
+    serde_json::to_string(&line).expect("strings and numbers under string keys are JSON")
 }
 
 #[cfg(test)]

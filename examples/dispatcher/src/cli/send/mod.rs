@@ -1,8 +1,11 @@
 //! `dispatcher send`: delivers the hooks of a file or pipe, then exits.
 
 mod dead_letters;
+mod diagnostics;
 pub(crate) mod hook;
 pub(crate) mod input;
+mod intake;
+mod output;
 mod pipeline;
 mod report;
 
@@ -14,11 +17,10 @@ use host_common::metrics;
 use host_common::signals::Signals;
 use host_common::terminal::{Exit, problems_in, tell};
 use metrics_exporter_prometheus::PrometheusHandle;
-use tokio::time::Instant;
 
 use self::dead_letters::DeadLetters;
 use self::input::Input;
-use self::pipeline::{Output, drain_deadline, send};
+use self::pipeline::{DRAIN_TIME, Output, send};
 use self::report::Summary;
 use super::args::SendArgs;
 use super::serve;
@@ -68,7 +70,7 @@ async fn send_input(
         output.dead_letters = Some(opened);
         if same_file(letters, &args.input) {
             return Err(format!(
-                "{name} is both the input and the file of dead letters: it would never end; name two"
+                "{name} is both the input and the dead-letter file: use two different files"
             ));
         }
     }
@@ -83,12 +85,12 @@ async fn send_input(
     if input.line() > 0 {
         let line = input.line();
         tell(&format!(
-            "{path}: goes on after line {line}, where an earlier run stopped"
+            "{path}: resuming an interrupted run after line {line}"
         ));
     }
     let signals = Signals::listen();
     let signals = signals.map_err(|error| format!("cannot listen for signals: {error}"))?;
-    tokio::spawn(stop_on_request(signals, stop.clone()));
+    tokio::spawn(signals.escalate(stop.clone(), DRAIN_TIME));
     let summary = send(config, store, input, output, stop).await;
     summary.map_err(|error| error.to_string())
 }
@@ -101,8 +103,8 @@ async fn open_for_send(path: &Path, registry: &Registry) -> Result<(Config, Sqli
     let settings = config.store.clone().unwrap_or_default();
     if let Location::Postgres(_) = settings.location {
         return Err(
-            "`send` keeps hooks in a store of its own: set `store.url` to a file of SQLite, or \
-                    leave `[store]` out; to add hooks to PostgreSQL, call `dispatch.enqueue` there"
+            "`send` does not support PostgreSQL: set `store.url` to an SQLite file or remove \
+             `[store]`; to add hooks to PostgreSQL, call `dispatch.enqueue`"
                 .to_owned(),
         );
     }
@@ -118,8 +120,7 @@ async fn open_for_send(path: &Path, registry: &Registry) -> Result<(Config, Sqli
     let mut sinks = overview.sinks.iter();
     if let Some(sink) = sinks.find(|sink| sink.paused_at.is_some()) {
         return Err(format!(
-            "the sink `{}` is paused in this store, and its hooks would wait for ever: start `serve`, \
-             and resume it there",
+            "the sink `{}` is paused in this store: start `serve` and resume it first",
             sink.name
         ));
     }
@@ -138,16 +139,4 @@ fn same_file(one: &Path, other: &Path) -> bool {
         (Ok(one), Ok(other)) => one == other,
         _ => false,
     }
-}
-
-/// The first request stops in order, the second ends what still runs, and the third the
-/// process, whatever it does.
-async fn stop_on_request(mut signals: Signals, stop: Stop) {
-    signals.next().await;
-    tell(&"stopping: what is in flight is finished; a second request stops at once");
-    stop.by(drain_deadline());
-    signals.next().await;
-    stop.by(Instant::now());
-    signals.next().await;
-    std::process::exit(130);
 }

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use dispatch_api::dispatch::DueDelivery;
 use dispatch_api::plugin::shown;
-use dispatch_api::{Receipt, SinkError};
+use dispatch_api::{Envelope, Receipt, SinkError};
 use indicatif::{HumanFloatCount, ProgressBar, ProgressDrawTarget, ProgressState, ProgressStyle};
 use serde::Serialize;
 
 use crate::store::{Key, Sqlite, reason};
 
 /// One delivery, as `--json` prints it.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct DeliveryLine<'a> {
     id: String,
     source_id: &'a str,
@@ -26,31 +26,48 @@ struct DeliveryLine<'a> {
     provider_id: Option<&'a str>,
 }
 
+impl<'a> DeliveryLine<'a> {
+    fn new(hook: &'a Envelope, outcome: &'static str) -> Self {
+        Self {
+            id: hook.id().to_string(),
+            source_id: hook.source_id(),
+            tenant_id: hook.tenant_id(),
+            outcome,
+            ..Self::default()
+        }
+    }
+
+    fn encode(&self) -> String {
+        serde_json::to_string(self).expect("strings and numbers are JSON") + "\n"
+    }
+}
+
+/// The line for a hook that no sink selects.
+pub(crate) fn filtered_line(hook: &Envelope) -> String {
+    DeliveryLine::new(hook, "filtered").encode()
+}
+
 /// One delivery as a line of JSON, with its end.
 pub(crate) fn json_line(
     delivery: &DueDelivery<Key>,
     result: Result<&Receipt, &SinkError>,
 ) -> String {
-    let (envelope, error) = (&delivery.envelope, result.err());
+    let error = result.err();
+    let outcome = match error {
+        Some(_) => "dead_lettered",
+        None => "delivered",
+    };
     let line = DeliveryLine {
-        id: envelope.id().to_string(),
-        source_id: envelope.source_id(),
-        tenant_id: envelope.tenant_id(),
         sink: Some(&*delivery.sink).filter(|sink| !sink.is_empty()),
-        outcome: match error {
-            Some(_) => "dead_lettered",
-            None => "delivered",
-        },
         class: error.map(|error| error.class().as_str()),
         code: error.map(SinkError::code),
         attempts: delivery.tries.attempts,
         provider_id: result
             .ok()
             .and_then(|receipt| receipt.provider_id.as_deref()),
+        ..DeliveryLine::new(&delivery.envelope, outcome)
     };
-    let mut line = serde_json::to_string(&line).expect("strings and numbers are JSON");
-    line.push('\n');
-    line
+    line.encode()
 }
 
 /// How many tenants the summary tells apart.
@@ -74,6 +91,8 @@ pub(crate) struct Read {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) read: Read,
+    /// Hooks that no sink selected.
+    pub(crate) filtered: u64,
     /// Deliveries that wait in the store for the next run.
     pub(crate) waiting: u64,
     /// Failed deliveries that only the store knows of. They have no output line.
@@ -86,7 +105,7 @@ pub(crate) struct Summary {
     pub(crate) lost_letters: u64,
     /// Dead letters for which no file was named.
     pub(crate) letters_kept_nowhere: u64,
-    /// Why standard output took no more lines.
+    /// Why writing to standard output failed.
     pub(crate) output_fault: Option<String>,
 }
 
@@ -166,10 +185,13 @@ impl fmt::Display for Summary {
             self.dead_lettered()
         )?;
         if self.letters_kept_nowhere > 0 {
-            write!(f, " (kept nowhere: name a file with --dead-letters)")?;
+            write!(f, " (not saved: use --dead-letters FILE)")?;
+        }
+        if self.filtered > 0 {
+            write!(f, ", {} filtered", self.filtered)?;
         }
         if self.read.bad_lines > 0 {
-            write!(f, ", {} lines were no hooks", self.read.bad_lines)?;
+            write!(f, ", {} invalid", self.read.bad_lines)?;
         }
         if self.lost_letters > 0 {
             write!(
@@ -179,7 +201,7 @@ impl fmt::Display for Summary {
             )?;
         }
         if self.read.repeats > 0 {
-            write!(f, ", {} repeats", self.read.repeats)?;
+            write!(f, ", {} duplicates", self.read.repeats)?;
         }
         if self.unreported > 0 {
             write!(
@@ -190,7 +212,7 @@ impl fmt::Display for Summary {
         }
         if self.waiting > 0 {
             let waiting = self.waiting;
-            write!(f, "; {waiting} wait in the store: start again to go on")?;
+            write!(f, "; {waiting} pending in the store: run again to resume")?;
         }
         if let Some(line) = self.read.stopped_after_line {
             write!(f, "; stopped after line {line}, the rest was not read")?;
@@ -199,7 +221,7 @@ impl fmt::Display for Summary {
             write!(f, "; {fault}")?;
         }
         if let Some(fault) = &self.output_fault {
-            write!(f, "; standard output took no more lines: {fault}")?;
+            write!(f, "; writing to standard output failed: {fault}")?;
         }
         Ok(())
     }
