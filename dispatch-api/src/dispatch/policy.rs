@@ -130,7 +130,7 @@ impl Policy {
     }
 
     /// Ends a delivery whose sink is not on its hook's route.
-    pub(super) fn unroutable<K>(&self, delivery: DueDelivery<K>, has_peers: bool) -> Ended<K> {
+    pub(super) fn unroutable<K>(&self, mut delivery: DueDelivery<K>, has_peers: bool) -> Ended<K> {
         let DueDelivery { envelope, sink, .. } = &delivery;
         let Environment {
             services, settings, ..
@@ -141,7 +141,8 @@ impl Policy {
             .saturating_sub(envelope.received_at());
         let is_young = age < settings.route_patience.as_millis() as i64;
         let is_unrouted = **sink == *UNROUTED;
-        let reroute = self.routes.snapshot().reroute(envelope, sink);
+        let routes = self.routes.snapshot();
+        let reroute = routes.reroute(envelope, sink);
         let is_replaced = matches!(reroute, Reroute::Replace(_));
         let end = match reroute {
             // The routes were drained or swapped since the caller looked.
@@ -162,6 +163,9 @@ impl Policy {
             Reroute::Replace(sinks) => End::Moved(sinks, route_removed(sink)),
             Reroute::Filtered => End::Delivered(Receipt::new()),
         };
+        if is_unrouted && let Some(event_type) = routes.event_type(envelope) {
+            delivery.envelope = delivery.envelope.with_event_type(event_type);
+        }
         Ended {
             is_filtered: matches!(end, End::Delivered(_)),
             is_replaced: is_replaced && matches!(end, End::Moved(..)),

@@ -33,6 +33,7 @@ use self::telemetry::Meters;
 use crate::drain::DrainReport;
 use crate::envelope::Envelope;
 use crate::error::SinkError;
+use crate::field::Field;
 use crate::message::headers::HeaderForwarding;
 use crate::plugin::registry::SinkKey;
 use crate::plugin::shown;
@@ -118,10 +119,23 @@ impl TenantRoutes {
         self.explain(hook).inspect(telemetry::routed)
     }
 
+    /// Like [`TenantRoutes::route`], and reads the first of these fields that holds a key in the same
+    /// pass over the body. A compressed body is unreadable beyond `inflate_limit` bytes.
+    #[must_use]
+    pub fn route_with_key(
+        &self,
+        hook: &Envelope,
+        key: &[Field],
+        inflate_limit: usize,
+    ) -> Option<Routed> {
+        let routed = self.table.load().route(hook, key, Some(inflate_limit));
+        routed.inspect(telemetry::routed)
+    }
+
     /// Like [`TenantRoutes::route`], but records no metrics.
     #[must_use]
     pub fn explain(&self, hook: &Envelope) -> Option<Routed> {
-        self.table.load().route(hook)
+        self.table.load().route(hook, &[], None)
     }
 
     /// Counts a dead letter that an outbox made while it moved a backlog, as a dispatcher would.

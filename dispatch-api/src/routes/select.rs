@@ -8,7 +8,7 @@ use super::snapshot::{Route, RouteSnapshot};
 use super::{NamedSink, no_route, telemetry};
 use crate::envelope::Envelope;
 use crate::error::SinkError;
-use crate::field::{FieldValue, Fields};
+use crate::field::{Field, FieldValue, Fields};
 use crate::filter::Verdict;
 use crate::plugin::shown;
 
@@ -32,6 +32,8 @@ pub struct Routed {
     pub undecided: Vec<Arc<str>>,
     /// The hook's event type, for display.
     pub event_type: Option<String>,
+    /// The key that [`TenantRoutes::route_with_key`](super::TenantRoutes::route_with_key) found.
+    pub key: Option<String>,
 }
 
 /// Where a pending delivery belongs.
@@ -52,15 +54,29 @@ pub enum Reroute {
 }
 
 impl RouteSnapshot {
-    pub(super) fn route(&self, hook: &Envelope) -> Option<Routed> {
-        let route = self.find_route(hook.source_id(), hook.tenant_id())?;
-        if route.is_suspended {
-            return Some(Routed {
-                sinks: vec![UNROUTED.into()],
-                ..Routed::default()
-            });
+    pub(super) fn route(
+        &self,
+        hook: &Envelope,
+        key: &[Field],
+        inflate_limit: Option<usize>,
+    ) -> Option<Routed> {
+        let route = self.find_route(hook.source_id(), hook.tenant_id());
+        let route = route.filter(|route| route.is_suspended || !route.sinks.is_empty())?;
+        let mut fields = Fields::of(hook, route.fields().chain(key));
+        if let Some(limit) = inflate_limit {
+            fields = fields.with_inflate_limit(limit);
         }
-        (!route.sinks.is_empty()).then(|| route.select(hook, |_| true))
+        let mut routed = route.evaluate(hook, &fields, |_| true);
+        routed.key = key.iter().find_map(|field| fields.key(field));
+        if route.is_suspended {
+            routed.sinks = vec![UNROUTED.into()];
+        }
+        Some(routed)
+    }
+
+    pub(crate) fn event_type(&self, hook: &Envelope) -> Option<String> {
+        let route = self.find_route(hook.source_id(), hook.tenant_id())?;
+        route.select(hook, |_| false).event_type
     }
 
     /// Whether [`RouteSnapshot::reroute`] needs the hook's headers and body. Otherwise it reads only
@@ -156,20 +172,32 @@ impl RouteSnapshot {
 impl Route<'_> {
     /// Applies the filters of the candidates, in one pass over the body.
     fn select(&self, hook: &Envelope, is_candidate: impl Fn(&NamedSink) -> bool) -> Routed {
-        let candidates = || self.sinks.iter().filter(|sink| is_candidate(sink));
-        let filters = candidates().filter_map(|sink| sink.filter.as_ref());
-        let wanted = filters.flat_map(|filter| filter.fields());
-        let fields = Fields::of(hook, wanted.chain(&self.source.event_type));
-        let event_type = self.event_type(&fields);
+        self.evaluate(hook, &Fields::of(hook, self.fields()), is_candidate)
+    }
+
+    fn fields(&self) -> impl Iterator<Item = &Field> {
+        let filters = self.sinks.iter().filter_map(|sink| sink.filter.as_ref());
+        filters
+            .flat_map(|filter| filter.fields())
+            .chain(&self.source.event_type)
+    }
+
+    fn evaluate(
+        &self,
+        hook: &Envelope,
+        fields: &Fields<'_>,
+        is_candidate: impl Fn(&NamedSink) -> bool,
+    ) -> Routed {
+        let event_type = self.event_type(fields);
         let mut routed = Routed {
             event_type: event_type
                 .as_text()
                 .map(|text| shown(text, MAX_EVENT_TYPE_CHARS)),
             ..Routed::default()
         };
-        for sink in candidates() {
+        for sink in self.sinks.iter().filter(|sink| is_candidate(sink)) {
             let verdict = sink.filter.as_ref().map_or(Verdict::Match, |filter| {
-                filter.evaluate(&fields, hook.tenant_id(), &event_type)
+                filter.evaluate(fields, hook.tenant_id(), &event_type)
             });
             if matches!(verdict, Verdict::Undecided) {
                 routed.undecided.push(Arc::clone(&sink.name));

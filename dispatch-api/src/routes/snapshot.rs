@@ -24,8 +24,7 @@ pub struct RouteSnapshot {
     suspended_routes: usize,
     /// How often all routes were replaced.
     pub(crate) reloads: u64,
-    /// Left by [`TenantRoutes::drain`](super::TenantRoutes::drain): a missing route means nothing.
-    pub(crate) is_drained: bool,
+    pub(super) is_drained: bool,
     /// It is not in use, so it records no metrics.
     pub(super) is_planned: bool,
 }
@@ -68,6 +67,13 @@ impl RouteSnapshot {
     #[must_use]
     pub fn has_sink(&self, name: &str) -> bool {
         self.profile(name).is_some()
+    }
+
+    /// Whether it was left by [`TenantRoutes::drain`](super::TenantRoutes::drain). A missing route
+    /// then says nothing about where a delivery belongs.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        self.is_drained
     }
 
     pub(crate) fn profile(&self, sink: &str) -> Option<&Profile> {
