@@ -168,7 +168,7 @@ async fn a_large_body_is_fetched_from_a_claim_gateway_and_comes_back_later_where
     const ANSWERS: [(u16, &str, &str); 6] = [
         (200, "a large body", "none"),
         (200, "another body", "match the digest of its message"),
-        (400, "", "the claim store refuses this reference"),
+        (400, "", "the claim store rejected this reference"),
         (401, "", "401 Unauthorized: check claim_check.token"),
         (404, "", "no body is stored under this claim"),
         (
