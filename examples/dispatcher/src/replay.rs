@@ -1,5 +1,7 @@
 //! Runs replays: requeues their dead letters at the set rate, without delaying live hooks.
 
+mod quarantine;
+
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +10,8 @@ use dispatch_api::plugin::RateLimitedLog;
 use metrics::counter;
 use tokio::time::{Instant, sleep};
 
-use crate::store::model::{DeadLetterCursor, DeadLetterRef, Replay, ReplayState};
+pub(crate) use self::quarantine::run as run_quarantine;
+use crate::store::model::{DeadLetterCursor, DeadLetterRef, Replay, ReplayKind, ReplayState};
 use crate::store::{Backend, StoreError};
 
 /// The interval between batches.
@@ -23,16 +26,12 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// From this many new dead letters on, a replay pauses itself if they outnumber its deliveries.
 const MIN_FAILURES: i64 = 100;
 
-/// Advances all running replays while this node is the leader. Never returns.
+/// Advances the running dead-letter replays while this node is the leader. Never returns.
 pub(crate) async fn run(store: &dyn Backend) {
     let mut runs: HashMap<String, Run> = HashMap::new();
     let errors = RateLimitedLog::new();
     loop {
-        let running = match store.cluster().is_none_or(|cluster| cluster.is_leader()) {
-            true => store.list_replays(Some(ReplayState::Running)).await,
-            false => Ok(Vec::new()),
-        };
-        let Ok(running) = running else {
+        let Ok(running) = running(store, ReplayKind::Dlq).await else {
             sleep(RESCAN_DELAY).await;
             continue;
         };
@@ -58,6 +57,16 @@ pub(crate) async fn run(store: &dyn Backend) {
         // Even a replay that is behind its rate leaves time for ingest.
         sleep(if is_behind { STEP / 10 } else { STEP }).await;
     }
+}
+
+/// The replays of this kind that this node must advance.
+async fn running(store: &dyn Backend, kind: ReplayKind) -> Result<Vec<Replay>, StoreError> {
+    if store.cluster().is_some_and(|cluster| !cluster.is_leader()) {
+        return Ok(Vec::new());
+    }
+    let mut replays = store.list_replays(Some(ReplayState::Running)).await?;
+    replays.retain(|replay| replay.kind == kind);
+    Ok(replays)
 }
 
 /// The in-memory state of a running replay. After a restart it rescans the remaining dead letters.
@@ -105,7 +114,9 @@ impl Run {
     async fn step(&mut self, store: &dyn Backend, replay: &Replay) -> Result<usize, StoreError> {
         let dead = replay.dead_since_resume;
         if dead >= MIN_FAILURES && dead > replay.delivered_since_resume {
-            let why = Some("most of its deliveries die again: correct the cause, then resume it");
+            let why = Some(
+                "most replayed deliveries were dead-lettered again: fix the cause, then resume the replay",
+            );
             store
                 .stop_replay(&replay.id, ReplayState::Paused, why)
                 .await?;
@@ -176,7 +187,7 @@ impl Run {
             counter!("ankusa_replay_throttled_total", "reason" => "late").increment(1);
             if self.progressed_at.elapsed() > STALL_TIMEOUT {
                 let why = format!(
-                    "`{sink}` has taken nothing for ten minutes: resume this when it works"
+                    "sink `{sink}` has been paused or lagging for ten minutes: resume the replay when it has recovered"
                 );
                 store
                     .stop_replay(&replay.id, ReplayState::Paused, Some(&why))

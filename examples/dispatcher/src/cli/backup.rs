@@ -66,8 +66,8 @@ fn store_file(args: StoreArgs) -> Result<PathBuf, Error> {
     if url.starts_with("postgres") && url.contains("://") {
         return Err(Error::Postgres);
     }
-    match url.parse() {
-        Ok(Location::Postgres(_)) => Err(Error::Postgres),
+    match url.parse::<Location>() {
+        Ok(location) if location.is_shared() => Err(Error::Postgres),
         _ => Ok(url.strip_prefix("sqlite:").unwrap_or(&url).into()),
     }
 }

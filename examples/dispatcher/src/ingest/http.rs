@@ -161,13 +161,13 @@ impl Intake {
         let kept = self.store.keep(hook).await;
         span.end(kept.as_ref().err().map(|error| match error {
             StoreError::Overload => "overload",
-            StoreError::Unavailable(_) => "store_unavailable",
+            StoreError::Unavailable(_) | StoreError::Conflict(_) => "store_unavailable",
         }));
         let (outcome, id, more) = match kept {
             Ok(Kept::New) => (Outcome::Committed, id, ""),
             Ok(Kept::Repeat(first)) => (Outcome::Duplicate, first, r#","duplicate":true"#),
             Err(StoreError::Overload) => return Err((Outcome::Overload, Refusal::overload())),
-            Err(StoreError::Unavailable(_)) => return Err(unavailable()),
+            Err(StoreError::Unavailable(_) | StoreError::Conflict(_)) => return Err(unavailable()),
         };
         let answer = format!(r#"{{"status":"accepted","id":"{id}"{more}}}"#);
         Ok((outcome, json(source.accepted_status, answer)))

@@ -17,20 +17,50 @@ use tokio::time::Instant;
 use super::Store;
 use super::figures::{Counts, Overview};
 use super::model::{
-    Backlog, BlockedKey, DeadLetter, DeadLetterCursor, DeadLetterGroup, DeadLetterRef,
-    DeadLettered, Filter, HookQuery, HookRecord, Kept, MadeSource, NewHook, NewReplay, Page,
-    Replay, ReplayChange, ReplayStart, ReplayState, Result,
+    Backlog, BlockedKey, ConfigChanges, ConfigKey, DeadLetter, DeadLetterCursor, DeadLetterGroup,
+    DeadLetterRef, DeadLettered, Erased, Expect, Feature, Filter, HookQuery, HookRecord, Kept,
+    MadeSource, NewHook, NewReplay, Order, Page, QuarantineDeleted, QuarantineEntry,
+    QuarantineLimits, QuarantineUsage, Quarantined, QuarantinedRequest, Replay, ReplayChange,
+    ReplayStart, ReplayState, Result, Revision, Spec, Stored,
 };
 
 /// A store.
 #[async_trait]
 pub(crate) trait Backend:
-    Hooks + Queues + DeadLetters + Replays + Sources + Bodies + Send + Sync
+    Hooks + Queues + DeadLetters + Replays + Configuration + Quarantine + Bodies + Send + Sync
 {
     /// Stores a hook with its deliveries, and returns once they are durable.
     async fn insert(&self, hook: NewHook) -> Result<Kept>;
 
-    /// Deletes expired hooks and dedupe keys until none is left. A store also does this by itself.
+    /// Adds a delivery, as part of `replay`, for each of these sinks that a stored hook has none for.
+    /// Returns how many it added.
+    async fn add_deliveries(
+        &self,
+        id: EnvelopeId,
+        sinks: &[Arc<str>],
+        replay: EnvelopeId,
+    ) -> Result<usize>;
+
+    /// Stores a request that failed verification, if there is room.
+    async fn quarantine(
+        &self,
+        request: QuarantinedRequest,
+        limits: &QuarantineLimits,
+    ) -> Result<Quarantined>;
+
+    /// Replaces the quarantined request that has the hook's id with the hook, in one transaction.
+    /// A new hook counts toward `replay`. `None`: there is no such request, and nothing was stored.
+    async fn release(&self, hook: NewHook, replay: Option<&str>) -> Result<Option<Kept>>;
+
+    /// Deletes the tenant's hooks, keys and quarantined requests, and expires its claim-check bodies.
+    /// It reads the whole store. After an error or a crash, another call completes it.
+    async fn erase_tenant(&self, tenant: &str) -> Result<Erased>;
+
+    /// The size of the tenant's pending and dead-lettered deliveries, from memory. The first call
+    /// turns counting on.
+    fn backlog_bytes(&self, tenant: &str) -> u64;
+
+    /// Deletes expired data until none is left. A store also does this by itself.
     #[cfg_attr(not(test), allow(dead_code, reason = "only tests wait for it"))]
     async fn prune(&self) -> Result<()>;
 
@@ -61,9 +91,6 @@ pub(crate) trait Cluster: Send + Sync {
 
     /// Exchanges the state of circuit breakers with the other nodes. Never returns.
     async fn share_breakers(&self, dispatcher: &Dispatcher<Store>);
-
-    /// Fails while a node without strict order is alive, and keeps such nodes from starting afterwards.
-    async fn require_strict_order(&self) -> Result<()>;
 }
 
 /// Individual hooks.
@@ -76,6 +103,9 @@ pub(crate) trait Hooks {
     async fn hook(&self, id: EnvelopeId) -> Result<Option<HookRecord>>;
 
     async fn body(&self, id: EnvelopeId) -> Result<Option<Vec<u8>>>;
+
+    /// The hook as a sink would get it. Absent if it is unknown or corrupt.
+    async fn envelope(&self, id: EnvelopeId) -> Result<Option<Envelope>>;
 
     /// Delivers a hook again, to one sink or to all. Pending deliveries become due unless they are
     /// blocked; finished ones are requeued as part of `replay`. Returns whether any matched.
@@ -160,20 +190,72 @@ pub(crate) trait Replays {
 
 /// Stored configuration.
 #[async_trait]
-pub(crate) trait Sources {
-    /// The API-managed sources, ordered by tenant and name.
-    async fn sources(&self) -> Result<Vec<MadeSource>>;
+pub(crate) trait Configuration: Sync {
+    /// The tenants and sources that changed after a revision, at a cost that depends only on their
+    /// number. If the store does not know the revision, the result is a snapshot.
+    async fn config_changes(&self, since: Revision) -> Result<ConfigChanges>;
 
-    /// Replaces any source with the same tenant and name.
-    async fn put_source(&self, source: MadeSource) -> Result<()>;
+    async fn config(&self, key: &ConfigKey) -> Result<Stored>;
 
-    async fn delete_source(&self, source: &MadeSource) -> Result<()>;
+    /// Returns false, and changes nothing, if the expectation is not met.
+    async fn put_config(&self, key: &ConfigKey, spec: &Spec, expect: Expect) -> Result<bool>;
 
-    /// Records the tenants' own sinks. Returns all that were ever recorded.
-    async fn record_tenant_sinks(
+    /// Returns whether it existed.
+    async fn delete_config(&self, key: &ConfigKey) -> Result<bool>;
+
+    /// Deletes a tenant together with its sources. Returns whether any of them existed.
+    async fn delete_tenant(&self, tenant: &str) -> Result<bool>;
+
+    /// The sinks that were ever recorded as a tenant's own, for one tenant or for all.
+    async fn tenant_sinks(&self, tenant: Option<&str>) -> Result<BTreeSet<TenantSink>>;
+
+    async fn record_tenant_sinks(&self, sinks: &BTreeSet<TenantSink>) -> Result<()>;
+
+    /// Fails while a node without the feature is alive, and keeps such nodes from starting afterwards.
+    async fn require(&self, feature: Feature) -> Result<()>;
+
+    /// The readable API-managed sources, ordered by tenant and name.
+    async fn sources(&self) -> Result<Vec<MadeSource>> {
+        let mut sources = Vec::new();
+        for (key, stored) in self.config_changes(Revision::default()).await?.entries {
+            if let (tenant, Some(name), Stored::Present(spec)) = (key.tenant, key.source, stored) {
+                sources.push(MadeSource { tenant, name, spec });
+            }
+        }
+        Ok(sources)
+    }
+
+    async fn put_source(&self, source: MadeSource) -> Result<()> {
+        let key = ConfigKey::source(source.tenant, source.name);
+        self.put_config(&key, &source.spec, Expect::Any)
+            .await
+            .map(drop)
+    }
+
+    async fn delete_source(&self, source: &MadeSource) -> Result<()> {
+        let key = ConfigKey::source(&source.tenant, &source.name);
+        self.delete_config(&key).await.map(drop)
+    }
+}
+
+/// Quarantined requests. Of a filter, the source, id, tenant and time of receipt apply.
+#[async_trait]
+pub(crate) trait Quarantine {
+    async fn list_quarantined(
         &self,
-        sinks: BTreeSet<TenantSink>,
-    ) -> Result<BTreeSet<TenantSink>>;
+        filter: &Filter,
+        order: Order,
+        after: Option<i64>,
+        limit: usize,
+    ) -> Result<Page<QuarantineEntry, i64>>;
+
+    async fn quarantined(&self, id: EnvelopeId) -> Result<Option<QuarantinedRequest>>;
+
+    /// Oldest first.
+    async fn delete_quarantined(&self, filter: &Filter, limit: usize) -> Result<QuarantineDeleted>;
+
+    /// Ordered by source.
+    async fn quarantine_usage(&self) -> Result<Vec<QuarantineUsage>>;
 }
 
 /// The index of bodies in the claim-check store.

@@ -62,7 +62,7 @@ impl Failure {
 }
 
 /// The last failure of a sink.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub(crate) struct LastError {
     /// `permanent`, `config`, `retry_after` or `transient`.
     pub(crate) class: String,

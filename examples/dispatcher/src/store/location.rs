@@ -1,20 +1,31 @@
 //! The database that `store.url` names.
 
+#[cfg(feature = "postgres")]
 mod address;
+#[cfg(feature = "postgres")]
 mod conninfo;
 mod error;
+#[cfg(feature = "postgres")]
 mod parameters;
 #[cfg(test)]
+#[cfg(feature = "postgres")]
 mod tests;
+#[cfg(feature = "postgres")]
 mod tls_options;
 
 use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
+#[cfg(feature = "postgres")]
 pub(super) use self::address::Address;
 use self::error::LocationError;
+#[cfg(feature = "postgres")]
 pub(super) use self::tls_options::{TlsOptions, Verify};
+
+#[cfg(not(feature = "postgres"))]
+pub(super) const NO_POSTGRES: &str = "this build supports only `sqlite:PATH` stores; for PostgreSQL, \
+    build with the cargo feature `postgres`";
 
 /// A database.
 #[derive(Clone, Debug, Default)]
@@ -26,6 +37,7 @@ pub enum Location {
     /// SQLite in this file.
     File(PathBuf),
     /// PostgreSQL, which several processes may share.
+    #[cfg(feature = "postgres")]
     Postgres(Box<tokio_postgres::Config>),
 }
 
@@ -40,9 +52,32 @@ impl Location {
                 .map(Self::File)
                 .map_err(LocationError::Invalid);
         }
+        Self::parse_server(url, environment)
+    }
+
+    #[cfg(not(feature = "postgres"))]
+    fn parse_server(_: &str, _: impl Fn(&str) -> Option<String>) -> Result<Self, LocationError> {
+        Err(LocationError::Invalid(NO_POSTGRES))
+    }
+
+    #[cfg(feature = "postgres")]
+    fn parse_server(
+        url: &str,
+        environment: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, LocationError> {
         let server = parameters::parse(url, environment)?;
         Address::list(&server).map_err(LocationError::Invalid)?;
         Ok(Self::Postgres(Box::new(server)))
+    }
+
+    /// Whether several processes can use it at once.
+    pub(crate) fn is_shared(&self) -> bool {
+        !matches!(self, Self::Memory | Self::File(_))
+    }
+
+    /// An error message that names the store.
+    pub(super) fn describe(&self, problem: impl fmt::Display) -> String {
+        format!("the store {self}: {problem}")
     }
 }
 
@@ -61,6 +96,7 @@ impl fmt::Display for Location {
         match self {
             Self::Memory => f.write_str("in memory"),
             Self::File(path) => write!(f, "{}", path.display()),
+            #[cfg(feature = "postgres")]
             Self::Postgres(server) => {
                 let addresses = Address::list(server).unwrap_or_default();
                 let hosts = addresses.iter().map(Address::to_string);

@@ -4,7 +4,13 @@
 //! implements the operations that both databases share. `sqlite` and `postgres` each implement
 //! ingest, claims and retention. `contract` tests both against the same rules.
 
+#![cfg_attr(
+    not(feature = "postgres"),
+    allow(dead_code, reason = "some shared code serves only PostgreSQL")
+)]
+
 mod backend;
+mod backlog;
 mod clock;
 #[cfg(test)]
 mod contract;
@@ -12,8 +18,10 @@ mod figures;
 mod lanes;
 mod location;
 pub(crate) mod model;
+#[cfg(feature = "postgres")]
 mod postgres;
 mod request;
+mod secrets;
 mod settings;
 mod sql;
 mod sqlite;
@@ -27,12 +35,15 @@ use tokio::time::Instant;
 
 pub(crate) use self::backend::Backend;
 pub use self::figures::Counts;
-pub(crate) use self::figures::{SinkState, reason};
+pub(crate) use self::figures::{LastError, SinkState, reason};
 pub use self::location::Location;
 pub(crate) use self::model::MadeSource;
 pub use self::model::{Kept, Key, NewHook, StoreError};
+#[cfg(feature = "postgres")]
 pub use self::postgres::Postgres;
+#[cfg(feature = "postgres")]
 pub(crate) use self::postgres::{connect_to, install, wait_for_server};
+pub(crate) use self::secrets::SecretsKeys;
 pub use self::settings::Settings;
 pub use self::sqlite::{Position, Sqlite};
 pub(crate) use self::sqlite::{backup, warn_about_path};
@@ -44,6 +55,7 @@ pub enum Store {
     /// In a file or in memory, for this process alone.
     Sqlite(Sqlite),
     /// For several processes.
+    #[cfg(feature = "postgres")]
     Postgres(Postgres),
 }
 
@@ -52,18 +64,30 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// Why it cannot be used: no access, in use by another process, not a store, or corrupt.
+    /// Why it cannot be used: no access, in use by another process, not a store, corrupt, or
+    /// encrypted with a key that the settings lack.
     pub async fn open(settings: &Settings, services: &HostServices) -> Result<Self, String> {
-        match &settings.location {
+        let (store, keys_checked) = match &settings.location {
+            #[cfg(feature = "postgres")]
             Location::Postgres(server) => {
-                let opened = Postgres::open(server, settings).await;
-                let problem = |problem| format!("the store {}: {problem}", settings.location);
-                opened.map(Self::Postgres).map_err(problem)
+                let db = Postgres::open(server, settings).await;
+                let db = db.map_err(|problem| settings.location.describe(problem))?;
+                (
+                    Self::Postgres(db.clone()),
+                    sql::encryption::start(&db).await,
+                )
             }
             Location::Memory | Location::File(_) => {
-                Sqlite::open(settings, services).map(Self::Sqlite)
+                let db = Sqlite::open(settings, services)?;
+                (Self::Sqlite(db.clone()), sql::encryption::start(&db).await)
             }
+        };
+        if let Err(error) = keys_checked {
+            // Releases the lock or the lease at once. The first error is the one to report.
+            let _ = store.close().await;
+            return Err(settings.location.describe(error));
         }
+        Ok(store)
     }
 
     /// Stores a hook, and returns once it is durable. If the future is dropped, the hook may or may
@@ -99,17 +123,17 @@ impl Store {
         routes: &RouteTable,
     ) -> Result<BTreeSet<TenantSink>, StoreError> {
         let backend = self.backend();
-        if let Some(cluster) = backend.cluster()
-            && !routes.strict_sinks().is_empty()
-        {
-            cluster.require_strict_order().await?;
+        if !routes.strict_sinks().is_empty() {
+            backend.require(model::Feature::StrictOrder).await?;
         }
-        backend.record_tenant_sinks(routes.tenant_sinks()).await
+        backend.record_tenant_sinks(&routes.tenant_sinks()).await?;
+        backend.tenant_sinks(None).await
     }
 
     pub(crate) fn backend(&self) -> &(dyn Backend + 'static) {
         match self {
             Self::Sqlite(db) => db,
+            #[cfg(feature = "postgres")]
             Self::Postgres(db) => db,
         }
     }
@@ -121,6 +145,7 @@ impl Outbox for Store {
     async fn claim(&self, claim: &mut Claim<Key>) -> Result<(), OutboxError> {
         match self {
             Self::Sqlite(db) => db.claim(claim).await,
+            #[cfg(feature = "postgres")]
             Self::Postgres(db) => db.claim(claim).await,
         }
     }
@@ -128,6 +153,7 @@ impl Outbox for Store {
     async fn settle(&self, ended: &[Ended<Key>]) -> Result<(), OutboxError> {
         match self {
             Self::Sqlite(db) => db.settle(ended).await,
+            #[cfg(feature = "postgres")]
             Self::Postgres(db) => db.settle(ended).await,
         }
     }
@@ -135,6 +161,7 @@ impl Outbox for Store {
     async fn wait(&self) {
         match self {
             Self::Sqlite(db) => db.wait().await,
+            #[cfg(feature = "postgres")]
             Self::Postgres(db) => db.wait().await,
         }
     }
@@ -146,4 +173,34 @@ impl Outbox for Store {
     fn leased_until(&self) -> Option<Instant> {
         self.backend().cluster()?.leased_until()
     }
+}
+
+/// Checks that a database server is reachable and has the schema. Returns false if the store has no
+/// server.
+pub(crate) async fn check_connection(location: &Location) -> Result<bool, String> {
+    match location {
+        #[cfg(feature = "postgres")]
+        Location::Postgres(server) => match connect_to(server).await {
+            Ok(_) => Ok(true),
+            Err(problem) => Err(location.describe(problem)),
+        },
+        Location::Memory | Location::File(_) => Ok(false),
+    }
+}
+
+/// Waits for a database server that may still be starting.
+pub(crate) async fn wait_until_reachable(location: &Location) -> Result<(), String> {
+    match location {
+        #[cfg(feature = "postgres")]
+        Location::Postgres(server) => wait_for_server(server)
+            .await
+            .map_err(|error| location.describe(error)),
+        Location::Memory | Location::File(_) => Ok(()),
+    }
+}
+
+/// `dispatcher schema`, in a build that cannot run it.
+#[cfg(not(feature = "postgres"))]
+pub(crate) async fn install(_: &str, _: &[String], _: &[String]) -> Result<i64, String> {
+    Err(location::NO_POSTGRES.to_owned())
 }

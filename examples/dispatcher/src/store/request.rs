@@ -19,6 +19,8 @@ struct Request<'a> {
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     content_type: Option<Cow<'a, str>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    event_type: Option<Cow<'a, str>>,
+    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     dedupe_key: Option<Cow<'a, str>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     idempotency_key: Option<Cow<'a, str>>,
@@ -50,6 +52,7 @@ pub(super) fn encode(envelope: &Envelope) -> String {
             .map(|header| (header.name().into(), header.value().into()))
             .collect(),
         content_type: envelope.content_type().map(Cow::Borrowed),
+        event_type: envelope.event_type().map(Cow::Borrowed),
         dedupe_key: envelope.dedupe_key().map(Cow::Borrowed),
         idempotency_key: Some(envelope.idempotency_key()),
         verification: envelope
@@ -62,6 +65,11 @@ pub(super) fn encode(envelope: &Envelope) -> String {
     serde_json::to_string(&request).expect("strings and numbers are JSON")
 }
 
+/// The text that a stored request contains if, and only if, it has this event type.
+pub(super) fn event_type_member(event_type: &str) -> String {
+    format!(r#""event_type":{}"#, serde_json::Value::from(event_type))
+}
+
 /// The fields that operators see.
 #[derive(Default, Deserialize)]
 pub(super) struct Fields {
@@ -70,6 +78,7 @@ pub(super) struct Fields {
     pub(super) path: Option<String>,
     pub(super) headers: Option<Vec<[String; 2]>>,
     pub(super) content_type: Option<String>,
+    pub(super) event_type: Option<String>,
     pub(super) dedupe_key: Option<String>,
     pub(super) verification: Option<(String, bool)>,
     pub(super) traceparent: Option<String>,
@@ -91,7 +100,7 @@ pub(super) fn decode(
     body: Vec<u8>,
 ) -> Result<Envelope, &'static str> {
     let request: Request<'_> =
-        serde_json::from_str(request).map_err(|_| "its request cannot be read")?;
+        serde_json::from_str(request).map_err(|_| "the stored request is not valid JSON")?;
     let headers = request.headers.into_iter();
     let mut envelope = Envelope::new(id, source, request.received_at, Bytes::from(body))
         .with_request(request.method, request.path)
@@ -105,6 +114,9 @@ pub(super) fn decode(
     if let Some(content_type) = request.content_type {
         envelope = envelope.with_content_type(content_type);
     }
+    if let Some(event_type) = request.event_type {
+        envelope = envelope.with_event_type(event_type);
+    }
     if let Some(key) = request.dedupe_key {
         envelope = envelope.with_dedupe_key(key);
     }
@@ -117,6 +129,6 @@ pub(super) fn decode(
     }
     match envelope.sha256() == request.sha256 {
         true => Ok(envelope),
-        false => Err("its body is not the one that was accepted"),
+        false => Err("the body does not match its checksum"),
     }
 }

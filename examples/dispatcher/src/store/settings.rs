@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::location::Location;
+use super::secrets::SecretsKeys;
 
 /// Where hooks are kept, and for how long.
 #[derive(Clone, Debug)]
@@ -14,6 +15,8 @@ pub struct Settings {
     pub keep: Duration,
     /// With more in the database, delivered hooks go sooner. Default 10 GiB.
     pub keep_bytes: u64,
+    /// The keys that encrypt stored tenants and sources. Default: none.
+    pub(crate) secrets_keys: SecretsKeys,
 }
 
 impl Default for Settings {
@@ -22,6 +25,7 @@ impl Default for Settings {
             location: Location::default(),
             keep: Duration::from_secs(3 * 24 * 60 * 60),
             keep_bytes: 10 << 30,
+            secrets_keys: SecretsKeys::default(),
         }
     }
 }

@@ -45,6 +45,7 @@ pub(crate) async fn list(
         state: fields.parsed("state", states, DeliveryState::from_name)?,
         cursor: fields.number("cursor", 0..=i64::MAX)?,
         limit: fields.limit()?,
+        ..HookQuery::default()
     };
     fields.end()?;
     let page = operator.store.backend().list_hooks(&query).await?;

@@ -44,6 +44,7 @@ pub(crate) async fn create(
     let rate = rate.unwrap_or(RATE);
     let max_lag_ms = max_lag_ms.unwrap_or(MAX_LAG_MS);
     let new = NewReplay {
+        kind: crate::store::model::ReplayKind::Dlq,
         id,
         filter,
         rate,

@@ -6,7 +6,9 @@ use serde_json::json;
 use super::fixture::{
     Fixture, HOUR, ORDERED, dead, delivered, eventually, filter, hook, hook_of, ids, new_id, retry,
 };
-use crate::store::model::{Backlog, Filter, NewReplay, ReplayChange, ReplayStart, ReplayState};
+use crate::store::model::{
+    Backlog, Filter, NewReplay, ReplayChange, ReplayKind, ReplayStart, ReplayState,
+};
 
 on_both_stores!(
     a_pause_survives_a_restart_and_a_probe_passes_it,
@@ -47,6 +49,7 @@ async fn a_replay_requeues_and_counts_each_dead_letter_once(store: Fixture) {
         store.add_ended(hook(), dead()).await;
     }
     let new = || NewReplay {
+        kind: ReplayKind::Dlq,
         id: new_id(),
         filter: all.clone(),
         rate: 1,

@@ -12,19 +12,28 @@ use dispatch_api::{Envelope, Outcome, Receipt, SinkError};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use crate::store::model::{DeliveryRecord, Filter};
-use crate::store::postgres::tests::Database;
-use crate::store::sql::{Database as _, Statement, Value};
-use crate::store::{Backend, Counts, Kept, Key, Location, NewHook, Settings, Store};
+use crate::store::model::{
+    ConfigKey, DeliveryRecord, Expect, Filter, QuarantineEntry, QuarantineLimits,
+    QuarantinedRequest, Spec,
+};
+use crate::store::sql::{Database as _, Row, Statement, Value};
+use crate::store::{Backend, Counts, Kept, Key, Location, NewHook, SecretsKeys, Settings, Store};
 
 pub(super) const HOUR: Duration = Duration::from_secs(3_600);
 /// A sink with `ordered = true`, keyed by the body's field `key`.
 pub(super) const ORDERED: &str = "ordered";
+pub(super) const NO_LIMITS: QuarantineLimits = QuarantineLimits {
+    max_bytes: u64::MAX,
+    max_entries: u64::MAX,
+    max_source_bytes: u64::MAX,
+    max_source_entries: u64::MAX,
+    keep: Duration::MAX,
+};
 
 pub(super) struct Fixture {
-    store: Store,
-    settings: Settings,
-    _folder: Option<TempDir>,
+    pub(super) store: Store,
+    pub(super) settings: Settings,
+    folder: Option<TempDir>,
 }
 
 impl Deref for Fixture {
@@ -41,8 +50,9 @@ impl Fixture {
         Self::open(Location::File(folder.path().join("hooks.db")), Some(folder)).await
     }
 
+    #[cfg(feature = "postgres")]
     pub(super) async fn postgres() -> Option<Self> {
-        let url = Database::create().await?.url;
+        let url = crate::store::postgres::tests::Database::create().await?.url;
         Some(Self::open(url.parse().unwrap(), None).await)
     }
 
@@ -54,7 +64,7 @@ impl Fixture {
         Self {
             store: Store::open(&settings, &HostServices::new()).await.unwrap(),
             settings,
-            _folder: folder,
+            folder,
         }
     }
 
@@ -68,11 +78,56 @@ impl Fixture {
 
     /// Changes stored data behind the store's back.
     pub(super) async fn tamper(&self, sql: &'static str, values: Vec<Value>) {
-        let statement = Statement::new(sql, values);
+        self.run(Statement::new(sql, values)).await;
+    }
+
+    pub(super) async fn rows(&self, sql: &str) -> Vec<Row> {
+        self.run(Statement::new(sql.to_owned(), Vec::new())).await
+    }
+
+    async fn run(&self, statement: Statement) -> Vec<Row> {
         match &self.store {
             Store::Sqlite(db) => db.write(statement).await.unwrap(),
+            #[cfg(feature = "postgres")]
             Store::Postgres(db) => db.write(statement).await.unwrap(),
-        };
+        }
+    }
+
+    /// Whether the text is in any file of an SQLite store, or in any row of a PostgreSQL store.
+    pub(super) async fn contains(&self, text: &str) -> bool {
+        if let Some(folder) = &self.folder {
+            return folder.path().read_dir().unwrap().any(|file| {
+                let bytes = std::fs::read(file.unwrap().path()).unwrap();
+                String::from_utf8_lossy(&bytes).contains(text)
+            });
+        }
+        let pattern = format!("{text}|{}", hex::encode(text));
+        let tables = "SELECT tablename FROM pg_tables WHERE schemaname = 'dispatch'";
+        for table in self.rows(tables).await {
+            let table: String = table.get("tablename").unwrap();
+            let search = format!("SELECT 1 FROM {table} t WHERE t::text ~ '{pattern}'");
+            if !self.rows(&search).await.is_empty() {
+                return true;
+            }
+        }
+        false
+    }
+
+    pub(super) async fn open_another(
+        &self,
+        change: impl FnOnce(&mut Settings),
+    ) -> Result<Store, String> {
+        let mut settings = self.settings.clone();
+        change(&mut settings);
+        Store::open(&settings, &HostServices::new()).await
+    }
+
+    pub(super) async fn put(&self, key: &ConfigKey, secret: &str) {
+        assert!(
+            self.put_config(key, &spec(secret), Expect::Any)
+                .await
+                .unwrap()
+        );
     }
 
     /// Stores a hook that must be new.
@@ -190,4 +245,30 @@ pub(super) fn transient() -> SinkError {
 
 pub(super) fn retry(backoff: Duration) -> End {
     End::Retry(backoff, transient())
+}
+
+pub(super) fn request_of(hook: &NewHook) -> QuarantinedRequest {
+    let envelope = &hook.envelope;
+    QuarantinedRequest {
+        entry: QuarantineEntry {
+            id: envelope.id(),
+            source_id: envelope.source_id().to_owned(),
+            tenant_id: envelope.tenant_id().map(str::to_owned),
+            received_at: envelope.received_at(),
+            reason: "no_match".to_owned(),
+            size: envelope.body().len() as i64,
+        },
+        head: b"\0\xff".to_vec(),
+        body: envelope.body().clone(),
+    }
+}
+
+pub(in crate::store) fn spec(secret: &str) -> Spec {
+    Spec::from_iter([("secret".to_owned(), secret.into())])
+}
+
+/// A distinct key for each number.
+pub(in crate::store) fn keys(numbers: &[u8]) -> SecretsKeys {
+    let keys: Vec<_> = numbers.iter().map(|n| hex::encode([*n; 32])).collect();
+    SecretsKeys::parse(keys.iter().map(String::as_str)).unwrap()
 }

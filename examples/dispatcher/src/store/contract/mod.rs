@@ -14,6 +14,7 @@ macro_rules! on_both_stores {
                 super::$case(Fixture::sqlite().await).await;
             }
 
+            #[cfg(feature = "postgres")]
             #[tokio::test]
             async fn postgres() {
                 if let Some(fixture) = Fixture::postgres().await {
@@ -25,8 +26,13 @@ macro_rules! on_both_stores {
 }
 
 mod actions;
+mod config;
 mod deliveries;
-mod fixture;
+mod encryption;
+mod filtered;
+pub(super) mod fixture;
 mod ingest;
+mod quarantine;
 mod queries;
 mod retention;
+mod tenants;

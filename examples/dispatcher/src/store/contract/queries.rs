@@ -1,18 +1,14 @@
-//! Lists, filters and stored configuration.
-
-use std::collections::BTreeSet;
+//! Lists and filters.
 
 use dispatch_api::dispatch::End;
-use dispatch_api::routes::TenantSink;
 use serde_json::json;
 
 use super::fixture::{Fixture, dead, delivered, filter, hook, hook_of, transient};
-use crate::store::model::{DeliveryState, Filter, HookQuery, MadeSource};
+use crate::store::model::{DeliveryState, Filter, HookQuery};
 
 on_both_stores!(
     pages_list_every_entry_once_and_newest_first,
     every_list_applies_a_filter_alike,
-    configuration_survives_a_restart,
 );
 
 async fn pages_list_every_entry_once_and_newest_first(store: Fixture) {
@@ -97,46 +93,12 @@ async fn every_list_applies_a_filter_alike(store: Fixture) {
             let query = HookQuery {
                 filter,
                 state: Some(DeliveryState::Dead),
-                cursor: None,
                 limit: 10,
+                ..HookQuery::default()
             };
             let hooks = store.list_hooks(&query).await.unwrap().entries;
             let ids: Vec<_> = hooks.iter().filter_map(|hook| hook.summary.id).collect();
             assert_eq!(ids, expected, "{query:?}");
         }
     }
-}
-
-async fn configuration_survives_a_restart(mut store: Fixture) {
-    let source = |name: &str, dedupe: &str| MadeSource {
-        tenant: "acme".to_owned(),
-        name: name.to_owned(),
-        spec: [("dedupe".to_owned(), dedupe.into())].into_iter().collect(),
-    };
-    for (name, dedupe) in [
-        ("b", "github"),
-        ("a", "github"),
-        ("c", "github"),
-        ("b", "stripe"),
-    ] {
-        store.put_source(source(name, dedupe)).await.unwrap();
-    }
-    store.delete_source(&source("c", "")).await.unwrap();
-    let sinks: BTreeSet<_> = (0..600)
-        .map(|n| TenantSink::new(n.to_string(), "out"))
-        .collect();
-    assert_eq!(
-        store.record_tenant_sinks(sinks.clone()).await.unwrap(),
-        sinks
-    );
-
-    store.restart(|_| {}).await;
-    assert_eq!(
-        store.sources().await.unwrap(),
-        [source("a", "github"), source("b", "stripe")]
-    );
-    assert_eq!(
-        store.record_tenant_sinks(BTreeSet::new()).await.unwrap(),
-        sinks
-    );
 }

@@ -19,7 +19,7 @@ pub(in crate::store) const MAX_FAILURES: i64 = 100;
 pub(in crate::store) const BLOCKED: i64 = 253_402_300_799_999;
 
 /// The state of a delivery. The numbers are part of the stored format.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, serde::Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum DeliveryState {
     #[serde(rename = "waiting")]

@@ -1,7 +1,9 @@
 //! The types that cross the store interface. Times are unix milliseconds of the store's clock.
 
+mod config;
 mod delivery;
 mod hook;
+mod quarantine;
 mod query;
 mod records;
 mod replay;
@@ -9,18 +11,25 @@ mod source;
 
 use std::sync::Arc;
 
+pub(crate) use self::config::{ConfigChanges, ConfigKey, Expect, Feature, Revision, Spec, Stored};
 pub(crate) use self::delivery::DeliveryState;
 pub use self::delivery::Key;
 pub(super) use self::delivery::{BLOCKED, MAX_FAILURES, Transition, corrupt};
 pub use self::hook::{Kept, NewHook};
+pub(crate) use self::quarantine::{
+    QuarantineDeleted, QuarantineEntry, QuarantineLimits, QuarantineUsage, Quarantined,
+    QuarantinedRequest,
+};
 pub(crate) use self::query::{
-    DeadLetterCursor, DeadLetterRef, ERROR_CLASSES, Filter, HookQuery, Page,
+    DeadLetterCursor, DeadLetterRef, ERROR_CLASSES, Filter, HookQuery, Order, Page,
 };
 pub(crate) use self::records::{
-    Backlog, BlockedKey, DeadLetter, DeadLetterGroup, DeadLettered, DeliveryRecord, FailureRecord,
-    HookRecord, HookSummary, RequestRecord,
+    Backlog, BlockedKey, DeadLetter, DeadLetterGroup, DeadLettered, DeliveryRecord, Erased,
+    FailureRecord, HookRecord, HookSummary, RequestRecord,
 };
-pub(crate) use self::replay::{NewReplay, Replay, ReplayChange, ReplayStart, ReplayState};
+pub(crate) use self::replay::{
+    NewReplay, Replay, ReplayChange, ReplayKind, ReplayStart, ReplayState,
+};
 pub(crate) use self::source::MadeSource;
 
 /// Why an operation failed. The caller may retry.
@@ -31,8 +40,11 @@ pub enum StoreError {
     #[error("the store is busy")]
     Overload,
     /// The disk is full, or the database has failed.
-    #[error("the store fails: {0}")]
+    #[error("the store is unavailable: {0}")]
     Unavailable(Arc<str>),
+    /// An operator must act first, for example by upgrading a node or supplying a key.
+    #[error("{0}")]
+    Conflict(Arc<str>),
 }
 
 pub(super) type Result<T> = std::result::Result<T, StoreError>;

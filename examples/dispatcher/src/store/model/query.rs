@@ -5,29 +5,31 @@ use std::sync::Arc;
 
 use dispatch_api::message::EnvelopeId;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::delivery::DeliveryState;
 
 /// Selects deliveries. An absent field matches all. Replays store it as JSON.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Filter {
-    /// Of this source.
+    /// The source of the hook.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) source_id: Option<String>,
-    /// Of the hook with this id.
+    /// The id of the hook.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
     pub(crate) id: Option<EnvelopeId>,
-    /// Of this tenant; `default` where hooks name none.
+    /// The tenant; `default` for hooks without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tenant: Option<String>,
-    /// At this sink.
+    /// The name of the sink.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sink: Option<String>,
     /// The code of the last failure.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) code: Option<String>,
-    /// The class of the last failure: one of [`ERROR_CLASSES`].
+    /// The class of the last failure: `permanent`, `throttled` or `transient`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error_class: Option<String>,
     /// The earliest time in unix milliseconds: of dead-lettering for dead letters, otherwise of
@@ -55,9 +57,18 @@ pub(crate) struct HookQuery {
     pub(crate) filter: Filter,
     /// Only hooks with a delivery in this state.
     pub(crate) state: Option<DeliveryState>,
+    /// Only hooks without a delivery.
+    pub(crate) filtered: bool,
+    pub(crate) event_type: Option<String>,
     /// [`Page::next`] of the previous page.
     pub(crate) cursor: Option<i64>,
     pub(crate) limit: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Order {
+    OldestFirst,
+    NewestFirst,
 }
 
 /// Part of a list.

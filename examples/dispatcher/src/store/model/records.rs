@@ -5,37 +5,45 @@ use std::sync::Arc;
 
 use dispatch_api::message::EnvelopeId;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::delivery::DeliveryState;
 
 /// The fields of a hook that every list shows.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct HookSummary {
     /// Absent if the row is corrupt.
+    #[schema(value_type = Option<String>)]
     pub(crate) id: Option<EnvelopeId>,
     pub(crate) source_id: String,
     pub(crate) tenant_id: Option<String>,
     pub(crate) received_at: i64,
-    /// Of the body, in bytes.
+    /// The size of the body, in bytes.
     pub(crate) size: i64,
     pub(crate) content_type: Option<String>,
+    /// Absent unless the source defines an event type and the hook has one.
+    pub(crate) event_type: Option<String>,
 }
 
 /// A hook with its deliveries.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct HookRecord {
     #[serde(flatten)]
     pub(crate) summary: HookSummary,
     pub(crate) verification: Option<String>,
     pub(crate) dedupe_key: Option<String>,
     pub(crate) deliveries: Vec<DeliveryRecord>,
+    /// No sink's filter selected the hook, so it has no deliveries.
+    #[serde(default)]
+    pub(crate) filtered: bool,
     /// Absent in lists.
     #[serde(flatten)]
+    #[schema(value_type = RequestRecord)]
     pub(crate) request: Option<RequestRecord>,
 }
 
 /// The request that carried a hook. The fields are absent if the row is corrupt.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct RequestRecord {
     pub(crate) method: Option<String>,
     pub(crate) path: Option<String>,
@@ -45,7 +53,7 @@ pub(crate) struct RequestRecord {
 }
 
 /// The delivery of a hook to one sink.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct DeliveryRecord {
     pub(crate) sink: String,
     pub(crate) state: DeliveryState,
@@ -55,10 +63,11 @@ pub(crate) struct DeliveryRecord {
     pub(crate) ended_at: Option<i64>,
     pub(crate) took_ms: Option<i64>,
     pub(crate) provider_id: Option<String>,
-    /// Of the last failure.
+    /// The error code of the last failure.
     pub(crate) code: Option<String>,
     pub(crate) replay_id: Option<String>,
     /// The hook at the head of its ordering key, if it is queued behind one.
+    #[schema(value_type = Option<String>)]
     pub(crate) blocked_by: Option<EnvelopeId>,
     /// Oldest first. Absent in lists.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -66,7 +75,7 @@ pub(crate) struct DeliveryRecord {
 }
 
 /// A failed attempt.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct FailureRecord {
     pub(crate) sink: String,
     pub(crate) at: i64,
@@ -79,7 +88,7 @@ pub(crate) struct FailureRecord {
     pub(crate) reason: String,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct DeadLetter {
     #[serde(flatten)]
     pub(crate) hook: HookSummary,
@@ -97,13 +106,13 @@ pub(crate) struct DeadLetter {
 }
 
 /// The dead letters with one sink and error code.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct DeadLetterGroup {
     pub(crate) sink: String,
     pub(crate) code: String,
     pub(crate) class: String,
     pub(crate) error_class: String,
-    /// Of the most recently accepted one.
+    /// The reason of the most recently accepted dead letter.
     pub(crate) reason: String,
     pub(crate) count: i64,
     /// How many had an attempt with an unknown outcome.
@@ -113,13 +122,14 @@ pub(crate) struct DeadLetterGroup {
 }
 
 /// An ordering key whose first pending hook has failed.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct BlockedKey {
     pub(crate) sink: String,
     pub(crate) tenant_id: Option<String>,
     pub(crate) source_id: String,
     pub(crate) key: String,
     /// The hook that blocks the key. The next five fields describe its delivery.
+    #[schema(value_type = String)]
     pub(crate) hook: EnvelopeId,
     pub(crate) attempts: i64,
     pub(crate) code: Option<String>,
@@ -141,7 +151,7 @@ pub(crate) struct Backlog {
 }
 
 /// The result of dead-lettering pending deliveries.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct DeadLettered {
     pub(crate) dead_lettered: usize,
     /// Matches that were left unchanged because a dispatcher had claimed them.
@@ -154,4 +164,11 @@ pub(crate) struct DeadLettered {
     /// The time recorded for the dead letters. A call that continues this one passes it on. It then
     /// spares hooks accepted since, and a replay finds all the dead letters in acceptance order.
     pub(crate) as_of: i64,
+}
+
+/// The result of erasing a tenant's data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Erased {
+    pub(crate) hooks: u64,
+    pub(crate) quarantined: u64,
 }

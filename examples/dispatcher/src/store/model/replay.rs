@@ -2,34 +2,35 @@
 
 use dispatch_api::message::EnvelopeId;
 use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
 
 use super::query::Filter;
 
-/// A replay. The admin API serializes it.
-#[derive(Clone, Debug, Serialize)]
+/// A job that requeues dead letters, or releases quarantined requests, at a set rate.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Replay {
-    /// Messages carry it.
+    /// The `replay_id` of the replayed messages.
     pub(crate) id: String,
-    /// Always `dlq`.
-    pub(crate) kind: &'static str,
+    pub(crate) kind: ReplayKind,
     pub(crate) state: ReplayState,
     pub(crate) filter: Filter,
-    /// Dead letters requeued per second.
+    /// Entries per second.
     pub(crate) rate: i64,
-    /// It skips a tenant whose deliveries to the sink lag by more than this.
+    /// A `dlq` replay skips a tenant whose deliveries to the sink lag by more than this.
     pub(crate) max_lag_ms: i64,
     /// Later dead letters are not part of it.
     pub(crate) created_at: i64,
     /// When its state, rate or lag limit last changed.
     pub(crate) updated_at: i64,
     pub(crate) finished_at: Option<i64>,
-    /// How many dead letters matched at its creation, up to a million.
+    /// How many entries matched at its creation, up to a million.
     pub(crate) total: i64,
-    /// How many it requeued.
+    /// How many it requeued, or released as new hooks.
     pub(crate) moved: i64,
     /// `moved` and `skipped` together.
     pub(crate) scanned: i64,
-    /// How many were requeued or discarded by something else.
+    /// How many were requeued or discarded by something else; for the quarantine, how many were
+    /// duplicates or failed verification again. Zero until the replay is done.
     pub(crate) skipped: i64,
     pub(crate) delivered: i64,
     /// How many were dead-lettered again.
@@ -42,7 +43,17 @@ pub(crate) struct Replay {
     pub(crate) dead_since_resume: i64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The entries that a replay processes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ReplayKind {
+    /// Dead letters.
+    Dlq,
+    /// Quarantined requests, which are verified again.
+    Quarantine,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ReplayState {
     Running,
@@ -73,6 +84,7 @@ impl ReplayState {
 #[derive(Clone, Debug)]
 pub(crate) struct NewReplay {
     pub(crate) id: EnvelopeId,
+    pub(crate) kind: ReplayKind,
     pub(crate) filter: Filter,
     pub(crate) rate: i64,
     pub(crate) max_lag_ms: i64,

@@ -1,28 +1,69 @@
 //! The store interface, implemented for PostgreSQL.
 
+use std::sync::Arc;
+
 use async_trait::async_trait;
 use dispatch_api::dispatch::Dispatcher;
+use dispatch_api::message::EnvelopeId;
 use futures_util::TryStreamExt as _;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_postgres::{Error, GenericClient};
 
 use super::Postgres;
 use super::connect::{Parameter, portable};
-use super::lease::STRICT_ORDER;
-use super::query::LONG_QUERY_TIMEOUT;
+use super::query::{LONG_QUERY_TIMEOUT, QUERY_TIMEOUT};
 use super::state::Fault;
 use crate::store::Store;
 use crate::store::backend::{Backend, Cluster};
 use crate::store::figures::Counts;
 use crate::store::lanes::Lanes;
 use crate::store::model::DeliveryState::Pending;
-use crate::store::model::{Kept, NewHook, Result};
-use crate::store::sql::{Database, Row, Statement, Update};
+use crate::store::model::{
+    Erased, Feature, Kept, NewHook, QuarantineLimits, Quarantined, QuarantinedRequest, Result,
+    StoreError,
+};
+use crate::store::secrets::SecretsKeys;
+use crate::store::sql::{self, Database, Row, Statement, Update};
 
 #[async_trait]
 impl Backend for Postgres {
     async fn insert(&self, hook: NewHook) -> Result<Kept> {
         self.insert_hook(hook).await
+    }
+
+    async fn add_deliveries(
+        &self,
+        id: EnvelopeId,
+        sinks: &[Arc<str>],
+        replay: EnvelopeId,
+    ) -> Result<usize> {
+        self.add_sinks(id, sinks, &replay.to_string()).await
+    }
+
+    async fn quarantine(
+        &self,
+        request: QuarantinedRequest,
+        limits: &QuarantineLimits,
+    ) -> Result<Quarantined> {
+        let turn = timeout(QUERY_TIMEOUT, self.0.quarantining.lock()).await;
+        let _turn = turn.map_err(|_| StoreError::Overload)?;
+        sql::quarantine::insert(self, request, limits).await
+    }
+
+    async fn release(&self, hook: NewHook, replay: Option<&str>) -> Result<Option<Kept>> {
+        self.release_hook(hook, replay).await
+    }
+
+    async fn erase_tenant(&self, tenant: &str) -> Result<Erased> {
+        // First, so that no row becomes a hook behind the scan of hooks.
+        let enqueued = self.erase_enqueued(tenant).await?;
+        let mut erased = sql::erase_tenant(self, tenant).await?;
+        erased.hooks += enqueued;
+        Ok(erased)
+    }
+
+    fn backlog_bytes(&self, tenant: &str) -> u64 {
+        self.0.backlog.get(tenant)
     }
 
     async fn prune(&self) -> Result<()> {
@@ -72,14 +113,16 @@ impl Cluster for Postgres {
     async fn share_breakers(&self, dispatcher: &Dispatcher<Store>) {
         self.exchange_breakers(dispatcher).await;
     }
-
-    async fn require_strict_order(&self) -> Result<()> {
-        self.require(&STRICT_ORDER).await
-    }
 }
 
 #[async_trait]
 impl Database for Postgres {
+    const FOR_UPDATE: &str = "FOR UPDATE";
+
+    fn secrets_keys(&self) -> &SecretsKeys {
+        &self.0.settings.secrets_keys
+    }
+
     fn now(&self) -> i64 {
         self.state().clock.now()
     }
@@ -90,6 +133,19 @@ impl Database for Postgres {
 
     async fn write(&self, statement: Statement) -> Result<Vec<Row>> {
         self.autocommit(statement).await
+    }
+
+    async fn write_all(&self, statements: Vec<Statement>) -> Result<Vec<Vec<Row>>> {
+        let results = self.with_client(LONG_QUERY_TIMEOUT, async |client| {
+            let transaction = client.transaction().await?;
+            let mut results = Vec::new();
+            for statement in &statements {
+                results.push(run(&*transaction, statement).await?);
+            }
+            transaction.commit().await?;
+            Ok(results)
+        });
+        results.await?.iter().map(|rows| portable(rows)).collect()
     }
 
     async fn update(&self, mut update: Update) -> Result<usize> {
@@ -132,9 +188,41 @@ impl Database for Postgres {
     fn notify_due(&self) {
         self.0.due.notify_one();
     }
+
+    async fn enable(&self, feature: Feature) -> Result<()> {
+        self.turn_on(feature).await
+    }
+
+    async fn change_key(&self, change: Statement) -> Result<()> {
+        self.change_key_if_all_agree(change).await
+    }
+
+    /// The server's files are left to its vacuum.
+    async fn scrub(&self) -> Result<()> {
+        Ok(())
+    }
 }
 
 impl Postgres {
+    /// Deletes the tenant's rows in the inbox. Returns how many hooks they were.
+    async fn erase_enqueued(&self, tenant: &str) -> Result<u64> {
+        const BATCH: i64 = 1_000;
+        let sql = "DELETE FROM inbox WHERE position = ANY(ARRAY(
+                       SELECT position FROM inbox WHERE coalesce(nullif(tenant, ''), 'default') = $1
+                       ORDER BY position LIMIT $2 FOR UPDATE))
+                   RETURNING body IS NOT NULL AS is_hook";
+        let mut hooks = 0;
+        loop {
+            let rows = self.long_query(sql, &[&tenant, &BATCH]).await?;
+            for row in &rows {
+                hooks += u64::from(row.try_get::<_, bool>("is_hook")?);
+            }
+            if rows.len() < BATCH as usize {
+                return Ok(hooks);
+            }
+        }
+    }
+
     async fn autocommit(&self, statement: Statement) -> Result<Vec<Row>> {
         let rows = self.with_client(LONG_QUERY_TIMEOUT, async |client| {
             run::<tokio_postgres::Client>(client, &statement).await

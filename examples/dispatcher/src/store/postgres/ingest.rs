@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use super::lease::MAX_CLOCK_LEAD;
-use super::query::{Encoding, RETRY_DELAY, json};
+use super::query::{Commit, Encoding, QUERY_TIMEOUT, Query, RETRY_DELAY, json};
 use super::state::{Cursor, Fault, Lane, MAX_COMMIT_DELAY_MS};
 use super::{Postgres, Shared};
 use crate::store::model::{Kept, NewHook, Result, StoreError};
@@ -79,7 +79,7 @@ impl<'a> HookRow<'a> {
 
 impl Postgres {
     pub(super) async fn insert_hook(&self, hook: NewHook) -> Result<Kept> {
-        let closed = || StoreError::Unavailable("the store is closed".into());
+        let closed = || StoreError::Unavailable("it has been closed".into());
         let id = hook.envelope.id();
         let slot = loop {
             let slot = self.0.queue.try_reserve().map_err(|error| match error {
@@ -95,10 +95,90 @@ impl Postgres {
         let (reply, response) = oneshot::channel();
         slot.send(Queued { hook, reply });
         let (inserted, envelope) = response.await.map_err(|_| closed())??;
+        self.resolve(inserted, &envelope).await
+    }
+
+    /// Deleting the entry locks it, so only one node stores the hook.
+    pub(super) async fn release_hook(
+        &self,
+        hook: NewHook,
+        replay: Option<&str>,
+    ) -> Result<Option<Kept>> {
+        let id = hook.envelope.id().as_bytes().to_vec();
+        let new = json(&[HookRow::new(&hook, self.0.encoding)]);
+        let bodies: Vec<&[u8]> = vec![hook.envelope.body()];
+        let lock_timeout = LOCK_TIMEOUT.as_millis().to_string();
+        let released = self.with_client(QUERY_TIMEOUT, async |client| {
+            let insert = client
+                .prepare_cached(include_str!("queries/insert.sql"))
+                .await?;
+            let transaction = client.transaction().await?;
+            let delete = "DELETE FROM quarantine WHERE id = $1";
+            if transaction.execute(delete, &[&id]).await? == 0 {
+                return Ok(None);
+            }
+            let row = transaction
+                .query_opt(&insert, &[&new, &bodies, &lock_timeout])
+                .await?;
+            let released = match row {
+                None => (Inserted::DuplicateKey, Vec::new()),
+                Some(row) if row.try_get("was_known")? => (Inserted::DuplicateId, Vec::new()),
+                Some(row) => {
+                    let seq: i64 = row.try_get("seq")?;
+                    let mark =
+                        "WITH progress AS (UPDATE replays SET moved = moved + 1 WHERE id = $2)
+                                UPDATE deliveries SET replay = $2 WHERE hook = $1
+                                RETURNING sink, tenant, due, hook";
+                    (
+                        Inserted::New,
+                        transaction.query(mark, &[&seq, &replay]).await?,
+                    )
+                }
+            };
+            transaction.commit().await?;
+            Ok(Some(released))
+        });
+        let Some((inserted, deliveries)) = released.await? else {
+            return Ok(None);
+        };
+        self.wake(&deliveries)?;
+        self.resolve(inserted, &hook.envelope).await.map(Some)
+    }
+
+    /// Adds deliveries to a stored hook. Returns how many it lacked.
+    pub(super) async fn add_sinks(
+        &self,
+        id: EnvelopeId,
+        sinks: &[Arc<str>],
+        replay: &str,
+    ) -> Result<usize> {
+        // A hook without deliveries has no other row whose lock would hold off retention.
+        let exclude_retention = "SELECT FROM retention FOR SHARE";
+        let add = "INSERT INTO deliveries(hook, sink, tenant, state, due, replay)
+                   SELECT seq, sink, coalesce(tenant, ''), 0, now_ms(), $3
+                   FROM hooks, unnest($2::text[]) sink WHERE id = $1
+                   ON CONFLICT DO NOTHING
+                   RETURNING sink, tenant, due, hook";
+        let sinks: Vec<&str> = sinks.iter().map(|sink| &**sink).collect();
+        let [_, added] = self
+            .transaction(
+                Commit::Durable,
+                [
+                    Query::new(exclude_retention, &[]),
+                    Query::new(add, &[&id.as_bytes().as_slice(), &sinks, &replay]),
+                ],
+            )
+            .await?;
+        self.wake(&added)?;
+        Ok(added.len())
+    }
+
+    /// Finds the original of a duplicate, and requeues its dead letters.
+    async fn resolve(&self, inserted: Inserted, envelope: &Envelope) -> Result<Kept> {
         let original = match inserted {
             Inserted::New => return Ok(Kept::New),
-            Inserted::DuplicateId => id,
-            Inserted::DuplicateKey => self.holder_of_key(&envelope).await?,
+            Inserted::DuplicateId => envelope.id(),
+            Inserted::DuplicateKey => self.holder_of_key(envelope).await?,
         };
         self.requeue_dead_letters(original).await?;
         Ok(Kept::Repeat(original))
@@ -195,6 +275,7 @@ impl Postgres {
             }
             inserted[index] = Inserted::New;
             stored.push(seq);
+            self.0.backlog.add(&hooks[index].hook);
             self.schedule(&hooks[index].hook, kept_at, seq);
         }
         if started.elapsed().as_millis() as i64 > MAX_COMMIT_DELAY_MS / 2 {

@@ -13,7 +13,11 @@ use tokio_postgres::Config;
 
 use super::lease::RENEW_INTERVAL;
 use super::{Postgres, Shared, connect, inbox, ingest, retention};
+use crate::store::backend::Cluster as _;
+use crate::store::backlog;
 use crate::store::model::Result;
+use crate::store::secrets::PLAINTEXT;
+use crate::store::sql::encryption;
 
 /// How often a node looks for the changes of other nodes.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(750);
@@ -29,7 +33,7 @@ struct Job {
     failure: &'static str,
 }
 
-const JOBS: [Job; 5] = [
+const JOBS: [Job; 7] = [
     Job {
         run: |store| store.renew_lease().boxed(),
         interval: RENEW_INTERVAL,
@@ -60,7 +64,34 @@ const JOBS: [Job; 5] = [
         is_throttled: true,
         failure: "cannot poll for pending deliveries",
     },
+    Job {
+        run: |store| refresh_backlog(store).boxed(),
+        interval: backlog::REFRESH_INTERVAL,
+        is_throttled: true,
+        failure: "cannot read the tenants' backlog sizes",
+    },
+    Job {
+        run: |store| rotate_key(store).boxed(),
+        interval: RENEW_INTERVAL,
+        is_throttled: false,
+        failure: "the encryption of stored secrets is not complete",
+    },
 ];
+
+async fn refresh_backlog(store: &Postgres) -> Result<()> {
+    if store.0.backlog.is_used() {
+        store.refresh_backlog().await?;
+    }
+    Ok(())
+}
+
+/// Completes a change of key that had to wait for other nodes, or was interrupted.
+async fn rotate_key(store: &Postgres) -> Result<()> {
+    if store.is_leader() && store.0.settings.secrets_keys.newest() != PLAINTEXT {
+        encryption::rotate(store).await?;
+    }
+    Ok(())
+}
 
 pub(super) fn start(
     store: &Postgres,

@@ -1,15 +1,15 @@
-//! A node's membership in the cluster: its lease, leadership, and the features it may turn on.
+//! A node's membership in the cluster: its lease and leadership.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
 use super::Postgres;
-use super::query::{Commit, Query, no_response};
+use super::query::no_response;
 use super::schema::VERSION;
 use super::state::{Fault, Reconciliation};
 use crate::store::clock::Clock;
-use crate::store::model::{Result, StoreError};
+use crate::store::model::Result;
 
 /// How long a node's claims stay exclusive after a renewal.
 pub(super) const LEASE_MS: i64 = 15_000;
@@ -17,17 +17,6 @@ pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 /// The node's clock is never behind the server's, and at most this far ahead.
 pub(super) const MAX_CLOCK_LEAD: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// A feature that older nodes would get wrong.
-pub(super) struct Feature {
-    name: &'static str,
-    min_version: i64,
-}
-
-pub(super) const STRICT_ORDER: Feature = Feature {
-    name: "strict order",
-    min_version: 2,
-};
 
 impl Postgres {
     /// Renews the lease. If it has ended, takes a new one once no delivery is in flight.
@@ -56,7 +45,7 @@ impl Postgres {
             state.owned.clear();
         }
         if state.fault.take() == Some(Fault::NoDatabase) {
-            tracing::warn!("the database is available again");
+            tracing::info!("the database is available again");
         }
         state.node = node;
         state.is_leader = leader == Some(node);
@@ -68,9 +57,10 @@ impl Postgres {
     /// Adds a row to `nodes`. Its id includes the time, because a sequence alone can repeat its
     /// values after a failover.
     async fn register(&self) -> Result<i64> {
-        let sql = "INSERT INTO nodes(id, leased_until, version) OVERRIDING SYSTEM VALUE
-                   VALUES (next_hook(), now_ms() + $1, $2) RETURNING id";
-        Ok(self.query(sql, &[&LEASE_MS, &VERSION]).await?[0].try_get("id")?)
+        let sql = "INSERT INTO nodes(id, leased_until, version, key_id) OVERRIDING SYSTEM VALUE
+                   VALUES (next_hook(), now_ms() + $1, $2, $3) RETURNING id";
+        let key_id = self.0.settings.secrets_keys.newest();
+        Ok(self.query(sql, &[&LEASE_MS, &VERSION, &key_id]).await?[0].try_get("id")?)
     }
 
     /// Sets the node's clock to the server's, and returns the oldest live node.
@@ -97,38 +87,5 @@ impl Postgres {
         let node = self.state().node;
         let removed = timeout(LEAVE_TIMEOUT, self.remove_node(node)).await;
         removed.map_err(|_| no_response())?.map(drop)
-    }
-
-    /// Turns a feature on, unless a node that is too old for it is alive. Afterwards the database
-    /// rejects such nodes.
-    pub(super) async fn require(&self, feature: &Feature) -> Result<()> {
-        let Feature { name, min_version } = feature;
-        let is_on = "SELECT FROM features WHERE name = $1";
-        if !self.query(is_on, &[name]).await?.is_empty() {
-            return Ok(());
-        }
-        let exclude_new_nodes = "LOCK TABLE nodes IN SHARE MODE";
-        let turn_on = "INSERT INTO features SELECT $1, $2
-                       WHERE NOT EXISTS(SELECT FROM nodes WHERE version < $2 AND leased_until > now_ms())
-                       ON CONFLICT DO NOTHING";
-        let [_, _, on] = self
-            .transaction(
-                Commit::Durable,
-                [
-                    Query::new(exclude_new_nodes, &[]),
-                    Query::new(turn_on, &[name, min_version]),
-                    Query::new(is_on, &[name]),
-                ],
-            )
-            .await?;
-        if on.is_empty() {
-            let problem = format!(
-                "{name} cannot be turned on while a node of an older version is running: upgrade all \
-                 nodes first (a stopped node counts for another {} seconds)",
-                LEASE_MS / 1_000
-            );
-            return Err(StoreError::Unavailable(problem.into()));
-        }
-        Ok(())
     }
 }

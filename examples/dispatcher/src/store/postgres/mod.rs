@@ -11,6 +11,7 @@ mod backend;
 mod breakers;
 mod claim;
 mod connect;
+mod features;
 mod inbox;
 mod ingest;
 mod jobs;
@@ -42,6 +43,7 @@ use self::query::Encoding;
 use self::retention::Maintenance;
 use self::state::NodeState;
 use super::Settings;
+use super::backlog::BacklogSizes;
 use super::model::Result;
 
 /// The most hooks that may be queued for writing.
@@ -63,6 +65,9 @@ struct Shared {
     /// Notified when a delivery may be due.
     due: Notify,
     polling: tokio::sync::Mutex<()>,
+    /// Limits a flood of forged requests to one connection. They would wait for one row anyway.
+    quarantining: tokio::sync::Mutex<()>,
+    backlog: BacklogSizes,
     maintenance: tokio::sync::Mutex<Maintenance>,
     /// They hold weak references, and are aborted when the last clone of the store is dropped.
     jobs: tokio::sync::Mutex<JoinSet<()>>,
@@ -85,6 +90,8 @@ impl Postgres {
             state: Mutex::default(),
             due: Notify::new(),
             polling: tokio::sync::Mutex::default(),
+            quarantining: tokio::sync::Mutex::default(),
+            backlog: BacklogSizes::default(),
             maintenance: tokio::sync::Mutex::default(),
             jobs: tokio::sync::Mutex::default(),
         }));
@@ -98,6 +105,7 @@ impl Postgres {
         self.renew_lease().await?;
         self.prepare_partitions().await;
         self.refresh_pauses().await?;
+        self.refresh_backlog().await?;
         // A background job repeats this and logs its failures.
         let _ = timeout(STARTUP_STATS_TIMEOUT, self.refresh_stats()).await;
         self.poll_lanes().await

@@ -16,7 +16,7 @@ use super::state::Fault;
 use crate::store::model::{Result, StoreError};
 
 /// For statements that hooks and deliveries wait for.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// For administration and maintenance. The server's `statement_timeout` is shorter.
 pub(super) const LONG_QUERY_TIMEOUT: Duration = Duration::from_secs(35);
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);

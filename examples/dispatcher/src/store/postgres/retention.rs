@@ -12,6 +12,7 @@ use super::jobs::jittered;
 use super::{Postgres, Shared};
 use crate::store::backend::Cluster as _;
 use crate::store::model::{Result, StoreError};
+use crate::store::sql::{Database as _, quarantine};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// How long a step may run before the others get their turn.
@@ -29,6 +30,8 @@ const TALLY_BATCH: i64 = 50_000;
 enum Step {
     CreatePartitions,
     FoldTallies,
+    MeasureBacklog,
+    ExpireQuarantine,
     ExpireKeys,
     ExpireBreakers,
     DropPartitions,
@@ -37,9 +40,11 @@ enum Step {
 }
 
 impl Step {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 9] = [
         Self::CreatePartitions,
         Self::FoldTallies,
+        Self::MeasureBacklog,
+        Self::ExpireQuarantine,
         Self::ExpireKeys,
         Self::ExpireBreakers,
         Self::DropPartitions,
@@ -51,6 +56,8 @@ impl Step {
         match self {
             Self::CreatePartitions | Self::DropPartitions => "partitions",
             Self::FoldTallies => "stats",
+            Self::MeasureBacklog => "backlog",
+            Self::ExpireQuarantine => "quarantine",
             Self::ExpireKeys => "dedupe_keys",
             Self::ExpireBreakers => "breakers",
             Self::ExpireHooks => "hooks",
@@ -149,6 +156,8 @@ impl Postgres {
             let has_more = match step {
                 Step::CreatePartitions => self.create_partitions().await?,
                 Step::FoldTallies => self.fold_tallies(&mut maintenance.folded_tallies).await?,
+                Step::MeasureBacklog => self.measure_backlog().await?,
+                Step::ExpireQuarantine => self.expire_quarantine().await?,
                 Step::ExpireKeys => self.expire_keys().await?,
                 Step::ExpireBreakers => self.expire_breakers().await?,
                 Step::DropPartitions => self.drop_partitions().await?,
@@ -172,6 +181,17 @@ impl Postgres {
         let row = &self.long_query(sql, &[&limit]).await?[0];
         *folded = row.try_get("added")?;
         Ok(row.try_get::<_, i64>("removed")? == limit)
+    }
+
+    async fn measure_backlog(&self) -> Result<bool> {
+        let sql = "SELECT CASE WHEN unmeasured_to IS NULL THEN false ELSE measure_backlog() END AS has_more
+                   FROM backlog_scan";
+        Ok(self.long_query(sql, &[]).await?[0].try_get("has_more")?)
+    }
+
+    async fn expire_quarantine(&self) -> Result<bool> {
+        let expired = self.write(quarantine::expire(self.now())).await?;
+        Ok(quarantine::record_expired(&expired))
     }
 
     async fn expire_keys(&self) -> Result<bool> {

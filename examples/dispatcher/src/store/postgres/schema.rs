@@ -16,12 +16,13 @@ use crate::store::Location;
 
 /// The steps that lead to each version from the one before. Each step is a transaction, and all but
 /// the last of a version are idempotent. Nodes of the previous version must work after every step.
-pub(super) const MIGRATIONS: [&[&str]; 2] = [
+pub(super) const MIGRATIONS: [&[&str]; 3] = [
     &[include_str!("schema-1.sql")],
     &[
         include_str!("schema-2-inbox.sql"),
         include_str!("schema-2.sql"),
     ],
+    &[include_str!("schema-3.sql")],
 ];
 pub(super) const VERSION: i64 = MIGRATIONS.len() as i64;
 
@@ -55,7 +56,9 @@ pub(crate) async fn install(
     let services = HostServices::new();
     let location = Location::parse(url, |name| services.env(name));
     let Location::Postgres(server) = location.map_err(|error| error.to_string())? else {
-        return Err("only a store in PostgreSQL needs it: expected postgres://…".to_owned());
+        return Err(
+            "expected a postgres://… URL; an SQLite store is migrated at startup".to_owned(),
+        );
     };
     let connector = Connector::new(&server).map_err(|error| error.to_string())?;
     let mut client = connector
@@ -178,7 +181,7 @@ pub(crate) async fn connect(server: &Config) -> Result<Pool, String> {
         // A newer one was made for this program as well.
         Ok(Some(version)) if version >= VERSION => Ok(pool),
         Ok(version) => Err(format!(
-            "its schema is of version {}, and this program needs {VERSION}: run `dispatcher schema`",
+            "the schema has version {}, but this program requires {VERSION}: run `dispatcher schema`",
             version.unwrap_or_default()
         )),
         Err(error)
@@ -187,7 +190,7 @@ pub(crate) async fn connect(server: &Config) -> Result<Pool, String> {
                 Some(&(SqlState::UNDEFINED_TABLE | SqlState::INSUFFICIENT_PRIVILEGE))
             ) =>
         {
-            let what = "has no tables that this role may use: run `dispatcher schema --url … --serve ROLE` as their owner";
+            let what = "the schema is missing, or this role cannot use it: run `dispatcher schema --url … --serve ROLE` as its owner";
             Err(what.to_owned())
         }
         Err(error) => Err(message(&error)),

@@ -8,8 +8,10 @@ use tokio_postgres::Row;
 
 use super::Postgres;
 use super::query::{Commit, Query, json};
+use crate::store::backlog::BacklogSizes;
 use crate::store::figures::{Counts, Figures, LastHour, measure};
 use crate::store::model::Result;
+use crate::store::sql::{Database as _, quarantine};
 
 /// Without this setting, an INSERT on `last_errors` drains the inbox on behalf of version 1.
 const IDENTIFY: &str = "SET LOCAL dispatch.node_version = 2";
@@ -111,7 +113,22 @@ impl Postgres {
             }
         }
         self.replace_stats(totals);
+        quarantine::record_totals(&self.read(quarantine::totals()).await?)?;
         self.update_gauges().await
+    }
+
+    /// Reads the backlog sizes if any node has used them, and turns counting on if this is the first.
+    pub(super) async fn refresh_backlog(&self) -> Result<()> {
+        let is_on = "SELECT FROM backlog_scan WHERE unmeasured_to IS NOT NULL";
+        if self.query(is_on, &[]).await?.is_empty() {
+            if !self.0.backlog.is_used() {
+                return Ok(());
+            }
+            self.long_query("SELECT measure_backlog()", &[]).await?;
+        }
+        self.0
+            .backlog
+            .refresh(&self.read(BacklogSizes::query()).await?)
     }
 
     fn own_errors(&self) -> Vec<ErrorRow> {

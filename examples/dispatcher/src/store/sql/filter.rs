@@ -1,7 +1,7 @@
 //! Translates filters into `WHERE` clauses.
 
 use super::Value;
-use crate::store::model::{DeliveryState, Filter};
+use crate::store::model::{ConfigKey, DeliveryState, Filter};
 
 /// The API's error class of the delivery `d`; null if it never failed.
 pub(super) const ERROR_CLASS: &str = "CASE
@@ -48,4 +48,19 @@ pub(super) fn matches(filter: &Filter, state: DeliveryState, values: &mut Vec<Va
         and(values, &format!("{time} <= ?"), filter.until),
     ]
     .concat()
+}
+
+/// The table that has the spec of this key.
+pub(super) fn table_of(key: &ConfigKey) -> &'static str {
+    match key.source {
+        Some(_) => "sources",
+        None => "tenants",
+    }
+}
+
+/// The condition that selects the key's row in that table. Appends its parameters.
+pub(super) fn is_row(key: &ConfigKey, values: &mut Vec<Value>) -> String {
+    let tenant = and(values, "tenant = ?", Some(&*key.tenant));
+    let name = and(values, "name = ?", key.source.as_deref());
+    format!("true{tenant}{name}")
 }

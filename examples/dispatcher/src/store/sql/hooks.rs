@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use async_trait::async_trait;
+use dispatch_api::Envelope;
 use dispatch_api::message::EnvelopeId;
 
 use super::filter::and;
@@ -15,7 +16,7 @@ use crate::store::model::{
     BLOCKED, DeliveryRecord, FailureRecord, HookQuery, HookRecord, HookSummary, Page,
     RequestRecord, Result,
 };
-use crate::store::request::Fields;
+use crate::store::request::{self, Fields};
 
 /// The most hooks that one page examines.
 const MAX_EXAMINED: i64 = 20_000;
@@ -57,6 +58,16 @@ impl<D: Database> Hooks for D {
     async fn body(&self, id: EnvelopeId) -> Result<Option<Vec<u8>>> {
         let sql = "SELECT body FROM hooks WHERE id = $1";
         first(&self.read(Statement::new(sql, values![id])).await?, "body")
+    }
+
+    async fn envelope(&self, id: EnvelopeId) -> Result<Option<Envelope>> {
+        let sql = "SELECT source, tenant, request, body FROM hooks WHERE id = $1";
+        let Some(row) = self.read(Statement::new(sql, values![id])).await?.pop() else {
+            return Ok(None);
+        };
+        let (source, tenant) = (row.get("source")?, row.get("tenant")?);
+        let request: String = row.get("request")?;
+        Ok(request::decode(id, source, tenant, &request, row.get("body")?).ok())
     }
 
     async fn resend(&self, id: EnvelopeId, sink: Option<&str>, replay: EnvelopeId) -> Result<bool> {
@@ -103,11 +114,18 @@ async fn search(db: &impl Database, query: &HookQuery) -> Result<Vec<i64>> {
     if !delivery.is_empty() {
         delivery = format!(" AND EXISTS(SELECT 1 FROM deliveries WHERE hook = seq{delivery})");
     }
+    if query.filtered {
+        delivery += " AND NOT EXISTS(SELECT 1 FROM deliveries WHERE hook = seq)";
+    }
+    // A text search, because parsing the JSON would fail the query for one corrupt row.
+    let contains = "(SELECT replace(request, ?, '') <> request FROM hooks WHERE seq = h.seq)";
+    let member = query.event_type.as_deref().map(request::event_type_member);
+    let event_type = and(&mut values, contains, member);
     let sql = format!(
         "SELECT seq FROM (
              SELECT seq, kept_at, source, tenant FROM hooks
              WHERE seq < $1 ORDER BY seq DESC LIMIT {MAX_EXAMINED}) h
-         WHERE kept_at BETWEEN $2 AND $3{source}{tenant}{delivery}
+         WHERE kept_at BETWEEN $2 AND $3{source}{tenant}{delivery}{event_type}
          ORDER BY seq DESC LIMIT $4"
     );
     let rows = db.read(Statement::new(sql, values)).await?;
@@ -145,8 +163,10 @@ async fn load(db: &impl Database, hooks: Vec<i64>) -> Result<Vec<HookRecord>> {
         format!("SELECT {HOOK_COLUMNS} FROM hooks h WHERE seq IN ({hooks}) ORDER BY seq DESC");
     let rows = db.read(Statement::new(sql, Vec::new())).await?;
     let hooks = rows.iter().map(|row| {
+        let deliveries = deliveries.remove(&row.get("seq")?).unwrap_or_default();
         Ok(HookRecord {
-            deliveries: deliveries.remove(&row.get("seq")?).unwrap_or_default(),
+            filtered: deliveries.is_empty(),
+            deliveries,
             ..decode_hook(row)?
         })
     });
@@ -164,10 +184,12 @@ pub(super) fn decode_hook(row: &Row) -> Result<HookRecord> {
             received_at: request.received_at.unwrap_or(row.get("kept_at")?),
             size: row.get("size")?,
             content_type: request.content_type,
+            event_type: request.event_type,
         },
         verification: request.verification.map(|(status, _)| status),
         dedupe_key: request.dedupe_key,
         deliveries: Vec::new(),
+        filtered: false,
         request: Some(RequestRecord {
             method: request.method,
             path: request.path,

@@ -1,29 +1,37 @@
 //! The operations that both databases share, in SQL that both accept.
 
 mod bodies;
+mod config;
 mod dead_letters;
+pub(super) mod encryption;
+mod erase;
 mod filter;
 mod hooks;
+pub(super) mod quarantine;
 mod queues;
 mod replays;
 mod row;
-mod sources;
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 
+pub(super) use self::erase::erase_tenant;
 pub(super) use self::queues::oldest_failing;
 pub(super) use self::row::{Row, Value};
 use super::lanes::Lanes;
 use super::model::DeliveryState::{self, Pending};
-use super::model::Result;
+use super::model::{Feature, Result};
+use super::secrets::SecretsKeys;
 
 /// The most deliveries that one bulk operation changes.
 const MAX_BULK: usize = 10_000;
 /// The most deliveries that one of its transactions changes. On SQLite, ingest waits meanwhile.
 const BULK_BATCH: usize = 500;
+/// The most rows with a payload that one transaction deletes, and the size that ends it sooner.
+const DELETE_BATCH: usize = 200;
+const DELETE_BATCH_BYTES: i64 = 4 << 20;
 
 /// The reason of the last failure of the delivery `d`.
 const LAST_REASON: &str = "coalesce((
@@ -34,6 +42,11 @@ const LAST_REASON: &str = "coalesce((
 /// What a database provides to run the shared operations.
 #[async_trait]
 pub(super) trait Database: Send + Sync {
+    /// The clause with which a `SELECT` locks its rows, if transactions can overlap.
+    const FOR_UPDATE: &str;
+
+    fn secrets_keys(&self) -> &SecretsKeys;
+
     /// The store's clock, in unix milliseconds.
     fn now(&self) -> i64;
 
@@ -42,6 +55,10 @@ pub(super) trait Database: Send + Sync {
 
     /// Commits a statement that does not change `deliveries`.
     async fn write(&self, statement: Statement) -> Result<Vec<Row>>;
+
+    /// Commits statements in one transaction, and returns the rows of each. They must not change
+    /// pending or dead-lettered deliveries.
+    async fn write_all(&self, statements: Vec<Statement>) -> Result<Vec<Vec<Row>>>;
 
     /// Commits an update, and brings counts, lanes and key queues up to date. Returns how many
     /// deliveries changed.
@@ -55,6 +72,15 @@ pub(super) trait Database: Send + Sync {
 
     /// Tells the dispatcher that something may be due.
     fn notify_due(&self);
+
+    /// Turns a feature on, if all nodes support it.
+    async fn enable(&self, feature: Feature) -> Result<()>;
+
+    /// Commits a statement, which ends with its `WHERE` clause, if `$1` is every node's newest key.
+    async fn change_key(&self, change: Statement) -> Result<()>;
+
+    /// Removes deleted data from the files, where the store manages them itself.
+    async fn scrub(&self) -> Result<()>;
 }
 
 /// SQL with its parameters, which are numbered from `$1`.
@@ -132,4 +158,21 @@ async fn count(db: &impl Database, from: &str, values: Vec<Value>, limit: usize)
     let sql = format!("SELECT count(*) AS count FROM (SELECT 1 FROM {from} LIMIT {limit}) counted");
     let rows = db.read(Statement::new(sql, values)).await?;
     Ok(row::first(&rows, "count")?.unwrap_or(0))
+}
+
+/// Groups the `seq` of these rows, by number and `size`, into batches for one transaction each.
+fn delete_batches(rows: &[Row]) -> Result<Vec<Vec<i64>>> {
+    let (mut batches, mut batch, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for row in rows {
+        batch.push(row.get("seq")?);
+        bytes += row.get::<i64>("size")?;
+        if batch.len() == DELETE_BATCH || bytes >= DELETE_BATCH_BYTES {
+            batches.push(std::mem::take(&mut batch));
+            bytes = 0;
+        }
+    }
+    if !batch.is_empty() {
+        batches.push(batch);
+    }
+    Ok(batches)
 }

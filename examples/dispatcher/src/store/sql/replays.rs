@@ -2,11 +2,11 @@
 
 use async_trait::async_trait;
 
-use super::{Database, Row, Statement, Update, Value, list, values};
+use super::{Database, Row, Statement, Update, Value, list, quarantine, values};
 use crate::store::backend::{DeadLetters as _, Replays};
 use crate::store::model::DeliveryState::{Dead, Pending};
 use crate::store::model::{
-    Filter, NewReplay, Replay, ReplayChange, ReplayStart, ReplayState, Result,
+    Filter, NewReplay, Replay, ReplayChange, ReplayKind, ReplayStart, ReplayState, Result,
 };
 
 const MAX_UNFINISHED: i64 = 16;
@@ -14,6 +14,8 @@ const MAX_UNFINISHED: i64 = 16;
 const MAX_FINISHED: i64 = 100;
 /// The limit of [`Replay::total`].
 const MAX_COUNTED: usize = 1_000_000;
+/// Precedes the stored filter of a quarantine replay. Older nodes cannot parse that, and so ignore it.
+const QUARANTINE: &str = "quarantine:";
 
 #[async_trait]
 impl<D: Database> Replays for D {
@@ -30,8 +32,14 @@ impl<D: Database> Replays for D {
     }
 
     async fn start_replay(&self, new: &NewReplay) -> Result<ReplayStart> {
-        let total = self.count_dead_letters(&new.filter, MAX_COUNTED).await?;
-        let filter = serde_json::to_string(&new.filter).expect("text and numbers are JSON");
+        let mut filter = serde_json::to_string(&new.filter).expect("text and numbers are JSON");
+        let total = match new.kind {
+            ReplayKind::Dlq => self.count_dead_letters(&new.filter, MAX_COUNTED).await?,
+            ReplayKind::Quarantine => {
+                filter.insert_str(0, QUARANTINE);
+                quarantine::count(self, &new.filter).await?
+            }
+        };
         let insert = format!(
             "INSERT INTO replays(id, state, filter, rate, max_lag_ms, created_at, updated_at, total)
              SELECT $1, 'running', $2, $3, $4, $5, $5, $6
@@ -109,7 +117,12 @@ async fn select(db: &impl Database, condition: &str, values: Vec<Value>) -> Resu
 
 fn decode(row: &Row) -> Result<Replay> {
     let state = serde_json::from_value(row.get::<String>("state")?.into()).ok();
-    let filter = serde_json::from_str(&row.get::<String>("filter")?).ok();
+    let filter: String = row.get("filter")?;
+    let (kind, filter) = match filter.strip_prefix(QUARANTINE) {
+        Some(filter) => (ReplayKind::Quarantine, filter),
+        None => (ReplayKind::Dlq, &*filter),
+    };
+    let filter = serde_json::from_str(filter).ok();
     // A filter that this version does not understand must not become a replay of everything.
     let unreadable = (ReplayState::Cancelled, Filter::default());
     let (state, filter) = state.zip(filter).unwrap_or(unreadable);
@@ -123,7 +136,7 @@ fn decode(row: &Row) -> Result<Replay> {
     };
     Ok(Replay {
         id: row.get("id")?,
-        kind: "dlq",
+        kind,
         state,
         filter,
         rate: row.get("rate")?,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dispatch_api::message::EnvelopeId;
 
-use crate::store::model::{DeliveryState, Result, StoreError};
+use crate::store::model::{ConfigKey, DeliveryState, Result, StoreError};
 
 /// A parameter, or a column of a row.
 #[derive(Clone, Debug)]
@@ -135,4 +135,12 @@ impl Row {
 /// A column of the first row, if there is one.
 pub(super) fn first<T: FromValue>(rows: &[Row], column: &str) -> Result<Option<T>> {
     rows.first().map(|row| row.get(column)).transpose()
+}
+
+/// The tenant or source that the columns `tenant` and `name` identify.
+pub(super) fn decode_key(row: &Row) -> Result<ConfigKey> {
+    Ok(ConfigKey {
+        tenant: row.get("tenant")?,
+        source: row.get("name")?,
+    })
 }

@@ -40,6 +40,10 @@ pub(super) struct DiskStatus {
     pub(super) fault: Option<DiskFault>,
     /// The bytes that new hooks may use.
     pub(super) available: u64,
+    /// The bytes that quarantined requests may use. They run out before the disk is low.
+    pub(super) for_quarantine: u64,
+    /// The bytes that a temporary copy of the database may use.
+    pub(super) for_copy: u64,
     /// Delivered hooks should be deleted early.
     pub(super) is_low: bool,
 }
@@ -85,6 +89,8 @@ impl Disk {
             return Ok(DiskStatus {
                 fault: Some(DiskFault::NoFile),
                 available: 0,
+                for_quarantine: 0,
+                for_copy: 0,
                 is_low: false,
             });
         }
@@ -100,6 +106,8 @@ impl Disk {
         Ok(DiskStatus {
             fault: (usable < reserve).then_some(DiskFault::NoSpace),
             available: usable.saturating_sub(reserve),
+            for_quarantine: usable.saturating_sub(3 * reserve),
+            for_copy: free.saturating_sub(reserve / 2),
             is_low: usable < 2 * reserve,
         })
     }

@@ -12,10 +12,17 @@ use crate::store::model::DeliveryState::{Dead, Discarded, Pending};
 use crate::store::sql::{Update, Value, values};
 use crate::store::{Kept, NewHook, request};
 
+struct StoredHook {
+    seq: i64,
+    /// Empty if the hook has no tenant.
+    tenant: String,
+}
+
 impl Writer {
     pub(super) fn insert(
         &mut self,
         hook: NewHook,
+        replay: Option<&str>,
         effects: &mut Effects,
     ) -> rusqlite::Result<Kept> {
         let (envelope, now) = (&hook.envelope, self.now());
@@ -40,7 +47,8 @@ impl Writer {
         }
         self.last_hook = seq;
         let tenant = envelope.tenant_id().unwrap_or_default();
-        self.add_deliveries(&hook.sinks, tenant, (now, seq), None, effects)?;
+        self.add_deliveries(&hook.sinks, tenant, (now, seq), replay, effects)?;
+        self.shared.backlog.add(&hook);
         effects.fresh.push((seq, hook.envelope));
         Ok(Kept::New)
     }
@@ -74,14 +82,10 @@ impl Writer {
         original: EnvelopeId,
         effects: &mut Effects,
     ) -> rusqlite::Result<Kept> {
-        let sql = "SELECT seq, coalesce(tenant, '') AS tenant FROM hooks WHERE id = ?1";
-        let mut select = self.db.prepare_cached(sql)?;
-        let mut rows = select.query([original.as_bytes()])?;
-        let Some(row) = rows.next()? else {
+        let Some(StoredHook { seq, tenant }) = self.find(original)? else {
             // A dedupe key may outlive its hook.
             return Ok(Kept::Repeat(original));
         };
-        let (seq, tenant): (i64, String) = (row.get("seq")?, row.get("tenant")?);
         let now = self.now();
         let sinks = match hook.adds_sinks {
             true => hook.sinks.iter().map(|sink| Some(&**sink)).collect(),
@@ -100,6 +104,39 @@ impl Writer {
             return Ok(Kept::New);
         }
         Ok(Kept::Repeat(original))
+    }
+
+    /// Adds deliveries to a stored hook. Returns how many it lacked.
+    pub(super) fn add_sinks(
+        &self,
+        id: EnvelopeId,
+        sinks: &[Arc<str>],
+        replay: &str,
+        effects: &mut Effects,
+    ) -> rusqlite::Result<usize> {
+        let Some(StoredHook { seq, tenant }) = self.find(id)? else {
+            return Ok(0);
+        };
+        let (place, mut added) = ((self.now(), seq), 0);
+        for sink in sinks.chunks(1) {
+            added +=
+                usize::from(self.add_deliveries(sink, &tenant, place, Some(replay), effects)?);
+        }
+        Ok(added)
+    }
+
+    fn find(&self, id: EnvelopeId) -> rusqlite::Result<Option<StoredHook>> {
+        let sql = "SELECT seq, coalesce(tenant, '') AS tenant FROM hooks WHERE id = ?1";
+        let hook = self
+            .db
+            .prepare_cached(sql)?
+            .query_row([id.as_bytes()], |row| {
+                Ok(StoredHook {
+                    seq: row.get("seq")?,
+                    tenant: row.get("tenant")?,
+                })
+            });
+        hook.optional()
     }
 
     /// Adds a delivery for each sink that the hook has none for. Returns whether it added any.

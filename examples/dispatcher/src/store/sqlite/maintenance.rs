@@ -8,28 +8,30 @@ use dispatch_api::plugin::RateLimitedLog;
 use metrics::counter;
 use tokio::time::Instant;
 
-use super::disk::{Disk, DiskStatus};
+use super::backlog;
+use super::disk::DiskStatus;
 use super::open::VERSION;
-use super::retention::delete_keys;
+use super::retention::{delete_keys, delete_quarantined};
 use super::statements::run;
 use super::writer::Writer;
+use crate::store::StoreError;
+use crate::store::backlog::{BacklogSizes, REFRESH_INTERVAL};
 use crate::store::figures::measure;
-use crate::store::sql::oldest_failing;
+use crate::store::sql::{oldest_failing, quarantine};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Maintenance {
-    /// Absent for a temporary database.
-    disk: Option<Disk>,
+    next_backlog: Instant,
     next_check: Instant,
     next_sweep: Instant,
     errors: RateLimitedLog,
 }
 
 impl Maintenance {
-    pub(super) fn new(disk: Option<Disk>) -> Self {
+    pub(super) fn new() -> Self {
         Self {
-            disk,
+            next_backlog: Instant::now(),
             next_check: Instant::now(),
             next_sweep: Instant::now(),
             errors: RateLimitedLog::new(),
@@ -44,30 +46,44 @@ impl Maintenance {
             self.check_disk(writer);
             probe_writes(writer);
             record_gauges(writer);
+            self.report("quarantine", record_quarantine(writer));
         }
+        let counts_backlog = writer.shared.backlog.is_used();
         if start >= self.next_sweep {
             let now = writer.now();
             let hooks = self.report("hooks", writer.retention.delete_hooks(&writer.db, now));
             let keys = self.report("dedupe_keys", delete_keys(&writer.db, now));
-            self.next_sweep = match hooks == Some(true) || keys == Some(true) {
+            let quarantined = self.report("quarantine", delete_quarantined(&writer.db, now));
+            let scan = counts_backlog.then(|| self.report("backlog", backlog::scan(&writer.db)));
+            let has_more = [hooks, keys, quarantined, scan.flatten()].contains(&Some(true));
+            self.next_sweep = match has_more {
                 // Half of the thread's time, which is enough to outpace any ingest in the other half.
                 true => Instant::now() + start.elapsed().min(INTERVAL),
                 false => start + INTERVAL,
             };
         }
-        let next = self.next_check.min(self.next_sweep);
+        let mut next = self.next_check.min(self.next_sweep);
+        if counts_backlog {
+            if start >= self.next_backlog {
+                self.next_backlog = start + REFRESH_INTERVAL;
+                self.report("backlog", refresh_backlog(writer));
+            }
+            next = next.min(self.next_backlog);
+        }
         next.saturating_duration_since(Instant::now())
     }
 
     fn check_disk(&self, writer: &mut Writer) {
-        let Some(disk) = &self.disk else {
+        let Some(disk) = &writer.disk else {
             return;
         };
         self.report("checkpoint", disk.shrink_wal(&writer.db));
         let Some(DiskStatus {
             fault,
             available,
+            for_quarantine,
             is_low,
+            ..
         }) = self.report("disk", disk.status(&writer.db))
         else {
             return;
@@ -75,10 +91,13 @@ impl Maintenance {
         writer.retention.is_disk_low = is_low;
         let shared = &writer.shared;
         shared.space.store(available as i64, Ordering::Relaxed);
+        shared
+            .quarantine_space
+            .store(for_quarantine as i64, Ordering::Relaxed);
         if std::mem::replace(&mut *shared.disk_fault(), fault) != fault {
             match fault {
                 Some(fault) => tracing::error!("{fault}: rejecting hooks until that is fixed"),
-                None => tracing::warn!("hooks are accepted again"),
+                None => tracing::info!("hooks are accepted again"),
             }
         }
     }
@@ -116,4 +135,22 @@ fn record_gauges(writer: &Writer) {
     let oldest = failing.chain(lanes.oldest_due(now)).min();
     let age = oldest.map_or(0, |oldest| now - oldest);
     measure(*writer.shared.counts(), lanes.claimed.len(), age);
+}
+
+fn record_quarantine(writer: &Writer) -> Result<(), StoreError> {
+    let rows = run(&writer.db, &quarantine::totals());
+    quarantine::record_totals(&rows.map_err(|error| StoreError::from(&error))?)
+}
+
+/// Does nothing while counting is off.
+pub(super) fn refresh_backlog(writer: &Writer) -> Result<(), StoreError> {
+    let failed = |error| StoreError::from(&error);
+    if backlog::unmeasured_to(&writer.db)
+        .map_err(failed)?
+        .is_none()
+    {
+        return Ok(());
+    }
+    let rows = run(&writer.db, &BacklogSizes::query()).map_err(failed)?;
+    writer.shared.backlog.refresh(&rows)
 }

@@ -1,14 +1,18 @@
 //! SQLite: one thread owns the database, and writes all that waits for it in one transaction.
 
+mod backend;
+mod backlog;
 pub(crate) mod backup;
 mod claim;
 mod disk;
 mod ingest;
 mod key_queue;
 mod maintenance;
+mod mirror;
 mod open;
 mod path;
 mod retention;
+mod rewrite;
 mod settle;
 mod statements;
 mod writer;
@@ -18,11 +22,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dispatch_api::dispatch::{Claim, DueDelivery, Ended, Outbox, OutboxError};
 use dispatch_api::plugin::HostServices;
 use rusqlite::{OptionalExtension as _, params};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, RwLock, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use self::disk::{Disk, DiskFault};
@@ -30,22 +33,20 @@ use self::maintenance::Maintenance;
 use self::open::FileError;
 pub(super) use self::path::parse_path;
 pub(crate) use self::path::warn_about_path;
-use self::statements::{execute, run};
+use self::statements::execute;
 use self::writer::{Command, Effects, Writer, Writing};
-use super::backend::{Backend, Cluster};
+use super::backlog::BacklogSizes;
 use super::clock::Clock;
 use super::figures::Counts;
-use super::lanes::Lanes;
 use super::model::{DeliveryState, Transition};
-use super::sql::{Database, Row, Statement, Update, Value, values};
+use super::secrets::SecretsKeys;
+use super::sql::{Database as _, Update, Value, values};
 use super::{Kept, Key, Location, NewHook, Settings, StoreError};
 
 /// What a hook takes on the disk beside its body, about.
 const HOOK_BYTES: usize = 1_024;
 /// So many hooks may wait to be written.
 const MOST_QUEUED: usize = 16_384;
-/// After so long a read is given up.
-const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How far an input was read: what is before it is kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,10 +90,18 @@ struct Shared {
     disk_fault: Mutex<Option<DiskFault>>,
     /// Bytes that hooks may take until the disk is looked at again.
     space: AtomicI64,
+    /// The same for quarantined requests.
+    quarantine_space: AtomicI64,
+    backlog: BacklogSizes,
+    secrets_keys: SecretsKeys,
     /// The last transaction failed.
     is_failing: AtomicBool,
     /// The database file; none in memory.
     path: Option<PathBuf>,
+    /// Shared by the read connections, and exclusive while the file may be replaced.
+    readers: Arc<RwLock<()>>,
+    /// When the last successful rewrite started. Locked during a rewrite.
+    last_rewrite: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl Shared {
@@ -128,7 +137,7 @@ impl Sqlite {
                 }
                 _ => "",
             };
-            format!("the store {}: {error}{advice}", settings.location)
+            settings.location.describe(format_args!("{error}{advice}"))
         })
     }
 
@@ -138,8 +147,9 @@ impl Sqlite {
             _ => None,
         };
         let lock = path.as_deref().map(open::lock).transpose()?;
+        path.as_deref().map(rewrite::remove_copy).transpose()?;
         let db = open::read_write(path.as_deref())?;
-        let maintenance = Maintenance::new(path.as_deref().map(Disk::new).transpose()?);
+        let disk = path.as_deref().map(Disk::new).transpose()?;
         let last = "SELECT seq, kept_at FROM hooks ORDER BY seq DESC LIMIT 1";
         let last = db.query_row(last, [], |row| Ok((row.get(0)?, row.get(1)?)));
         let (last_hook, kept_at) = last.optional()?.unwrap_or_default();
@@ -151,14 +161,17 @@ impl Sqlite {
                 since: Some(Instant::now()),
             },
             space: AtomicI64::new(i64::MAX),
+            quarantine_space: AtomicI64::new(i64::MAX),
+            secrets_keys: settings.secrets_keys.clone(),
             path,
             ..Shared::default()
         });
-        let writer = Writer::new(db, settings, Arc::clone(&shared), last_hook, lock)?;
+        let writer = Writer::new(db, disk, settings, Arc::clone(&shared), last_hook, lock)?;
+        maintenance::refresh_backlog(&writer).map_err(std::io::Error::other)?;
         let (commands, received) = mpsc::channel();
         std::thread::Builder::new()
             .name("store".to_owned())
-            .spawn(move || writer.run(&received, maintenance))?;
+            .spawn(move || writer.run(&received, Maintenance::new()))?;
         Ok(Self { commands, shared })
     }
 
@@ -182,7 +195,9 @@ impl Sqlite {
         let queued = Queued::add(&self.shared, hooks.len())?;
         self.commit(move |writer, effects| {
             drop(queued);
-            let kept = hooks.into_iter().map(|hook| writer.insert(hook, effects));
+            let kept = hooks
+                .into_iter()
+                .map(|hook| writer.insert(hook, None, effects));
             let kept = kept.collect::<rusqlite::Result<_>>()?;
             if let Some(read) = read {
                 let sql = "INSERT OR REPLACE INTO inputs VALUES(?1, ?2, ?3, ?4)";
@@ -290,7 +305,7 @@ impl Sqlite {
         command: impl FnOnce(oneshot::Sender<T>) -> Command,
     ) -> Result<T, StoreError> {
         let (reply, answer) = oneshot::channel();
-        let gone = || StoreError::Unavailable("it is closed".into());
+        let gone = || StoreError::Unavailable("it has been closed".into());
         self.commands.send(command(reply)).map_err(|_| gone())?;
         answer.await.map_err(|_| gone())
     }
@@ -313,90 +328,6 @@ impl Queued {
 impl Drop for Queued {
     fn drop(&mut self) {
         self.0.queued.fetch_sub(self.1, Ordering::Relaxed);
-    }
-}
-
-#[async_trait]
-impl Backend for Sqlite {
-    async fn insert(&self, hook: NewHook) -> Result<Kept, StoreError> {
-        let kept = self.keep_all(vec![hook], None).await?;
-        Ok(kept.first().copied().unwrap_or(Kept::New))
-    }
-
-    async fn prune(&self) -> Result<(), StoreError> {
-        let step = |writer: &mut Writer| {
-            let now = writer.now();
-            let more_hooks = writer.retention.delete_hooks(&writer.db, now)?;
-            Ok(retention::delete_keys(&writer.db, now)? || more_hooks)
-        };
-        while self.call(step).await? {}
-        Ok(())
-    }
-
-    async fn close(&self) -> Result<(), StoreError> {
-        self.ask(Command::Close).await?
-    }
-
-    fn counts(&self) -> Counts {
-        *self.shared.counts()
-    }
-
-    fn is_overloaded(&self) -> bool {
-        self.shared.queued.load(Ordering::Relaxed) >= MOST_QUEUED
-    }
-
-    fn fault(&self) -> Option<&'static str> {
-        let is_failing = self.shared.is_failing.load(Ordering::Relaxed);
-        let fault = self.shared.disk_fault().map(DiskFault::code);
-        fault.or(is_failing.then_some("cannot_write"))
-    }
-
-    fn cluster(&self) -> Option<&dyn Cluster> {
-        None
-    }
-}
-
-#[async_trait]
-impl Database for Sqlite {
-    fn now(&self) -> i64 {
-        self.shared.clock.now()
-    }
-
-    async fn read(&self, statement: Statement) -> Result<Vec<Row>, StoreError> {
-        let Some(path) = self.shared.path.clone() else {
-            return self.call(move |writer| run(&writer.db, &statement)).await;
-        };
-        let reading = tokio::task::spawn_blocking(move || {
-            let mut db = open::read_only(&path)?;
-            let start = Instant::now();
-            db.progress_handler(10_000, Some(move || start.elapsed() > PATIENCE))?;
-            run(&db, &statement)
-        });
-        match reading.await {
-            Ok(read) => read.map_err(|error| StoreError::from(&error)),
-            Err(_) => Err(StoreError::Unavailable("the query was aborted".into())),
-        }
-    }
-
-    async fn write(&self, statement: Statement) -> Result<Vec<Row>, StoreError> {
-        self.commit(move |writer, _| run(&writer.db, &statement))
-            .await
-    }
-
-    async fn update(&self, update: Update) -> Result<usize, StoreError> {
-        self.commit(move |writer, effects| writer.update(update, effects))
-            .await
-    }
-
-    async fn lanes<T: Send + 'static>(
-        &self,
-        call: impl for<'a> FnOnce(&'a mut Lanes) -> T + Send + 'static,
-    ) -> Result<T, StoreError> {
-        self.call(move |writer| Ok(call(&mut writer.lanes))).await
-    }
-
-    fn notify_due(&self) {
-        self.shared.due.notify_one();
     }
 }
 

@@ -7,14 +7,16 @@ use std::path::{Path, PathBuf};
 
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
+use super::backlog;
 use super::disk::WAL_LIMIT;
 use super::path::sibling;
 
 /// Each migrates the previous version to its own.
-const MIGRATIONS: [&str; 3] = [
+const MIGRATIONS: [&str; 4] = [
     include_str!("schema-1.sql"),
     include_str!("schema-2.sql"),
     include_str!("schema-3.sql"),
+    include_str!("schema-4.sql"),
 ];
 pub(super) const VERSION: i64 = MIGRATIONS.len() as i64;
 
@@ -25,7 +27,9 @@ pub(crate) enum FileError {
     InUse,
     #[error("cannot lock {}: {source}", path.display())]
     Lock { path: PathBuf, source: io::Error },
-    #[error("is of version {0}: this program knows {VERSION}")]
+    #[error(
+        "has schema version {0}, but this program supports up to {VERSION}: upgrade the program"
+    )]
     TooNew(i64),
     #[error("is not a dispatcher store")]
     NotAStore,
@@ -87,6 +91,9 @@ pub(super) fn read_write(path: Option<&Path>) -> Result<Connection, FileError> {
         db.execute_batch(&format!("BEGIN IMMEDIATE; {migration} COMMIT;"))?;
     }
     repair_inputs(&db)?;
+    if backlog::unmeasured_to(&db)?.is_some() {
+        backlog::create_triggers(&db)?;
+    }
     Ok(db)
 }
 
@@ -122,4 +129,10 @@ pub(super) fn version(db: &Connection) -> Result<i64, FileError> {
 
 pub(super) fn pragma(db: &Connection, name: &str) -> rusqlite::Result<i64> {
     db.pragma_query_value(None, name, |row| row.get(0))
+}
+
+/// The size of the database without its free pages.
+pub(super) fn used_bytes(db: &Connection) -> rusqlite::Result<u64> {
+    let pages = pragma(db, "page_count")? - pragma(db, "freelist_count")?;
+    Ok((pages * pragma(db, "page_size")?) as u64)
 }

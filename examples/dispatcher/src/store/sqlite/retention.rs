@@ -11,10 +11,11 @@ use metrics::counter;
 use rusqlite::{Connection, OptionalExtension as _, params};
 use tokio::time::Instant;
 
-use super::open::pragma;
-use super::statements::execute;
+use super::open::used_bytes;
+use super::statements::{execute, run};
 use crate::store::Settings;
 use crate::store::model::DeliveryState::{Dead, Discarded, Pending};
+use crate::store::sql::quarantine;
 
 /// How long one transaction deletes. Ingest waits meanwhile.
 const STEP_TIME: Duration = Duration::from_millis(5);
@@ -105,8 +106,11 @@ impl Retention {
         if self.is_disk_low {
             return Ok(Some("the disk is nearly full"));
         }
-        let pages = pragma(db, "page_count")? - pragma(db, "freelist_count")?;
-        let used = (pages * pragma(db, "page_size")?) as u64;
+        // Forged requests must not shorten the retention of hooks.
+        let mut usage =
+            db.prepare_cached("SELECT bytes FROM quarantine_usage WHERE source = ''")?;
+        let quarantined: i64 = usage.query_row([], |row| row.get("bytes"))?;
+        let used = used_bytes(db)?.saturating_sub(quarantined as u64);
         Ok((used > self.keep_bytes).then_some("the store exceeds store.keep_bytes"))
     }
 
@@ -179,6 +183,14 @@ pub(super) fn delete_keys(db: &Connection, now: i64) -> rusqlite::Result<bool> {
             return Ok(is_more);
         }
     }
+}
+
+/// Deletes quarantined requests for one step. Returns whether more may have expired.
+pub(super) fn delete_quarantined(db: &Connection, now: i64) -> rusqlite::Result<bool> {
+    Ok(quarantine::record_expired(&run(
+        db,
+        &quarantine::expire(now),
+    )?))
 }
 
 #[cfg(test)]

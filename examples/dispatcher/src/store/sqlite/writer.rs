@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Shared;
-use super::disk::{BUSY_TIMEOUT, checkpoint};
+use super::disk::{BUSY_TIMEOUT, Disk, checkpoint};
 use super::maintenance::Maintenance;
 use super::retention::Retention;
 use crate::store::figures::{Counts, Tally};
@@ -75,6 +75,8 @@ where
 
 pub(super) struct Writer {
     pub(super) db: Connection,
+    /// Absent for a temporary database.
+    pub(super) disk: Option<Disk>,
     pub(super) shared: Arc<Shared>,
     pub(super) lanes: Lanes,
     pub(super) fresh: Fresh,
@@ -114,6 +116,7 @@ impl Effects {
 impl Writer {
     pub(super) fn new(
         db: Connection,
+        disk: Option<Disk>,
         settings: &Settings,
         shared: Arc<Shared>,
         last_hook: i64,
@@ -122,6 +125,7 @@ impl Writer {
         let retention = Retention::new(&db, settings)?;
         let mut writer = Self {
             db,
+            disk,
             shared,
             lanes: Lanes::default(),
             fresh: Fresh::default(),

@@ -4,6 +4,7 @@
 
 #![allow(clippy::print_stderr, reason = "retried errors explain a timeout")]
 
+mod cluster;
 mod enqueue;
 mod failover;
 mod locks;

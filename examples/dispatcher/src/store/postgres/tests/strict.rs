@@ -3,7 +3,6 @@
 use dispatch_api::{Outcome, SinkError};
 
 use super::*;
-use crate::store::backend::Cluster as _;
 
 fn strict() -> Claim<Key> {
     ordered().with_strict_order("main", None)
@@ -57,22 +56,4 @@ async fn a_delivery_is_not_parked_behind_a_head_that_is_being_removed() {
         operator.run("COMMIT").await;
     });
     assert_eq!(bodies(&claimed), ["2"]);
-}
-
-#[tokio::test]
-async fn strict_order_and_nodes_of_version_1_exclude_each_other() {
-    let Some(db) = Database::create().await else {
-        return;
-    };
-    let node = db.node().await;
-    let start_old_node = "INSERT INTO nodes(leased_until) VALUES (now_ms() + 600000)";
-    db.run(start_old_node).await;
-    let error = node.require_strict_order().await.unwrap_err();
-    assert!(error.to_string().contains("older version"), "{error}");
-
-    db.run("UPDATE nodes SET leased_until = 0 WHERE version = 1")
-        .await;
-    node.require_strict_order().await.unwrap();
-    db.fails(start_old_node, "uses strict order").await;
-    db.node().await.require_strict_order().await.unwrap();
 }

@@ -1,0 +1,63 @@
+//! A node's copy of the tenants' backlog sizes, which ingest compares with their quotas.
+//!
+//! Triggers maintain the table `backlog_bytes`, but only once a quota has been used. A background
+//! scan then adds the deliveries that are older.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::model::{NewHook, Result};
+use super::sql::{Row, Statement};
+
+pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
+/// A delivery with a smaller body counts as this many bytes, because its rows take space too.
+pub(super) const MIN_DELIVERY_BYTES: usize = 512;
+
+#[derive(Debug, Default)]
+pub(super) struct BacklogSizes {
+    is_used: AtomicBool,
+    bytes: Mutex<HashMap<String, u64>>,
+}
+
+impl BacklogSizes {
+    pub(super) fn is_used(&self) -> bool {
+        self.is_used.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn get(&self, tenant: &str) -> u64 {
+        self.is_used.store(true, Ordering::Relaxed);
+        self.bytes().get(tenant).copied().unwrap_or(0)
+    }
+
+    /// Counts a new hook until the next refresh, so that a burst cannot outrun the quota.
+    pub(super) fn add(&self, hook: &NewHook) {
+        if self.is_used() {
+            let tenant = hook.envelope.tenant_id().unwrap_or("default");
+            let bytes = hook.envelope.body().len().max(MIN_DELIVERY_BYTES) * hook.sinks.len();
+            *self.bytes().entry(tenant.to_owned()).or_default() += bytes as u64;
+        }
+    }
+
+    pub(super) fn query() -> Statement {
+        let sql = "SELECT coalesce(nullif(tenant, ''), 'default') AS tenant, CAST(sum(bytes) AS bigint) AS bytes
+                   FROM backlog_bytes WHERE bytes <> 0 GROUP BY 1 HAVING sum(bytes) > 0";
+        Statement::new(sql, Vec::new())
+    }
+
+    /// Takes the result of [`Self::query`].
+    pub(super) fn refresh(&self, rows: &[Row]) -> Result<()> {
+        let mut bytes = HashMap::with_capacity(rows.len());
+        for row in rows {
+            bytes.insert(row.get("tenant")?, row.get::<i64>("bytes")? as u64);
+        }
+        *self.bytes() = bytes;
+        self.is_used.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn bytes(&self) -> MutexGuard<'_, HashMap<String, u64>> {
+        self.bytes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,120 @@
+//! Stored tenants and sources, and their change feed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dispatch_api::routes::TenantSink;
+use futures_util::future::join_all;
+
+use super::fixture::{Fixture, eventually, spec};
+use crate::store::model::Stored::{Deleted, Present, Unreadable};
+use crate::store::model::{ConfigKey, Expect, Revision};
+
+on_both_stores!(
+    a_write_happens_only_if_its_expectation_is_met,
+    the_feed_has_only_what_changed,
+    a_follower_misses_no_concurrent_write,
+    a_lost_revision_gets_a_snapshot,
+    the_history_of_sinks_only_grows,
+);
+
+async fn a_write_happens_only_if_its_expectation_is_met(store: Fixture) {
+    for key in [ConfigKey::tenant("acme"), ConfigKey::source("acme", "a")] {
+        let mut expected = Deleted;
+        for (text, expect, is_written) in [
+            ("1", Expect::Present, false),
+            ("2", Expect::Absent, true),
+            ("3", Expect::Absent, false),
+            ("4", Expect::Present, true),
+            ("5", Expect::Any, true),
+        ] {
+            let result = store.put_config(&key, &spec(text), expect).await;
+            assert_eq!(result.unwrap(), is_written, "{key:?} {text}");
+            if is_written {
+                expected = Present(spec(text));
+            }
+            assert_eq!(store.config(&key).await.unwrap(), expected);
+        }
+        assert!(store.delete_config(&key).await.unwrap());
+        assert!(!store.delete_config(&key).await.unwrap());
+    }
+}
+
+async fn the_feed_has_only_what_changed(mut store: Fixture) {
+    let (acme, source) = (ConfigKey::tenant("acme"), ConfigKey::source("acme", "a"));
+    let keys = [&acme, &source, &ConfigKey::tenant("globex")];
+    for key in keys {
+        store.put(key, "1").await;
+    }
+    store.restart(|_| {}).await;
+    let all = store.config_changes(Revision::default()).await.unwrap();
+    assert!(all.is_snapshot);
+    assert_eq!(
+        all.entries,
+        keys.map(|key| (key.clone(), Present(spec("1")))).into()
+    );
+
+    assert!(store.delete_tenant("acme").await.unwrap());
+    // As an older node writes.
+    let insert =
+        r#"INSERT INTO sources VALUES('old', 'a', '{"secret":"2"}'), ('bad', 'a', '"hunter2"')"#;
+    store.tamper(insert, Vec::new()).await;
+    let changes = store.config_changes(all.revision).await.unwrap();
+    let cause = "the stored configuration is not a JSON object";
+    let expected = [
+        (acme, Deleted),
+        (source, Deleted),
+        (ConfigKey::source("old", "a"), Present(spec("2"))),
+        (ConfigKey::source("bad", "a"), Unreadable(cause.to_owned())),
+    ];
+    assert_eq!(changes.entries, expected.into());
+
+    let none = store.config_changes(changes.revision).await.unwrap();
+    assert!(!none.is_snapshot && none.entries.is_empty());
+    assert_eq!(none.revision, changes.revision);
+}
+
+async fn a_follower_misses_no_concurrent_write(store: Fixture) {
+    let writers = ["a", "b", "c"].map(async |tenant| {
+        for name in 0..10 {
+            store
+                .put(&ConfigKey::source(tenant, name.to_string()), "")
+                .await;
+        }
+    });
+    let (mut revision, mut seen) = (Revision::default(), BTreeMap::new());
+    let follower = eventually("every write is seen", async || {
+        let changes = store.config_changes(revision).await.unwrap();
+        assert_eq!(changes.is_snapshot, revision == Revision::default());
+        revision = changes.revision;
+        seen.extend(changes.entries);
+        seen.len() == 30
+    });
+    tokio::join!(join_all(writers), follower);
+}
+
+async fn a_lost_revision_gets_a_snapshot(store: Fixture) {
+    store.put(&ConfigKey::tenant("lost"), "").await;
+    let before = store.config_changes(Revision::default()).await.unwrap();
+    // A standby that lacks the write is promoted, and gives its revision to another.
+    for sql in [
+        "DELETE FROM tenants",
+        "DELETE FROM config_log WHERE tenant = 'lost'",
+    ] {
+        store.tamper(sql, Vec::new()).await;
+    }
+    let key = ConfigKey::tenant("acme");
+    store.put(&key, "").await;
+    let after = store.config_changes(before.revision).await.unwrap();
+    assert_eq!(after.revision.number(), before.revision.number());
+    assert!(after.is_snapshot);
+    assert_eq!(after.entries, [(key, Present(spec("")))].into());
+}
+
+async fn the_history_of_sinks_only_grows(store: Fixture) {
+    let sink = |tenant: i32| TenantSink::new(tenant.to_string(), "out");
+    let (all, one) = ((0..600).map(sink).collect(), BTreeSet::from([sink(7)]));
+    store.record_tenant_sinks(&all).await.unwrap();
+    store.record_tenant_sinks(&one).await.unwrap();
+    assert_eq!(store.tenant_sinks(None).await.unwrap(), all);
+    assert_eq!(store.tenant_sinks(Some("7")).await.unwrap(), one);
+}

@@ -1,0 +1,96 @@
+//! Stored configuration: API-managed tenants and sources.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde_json::{Map, Value};
+
+/// A tenant or a source as the API received it, including its secrets.
+pub(crate) type Spec = Map<String, Value>;
+
+/// Identifies a tenant or one of its sources.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct ConfigKey {
+    pub(crate) tenant: String,
+    /// Absent for the tenant itself.
+    pub(crate) source: Option<String>,
+}
+
+impl ConfigKey {
+    pub(crate) fn tenant(tenant: impl Into<String>) -> Self {
+        Self {
+            tenant: tenant.into(),
+            source: None,
+        }
+    }
+
+    pub(crate) fn source(tenant: impl Into<String>, name: impl Into<String>) -> Self {
+        Self {
+            tenant: tenant.into(),
+            source: Some(name.into()),
+        }
+    }
+}
+
+/// What the store has for a [`ConfigKey`].
+#[derive(Clone, PartialEq)]
+pub(crate) enum Stored {
+    Present(Spec),
+    Deleted,
+    /// The row cannot be decrypted or parsed, for this reason.
+    Unreadable(String),
+}
+
+/// Omits the spec, which contains secrets.
+impl fmt::Debug for Stored {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Present(_) => f.write_str("Present(..)"),
+            Self::Deleted => f.write_str("Deleted"),
+            Self::Unreadable(cause) => f.debug_tuple("Unreadable").field(cause).finish(),
+        }
+    }
+}
+
+/// A position in the change feed. The default precedes every change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Revision {
+    pub(in crate::store) number: i64,
+    /// Distinguishes two changes that got the same number, before and after a failover.
+    pub(in crate::store) nonce: i64,
+}
+
+impl Revision {
+    /// Increases in commit order.
+    pub(crate) fn number(self) -> i64 {
+        self.number
+    }
+}
+
+/// The changes that lead to a revision.
+#[derive(Clone, Debug)]
+pub(crate) struct ConfigChanges {
+    pub(crate) revision: Revision,
+    /// The entries are the whole configuration: any other key has been deleted.
+    pub(crate) is_snapshot: bool,
+    /// May include a spec that was only encrypted again.
+    pub(crate) entries: BTreeMap<ConfigKey, Stored>,
+}
+
+/// The precondition of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Expect {
+    Any,
+    Absent,
+    Present,
+}
+
+/// A feature that older nodes would get wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Feature {
+    StrictOrder,
+    TenantSinks,
+    TenantPause,
+    Filters,
+    EncryptedSecrets,
+}

@@ -1,0 +1,72 @@
+//! Changes that every node must support: new features, and a new encryption key.
+
+use super::Postgres;
+use super::lease::LEASE_MS;
+use super::query::{Commit, Query};
+use crate::store::model::{Feature, Result, StoreError};
+use crate::store::sql::{Database as _, Statement};
+
+const EXCLUDE_NEW_NODES: &str = "LOCK TABLE nodes IN SHARE MODE";
+
+impl Feature {
+    /// As stored in `features`.
+    fn name(self) -> &'static str {
+        match self {
+            Self::StrictOrder => "strict order",
+            Self::TenantSinks => "tenant sinks",
+            Self::TenantPause => "tenant pause",
+            Self::Filters => "filters",
+            Self::EncryptedSecrets => "encrypted secrets",
+        }
+    }
+
+    /// The schema version of the first nodes that support it.
+    fn min_version(self) -> i64 {
+        match self {
+            Self::StrictOrder => 2,
+            Self::TenantSinks | Self::TenantPause | Self::Filters | Self::EncryptedSecrets => 3,
+        }
+    }
+}
+
+impl Postgres {
+    /// Turns a feature on, unless a node that is too old for it is alive. Afterwards the database
+    /// rejects such nodes.
+    pub(super) async fn turn_on(&self, feature: Feature) -> Result<()> {
+        let name = feature.name();
+        let is_on = "SELECT FROM features WHERE name = $1";
+        if !self.query(is_on, &[&name]).await?.is_empty() {
+            return Ok(());
+        }
+        let turn_on = "INSERT INTO features SELECT $1, $2
+                       WHERE NOT EXISTS(SELECT FROM nodes WHERE version < $2 AND leased_until > now_ms())
+                       ON CONFLICT DO NOTHING";
+        let [_, _, on] = self
+            .transaction(
+                Commit::Durable,
+                [
+                    Query::new(EXCLUDE_NEW_NODES, &[]),
+                    Query::new(turn_on, &[&name, &feature.min_version()]),
+                    Query::new(is_on, &[&name]),
+                ],
+            )
+            .await?;
+        if on.is_empty() {
+            let problem = format!(
+                "{name} cannot be turned on while a node of an older version is running: upgrade all \
+                 nodes first (a stopped node counts for another {} seconds)",
+                LEASE_MS / 1_000
+            );
+            return Err(StoreError::Conflict(problem.into()));
+        }
+        Ok(())
+    }
+
+    /// A node registers before it checks its keys, so either this sees it or it sees the new key.
+    pub(super) async fn change_key_if_all_agree(&self, mut change: Statement) -> Result<()> {
+        *change.sql.to_mut() +=
+            " AND NOT EXISTS(SELECT FROM nodes n WHERE n.key_id <> $1 AND leased_until > now_ms())";
+        let lock = Statement::new(EXCLUDE_NEW_NODES, Vec::new());
+        self.write_all(vec![lock, change]).await.map(drop)
+    }
+}

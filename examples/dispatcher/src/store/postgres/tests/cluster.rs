@@ -1,0 +1,115 @@
+//! Features and keys that all nodes must agree on, and tenant data that only this store has.
+
+use super::*;
+use crate::store::StoreError;
+use crate::store::backend::{Configuration as _, Hooks as _};
+use crate::store::contract::fixture::{keys, spec};
+use crate::store::model::{ConfigKey, Expect, Feature, HookQuery, Stored};
+use crate::store::sql::encryption;
+
+#[tokio::test]
+async fn a_feature_and_the_nodes_that_lack_it_exclude_each_other() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let node = db.node().await;
+    for (feature, name, version) in [
+        (Feature::StrictOrder, "strict order", 1),
+        (Feature::TenantSinks, "tenant sinks", 2),
+        (Feature::TenantPause, "tenant pause", 2),
+        (Feature::Filters, "filters", 2),
+        (Feature::EncryptedSecrets, "encrypted secrets", 2),
+    ] {
+        let start_old_node = format!(
+            "INSERT INTO nodes(leased_until, version) VALUES (now_ms() + 600000, {version})"
+        );
+        db.run(&start_old_node).await;
+        let error = node.require(feature).await.unwrap_err();
+        assert!(error.to_string().contains("older version"), "{error}");
+
+        db.run("UPDATE nodes SET leased_until = 0 WHERE version < 3")
+            .await;
+        node.require(feature).await.unwrap();
+        db.fails(&start_old_node, name).await;
+        db.run("DELETE FROM features").await;
+    }
+}
+
+#[tokio::test]
+async fn a_key_takes_effect_when_the_last_node_without_it_has_left() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let start = async |numbers: &[u8]| {
+        let settings = Settings {
+            secrets_keys: keys(numbers),
+            ..Settings::default()
+        };
+        let node = open(&db.url, &settings).await;
+        encryption::start(&node).await.unwrap();
+        node
+    };
+    let retire = async |node: Postgres, next: u8| {
+        node.close().await.unwrap();
+        let key_id = keys(&[next]).newest().to_owned();
+        db.until(&format!(
+            "SELECT key_id = '{key_id}' AND needs_scrub = 0 FROM encryption"
+        ))
+        .await;
+    };
+    let key = ConfigKey::tenant("acme");
+    let put = async |node: &Postgres, text| node.put_config(&key, &spec(text), Expect::Any).await;
+
+    let (plain, first) = (start(&[]).await, start(&[1]).await);
+    put(&plain, "1").await.unwrap();
+    assert!(matches!(
+        put(&first, "2").await,
+        Err(StoreError::Conflict(_))
+    ));
+    retire(plain, 1).await;
+
+    let second = start(&[2, 1]).await;
+    put(&second, "3").await.unwrap();
+    assert_eq!(
+        first.config(&key).await.unwrap(),
+        Stored::Present(spec("3"))
+    );
+    retire(first, 2).await;
+    let third = start(&[2]).await;
+    assert_eq!(
+        third.config(&key).await.unwrap(),
+        Stored::Present(spec("3"))
+    );
+}
+
+#[tokio::test]
+async fn enqueued_hooks_are_erased_counted_and_given_an_event_type() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let node = db.node().await;
+    let no_drain = db
+        .begin("SELECT pg_advisory_xact_lock(hashtext('dispatch'), hashtext('inbox'))")
+        .await;
+    db.run("SELECT enqueue('orders', 'acme', '1'), enqueue('orders', 'globex', '2')")
+        .await;
+    assert_eq!(node.erase_tenant("acme").await.unwrap().hooks, 1);
+    no_drain.run("COMMIT").await;
+    until("the backlog is counted", async || {
+        node.backlog_bytes("globex") == 512
+    })
+    .await;
+    assert_eq!(db.bodies().await, ["2"]);
+
+    db.run("SELECT set_event_type(seq, 'paid') FROM hooks, generate_series(1, 2)")
+        .await;
+    let query = HookQuery {
+        event_type: Some("paid".to_owned()),
+        limit: 1,
+        ..HookQuery::default()
+    };
+    let hooks = node.list_hooks(&query).await.unwrap().entries;
+    assert_eq!(hooks[0].summary.event_type, query.event_type);
+    let is_measured = "SELECT measure_hooks() = (SELECT sum(hook_size(request, body)) FROM hooks)";
+    assert!(db.get::<bool>(is_measured).await);
+}

@@ -1,0 +1,187 @@
+//! Stored configuration: tenants and sources, their change feed, and the history of tenants' sinks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use async_trait::async_trait;
+use dispatch_api::routes::TenantSink;
+
+use super::filter::{and, is_row, table_of};
+use super::row::{decode_key, first};
+use super::{BULK_BATCH, Database, Row, Statement, encryption, values};
+use crate::store::backend::Configuration;
+use crate::store::model::{
+    ConfigChanges, ConfigKey, Expect, Feature, Result, Revision, Spec, Stored,
+};
+
+/// The log from a revision on, each change with the current spec. Like [`SNAPSHOT`] it is one
+/// statement, so that no spec is newer than the last revision.
+const CHANGES: &str = "
+    SELECT revision, nonce, tenant, name, CASE
+        WHEN revision = $1 THEN NULL
+        WHEN name IS NULL THEN (SELECT spec FROM tenants t WHERE t.tenant = l.tenant)
+        ELSE (SELECT spec FROM sources s WHERE s.tenant = l.tenant AND s.name = l.name) END AS spec
+    FROM config_log l
+    WHERE revision >= $1 AND EXISTS(SELECT 1 FROM config_log WHERE revision = $1 AND nonce = $2)";
+
+/// The last revision, and every spec.
+const SNAPSHOT: &str = "
+    SELECT revision, nonce, tenant, name, NULL AS spec FROM config_log
+    WHERE revision = (SELECT max(revision) FROM config_log)
+    UNION ALL SELECT 0, 0, tenant, NULL, spec FROM tenants
+    UNION ALL SELECT 0, 0, tenant, name, spec FROM sources";
+
+#[async_trait]
+impl<D: Database> Configuration for D {
+    async fn config_changes(&self, since: Revision) -> Result<ConfigChanges> {
+        let log = Statement::new(CHANGES, values![since.number, since.nonce]);
+        let mut rows = self.read(log).await?;
+        let is_snapshot = rows.is_empty();
+        if is_snapshot {
+            rows = self.read(Statement::new(SNAPSHOT, Vec::new())).await?;
+        }
+        let (mut revision, mut entries) = (Revision::default(), BTreeMap::new());
+        for row in &rows {
+            let (number, nonce) = (row.get("revision")?, row.get("nonce")?);
+            if number > revision.number {
+                revision = Revision { number, nonce };
+            }
+            let is_entry = match is_snapshot {
+                true => number == 0,
+                false => number > since.number,
+            };
+            if is_entry {
+                entries
+                    .entry(decode_key(row)?)
+                    .or_insert_with_key(|key| decode_spec(self, key, row));
+            }
+        }
+        if entries
+            .values()
+            .any(|entry| matches!(entry, Stored::Unreadable(_)))
+        {
+            // A node that missed a change of key keeps its tenants as they are.
+            encryption::check(self).await?;
+        }
+        Ok(ConfigChanges {
+            revision,
+            is_snapshot,
+            entries,
+        })
+    }
+
+    async fn config(&self, key: &ConfigKey) -> Result<Stored> {
+        let mut values = Vec::new();
+        let sql = format!(
+            "SELECT spec FROM {} WHERE {}",
+            table_of(key),
+            is_row(key, &mut values)
+        );
+        let rows = self.read(Statement::new(sql, values)).await?;
+        Ok(rows
+            .first()
+            .map_or(Stored::Deleted, |row| decode_spec(self, key, row)))
+    }
+
+    async fn put_config(&self, key: &ConfigKey, spec: &Spec, expect: Expect) -> Result<bool> {
+        if key.source.is_none() {
+            self.require(Feature::TenantSinks).await?;
+        }
+        let spec = serde_json::to_string(spec).expect("a JSON object serializes");
+        loop {
+            let key_id = encryption::key_for_writing(self).await?;
+            let stored = self.secrets_keys().encrypt(&key_id, key, spec.clone())?;
+            let statements = vec![encryption::lock::<D>(), put(key, stored, &key_id, expect)];
+            let results = self.write_all(statements).await?;
+            // Otherwise the key has changed meanwhile, and nothing was written.
+            if first(&results[0], "key_id")? == Some(key_id) {
+                return Ok(!results[1].is_empty());
+            }
+        }
+    }
+
+    async fn delete_config(&self, key: &ConfigKey) -> Result<bool> {
+        let mut values = Vec::new();
+        let (table, is_row) = (table_of(key), is_row(key, &mut values));
+        let sql = format!("DELETE FROM {table} WHERE {is_row} RETURNING tenant");
+        Ok(!self.write(Statement::new(sql, values)).await?.is_empty())
+    }
+
+    async fn delete_tenant(&self, tenant: &str) -> Result<bool> {
+        let statements = ["tenants", "sources"].map(|table| {
+            let sql = format!("DELETE FROM {table} WHERE tenant = $1 RETURNING tenant");
+            Statement::new(sql, values![tenant])
+        });
+        let deleted = self.write_all(statements.into()).await?;
+        Ok(deleted.iter().any(|rows| !rows.is_empty()))
+    }
+
+    async fn tenant_sinks(&self, tenant: Option<&str>) -> Result<BTreeSet<TenantSink>> {
+        let mut values = Vec::new();
+        let of_tenant = and(&mut values, "tenant = ?", tenant);
+        let sql = format!("SELECT tenant, sink FROM tenant_sinks WHERE true{of_tenant}");
+        let mut recorded = BTreeSet::new();
+        for row in self.read(Statement::new(sql, values)).await? {
+            let tenant: String = row.get("tenant")?;
+            recorded.insert(TenantSink::new(tenant, row.get::<String>("sink")?));
+        }
+        Ok(recorded)
+    }
+
+    async fn record_tenant_sinks(&self, sinks: &BTreeSet<TenantSink>) -> Result<()> {
+        for batch in Vec::from_iter(sinks).chunks(BULK_BATCH) {
+            let (mut rows, mut values) = (Vec::new(), Vec::new());
+            for new in batch {
+                values.extend(values![&*new.tenant, &*new.sink]);
+                rows.push(format!("(${}, ${})", values.len() - 1, values.len()));
+            }
+            let rows = rows.join(", ");
+            let sql = format!(
+                "INSERT INTO tenant_sinks(tenant, sink) VALUES {rows} ON CONFLICT DO NOTHING"
+            );
+            self.write(Statement::new(sql, values)).await?;
+        }
+        Ok(())
+    }
+
+    async fn require(&self, feature: Feature) -> Result<()> {
+        self.enable(feature).await
+    }
+}
+
+/// Writes a spec if `key_id` is still the current key, and returns a row if it did.
+fn put(key: &ConfigKey, stored: String, key_id: &str, expect: Expect) -> Statement {
+    let mut values = values![stored, key_id];
+    let (table, is_row) = (table_of(key), is_row(key, &mut values));
+    let (columns, parameters) = match key.source {
+        Some(_) => ("tenant, name", "$3, $4"),
+        None => ("tenant", "$3"),
+    };
+    let is_current = "(SELECT key_id FROM encryption) = $2";
+    let insert = format!(
+        "INSERT INTO {table}(spec, {columns}) SELECT $1, {parameters} WHERE {is_current}
+         ON CONFLICT({columns})"
+    );
+    let sql = match expect {
+        Expect::Any => format!("{insert} DO UPDATE SET spec = excluded.spec"),
+        Expect::Absent => format!("{insert} DO NOTHING"),
+        Expect::Present => format!("UPDATE {table} SET spec = $1 WHERE {is_row} AND {is_current}"),
+    };
+    Statement::new(sql + " RETURNING tenant", values)
+}
+
+fn decode_spec(db: &impl Database, key: &ConfigKey, row: &Row) -> Stored {
+    let stored = match row.get::<Option<String>>("spec") {
+        Ok(Some(stored)) => stored,
+        Ok(None) => return Stored::Deleted,
+        Err(_) => return Stored::Unreadable("the stored configuration is not text".to_owned()),
+    };
+    let spec = db.secrets_keys().decrypt(key, &stored);
+    match spec.map(|spec| serde_json::from_str(&spec)) {
+        Ok(Ok(spec)) => Stored::Present(spec),
+        // The parser's message could quote a secret.
+        Ok(Err(_)) => {
+            Stored::Unreadable("the stored configuration is not a JSON object".to_owned())
+        }
+        Err(error) => Stored::Unreadable(error.to_string()),
+    }
+}

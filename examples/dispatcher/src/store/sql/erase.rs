@@ -1,0 +1,152 @@
+//! Erases a tenant's data in short transactions. Every step is idempotent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::row::first;
+use super::{DELETE_BATCH, Database, MAX_BULK, Statement, Update, delete_batches, list, values};
+use crate::store::backend::Quarantine as _;
+use crate::store::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
+use crate::store::model::{Erased, Filter, Result, StoreError};
+
+/// How many hooks one query examines. An index by tenant would slow every insert instead.
+const WINDOW: i64 = if cfg!(test) { 250 } else { 10_000 };
+const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+pub(in crate::store) async fn erase_tenant(db: &impl Database, tenant: &str) -> Result<Erased> {
+    // First, so that no entry is released behind the scan of hooks.
+    let quarantined = erase_quarantined(db, tenant).await?;
+    let hooks = erase_hooks(db, tenant).await?;
+    erase_dedupe_keys(db, tenant).await?;
+    expire_bodies(db, tenant).await?;
+    db.scrub().await?;
+    Ok(Erased { hooks, quarantined })
+}
+
+async fn erase_quarantined(db: &impl Database, tenant: &str) -> Result<u64> {
+    let filter = Filter {
+        tenant: Some(tenant.to_owned()),
+        ..Filter::default()
+    };
+    let mut total = 0;
+    loop {
+        let deleted = db.delete_quarantined(&filter, MAX_BULK).await?.deleted;
+        total += deleted;
+        if deleted == 0 {
+            return Ok(total);
+        }
+    }
+}
+
+/// Newest first, so that blocked deliveries go before their head, whose removal would release them.
+async fn erase_hooks(db: &impl Database, tenant: &str) -> Result<u64> {
+    let (mut total, mut busy) = (0, Vec::new());
+    let mut last = i64::MAX;
+    while last > 0 {
+        let sql = "SELECT seq FROM hooks WHERE seq <= $1 ORDER BY seq DESC LIMIT 1 OFFSET $2";
+        let rows = db.read(Statement::new(sql, values![last, WINDOW])).await?;
+        let rest: i64 = first(&rows, "seq")?.unwrap_or(0);
+        let sql = "SELECT seq, length(body) AS size FROM hooks
+                   WHERE seq > $1 AND seq <= $2 AND coalesce(tenant, 'default') = $3
+                   ORDER BY seq DESC";
+        let rows = db
+            .read(Statement::new(sql, values![rest, last, tenant]))
+            .await?;
+        total += rows.len() as u64;
+        busy.extend(erase_batches(db, delete_batches(&rows)?).await?);
+        last = rest;
+    }
+    let deadline = Instant::now() + IN_FLIGHT_TIMEOUT;
+    while !busy.is_empty() {
+        if Instant::now() >= deadline {
+            let problem =
+                "some of the tenant's hooks are still in flight or locked: repeat the request";
+            return Err(StoreError::Conflict(problem.into()));
+        }
+        sleep(RETRY_DELAY).await;
+        busy = erase_batches(db, busy).await?;
+    }
+    Ok(total)
+}
+
+/// Returns the batches that must be tried again.
+async fn erase_batches(db: &impl Database, batches: Vec<Vec<i64>>) -> Result<Vec<Vec<i64>>> {
+    let mut busy = Vec::new();
+    for batch in batches {
+        let started = Instant::now();
+        match erase_batch(db, &list(batch.iter().copied())).await {
+            Ok(true) => {}
+            Ok(false) | Err(StoreError::Overload) => busy.push(batch),
+            Err(error) => return Err(error),
+        }
+        // Leaves at least half of the time to ingest and delivery.
+        sleep(started.elapsed()).await;
+    }
+    Ok(busy)
+}
+
+/// Deletes these hooks, except those in flight. Returns whether none is left.
+async fn erase_batch<D: Database>(db: &D, hooks: &str) -> Result<bool> {
+    // Discarding brings counts, lanes and ordering keys up to date.
+    let unfinished = format!(
+        "SELECT DISTINCT sink, state FROM deliveries WHERE hook IN ({hooks}) AND state IN ({Pending}, {Dead})"
+    );
+    for row in db.read(Statement::new(unfinished, Vec::new())).await? {
+        let sink: Arc<str> = row.get("sink")?;
+        let condition = format!("sink = $2 AND hook IN ({hooks})");
+        let values = values![db.now(), &*sink];
+        let discard = Update {
+            skip_claimed: Some(sink),
+            ..Update::new(row.get("state")?, Discarded, "due = $1", &condition, values)
+        };
+        db.update(discard).await?;
+    }
+    let statements = [
+        format!("SELECT 1 FROM retention {}", D::FOR_UPDATE),
+        format!(
+            "DELETE FROM deliveries WHERE hook IN ({hooks}) AND state IN ({Delivered}, {Discarded})"
+        ),
+        format!(
+            "DELETE FROM hooks WHERE seq IN ({hooks}) AND NOT EXISTS(SELECT 1 FROM deliveries WHERE hook = seq)"
+        ),
+        format!("DELETE FROM failures WHERE hook IN ({hooks})"),
+        format!("SELECT seq FROM hooks WHERE seq IN ({hooks}) LIMIT 1"),
+    ];
+    let statements = statements.map(|sql| Statement::new(sql, Vec::new()));
+    let results = db.write_all(statements.into()).await?;
+    Ok(results.last().is_some_and(Vec::is_empty))
+}
+
+async fn erase_dedupe_keys(db: &impl Database, tenant: &str) -> Result<()> {
+    let sql = "DELETE FROM repeats WHERE (tenant, source, key) IN (
+                   SELECT tenant, source, key FROM repeats WHERE tenant = $1 LIMIT $2)";
+    let delete = Statement::new(sql, values![tenant, DELETE_BATCH as i64]);
+    // A short batch does not prove the end: expiry may have deleted some of its keys.
+    let is_more = "SELECT 1 FROM repeats WHERE tenant = $1 LIMIT 1 OFFSET $2";
+    let is_more = Statement::new(is_more, delete.values.clone());
+    while !db.write_all(vec![is_more.clone(), delete.clone()]).await?[0].is_empty() {}
+    Ok(())
+}
+
+/// Hands the tenant's claim-check bodies to garbage collection, which retries until they are gone.
+async fn expire_bodies(db: &impl Database, tenant: &str) -> Result<()> {
+    let select = "SELECT path FROM claims WHERE path > $1 AND substr(path, 1, length($2)) = $2
+                  ORDER BY path LIMIT $3";
+    let expire = "UPDATE claims SET gone_at = 0
+                  WHERE path > $1 AND path <= $3 AND substr(path, 1, length($2)) = $2";
+    let prefix = format!("{tenant}/");
+    let mut after = prefix.clone();
+    loop {
+        let values = values![&*after, &*prefix, DELETE_BATCH as i64];
+        let Some(last) = db.read(Statement::new(select, values)).await?.pop() else {
+            return Ok(());
+        };
+        let last: String = last.get("path")?;
+        db.write(Statement::new(expire, values![after, &*prefix, &*last]))
+            .await?;
+        after = last;
+    }
+}

@@ -1,0 +1,189 @@
+//! The store interface, implemented for SQLite.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dispatch_api::message::EnvelopeId;
+use tokio::time::Instant;
+
+use super::disk::DiskFault;
+use super::statements::{execute, run};
+use super::writer::{Command, Writer};
+use super::{MOST_QUEUED, Sqlite, open, retention};
+use crate::store::backend::{Backend, Cluster};
+use crate::store::figures::Counts;
+use crate::store::lanes::Lanes;
+use crate::store::model::{
+    Erased, Feature, Kept, NewHook, QuarantineLimits, Quarantined, QuarantinedRequest, Result,
+    StoreError,
+};
+use crate::store::secrets::SecretsKeys;
+use crate::store::sql::{self, Database, Row, Statement, Update};
+
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[async_trait]
+impl Backend for Sqlite {
+    async fn insert(&self, hook: NewHook) -> Result<Kept> {
+        let kept = self.keep_all(vec![hook], None).await?;
+        Ok(kept.first().copied().unwrap_or(Kept::New))
+    }
+
+    async fn add_deliveries(
+        &self,
+        id: EnvelopeId,
+        sinks: &[Arc<str>],
+        replay: EnvelopeId,
+    ) -> Result<usize> {
+        let (sinks, replay) = (sinks.to_vec(), replay.to_string());
+        self.commit(move |writer, effects| writer.add_sinks(id, &sinks, &replay, effects))
+            .await
+    }
+
+    async fn quarantine(
+        &self,
+        request: QuarantinedRequest,
+        limits: &QuarantineLimits,
+    ) -> Result<Quarantined> {
+        let (space, bytes) = (&self.shared.quarantine_space, request.stored_bytes());
+        if space.fetch_sub(bytes, Ordering::Relaxed) < bytes {
+            return Ok(Quarantined::Full);
+        }
+        sql::quarantine::insert(self, request, limits).await
+    }
+
+    async fn release(&self, hook: NewHook, replay: Option<&str>) -> Result<Option<Kept>> {
+        let replay = replay.map(str::to_owned);
+        self.commit(move |writer, effects| {
+            let delete = "DELETE FROM quarantine WHERE id = ?1";
+            if execute(&writer.db, delete, [hook.envelope.id().as_bytes()])? == 0 {
+                return Ok(None);
+            }
+            let kept = writer.insert(hook, replay.as_deref(), effects)?;
+            if kept == Kept::New {
+                let progress = "UPDATE replays SET moved = moved + 1 WHERE id = ?1";
+                execute(&writer.db, progress, [replay])?;
+            }
+            Ok(Some(kept))
+        })
+        .await
+    }
+
+    async fn erase_tenant(&self, tenant: &str) -> Result<Erased> {
+        sql::erase_tenant(self, tenant).await
+    }
+
+    fn backlog_bytes(&self, tenant: &str) -> u64 {
+        self.shared.backlog.get(tenant)
+    }
+
+    async fn prune(&self) -> Result<()> {
+        let step = |writer: &mut Writer| {
+            let now = writer.now();
+            let more_hooks = writer.retention.delete_hooks(&writer.db, now)?;
+            let more_keys = retention::delete_keys(&writer.db, now)?;
+            Ok(retention::delete_quarantined(&writer.db, now)? || more_hooks || more_keys)
+        };
+        while self.call(step).await? {}
+        Ok(())
+    }
+
+    async fn close(&self) -> Result<()> {
+        self.ask(Command::Close).await?
+    }
+
+    fn counts(&self) -> Counts {
+        *self.shared.counts()
+    }
+
+    fn is_overloaded(&self) -> bool {
+        self.shared.queued.load(Ordering::Relaxed) >= MOST_QUEUED
+    }
+
+    fn fault(&self) -> Option<&'static str> {
+        let is_failing = self.shared.is_failing.load(Ordering::Relaxed);
+        let fault = self.shared.disk_fault().map(DiskFault::code);
+        fault.or(is_failing.then_some("cannot_write"))
+    }
+
+    fn cluster(&self) -> Option<&dyn Cluster> {
+        None
+    }
+}
+
+#[async_trait]
+impl Database for Sqlite {
+    const FOR_UPDATE: &str = "";
+
+    fn secrets_keys(&self) -> &SecretsKeys {
+        &self.shared.secrets_keys
+    }
+
+    fn now(&self) -> i64 {
+        self.shared.clock.now()
+    }
+
+    async fn read(&self, statement: Statement) -> Result<Vec<Row>> {
+        let Some(path) = self.shared.path.clone() else {
+            return self.call(move |writer| run(&writer.db, &statement)).await;
+        };
+        let reader = Arc::clone(&self.shared.readers).read_owned().await;
+        let reading = tokio::task::spawn_blocking(move || {
+            let _reader = reader;
+            let mut db = open::read_only(&path)?;
+            let start = Instant::now();
+            db.progress_handler(10_000, Some(move || start.elapsed() > READ_TIMEOUT))?;
+            run(&db, &statement)
+        });
+        match reading.await {
+            Ok(read) => read.map_err(|error| StoreError::from(&error)),
+            Err(_) => Err(StoreError::Unavailable("the query was aborted".into())),
+        }
+    }
+
+    async fn write(&self, statement: Statement) -> Result<Vec<Row>> {
+        self.commit(move |writer, _| run(&writer.db, &statement))
+            .await
+    }
+
+    async fn write_all(&self, statements: Vec<Statement>) -> Result<Vec<Vec<Row>>> {
+        self.commit(move |writer, _| {
+            let results = statements
+                .iter()
+                .map(|statement| run(&writer.db, statement));
+            results.collect()
+        })
+        .await
+    }
+
+    async fn update(&self, update: Update) -> Result<usize> {
+        self.commit(move |writer, effects| writer.update(update, effects))
+            .await
+    }
+
+    async fn lanes<T: Send + 'static>(
+        &self,
+        call: impl for<'a> FnOnce(&'a mut Lanes) -> T + Send + 'static,
+    ) -> Result<T> {
+        self.call(move |writer| Ok(call(&mut writer.lanes))).await
+    }
+
+    fn notify_due(&self) {
+        self.shared.due.notify_one();
+    }
+
+    /// Older versions reject the whole file.
+    async fn enable(&self, _: Feature) -> Result<()> {
+        Ok(())
+    }
+
+    async fn change_key(&self, change: Statement) -> Result<()> {
+        self.write(change).await.map(drop)
+    }
+
+    async fn scrub(&self) -> Result<()> {
+        self.rewrite().await
+    }
+}
