@@ -1,6 +1,6 @@
 //! The conformance suite of outboxes: what a [`Dispatcher`] relies on, whatever the store.
 //!
-//! Implement [`OutboxFixture`], and play the cases in a test:
+//! Implement [`OutboxFixture`], and run the cases in a test:
 //!
 //! ```
 //! use dispatch_api::Envelope;
@@ -36,6 +36,8 @@
 //! [`Dispatcher`]: dispatch_api::dispatch::Dispatcher
 
 mod strict;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
@@ -68,18 +70,21 @@ pub trait OutboxFixture: Sized {
 
 type Due<F> = DueDelivery<<<F as OutboxFixture>::Outbox as Outbox>::Key>;
 
-/// Plays every case, each over an empty outbox that `make` opens.
+/// Runs every case, each over an empty outbox that `make` opens.
 ///
 /// The strict-order cases apply only if [`Outbox::supports_strict_order`]. Otherwise they are
 /// reported on standard error as not applicable.
 ///
 /// # Errors
 ///
-/// The first failure; its step begins with the name of the case.
+/// One failure that lists all failed cases. Its step begins with the name of the first.
 pub async fn play<F: OutboxFixture>(make: impl AsyncFn() -> F) -> Checked {
+    let mut failures = Vec::new();
     macro_rules! play {
         ($($case:path)*) => {
-            $($case(make().await).await.map_err(|failure| failure.within(stringify!($case)))?;)*
+            $(if let Err(failure) = $case(make().await).await {
+                failures.push(failure.within(stringify!($case)));
+            })*
         };
     }
     play! {
@@ -95,7 +100,7 @@ pub async fn play<F: OutboxFixture>(make: impl AsyncFn() -> F) -> Checked {
     }
     if !make().await.outbox().supports_strict_order() {
         eprintln!("strict order: not applicable, so not proved: the outbox does not support it");
-        return Ok(());
+        return report(&failures);
     }
     play! {
         strict::a_strict_key_is_scoped_by_sink_and_tenant
@@ -104,7 +109,19 @@ pub async fn play<F: OutboxFixture>(make: impl AsyncFn() -> F) -> Checked {
         strict::a_blocked_backlog_does_not_hide_other_keys
         strict::a_key_stays_blocked_after_a_kill
     }
-    Ok(())
+    report(&failures)
+}
+
+fn report(failures: &[Failure]) -> Checked {
+    match failures {
+        [] => Ok(()),
+        [only] => Err(only.clone()),
+        [first, ..] => {
+            let lines: Vec<_> = failures.iter().map(Failure::to_string).collect();
+            let observed = format!("{} failures:\n{}", lines.len(), lines.join("\n"));
+            Err(Failure::new(first.step(), "every case to pass", observed))
+        }
+    }
 }
 
 /// Nothing is handed out twice, and the hook is what was accepted.

@@ -3,7 +3,7 @@
 //! Each database implements [`Backend`]. `sql` implements its supertraits once for both. A new
 //! operation gets a case in `contract`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -122,6 +122,14 @@ pub(crate) trait Queues {
     async fn lag(&self, sink: &Arc<str>, tenant: &Arc<str>) -> Result<Option<i64>>;
 
     async fn backlog_of(&self, source: &str) -> Result<Backlog>;
+
+    async fn backlog_of_tenant(&self, tenant: &str) -> Result<Backlog>;
+
+    /// Pauses a tenant durably at all its sinks, or resumes it.
+    async fn set_tenant_paused(&self, tenant: &str, is_paused: bool) -> Result<()>;
+
+    /// When each paused tenant was paused. Another node's change may take a second to show.
+    async fn paused_tenants(&self) -> Result<BTreeMap<Arc<str>, i64>>;
 
     /// Pauses a sink durably, or resumes it. Resuming also ends the backoff of up to 10,000 deliveries.
     async fn set_paused(&self, sink: &str, is_paused: bool) -> Result<()>;

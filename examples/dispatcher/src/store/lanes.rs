@@ -1,11 +1,12 @@
 //! What the store knows without reading: who has deliveries that wait, and from where on to read
 //! them; what is handed out; which sinks are paused; and the hooks that were kept last.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use dispatch_api::Envelope;
+use dispatch_api::dispatch::Claim;
 
 use super::figures::{Figures, LastError, LastHour, Overview, SinkState, Tally};
 
@@ -23,9 +24,61 @@ pub(super) fn optional(tenant: &str) -> Option<&str> {
     Some(tenant).filter(|tenant| !tenant.is_empty())
 }
 
+/// One lane, or all lanes of a sink.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) struct Scope {
+    pub(super) sink: Arc<str>,
+    pub(super) tenant: Option<Arc<str>>,
+}
+
+impl Scope {
+    pub(super) fn sink(sink: &Arc<str>) -> Self {
+        Self {
+            sink: Arc::clone(sink),
+            tenant: None,
+        }
+    }
+
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        self.sink == other.sink
+            && (self.tenant.is_none() || other.tenant.is_none() || self.tenant == other.tenant)
+    }
+}
+
+/// When each paused sink and tenant was paused.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Pauses {
+    pub(super) sinks: BTreeMap<Arc<str>, i64>,
+    pub(super) tenants: BTreeMap<Arc<str>, i64>,
+}
+
+impl Pauses {
+    /// Hooks without a tenant are paused with `default`.
+    fn has_tenant(&self, tenant: &str) -> bool {
+        self.tenants
+            .contains_key(optional(tenant).unwrap_or("default"))
+    }
+}
+
+/// Deliveries that the dispatcher claimed ahead, and must release.
+#[derive(Debug, PartialEq, Eq, Hash)]
+enum Recall {
+    Lanes(Scope),
+    Tenant(Arc<str>),
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Lanes {
     sinks: BTreeMap<Arc<str>, SinkLanes>,
+    /// The tenants with a due delivery, by sink. A claim visits only these lanes.
+    ready: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
+    /// All other lanes with a pending delivery, by its due time.
+    timers: BTreeSet<(i64, LaneKey)>,
+    pauses: Pauses,
+    /// The lanes that wait for a backlog to move.
+    holds: HashSet<Scope>,
+    /// Since the last claim.
+    recalls: HashSet<Recall>,
     pub(super) accepted: LastHour,
     died: LastHour,
     /// What is handed out and not settled, by hook and sink.
@@ -38,8 +91,6 @@ struct SinkLanes {
     tenants: BTreeMap<Arc<str>, Place>,
     /// The tenant that was served last: the next claim begins behind it.
     last: Arc<str>,
-    /// When somebody paused it.
-    paused_at: Option<i64>,
     /// So many deliveries go through although it is paused.
     probes: usize,
     figures: Figures,
@@ -55,25 +106,100 @@ pub(super) struct Claimed {
 impl Lanes {
     /// A delivery waits at this place.
     pub(super) fn wake(&mut self, sink: &Arc<str>, tenant: &str, place: Place) {
-        let sink = self.sinks.entry(Arc::clone(sink)).or_default();
-        match sink.tenants.get_mut(tenant) {
-            Some(first) => *first = place.min(*first),
-            None => _ = sink.tenants.insert(Arc::from(tenant), place),
+        let first = self
+            .sinks
+            .get(sink)
+            .and_then(|sink| sink.tenants.get(tenant));
+        if first.is_none_or(|first| place < *first) {
+            self.set_cursor(&(Arc::clone(sink), tenant.into()), Some(place));
         }
     }
 
-    /// A sink is paused from then on, or no more.
-    pub(super) fn pause(&mut self, sink: &Arc<str>, at: Option<i64>) {
-        let sink = self.sinks.entry(Arc::clone(sink)).or_default();
-        (sink.paused_at, sink.probes) = (at, 0);
+    fn set_cursor(&mut self, lane: &LaneKey, first: Option<Place>) {
+        let (sink, tenant) = lane;
+        let cursors = &mut self.sinks.entry(Arc::clone(sink)).or_default().tenants;
+        let previous = match first {
+            Some(first) => cursors.insert(Arc::clone(tenant), first),
+            None => cursors.remove(tenant),
+        };
+        if let Some((due, _)) = previous {
+            self.timers.remove(&(due, lane.clone()));
+        }
+        if let Some(ready) = self.ready.get_mut(sink)
+            && ready.remove(tenant)
+            && ready.is_empty()
+        {
+            self.ready.remove(sink);
+        }
+        self.timers
+            .extend(first.map(|(due, _)| (due, lane.clone())));
     }
 
-    pub(super) fn paused(&self) -> impl Iterator<Item = &Arc<str>> {
-        let paused = self
-            .sinks
-            .iter()
-            .filter(|(_, sink)| sink.paused_at.is_some());
-        paused.map(|(name, _)| name)
+    /// Pauses a sink as of this time, or resumes it.
+    pub(super) fn pause(&mut self, sink: &Arc<str>, at: Option<i64>) {
+        self.sinks.entry(Arc::clone(sink)).or_default().probes = 0;
+        let Some(at) = at else {
+            self.pauses.sinks.remove(sink);
+            return;
+        };
+        self.pauses.sinks.insert(Arc::clone(sink), at);
+        self.recalls.insert(Recall::Lanes(Scope::sink(sink)));
+    }
+
+    /// Pauses a tenant at all sinks as of this time, or resumes it.
+    pub(super) fn pause_tenant(&mut self, tenant: &Arc<str>, at: Option<i64>) {
+        let Some(at) = at else {
+            self.pauses.tenants.remove(tenant);
+            return;
+        };
+        self.pauses.tenants.entry(Arc::clone(tenant)).or_insert(at);
+        self.recalls.insert(Recall::Tenant(Arc::clone(tenant)));
+        if &**tenant == "default" {
+            self.recalls.insert(Recall::Tenant(Arc::default()));
+        }
+    }
+
+    pub(super) fn pauses(&self) -> &Pauses {
+        &self.pauses
+    }
+
+    pub(super) fn set_pauses(&mut self, pauses: Pauses) {
+        for (sink, at) in &pauses.sinks {
+            if !self.pauses.sinks.contains_key(sink) {
+                self.pause(sink, Some(*at));
+            }
+        }
+        for (tenant, at) in &pauses.tenants {
+            if !self.pauses.tenants.contains_key(tenant) {
+                self.pause_tenant(tenant, Some(*at));
+            }
+        }
+        self.pauses = pauses;
+    }
+
+    /// Returns whether they changed.
+    pub(super) fn set_holds(&mut self, holds: HashSet<Scope>) -> bool {
+        self.recalls
+            .extend(holds.difference(&self.holds).cloned().map(Recall::Lanes));
+        std::mem::replace(&mut self.holds, holds) != self.holds
+    }
+
+    fn is_held(&self, sink: &Arc<str>, tenant: Option<&Arc<str>>) -> bool {
+        !self.holds.is_empty()
+            && self.holds.contains(&Scope {
+                sink: Arc::clone(sink),
+                tenant: tenant.cloned(),
+            })
+    }
+
+    /// Tells the dispatcher which lanes were paused or held since the last claim.
+    pub(super) fn report_recalls<K>(&mut self, claim: &mut Claim<K>) {
+        for recall in self.recalls.drain() {
+            match recall {
+                Recall::Lanes(Scope { sink, tenant }) => claim.recall(Some(sink), tenant),
+                Recall::Tenant(tenant) => claim.recall(None, Some(tenant)),
+            }
+        }
     }
 
     /// Lets one delivery through, should the sink be paused.
@@ -85,7 +211,10 @@ impl Lanes {
 
     /// How many deliveries of this sink may be claimed in a row.
     pub(super) fn turn(&self, sink: &str, longest: usize) -> usize {
-        let sink = self.sinks.get(sink).filter(|sink| sink.paused_at.is_some());
+        let sink = self
+            .sinks
+            .get(sink)
+            .filter(|_| self.pauses.sinks.contains_key(sink));
         sink.map_or(longest, |sink| sink.probes)
     }
 
@@ -101,20 +230,21 @@ impl Lanes {
     /// place.
     pub(super) fn first(&self, sink: &str) -> Option<(Arc<str>, Place)> {
         let tenants = self.sinks.get(sink)?.tenants.iter();
+        let tenants = tenants.filter(|(tenant, _)| !self.pauses.has_tenant(tenant));
         let (tenant, place) = tenants.min_by_key(|(_, place)| **place)?;
         Some((Arc::clone(tenant), *place))
     }
 
-    /// For how long the tenant's oldest delivery to this sink has been due; `None`: the sink is paused.
+    /// For how long the tenant's oldest delivery to this sink has been due; `None`: either is paused.
     pub(super) fn lag(&self, sink: &str, tenant: &str, now: i64) -> Option<i64> {
-        let Some(sink) = self.sinks.get(sink) else {
-            return Some(0);
-        };
-        let oldest = sink.tenants.get(tenant);
-        match sink.paused_at {
-            Some(_) => None,
-            None => Some(oldest.map_or(0, |(due, _)| (now - due).max(0))),
+        if self.pauses.sinks.contains_key(sink) || self.pauses.has_tenant(tenant) {
+            return None;
         }
+        let oldest = self
+            .sinks
+            .get(sink)
+            .and_then(|sink| sink.tenants.get(tenant));
+        Some(oldest.map_or(0, |(due, _)| (now - due).max(0)))
     }
 
     /// The sinks with deliveries that failed and are tried again.
@@ -126,17 +256,11 @@ impl Lanes {
 
     /// Forgets where deliveries are pending.
     pub(super) fn clear_cursors(&mut self) {
+        self.ready.clear();
+        self.timers.clear();
         for sink in self.sinks.values_mut() {
             sink.tenants.clear();
         }
-    }
-
-    /// When each paused sink was paused.
-    pub(super) fn pauses(&self) -> HashMap<Arc<str>, i64> {
-        let sinks = self.sinks.iter();
-        sinks
-            .filter_map(|(name, sink)| Some((Arc::clone(name), sink.paused_at?)))
-            .collect()
     }
 
     /// Replaces the statistics.
@@ -161,9 +285,16 @@ impl Lanes {
         sinks.filter_map(|(name, sink)| Some((name, sink.figures.last_error.as_ref()?)))
     }
 
+    pub(super) fn last_error_mut(&mut self, sink: &str) -> Option<&mut LastError> {
+        self.sinks.get_mut(sink)?.figures.last_error.as_mut()
+    }
+
     pub(super) fn overview(&self, now: i64) -> Overview {
         let sinks = self.sinks.iter().map(|(name, sink)| {
-            let due = sink.tenants.iter().filter(|(_, place)| place.0 <= now);
+            let due = sink
+                .tenants
+                .iter()
+                .filter(|(tenant, place)| place.0 <= now && !self.pauses.has_tenant(tenant));
             let oldest = due.min_by_key(|(_, place)| **place);
             SinkState {
                 name: Arc::clone(name),
@@ -172,7 +303,7 @@ impl Lanes {
                 oldest_due: oldest.map(|(tenant, place)| (now - place.0, Arc::clone(tenant))),
                 delivered: sink.figures.delivered.until(now),
                 blocked_keys: 0,
-                paused_at: sink.paused_at,
+                paused_at: self.pauses.sinks.get(name).copied(),
                 last_error: sink.figures.last_error(now).cloned(),
             }
         });
@@ -187,47 +318,47 @@ impl Lanes {
     /// The lanes with something due now for which there is capacity, a turn for each, and when the
     /// next of the others is due.
     pub(super) fn due(
-        &self,
+        &mut self,
         now: i64,
         left_at: impl Fn(&str) -> usize,
         left: impl Fn(&str, &str) -> usize,
     ) -> (Vec<(LaneKey, Place)>, Option<i64>) {
-        let (mut due, mut next) = (Vec::new(), None);
-        for (name, sink) in &self.sinks {
-            let most = match sink.paused_at {
-                Some(_) => sink.probes.min(left_at(name)),
-                None => left_at(name),
-            };
-            if most == 0 {
+        while self.timers.first().is_some_and(|(due, _)| *due <= now)
+            && let Some((_, (sink, tenant))) = self.timers.pop_first()
+        {
+            self.ready.entry(sink).or_default().insert(tenant);
+        }
+        let mut due = Vec::new();
+        for (name, ready) in &self.ready {
+            let most = left_at(name).min(self.turn(name, usize::MAX));
+            if most == 0 || self.is_held(name, None) {
                 continue;
             }
-            let last = &*sink.last;
-            let behind = (Bound::Excluded(last), Bound::Unbounded);
-            let before = (Bound::Unbounded, Bound::Included(last));
-            let tenants = sink.tenants.range::<str, _>(behind);
-            let tenants = tenants.chain(sink.tenants.range::<str, _>(before));
-            let lanes = tenants.filter(|(tenant, first)| first.0 <= now && left(name, tenant) > 0);
-            let lanes = lanes.take(most);
+            let sink = &self.sinks[name];
+            let behind = ready.range::<str, _>((Bound::Excluded(&*sink.last), Bound::Unbounded));
+            let before = ready.range::<str, _>((Bound::Unbounded, Bound::Included(&*sink.last)));
+            let tenants = behind.chain(before).filter(|tenant| {
+                !self.pauses.has_tenant(tenant)
+                    && !self.is_held(name, Some(tenant))
+                    && left(name, tenant) > 0
+            });
             due.extend(
-                lanes.map(|(tenant, first)| ((Arc::clone(name), Arc::clone(tenant)), *first)),
+                tenants
+                    .take(most)
+                    .map(|tenant| ((Arc::clone(name), Arc::clone(tenant)), sink.tenants[tenant])),
             );
-            let later = sink.tenants.values().filter(|first| first.0 > now);
-            next = later.map(|first| first.0).chain(next).min();
         }
-        (due, next)
+        (due, self.timers.first().map(|(due, _)| *due))
     }
 
     /// The lane was read up to this place, where the next delivery waits; `None`: no other does.
-    pub(super) fn served(&mut self, (sink, tenant): &LaneKey, claimed: usize, next: Option<Place>) {
-        let Some(sink) = self.sinks.get_mut(sink) else {
-            return;
-        };
-        sink.probes = sink.probes.saturating_sub(claimed);
-        match next {
-            Some(first) => sink.tenants.insert(Arc::clone(tenant), first),
-            None => sink.tenants.remove(tenant),
-        };
-        sink.last = Arc::clone(tenant);
+    pub(super) fn served(&mut self, lane: &LaneKey, claimed: usize, next: Option<Place>) {
+        let (sink, tenant) = lane;
+        if let Some(sink) = self.sinks.get_mut(sink) {
+            sink.probes = sink.probes.saturating_sub(claimed);
+            sink.last = Arc::clone(tenant);
+            self.set_cursor(lane, next);
+        }
     }
 
     /// When the oldest delivery became due that nobody claimed.
@@ -294,6 +425,22 @@ mod tests {
         let served = [(); 4].map(|()| serve(&mut lanes).unwrap());
         assert_eq!(served, ["a", "b", "a", "b"]);
         assert_eq!(lanes.due(10, |_| 1, |_, _| 1).1, Some(11));
+    }
+
+    #[test]
+    fn a_claim_visits_neither_drained_lanes_nor_those_in_backoff() {
+        let mut lanes = lanes(&[("a", 1)]);
+        for (sink, next) in [("drained", None), ("in backoff", Some((11, 0)))] {
+            lanes.wake(&sink.into(), "a", (1, 0));
+            lanes.due(10, |_| 1, |_, _| 1);
+            lanes.served(&(sink.into(), "a".into()), 1, next);
+        }
+        let only_main = |sink: &str| {
+            assert_eq!(sink, "main");
+            1
+        };
+        assert_eq!(lanes.due(10, only_main, |_, _| 1).0.len(), 1);
+        assert_eq!(lanes.due(11, |_| 1, |_, _| 1).0.len(), 2);
     }
 
     #[test]

@@ -21,6 +21,7 @@ pub(crate) mod model;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod request;
+mod router;
 mod secrets;
 mod settings;
 mod sql;
@@ -43,6 +44,7 @@ pub use self::model::{Kept, Key, NewHook, StoreError};
 pub use self::postgres::Postgres;
 #[cfg(feature = "postgres")]
 pub(crate) use self::postgres::{connect_to, install, wait_for_server};
+pub(crate) use self::router::{BacklogMove, Router, RoutesVersion};
 pub(crate) use self::secrets::SecretsKeys;
 pub use self::settings::Settings;
 pub use self::sqlite::{Position, Sqlite};

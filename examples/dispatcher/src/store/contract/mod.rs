@@ -35,4 +35,6 @@ mod ingest;
 mod quarantine;
 mod queries;
 mod retention;
+mod routes;
+mod swaps;
 mod tenants;

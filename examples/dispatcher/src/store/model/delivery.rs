@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::SinkError;
-use dispatch_api::dispatch::{End, Ended, Tries};
+use dispatch_api::dispatch::{End, Ended, Tries, UNROUTED};
 use dispatch_api::message::EnvelopeId;
 use serde::Serialize;
 
@@ -82,24 +82,32 @@ pub(in crate::store) struct Transition {
     pub(in crate::store) failure: Option<Failure>,
     /// Deliveries to these sinks replace it. `state` applies only if the hook already has them all.
     pub(in crate::store) moved_to: Vec<Arc<str>>,
+    /// It is deleted even if `moved_to` adds no delivery.
+    pub(in crate::store) is_replaced: bool,
+    /// The event type that routing found in an enqueued hook.
+    pub(in crate::store) event_type: Option<String>,
 }
 
 impl Transition {
     pub(in crate::store) fn new(ended: &Ended<Key>) -> Self {
         let delivery = &ended.delivery;
         let failure = |error| Some(Failure::new(delivery.envelope.id(), error));
+        let tenant = delivery.envelope.tenant_id().unwrap_or_default();
+        let lane = (Arc::clone(&delivery.sink), tenant.into());
+        let event_type = delivery
+            .envelope
+            .event_type()
+            .filter(|_| *delivery.sink == *UNROUTED);
         let released = Self {
-            key: delivery.key,
-            sink: Arc::clone(&delivery.sink),
-            tenant: delivery.envelope.tenant_id().unwrap_or_default().into(),
-            replay: delivery.replay_id.clone(),
-            tries: delivery.tries,
             took: ended.took,
-            state: DeliveryState::Pending,
-            backoff: Duration::ZERO,
-            receipt: None,
-            failure: None,
-            moved_to: Vec::new(),
+            is_replaced: ended.is_replaced || ended.is_filtered,
+            event_type: event_type.map(str::to_owned),
+            ..Self::release(
+                delivery.key,
+                lane,
+                delivery.tries,
+                delivery.replay_id.clone(),
+            )
         };
         match &ended.end {
             End::NotTried => released,
@@ -128,6 +136,35 @@ impl Transition {
         }
     }
 
+    /// Leaves the row as it was.
+    pub(in crate::store) fn release(
+        key: Key,
+        (sink, tenant): (Arc<str>, Arc<str>),
+        tries: Tries,
+        replay: Option<String>,
+    ) -> Self {
+        Self {
+            key,
+            sink,
+            tenant,
+            replay,
+            tries,
+            took: Duration::ZERO,
+            state: DeliveryState::Pending,
+            backoff: Duration::ZERO,
+            receipt: None,
+            failure: None,
+            moved_to: Vec::new(),
+            is_replaced: false,
+            event_type: None,
+        }
+    }
+
+    /// Whether it may delete the row.
+    pub(in crate::store) fn is_move(&self) -> bool {
+        self.is_replaced || !self.moved_to.is_empty()
+    }
+
     /// Whether it only releases the claim, and leaves the row as it was.
     pub(in crate::store) fn is_release(&self) -> bool {
         self.state == DeliveryState::Pending && self.failure.is_none()
@@ -145,16 +182,8 @@ pub(in crate::store) fn corrupt(
 ) -> Transition {
     tracing::error!(row = key.hook, %sink, "corrupt hook dead-lettered: {cause}");
     Transition {
-        key,
-        sink,
-        tenant,
-        replay,
-        tries,
-        took: Duration::ZERO,
         state: DeliveryState::Dead,
-        backoff: Duration::ZERO,
-        receipt: None,
         failure: Some(Failure::new(id, &SinkError::permanent("Damaged", cause))),
-        moved_to: Vec::new(),
+        ..Transition::release(key, (sink, tenant), tries, replay)
     }
 }

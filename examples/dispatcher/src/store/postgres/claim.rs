@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::Envelope;
-use dispatch_api::dispatch::{Claim, DueDelivery, End, Ended, OutboxError, Tries};
+use dispatch_api::dispatch::{Claim, DueDelivery, End, Ended, OutboxError, Tries, UNROUTED};
 use dispatch_api::message::EnvelopeId;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -17,6 +17,7 @@ use super::state::{Cursor, Lane, NodeState, Ordering, Reconciliation};
 use crate::store::lanes::{Claimed, LONGEST_TURN, optional};
 use crate::store::model::{Key, Result, Transition, corrupt};
 use crate::store::request;
+use crate::store::router::operations::ROLLOUT_TIMEOUT_MS;
 
 /// The most lanes that one claim reads.
 const MAX_LANES: usize = 256;
@@ -25,6 +26,8 @@ const ROWS_PER_CLAIM: usize = 512;
 /// How many deliveries each further round of a claim reads from the lanes in which blocked keys
 /// used up the previous round. The next claim continues from there.
 const READ_AHEAD: [usize; 2] = [32, 256];
+/// How long a lane is left alone after `claim.sql` has withheld it.
+const FENCE_BACKOFF: Duration = Duration::from_millis(250);
 
 /// Keeps the node from being declared dead, or reconciled, until the transaction ends.
 pub(super) const HOLD_NODE: &str =
@@ -38,6 +41,8 @@ pub(super) struct LaneRead {
     ordering: Ordering,
     /// The lane is ordered, and the node does not own it yet.
     is_acquiring: bool,
+    /// This node has no such sink, so it would move or dead-letter the deliveries.
+    is_unknown: bool,
     max_rows: usize,
     /// How many deliveries may still be handed out.
     #[serde(skip)]
@@ -76,20 +81,32 @@ impl Postgres {
 
     /// Chooses the lanes to read, and divides each sink's capacity among them.
     fn plan(&self, node: i64, claim: &mut Claim<Key>) -> Vec<LaneRead> {
-        let mut state = self.state();
-        state
-            .lanes
-            .paused()
-            .for_each(|sink| claim.mark_paused(sink));
+        let state = &mut *self.state();
+        state.lanes.report_recalls(claim);
         if !state.has_lease(node) {
             state.next_due = None;
             return Vec::new();
         }
         let now = state.clock.now();
         let left = |sink: &str, tenant: &str| claim.left(sink, optional(tenant));
-        let (due, next) = state.lanes.due(now, |sink| claim.left_at(sink), left);
+        state.fenced.retain(|_, until| Instant::now() < *until);
+        let is_fenced = |sink: &str, tenant: &str| {
+            !state.fenced.is_empty()
+                && state.fenced.contains_key(&Lane {
+                    sink: sink.into(),
+                    tenant: tenant.into(),
+                })
+        };
+        let left_unfenced = |sink: &str, tenant: &str| match is_fenced(sink, tenant) {
+            true => 0,
+            false => left(sink, tenant),
+        };
+        let (due, next) = state
+            .lanes
+            .due(now, |sink| claim.left_at(sink), left_unfenced);
         let delay = |due: i64| Duration::from_millis((due - now).max(0) as u64);
-        state.next_due = next.map(|due| Instant::now() + delay(due));
+        let next = next.map(|due| Instant::now() + delay(due));
+        state.next_due = state.fenced.values().copied().chain(next).min();
 
         // The first lane of every sink, then the second of every sink, and so on.
         let mut lanes_at: HashMap<Arc<str>, usize> = HashMap::new();
@@ -116,6 +133,7 @@ impl Postgres {
             };
             LaneRead {
                 is_acquiring: ordering != Ordering::None && !state.owned.contains_key(&first.lane),
+                is_unknown: **sink != *UNROUTED && !claim.is_routed(sink),
                 start: state.start_of(first, ordering),
                 ordering,
                 max_rows: quota,
@@ -170,6 +188,10 @@ impl Postgres {
     async fn read_lanes(&self, node: i64, reads: &mut [LaneRead]) -> Result<Vec<Row>> {
         let lanes = json(&reads);
         let is_any_ordered = reads.iter().any(|read| read.ordering != Ordering::None);
+        let routes = self.state().routes.clone();
+        let (file, revision) = routes
+            .map(|routes| (routes.file, routes.revision.number))
+            .unzip();
         self.state().woken_during_claim = Some(Vec::new());
         let response = self
             .transaction(
@@ -178,7 +200,10 @@ impl Postgres {
                     Query::new(HOLD_NODE, &[&node]),
                     Query::new(include_str!("queries/own.sql"), &[&lanes, &node])
                         .only_if(is_any_ordered),
-                    Query::new(include_str!("queries/claim.sql"), &[&lanes, &node]),
+                    Query::new(
+                        include_str!("queries/claim.sql"),
+                        &[&lanes, &node, &file, &revision, &ROLLOUT_TIMEOUT_MS],
+                    ),
                     Query::new(include_str!("queries/next.sql"), &[&lanes]),
                 ],
             )
@@ -197,6 +222,16 @@ impl Postgres {
         let mut cursors = HashMap::new();
         for row in &next {
             cursors.insert(Lane::from_row(row)?, Cursor::from_row(row)?);
+        }
+        let (fenced, rows): (Vec<_>, Vec<_>) = rows
+            .into_iter()
+            .partition(|row| matches!(row.try_get("hook"), Ok(None::<i64>)));
+        for row in &fenced {
+            let read = &mut reads[index_of_read(row)?];
+            read.quota = 0;
+            state
+                .fenced
+                .insert(read.start.lane.clone(), Instant::now() + FENCE_BACKOFF);
         }
         let mut counts = vec![0; reads.len()];
         for row in &rows {

@@ -19,6 +19,7 @@ mod lease;
 mod query;
 mod recovery;
 mod retention;
+mod routing;
 mod schema;
 mod settle;
 mod state;

@@ -20,6 +20,16 @@ const RELEASE_LANES: &str = "
     WHERE o.sink = lane.sink AND o.tenant = lane.tenant
         AND o.node = (SELECT id FROM nodes WHERE id = $2 AND may_claim(nodes))";
 
+const SET_EVENT_TYPES: &str = "
+    SELECT set_event_type(hook, event_type)
+    FROM json_to_recordset($1::text::json) AS e(hook bigint, event_type text) WHERE event_type IS NOT NULL";
+
+/// A settlement locks the lane and then the next head of a key. A transfer uses the same order.
+const LOCK_STRICT_LANES: &str = "
+    SELECT FROM strict_lanes
+    WHERE (sink, tenant) IN (SELECT * FROM json_to_recordset($1::text::json) AS lane(sink text, tenant text))
+    ORDER BY sink, tenant FOR UPDATE";
+
 /// A transition as `settle.sql` and `move.sql` take it.
 #[derive(Serialize)]
 struct Settlement<'a> {
@@ -39,6 +49,8 @@ struct Settlement<'a> {
     took_ms: i64,
     receipt: Option<String>,
     moved_to: &'a [Arc<str>],
+    is_replaced: bool,
+    event_type: Option<String>,
 }
 
 impl<'a> Settlement<'a> {
@@ -61,6 +73,11 @@ impl<'a> Settlement<'a> {
             took_ms: transition.took.as_millis() as i64,
             receipt: transition.receipt.as_deref().map(|id| encoding.escape(id)),
             moved_to: &transition.moved_to,
+            is_replaced: transition.is_replaced,
+            event_type: transition
+                .event_type
+                .as_deref()
+                .map(|text| encoding.escape(text)),
         }
     }
 }
@@ -130,6 +147,42 @@ impl Postgres {
         Ok(applied?)
     }
 
+    /// Claims and settles deliveries in one transaction. Returns the hooks of those that it got.
+    pub(super) async fn take_and_settle(
+        &self,
+        transitions: Vec<Transition>,
+    ) -> Result<HashSet<i64>> {
+        let node = self.state().node;
+        let settlements = json(&Vec::from_iter(transitions.iter().map(|transition| {
+            Settlement {
+                // Distinguishes them from the deliveries that this node has in flight.
+                node: -node,
+                ..Settlement::new(transition, self.0.encoding)
+            }
+        })));
+        let lanes = json(&transitions.iter().map(lane_of).collect::<HashSet<_>>());
+        let has_orphans = transitions.iter().any(|transition| !transition.is_replaced);
+        let [_, _, taken, moved, _] = self
+            .transaction(
+                // Closing the transfer makes this durable.
+                Commit::Asynchronous,
+                [
+                    Query::new(HOLD_NODE, &[&node]),
+                    Query::new(LOCK_STRICT_LANES, &[&lanes]),
+                    Query::new(include_str!("queries/take.sql"), &[&settlements]),
+                    Query::new(include_str!("queries/move.sql"), &[&settlements]),
+                    Query::new(
+                        include_str!("queries/settle.sql"),
+                        &[&settlements, &MAX_FAILURES],
+                    )
+                    .only_if(has_orphans),
+                ],
+            )
+            .await?;
+        self.wake(&moved)?;
+        taken.iter().map(|row| Ok(row.try_get("hook")?)).collect()
+    }
+
     /// Commits transitions. Repeating the call has no further effect.
     pub(super) async fn apply(&self, transitions: &[Transition]) -> Result<()> {
         let ended = Instant::now();
@@ -139,14 +192,15 @@ impl Postgres {
         }
         let settlement = |transition| Settlement::new(transition, self.0.encoding);
         let settlements = json(&transitions.iter().map(settlement).collect::<Vec<_>>());
-        let has_moves = transitions
+        let has_moves = transitions.iter().any(Transition::is_move);
+        let has_event_types = transitions
             .iter()
-            .any(|transition| !transition.moved_to.is_empty());
+            .any(|transition| transition.event_type.is_some());
         let commit = match transitions.is_empty() {
             true => Commit::Asynchronous,
             false => Commit::Durable,
         };
-        let [_, moved, pending, _, next] = self
+        let [_, moved, pending, _, _, next] = self
             .transaction(
                 commit,
                 [
@@ -159,6 +213,7 @@ impl Postgres {
                         &[&settlements, &MAX_FAILURES],
                     )
                     .only_if(!transitions.is_empty()),
+                    Query::new(SET_EVENT_TYPES, &[&settlements]).only_if(has_event_types),
                     Query::new(RELEASE_LANES, &[&json(&owned.released), &owned.node])
                         .only_if(!owned.released.is_empty()),
                     Query::new(include_str!("queries/next.sql"), &[&json(&owned.cursors)])
@@ -177,11 +232,12 @@ impl Postgres {
         let now = state.clock.now();
         for transition in transitions {
             state.end_delivery(&lane_of(transition), transition.key.hook);
-            let is_delivered = transition.state == DeliveryState::Delivered;
+            let is_delivered =
+                transition.state == DeliveryState::Delivered && !transition.is_move();
             if is_delivered && let Some(began) = ended.checked_sub(transition.took) {
                 state.successes.insert(lane_of(transition), began);
             }
-            if transition.moved_to.is_empty() {
+            if !transition.is_move() {
                 // Provisional: the next refresh of the statistics replaces it.
                 let tally = Tally {
                     delivered: u32::from(is_delivered),

@@ -14,6 +14,7 @@ use crate::store::clock::Clock;
 use crate::store::figures::Counts;
 use crate::store::lanes::{Claimed, Lanes};
 use crate::store::model::{BLOCKED, Result};
+use crate::store::router::operations::RoutesVersion;
 
 /// How long after its due time a delivery may be committed and still keep its position.
 pub(super) const MAX_COMMIT_DELAY_MS: i64 = 2_000;
@@ -93,6 +94,11 @@ pub(super) struct NodeState {
     pub(super) fault: Option<Fault>,
     pub(super) clock: Clock,
     pub(super) counts: Counts,
+
+    /// `None` without a router, as in an embedding application.
+    pub(super) routes: Option<RoutesVersion>,
+    /// The lanes that `claim.sql` withheld, and when to ask again.
+    pub(super) fenced: HashMap<Lane, Instant>,
 
     pub(super) lanes: Lanes,
     pub(super) next_due: Option<Instant>,

@@ -10,6 +10,7 @@ use super::Postgres;
 use super::query::{Commit, Query, json};
 use crate::store::backlog::BacklogSizes;
 use crate::store::figures::{Counts, Figures, LastHour, measure};
+use crate::store::lanes::Pauses;
 use crate::store::model::Result;
 use crate::store::sql::{Database as _, quarantine};
 
@@ -71,20 +72,29 @@ impl Totals {
 
 impl Postgres {
     pub(super) async fn refresh_pauses(&self) -> Result<()> {
-        let before = self.state().lanes.pauses();
-        let mut pauses = HashMap::<Arc<str>, i64>::new();
-        for row in self.query("SELECT sink, at FROM pauses", &[]).await? {
-            pauses.insert(row.try_get::<_, &str>("sink")?.into(), row.try_get("at")?);
-        }
-        let mut state = self.state();
-        // A change that this node made during the query is newer than the result.
-        if pauses != before && state.lanes.pauses() == before {
-            for sink in before.keys().chain(pauses.keys()) {
-                state.lanes.pause(sink, pauses.get(sink).copied());
+        let sql = "SELECT false AS is_tenant, sink AS name, at FROM pauses
+                   UNION ALL SELECT true, tenant, at FROM tenant_pauses";
+        loop {
+            let before = self.state().lanes.pauses().clone();
+            let mut pauses = Pauses::default();
+            for row in self.query(sql, &[]).await? {
+                let paused = match row.try_get("is_tenant")? {
+                    true => &mut pauses.tenants,
+                    false => &mut pauses.sinks,
+                };
+                paused.insert(row.try_get::<_, &str>("name")?.into(), row.try_get("at")?);
             }
-            self.0.due.notify_one();
+            let mut state = self.state();
+            // A change that this node made during the query may be newer than the result.
+            if *state.lanes.pauses() != before {
+                continue;
+            }
+            if pauses != before {
+                state.lanes.set_pauses(pauses);
+                self.0.due.notify_one();
+            }
+            return Ok(());
         }
-        Ok(())
     }
 
     pub(super) async fn refresh_stats(&self) -> Result<()> {

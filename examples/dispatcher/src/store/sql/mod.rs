@@ -10,6 +10,7 @@ mod hooks;
 pub(super) mod quarantine;
 mod queues;
 mod replays;
+mod routes;
 mod row;
 
 use std::borrow::Cow;

@@ -1,11 +1,12 @@
 //! Inspects and controls pending deliveries.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use async_trait::async_trait;
 
 use super::filter::matches;
+use super::routes::with_rows;
 use super::row::first;
 use super::{
     BULK_BATCH, Database, LAST_REASON, MAX_BULK, Row, Statement, Update, count, list, values,
@@ -13,7 +14,7 @@ use super::{
 use crate::store::backend::Queues;
 use crate::store::figures::Overview;
 use crate::store::model::DeliveryState::{Dead, Pending};
-use crate::store::model::{BLOCKED, Backlog, BlockedKey, DeadLettered, Filter, Result};
+use crate::store::model::{BLOCKED, Backlog, BlockedKey, DeadLettered, Feature, Filter, Result};
 
 /// The limit of counts that only inform a decision.
 const MAX_COUNTED: usize = 1_000;
@@ -30,19 +31,38 @@ impl<D: Database> Queues for D {
     async fn overview(&self) -> Result<Overview> {
         let now = self.now();
         let mut overview = self.lanes(move |lanes| lanes.overview(now)).await?;
+        let mut failing = HashMap::new();
         for sink in &mut overview.sinks {
-            if sink.counts.scheduled == 0 {
-                continue;
+            if sink.counts.scheduled > 0 {
+                failing.insert(Arc::clone(&sink.name), sink);
             }
-            if let Some(oldest) = self.read(oldest_failing(&sink.name)).await?.first() {
-                let failing_for = now - oldest.get::<i64>("first_at")?;
-                let due = sink.oldest_due.as_ref();
-                if due.is_none_or(|(age, _)| *age < failing_for) {
-                    sink.oldest_due = Some((failing_for, oldest.get("tenant")?));
+        }
+        let names: Vec<_> = failing.keys().cloned().collect();
+        let oldest = format!(
+            "FROM deliveries d WHERE state = {Pending} AND attempts > 0 AND d.sink = s.name AND first_at > 0
+             ORDER BY first_at LIMIT 1"
+        );
+        let sql = format!(
+            "WITH s(name) AS (VALUES {{rows}})
+             SELECT name, (SELECT first_at {oldest}) AS first_at, (SELECT tenant {oldest}) AS tenant, (
+                 SELECT count(*) FROM (SELECT 1 FROM {FAILED_HEADS} AND k.sink = s.name LIMIT {MAX_COUNTED}) heads) AS blocked
+             FROM s"
+        );
+        for statement in with_rows(&sql, &names, |name| values![&**name]) {
+            for row in self.read(statement).await? {
+                let Some(sink) = failing.get_mut(&*row.get::<String>("name")?) else {
+                    continue;
+                };
+                sink.blocked_keys = row.get("blocked")?;
+                if let Some(first_at) = row.get::<Option<i64>>("first_at")?
+                    && sink
+                        .oldest_due
+                        .as_ref()
+                        .is_none_or(|(age, _)| *age < now - first_at)
+                {
+                    sink.oldest_due = Some((now - first_at, row.get("tenant")?));
                 }
             }
-            let blocked = format!("{FAILED_HEADS} AND k.sink = $1");
-            sink.blocked_keys = count(self, &blocked, values![&*sink.name], MAX_COUNTED).await?;
         }
         Ok(overview)
     }
@@ -65,6 +85,47 @@ impl<D: Database> Queues for D {
         })
     }
 
+    async fn backlog_of_tenant(&self, tenant: &str) -> Result<Backlog> {
+        let claimed = self.lanes(|lanes| list(lanes.claimed.keys().map(|(hook, _)| *hook)));
+        let in_flight = format!("hooks WHERE tenant = $1 AND seq IN ({})", claimed.await?);
+        // One index lookup for each sink that has a backlog.
+        let pending = format!(
+            "(WITH RECURSIVE sinks(name) AS (
+                  SELECT min(sink) FROM deliveries WHERE state = {Pending}
+                  UNION ALL
+                  SELECT (SELECT min(sink) FROM deliveries WHERE state = {Pending} AND sink > name)
+                  FROM sinks WHERE name IS NOT NULL)
+              SELECT name FROM sinks) s
+             CROSS JOIN deliveries d WHERE d.state = {Pending} AND d.sink = s.name AND d.tenant = $1"
+        );
+        Ok(Backlog {
+            in_flight: count(self, &in_flight, values![tenant], MAX_COUNTED).await?,
+            pending: count(self, &pending, values![tenant], MAX_COUNTED).await?,
+        })
+    }
+
+    async fn set_tenant_paused(&self, tenant: &str, is_paused: bool) -> Result<()> {
+        let now = self.now();
+        if is_paused {
+            self.enable(Feature::TenantPause).await?;
+            let sql = "INSERT INTO tenant_pauses(tenant, at) VALUES($1, $2) ON CONFLICT DO NOTHING";
+            self.write(Statement::new(sql, values![tenant, now]))
+                .await?;
+        } else {
+            let sql = "DELETE FROM tenant_pauses WHERE tenant = $1";
+            self.write(Statement::new(sql, values![tenant])).await?;
+        }
+        let (tenant, paused_at) = (Arc::from(tenant), is_paused.then_some(now));
+        self.lanes(move |lanes| lanes.pause_tenant(&tenant, paused_at))
+            .await?;
+        self.notify_due();
+        Ok(())
+    }
+
+    async fn paused_tenants(&self) -> Result<BTreeMap<Arc<str>, i64>> {
+        self.lanes(|lanes| lanes.pauses().tenants.clone()).await
+    }
+
     async fn set_paused(&self, sink: &str, is_paused: bool) -> Result<()> {
         let now = self.now();
         if is_paused {
@@ -74,15 +135,7 @@ impl<D: Database> Queues for D {
         } else {
             let sql = "DELETE FROM pauses WHERE sink = $1";
             self.write(Statement::new(sql, values![sink])).await?;
-            let in_backoff = format!(
-                "sink = $1 AND hook IN (
-                     SELECT hook FROM deliveries
-                     WHERE state = {Pending} AND attempts > 0 AND sink = $1 AND due > $2 AND due < {BLOCKED}
-                     LIMIT {MAX_BULK})"
-            );
-            let values = values![sink, now];
-            let update = Update::new(Pending, Pending, "due = $2", &in_backoff, values);
-            self.update(update).await?;
+            end_backoffs(self, sink, MAX_BULK).await?;
         }
         let (sink, paused_at) = (Arc::from(sink), is_paused.then_some(now));
         self.lanes(move |lanes| lanes.pause(&sink, paused_at))
@@ -223,6 +276,24 @@ pub(in crate::store) fn oldest_failing(sink: &str) -> Statement {
          ORDER BY first_at LIMIT 1"
     );
     Statement::new(sql, values![sink])
+}
+
+/// Makes up to `limit` of a sink's deliveries in backoff due. Returns how many.
+pub(super) async fn end_backoffs(db: &impl Database, sink: &str, limit: usize) -> Result<usize> {
+    let in_backoff = format!(
+        "sink = $1 AND hook IN (
+             SELECT hook FROM deliveries
+             WHERE state = {Pending} AND attempts > 0 AND sink = $1 AND due > $2 AND due < {BLOCKED}
+             LIMIT {limit})"
+    );
+    let update = Update::new(
+        Pending,
+        Pending,
+        "due = $2",
+        &in_backoff,
+        values![sink, db.now()],
+    );
+    db.update(update).await
 }
 
 /// Ends the backoff of a hook's pending deliveries. Returns how many are pending.

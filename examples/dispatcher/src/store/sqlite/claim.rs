@@ -90,7 +90,7 @@ struct Round {
 impl Writer {
     /// Hands out what is due: tenants round-robin, and each tenant's deliveries in order.
     pub(super) fn claim(&mut self, claim: &mut Claim<Key>) -> rusqlite::Result<()> {
-        self.lanes.paused().for_each(|sink| claim.mark_paused(sink));
+        self.lanes.report_recalls(claim);
         let mut round = Round {
             now: self.now(),
             claimed: 0,

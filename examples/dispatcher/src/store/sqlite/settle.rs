@@ -1,16 +1,21 @@
 //! Changes the state of deliveries, for the dispatcher and for operators.
 
+use std::collections::HashSet;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
-use rusqlite::params;
+use async_trait::async_trait;
+use rusqlite::{OptionalExtension as _, params};
 
+use super::Sqlite;
 use super::statements::{execute, query, run};
 use super::writer::{Effects, Writer};
+use crate::store::StoreError;
 use crate::store::figures::{Counts, Failure};
 use crate::store::lanes::Claimed;
 use crate::store::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
 use crate::store::model::{BLOCKED, MAX_FAILURES, Transition};
+use crate::store::router::operations::Routing;
 use crate::store::sql::{Update, list};
 
 /// A delivery after an [`Update`].
@@ -22,16 +27,65 @@ struct Updated {
     attempts: i64,
 }
 
+#[async_trait]
+impl Routing for Sqlite {
+    async fn settle_unclaimed(
+        &self,
+        transitions: Vec<Transition>,
+    ) -> Result<HashSet<i64>, StoreError> {
+        self.commit(move |writer, effects| {
+            let mut settled = HashSet::new();
+            for change in transitions {
+                if let Some(row) = writer.unclaimed(change.key.hook, &change.sink)? {
+                    settled.insert(change.key.hook);
+                    effects
+                        .shortened
+                        .insert((Arc::clone(&change.sink), Arc::clone(&change.tenant)));
+                    writer.apply(change, row, effects)?;
+                }
+            }
+            Ok(settled)
+        })
+        .await
+    }
+}
+
 impl Writer {
+    /// A delivery that is pending and not claimed, as a claim would find it.
+    fn unclaimed(&self, hook: i64, sink: &Arc<str>) -> rusqlite::Result<Option<Claimed>> {
+        if self.lanes.claimed.contains_key(&(hook, Arc::clone(sink))) {
+            return Ok(None);
+        }
+        let mut select = self.db.prepare_cached(
+            "SELECT due, attempts > 0 AS had_failed FROM deliveries WHERE hook = ?1 AND sink = ?2 AND +state = ?3",
+        )?;
+        let row = select.query_row(params![hook, sink, Pending as i64], |row| {
+            Ok(Claimed {
+                due: row.get("due")?,
+                had_failed: row.get("had_failed")?,
+            })
+        });
+        row.optional()
+    }
+
     /// Settles a claimed delivery.
     pub(super) fn settle(&self, change: Transition, effects: &mut Effects) -> rusqlite::Result<()> {
-        let (hook, sink, state) = (change.key.hook, &change.sink, change.state);
-        let claim = (hook, Arc::clone(sink));
+        let claim = (change.key.hook, Arc::clone(&change.sink));
         let Some(claimed) = self.lanes.claimed.get(&claim).copied() else {
             // An earlier call settled it.
             return Ok(());
         };
         effects.settled.push(claim);
+        self.apply(change, claimed, effects)
+    }
+
+    fn apply(
+        &self,
+        change: Transition,
+        claimed: Claimed,
+        effects: &mut Effects,
+    ) -> rusqlite::Result<()> {
+        let (hook, sink, state) = (change.key.hook, &change.sink, change.state);
         let now = self.now();
         let due = match state {
             Pending if change.backoff.is_zero() => claimed.due,
@@ -41,7 +95,7 @@ impl Writer {
             Pending => effects.wakes(sink, &change.tenant, (due, hook)),
             _ => self.leave_key_queue(hook, sink, effects)?,
         }
-        if change.is_release() || self.reroute(&change, claimed, effects)? {
+        if change.is_release() || (change.is_move() && self.reroute(&change, claimed, effects)?) {
             return Ok(());
         }
         self.save(&change, due)?;
@@ -73,16 +127,27 @@ impl Writer {
         Ok(())
     }
 
-    /// Replaces a moved delivery with deliveries to its new sinks. Returns false if there are none.
+    /// Replaces a moved delivery with deliveries to its new sinks. Returns false if it stays.
     fn reroute(
         &self,
         change: &Transition,
         claimed: Claimed,
         effects: &mut Effects,
     ) -> rusqlite::Result<bool> {
-        let (place, replay) = ((claimed.due, change.key.hook), change.replay.as_deref());
+        let (hook, replay) = (change.key.hook, change.replay.as_deref());
+        // Its backoff ends, and it regains its position.
+        let mut select = self
+            .db
+            .prepare_cached("SELECT kept_at FROM hooks WHERE seq = ?1")?;
+        let kept_at = select
+            .query_row([hook], |row| row.get("kept_at"))
+            .optional()?;
+        let place = (kept_at.unwrap_or(claimed.due), hook);
         if !self.add_deliveries(&change.moved_to, &change.tenant, place, replay, effects)? {
-            return Ok(false);
+            if !change.is_replaced {
+                return Ok(false);
+            }
+            self.retention.released(&self.db, hook)?;
         }
         let sql = "DELETE FROM deliveries WHERE hook = ?1 AND sink = ?2";
         execute(&self.db, sql, params![change.key.hook, change.sink])?;

@@ -1,6 +1,6 @@
 //! The thread that owns the database: one transaction for all that waits to be written.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,7 +18,7 @@ use super::disk::{BUSY_TIMEOUT, Disk, checkpoint};
 use super::maintenance::Maintenance;
 use super::retention::Retention;
 use crate::store::figures::{Counts, Tally};
-use crate::store::lanes::{Fresh, LaneKey, Lanes, Place};
+use crate::store::lanes::{Fresh, LaneKey, Lanes, Pauses, Place};
 use crate::store::model::DeliveryState::{Dead, Pending};
 use crate::store::{Settings, StoreError};
 
@@ -98,7 +98,6 @@ pub(super) struct Effects {
     pub(super) shortened: HashSet<LaneKey>,
     pub(super) fresh: Vec<(i64, Envelope)>,
     sinks: HashMap<Arc<str>, Tally>,
-    paused: Vec<(Arc<str>, Option<i64>)>,
 }
 
 impl Effects {
@@ -137,6 +136,10 @@ impl Writer {
         };
         let known = writer.known()?;
         writer.committed(known);
+        writer.lanes.set_pauses(Pauses {
+            sinks: writer.read_pauses("SELECT sink, at FROM pauses")?,
+            tenants: writer.read_pauses("SELECT tenant, at FROM tenant_pauses")?,
+        });
         Ok(writer)
     }
 
@@ -168,10 +171,14 @@ impl Writer {
         while let Some(row) = rows.next()? {
             effects.sink(&row.get("sink")?).counts.dead += row.get::<_, i64>("dead")?;
         }
-        let mut statement = self.db.prepare("SELECT sink, at FROM pauses")?;
-        let paused = statement.query_map([], |row| Ok((row.get(0)?, Some(row.get(1)?))))?;
-        effects.paused = paused.collect::<rusqlite::Result<_>>()?;
         Ok(effects)
+    }
+
+    fn read_pauses(&self, sql: &str) -> rusqlite::Result<BTreeMap<Arc<str>, i64>> {
+        let mut statement = self.db.prepare(sql)?;
+        statement
+            .query_map([], |row| Ok((row.get(0)?, row.get("at")?)))?
+            .collect()
     }
 
     /// Serves commands until the store is closed or dropped.
@@ -283,11 +290,8 @@ impl Writer {
             *self.shared.counts() += tally.counts;
             self.lanes.count(&sink, tally, now);
         }
-        for (sink, at) in &effects.paused {
-            self.lanes.pause(sink, *at);
-        }
         self.shared.ended.notify_waiters();
-        if !effects.waiting.is_empty() || !effects.paused.is_empty() {
+        if !effects.waiting.is_empty() {
             self.shared.due.notify_one();
         }
     }

@@ -3,11 +3,13 @@
 --
 -- The node's row is locked first, so that a node that was declared dead does not even lock a
 -- delivery, which would obstruct the next owner of the lane.
-WITH ended AS MATERIALIZED (
+WITH locked_first AS (
+    SELECT FROM hooks),
+ended AS MATERIALIZED (
     SELECT e.* FROM nodes, json_to_recordset($1::text::json) AS e(
         hook bigint, node bigint, sink text, state smallint, backoff_ms bigint, was_tried boolean, attempts integer,
         first_at bigint, maybe_stored boolean, class text, outcome text, code text, reason text, took_ms bigint, receipt text)
-    WHERE nodes.id = e.node FOR KEY SHARE OF nodes),
+    WHERE nodes.id = abs(e.node) FOR KEY SHARE OF nodes),
 settled AS (
     UPDATE deliveries d SET
         node = NULL,

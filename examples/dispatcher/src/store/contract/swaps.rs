@@ -1,0 +1,293 @@
+//! A seeded simulation of route changes, with real stores, routers and dispatchers.
+//!
+//! One tenant is swapped again and again under traffic, and the nodes apply each change one by one.
+//! Every hook must arrive once, in order, and at a sink of its tenant. `SWAP_SEEDS=N` runs N seeds.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dispatch_api::dispatch::{DispatchSettings, Dispatcher, Stop};
+use dispatch_api::message::HeaderForwarding;
+use dispatch_api::plugin::{DrainReport, Guarantees, HostServices, Ordering, Registry, SinkPlugin};
+use dispatch_api::routes::{DeliveryOptions, NamedSink, RouteChange, RouteTable};
+use dispatch_api::{DeliveryContext, Envelope, Outcome, Receipt, Sink, SinkError};
+use fastrand::Rng;
+use serde_json::{Map, json};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::fixture::{Fixture, HOUR, eventually, new_id};
+use crate::store::model::{ConfigKey, Expect, Revision};
+use crate::store::{NewHook, Router, RoutesVersion, Store};
+
+const SWAPS: usize = 6;
+const SWAPPED: &str = "acme";
+const BYSTANDER: &str = "globex";
+
+/// The numbers of the hooks that arrived, by tenant.
+type Arrivals = Arc<Mutex<BTreeMap<String, Vec<usize>>>>;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Endpoint {
+    arrivals: Arrivals,
+    /// It rejects the hooks of any other tenant.
+    owner: Option<&'static str>,
+    is_throttled: bool,
+    keeps_order: bool,
+}
+
+impl Endpoint {
+    pub(super) fn named(self, name: &str, destination: &str) -> NamedSink {
+        static PLUGIN: SinkPlugin = SinkPlugin::new(
+            "test",
+            "",
+            || json!({}),
+            |_, _| Ok(Arc::new(Endpoint::default())),
+        );
+        let registry = Registry::with([&PLUGIN]).unwrap();
+        let mut built = registry
+            .build("test", &json!({"to": destination}), &HostServices::new())
+            .unwrap();
+        built.sink = Arc::new(self);
+        NamedSink::new(name, built)
+    }
+}
+
+#[async_trait]
+impl Sink for Endpoint {
+    async fn deliver(&self, hook: &Envelope, _: &DeliveryContext) -> Result<Receipt, SinkError> {
+        let number: usize = serde_json::from_slice(hook.body()).unwrap();
+        sleep(Duration::from_millis(if number % 7 == 0 { 80 } else { 2 })).await;
+        if self.owner.is_some() && self.owner != hook.tenant_id() {
+            return Err(SinkError::permanent("WrongTenant", "of another tenant"));
+        }
+        if self.is_throttled {
+            return Err(SinkError::retry_after(
+                HOUR,
+                Outcome::NotStored,
+                "Throttled",
+                "later",
+            ));
+        }
+        let mut arrivals = self.arrivals.lock().unwrap();
+        arrivals
+            .entry(hook.tenant_id().unwrap().to_owned())
+            .or_default()
+            .push(number);
+        Ok(Receipt::new())
+    }
+
+    fn guarantees(&self) -> Guarantees {
+        Guarantees::new(true).with_ordering(match self.keeps_order {
+            true => Ordering::PerKeyWhenAwaited,
+            false => Ordering::None,
+        })
+    }
+
+    async fn drain(&self, _: Instant) -> DrainReport {
+        DrainReport::default()
+    }
+}
+
+/// The swapped tenant's own sink.
+#[derive(Clone, Copy, Debug)]
+struct Own {
+    name: &'static str,
+    destination: usize,
+    is_throttled: bool,
+}
+
+struct Node {
+    store: Store,
+    router: Router,
+    _tasks: JoinSet<()>,
+}
+
+impl Node {
+    async fn start(store: Store, table: RouteTable, version: RoutesVersion) -> Self {
+        let router = Router::start(&store, table, version).await.unwrap();
+        let dispatcher = Arc::new(Dispatcher::new(
+            Arc::new(store.clone()),
+            Arc::clone(router.routes()),
+            HostServices::new(),
+            // Without `route_patience`, which would hide the mistakes of a node that lags.
+            DispatchSettings::default(),
+        ));
+        let mut tasks = JoinSet::new();
+        let (shared, breakers) = (store.clone(), Arc::clone(&dispatcher));
+        tasks.spawn(async move {
+            if let Some(cluster) = shared.backend().cluster() {
+                cluster.share_breakers(&breakers).await;
+            }
+        });
+        tasks.spawn(async move { _ = dispatcher.run(Stop::new()).await });
+        Self {
+            store,
+            router,
+            _tasks: tasks,
+        }
+    }
+}
+
+struct World {
+    rng: Rng,
+    is_strict: bool,
+    /// Changes come from the nodes' files, and not from the store.
+    is_by_file: bool,
+    nodes: Vec<Node>,
+    arrivals: Arrivals,
+    accepted: usize,
+}
+
+impl World {
+    fn table(&self, own: Option<Own>) -> RouteTable {
+        let mut options = DeliveryOptions::default();
+        options.ordered = self.is_strict;
+        let mut endpoint = Endpoint {
+            arrivals: Arc::clone(&self.arrivals),
+            keeps_order: !self.is_strict,
+            ..Endpoint::default()
+        };
+        let main = endpoint
+            .clone()
+            .named("main", "shared")
+            .with_options(options.clone());
+        let table = RouteTable::new().with_source("github", [main], HeaderForwarding::Default);
+        let Some(own) = own else {
+            return table.with_shared_tenant(SWAPPED);
+        };
+        (endpoint.owner, endpoint.is_throttled) = (Some(SWAPPED), own.is_throttled);
+        let sink = endpoint.named(own.name, &own.destination.to_string());
+        table.with_tenant(SWAPPED, [sink.with_options(options)])
+    }
+
+    async fn version(&self, store: &Store, table: &RouteTable) -> RoutesVersion {
+        RoutesVersion {
+            file: if self.is_by_file {
+                table.fingerprint()
+            } else {
+                "unchanged".to_owned()
+            },
+            revision: store
+                .backend()
+                .config_changes(Revision::default())
+                .await
+                .unwrap()
+                .revision,
+        }
+    }
+
+    async fn traffic(&mut self) {
+        for _ in 0..self.rng.usize(2..6) {
+            for tenant in [SWAPPED, BYSTANDER] {
+                let node = self.rng.choice(&self.nodes).unwrap();
+                let hook = Envelope::new(new_id(), "github", 0, self.accepted.to_string())
+                    .with_tenant(tenant);
+                let sinks = node.router.routes().route(&hook).unwrap().sinks;
+                node.store.keep(NewHook::new(hook, sinks)).await.unwrap();
+            }
+            self.accepted += 1;
+        }
+        sleep(Duration::from_millis(
+            self.rng.choice([0, 0, 30, 300]).unwrap(),
+        ))
+        .await;
+    }
+
+    async fn swap(&mut self, own: Option<Own>) {
+        if !self.is_by_file {
+            let spec = Map::from_iter([("sinks".to_owned(), json!(format!("{own:?}")))]);
+            let backend = self.nodes[0].store.backend();
+            backend
+                .put_config(&ConfigKey::tenant(SWAPPED), &spec, Expect::Any)
+                .await
+                .unwrap();
+        }
+        self.rng.shuffle(&mut self.nodes);
+        for index in 0..self.nodes.len() {
+            let (node, table) = (&self.nodes[index], self.table(own));
+            let version = self.version(&node.store, &table).await;
+            node.router
+                .apply(&RouteChange::set(table), version)
+                .await
+                .unwrap();
+            self.traffic().await;
+        }
+    }
+}
+
+async fn simulate(fixture: Fixture, seed: u64) {
+    let mut world = World {
+        rng: Rng::with_seed(seed),
+        is_strict: seed & 1 == 0,
+        is_by_file: seed & 2 != 0,
+        nodes: Vec::new(),
+        arrivals: Arrivals::default(),
+        accepted: 0,
+    };
+    let mut stores = vec![fixture.store.clone()];
+    while fixture.cluster().is_some() && stores.len() < 3 {
+        stores.push(
+            Store::open(&fixture.settings, &HostServices::new())
+                .await
+                .unwrap(),
+        );
+    }
+    for store in stores {
+        let table = world.table(None);
+        let version = world.version(&store, &table).await;
+        world.nodes.push(Node::start(store, table, version).await);
+    }
+    world.traffic().await;
+    let mut story = format!("seed {seed}");
+    for destination in 1..=SWAPS {
+        let name = world
+            .rng
+            .choice([None, Some("a"), Some("a"), Some("b"), Some("c")])
+            .unwrap();
+        let is_throttled = destination < SWAPS && world.rng.bool();
+        let own = name.map(|name| Own {
+            name,
+            destination,
+            is_throttled,
+        });
+        story += &format!("\n{own:?} from hook {}", world.accepted);
+        world.swap(own).await;
+    }
+
+    eventually(&story, async || {
+        fixture.backlog_of("github").await.unwrap().pending == 0
+    })
+    .await;
+    for tenant in [SWAPPED, BYSTANDER] {
+        let arrived = world.arrivals.lock().unwrap().remove(tenant);
+        assert_eq!(
+            arrived,
+            Some(Vec::from_iter(0..world.accepted)),
+            "{tenant}, {story}"
+        );
+    }
+}
+
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("SWAP_SEEDS").map_or(4, |count| count.parse().unwrap())
+}
+
+#[tokio::test]
+async fn sqlite() {
+    for seed in seeds() {
+        simulate(Fixture::sqlite().await, seed).await;
+    }
+}
+
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn postgres() {
+    for seed in seeds() {
+        if let Some(fixture) = Fixture::postgres().await {
+            simulate(fixture, seed).await;
+        }
+    }
+}
