@@ -43,7 +43,9 @@ pub use crate::compat::*;
 pub use crate::config::{Config, SinkInfo};
 pub use crate::health::Health;
 pub use crate::http::auth::Access;
-pub use crate::ingest::{Capture, HttpSettings, Sources};
+#[doc(hidden)]
+pub use crate::ingest::fuzz_verify;
+pub use crate::ingest::{Capture, HttpSettings, Ingest, Sources};
 pub use crate::store::Store;
 
 /// The code of the workspace's README, compiled and run with this crate's tests.

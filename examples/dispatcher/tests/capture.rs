@@ -160,7 +160,7 @@ async fn answer(mut stream: TcpStream) -> String {
     let mut lines = head.lines();
     let status = lines.next().unwrap_or_default();
     let (_, status) = status.split_once(' ').unwrap_or_default();
-    let retry = lines.filter(|line| line.starts_with("retry-after"));
+    let retry = lines.filter(|line| line.starts_with("retry-after") || line.starts_with("allow"));
     let mut shown = vec![status];
     shown.extend(retry);
     shown.push(body);
@@ -185,7 +185,6 @@ async fn every_request_gets_the_answer_that_its_sender_acts_on() {
     let missing =
         r#"401 Unauthorized | {"error":"verification_failed","reason":"missing_signature"}"#;
     let broken_off = r#"400 Bad Request | {"error":"body_read_failed","reason":"incomplete"}"#;
-    let invalid_header = r#"400 Bad Request | {"error":"invalid_header","header":"x-a"}"#;
     let health = concat!(
         r#"200 OK | {"instance":"yard","roles":["dispatch","edge"],"routes":0,"status":"ok","version":""#,
         env!("CARGO_PKG_VERSION"),
@@ -204,7 +203,9 @@ async fn every_request_gets_the_answer_that_its_sender_acts_on() {
         (post("/webhooks/header", "x-gate: canary", BODY), accepted),
         (post("/webhooks/header", "x-gate: wrong", BODY), no_match),
         (post("/webhooks/query?token=canary", "", BODY), accepted),
+        (post("/webhooks/open/?x=1", "", BODY), accepted),
         // Tenants.
+        (post("/webhooks/acme/open/", "", BODY), accepted),
         (post("/webhooks/acme/open", "", BODY), accepted),
         (post("/webhooks/default/open", "", BODY), accepted),
         (post("/webhooks/globex/open", "", BODY), unknown),
@@ -221,17 +222,19 @@ async fn every_request_gets_the_answer_that_its_sender_acts_on() {
         (post("/webhooks", "", BODY), unknown),
         (post("/webhookss/open", "", BODY), unknown),
         (post("/webhooks/a/b/open", "", BODY), unknown),
-        (get("/webhooks/open"), r#"404 Not Found | {"error":"not_found"}"#),
+        (get("/webhooks/open"), r#"405 Method Not Allowed | allow: POST | {"error":"method_not_allowed"}"#),
+        (get("/webhooks/gone"), r#"404 Not Found | {"error":"not_found"}"#),
         (get("/health"), health),
         (get("/ready"), r#"200 OK | {"backlog":"ok","disk":"ok","instance":"yard","status":"ready","store":"ok"}"#),
-        // Bodies.
+        // Bodies. This client writes all of a request before it reads.
+        (post("/webhooks/open", "", &"x".repeat(30_000_000)), too_large),
         (post("/webhooks/open", "", &format!("{BODY} ")), too_large),
         (format!("{start}content-length: 99999999999\r\n\r\nx"), too_large),
         (format!("{start}{chunked}5\r\nhello\r\n0\r\n\r\n"), accepted),
         (format!("{start}{chunked}33\r\n{BODY} \r\n0\r\n\r\n"), too_large),
         (format!("{start}{chunked}x\r\n"), broken_off),
         // Headers.
-        (post("/webhooks/open", "x-a: caf\u{e9}", BODY), invalid_header),
+        (post("/webhooks/open", "x-a: caf\u{e9}", BODY), accepted),
         (post("/webhooks/open", &"x: y\n".repeat(64), BODY), "431 Request Header Fields Too Large | "),
         (post("/webhooks/open", &format!("x: {}", "y".repeat(40_000)), BODY), "431 Request Header Fields Too Large | "),
     ];
@@ -245,7 +248,7 @@ async fn every_request_gets_the_answer_that_its_sender_acts_on() {
 async fn a_hook_is_kept_as_it_came_less_its_secrets() {
     let host = Host::start(|_| {}).await;
     let headers = "Content-Type: text/plain
-        X-Event: a
+        X-Event: São Paulo
         X-Gate: canary
         Authorization: Bearer canary
         Cookie: canary
@@ -284,7 +287,7 @@ async fn a_hook_is_kept_as_it_came_less_its_secrets() {
     });
     #[rustfmt::skip]
     let expected = [
-        "acme header POST /webhooks/acme/header Some(\"text/plain\") None ok false x-event=a x-event=b \
+        "acme header POST /webhooks/acme/header Some(\"text/plain\") None ok false x-event=São Paulo x-event=b \
          traceparent=00-7a1c9d2e54b84f0aa3c6e1d07f92b358-c41e07a95d3b6f28-01 tracestate=yard=t61",
         "default query POST /webhooks/query?a=1&b=%20 None None ok false ",
         "default open POST /webhooks/open?a=1 None None skipped false ",

@@ -1,15 +1,27 @@
 //! Reads bodies within limits of size, time and memory.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::StatusCode;
-use hyper::body::{Body as _, Incoming};
-use tokio::time::{Instant, timeout_at};
+use hyper::body::Body;
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::answer::Refusal;
 use super::settings::HttpSettings;
+use crate::http::error::ApiError;
+
+const MAX_DISCARDED_BYTES: usize = 256 << 20;
+const DISCARD_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A request body of hyper or of axum.
+pub(super) trait RequestBody:
+    Body<Data = Bytes, Error: Send> + Send + Unpin + 'static
+{
+}
+
+impl<B: Body<Data = Bytes, Error: Send> + Send + Unpin + 'static> RequestBody for B {}
 
 /// The bytes of all bodies that are not answered yet.
 #[derive(Debug, Default)]
@@ -41,9 +53,9 @@ impl Memory {
     /// Reads the whole body. A length that the sender only claims takes nothing.
     pub(super) async fn read(
         &self,
-        body: &mut Incoming,
+        body: &mut impl RequestBody,
         limits: &HttpSettings,
-    ) -> Result<(Bytes, Held<'_>), Refusal> {
+    ) -> Result<(Bytes, Held<'_>), ApiError> {
         let mut held = Held {
             memory: self,
             bytes: 0,
@@ -55,7 +67,7 @@ impl Memory {
             let frame = match timeout_at(patience, body.frame()).await {
                 Err(_) => {
                     let status = StatusCode::REQUEST_TIMEOUT;
-                    return Err(Refusal::new(status, "request_timeout"));
+                    return Err(ApiError::new(status, "request_timeout"));
                 }
                 Ok(None) => break,
                 Ok(Some(frame)) => frame.map_err(|_| broken_off())?,
@@ -64,7 +76,7 @@ impl Memory {
                 continue;
             };
             if read.len() + chunk.len() > limits.max_body_bytes {
-                return Err(Refusal::too_large(limits.max_body_bytes));
+                return Err(ApiError::too_large(limits.max_body_bytes));
             }
             let capacity = read.capacity();
             if read.len() + chunk.len() > capacity {
@@ -72,7 +84,7 @@ impl Memory {
                 read.reserve_exact(chunk.len().max(capacity / 4));
             }
             if !held.grow(read.capacity() - capacity, limits.max_memory) {
-                return Err(Refusal::overload());
+                return Err(ApiError::unavailable("overload"));
             }
             read.extend_from_slice(&chunk);
         }
@@ -80,7 +92,22 @@ impl Memory {
     }
 }
 
-fn broken_off() -> Refusal {
-    let more = r#","reason":"incomplete""#.to_owned();
-    Refusal::with(StatusCode::BAD_REQUEST, "body_read_failed", more)
+fn broken_off() -> ApiError {
+    ApiError::bad_request("body_read_failed").with_reason("incomplete")
+}
+
+/// Reads the rest of a rejected body in the background. Many clients read the response only after
+/// they have written the whole request, and would otherwise see a broken pipe.
+pub(super) fn discard(mut body: impl RequestBody, limits: &HttpSettings) {
+    if body.is_end_stream() {
+        return;
+    }
+    tokio::spawn(timeout(limits.body_timeout, async move {
+        let mut discarded = 0;
+        while discarded < MAX_DISCARDED_BYTES
+            && let Ok(Some(Ok(frame))) = timeout(DISCARD_IDLE_TIMEOUT, body.frame()).await
+        {
+            discarded += frame.data_ref().map_or(0, Bytes::len);
+        }
+    }));
 }

@@ -1,253 +1,340 @@
-//! Answers the requests of senders: `POST /webhooks/{source}` and `/webhooks/{tenant}/{source}`.
+//! Responds to requests for `{prefix}/{source}` and `{prefix}/{tenant}/{source}`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
-use dispatch_api::Envelope;
-use dispatch_api::dispatch::Stop;
-use dispatch_api::message::{HeaderField, Verification, is_needed_for_delivery};
-use dispatch_api::plugin::HostServices;
-use dispatch_api::routes::TenantRoutes;
+use dispatch_api::message::{EnvelopeId, Verification};
 use host_common::traces;
-use http_body_util::BodyExt as _;
-use hyper::body::{Body as _, Incoming};
-use hyper::header::EXPECT;
+use hyper::header::{ALLOW, EXPECT, HeaderValue, WWW_AUTHENTICATE};
 use hyper::http::request::Parts;
-use hyper::{Method, Request, StatusCode, Uri};
-use metrics::counter;
-use tokio::time::{Instant, timeout};
+use hyper::{Method, StatusCode};
+use serde::Serialize;
+use tokio::time::Instant;
 
-use super::answer::{Answer, Refusal, json};
-use super::body::{Held, Memory};
-use super::meters::{Meters, Outcome};
-use super::settings::HttpSettings;
-use super::signature::Verifier;
-use super::source::Source;
-use super::sources::{Endpoint, Sources};
-use crate::health::Health;
-use crate::store::{Kept, NewHook, Store, StoreError};
+use super::body::{RequestBody, discard};
+use super::meters::{Outcome, count_refused};
+use super::request::Request;
+use super::response::{Response, empty};
+use super::service::Intake;
+use super::source::{OnFailure, Source};
+use super::sources::{Endpoint, NoEndpoint};
+use super::verify::{Reason, Token};
+use crate::http::error::{ApiError, json_response};
+use crate::store::{Kept, StoreError};
 
-/// What the requests of all connections share.
-pub(super) struct Intake {
-    pub(super) settings: HttpSettings,
-    pub(super) sources: Arc<ArcSwap<Sources>>,
-    pub(super) routes: Arc<TenantRoutes>,
-    pub(super) store: Store,
-    pub(super) services: HostServices,
-    pub(super) health: Health,
-    pub(super) memory: Memory,
-    pub(super) meters: Meters,
-    pub(super) stop: Stop,
+/// The time that a backlog needs to drain is unknown.
+const BACKLOG_RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// The default body of a 2xx response.
+#[derive(Serialize)]
+#[serde(tag = "status", rename_all = "snake_case")]
+enum Receipt {
+    Accepted {
+        id: EnvelopeId,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        duplicate: bool,
+        #[serde(skip_serializing_if = "std::ops::Not::not")]
+        filtered: bool,
+    },
+    Quarantined {
+        reason: &'static str,
+    },
 }
 
-/// A request of a source that is known.
-struct Received<'a> {
-    source: Arc<Source>,
-    tenant: String,
-    body: Bytes,
-    /// Counted until the answer.
-    _held: Held<'a>,
+/// A request that cannot be stored now. The sender should retry.
+pub(super) struct Deferral {
+    outcome: Outcome,
+    status: StatusCode,
+    retry_after: Duration,
 }
 
-impl Intake {
-    pub(super) async fn answer(&self, request: Request<Incoming>) -> Answer {
-        if request.method() != Method::POST {
-            let asked = self.health.answer(request.uri().path());
-            let asked = asked.filter(|_| request.method() == Method::GET);
-            return match asked {
-                Some((status, text)) => json(status, text),
-                None => Refusal::new(StatusCode::NOT_FOUND, "not_found").answer(),
-            };
+impl Deferral {
+    pub(super) fn throttled(outcome: Outcome, retry_after: Duration) -> Self {
+        Self {
+            outcome,
+            status: StatusCode::TOO_MANY_REQUESTS,
+            retry_after,
         }
-        let started = Instant::now();
-        let (head, mut body) = request.into_parts();
-        let received = match self.receive(&head, &mut body).await {
-            Ok(received) => received,
-            Err(refusal) => {
-                counter!("ankusa_ingest_refused_total", "reason" => refusal.error).increment(1);
-                let is_writing = refusal.status != StatusCode::REQUEST_TIMEOUT;
-                if is_writing && !head.headers.contains_key(EXPECT) {
-                    discard(body, self.settings.body_timeout).await;
-                }
-                return refusal.answer();
-            }
-        };
-        let (outcome, answer) = match self.keep(&head, &received, started).await {
-            Ok(kept) => kept,
-            Err((outcome, refusal)) => (outcome, refusal.answer()),
-        };
-        let is_proven = matches!(outcome, Outcome::Committed | Outcome::Duplicate);
-        self.meters.of(&received.tenant, is_proven).count(outcome);
-        self.meters.duration.record(started.elapsed());
-        answer
     }
 
-    /// Finds the source and reads the body.
-    async fn receive(&self, head: &Parts, body: &mut Incoming) -> Result<Received<'_>, Refusal> {
-        let unknown = || Refusal::new(StatusCode::NOT_FOUND, "unknown_source");
-        let path = head.uri.path().strip_prefix(&*self.settings.prefix);
-        let path = path.and_then(|path| path.strip_prefix('/'));
-        let path = path.ok_or_else(unknown)?;
-        let (tenant, name) = match path.split_once('/') {
-            Some((tenant, name)) => (Some(tenant), name),
-            None => (None, path),
+    pub(super) fn unavailable(outcome: Outcome, retry_after: Duration) -> Self {
+        Self {
+            outcome,
+            status: StatusCode::SERVICE_UNAVAILABLE,
+            retry_after,
+        }
+    }
+
+    fn response(&self) -> Response {
+        ApiError::new(self.status, self.outcome.code())
+            .with_retry_after(self.retry_after)
+            .response()
+    }
+}
+
+impl From<StoreError> for Deferral {
+    fn from(error: StoreError) -> Self {
+        let outcome = match error {
+            StoreError::Overload => Outcome::Overload,
+            _ => Outcome::StoreUnavailable,
         };
-        let most = self.settings.max_body_bytes;
-        if body.size_hint().lower() > most as u64 {
-            return Err(Refusal::too_large(most));
+        Self::unavailable(outcome, Duration::from_secs(1))
+    }
+}
+
+type Handled = Result<(Outcome, Response), Deferral>;
+
+impl Intake {
+    pub(super) async fn respond(&self, request: hyper::Request<impl RequestBody>) -> Response {
+        let started = Instant::now();
+        let (head, mut body) = request.into_parts();
+        if let Err(response) = self.resolve(&head, body.size_hint().lower()) {
+            // A sender that waits for `100 Continue` has not started its body.
+            if !head.headers.contains_key(EXPECT) {
+                discard(body, &self.settings);
+            }
+            return *response;
         }
-        let Endpoint { source, tenant, .. } = self
-            .sources
-            .load()
-            .find(tenant, name)
-            .map_err(|_| unknown())?;
-        let mut headers = head.headers.iter();
-        if let Some((name, _)) = headers.find(|(_, value)| value.to_str().is_err()) {
-            let more = format!(r#","header":"{name}""#);
-            return Err(Refusal::with(
-                StatusCode::BAD_REQUEST,
-                "invalid_header",
-                more,
-            ));
+        let (bytes, _held) = match self.memory.read(&mut body, &self.settings).await {
+            Ok(read) => read,
+            Err(error) => {
+                if error.status() != StatusCode::REQUEST_TIMEOUT {
+                    discard(body, &self.settings);
+                }
+                return refuse(&error);
+            }
+        };
+        // Again, because the tenant or the source may have been removed while the body arrived.
+        let endpoint = match self.resolve(&head, 0) {
+            Ok(endpoint) => endpoint,
+            Err(response) => return *response,
+        };
+        let handled = self.handle(&endpoint, &head, &bytes, started).await;
+        let (outcome, response) =
+            handled.unwrap_or_else(|deferral| (deferral.outcome, deferral.response()));
+        self.meters
+            .count_request(&endpoint.tenant, outcome, started.elapsed());
+        response
+    }
+
+    /// Makes the checks that need no body.
+    fn resolve(&self, head: &Parts, length: u64) -> Result<Endpoint, Box<Response>> {
+        let limit = self.settings.max_body_bytes;
+        let response = match self.find(head.uri.path()) {
+            _ if length > limit as u64 => refuse(&ApiError::too_large(limit)),
+            Ok(endpoint) if methods(&endpoint.source).any(|method| head.method == method) => {
+                return Ok(endpoint);
+            }
+            Ok(endpoint) => method_not_allowed(&endpoint.source),
+            Err(NoEndpoint::Unavailable) => refuse(&ApiError::unavailable("source_unavailable")),
+            Err(NoEndpoint::Unknown) if head.method == Method::POST => {
+                refuse(&ApiError::not_found("unknown_source"))
+            }
+            Err(NoEndpoint::Unknown) => ApiError::not_found("not_found").response(),
+        };
+        Err(Box::new(response))
+    }
+
+    fn find(&self, path: &str) -> Result<Endpoint, NoEndpoint> {
+        let path = path
+            .strip_prefix(&self.settings.prefix)
+            .and_then(|path| path.strip_prefix('/'))
+            .ok_or(NoEndpoint::Unknown)?
+            .trim_end_matches('/');
+        match path.split_once('/') {
+            Some((tenant, name)) => self.sources.load().find(Some(tenant), name),
+            None => self.sources.load().find(None, path),
         }
-        let (body, _held) = self.memory.read(body, &self.settings).await?;
-        Ok(Received {
-            source,
-            tenant,
-            body,
-            _held,
+    }
+
+    async fn handle(
+        &self,
+        endpoint: &Endpoint,
+        head: &Parts,
+        body: &Bytes,
+        started: Instant,
+    ) -> Handled {
+        let source = &*endpoint.source;
+        let now = self.services.unix_ms().cast_signed();
+        let mut request = Request::new(head, body, now, &self.settings, &source.body_fields);
+        if let Some(handled) = self.handshake(endpoint, &request) {
+            return Ok(handled);
+        }
+        let verified = source
+            .verifier
+            .as_ref()
+            .map(|verifier| verifier.verify(&request));
+        let rule = source.responses.iter().find(|rule| rule.matches(&request));
+        let custom = rule.map(|rule| rule.respond(&request, ""));
+        request.drop_fields();
+
+        let verification = match verified {
+            None => Verification::new("skipped", false),
+            Some(Ok(())) => Verification::new("ok", false),
+            Some(Err(reason)) => {
+                self.meters
+                    .count_failure(endpoint, reason, source.on_failure);
+                if source.on_failure != OnFailure::AcceptFlag {
+                    return self.reject(endpoint, &request, body, reason, custom).await;
+                }
+                Verification::new("failed", true)
+            }
+        };
+        // After verification, so that forgeries do not use up a tenant's quota.
+        self.check_quota(endpoint)?;
+
+        let id = self.services.new_envelope_id();
+        let mut hook = self.admit(endpoint, &request, body.clone(), id, verification)?;
+        let filtered = hook.sinks.is_empty();
+        let (span, envelope) =
+            traces::ingest(hook.envelope, self.services.now() - started.elapsed());
+        hook.envelope = envelope;
+        let kept = self.store.keep(hook).await.map_err(Deferral::from);
+        span.end(kept.as_ref().err().map(|deferral| deferral.outcome.code()));
+        let (outcome, id) = match kept? {
+            Kept::New => (Outcome::Committed, id),
+            Kept::Repeat(first) => (Outcome::Duplicate, first),
+        };
+        let duplicate = outcome == Outcome::Duplicate;
+        let receipt = Receipt::Accepted {
+            id,
+            duplicate,
+            filtered: filtered && !duplicate,
+        };
+        Ok((
+            outcome,
+            custom.unwrap_or_else(|| receipt.response(source.accepted_status)),
+        ))
+    }
+
+    /// Responds to a request that is not a hook. `on_verify_failure` does not apply to it.
+    fn handshake(&self, endpoint: &Endpoint, request: &Request<'_>) -> Option<(Outcome, Response)> {
+        let source = &*endpoint.source;
+        let Some(handshake) = source.handshake(request) else {
+            let invalid = || ApiError::bad_request("invalid_handshake").response();
+            return (request.head.method != Method::POST).then(|| (Outcome::Handshake, invalid()));
+        };
+        Some(match handshake.respond(request, source.verifier.as_ref()) {
+            Ok(response) => (Outcome::Handshake, response),
+            Err(reason) => {
+                self.meters
+                    .count_failure(endpoint, reason, OnFailure::Reject);
+                (Outcome::Rejected, unauthorized(source, reason))
+            }
         })
     }
 
-    /// Verifies a hook, and returns once the store has it.
-    async fn keep(
+    /// Rejects or quarantines a hook that failed verification.
+    async fn reject(
         &self,
-        head: &Parts,
-        received: &Received<'_>,
-        started: Instant,
-    ) -> Result<(Outcome, Answer), (Outcome, Refusal)> {
-        let Received {
-            source,
-            tenant,
-            body,
-            ..
-        } = received;
-        let now = self.services.unix_ms();
-        let verification = self.verify(head, received, now / 1_000)?;
-        let unavailable = || {
-            let refusal = Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "store_unavailable");
-            (Outcome::StoreUnavailable, refusal)
-        };
-        // Without sinks, the source is older or newer than the routes: they are being swapped.
-        let sinks = self.routes.names(&source.id, Some(tenant));
-        let sinks = sinks.ok_or_else(unavailable)?;
-        // With a forged key, a forgery could suppress the real event.
-        let dedupe = source.dedupe.as_ref().filter(|_| !verification.flagged);
-        let key = dedupe.and_then(|dedupe| dedupe.key_of(&head.headers, body));
-
-        let id = self.services.new_envelope_id();
-        let envelope = Envelope::new(id, &*source.id, now.cast_signed(), body.clone())
-            .with_tenant(tenant)
-            .with_verification(verification);
-        let envelope = describe(envelope, head, source.verifier.as_ref());
-        let (span, envelope) = traces::ingest(envelope, self.services.now() - started.elapsed());
-        let mut hook = NewHook::new(envelope, sinks);
-        if let Some(key) = key {
-            hook.envelope = hook.envelope.with_dedupe_key(key);
-            hook.repeats_for = dedupe.map(|dedupe| dedupe.ttl);
+        endpoint: &Endpoint,
+        request: &Request<'_>,
+        body: &Bytes,
+        reason: Reason,
+        custom: Option<Response>,
+    ) -> Handled {
+        let source = &*endpoint.source;
+        // Some senders present Basic credentials only after a 401.
+        let awaits_challenge = reason == Reason::Missing && uses_basic(source);
+        if source.on_failure == OnFailure::Reject || awaits_challenge {
+            return Ok((Outcome::Rejected, unauthorized(source, reason)));
         }
-        let kept = self.store.keep(hook).await;
-        span.end(kept.as_ref().err().map(|error| match error {
-            StoreError::Overload => "overload",
-            StoreError::Unavailable(_) | StoreError::Conflict(_) => "store_unavailable",
-        }));
-        let (outcome, id, more) = match kept {
-            Ok(Kept::New) => (Outcome::Committed, id, ""),
-            Ok(Kept::Repeat(first)) => (Outcome::Duplicate, first, r#","duplicate":true"#),
-            Err(StoreError::Overload) => return Err((Outcome::Overload, Refusal::overload())),
-            Err(StoreError::Unavailable(_) | StoreError::Conflict(_)) => return Err(unavailable()),
+        let stored = self
+            .quarantine(endpoint, request, body.clone(), reason)
+            .await;
+        if is_probed(source) {
+            let outcome =
+                stored.map_or_else(|deferral| deferral.outcome, |()| Outcome::Quarantined);
+            return Ok((outcome, unauthorized(source, reason)));
+        }
+        stored?;
+        // A sender that needs a particular response would retry after 202, or disable the endpoint.
+        let status = match source.accepted_status {
+            StatusCode::CREATED => StatusCode::ACCEPTED,
+            required => required,
         };
-        let answer = format!(r#"{{"status":"accepted","id":"{id}"{more}}}"#);
-        Ok((outcome, json(source.accepted_status, answer)))
+        let receipt = Receipt::Quarantined {
+            reason: reason.code(),
+        };
+        Ok((
+            Outcome::Quarantined,
+            custom.unwrap_or_else(|| receipt.response(status)),
+        ))
     }
 
-    fn verify(
-        &self,
-        head: &Parts,
-        received: &Received<'_>,
-        now: u64,
-    ) -> Result<Verification, (Outcome, Refusal)> {
-        let Some(verifier) = &received.source.verifier else {
-            return Ok(Verification::new("skipped", false));
-        };
-        let verified = verifier.verify(&head.headers, head.uri.query(), &received.body, now);
-        let Err(reason) = verified else {
-            return Ok(Verification::new("ok", false));
-        };
-        counter!(
-            "ankusa_verify_failures_total",
-            "tenant_id" => self.meters.of(&received.tenant, false).tenant.clone(),
-            "provider" => verifier.provider.clone(),
-            "scheme" => verifier.scheme(),
-        )
-        .increment(1);
-        if received.source.accepts_failed {
-            return Ok(Verification::new("failed", true));
-        }
-        let more = format!(r#","reason":"{reason}""#);
-        let refusal = Refusal::with(StatusCode::UNAUTHORIZED, "verification_failed", more);
-        Err((Outcome::Rejected, refusal))
-    }
-}
-
-/// Reads on a little while the sender writes: one that is cut off would not see the answer.
-async fn discard(mut body: Incoming, most: Duration) {
-    let (pause, mut left) = (Duration::from_millis(500), 1_usize << 20);
-    let discarded = async {
-        while let Ok(Some(Ok(frame))) = timeout(pause, body.frame()).await
-            && let Some(rest) = left.checked_sub(frame.data_ref().map_or(0, Bytes::len))
+    fn check_quota(&self, endpoint: &Endpoint) -> Result<(), Deferral> {
+        let Endpoint { tenant, quota, .. } = endpoint;
+        if let Some(limit) = quota.max_backlog_bytes
+            && self.store.backend().backlog_bytes(tenant) >= limit
         {
-            left = rest;
+            return Err(Deferral::throttled(
+                Outcome::TenantOverload,
+                BACKLOG_RETRY_AFTER,
+            ));
         }
-    };
-    let _ = timeout(most, discarded).await;
+        let Some(rate) = quota.rate else {
+            return Ok(());
+        };
+        self.tenant_rates
+            .acquire(tenant, rate)
+            .map_err(|wait| Deferral::throttled(Outcome::RateLimited, wait))
+    }
 }
 
-/// Adds what the request says beside its body, less its secrets.
-fn describe(envelope: Envelope, head: &Parts, verifier: Option<&Verifier>) -> Envelope {
-    let (secret_header, secret_param) = verifier.map(Verifier::secret_places).unwrap_or_default();
-    let text = |name: &str| Some(head.headers.get(name)?.to_str().ok()?.to_owned());
-    let headers = head.headers.iter().filter_map(|(name, value)| {
-        let name = name.as_str();
-        let is_secret = secret_header.is_some_and(|secret| secret.eq_ignore_ascii_case(name));
-        let is_kept = is_needed_for_delivery(name, value.as_bytes()) && !is_secret;
-        is_kept.then(|| HeaderField::from_bytes(name, value.as_bytes()))
-    });
-    let mut envelope = envelope
-        .with_request(head.method.as_str(), path(&head.uri, secret_param))
-        .with_headers(headers);
-    if let Some(content_type) = text("content-type") {
-        envelope = envelope.with_content_type(content_type);
+impl Receipt {
+    fn response(&self, status: StatusCode) -> Response {
+        match status {
+            StatusCode::NO_CONTENT => empty(status),
+            _ => json_response(status, self),
+        }
     }
-    if let Some(traceparent) = text("traceparent") {
-        envelope = envelope.with_trace(traceparent, text("tracestate"));
-    }
-    envelope
 }
 
-/// Path and query, less the parameter that holds a secret.
-fn path(uri: &Uri, secret: Option<&str>) -> String {
-    let is_kept = |pair: &&str| {
-        let mut pair = form_urlencoded::parse(pair.as_bytes());
-        secret.is_none() || pair.all(|(name, _)| Some(&*name) != secret)
-    };
-    let mut path = uri.path().to_owned();
-    let pairs = uri.query().into_iter().flat_map(|query| query.split('&'));
-    for (index, pair) in pairs.filter(is_kept).enumerate() {
-        path.push(if index == 0 { '?' } else { '&' });
-        path.push_str(pair);
+fn refuse(error: &ApiError) -> Response {
+    count_refused(error.code());
+    error.response()
+}
+
+fn methods(source: &Source) -> impl Iterator<Item = &str> {
+    let handshakes = source
+        .handshakes
+        .iter()
+        .map(|handshake| handshake.method.as_str());
+    std::iter::once("POST").chain(handshakes.filter(|method| *method != "POST"))
+}
+
+fn method_not_allowed(source: &Source) -> Response {
+    let mut response = refuse(&ApiError::new(
+        StatusCode::METHOD_NOT_ALLOWED,
+        "method_not_allowed",
+    ));
+    if let Ok(allowed) = methods(source).collect::<Vec<_>>().join(", ").parse() {
+        response.headers_mut().insert(ALLOW, allowed);
     }
-    path
+    response
+}
+
+fn unauthorized(source: &Source, reason: Reason) -> Response {
+    let mut response = match is_probed(source) {
+        true => empty(StatusCode::UNAUTHORIZED),
+        false => ApiError::new(StatusCode::UNAUTHORIZED, "verification_failed")
+            .with_reason(reason.code())
+            .response(),
+    };
+    if uses_basic(source) {
+        let challenge = HeaderValue::from_static("Basic realm=\"webhooks\"");
+        response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
+    }
+    response
+}
+
+fn is_probed(source: &Source) -> bool {
+    source
+        .verifier
+        .as_ref()
+        .is_some_and(|verifier| verifier.is_probed)
+}
+
+fn uses_basic(source: &Source) -> bool {
+    source.token().is_some_and(Token::is_basic)
 }

@@ -1,20 +1,39 @@
-//! Hooks come in over HTTP, and are answered once they are kept.
+//! Receives hooks over HTTP, and responds once they are stored.
+//!
+//! `server` or an embedder's router passes a request to `http`, which resolves it in `sources`,
+//! checks it with `verify`, and then answers a `handshake`, stores a hook (`admit`) or hands it to
+//! `quarantine`. `source` builds all of that from a source's keys and its row in `providers`.
 
-mod answer;
+mod admit;
 mod body;
+mod event;
+mod fuzz;
+mod handshake;
 mod http;
 mod limiter;
 mod meters;
+mod options;
+mod providers;
+mod quarantine;
 mod quota;
+mod request;
+mod response;
 mod server;
+mod service;
 mod settings;
-mod signature;
 mod source;
 mod sources;
+mod template;
+mod verify;
 
-pub(crate) use self::quota::{Quotas, RawRateLimits};
+pub(crate) use self::event::parse_field;
+pub use self::fuzz::fuzz_verify;
+pub(crate) use self::quarantine::Release;
+pub(crate) use self::quota::RawRateLimits;
 pub use self::server::Capture;
+pub use self::service::Ingest;
 pub use self::settings::HttpSettings;
 pub(crate) use self::settings::{RawHttp, RawQuarantine};
-pub(crate) use self::source::{RawSource, Source, is_tenant, parse_field};
+pub(crate) use self::source::{RawSource, Source, is_tenant};
+pub(crate) use self::sources::NoEndpoint;
 pub use self::sources::Sources;

@@ -11,20 +11,22 @@ use arc_swap::ArcSwap;
 use dispatch_api::dispatch::Stop;
 use dispatch_api::plugin::{HostServices, RateLimitedLog};
 use dispatch_api::routes::TenantRoutes;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
+use hyper::{Method, Request};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
 
-use super::body::Memory;
-use super::http::Intake;
-use super::meters::Meters;
+use super::response::Response;
+use super::service::Ingest;
 use super::settings::HttpSettings;
 use super::sources::Sources;
 use crate::health::Health;
+use crate::http::error::json_text_response;
 use crate::store::Store;
 
 const MOST_HEADERS: usize = 64;
@@ -37,10 +39,29 @@ const READ_BUFFER: usize = 64 << 10;
 #[cfg(target_os = "linux")]
 const UNREAD_MS: u32 = 30_000;
 
-/// Takes hooks over HTTP into a store.
+/// A listener for [`Ingest`], with connection limits, health checks and graceful shutdown.
 pub struct Capture {
     listener: TcpListener,
-    intake: Intake,
+    ingest: Ingest,
+    health: Health,
+}
+
+/// The state that all connections share.
+struct Server {
+    ingest: Ingest,
+    health: Health,
+    stop: Stop,
+}
+
+impl Server {
+    async fn respond(&self, request: Request<Incoming>) -> Response {
+        if matches!(*request.method(), Method::GET | Method::HEAD)
+            && let Some((status, text)) = self.health.answer(request.uri().path())
+        {
+            return json_text_response(status, text);
+        }
+        self.ingest.0.respond(request).await
+    }
 }
 
 impl std::fmt::Debug for Capture {
@@ -50,14 +71,14 @@ impl std::fmt::Debug for Capture {
 }
 
 impl Capture {
-    /// Listens. Connections wait until [`run`](Self::run).
+    /// Binds the listener. Connections wait until [`run`](Self::run).
     ///
     /// `sources` and `routes` may be swapped at any time; swap the routes first, so that no source
-    /// is there before its sinks. Install the recorder of metrics before.
+    /// exists before its sinks. Install the metrics recorder first.
     ///
     /// # Errors
     ///
-    /// When nothing can listen at the address.
+    /// If the address cannot be bound.
     pub async fn bind(
         settings: HttpSettings,
         sources: Arc<ArcSwap<Sources>>,
@@ -67,46 +88,51 @@ impl Capture {
         health: Health,
     ) -> io::Result<Self> {
         let listener = TcpListener::bind(settings.address).await?;
-        let intake = Intake {
-            settings,
-            sources,
-            routes,
-            store,
-            services,
+        let ingest = Ingest::with_shared_sources(settings, sources, routes, store, services);
+        Ok(Self {
+            listener,
+            ingest,
             health,
-            memory: Memory::default(),
-            meters: Meters::new(),
-            stop: Stop::new(),
-        };
-        Ok(Self { listener, intake })
+        })
     }
 
-    /// Where it listens.
+    /// The service behind this listener.
+    #[must_use]
+    pub fn ingest(&self) -> Ingest {
+        self.ingest.clone()
+    }
+
+    /// The bound address.
     ///
     /// # Errors
     ///
-    /// When the system does not say.
+    /// If the operating system cannot report it.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// Answers until the host is told to stop. Then `/ready` says so for a while, listening ends,
-    /// and what runs has until the deadline.
+    /// Serves requests until `stop`. `/ready` then fails for the drain delay, the listener closes,
+    /// and requests in flight have until the deadline.
     pub async fn run(self, stop: Stop) {
-        let Self { listener, intake } = self;
-        let drain_delay = intake.settings.drain_delay;
-        let intake = Arc::new(Intake {
+        let Self {
+            listener,
+            ingest,
+            health,
+        } = self;
+        let drain_delay = ingest.0.settings.drain_delay;
+        let most = most_connections(ingest.0.settings.max_connections);
+        let server = Arc::new(Server {
+            ingest,
+            health,
             stop: stop.clone(),
-            ..intake
         });
-        let most = most_connections(intake.settings.max_connections);
         let slots = Arc::new(Semaphore::new(most as usize));
         let closing = watch::Sender::new(false);
         let accept = async {
             loop {
                 let slot = Arc::clone(&slots).acquire_owned().await;
                 let stream = accept(&listener).await;
-                let served = serve(stream, Arc::clone(&intake), closing.subscribe());
+                let served = serve(stream, Arc::clone(&server), closing.subscribe());
                 tokio::spawn(async move {
                     served.await;
                     drop(slot);
@@ -164,7 +190,7 @@ async fn accept(listener: &TcpListener) -> TcpStream {
 }
 
 /// Serves one connection. Its faults are its sender's.
-async fn serve(stream: TcpStream, intake: Arc<Intake>, mut closing: watch::Receiver<bool>) {
+async fn serve(stream: TcpStream, server: Arc<Server>, mut closing: watch::Receiver<bool>) {
     let _ = stream.set_nodelay(true);
     // Ends a connection whose sender never reads its answers.
     #[cfg(target_os = "linux")]
@@ -173,14 +199,14 @@ async fn serve(stream: TcpStream, intake: Arc<Intake>, mut closing: watch::Recei
     http.timer(TokioTimer::new())
         // Who ends its own half still waits for the answer.
         .half_close(true)
-        .header_read_timeout(intake.settings.read_timeout)
+        .header_read_timeout(server.ingest.0.settings.read_timeout)
         .max_headers(MOST_HEADERS)
         .max_header_size(MOST_HEADER_BYTES)
         .max_buf_size(READ_BUFFER);
-    let stop = intake.stop.clone();
+    let stop = server.stop.clone();
     let service = service_fn(move |request| {
-        let intake = Arc::clone(&intake);
-        async move { Ok::<_, Infallible>(intake.answer(request).await) }
+        let server = Arc::clone(&server);
+        async move { Ok::<_, Infallible>(server.respond(request).await) }
     });
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     tokio::select! {

@@ -1,204 +1,339 @@
-//! The sources: who sends hooks, and how each is verified and recognised as a repeat.
+//! `[sources.NAME]`: builds a webhook source from its keys and its provider's defaults.
 
-use std::time::Duration;
+use std::fmt;
 
 use dispatch_api::Field;
-use dispatch_api::plugin::{Problems, read_options, unknown};
+use dispatch_api::message::is_ever_forwarded;
+use dispatch_api::plugin::{Problems, unknown};
 use hyper::StatusCode;
-use hyper::header::HeaderMap;
+use hyper::header::HeaderName;
 use schemars::JsonSchema;
+use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 
-use super::signature::{Verifier, check_name};
+use super::event::{Dedupe, RawDedupe, RawEventType};
+use super::handshake::{Handshake, RawHandshake};
+use super::options::{OneOrMany, header_name, under};
+use super::providers::{self, Inherited, Provider};
+use super::request::{Request, Selector};
+use super::response::{RawRule, Rule, success_status};
+use super::settings::HttpSettings;
+use super::verify::{RawVerify, Token, Verifier};
 
-/// `[sources.NAME]` as it is written. It may hold secrets, so it has no `Debug`.
+/// A webhook source: one URL that receives hooks.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(crate) struct RawSource {
+    /// The sinks that receive this source's hooks. Required.
     pub(crate) sinks: Vec<String>,
+    /// The headers that travel with a hook: `"default"`, or a list of names. Default: `"default"`.
     pub(crate) forward_headers: Option<Value>,
+    /// Overrides keys of `dispatch.retry` for this source.
     pub(crate) retry: Option<Value>,
+    /// The only tenant of this source. Default: the source is shared, and the URL names the tenant.
     pub(crate) tenant: Option<String>,
-    verify: Option<Value>,
-    on_verify_failure: Option<String>,
-    dedupe: Option<Value>,
+    /// Whether a URL may name any tenant, not only a configured one. Default: false.
     trust_url_tenant: bool,
+    /// A known sender, such as `github`. It sets the defaults of `verify`, `handshakes`,
+    /// `responses`, `accepted_status`, `dedupe` and `event_type`. Default: none.
+    provider: Option<String>,
+    /// The provider's secret, or a list of up to 8 during a rotation, newest first.
+    #[schemars(with = "Option<OneOrMany<String>>", extend("writeOnly" = true))]
+    secret: Option<OneOrMany<SecretString>>,
+    /// The public key of a provider that has one instead of a secret, or a list of up to 8.
+    public_key: Option<OneOrMany<String>>,
+    /// The token that a handshake must present. Required for `meta`.
+    #[schemars(with = "Option<String>", extend("writeOnly" = true))]
+    verify_token: Option<SecretString>,
+    /// How requests are authenticated. Default: as the provider does it, or not at all.
+    verify: Option<RawVerify>,
+    /// What happens to a request that fails verification: `reject` (401), `quarantine` (stored, to
+    /// be verified again) or `accept_flag` (delivered, marked as failed). Default: `reject`.
+    on_verify_failure: Option<OnFailure>,
+    /// The event id by which duplicates are detected: a table, a provider's name, or false.
+    /// Default: the provider's, or none.
+    dedupe: Option<Inherited<RawDedupe>>,
+    /// The event type that filters match: a table, a provider's name, or false. Default: the
+    /// provider's, or none.
+    event_type: Option<Inherited<RawEventType>>,
+    /// Up to 8 kinds of request that get a response but are not stored. The first match applies.
+    /// Default: the provider's, or none.
+    #[schemars(length(max = 8))]
+    handshakes: Option<Vec<RawHandshake>>,
+    /// Up to 8 responses that replace the JSON receipt of a stored hook. The first match applies.
+    /// Default: the provider's, or none.
+    #[schemars(length(max = 8))]
+    responses: Option<Vec<RawRule>>,
+    /// The status for a stored hook: 200, 201, 202 or 204. Default: the provider's, or 201.
     accepted_status: Option<u16>,
+    /// The name of a header that carries the URL's query string, without the source's token, to
+    /// the sinks. Default: the query is not forwarded.
+    forward_query: Option<String>,
 }
 
-/// A source whose configuration was checked.
-#[derive(Debug)]
+#[derive(Clone, Copy, Default, PartialEq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum OnFailure {
+    #[default]
+    Reject,
+    Quarantine,
+    AcceptFlag,
+}
+
+/// A validated webhook source.
 pub struct Source {
     pub(super) id: String,
-    /// Its only tenant. `None`: it is shared by all.
+    /// Its only tenant. `None`: it is shared.
     pub(super) tenant: Option<String>,
-    /// `None`: it verifies nothing.
-    pub(super) verifier: Option<Verifier>,
-    pub(super) accepts_failed: bool,
-    pub(super) dedupe: Option<Dedupe>,
     pub(super) trusts_url_tenant: bool,
+    /// `None`: it accepts every request.
+    pub(super) verifier: Option<Verifier>,
+    pub(super) on_failure: OnFailure,
+    pub(super) handshakes: Vec<Handshake>,
+    pub(super) responses: Vec<Rule>,
     pub(super) accepted_status: StatusCode,
+    pub(super) dedupe: Option<Dedupe>,
+    pub(super) query_header: Option<HeaderName>,
+    /// The body fields among `selectors`.
+    pub(super) body_fields: Vec<Field>,
+    event_type: Vec<Field>,
+}
+
+impl fmt::Debug for Source {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Source").field(&self.id).finish()
+    }
+}
+
+impl Source {
+    pub(crate) fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// The fields that may hold the event type. The first that is present counts.
+    pub(crate) fn event_type(&self) -> &[Field] {
+        &self.event_type
+    }
+
+    pub(crate) fn check_public_url(&self, http: &HttpSettings, problems: &mut Problems) {
+        if http.public_url.is_none() && self.verifier.as_ref().is_some_and(Verifier::signs_url) {
+            let text = "the signature covers the URL: set http.public_url, such as \"https://hooks.example.com\"";
+            problems.add("", text);
+        }
+    }
+
+    pub(super) fn token(&self) -> Option<&Token> {
+        self.verifier.as_ref()?.token()
+    }
+
+    pub(super) fn handshake(&self, request: &Request<'_>) -> Option<&Handshake> {
+        self.handshakes
+            .iter()
+            .find(|handshake| handshake.matches(request))
+    }
+
+    /// The values that are read to verify a request and to choose its response.
+    pub(super) fn selectors(&self) -> impl Iterator<Item = &Selector> {
+        let handshakes = self.handshakes.iter().map(|handshake| &handshake.rule);
+        let conditions = handshakes.chain(&self.responses).flat_map(Rule::selectors);
+        self.verifier
+            .iter()
+            .flat_map(Verifier::selectors)
+            .chain(conditions)
+    }
 }
 
 impl RawSource {
-    /// Checks what capture needs of the source with this id.
+    /// Validates the keys that ingest uses. The source must not be used if there are problems.
     pub(crate) fn validate(&self, id: &str, problems: &mut Problems) -> Source {
-        if !self.tenant.as_deref().is_none_or(is_tenant) {
-            problems.add("tenant", "expected 1 to 64 letters, digits, `_` or `-`");
+        self.check_tenant(problems);
+        let mut found = Problems::new();
+        let provider = self
+            .provider
+            .as_ref()
+            .and_then(|name| providers::require("provider", name, &mut found));
+        let verifier = self.verifier(&mut found);
+        let mut handshakes = Vec::new();
+        // These checks would only repeat a problem of the verification.
+        if found.is_empty() {
+            self.check_on_failure(verifier.as_ref(), problems);
+            handshakes = self.handshakes(provider, verifier.as_ref(), problems);
         }
-        if self.tenant.is_some() && self.trust_url_tenant {
-            problems.add(
-                "trust_url_tenant",
-                "needs a source that is shared: remove `tenant`",
-            );
-        }
-        let verifier = self.verify.as_ref().and_then(|options| {
-            let mut found = Problems::new();
-            let verifier = Verifier::read(options, &mut found);
-            problems.add_all_under("verify", found);
-            verifier
-        });
-        let accepts_failed = match self.on_verify_failure.as_deref() {
-            None | Some("reject") => false,
-            Some("accept_flag") => true,
-            Some("quarantine") => {
-                problems.add(
-                    "on_verify_failure",
-                    "there is no quarantine yet: use `reject`, or `accept_flag` to deliver such \
-                     hooks marked as failed",
-                );
-                false
-            }
-            Some(other) => {
-                let text = unknown("value", other, ["reject", "accept_flag"]);
-                problems.add("on_verify_failure", text);
-                false
-            }
-        };
-        let status = self.accepted_status.unwrap_or(201);
-        if !(200..=202).contains(&status) {
-            problems.add("accepted_status", "expected 200, 201 or 202");
-        }
-        Source {
+        problems.add_all_under("", found);
+
+        let status = self.accepted_status.or_else(|| provider?.accepted_status);
+        let accepted_status = success_status("accepted_status", status.unwrap_or(201), problems);
+        let mut source = Source {
             id: id.to_owned(),
             tenant: self.tenant.clone(),
-            verifier,
-            accepts_failed,
-            dedupe: self.dedupe.as_ref().and_then(|value| {
-                let mut found = Problems::new();
-                let dedupe = Dedupe::read(value, &mut found);
-                problems.add_all_under("dedupe", found);
-                dedupe
-            }),
             trusts_url_tenant: self.trust_url_tenant,
-            accepted_status: StatusCode::from_u16(status).unwrap_or(StatusCode::CREATED),
-        }
-    }
-}
-
-/// Names of tenants stand in URLs, and so in paths of claims.
-pub(crate) fn is_tenant(name: &str) -> bool {
-    let mut bytes = name.bytes();
-    (1..=64).contains(&name.len())
-        && bytes.all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-'))
-}
-
-/// Which hooks of a source are the same event.
-#[derive(Debug)]
-pub(super) struct Dedupe {
-    key: Field,
-    pub(super) ttl: Duration,
-}
-
-#[derive(Default, Deserialize, JsonSchema)]
-#[serde(default)]
-struct DedupeOptions {
-    header: Option<String>,
-    json: Option<String>,
-    ttl_seconds: Option<u64>,
-}
-
-const DEDUPE_HEADERS: [(&str, &str); 4] = [
-    ("github", "x-github-delivery"),
-    ("standard_webhooks", "webhook-id"),
-    ("svix", "svix-id"),
-    ("shopify", "x-shopify-webhook-id"),
-];
-
-const DEFAULT_TTL: u64 = 72 * 3_600;
-const MOST_TTL: u64 = 366 * 86_400;
-/// Longer bodies are not searched for a key.
-const MOST_SEARCHED: usize = 1 << 20;
-/// Longer keys are kept as their digest.
-const LONGEST_KEY: usize = 200;
-
-impl Dedupe {
-    fn read(value: &Value, problems: &mut Problems) -> Option<Self> {
-        let options = match value.as_str() {
-            Some("stripe") => DedupeOptions {
-                json: Some("id".to_owned()),
-                ..DedupeOptions::default()
-            },
-            Some(name) => {
-                let header = DEDUPE_HEADERS.iter().find(|(known, _)| *known == name);
-                if header.is_none() {
-                    let known = DEDUPE_HEADERS.iter().map(|(known, _)| *known);
-                    let text = unknown("provider", name, known.chain(["stripe"]));
-                    problems.add(
-                        "",
-                        format!("{text}; or {{ header = \"…\" }}, {{ json = \"…\" }}"),
-                    );
-                }
-                DedupeOptions {
-                    header: Some(header?.1.to_owned()),
-                    ..DedupeOptions::default()
-                }
-            }
-            None => read_options(value, problems),
+            verifier,
+            on_failure: self.on_verify_failure.unwrap_or_default(),
+            handshakes,
+            responses: self.responses(provider, accepted_status, problems),
+            accepted_status,
+            dedupe: under("dedupe", problems, |problems| {
+                self.dedupe(provider, problems)
+            }),
+            event_type: under("event_type", problems, |problems| {
+                self.event_type(provider, problems)
+            }),
+            query_header: self.query_header(problems),
+            body_fields: Vec::new(),
         };
-        let ttl = options.ttl_seconds.unwrap_or(DEFAULT_TTL);
-        if !(1..=MOST_TTL).contains(&ttl) {
-            problems.add("ttl_seconds", format!("expected 1 to {MOST_TTL}"));
-        }
-        let key = parse_field(options.header, options.json, problems)?;
-        Some(Self {
-            key,
-            ttl: Duration::from_secs(ttl),
-        })
+        source.body_fields = source
+            .selectors()
+            .filter_map(Selector::field)
+            .cloned()
+            .collect();
+        source
     }
 
-    /// The sender's key of the event; none where it gives none that can be read.
-    pub(super) fn key_of(&self, headers: &HeaderMap, body: &[u8]) -> Option<String> {
-        if matches!(self.key, Field::Json(_)) && body.len() > MOST_SEARCHED {
+    fn check_tenant(&self, problems: &mut Problems) {
+        let Some(tenant) = &self.tenant else {
+            return;
+        };
+        if !is_tenant(tenant) {
+            problems.add("tenant", "expected 1 to 64 letters, digits, `_` or `-`");
+        }
+        if self.trust_url_tenant {
+            problems.add(
+                "trust_url_tenant",
+                "applies only to a shared source: remove `tenant`",
+            );
+        }
+    }
+
+    fn verify_type(&self) -> Option<&str> {
+        self.verify.as_ref()?.kind.as_deref()
+    }
+
+    fn verifier(&self, problems: &mut Problems) -> Option<Verifier> {
+        let has_key = self.secret.is_some() || self.public_key.is_some();
+        let Some(name) = self.verify_type().or(self.provider.as_deref()) else {
+            if self.verify.is_some() {
+                problems.add("verify.type", "required unless `provider` is set");
+            } else if has_key {
+                problems.add("provider", "required with `secret` or `public_key`");
+            }
             return None;
+        };
+        let preset = providers::find(name);
+        let types = || Verifier::mechanisms().chain(["none"]);
+        if preset.is_none() && self.verify_type().is_some() && types().all(|known| known != name) {
+            problems.add(
+                "verify.type",
+                unknown("type", name, types().chain(providers::names())),
+            );
         }
-        let key = self
-            .key
-            .read_parts(|name| headers.get(name)?.to_str().ok(), body)?;
-        match key.len() {
-            1..=LONGEST_KEY => Some(key),
-            _ => Some(format!("sha256:{}", hex::encode(Sha256::digest(key)))),
+
+        let mut raw = self.verify.clone().unwrap_or_default();
+        let has_nested_key = raw.secret.is_some() || raw.public_key.is_some();
+        if !has_nested_key {
+            raw.secret.clone_from(&self.secret);
+            raw.public_key.clone_from(&self.public_key);
         }
+        if let Some((_, provider)) = preset {
+            raw = raw.over(&provider.verify);
+        }
+        let mut found = Problems::new();
+        let verifier = Verifier::read(&raw, preset.map(|(name, _)| name), &mut found);
+        // A problem with the key is reported where the key is written.
+        let is_key_at_top = !has_nested_key && (has_key || self.provider.is_some());
+        for problem in found.iter() {
+            let path = match problem.path.as_str() {
+                key @ ("secret" | "public_key") if is_key_at_top => key.to_owned(),
+                key => format!("verify.{key}"),
+            };
+            problems.add(path, &problem.text);
+        }
+        verifier
+    }
+
+    fn check_on_failure(&self, verifier: Option<&Verifier>, problems: &mut Problems) {
+        let text = match (self.on_verify_failure, verifier) {
+            (Some(OnFailure::Quarantine), None) => "has no effect: this source verifies nothing",
+            (Some(OnFailure::AcceptFlag), Some(verifier)) if verifier.is_probed => {
+                "this sender disables an endpoint that accepts wrong signatures: use `quarantine`"
+            }
+            _ => return,
+        };
+        problems.warn("on_verify_failure", text);
+    }
+
+    fn handshakes(
+        &self,
+        provider: Option<&Provider>,
+        verifier: Option<&Verifier>,
+        problems: &mut Problems,
+    ) -> Vec<Handshake> {
+        let provider = provider.or_else(|| Some(providers::find(self.verify_type()?)?.1));
+        let inherited = provider.map(|provider| &provider.handshakes[..]);
+        let raw = self.handshakes.as_deref().or(inherited).unwrap_or_default();
+
+        let token = self
+            .verify_token
+            .as_ref()
+            .filter(|token| !token.expose_secret().is_empty());
+        match (raw.iter().any(|raw| raw.token_at.is_some()), token) {
+            (true, None) => problems.add("verify_token", "required by this source's handshake"),
+            (false, Some(_)) => problems.warn("verify_token", "no handshake uses it"),
+            _ => {}
+        }
+        let handshakes = raw.iter().enumerate().filter_map(|(index, raw)| {
+            under(&format!("handshakes[{index}]"), problems, |problems| {
+                raw.validate(verifier, token, problems)
+            })
+        });
+        handshakes.collect()
+    }
+
+    fn responses(
+        &self,
+        provider: Option<&Provider>,
+        accepted_status: StatusCode,
+        problems: &mut Problems,
+    ) -> Vec<Rule> {
+        let inherited = provider.map(|provider| &provider.responses[..]);
+        let raw = self.responses.as_deref().or(inherited).unwrap_or_default();
+        let overrides_status = self.responses.is_none() && self.accepted_status.is_some();
+        let rules = raw.iter().enumerate().map(|(index, raw)| {
+            let path = format!("responses[{index}]");
+            let mut rule = under(&path, problems, |problems| raw.validate(problems));
+            if overrides_status {
+                rule.status = accepted_status;
+            }
+            rule
+        });
+        rules.collect()
+    }
+
+    fn dedupe(&self, provider: Option<&Provider>, problems: &mut Problems) -> Option<Dedupe> {
+        let value = self.dedupe.as_ref();
+        let raw = Inherited::resolve(value, provider, |row| row.dedupe.as_ref(), problems)?;
+        Some(raw.validate(provider.and_then(|row| row.dedupe.as_ref()), problems))
+    }
+
+    fn event_type(&self, provider: Option<&Provider>, problems: &mut Problems) -> Vec<Field> {
+        let value = self.event_type.as_ref();
+        let raw = Inherited::resolve(value, provider, |row| row.event_type.as_ref(), problems);
+        raw.map(|raw| raw.validate(problems)).unwrap_or_default()
+    }
+
+    fn query_header(&self, problems: &mut Problems) -> Option<HeaderName> {
+        let name = header_name("forward_query", self.forward_query.as_ref()?, problems)?;
+        if !is_ever_forwarded(name.as_str()) {
+            problems.add(
+                "forward_query",
+                "this header is never forwarded: choose another name",
+            );
+        }
+        Some(name)
     }
 }
 
-/// Validates the keys `header` and `json` of a table that names a field.
-pub(crate) fn parse_field(
-    header: Option<String>,
-    json: Option<String>,
-    problems: &mut Problems,
-) -> Option<Field> {
-    match (header, json) {
-        (Some(name), None) => {
-            check_name("header", &name, problems);
-            Some(Field::Header(name))
-        }
-        (None, Some(path)) => Some(Field::Json(path)),
-        _ => {
-            problems.add("", "expected one of `header` and `json`");
-            None
-        }
-    }
+/// Whether a tenant's name is safe in URLs and claim-check paths.
+pub(crate) fn is_tenant(name: &str) -> bool {
+    dispatch_api::value::name(name).is_ok_and(|valid| valid == name)
 }

@@ -96,6 +96,17 @@ impl Sources {
         self.read().endpoint(tenant, id)
     }
 
+    /// Up to `limit` sources, in no particular order.
+    pub(super) fn sample(&self, limit: usize) -> Vec<Arc<Source>> {
+        self.read()
+            .sources
+            .values()
+            .flatten()
+            .take(limit)
+            .cloned()
+            .collect()
+    }
+
     fn read(&self) -> RwLockReadGuard<'_, Table> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,0 +1,102 @@
+//! Turns a request into a hook. Live requests and released ones both take this path.
+
+use bytes::Bytes;
+use dispatch_api::Envelope;
+use dispatch_api::message::{EnvelopeId, HeaderField, Verification, is_needed_for_delivery};
+use hyper::Uri;
+use hyper::header::HeaderName;
+use hyper::http::request::Parts;
+
+use super::request::{Request, Selector, header_text};
+use super::service::Intake;
+use super::source::Source;
+use super::sources::Endpoint;
+use crate::store::{NewHook, StoreError};
+
+impl Intake {
+    /// Builds the hook with its sinks, event type and dedupe key. Store it without an intervening
+    /// await, so that its route is still current.
+    pub(super) fn admit(
+        &self,
+        endpoint: &Endpoint,
+        request: &Request<'_>,
+        body: Bytes,
+        id: EnvelopeId,
+        verification: Verification,
+    ) -> Result<NewHook, StoreError> {
+        let source = &*endpoint.source;
+        // With a forged key, a forgery could suppress the real event.
+        let dedupe = source.dedupe.as_ref().filter(|_| !verification.flagged);
+        let envelope = Envelope::new(id, &*source.id, request.received_at, body)
+            .with_tenant(&endpoint.tenant)
+            .with_verification(verification);
+        let mut envelope = describe(envelope, request.head, source);
+
+        let key_fields = dedupe.map_or(&[][..], |dedupe| &dedupe.body_fields);
+        let routed = self
+            .routes
+            .route_with_key(&envelope, key_fields, self.settings.max_body_bytes)
+            .ok_or_else(|| StoreError::Unavailable("the source's route is changing".into()))?;
+        if let Some(event_type) = routed.event_type {
+            envelope = envelope.with_event_type(event_type);
+        }
+        let mut hook = NewHook::new(envelope, routed.sinks);
+        if let Some(dedupe) = dedupe {
+            match dedupe.key(&request.head.headers, routed.key) {
+                Some(key) => {
+                    hook.envelope = hook.envelope.with_dedupe_key(key);
+                    hook.repeats_for = Some(dedupe.ttl);
+                }
+                None => self.meters.count_missing_key(source),
+            }
+        }
+        Ok(hook)
+    }
+}
+
+/// Adds the request line and headers, without credentials.
+fn describe(envelope: Envelope, head: &Parts, source: &Source) -> Envelope {
+    let target = target_without_token(&head.uri, source);
+    let query_header = source.query_header.as_ref();
+    let query = query_header
+        .and_then(|name| Some(HeaderField::new(name.as_str(), target.split_once('?')?.1)));
+    let headers = head.headers.iter().filter_map(|(name, value)| {
+        let is_kept = is_needed_for_delivery(name.as_str(), value.as_bytes())
+            && !holds_token(name, source)
+            && Some(name) != query_header;
+        is_kept.then(|| HeaderField::from_bytes(name.as_str(), value.as_bytes()))
+    });
+    let mut envelope = envelope
+        .with_request(head.method.as_str(), target)
+        .with_headers(headers.chain(query));
+    if let Some(content_type) = head.headers.get("content-type") {
+        envelope = envelope.with_content_type(header_text(content_type));
+    }
+    let ascii = |name: &str| Some(head.headers.get(name)?.to_str().ok()?.to_owned());
+    if let Some(traceparent) = ascii("traceparent") {
+        envelope = envelope.with_trace(traceparent, ascii("tracestate"));
+    }
+    envelope
+}
+
+pub(super) fn holds_token(header: &HeaderName, source: &Source) -> bool {
+    let selector = source.token().map(|token| &token.selector);
+    matches!(selector, Some(Selector::Header(name)) if name == header)
+}
+
+/// The path and query, without the parameter that holds the source's token.
+pub(super) fn target_without_token(uri: &Uri, source: &Source) -> String {
+    let is_kept = |pair: &&str| match source.token().map(|token| &token.selector) {
+        Some(Selector::Query(secret)) => {
+            form_urlencoded::parse(pair.as_bytes()).all(|(name, _)| name != *secret)
+        }
+        _ => true,
+    };
+    let mut target = uri.path().to_owned();
+    let pairs = uri.query().into_iter().flat_map(|query| query.split('&'));
+    for (index, pair) in pairs.filter(is_kept).enumerate() {
+        target.push(if index == 0 { '?' } else { '&' });
+        target.push_str(pair);
+    }
+    target
+}

@@ -1,0 +1,79 @@
+//! The providers that are known by name. Each is a row of `providers.toml`.
+
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use dispatch_api::plugin::{Problems, unknown};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::event::{RawDedupe, RawEventType};
+use super::handshake::RawHandshake;
+use super::response::RawRule;
+use super::verify::RawVerify;
+
+const ROWS: &str = include_str!("providers.toml");
+
+static PROVIDERS: LazyLock<BTreeMap<String, Provider>> =
+    LazyLock::new(|| toml::from_str(ROWS).expect("providers.toml is valid"));
+
+/// Defaults for the source keys of the same names.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Provider {
+    pub(super) verify: RawVerify,
+    pub(super) handshakes: Vec<RawHandshake>,
+    pub(super) responses: Vec<RawRule>,
+    pub(super) accepted_status: Option<u16>,
+    pub(super) dedupe: Option<RawDedupe>,
+    pub(super) event_type: Option<RawEventType>,
+}
+
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    PROVIDERS.keys().map(String::as_str)
+}
+
+/// Finds a provider and its canonical name. Letter case and separators do not matter.
+pub(super) fn find(name: &str) -> Option<(&'static str, &'static Provider)> {
+    let name = name.trim().to_ascii_lowercase().replace(['-', ' '], "_");
+    let (name, provider) = PROVIDERS.get_key_value(&name)?;
+    Some((name, provider))
+}
+
+pub(super) fn require(key: &str, name: &str, problems: &mut Problems) -> Option<&'static Provider> {
+    let found = find(name).ok_or_else(|| unknown("provider", name, names()));
+    problems.ok_at(key, found).map(|(_, provider)| provider)
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(
+    untagged,
+    expecting = "expected a provider's name, a table with `header` or `json`, or false"
+)]
+#[schemars(inline)]
+pub(super) enum Inherited<T> {
+    Enabled(bool),
+    Provider(String),
+    Table(T),
+}
+
+impl<T> Inherited<T> {
+    /// The table that a key stands for: its own, or one that `column` takes from a provider.
+    pub(super) fn resolve<'a>(
+        value: Option<&'a Self>,
+        provider: Option<&'a Provider>,
+        column: fn(&Provider) -> Option<&T>,
+        problems: &mut Problems,
+    ) -> Option<&'a T> {
+        let provider = match value {
+            None => return column(provider?),
+            Some(Self::Enabled(false)) => return None,
+            Some(Self::Table(table)) => return Some(table),
+            Some(Self::Enabled(true)) => provider,
+            Some(Self::Provider(name)) => Some(require("", name, problems)?),
+        };
+        let text =
+            "no such field is known for this sender: set { header = \"…\" } or { json = \"…\" }";
+        problems.ok_at("", provider.and_then(column).ok_or(text))
+    }
+}

@@ -1,0 +1,201 @@
+//! Stores requests that failed verification, and releases those that pass it later.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dispatch_api::message::{Verification, is_needed_for_delivery};
+use hyper::header::{CONTENT_TYPE, HeaderName};
+use hyper::http::request::Parts;
+use serde::{Deserialize, Serialize};
+
+use super::admit::{holds_token, target_without_token};
+use super::http::Deferral;
+use super::meters::Outcome;
+use super::request::{Request, Selector};
+use super::service::{Ingest, Intake};
+use super::source::Source;
+use super::sources::{Endpoint, NoEndpoint};
+use super::verify::{Reason, TokenDigest, Verifier};
+use crate::store::model::{
+    Filter, QuarantineEntry, QuarantineLimits, Quarantined, QuarantinedRequest,
+};
+use crate::store::{Kept, StoreError};
+
+const FULL_RETRY_AFTER: Duration = Duration::from_secs(60);
+/// Covers the row and its indexes, so that tiny requests cannot outgrow the byte limits.
+const MIN_ENTRY_BYTES: u64 = 512;
+
+/// The result of verifying a quarantined request again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Release {
+    /// It is now a hook.
+    Admitted,
+    /// Its event was already stored. The entry is deleted.
+    Duplicate,
+    /// It was released or deleted meanwhile, or it was a handshake and is deleted.
+    Gone,
+    /// It stays in quarantine, for the reason with this code.
+    Held(&'static str),
+}
+
+/// The stored form of a request's target and headers. It contains no credentials.
+#[derive(Serialize, Deserialize)]
+struct StoredHead {
+    target: String,
+    /// Each character of a value stands for one byte, because signatures cover the exact bytes.
+    headers: Vec<(String, String)>,
+    /// Replaces the token that was removed from the target or the headers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    token: Option<TokenDigest>,
+}
+
+impl StoredHead {
+    fn new(request: &Request<'_>, source: &Source) -> Self {
+        let is_read = |header: &HeaderName| {
+            header == CONTENT_TYPE
+                || source
+                    .dedupe
+                    .iter()
+                    .any(|dedupe| dedupe.headers.contains(header))
+                || source
+                    .selectors()
+                    .any(|read| matches!(read, Selector::Header(name) if name == header))
+        };
+        let headers = request.head.headers.iter().filter_map(|(name, value)| {
+            let is_needed =
+                is_needed_for_delivery(name.as_str(), value.as_bytes()) || is_read(name);
+            let value = value.as_bytes().iter().copied().map(char::from);
+            (is_needed && !holds_token(name, source)).then(|| (name.to_string(), value.collect()))
+        });
+        let removed = source
+            .token()
+            .filter(|token| token.selector.field().is_none());
+        Self {
+            target: target_without_token(&request.head.uri, source),
+            headers: headers.collect(),
+            token: removed.and_then(|token| token.presented(request).ok()),
+        }
+    }
+
+    fn parts(&self) -> Option<Parts> {
+        let mut request = hyper::Request::post(&self.target);
+        for (name, value) in &self.headers {
+            let bytes: Result<Vec<u8>, _> = value.chars().map(u8::try_from).collect();
+            request = request.header(name, bytes.ok()?);
+        }
+        Some(request.body(()).ok()?.into_parts().0)
+    }
+
+    fn verify(&self, request: &Request<'_>, verifier: &Verifier) -> Result<(), Reason> {
+        match (verifier.verify(request), verifier.token(), &self.token) {
+            (Err(Reason::Missing), Some(token), Some(presented)) => token.check(presented),
+            (verified, ..) => verified,
+        }
+    }
+}
+
+impl Intake {
+    pub(super) async fn quarantine(
+        &self,
+        endpoint: &Endpoint,
+        request: &Request<'_>,
+        body: Bytes,
+        reason: Reason,
+    ) -> Result<(), Deferral> {
+        let source = &*endpoint.source;
+        let settings = &self.settings.quarantine;
+        self.quarantine_rates
+            .acquire(&source.id, settings.rate)
+            .map_err(|wait| Deferral::throttled(Outcome::QuarantineRateLimited, wait))?;
+        let head = StoredHead::new(request, source);
+        let quarantined = QuarantinedRequest {
+            entry: QuarantineEntry {
+                id: self.services.new_envelope_id(),
+                source_id: source.id.clone(),
+                tenant_id: Some(endpoint.tenant.clone()),
+                received_at: request.received_at,
+                reason: reason.code().to_owned(),
+                size: body.len() as i64,
+            },
+            head: serde_json::to_vec(&head).expect("strings and numbers serialize"),
+            body,
+        };
+        let limits = QuarantineLimits {
+            max_bytes: settings.max_bytes,
+            max_entries: settings.max_bytes.div_ceil(MIN_ENTRY_BYTES),
+            max_source_bytes: settings.max_source_bytes,
+            max_source_entries: settings.max_source_bytes.div_ceil(MIN_ENTRY_BYTES),
+            keep: settings.retention,
+        };
+        match self
+            .store
+            .backend()
+            .quarantine(quarantined, &limits)
+            .await?
+        {
+            Quarantined::Stored => Ok(()),
+            Quarantined::Full => Err(Deferral::unavailable(
+                Outcome::QuarantineFull,
+                FULL_RETRY_AFTER,
+            )),
+        }
+    }
+}
+
+impl Ingest {
+    /// Verifies a quarantined request against the current configuration and its time of arrival.
+    /// If it passes, one transaction stores the hook and deletes the entry. Quotas do not apply.
+    pub(crate) async fn release(
+        &self,
+        quarantined: QuarantinedRequest,
+        replay: Option<&str>,
+    ) -> Result<Release, StoreError> {
+        let intake = &*self.0;
+        let store = intake.store.backend();
+        let QuarantinedRequest { entry, head, body } = quarantined;
+        let found = intake
+            .sources
+            .load()
+            .get(entry.tenant_id.as_deref(), &entry.source_id);
+        let endpoint = match found {
+            Ok(endpoint) => endpoint,
+            Err(NoEndpoint::Unknown) => return Ok(Release::Held("unknown_source")),
+            Err(NoEndpoint::Unavailable) => return Ok(Release::Held("source_unavailable")),
+        };
+        let source = &*endpoint.source;
+        // Turning verification off must not release the forgeries.
+        let Some(verifier) = &source.verifier else {
+            return Ok(Release::Held("no_verification"));
+        };
+        let stored = serde_json::from_slice::<StoredHead>(&head).ok();
+        let Some((head, stored)) = stored.and_then(|stored| Some((stored.parts()?, stored))) else {
+            return Ok(Release::Held("corrupt"));
+        };
+        let request = Request::new(
+            &head,
+            &body,
+            entry.received_at,
+            &intake.settings,
+            &source.body_fields,
+        );
+        if let Err(reason) = stored.verify(&request, verifier) {
+            return Ok(Release::Held(reason.code()));
+        }
+        // It arrived while the source named another provider.
+        if source.handshake(&request).is_some() {
+            let only = Filter {
+                id: Some(entry.id),
+                ..Filter::default()
+            };
+            store.delete_quarantined(&only, 1).await?;
+            return Ok(Release::Gone);
+        }
+        let verification = Verification::new("ok", false);
+        let hook = intake.admit(&endpoint, &request, body.clone(), entry.id, verification)?;
+        Ok(match store.release(hook, replay).await? {
+            Some(Kept::New) => Release::Admitted,
+            Some(Kept::Repeat(_)) => Release::Duplicate,
+            None => Release::Gone,
+        })
+    }
+}

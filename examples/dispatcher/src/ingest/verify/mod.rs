@@ -1,0 +1,161 @@
+//! Authenticates a request by its signature or its token.
+
+mod batch;
+mod content;
+mod format;
+mod key;
+mod options;
+mod signature;
+#[cfg(test)]
+mod tests;
+mod token;
+
+use dispatch_api::plugin::Problems;
+
+use self::options::Mechanism;
+pub(super) use self::options::RawVerify;
+use self::signature::Scheme;
+pub(super) use self::signature::Signer;
+pub(super) use self::token::{Token, TokenDigest};
+use super::options::under;
+use super::request::{Request, Selector};
+
+/// Why a request failed verification, from the least to the most specific.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Reason {
+    Missing,
+    Malformed,
+    Stale,
+    NoMatch,
+}
+
+impl Reason {
+    pub(super) const ALL: [Self; 4] = [Self::Missing, Self::Malformed, Self::Stale, Self::NoMatch];
+
+    pub(super) fn code(self) -> &'static str {
+        match self {
+            Self::Missing => "missing_signature",
+            Self::Malformed => "malformed_signature",
+            Self::Stale => "timestamp_out_of_tolerance",
+            Self::NoMatch => "no_match",
+        }
+    }
+}
+
+/// The verification of one source.
+pub(super) struct Verifier {
+    /// The provider's name, or else the mechanism's.
+    pub(super) provider: &'static str,
+    pub(super) mechanism: &'static str,
+    /// The sender tests that a wrong signature gets 401.
+    pub(super) is_probed: bool,
+    check: Check,
+}
+
+enum Check {
+    /// Any of these may match.
+    Signature(Vec<Scheme>),
+    Token(Token),
+}
+
+impl Verifier {
+    pub(super) fn mechanisms() -> impl Iterator<Item = &'static str> {
+        Mechanism::ALL.into_iter().map(Mechanism::name)
+    }
+
+    /// `None` if `raw` names no mechanism, or has problems.
+    pub(super) fn read(
+        raw: &RawVerify,
+        provider: Option<&'static str>,
+        problems: &mut Problems,
+    ) -> Option<Self> {
+        let kind = raw.kind.as_deref()?;
+        let mechanism = Mechanism::ALL
+            .into_iter()
+            .find(|known| known.name() == kind)?;
+        raw.check_applicable(mechanism, problems);
+        let check = match mechanism {
+            Mechanism::Token => Check::Token(Token::read(raw, problems)?),
+            _ => Check::Signature(read_schemes(mechanism, raw, problems)?),
+        };
+        problems.is_empty().then(|| Self {
+            provider: provider.unwrap_or(mechanism.name()),
+            mechanism: mechanism.name(),
+            is_probed: raw.probed.unwrap_or(false),
+            check,
+        })
+    }
+
+    pub(super) fn verify(&self, request: &Request<'_>) -> Result<(), Reason> {
+        if let Some(token) = self.token() {
+            return token.verify(request);
+        }
+        let mut reason = Reason::Missing;
+        for scheme in self.schemes() {
+            match scheme.verify(request) {
+                Ok(()) => return Ok(()),
+                Err(failure) => reason = reason.max(failure),
+            }
+        }
+        Err(reason)
+    }
+
+    pub(super) fn token(&self) -> Option<&Token> {
+        match &self.check {
+            Check::Token(token) => Some(token),
+            Check::Signature(_) => None,
+        }
+    }
+
+    /// The values that verification reads from a request.
+    pub(super) fn selectors(&self) -> impl Iterator<Item = &Selector> {
+        let token = self.token().map(|token| &token.selector);
+        self.schemes()
+            .iter()
+            .flat_map(Scheme::selectors)
+            .chain(token)
+    }
+
+    pub(super) fn signs_url(&self) -> bool {
+        self.schemes().iter().any(|scheme| scheme.content.has_url())
+    }
+
+    pub(super) fn signs_whole_body(&self) -> bool {
+        self.token().is_none() && self.schemes().iter().all(Scheme::signs_whole_body)
+    }
+
+    /// Signs with the newest secret, or a key derived from it. `None` unless this is an HMAC.
+    pub(super) fn signer(&self, key_label: Option<&str>) -> Option<Signer> {
+        self.schemes().first()?.signer(key_label)
+    }
+
+    fn schemes(&self) -> &[Scheme] {
+        match &self.check {
+            Check::Signature(schemes) => schemes,
+            Check::Token(_) => &[],
+        }
+    }
+}
+
+fn read_schemes(
+    mechanism: Mechanism,
+    raw: &RawVerify,
+    problems: &mut Problems,
+) -> Option<Vec<Scheme>> {
+    let mut schemes = vec![Scheme::read(mechanism, raw, problems)?];
+    if !problems.is_empty() {
+        // Each alternative would repeat them.
+        return None;
+    }
+    for (index, alternative) in raw.alternatives.iter().flatten().enumerate() {
+        under(&format!("alternatives[{index}]"), problems, |problems| {
+            if alternative.kind.is_some() || alternative.alternatives.is_some() {
+                problems.add("", "an alternative cannot set `type` or `alternatives`");
+            }
+            alternative.check_applicable(mechanism, problems);
+            let merged = alternative.clone().over(raw);
+            schemes.extend(Scheme::read(mechanism, &merged, problems));
+        });
+    }
+    Some(schemes)
+}
