@@ -4,7 +4,7 @@
 mod support;
 
 use serde_json::Value;
-use support::{CANARY, Workplace, has, run};
+use support::{CANARY, Workplace, has, run, server_with, sqs_sink};
 
 /// The kinds that are linked.
 const KINDS: &[&str] = match cfg!(feature = "kafka") {
@@ -32,8 +32,8 @@ kind = "sqs"
 queue_ulr = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks"
 region = 5
 timeout_ms = 0
-ordered = "yes"
-ordering_key = { json = "$.customer" }
+ordered = "mostly"
+ordering_key = { json = "data..customer" }
 concurrency = 0
 rate_limit = { burst = 0 }
 
@@ -49,11 +49,11 @@ rate_limit = 5
 kind = 5
 
 [sources.github]
-sinks = ["tow"]
+sinks = ["tow", { name = "one", filtr = {} }]
 forward_heders = "default"
 tenant = "a b"
 verify = { type = "githb" }
-on_verify_failure = "quarantine"
+on_verify_failure = "rejetc"
 dedupe = { heder = "x-event-id" }
 accepted_status = 204
 
@@ -73,7 +73,7 @@ sinks = []
         "sinks.two.region: expected a string",
         "sinks.two.timeout_ms: ",
         "sinks.two.ordered: expected ",
-        "sinks.two.ordering_key.json: expected member names separated by dots",
+        "sinks.two.ordering_key.json: expected ",
         "sinks.two.concurrency: expected 1 to 1024",
         "sinks.two.rate_limit.rate: expected 0.001 to 1000000",
         "sinks.two.rate_limit.burst: expected 1 to 1000000",
@@ -86,10 +86,11 @@ sinks = []
         "sources.github.forward_heders: unknown key `forward_heders`, did you mean `forward_headers`?",
         "sources.github.tenant: expected 1 to 64 letters, digits, `_` or `-`",
         "sources.github.verify.type: unknown type `githb`, did you mean `github`?",
-        "sources.github.on_verify_failure: there is no quarantine yet: use `reject`",
+        "sources.github.on_verify_failure: ",
         "sources.github.dedupe.heder: unknown key `heder`, did you mean `header`?",
         "sources.github.dedupe: expected one of `header` and `json`",
         "sources.github.accepted_status: expected 200, 201 or 202",
+        "sources.github.sinks[1].filtr: unknown key `filtr`, did you mean `filter`?",
         "http.ip: expected an IP address",
         "http.prefix: expected a path such as /webhooks",
         "http.max_body_bytes: expected 1 to 134217728",
@@ -160,6 +161,77 @@ forward_headers = ["X-GitHub-Event"]
 }
 
 #[tokio::test]
+async fn check_accepts_doubtful_values_with_a_warning_each() {
+    let workplace = Workplace::new(
+        r#"
+store = { keep = "1h 30m", keep_bytes = "10 GB" }
+dispatch = { max_retrying_per_sink = 8, retry = { max_ms = "5m" } }
+admin.port = "${PORT:-4003}"
+sinks.main = { kind = "http", url = "http://127.0.0.1:9/{tenant_id}", allow_private = true, ordering_key = { json = "$.id" } }
+sinks.strict = { kind = "log", ordering_key = { json = "id" }, ordered = true }
+sources."acme.shop" = { tenant = "acme", sinks = ["strict"] }
+tenants."acme.com" = {}
+
+[sources."my shop"]
+sinks = [{ name = "main", filter = { event_type = "push" } }]
+forward_headers = ["X-GitHub-*", "Authorization"]
+"#,
+    );
+    let ran = workplace.check().await;
+    assert_eq!(ran.status, 0, "{}", ran.stderr);
+    let warnings = ran
+        .stderr
+        .lines()
+        .filter_map(|line| line.strip_prefix("warning: dispatcher.toml: "));
+    let keys: Vec<&str> = warnings
+        .filter_map(|line| line.split(": ").next())
+        .collect();
+    let expected = [
+        "dispatch.max_retrying_per_sink",
+        "sinks.main.ordering_key",
+        "sources.my shop",
+        "sources.my shop.sinks[0].filter",
+        "sources.my shop.forward_headers",
+        "tenants.acme.com",
+    ];
+    assert_eq!(keys, expected, "{}", ran.stderr);
+}
+
+#[tokio::test]
+async fn a_live_check_reports_each_sink_and_the_claim_store() {
+    let server = server_with(&["hooks"]).await;
+    let workplace = Workplace::new("");
+    for (queue, claims, status, expected) in [
+        ("hooks", "claims", 0, "main: ok\nclaim_check: ok\n"),
+        ("missing", "claims", 1, "main: QueueDoesNotExist: "),
+        (
+            "hooks",
+            "dispatcher.toml/claims",
+            1,
+            "claim_check: the claim store is unavailable: ",
+        ),
+    ] {
+        let config = format!(
+            r#"
+claim_check.url = "file://{}"
+sources.github.sinks = ["main", "journal"]
+sinks.journal.kind = "log"
+[sinks.main]
+{}"#,
+            workplace.path(claims).display(),
+            sqs_sink(&server.queue_url(queue))
+        );
+        workplace.write("dispatcher.toml", &config);
+        let ran = workplace
+            .run(&["check", "--live", "--config", "dispatcher.toml"])
+            .await;
+        assert_eq!(ran.status, status, "{}", ran.stderr);
+        has(&ran.stdout, "journal: skipped (no health check)\n");
+        has(&ran.stdout, expected);
+    }
+}
+
+#[tokio::test]
 async fn a_problem_never_shows_the_value_of_a_secret() {
     let workplace = Workplace::new(&format!(
         r#"
@@ -212,20 +284,21 @@ async fn sinks_lists_the_linked_plugins_and_their_options() {
 }
 
 #[tokio::test]
-async fn demo_loses_no_hook_over_three_kills_and_shows_the_one_dead_letter() {
+async fn demo_loses_no_hook_over_three_kills_and_a_swap() {
     let ran = run(&["demo"]).await;
     assert_eq!(ran.status, 0, "{}", ran.stderr);
     let killed = ran.stderr.matches("killed with SIGKILL").count();
     assert_eq!(killed, 3, "{}", ran.stderr);
-    let row = |queue: &str| {
-        let row = ran.stdout.lines().find(|line| line.starts_with(queue));
-        let columns = row.unwrap().split_whitespace().skip(1);
-        columns.map(str::to_owned).collect::<Vec<_>>()
+    has(&ran.stderr, "swapped SQS for HTTP");
+    let row = |tenant: &str| {
+        let row = ran.stdout.lines().find(|line| line.starts_with(tenant));
+        let columns = row.unwrap().split_whitespace();
+        columns.flat_map(str::parse).collect::<Vec<usize>>()
     };
-    assert_eq!(row("initech-hooks.fifo"), ["1000", "1000", "0"]);
-    for queue in ["acme-hooks", "globex-hooks"] {
-        assert_eq!(row(queue)[..2], ["1000", "1000"]);
+    assert_eq!(row("initech"), [1000, 1000, 0]);
+    for tenant in ["acme", "globex"] {
+        assert_eq!(row(tenant)[..2], [1000, 1000]);
     }
-    let why = "1 dead letter, of the tenant hooli:\n  QueueDoesNotExist: ";
+    let why = "1 dead letter, for tenant hooli:\n  QueueDoesNotExist: ";
     has(&ran.stdout, why);
 }

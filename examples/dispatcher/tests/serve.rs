@@ -169,13 +169,13 @@ async fn a_configuration_that_is_read_again_moves_what_waits_and_a_wrong_one_cha
     }
     workplace.write("dispatcher.toml", "[sinks.main]\nkind = \"sqss\"\n");
     signal(&service.child, "-HUP");
-    service.says("the configuration stays as it was").await;
+    service.says("reload failed").await;
     assert_eq!(post(&client, &service.url, 50).await, Some(201));
 
     let moved = config(&sqs_sink(&server.queue_url("new.fifo")), port).replace("main", "other");
     workplace.write("dispatcher.toml", &moved);
     signal(&service.child, "-HUP");
-    service.says("were read again").await;
+    service.says("configuration reloaded").await;
     until("all hooks are in the new queue", || {
         arrived(&server, "new.fifo").len() == 51
     })

@@ -7,6 +7,7 @@ mod routes;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use axum::Router;
 use axum::http::{Uri, header};
 use axum::middleware::from_fn_with_state;
@@ -41,7 +42,7 @@ pub(crate) struct Operator {
 /// When nothing can listen there.
 pub(crate) async fn serve(
     address: SocketAddr,
-    access: Access,
+    access: Arc<ArcSwap<Access>>,
     metrics: PrometheusHandle,
     health: Health,
     operator: Option<Arc<Operator>>,
@@ -60,7 +61,7 @@ pub(crate) async fn serve(
     }
     // The page has nothing to hide: it asks for the token.
     let router = router
-        .layer(from_fn_with_state(Arc::new(access), auth::guard))
+        .layer(from_fn_with_state(access, auth::guard))
         .merge(dashboard::routes());
     let router = router
         .fallback(asked.clone())

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::{Method, StatusCode, header};
@@ -15,7 +16,7 @@ use host_common::listen;
 use metrics::counter;
 
 use super::{ClaimSettings, gc};
-use crate::http::auth::guard;
+use crate::http::auth::{Access, guard};
 use crate::http::error::{ApiError, json_text_response};
 use crate::store::Store;
 
@@ -31,7 +32,11 @@ struct Gateway {
 /// # Errors
 ///
 /// When nothing can listen there.
-pub(crate) async fn serve(claims: ClaimSettings, store: Store) -> Result<SocketAddr, String> {
+pub(crate) async fn serve(
+    claims: ClaimSettings,
+    access: Arc<ArcSwap<Access>>,
+    store: Store,
+) -> Result<SocketAddr, String> {
     claims.bodies.set_index(store.clone());
     let gateway = Arc::new(Gateway {
         bodies: Arc::clone(&claims.bodies),
@@ -41,7 +46,7 @@ pub(crate) async fn serve(claims: ClaimSettings, store: Store) -> Result<SocketA
     let unknown = async || ApiError::not_found("not_found");
     let router = Router::new()
         .route("/v1/claims/{tenant}/{claim_id}", get(answer))
-        .layer(from_fn_with_state(Arc::new(claims.access), guard))
+        .layer(from_fn_with_state(access, guard))
         .route("/health", get(health))
         .fallback(unknown)
         .method_not_allowed_fallback(unknown)

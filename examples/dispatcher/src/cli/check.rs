@@ -1,62 +1,53 @@
-//! `dispatcher check`: validates a configuration, and optionally its destinations.
+//! `dispatcher check`: validates a configuration, and optionally the services that it names.
 
 use std::path::Path;
-use std::time::Duration;
 
 use dispatch_api::plugin::{HostServices, Registry};
-use dispatch_api::routes::{RouteTable, TenantRoutes};
-use futures_util::future::join_all;
-use host_common::terminal::{Exit, could_not_start, print, problems_in};
-use tokio::time::{Instant, timeout_at};
+use dispatch_api::routes::TenantRoutes;
+use host_common::terminal::{Exit, could_not_start, escape, print, problems_in};
 
 use crate::config::Config;
-use crate::store::{self, Location, reason};
+use crate::reload::{CheckStatus, check_sinks};
+use crate::store;
 
 pub(super) async fn run(path: &Path, live: bool, registry: &Registry) -> Exit {
     let config = match Config::load(path, registry, HostServices::new()) {
         Ok(config) => config,
         Err(problems) => return could_not_start(&problems_in(path, &problems)),
     };
+    config.warn(path);
     if let Some(settings) = &config.store {
         store::warn_about_path(&settings.location);
+        if live && let Err(problem) = store::check_connection(&settings.location).await {
+            return could_not_start(&format!("the store {}: {problem}", settings.location));
+        }
     }
-    if live
-        && let Some(kept) = &config.store
-        && let Location::Postgres(server) = &kept.location
-        && let Err(problem) = store::connect_to(server).await
-    {
-        return could_not_start(&format!("the store {}: {problem}", kept.location));
-    }
-    let sinks = config.sinks.iter().map(|sink| &*sink.name);
-    let sinks = sinks.collect::<Vec<_>>().join(", ");
-    let told = print(&format!("{}: valid; sinks: {sinks}\n", path.display()));
-    match live {
-        true => ask_sinks(config.routes).await,
-        false => told,
+    let sinks: Vec<&str> = config.sinks.iter().map(|sink| &*sink.name).collect();
+    let summary = format!("{}: valid; sinks: {}\n", path.display(), sinks.join(", "));
+    match print(&summary) {
+        Exit::Done if live => check_destinations(config).await,
+        exit => exit,
     }
 }
 
-/// How long a destination may take to answer.
-const PATIENCE: Duration = Duration::from_secs(10);
-
-/// Asks all destinations at once, and prints a line for each.
-async fn ask_sinks(routes: RouteTable) -> Exit {
-    let sinks = TenantRoutes::new(routes).sinks();
-    let deadline = Instant::now() + PATIENCE;
-    let asked = sinks.iter().map(async |sink| {
-        let answer = timeout_at(deadline, sink.check(deadline)).await;
-        let answer = match answer {
-            Ok(None) => return (true, format!("{}: cannot be asked\n", sink.name())),
-            Ok(Some(Ok(()))) => return (true, format!("{}: there\n", sink.name())),
-            Ok(Some(Err(error))) => format!("{}: {}", error.code(), reason(&error)),
-            Err(_) => format!("no answer within {} seconds", PATIENCE.as_secs()),
-        };
-        (false, format!("{}: {answer}\n", sink.name()))
-    });
-    let answers = join_all(asked).await;
-    let text: String = answers.iter().map(|(_, line)| &**line).collect();
-    match (print(&text), answers.iter().all(|(is_there, _)| *is_there)) {
-        (Exit::Done, false) => Exit::CouldNotStart,
-        (told, _) => told,
+/// Prints one line for each routed sink, and one for the claim-check store.
+async fn check_destinations(config: Config) -> Exit {
+    let probe = async { Some(config.claim_check?.bodies.probe().await) };
+    let (checks, probe) =
+        tokio::join!(check_sinks(TenantRoutes::new(config.routes).sinks()), probe);
+    let mut has_failed = checks.iter().any(|it| it.status == CheckStatus::Failed);
+    let mut lines: Vec<String> = checks.iter().map(ToString::to_string).collect();
+    match probe {
+        Some(Ok(())) => lines.push("claim_check: ok".to_owned()),
+        Some(Err(error)) => {
+            has_failed = true;
+            lines.push(format!("claim_check: {:#}", anyhow::Error::new(error)));
+        }
+        None => {}
+    }
+    let report: String = lines.iter().map(|line| escape(line) + "\n").collect();
+    match print(&report) {
+        Exit::Done if has_failed => Exit::CouldNotStart,
+        exit => exit,
     }
 }

@@ -1,154 +1,69 @@
-//! `dispatcher serve`: hooks come in over HTTP, are kept on disk, and reach their sinks.
+//! `dispatcher serve`: accepts hooks over HTTP, stores them and delivers them.
 
-use std::path::{Path, PathBuf};
+use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Error, Result, anyhow};
 use dispatch_api::dispatch::{Dispatcher, Stop};
-use dispatch_api::plugin::{HostServices, Problems, Registry};
+use dispatch_api::plugin::{HostServices, Registry};
 use host_common::metrics;
 use host_common::signals::Signals;
 use host_common::terminal::{Exit, could_not_start, problems_in, tell};
+use metrics_exporter_prometheus::PrometheusHandle;
 use tokio::signal::unix::Signal;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::admin::{self, Operator};
 use crate::claim_check::gateway;
-use crate::config::Config;
+pub(super) use crate::config::DEFAULT_STORE;
+use crate::config::{Config, ConfigFile, SinkFactory, default_store};
 use crate::health::Health;
 use crate::ingest::Capture;
 use crate::reload::Live;
 use crate::replay;
-use crate::store::{Location, Settings, Store, wait_for_server};
+use crate::store::{self, Settings, Store};
 
-/// How long requests and deliveries may take once the host was told to stop.
-const DRAIN_TIME: Duration = Duration::from_secs(30);
-/// So long the nodes may take to get a new configuration, one after the other.
-const ROUTE_PATIENCE: Duration = Duration::from_secs(300);
-/// Where hooks are kept unless the configuration says so.
-pub(crate) const DEFAULT_STORE: &str = "dispatcher.db";
+/// How long requests and deliveries may take after a shutdown signal.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The part of that time in which requests are still read.
+const INGEST_DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a new configuration file may take to reach all nodes.
+const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) async fn run(path: &Path, registry: &Registry) -> Exit {
     match serve(path, registry).await {
         Ok(()) => Exit::Done,
-        Err(problem) => could_not_start(&problem),
+        Err(error) => could_not_start(&format_args!("{error:#}")),
     }
 }
 
-async fn serve(path: &Path, registry: &Registry) -> Result<(), String> {
-    let services = HostServices::new();
-    let wrong = |problems: Problems| problems_in(path, &problems);
-    let text = Config::read(path).map_err(wrong)?;
-    let config = Config::parse(&text, registry, services.clone()).map_err(wrong)?;
-    let origin = config.settings.origin.as_deref();
-    let instance = origin
-        .map_or("default", |origin| &origin.instance)
-        .to_owned();
-    let metrics = metrics::record(Some(&instance)).map_err(|error| error.to_string())?;
-    let kept = config.store.clone().unwrap_or_else(|| Settings {
-        location: Location::File(PathBuf::from(DEFAULT_STORE)),
-        ..Settings::default()
-    });
-    if let Location::Postgres(server) = &kept.location {
-        let available = wait_for_server(server).await;
-        available.map_err(|error| format!("the store {}: {error}", kept.location))?;
-    }
-    let store = Store::open(&kept, &config.services).await?;
-    // Again, with the sources that the API made, and with sinks whose metrics are recorded.
-    drop(config);
-    let made = store
-        .backend()
-        .sources()
-        .await
-        .map_err(|error| error.to_string())?;
-    let with_made = Config::parse_with(&text, &made, registry, services.clone());
-    let mut config = with_made.map_err(|problems| {
-        let hint = "these are of sources that the API made: restore what they need in the file";
-        format!("{}\n{hint}", wrong(problems))
-    })?;
+async fn serve(path: &Path, registry: &Registry) -> Result<()> {
+    let invalid = |problems| Error::msg(problems_in(path, &problems));
+    let file = ConfigFile::read(path, HostServices::new()).map_err(invalid)?;
+    let instance = file.instance().to_owned();
+    // Sinks register their metrics when they are built.
+    let metrics = metrics::record(Some(&instance))?;
+    let config = file.build(&SinkFactory::new(registry)).map_err(invalid)?;
+    config.warn(path);
 
-    let cluster = store.backend().cluster();
-    if cluster.is_some() {
-        config.settings.route_patience = ROUTE_PATIENCE;
-    }
-    let stop = Stop::new();
-    let health = Health::new(&instance, store.clone(), stop.clone());
-    let used = (text, made);
-    let live = Live::new(path, used, registry, services, store.clone(), &mut config);
-    let live = live.await.map_err(|error| error.to_string())?;
-    let dispatcher = Arc::new(Dispatcher::new(
-        Arc::new(store.clone()),
-        Arc::clone(&live.routes),
-        config.services.clone(),
-        config.settings,
-    ));
-    let operator = Arc::new(Operator {
-        store: store.clone(),
-        dispatcher: Arc::clone(&dispatcher),
-        services: config.services.clone(),
-        health: health.clone(),
-        live,
-    });
-    let live = &operator.live;
-    let asked = Some(Arc::clone(&operator));
-    let admin = admin::serve(config.admin, config.access, metrics, health.clone(), asked).await?;
-    let address = config.http.address;
-    let capture = Capture::bind(
-        config.http,
-        Arc::clone(&live.sources),
-        Arc::clone(&live.routes),
-        store.clone(),
-        config.services,
-        health,
-    )
-    .await
-    .map_err(|error| format!("cannot listen at {address}: {error}"))?;
-    let address = capture.address().unwrap_or(address);
-    let _ = live.capture.set(address);
-    let mut claims = String::new();
-    if let Some(settings) = config.claim_check {
-        let address = gateway::serve(settings, store.clone()).await?;
-        claims = format!("claims   http://{address}\n");
-    }
-    let signals =
-        Signals::of_service().map_err(|error| format!("cannot listen for signals: {error}"))?;
-    let (prefix, waiting) = (&live.prefix, store.counts().pending);
-    tell(&format!(
-        "hooks    POST http://{address}{prefix}/{{source}}\n\
-         page     http://{admin}\n\
-         {claims}store    {}, {waiting} deliveries wait",
-        kept.location
-    ));
-
-    // Hooks that come in while the listeners drain are still delivered.
-    let no_more_hooks = Stop::new();
-    let capturing = async {
-        // What a slow sender still sends is kept, and delivered at the next start.
-        tokio::select! {
-            () = capture.run(stop.clone()) => {}
-            () = time_to_deliver(&stop) => {}
-        }
-        no_more_hooks.by(stop.deadline().unwrap_or_else(Instant::now));
-    };
-    let sharing_breakers = async {
-        match cluster {
-            Some(cluster) => cluster.share_breakers(&dispatcher).await,
-            None => std::future::pending().await,
-        }
-    };
-    tokio::select! {
-        (report, ()) = async { tokio::join!(dispatcher.run(no_more_hooks.clone()), capturing) } => {
-            if !report.is_complete() {
-                tell(&format!("{} deliveries were not answered in time: they are sent again", report.unanswered));
-            }
-        }
-        () = replay::run(store.backend()) => {}
-        () = sharing_breakers => {}
-        () = live.follow() => {}
-        () = until_stopped(live, signals, &stop) => {}
-    }
+    let settings = config.store.clone().unwrap_or_else(default_store);
+    let store = open_store(&settings, &config.services).await?;
+    let service = Service::start(path, config, &instance, &store, metrics).await?;
+    let (signals, hangups) = Signals::of_service().context("cannot listen for signals")?;
+    tell(&service.banner(&settings));
+    service.run(signals, hangups).await;
     close(&store).await;
     Ok(())
+}
+
+async fn open_store(settings: &Settings, services: &HostServices) -> Result<Store> {
+    store::wait_until_reachable(&settings.location)
+        .await
+        .map_err(|error| anyhow!("the store {}: {error}", settings.location))?;
+    Store::open(settings, services).await.map_err(Error::msg)
 }
 
 /// Closes the store. A failure loses nothing, and so does not change the exit status.
@@ -158,24 +73,160 @@ pub(crate) async fn close(store: &Store) {
     }
 }
 
-/// Returns when the time to drain is two thirds over.
-async fn time_to_deliver(stop: &Stop) {
-    stop.requested().await;
-    sleep(DRAIN_TIME * 2 / 3).await;
+/// A service whose listeners are bound.
+struct Service {
+    operator: Arc<Operator>,
+    capture: Capture,
+    stop: Stop,
+    ingest_url: String,
+    admin: SocketAddr,
+    gateway: Option<SocketAddr>,
 }
 
-/// The first request stops in order; a second ends what still runs, and this. SIGHUP reads the
-/// configuration again.
-async fn until_stopped(live: &Live, (mut signals, mut hang_ups): (Signals, Signal), stop: &Stop) {
-    loop {
+impl Service {
+    async fn start(
+        path: &Path,
+        mut config: Config,
+        instance: &str,
+        store: &Store,
+        metrics: PrometheusHandle,
+    ) -> Result<Self> {
+        if store.backend().cluster().is_some() {
+            config.settings.route_patience = ROLLOUT_TIMEOUT;
+        }
+        let stop = Stop::new();
+        let health = Health::new(instance, store.clone(), stop.clone());
+        let live = Live::start(path, &mut config, store.clone()).await?;
+        let capture = bind_ingest(&config, &live, store, &health).await?;
+        let address = capture.address()?;
+        live.set_ingest_address(address);
+
+        let mut gateway = None;
+        if let Some((settings, access)) = config.claim_check.zip(live.gateway_access()) {
+            let serving = gateway::serve(settings, access, store.clone());
+            gateway = Some(serving.await.map_err(Error::msg)?);
+        }
+        let dispatcher = Dispatcher::new(
+            Arc::new(store.clone()),
+            Arc::clone(live.routes()),
+            config.services.clone(),
+            config.settings,
+        );
+        let access = live.admin_access();
+        let operator = Arc::new(Operator {
+            store: store.clone(),
+            dispatcher: Arc::new(dispatcher),
+            services: config.services,
+            health: health.clone(),
+            live,
+        });
+        let api = Some(Arc::clone(&operator));
+        let admin = admin::serve(config.admin, access, metrics, health, api)
+            .await
+            .map_err(Error::msg)?;
+        Ok(Self {
+            operator,
+            capture,
+            stop,
+            ingest_url: format!("http://{address}{}", config.http.prefix),
+            admin,
+            gateway,
+        })
+    }
+
+    /// Scripts read the addresses from these lines.
+    fn banner(&self, store: &Settings) -> String {
+        let mut lines = vec![
+            format!("hooks    POST {}/{{source}}", self.ingest_url),
+            format!("page     http://{}", self.admin),
+        ];
+        if let Some(address) = self.gateway {
+            lines.push(format!("claims   http://{address}"));
+        }
+        let (location, pending) = (&store.location, self.operator.store.counts().pending);
+        lines.push(format!("store    {location}, {pending} deliveries pending"));
+        lines.join("\n")
+    }
+
+    /// Returns after a shutdown signal, once the deliveries in flight have ended.
+    async fn run(self, signals: Signals, hangups: Signal) {
+        let operator = &self.operator;
+        let ingest = &self.capture.ingest();
+        let release =
+            |request, replay: String| async move { ingest.release(request, Some(&replay)).await };
+        let mut background = JoinSet::new();
+        background.spawn(signals.escalate(self.stop.clone(), DRAIN_TIMEOUT));
+        background.spawn(operator.live.clone().follow());
+        background.spawn(reload_on_hangup(operator.live.clone(), hangups));
         tokio::select! {
-            _ = hang_ups.recv() => live.reload().await,
-            () = signals.next() => break,
+            () = ingest_and_deliver(self.capture, &operator.dispatcher, &self.stop) => {}
+            () = replay::run(operator.store.backend()) => {}
+            () = replay::run_quarantine(operator.store.backend(), release) => {}
+            () = share_breakers(operator) => {}
+            // These tasks never end, but this propagates their panics.
+            _ = background.join_all() => {}
         }
     }
-    tell(&"stopping: what is in flight is finished; a second request stops at once");
-    stop.by(Instant::now() + DRAIN_TIME);
-    signals.next().await;
-    stop.by(Instant::now());
-    std::future::pending::<()>().await;
+}
+
+async fn bind_ingest(
+    config: &Config,
+    live: &Live,
+    store: &Store,
+    health: &Health,
+) -> Result<Capture> {
+    Capture::bind(
+        config.http.clone(),
+        Arc::clone(live.sources()),
+        Arc::clone(live.routes()),
+        store.clone(),
+        config.services.clone(),
+        health.clone(),
+    )
+    .await
+    .with_context(|| format!("cannot listen at {}", config.http.address))
+}
+
+/// The dispatcher stops after the listener, so that it still delivers the last hooks.
+async fn ingest_and_deliver(capture: Capture, dispatcher: &Dispatcher<Store>, stop: &Stop) {
+    let stop_delivery = Stop::new();
+    let ingest = async {
+        let overdue = async {
+            stop.requested().await;
+            sleep(INGEST_DRAIN_TIMEOUT).await;
+        };
+        tokio::select! {
+            () = capture.run(stop.clone()) => {}
+            // A slower request is still stored, and delivered after the next start.
+            () = overdue => {}
+        }
+        stop_delivery.by(stop.deadline().unwrap_or_else(Instant::now));
+        // A second signal brings the deadline forward.
+        stop.deadline_passed().await;
+        stop_delivery.by(Instant::now());
+        std::future::pending().await
+    };
+    let report = tokio::select! {
+        report = dispatcher.run(stop_delivery.clone()) => report,
+        never = ingest => never,
+    };
+    if !report.is_complete() {
+        tracing::warn!(
+            count = report.unanswered,
+            "deliveries were still in flight at shutdown; they will be sent again"
+        );
+    }
+}
+
+async fn share_breakers(operator: &Operator) {
+    match operator.store.backend().cluster() {
+        Some(cluster) => cluster.share_breakers(&operator.dispatcher).await,
+        None => std::future::pending().await,
+    }
+}
+
+async fn reload_on_hangup(live: Live, mut hangups: Signal) {
+    while hangups.recv().await.is_some() {
+        live.reload().await;
+    }
 }

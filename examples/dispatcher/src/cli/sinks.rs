@@ -1,10 +1,8 @@
-//! `dispatcher sinks`: what is linked, and its options.
+//! `dispatcher sinks`: lists the linked plugins and their options.
 
 use dispatch_api::plugin::Registry;
 use host_common::terminal::{Exit, print};
 use serde_json::{Value, json};
-
-use crate::config::referenced;
 
 pub(crate) fn list(registry: &Registry, as_json: bool) -> Exit {
     if as_json {
@@ -42,4 +40,16 @@ fn push_options(text: &mut String, schema: &Value, root: &Value, depth: usize) {
             push_options(text, inner, root, depth + 1);
         }
     }
+}
+
+/// The schema of a table of options, directly or as one of two alternatives.
+fn referenced<'a>(option: &Value, root: &'a Value) -> Option<&'a Value> {
+    let target = |schema: &Value| {
+        let pointer = schema.get("$ref")?.as_str()?.strip_prefix('#')?;
+        root.pointer(pointer)
+    };
+    target(option).or_else(|| {
+        let alternatives = option.get("anyOf")?.as_array()?;
+        alternatives.iter().find_map(target)
+    })
 }

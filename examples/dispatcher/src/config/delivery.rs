@@ -3,13 +3,11 @@
 use std::num::{NonZeroU32, NonZeroUsize};
 
 use dispatch_api::Field;
-use dispatch_api::plugin::{Problems, SinkPlugin, read_options, unknown};
+use dispatch_api::plugin::{OptionsSchema, Problems, read_options, unknown};
 use dispatch_api::routes::{DeliveryOptions, OrderingKey, RateLimit};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
-
-use crate::ingest::parse_field;
 
 pub(super) const KEYS: [&str; 4] = ["ordering_key", "ordered", "concurrency", "rate_limit"];
 
@@ -53,13 +51,13 @@ struct RawRateLimit {
 /// own schema stays with the plugin.
 pub(super) fn extract(
     options: &mut Value,
-    plugin: &SinkPlugin,
+    schema: &OptionsSchema,
     problems: &mut Problems,
 ) -> DeliveryOptions {
     let mut extracted = Map::new();
     if let Value::Object(options) = options {
         for key in KEYS {
-            if options.contains_key(key) && (plugin.schema)()["properties"].get(key).is_none() {
+            if !schema.has_option(key) {
                 extracted.extend(options.remove_entry(key));
             }
         }
@@ -92,9 +90,8 @@ pub(super) fn extract(
 }
 
 /// Adds these options to the keys that a plugin suggests for an unknown one.
-pub(super) fn suggest_keys(plugin: &SinkPlugin, problems: &mut Problems) {
-    let schema = (plugin.schema)();
-    let Some(properties) = schema["properties"].as_object() else {
+pub(super) fn suggest_keys(schema: &OptionsSchema, problems: &mut Problems) {
+    let Some(properties) = schema.as_json()["properties"].as_object() else {
         return;
     };
     let own = || properties.keys().map(String::as_str);
@@ -110,17 +107,21 @@ pub(super) fn suggest_keys(plugin: &SinkPlugin, problems: &mut Problems) {
 
 impl RawOrderingKey {
     fn validate(self, problems: &mut Problems) -> Option<OrderingKey> {
-        let mut found = Problems::new();
-        let field = parse_field(self.header, self.json, &mut found);
-        if let Some(Field::Json(path)) = &field
-            && (path.starts_with("$.") || path.split('.').any(str::is_empty))
-        {
-            found.add(
-                "json",
-                "expected member names separated by dots, such as data.customer",
-            );
-        }
-        problems.add_all_under("ordering_key", found);
+        let field = match (self.header, self.json) {
+            (Some(name), None) => problems.ok_at("ordering_key.header", Field::header(&name)),
+            (None, Some(path)) => match Field::json(&path) {
+                // Any names between dots are accepted, because a body may have such members.
+                Err(error) if !path.starts_with("$.") && !path.split('.').any(str::is_empty) => {
+                    problems.warn("ordering_key.json", error);
+                    Some(Field::Json(path))
+                }
+                field => problems.ok_at("ordering_key.json", field),
+            },
+            _ => {
+                problems.add("ordering_key", "expected one of `header` and `json`");
+                None
+            }
+        };
         field.map(OrderingKey::from)
     }
 }
@@ -147,8 +148,7 @@ mod tests {
 
     #[test]
     fn a_plugin_keeps_the_keys_of_its_own_schema() {
-        let schema = || json!({"properties": {"ordered": {}}});
-        let plugin = SinkPlugin::new("own", "", schema, |_, _| Err(Problems::new()));
+        let schema = OptionsSchema::new(json!({"properties": {"ordered": {}}}));
         let mut options = json!({
             "ordered": "by date",
             "ordering_key": {"json": "data.customer"},
@@ -156,7 +156,7 @@ mod tests {
             "rate_limit": {"rate": 0.5},
         });
         let mut problems = Problems::new();
-        let delivery = extract(&mut options, &plugin, &mut problems);
+        let delivery = extract(&mut options, &schema, &mut problems);
         assert!(problems.is_empty(), "{problems}");
         assert_eq!(options, json!({"ordered": "by date"}));
 

@@ -72,7 +72,7 @@ impl RawDispatch {
             settings.max_inflight_bytes = bytes;
         }
         if self.max_retrying_per_sink.is_some() {
-            problems.add(
+            problems.warn(
                 "dispatch.max_retrying_per_sink",
                 "has no effect, because deliveries in backoff use no capacity; remove it",
             );

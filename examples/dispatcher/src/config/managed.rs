@@ -1,76 +1,169 @@
-//! Sources that the API made, as a part of the configuration.
+//! Compiles the specifications of API-managed tenants and sources, one at a time.
 
-use dispatch_api::plugin::Problems;
-use serde_json::{Map, Value, json};
-use sha2::{Digest as _, Sha256};
-
-use crate::store::MadeSource;
-
-impl MadeSource {
-    /// Writes it into a configuration, as if it stood in the file.
-    pub(super) fn add_to(&self, file: &mut Value, problems: &mut Problems) {
-        let (id, mut source) = (self.id(), self.spec.clone());
-        let path = format!("sources.{id}");
-        if has_redacted(&Value::Object(source.clone())) {
-            let text =
-                "what was read back is not whole: give the secrets anew in the place of REDACTED";
-            problems.add(&path, text);
-        }
-        let Some(Value::Array(sinks)) = source.remove("sinks") else {
-            return problems.add(format!("{path}.sinks"), "at least one is needed");
-        };
-        let mut names = Vec::new();
-        for sink in sinks {
-            let Value::Object(mut sink) = sink else {
-                problems.add(format!("{path}.sinks"), "expected objects with a `type`");
-                continue;
-            };
-            let kind = sink.remove("type").unwrap_or_default();
-            if kind == "configured" {
-                names.push(sink.remove("name").unwrap_or_default());
-                continue;
-            }
-            let name = format!("{id}.{}", name_of(&kind, &sink));
-            sink.insert("kind".to_owned(), kind);
-            if let Some(sinks) = table(file, "sinks") {
-                sinks.insert(name.clone(), sink.into());
-            }
-            names.push(name.into());
-        }
-        source.insert("sinks".to_owned(), names.into());
-        source.insert("tenant".to_owned(), json!(self.tenant));
-        if let Some(sources) = table(file, "sources") {
-            sources.insert(id, source.into());
-        }
-    }
-}
-
-/// Names a sink by its plugin and destination: what waits for it must not go elsewhere when others
-/// come or go.
-fn name_of(kind: &Value, options: &Map<String, Value>) -> String {
-    let destination = ["queue_url", "url", "subject", "topic"];
-    let destination = destination
-        .iter()
-        .find_map(|key| options.get(*key)?.as_str());
-    let digest = Sha256::digest(destination.unwrap_or_default());
-    let kind = kind.as_str().unwrap_or("sink");
-    format!("{kind}-{}", hex::encode(&digest[..4]))
-}
-
-/// A table of the file. `None`: something else stands there, which has its own problem.
-fn table<'a>(file: &'a mut Value, name: &str) -> Option<&'a mut Map<String, Value>> {
-    let table = file.as_object_mut()?.entry(name);
-    table.or_insert_with(|| json!({})).as_object_mut()
-}
-
-fn has_redacted(value: &Value) -> bool {
-    match value {
-        Value::String(text) => text.contains("REDACTED"),
-        Value::Array(items) => items.iter().any(has_redacted),
-        Value::Object(members) => members.values().any(has_redacted),
-        _ => false,
-    }
-}
-
+mod sink_list;
 #[cfg(test)]
 mod tests;
+
+use std::sync::Arc;
+
+use dispatch_api::plugin::{HostServices, Problems, read_options, unknown};
+use dispatch_api::routes::{NamedSink, RouteTable};
+use serde_json::Value;
+
+pub(crate) use self::sink_list::CONFIGURED;
+use self::sink_list::SinkList;
+pub(super) use self::sink_list::kind_of;
+use super::routes::route_source;
+use super::{Definitions, SinkFactory, SinkInfo};
+use crate::ingest::{RawSource, Source};
+use crate::store::model::{ConfigKey, Spec};
+
+/// Bounds the work of one request, and the deliveries of one hook.
+const MAX_SINKS: usize = 100;
+
+/// A compiled tenant or source. It is safe to route even if it has problems: the affected
+/// deliveries stay pending.
+#[derive(Default)]
+pub(crate) struct Compiled {
+    pub(crate) routes: RouteTable,
+    /// `None` for a tenant, and for a source that cannot verify or route requests.
+    pub(crate) source: Option<Arc<Source>>,
+    pub(crate) sinks: Vec<NamedSink>,
+    /// The sinks that it defines itself, without those of the file.
+    pub(crate) own_sinks: Vec<SinkInfo>,
+    pub(crate) problems: Problems,
+}
+
+impl Compiled {
+    /// A tenant or source whose sinks are unknown.
+    pub(crate) fn suspended(key: &ConfigKey, problems: Problems) -> Self {
+        let routes = match source_id(key) {
+            Some(id) => RouteTable::new().with_suspended_source(&*id, &*key.tenant),
+            None => RouteTable::new().with_suspended_tenant(&*key.tenant),
+        };
+        Self {
+            routes,
+            problems,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.problems.warnings().map(ToString::to_string).collect()
+    }
+}
+
+/// The id of an API-managed source in URLs and messages. `None` for the key of a tenant.
+pub(crate) fn source_id(key: &ConfigKey) -> Option<String> {
+    Some(format!("{}.{}", key.tenant, key.source.as_ref()?))
+}
+
+/// Compiles the specifications of one configuration change. It may block on files.
+pub(crate) struct Compiler {
+    pub(crate) file: Arc<Definitions>,
+    factory: SinkFactory,
+}
+
+impl Compiler {
+    pub(crate) fn new(file: Arc<Definitions>, factory: SinkFactory) -> Self {
+        Self { file, factory }
+    }
+
+    /// Compiles a specification from a request.
+    pub(crate) fn validate(&self, key: &ConfigKey, spec: &Spec) -> Result<Compiled, Problems> {
+        let mut problems = Problems::new();
+        for (name, value) in spec {
+            reject_redacted(value, name, &mut problems);
+        }
+        let sinks = spec.get("sinks").and_then(Value::as_array);
+        if sinks.is_some_and(|sinks| sinks.len() > MAX_SINKS) {
+            problems.add("sinks", format!("expected at most {MAX_SINKS} sinks"));
+        }
+        problems.into_result(())?;
+        let compiled = self.compile(key, spec, &self.file.managed.for_requests);
+        if !compiled.problems.is_empty() {
+            return Err(compiled.problems);
+        }
+        Ok(compiled)
+    }
+
+    /// Compiles a specification from the store.
+    pub(crate) fn load(&self, key: &ConfigKey, spec: &Spec) -> Compiled {
+        self.compile(key, spec, &self.file.managed.for_stored)
+    }
+
+    fn compile(&self, key: &ConfigKey, spec: &Spec, services: &HostServices) -> Compiled {
+        let mut problems = Problems::new();
+        let mut list = SinkList::new(self, key, services);
+        let (routes, source) = match source_id(key) {
+            Some(id) => {
+                let mut raw: RawSource = read_options(&spec.clone().into(), &mut problems);
+                raw.tenant = Some(key.tenant.clone());
+                let sinks = |has_event_type, problems: &mut Problems| {
+                    list.build(&raw.sinks, has_event_type, problems)
+                };
+                let defaults = &self.file.source_defaults;
+                let routed = route_source(&id, &raw, defaults, &mut problems, sinks);
+                (routed.route.with_own_sinks(&id), Some(routed.source))
+            }
+            None => (self.route_tenant(key, spec, &mut list, &mut problems), None),
+        };
+        let is_routable = problems.is_empty();
+        problems.add_all_under("", list.build_problems);
+        if !is_routable {
+            return Compiled::suspended(key, problems);
+        }
+        Compiled {
+            routes,
+            source,
+            sinks: list.sinks,
+            own_sinks: list.own_sinks,
+            problems,
+        }
+    }
+
+    fn route_tenant(
+        &self,
+        key: &ConfigKey,
+        spec: &Spec,
+        list: &mut SinkList<'_>,
+        problems: &mut Problems,
+    ) -> RouteTable {
+        for name in spec.keys().filter(|name| *name != "sinks") {
+            problems.add(name, unknown("key", name, ["sinks"]));
+        }
+        match spec.get("sinks") {
+            Some(Value::Array(entries)) => {
+                let sinks = list.build(entries, self.file.routes.has_event_type, problems);
+                RouteTable::new().with_tenant(&key.tenant, sinks)
+            }
+            Some(Value::Null) => RouteTable::new().with_shared_tenant(&key.tenant),
+            _ => {
+                let text = "expected a list of sinks, or null for the sinks of each source";
+                problems.add("sinks", text);
+                RouteTable::new()
+            }
+        }
+    }
+}
+
+/// Rejects a specification that was read back from the API and has lost its secrets.
+fn reject_redacted(value: &Value, path: &str, problems: &mut Problems) {
+    match value {
+        Value::String(text) if text.contains("REDACTED") => problems.add(
+            path,
+            "contains \"REDACTED\"; replace the placeholder with the real secret",
+        ),
+        Value::Array(items) => {
+            for (index, item) in items.iter().enumerate() {
+                reject_redacted(item, &format!("{path}[{index}]"), problems);
+            }
+        }
+        Value::Object(members) => {
+            for (name, member) in members.iter().filter(|(name, _)| *name != "filter") {
+                reject_redacted(member, &format!("{path}.{name}"), problems);
+            }
+        }
+        _ => {}
+    }
+}

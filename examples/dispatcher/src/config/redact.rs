@@ -1,34 +1,130 @@
-//! A configuration as people may see it: what is not known to be harmless is hidden.
+//! Redacts configurations for display. Text that is not known to be harmless is hidden.
 
-use dispatch_api::plugin::Registry;
+use dispatch_api::plugin::{OptionsSchema, REDACTED, Registry};
 use serde_json::{Map, Value};
 use url::Url;
 
 use super::delivery;
+use super::managed::kind_of;
+use crate::store::model::Spec;
 
-/// Stands for what is not shown.
-pub(crate) const REDACTED: &str = "[REDACTED]";
+/// The keys outside of sinks whose text is shown.
+const SHOWN: &[&str] = &[
+    "accepted_status",
+    "allow_endpoints",
+    "allow_paths",
+    "alternatives",
+    "body_digest_param",
+    "burst",
+    "dedupe",
+    "each",
+    "encoding",
+    "event_type",
+    "forward_headers",
+    "forward_query",
+    "hash",
+    "header",
+    "instance",
+    "ip",
+    "jitter",
+    "json",
+    "keep",
+    "location",
+    "max_attempts",
+    "mode",
+    "on_verify_failure",
+    "param",
+    "parse",
+    "port",
+    "prefix",
+    "provider",
+    "public_key",
+    "public_url",
+    "rate",
+    "region",
+    "secret_decode",
+    "sig_key",
+    "sig_prefix",
+    "signature_header",
+    "signature_json",
+    "signed",
+    "tenant",
+    "timestamp_format",
+    "timestamp_header",
+    "timestamp_json",
+    "timestamp_key",
+    "trust_url_tenant",
+    "type",
+    "url",
+    "url_unescape",
+    "version",
+];
 
-/// The keys outside of sinks whose texts are shown.
-const SHOWN: &str = "dedupe encoding forward_headers hash header instance ip json keep location mode on_verify_failure param parse port \
-    prefix region secret_decode sig_key sig_prefix signature_header signed sinks tenant timestamp_header type url version";
+/// The lists whose tables are shown whole. Inline sinks are redacted separately.
+const SHOWN_LISTS: [&str; 3] = ["handshakes", "responses", "sinks"];
 
-/// Hides the secrets of a configuration file: all that is no option of a plugin, or is marked
-/// `writeOnly` there, and elsewhere the texts of all keys that are not known to be harmless.
-pub(super) fn file(file: &mut Value, registry: &Registry) {
-    for (name, section) in file.as_object_mut().into_iter().flatten() {
-        match (&**name, section) {
-            ("sinks", Value::Object(sinks)) => {
-                let sinks = sinks.values_mut();
-                sinks.for_each(|sink| hide_sink(sink, "kind", registry));
-            }
-            (_, section) => hide_texts(section),
-        }
-    }
+/// Keys with these suffixes hold quantities, which may be written as text.
+const SHOWN_SUFFIXES: [&str; 4] = ["_bytes", "_days", "_ms", "_seconds"];
+
+/// The keys of a sink that the host reads, besides [`delivery::KEYS`].
+const ROUTE_KEYS: [&str; 4] = ["filter", "kind", "name", "type"];
+
+pub(super) fn file(mut file: Value, registry: &Registry) -> Value {
     if let Some(url) = file.pointer_mut("/store/url") {
         hide_connection_string(url);
     }
-    hide_in_urls(file);
+    for (name, section) in file.as_object_mut().into_iter().flatten() {
+        match section {
+            Value::Object(sinks) if name == "sinks" => {
+                for sink in sinks.values_mut().filter_map(Value::as_object_mut) {
+                    hide_sink(sink, registry);
+                }
+            }
+            Value::Object(section) => hide_text(section),
+            _ => {}
+        }
+    }
+    file
+}
+
+/// Redacts an API-managed tenant or source.
+pub(crate) fn spec(mut spec: Spec, registry: &Registry) -> Spec {
+    if let Some(Value::Array(sinks)) = spec.get_mut("sinks") {
+        for sink in sinks.iter_mut().filter_map(Value::as_object_mut) {
+            hide_sink(sink, registry);
+        }
+    }
+    hide_text(&mut spec);
+    spec
+}
+
+fn hide_text(table: &mut Map<String, Value>) {
+    for (key, value) in table {
+        let is_shown = SHOWN.contains(&key.as_str())
+            || SHOWN_SUFFIXES.iter().any(|suffix| key.ends_with(suffix));
+        match value {
+            Value::Object(inner) => hide_text(inner),
+            Value::Null | Value::Bool(_) | Value::Number(_) => {}
+            Value::Array(_) if SHOWN_LISTS.contains(&key.as_str()) => {}
+            _ if is_shown => hide_in_urls(value),
+            _ => *value = REDACTED.into(),
+        }
+    }
+}
+
+fn hide_sink(sink: &mut Map<String, Value>, registry: &Registry) {
+    let unknown_plugin = OptionsSchema::default();
+    let schema = kind_of(sink, registry)
+        .and_then(|kind| registry.schema(kind.as_str()?))
+        .unwrap_or(&unknown_plugin);
+    let is_of_host = |key: &str| {
+        (ROUTE_KEYS.contains(&key) || delivery::KEYS.contains(&key)) && !schema.has_option(key)
+    };
+    let mut redacted = Value::Object(sink.clone());
+    schema.redact(&mut redacted);
+    for (key, value) in sink.iter_mut().filter(|(key, _)| !is_of_host(key)) {
+        *value = redacted[key].take();
+    }
 }
 
 /// Hides the libpq connection strings whose password a URL parser would not find: `keyword=value`
@@ -42,65 +138,6 @@ fn hide_connection_string(value: &mut Value) {
     };
     if is_opaque {
         *value = REDACTED.into();
-    }
-}
-
-/// Hides the secrets of a source and its sinks, as the API takes them.
-pub(crate) fn source(spec: &mut Map<String, Value>, registry: &Registry) {
-    let sinks = spec.get_mut("sinks").and_then(Value::as_array_mut);
-    for sink in sinks.into_iter().flatten() {
-        hide_sink(sink, "type", registry);
-    }
-    let mut source = Value::Object(std::mem::take(spec));
-    hide_texts(&mut source);
-    hide_in_urls(&mut source);
-    if let Value::Object(source) = source {
-        *spec = source;
-    }
-}
-
-fn hide_texts(table: &mut Value) {
-    for (key, value) in table.as_object_mut().into_iter().flatten() {
-        match value {
-            Value::Object(_) => hide_texts(value),
-            Value::Bool(_) | Value::Number(_) => {}
-            _ if SHOWN.split(' ').any(|shown| shown == key) => {}
-            _ => *value = REDACTED.into(),
-        }
-    }
-}
-
-/// `kind` names the key that holds the plugin's.
-fn hide_sink(sink: &mut Value, kind: &str, registry: &Registry) {
-    let name = sink[kind].as_str().unwrap_or_default().to_owned();
-    if name == "configured" {
-        return;
-    }
-    let mut plugins = registry.plugins();
-    let schema = plugins.find(|plugin| plugin.kind == name);
-    let schema = schema.map_or(Value::Null, |plugin| (plugin.schema)());
-    if let Value::Object(options) = sink {
-        let options = options.iter_mut().filter(|(key, _)| *key != kind);
-        for (key, value) in options {
-            let option = &schema["properties"][key];
-            let is_delivery_option = option.is_null() && delivery::KEYS.contains(&key.as_str());
-            if !is_delivery_option {
-                hide_option(value, option, &schema);
-            }
-        }
-    }
-}
-
-fn hide_option(value: &mut Value, schema: &Value, root: &Value) {
-    let is_shown = schema.is_object() && schema["writeOnly"] != true;
-    match value {
-        Value::Object(members) if is_shown => {
-            let inner = referenced(schema, root).unwrap_or(&Value::Null);
-            let members = members.iter_mut();
-            members.for_each(|(key, value)| hide_option(value, &inner["properties"][key], root));
-        }
-        _ if is_shown => {}
-        _ => *value = REDACTED.into(),
     }
 }
 
@@ -124,21 +161,9 @@ fn hide_in_urls(value: &mut Value) {
             }
         }
         Value::Array(items) => items.iter_mut().for_each(hide_in_urls),
-        Value::Object(members) => members.values_mut().for_each(hide_in_urls),
+        Value::Object(members) => hide_text(members),
         _ => {}
     }
-}
-
-/// The schema of a table of options, directly or as one of two alternatives.
-pub(crate) fn referenced<'a>(option: &Value, root: &'a Value) -> Option<&'a Value> {
-    let target = |schema: &Value| {
-        let pointer = schema.get("$ref")?.as_str()?.strip_prefix('#')?;
-        root.pointer(pointer)
-    };
-    target(option).or_else(|| {
-        let alternatives = option.get("anyOf")?.as_array()?;
-        alternatives.iter().find_map(target)
-    })
 }
 
 #[cfg(test)]
@@ -147,9 +172,8 @@ mod tests {
 
     use super::*;
 
-    fn redacted(mut config: Value) -> Value {
-        file(&mut config, &Registry::linked().unwrap());
-        config
+    fn redacted(config: Value) -> Value {
+        file(config, &Registry::linked().unwrap())
     }
 
     #[test]
@@ -174,6 +198,7 @@ mod tests {
     fn a_file_shows_only_what_is_known_to_be_harmless() {
         let config = |secret: Value| {
             json!({
+                "store": {"keep_bytes": "1 GiB", "secrets_key": secret},
                 "admin": {"port": 1, "auth": {"tokens": secret}},
                 "sources": {"a": {"verify": {"type": "github", "secret": secret}, "sinks": ["queue"], "unknown": secret}},
                 "sinks": {
@@ -198,13 +223,13 @@ mod tests {
             json!({
                 "verify": {"type": "token", "location": "bearer", "secret": secret},
                 "sinks": [
-                    {"type": "configured", "name": "main"},
+                    {"type": "configured", "name": "main", "filter": {"json.url": "https://a/?b"}},
                     {"type": "http", "timeout_ms": 1, "url": secret, "secret": secret, "headers": secret},
                 ],
             })
         };
-        let mut shown = spec("secret");
-        source(shown.as_object_mut().unwrap(), &Registry::linked().unwrap());
-        assert_eq!(shown, spec(REDACTED));
+        let written = serde_json::from_value(spec("secret")).unwrap();
+        let shown = super::spec(written, &Registry::linked().unwrap());
+        assert_eq!(Value::from(shown), spec(REDACTED));
     }
 }

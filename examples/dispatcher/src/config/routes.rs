@@ -1,116 +1,267 @@
 //! `[sources]` and `[tenants]`: which sinks receive which hooks.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use dispatch_api::filter::Filter;
 use dispatch_api::message::HeaderForwarding;
 use dispatch_api::plugin::{Problems, read_options, unknown};
 use dispatch_api::retry::RetryPolicy;
 use dispatch_api::routes::{NamedSink, RouteTable};
+use dispatch_api::value::check_name;
+use schemars::JsonSchema;
+use serde::Deserialize;
 use serde_json::Value;
 
-use super::RawConfig;
 use super::dispatch::RawRetry;
-use crate::ingest::Sources;
+use super::sinks::ConfiguredSink;
+use super::under;
+use crate::ingest::{HttpSettings, RawSource, Source, Sources};
 
-impl RawConfig {
-    pub(super) fn require_some(&self, problems: &mut Problems) {
-        let hint = "; or leave an empty table for those that the API makes";
-        if self.sinks.is_none() {
-            let text = "name at least one sink: [sinks.NAME] with kind = \"…\"";
-            problems.add("sinks", format!("{text}{hint}"));
-        }
-        if self.sources.is_none() {
-            let text = "name at least one source: [sources.NAME] with sinks = [\"…\"]";
-            problems.add("sources", format!("{text}{hint}"));
-        }
-    }
+pub(super) const NO_SINKS: &str = "name at least one sink";
 
-    pub(super) fn routes(
-        &self,
-        sinks: &BTreeMap<&str, Option<NamedSink>>,
-        retry: RetryPolicy,
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct RawTenant {
+    /// The sinks of this tenant, which replace those of every source in this file. Default: the
+    /// sinks set through the admin API, or else those of the source.
+    sinks: Option<Vec<Value>>,
+}
+
+/// A sink of the file, with the hooks that it receives.
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(extend("required" = ["name"]))]
+pub(super) struct RawSinkReference {
+    /// The name of a sink under `[sinks]`. Required.
+    name: String,
+    /// Selects the hooks that the sink receives. Default: all.
+    #[schemars(with = "Option<Filter>")]
+    filter: Option<Value>,
+}
+
+/// The settings from other sections that apply to every source.
+pub(super) struct SourceDefaults {
+    pub(super) retry: RetryPolicy,
+    pub(super) http: HttpSettings,
+}
+
+/// A webhook source and its route.
+#[derive(Clone)]
+pub(crate) struct RoutedSource {
+    pub(crate) source: Arc<Source>,
+    pub(crate) route: RouteTable,
+}
+
+/// A tenant that the file names, in `[tenants]` or as the `tenant` of a source.
+#[derive(Default)]
+pub(crate) struct FileTenant {
+    /// Whether it has a `[tenants.NAME]` table, which admits it to shared sources.
+    pub(crate) is_declared: bool,
+    pub(crate) sinks: Option<Vec<String>>,
+}
+
+/// The sources and tenants of the file.
+#[derive(Default)]
+pub(crate) struct FileRoutes {
+    pub(crate) sources: BTreeMap<String, RoutedSource>,
+    pub(crate) tenants: BTreeMap<String, FileTenant>,
+    pub(super) table: RouteTable,
+    /// Whether any source has an event type.
+    pub(super) has_event_type: bool,
+}
+
+impl FileRoutes {
+    pub(super) fn add_source(
+        &mut self,
+        id: &str,
+        raw: &RawSource,
+        sinks: &BTreeMap<String, ConfiguredSink>,
+        defaults: &SourceDefaults,
         problems: &mut Problems,
-    ) -> RouteTable {
-        let mut table = RouteTable::new();
-        for (source, route) in self.sources.iter().flatten() {
-            let path = format!("sources.{source}");
-            let forwarding = forwarding(route.forward_headers.as_ref(), &path, problems);
-            let receivers = receivers(&route.sinks, sinks, &path, problems);
-            table = table.with_source(source, receivers, forwarding);
-            if let Some(tenant) = &route.tenant {
-                table = table.with_only_tenant(source, tenant);
-            }
-            if let Some(own) = &route.retry {
-                let mut found = Problems::new();
-                let own: RawRetry = read_options(own, &mut found);
-                table = table.with_retry(source, own.validate(retry, &mut found));
-                problems.add_all_under(&format!("{path}.retry"), found);
-            }
+    ) {
+        let path = format!("sources.{id}");
+        // `TENANT.NAME` is how a source of one tenant gets the URL `/TENANT/NAME`.
+        let own_name = id
+            .split_once('.')
+            .filter(|(tenant, _)| raw.tenant.as_deref() == Some(tenant));
+        check_name(own_name.map_or(id, |(_, name)| name), &path, problems);
+        let routed = under(&path, problems, |problems| {
+            route_source(id, raw, defaults, problems, |has_event_type, problems| {
+                self.has_event_type |= has_event_type;
+                resolve_sinks(&raw.sinks, sinks, has_event_type, problems)
+            })
+        });
+        if let Some(tenant) = &raw.tenant {
+            self.tenants.entry(tenant.clone()).or_default();
         }
-        for (tenant, route) in &self.tenants {
-            let path = format!("tenants.{tenant}");
-            if let Some(names) = &route.sinks {
-                table = table.with_tenant(tenant, receivers(names, sinks, &path, problems));
-            } else {
-                table = table.with_shared_tenant(tenant);
-            }
-        }
-        table
+        self.table = std::mem::take(&mut self.table).merge(routed.route.clone());
+        self.sources.insert(id.to_owned(), routed);
     }
 
-    pub(super) fn sources(&self, problems: &mut Problems) -> Sources {
-        let sources = self.sources.iter().flatten().map(|(id, source)| {
-            let mut found = Problems::new();
-            let source = source.validate(id, &mut found);
-            problems.add_all_under(&format!("sources.{id}"), found);
-            source
-        });
-        Sources::new(sources, self.tenants.keys().cloned())
+    /// Call this after all sources have been added.
+    pub(super) fn add_tenant(
+        &mut self,
+        id: &str,
+        raw: &RawTenant,
+        sinks: &BTreeMap<String, ConfiguredSink>,
+        problems: &mut Problems,
+    ) {
+        let path = format!("tenants.{id}");
+        check_name(id, &path, problems);
+        let tenant = self.tenants.entry(id.to_owned()).or_default();
+        tenant.is_declared = true;
+        let table = std::mem::take(&mut self.table);
+        self.table = match &raw.sinks {
+            Some(entries) => {
+                let own = under(&path, problems, |problems| {
+                    resolve_sinks(entries, sinks, self.has_event_type, problems)
+                });
+                tenant.sinks = Some(own.iter().map(|sink| sink.name().to_owned()).collect());
+                table.with_tenant(id, own)
+            }
+            None => table.with_shared_tenant(id),
+        };
+    }
+
+    pub(super) fn source_table(&self) -> Sources {
+        let declared = self.tenants.keys().filter(|id| self.declares(id));
+        let sources = Sources::new([], declared.cloned());
+        for routed in self.sources.values() {
+            sources.insert(Arc::clone(&routed.source));
+        }
+        sources
+    }
+
+    pub(crate) fn declares(&self, tenant: &str) -> bool {
+        self.tenants.get(tenant).is_some_and(|it| it.is_declared)
+    }
+
+    /// The names in `[tenants.NAME] sinks`.
+    pub(crate) fn sinks_of(&self, tenant: &str) -> Option<&[String]> {
+        self.tenants.get(tenant)?.sinks.as_deref()
     }
 }
 
-fn receivers(
-    names: &[String],
-    sinks: &BTreeMap<&str, Option<NamedSink>>,
-    path: &str,
+/// Validates a source. `sinks` returns its sinks, and is told whether the source has an event type.
+pub(super) fn route_source(
+    id: &str,
+    raw: &RawSource,
+    defaults: &SourceDefaults,
+    problems: &mut Problems,
+    sinks: impl FnOnce(bool, &mut Problems) -> Vec<NamedSink>,
+) -> RoutedSource {
+    let source = raw.validate(id, problems);
+    source.check_public_url(&defaults.http, problems);
+    let sinks = sinks(!source.event_type().is_empty(), problems);
+    let forwarding = header_forwarding(raw.forward_headers.as_ref(), problems);
+    let mut route = RouteTable::new()
+        .with_source(id, sinks, forwarding)
+        .with_event_type(id, source.event_type().iter().cloned());
+    if let Some(tenant) = &raw.tenant {
+        route = route.with_only_tenant(id, tenant);
+    }
+    if let Some(retry) = &raw.retry {
+        let retry = under("retry", problems, |problems| {
+            read_options::<RawRetry>(retry, problems).validate(defaults.retry, problems)
+        });
+        route = route.with_retry(id, retry);
+    }
+    RoutedSource {
+        source: Arc::new(source),
+        route,
+    }
+}
+
+/// Resolves a `sinks` list, whose entries are names or [`RawSinkReference`] tables.
+fn resolve_sinks(
+    entries: &[Value],
+    sinks: &BTreeMap<String, ConfiguredSink>,
+    has_event_type: bool,
     problems: &mut Problems,
 ) -> Vec<NamedSink> {
-    let path = format!("{path}.sinks");
-    if names.is_empty() {
-        problems.add(&path, "name at least one sink, or the hooks reach nobody");
+    if entries.is_empty() {
+        problems.add("sinks", NO_SINKS);
     }
-    let mut receivers: Vec<NamedSink> = Vec::new();
-    for (index, name) in names.iter().enumerate() {
-        match sinks.get(name.as_str()) {
-            None => problems.add(&path, unknown("sink", name, sinks.keys().copied())),
-            Some(_) if names[..index].contains(name) => {
-                problems.add(&path, format!("names `{name}` twice"));
+    let mut resolved: Vec<NamedSink> = Vec::new();
+    for (index, entry) in entries.iter().enumerate() {
+        let path = format!("sinks[{index}]");
+        let RawSinkReference { name, filter } =
+            under(&path, problems, |problems| read_reference(entry, problems));
+        let filter = under(&path, problems, |problems| {
+            read_filter(filter, has_event_type, problems)
+        });
+        match sinks.get(&name) {
+            None => {
+                let known = sinks.keys().map(String::as_str);
+                problems.add("sinks", unknown("sink", &name, known));
             }
-            // One that could not be built has its own problems.
-            Some(built) => receivers.extend(built.clone()),
+            Some(_) if resolved.iter().any(|sink| sink.name() == name) => {
+                problems.add("sinks", format!("names `{name}` twice"));
+            }
+            Some(configured) => resolved.push(with_filter(configured.sink.clone(), filter)),
         }
     }
-    receivers
+    resolved
 }
 
-fn forwarding(value: Option<&Value>, path: &str, problems: &mut Problems) -> HeaderForwarding {
-    let names = match value {
-        None => return HeaderForwarding::Default,
-        Some(Value::String(word)) if word == "default" => return HeaderForwarding::Default,
-        Some(Value::Array(names)) => names
-            .iter()
-            .map(|name| name.as_str().map(str::to_owned))
-            .collect(),
-        Some(_) => None,
-    };
-    match names {
-        Some(names) => HeaderForwarding::Only(names),
-        None => {
-            problems.add(
-                format!("{path}.forward_headers"),
-                "expected \"default\", or a list of header names, or []",
-            );
-            HeaderForwarding::none()
+fn read_reference(entry: &Value, problems: &mut Problems) -> RawSinkReference {
+    match entry {
+        Value::String(name) => RawSinkReference {
+            name: name.clone(),
+            filter: None,
+        },
+        Value::Object(_) => read_options(entry, problems),
+        _ => {
+            let text = "expected the name of a sink, or a table with `name` and `filter`";
+            problems.add_unreadable("", text);
+            RawSinkReference::default()
         }
     }
+}
+
+pub(super) fn read_filter(
+    value: Option<Value>,
+    has_event_type: bool,
+    problems: &mut Problems,
+) -> Option<Filter> {
+    let filter = Filter::parse(&value.filter(|value| !value.is_null())?)
+        .map_err(|found| problems.add_all_under("filter", found))
+        .ok()?;
+    if filter.uses_event_type() && !has_event_type {
+        problems.warn(
+            "filter",
+            "tests `event_type`, which these hooks never have; set `event_type` on their source",
+        );
+    }
+    Some(filter)
+}
+
+pub(super) fn with_filter(sink: NamedSink, filter: Option<Filter>) -> NamedSink {
+    match filter {
+        Some(filter) => sink.with_filter(filter),
+        None => sink,
+    }
+}
+
+fn header_forwarding(value: Option<&Value>, problems: &mut Problems) -> HeaderForwarding {
+    let Some(value) = value.filter(|value| *value != "default") else {
+        return HeaderForwarding::Default;
+    };
+    let Ok(names) = Vec::<String>::deserialize(value) else {
+        let text = "expected \"default\", or a list of header names, or []";
+        problems.add("forward_headers", text);
+        return HeaderForwarding::none();
+    };
+    let forwarding = HeaderForwarding::Only(names);
+    for name in forwarding.unmatchable() {
+        problems.warn(
+            "forward_headers",
+            format!(
+                "{name:?} is never forwarded: it is a credential, a reserved header or not a \
+                 header name"
+            ),
+        );
+    }
+    forwarding
 }

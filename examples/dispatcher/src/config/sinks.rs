@@ -1,137 +1,237 @@
-//! Builds the sinks of a configuration.
+//! Builds sinks from their options, and reuses those that have not changed.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use dispatch_api::plugin::{BuildError, BuiltSink, HostServices, Problems, Registry, SinkKey};
-use dispatch_api::routes::NamedSink;
+use dispatch_api::plugin::{
+    BuildError, BuiltSink, HostServices, OptionsSchema, Ordering, Problems, Registry, SinkKey,
+    unknown,
+};
+use dispatch_api::routes::{DeliveryOptions, NamedSink, TenantRoutes};
+use dispatch_api::value::normalize;
 use host_common::traces::traced;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{SinkInfo, delivery};
 
-pub(super) fn build_sinks<'a>(
-    sinks: &'a BTreeMap<String, Value>,
-    registry: &Registry,
-    services: &HostServices,
-    problems: &mut Problems,
-) -> BTreeMap<&'a str, Option<NamedSink>> {
-    let mut built = BTreeMap::new();
-    for (name, options) in sinks {
-        let path = format!("sinks.{name}");
-        let mut options = options.clone();
-        let kind = options
-            .as_object_mut()
-            .and_then(|options| options.remove("kind"));
-        let sink = match kind {
-            Some(Value::String(kind)) => {
-                let mut found = Problems::new();
-                let plugin = registry.plugins().find(|plugin| plugin.kind == kind);
-                let delivery = plugin
-                    .map(|plugin| delivery::extract(&mut options, plugin, &mut found))
-                    .unwrap_or_default();
-                problems.add_all_under(&path, found);
-                // A sink that batches takes its request limit from the services.
-                let concurrency = delivery.concurrency.unwrap_or(services.sink_concurrency());
-                let services = services.clone().with_sink_concurrency(concurrency);
-                match build_sink(name, kind, options, registry, &services) {
-                    Ok(sink) => Some(sink.with_options(delivery)),
-                    Err(BuildError::UnknownKind { kind, .. }) if kind == "kafka" => {
-                        let text = "is not in this program: build it with --features kafka";
-                        problems.add(format!("{path}.kind"), text);
-                        None
-                    }
-                    Err(error) => {
-                        let mut found = error.into_problems();
-                        if let Some(plugin) = plugin {
-                            delivery::suggest_keys(plugin, &mut found);
-                        }
-                        problems.add_all_under(&path, found);
-                        None
-                    }
-                }
+/// A template is built once for this tenant, so that its problems show before the first hook.
+const SAMPLE_TENANT: &str = "tenant";
+
+/// Everything that is needed to build one sink.
+#[derive(Clone)]
+pub(super) struct SinkDefinition {
+    pub(super) name: String,
+    pub(super) kind: String,
+    /// The plugin's own options.
+    pub(super) options: Value,
+    delivery: DeliveryOptions,
+    /// `None` if the plugin is unknown or one of the sink's files is unreadable.
+    key: Option<SinkKey>,
+    registry: Registry,
+    services: HostServices,
+}
+
+/// A sink that is ready to be routed.
+pub(super) struct ConfiguredSink {
+    pub(super) sink: NamedSink,
+    pub(super) info: SinkInfo,
+}
+
+/// Builds the sinks of one configuration change.
+///
+/// Do not use it for a second change: the first may have drained a sink that it remembers.
+pub(crate) struct SinkFactory {
+    pub(super) registry: Registry,
+    routes: Option<Arc<TenantRoutes>>,
+    built: Mutex<HashMap<(String, SinkKey), NamedSink>>,
+}
+
+impl SinkFactory {
+    pub(crate) fn new(registry: &Registry) -> Self {
+        Self {
+            registry: registry.clone(),
+            routes: None,
+            built: Mutex::default(),
+        }
+    }
+
+    /// Takes unchanged sinks from `routes` instead of building them.
+    pub(crate) fn reusing(mut self, routes: &Arc<TenantRoutes>) -> Self {
+        self.routes = Some(Arc::clone(routes));
+        self
+    }
+
+    /// Splits a sink's table into its kind, the options of every sink and those of its plugin.
+    pub(super) fn define(
+        &self,
+        name: &str,
+        mut options: Value,
+        services: &HostServices,
+        problems: &mut Problems,
+    ) -> SinkDefinition {
+        let kind = self.take_kind(&mut options, problems);
+        let unknown_plugin = OptionsSchema::default();
+        let schema = self.registry.schema(&kind).unwrap_or(&unknown_plugin);
+        let delivery = delivery::extract(&mut options, schema, problems);
+        normalize(&mut options, schema.as_json(), problems);
+        for path in schema.literal_placeholders(&options) {
+            problems.warn(path, "{tenant_id} is not expanded in this option");
+        }
+        // A sink that batches takes its request limit from the services.
+        let concurrency = delivery.concurrency.unwrap_or(services.sink_concurrency());
+        let services = services.clone().with_sink_concurrency(concurrency);
+        let key = contain_panic(|| self.registry.key(&kind, &options, &services));
+        SinkDefinition {
+            name: name.to_owned(),
+            kind,
+            options,
+            delivery,
+            key: key.ok().map(|key| key.with_setting(concurrency)),
+            registry: self.registry.clone(),
+            services,
+        }
+    }
+
+    fn take_kind(&self, table: &mut Value, problems: &mut Problems) -> String {
+        let cause = match table.as_object_mut().and_then(|table| table.remove("kind")) {
+            Some(Value::String(kind)) => return kind,
+            Some(_) => "expected a string",
+            None => "is missing",
+        };
+        let kinds: Vec<&str> = self.registry.plugins().map(|plugin| plugin.kind).collect();
+        problems.add_unreadable("kind", format!("{cause}: one of {}", kinds.join(", ")));
+        String::new()
+    }
+
+    /// If the sink cannot be built, the result is a placeholder whose deliveries stay pending.
+    pub(super) fn build(
+        &self,
+        definition: &SinkDefinition,
+        problems: &mut Problems,
+    ) -> ConfiguredSink {
+        let SinkDefinition {
+            name,
+            kind,
+            options,
+            ..
+        } = definition;
+        let mut sink = match self.reuse_or_build(definition) {
+            Ok(sink) => {
+                definition.check_ordering_key(&sink, problems);
+                sink
             }
-            other => {
-                let kinds: Vec<&str> = registry.plugins().map(|plugin| plugin.kind).collect();
-                let what = match other {
-                    None => "is missing",
-                    Some(_) => "expected a string",
-                };
-                let text = format!("{what}: one of {}", kinds.join(", "));
-                problems.add(format!("{path}.kind"), text);
-                None
+            Err(error) => {
+                definition.report(error, problems);
+                NamedSink::unavailable(&**name)
             }
         };
-        built.insert(name.as_str(), sink);
-    }
-    built
-}
-
-pub(super) fn sink_info(name: &str, options: &Value, sink: &NamedSink) -> SinkInfo {
-    let to = sink.describe().map(|described| {
-        let region = described.properties.get("region");
-        let region = region.map_or_else(String::new, |region| format!(" ({region})"));
-        format!("{}{region}", described.address)
-    });
-    // That of a template names no queue.
-    let template = options["queue_url"].as_str();
-    let template = template.and_then(|url| url.rsplit('/').next());
-    SinkInfo {
-        name: name.to_owned(),
-        kind: options["kind"].as_str().unwrap_or_default().to_owned(),
-        to: to.unwrap_or_else(|| template.unwrap_or_default().to_owned()),
-    }
-}
-
-/// An SQS sink whose `queue_url` holds this is a template: each tenant has a sink of its own.
-const TENANT: &str = "{tenant_id}";
-
-fn build_sink(
-    name: &str,
-    kind: String,
-    options: Value,
-    registry: &Registry,
-    services: &HostServices,
-) -> Result<NamedSink, BuildError> {
-    let template = options["queue_url"].as_str().filter(|_| kind == "sqs");
-    let Some(template) = template
-        .filter(|url| url.contains(TENANT))
-        .map(str::to_owned)
-    else {
-        let built = instantiate(&kind, &options, registry, services)?;
-        return Ok(NamedSink::new(name, built));
-    };
-    let (registry, services) = (registry.clone(), services.clone());
-    let build = move |tenant: &str| {
-        let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-        if !tenant.bytes().all(is_plain) {
-            let mut problems = Problems::new();
-            let text =
-                "this tenant cannot stand in a queue's name: only letters, digits, - and _ can";
-            problems.add("queue_url", text);
-            return Err(BuildError::Options(problems));
+        let mut to = String::new();
+        if let Some(schema) = definition.schema() {
+            sink = sink.with_destination(format!("{kind}:{}", schema.identity(options).to_hex()));
+            to = match sink.describe() {
+                Some(description) => description.to_string(),
+                None => schema.describe(options),
+            };
         }
-        let mut options = options.clone();
-        options["queue_url"] = template.replace(TENANT, tenant).into();
-        instantiate(&kind, &options, &registry, &services)
-    };
-    // Whatever is wrong with the options is found now, and not at a tenant's first hook.
-    let key = build("tenant")?.key;
-    Ok(NamedSink::per_tenant(name, key, build))
+        ConfiguredSink {
+            sink: sink.with_options(definition.delivery.clone()),
+            info: SinkInfo {
+                name: name.clone(),
+                kind: kind.clone(),
+                to,
+            },
+        }
+    }
+
+    fn reuse_or_build(&self, definition: &SinkDefinition) -> Result<NamedSink, BuildError> {
+        let Some(key) = &definition.key else {
+            return definition.build();
+        };
+        if let Some(routes) = &self.routes
+            && let Some(sink) = routes.reuse(&*definition.name, key)
+        {
+            return Ok(sink);
+        }
+        let id = (definition.name.clone(), key.clone());
+        let mut built = self.built.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(sink) = built.get(&id) {
+            return Ok(sink.clone());
+        }
+        let sink = definition.build()?;
+        built.insert(id, sink.clone());
+        Ok(sink)
+    }
 }
 
-fn instantiate(
-    kind: &str,
-    options: &Value,
-    registry: &Registry,
-    services: &HostServices,
-) -> Result<BuiltSink, BuildError> {
-    let mut built = registry.build(kind, options, services)?;
-    if built.sink.guarantees().batches
-        && let Some(plugin) = registry.plugins().find(|plugin| plugin.kind == kind)
-    {
-        // A reload reuses a sink with the same key, so the key must cover its request limit.
-        let identity = json!([options, services.sink_concurrency()]);
-        built.key = SinkKey::new(kind, &identity, (plugin.credentials)(options, services));
+impl SinkDefinition {
+    pub(super) fn schema(&self) -> Option<&OptionsSchema> {
+        self.registry.schema(&self.kind)
     }
-    Ok(traced(built))
+
+    fn is_template(&self) -> bool {
+        self.schema()
+            .is_some_and(|schema| schema.is_per_tenant(&self.options))
+    }
+
+    fn build(&self) -> Result<NamedSink, BuildError> {
+        let mut built = self.instantiate(SAMPLE_TENANT)?;
+        built.key = self.key.clone().unwrap_or(built.key);
+        if !self.is_template() {
+            return Ok(NamedSink::new(&*self.name, built));
+        }
+        let template = self.clone();
+        let build = move |tenant: &str| template.instantiate(tenant);
+        Ok(NamedSink::per_tenant(&*self.name, built.key, build))
+    }
+
+    /// `tenant` matters only to a template.
+    fn instantiate(&self, tenant: &str) -> Result<BuiltSink, BuildError> {
+        let options = match self.schema() {
+            Some(schema) => schema
+                .for_tenant(&self.options, tenant)
+                .map_err(BuildError::Options)?,
+            None => self.options.clone(),
+        };
+        contain_panic(|| self.registry.build(&self.kind, &options, &self.services)).map(traced)
+    }
+
+    fn report(&self, error: BuildError, problems: &mut Problems) {
+        if let BuildError::UnknownKind { kind, known } = error {
+            let text = unknown("kind", &kind, known);
+            let hint = "an optional plugin needs the cargo feature of the same name";
+            return problems.add("kind", format!("{text}; {hint}"));
+        }
+        let mut found = error.into_problems();
+        if let Some(schema) = self.schema() {
+            delivery::suggest_keys(schema, &mut found);
+        }
+        problems.add_all_under("", found);
+    }
+
+    fn check_ordering_key(&self, sink: &NamedSink, problems: &mut Problems) {
+        if self.delivery.ordering_key.is_none() || self.delivery.ordered {
+            return;
+        }
+        let guarantees = match self.is_template().then(|| self.instantiate(SAMPLE_TENANT)) {
+            Some(Ok(sample)) => sample.sink.guarantees(),
+            _ => sink.guarantees(),
+        };
+        if guarantees.ordering == Ordering::None {
+            problems.warn(
+                "ordering_key",
+                "has no effect on order, because this destination does not preserve it; set \
+                 `ordered = true` to deliver each key's hooks one at a time",
+            );
+        }
+    }
+}
+
+/// One tenant's stored options must not be able to stop the host.
+fn contain_panic<T>(call_plugin: impl FnOnce() -> Result<T, BuildError>) -> Result<T, BuildError> {
+    catch_unwind(AssertUnwindSafe(call_plugin)).unwrap_or_else(|_| {
+        let mut problems = Problems::new();
+        problems.add("", "the plugin panicked while reading these options");
+        Err(BuildError::Options(problems))
+    })
 }

@@ -3,13 +3,14 @@
 use std::path::Path;
 
 use dispatch_api::plugin::{HostServices, Problems};
-use host_common::document::{environment, file};
+use dispatch_api::value;
+use host_common::document::{Document, environment, file};
 use schemars::JsonSchema;
+use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::Config;
-use crate::store::{Location, Settings};
+use crate::store::{Location, SecretsKeys, Settings};
 
 /// The SQLite file that is used if `store.url` is not set.
 pub(crate) const DEFAULT_STORE: &str = "dispatcher.db";
@@ -25,6 +26,27 @@ pub(super) struct RawStore {
     /// The size of the store, in bytes, above which the oldest delivered hooks are deleted early.
     /// Default 10 GiB.
     keep_bytes: Option<u64>,
+    /// Encrypts the tenants and sources that the admin API stores: 32 bytes in base64 or hex, or a
+    /// list of such keys during a rotation, newest first. Default: no encryption.
+    #[schemars(extend("writeOnly" = true))]
+    secrets_key: Option<RawKeys>,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "expected a key, or a list of keys")]
+enum RawKeys {
+    One(#[schemars(with = "String")] SecretString),
+    Many(#[schemars(with = "Vec<String>")] Vec<SecretString>),
+}
+
+impl RawKeys {
+    fn expose(&self) -> impl Iterator<Item = &str> {
+        let keys = match self {
+            Self::One(key) => std::slice::from_ref(key),
+            Self::Many(keys) => keys,
+        };
+        keys.iter().map(|key| key.expose_secret())
+    }
 }
 
 impl RawStore {
@@ -37,12 +59,18 @@ impl RawStore {
             }
         }
         if let Some(keep) = &self.keep {
-            match humantime::parse_duration(keep) {
+            match value::duration(keep) {
                 Ok(keep) => settings.keep = keep,
-                Err(error) => problems.add("store.keep", error.to_string()),
+                Err(error) => problems.add("store.keep", error),
             }
         }
         settings.keep_bytes = self.keep_bytes.unwrap_or(settings.keep_bytes);
+        if let Some(keys) = &self.secrets_key {
+            match SecretsKeys::parse(keys.expose()) {
+                Ok(keys) => settings.secrets_keys = keys,
+                Err(error) => problems.add("store.secrets_key", error.to_string()),
+            }
+        }
         settings
     }
 }
@@ -57,7 +85,7 @@ pub(crate) fn default_store() -> Settings {
 
 /// Reads `store.url` alone, for commands that need neither the sinks nor their secrets.
 pub(crate) fn store_url(path: &Path) -> Result<Option<String>, Problems> {
-    let document = file::parse(&Config::read(path)?)?;
+    let document = file::parse(&Document::read(path)?)?;
     let mut problems = Problems::new();
     let url = document["store"]["url"].clone();
     let url = environment::fill(url, "store.url", &HostServices::new(), &mut problems);

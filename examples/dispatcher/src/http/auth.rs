@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
@@ -83,11 +84,12 @@ fn is_address(host: &str) -> bool {
 
 /// Lets through who may ask.
 pub(crate) async fn guard(
-    State(access): State<Arc<Access>>,
+    State(access): State<Arc<ArcSwap<Access>>>,
     request: Request,
     next: Next,
 ) -> Response {
-    match access.check(request.method(), request.headers()) {
+    let checked = access.load().check(request.method(), request.headers());
+    match checked {
         Ok(()) => match next.run(request).await {
             // In words that clients read.
             response if response.status() == StatusCode::PAYLOAD_TOO_LARGE => {

@@ -26,7 +26,7 @@ use super::verify::{RawVerify, Token, Verifier};
 #[serde(default)]
 pub(crate) struct RawSource {
     /// The sinks that receive this source's hooks. Required.
-    pub(crate) sinks: Vec<String>,
+    pub(crate) sinks: Vec<Value>,
     /// The headers that travel with a hook: `"default"`, or a list of names. Default: `"default"`.
     pub(crate) forward_headers: Option<Value>,
     /// Overrides keys of `dispatch.retry` for this source.

@@ -10,7 +10,7 @@ pub(crate) fn server() -> Option<String> {
     if server.is_none() {
         let is_required = std::env::var("REQUIRE_LIVE").is_ok_and(|required| required == "1");
         assert!(!is_required, "POSTGRES_URL names no server");
-        eprintln!("not played: POSTGRES_URL names no server");
+        eprintln!("skipped: POSTGRES_URL is not set");
     }
     server
 }

@@ -104,7 +104,7 @@ pub(crate) async fn post(client: &reqwest::Client, url: &str, event: usize) -> O
 }
 
 /// A file of SQLite, or a new database where POSTGRES_URL names a server.
-fn store_url() -> String {
+pub(crate) fn store_url() -> String {
     let Ok(server) = std::env::var("POSTGRES_URL") else {
         return "sqlite:hooks.db".to_owned();
     };

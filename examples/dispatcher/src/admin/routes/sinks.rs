@@ -39,7 +39,7 @@ impl Operator {
             known.insert(sink.name.to_string(), sink);
         }
         let mut sinks = Vec::new();
-        for info in &self.live.shown.load().sinks {
+        for info in &self.live.sinks() {
             let state = known.remove(&info.name).unwrap_or_default();
             sinks.push(view(&info.name, Some(info), state, &open, overview.now));
         }

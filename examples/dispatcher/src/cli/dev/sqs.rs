@@ -45,5 +45,5 @@ pub(crate) async fn make_queue(server: &SqsServer, name: &str) -> Result<String,
     server
         .create_queue(name, fifo)
         .await
-        .map_err(|error| format!("cannot make the queue {name}: {error}"))
+        .map_err(|error| format!("cannot create the queue {name}: {error}"))
 }

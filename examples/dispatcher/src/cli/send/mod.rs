@@ -10,9 +10,11 @@ mod pipeline;
 mod report;
 
 use std::path::Path;
+use std::sync::Arc;
 
+use arc_swap::ArcSwap;
 use dispatch_api::dispatch::Stop;
-use dispatch_api::plugin::{HostServices, Problems, Registry};
+use dispatch_api::plugin::{HostServices, Registry};
 use host_common::metrics;
 use host_common::signals::Signals;
 use host_common::terminal::{Exit, problems_in, tell};
@@ -28,6 +30,7 @@ use crate::admin;
 use crate::config::Config;
 use crate::health::Health;
 use crate::http::auth::Access;
+use crate::reload::add_stored_routes;
 use crate::store::{Location, Sqlite, Store, StoreError};
 
 pub(super) async fn run(args: SendArgs, registry: &Registry) -> Result<Exit, String> {
@@ -80,7 +83,8 @@ async fn send_input(
             is_behind_proxy: true,
             ..Access::default()
         };
-        admin::serve(address, open_to_all, metrics, health, None).await?;
+        let access = Arc::new(ArcSwap::from_pointee(open_to_all));
+        admin::serve(address, access, metrics, health, None).await?;
     }
     if input.line() > 0 {
         let line = input.line();
@@ -95,11 +99,11 @@ async fn send_input(
     summary.map_err(|error| error.to_string())
 }
 
-/// The configuration, with the sources that the API made in its store.
+/// The configuration, with the tenants and sources in its store.
 async fn open_for_send(path: &Path, registry: &Registry) -> Result<(Config, Sqlite), String> {
-    let wrong = |problems: Problems| problems_in(path, &problems);
-    let (text, services) = (Config::read(path).map_err(wrong)?, HostServices::new());
-    let config = Config::parse(&text, registry, services.clone()).map_err(wrong)?;
+    let mut config = Config::load_for_routing(path, registry, HostServices::new())
+        .map_err(|problems| problems_in(path, &problems))?;
+    config.warn(path);
     let settings = config.store.clone().unwrap_or_default();
     if let Location::Postgres(_) = settings.location {
         return Err(
@@ -113,10 +117,10 @@ async fn open_for_send(path: &Path, registry: &Registry) -> Result<(Config, Sqli
     let known = async {
         Ok::<_, StoreError>((
             store.backend().overview().await?,
-            store.backend().sources().await?,
+            add_stored_routes(&mut config, &store).await?,
         ))
     };
-    let (overview, made) = known.await.map_err(|error| error.to_string())?;
+    let (overview, broken) = known.await.map_err(|error| error.to_string())?;
     let mut sinks = overview.sinks.iter();
     if let Some(sink) = sinks.find(|sink| sink.paused_at.is_some()) {
         return Err(format!(
@@ -124,10 +128,12 @@ async fn open_for_send(path: &Path, registry: &Registry) -> Result<(Config, Sqli
             sink.name
         ));
     }
-    let config = match made.is_empty() {
-        true => config,
-        false => Config::parse_with(&text, &made, registry, services).map_err(wrong)?,
-    };
+    if let Some(broken) = broken.first() {
+        return Err(format!(
+            "the stored configuration of tenant `{}` is broken: {}",
+            broken.tenant, broken.error
+        ));
+    }
     if let Some(claims) = &config.claim_check {
         claims.bodies.set_index(store);
     }

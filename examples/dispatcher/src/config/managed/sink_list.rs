@@ -1,0 +1,243 @@
+//! The `sinks` of an API-managed tenant or source.
+//!
+//! Stored deliveries refer to sinks by name, so the naming rules here must stay stable. A tenant's
+//! sink is `TENANT:NAME` and a source's is `TENANT.SOURCE.NAME`. No part can contain a separator.
+
+use dispatch_api::filter::Filter;
+use dispatch_api::plugin::{HostServices, Problems, Registry, legacy_sink_name, shown, unknown};
+use dispatch_api::routes::NamedSink;
+use dispatch_api::value;
+use serde_json::{Map, Value};
+
+use super::{Compiler, source_id};
+use crate::config::routes::{NO_SINKS, read_filter, with_filter};
+use crate::config::sinks::SinkDefinition;
+use crate::config::{SinkInfo, under};
+use crate::store::model::ConfigKey;
+
+/// The kind of an entry that refers to a sink of the file.
+pub(crate) const CONFIGURED: &str = "configured";
+
+pub(super) struct SinkList<'a> {
+    compiler: &'a Compiler,
+    key: &'a ConfigKey,
+    services: &'a HostServices,
+    prefix: String,
+    pub(super) sinks: Vec<NamedSink>,
+    pub(super) own_sinks: Vec<SinkInfo>,
+    /// Each of these makes one sink unavailable, and leaves the rest of the route working.
+    pub(super) build_problems: Problems,
+}
+
+struct Entry {
+    path: String,
+    name: String,
+    /// The name to use if a derived `name` is not unique.
+    fallback_name: Option<String>,
+    /// `None` for a sink of the file.
+    definition: Option<SinkDefinition>,
+    filter: Option<Filter>,
+}
+
+impl<'a> SinkList<'a> {
+    pub(super) fn new(
+        compiler: &'a Compiler,
+        key: &'a ConfigKey,
+        services: &'a HostServices,
+    ) -> Self {
+        let prefix = match source_id(key) {
+            Some(id) => format!("{id}."),
+            None => format!("{}:", key.tenant),
+        };
+        Self {
+            compiler,
+            key,
+            services,
+            prefix,
+            sinks: Vec::new(),
+            own_sinks: Vec::new(),
+            build_problems: Problems::new(),
+        }
+    }
+
+    pub(super) fn build(
+        &mut self,
+        values: &[Value],
+        has_event_type: bool,
+        problems: &mut Problems,
+    ) -> Vec<NamedSink> {
+        if values.is_empty() {
+            problems.add("sinks", NO_SINKS);
+        }
+        let mut entries = Vec::new();
+        for (index, value) in values.iter().enumerate() {
+            let path = format!("sinks[{index}]");
+            entries.extend(under(&path, problems, |problems| {
+                self.read_entry(&path, value, has_event_type, problems)
+            }));
+        }
+        let names: Vec<String> = entries.iter().map(|entry| entry.name.clone()).collect();
+        for mut entry in entries {
+            if names.iter().filter(|name| **name == entry.name).count() > 1
+                && let Some(fallback) = entry.fallback_name.take()
+            {
+                entry.name = fallback;
+            }
+            self.check_unique(&entry, problems);
+            self.add(entry);
+        }
+        self.sinks.clone()
+    }
+
+    fn read_entry(
+        &self,
+        path: &str,
+        value: &Value,
+        has_event_type: bool,
+        problems: &mut Problems,
+    ) -> Option<Entry> {
+        let mut table = read_table(value, &self.compiler.file.registry, problems)?;
+        let kind = table.get("kind").and_then(Value::as_str);
+        let is_configured = kind == Some(CONFIGURED);
+        let schema = kind.and_then(|kind| self.compiler.file.registry.schema(kind));
+        // A plugin keeps the keys of its own schema.
+        let mut take = |key: &str| match schema {
+            Some(schema) if schema.has_option(key) => None,
+            _ => table.remove(key).filter(|value| !value.is_null()),
+        };
+        let filter = read_filter(take("filter"), has_event_type, problems);
+        let name = take("name");
+        if is_configured {
+            for key in table.keys().filter(|key| *key != "kind") {
+                let text = unknown("key", key, ["filter", "kind", "name"]);
+                match self.key.source {
+                    // Earlier releases accepted such keys in sources.
+                    Some(_) => problems.warn(key, text),
+                    None => problems.add(key, text),
+                }
+            }
+            return Some(Entry {
+                path: path.to_owned(),
+                name: read_reference(name, problems)?,
+                fallback_name: None,
+                definition: None,
+                filter,
+            });
+        }
+
+        let mut options = Value::Object(table);
+        let derived_name = legacy_sink_name(options["kind"].as_str().unwrap_or("sink"), &options);
+        // A tenant's template has a single instance, which a dry run can then check.
+        if self.key.source.is_none()
+            && let Some(Ok(own)) = schema.map(|it| it.for_tenant(&options, &self.key.tenant))
+        {
+            options = own;
+        }
+        let factory = &self.compiler.factory;
+        let definition = factory.define("", options, self.services, problems);
+        let name = name.and_then(|name| read_name(&name, problems));
+        let fallback_name = schema.filter(|_| name.is_none()).map(|schema| {
+            let identity = schema.identity(&definition.options).to_hex();
+            format!("{}{}-{identity:.8}", self.prefix, definition.kind)
+        });
+        Some(Entry {
+            path: path.to_owned(),
+            name: format!("{}{}", self.prefix, name.unwrap_or(derived_name)),
+            fallback_name,
+            definition: Some(definition),
+            filter,
+        })
+    }
+
+    fn check_unique(&self, entry: &Entry, problems: &mut Problems) {
+        let other = if self.sinks.iter().any(|sink| sink.name() == entry.name) {
+            "another sink in this list"
+        } else if entry.definition.is_some() && self.compiler.file.sinks.contains_key(&entry.name) {
+            "a sink in the configuration file"
+        } else {
+            return;
+        };
+        problems.add(
+            format!("{}.name", entry.path),
+            format!("`{}` is also the name of {other}", shown(&entry.name, 200)),
+        );
+    }
+
+    fn add(&mut self, entry: Entry) {
+        let Compiler { file, factory } = self.compiler;
+        let mut problems = Problems::new();
+        let sink = if let Some(mut definition) = entry.definition {
+            definition.name = entry.name;
+            let built = factory.build(&definition, &mut problems);
+            self.own_sinks.push(built.info);
+            built.sink
+        } else if let Some(definition) = file.sinks.get(&entry.name) {
+            factory.build(definition, &mut problems).sink
+        } else {
+            let name = shown(&entry.name, 200);
+            problems.add(
+                "name",
+                format!("the configuration file has no sink `{name}`"),
+            );
+            NamedSink::unavailable(entry.name)
+        };
+        self.build_problems.add_all_under(&entry.path, problems);
+        self.sinks.push(with_filter(sink, entry.filter));
+    }
+}
+
+/// The plugin of an entry. `type` names it, unless `kind` names a plugin with an option `type`.
+pub(in crate::config) fn kind_of<'a>(
+    table: &'a Map<String, Value>,
+    registry: &Registry,
+) -> Option<&'a Value> {
+    let kind = table.get("kind");
+    match kind.and_then(|kind| registry.schema(kind.as_str()?)) {
+        Some(schema) if schema.has_option("type") => kind,
+        _ => table.get("type").or(kind),
+    }
+}
+
+/// Returns an entry as a table, with `type` renamed to `kind`.
+fn read_table(
+    value: &Value,
+    registry: &Registry,
+    problems: &mut Problems,
+) -> Option<Map<String, Value>> {
+    let mut table = match value {
+        Value::Object(table) => table.clone(),
+        Value::String(_) => Map::from_iter([
+            ("kind".to_owned(), CONFIGURED.into()),
+            ("name".to_owned(), value.clone()),
+        ]),
+        _ => {
+            let text = "expected an object with a `kind`, or the name of a sink in the file";
+            problems.add("", text);
+            return None;
+        }
+    };
+    if kind_of(&table, registry) == table.get("type")
+        && let Some(kind) = table.remove("type")
+        && let Some(other) = table.insert("kind".to_owned(), kind)
+        && other != table["kind"]
+    {
+        problems.warn("kind", "is ignored, because `type` is also set");
+    }
+    Some(table)
+}
+
+fn read_reference(name: Option<Value>, problems: &mut Problems) -> Option<String> {
+    let Some(Value::String(name)) = name else {
+        problems.add(
+            "name",
+            "expected the name of a sink in the configuration file",
+        );
+        return None;
+    };
+    Some(name)
+}
+
+fn read_name(name: &Value, problems: &mut Problems) -> Option<String> {
+    let name = problems.ok_at("name", name.as_str().ok_or("expected a string"))?;
+    problems.ok_at("name", value::name(name)).map(str::to_owned)
+}

@@ -1,0 +1,54 @@
+//! `[managed_sinks]`: which of the host's resources an API-managed sink may use.
+
+use dispatch_api::plugin::{HostServices, Problems, Restrictions};
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use super::sinks::SinkDefinition;
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+pub(super) struct RawRestrictions {
+    /// URLs toward whose scheme, host and port an API-managed sink may use the host's own cloud
+    /// credentials. The cloud provider's hosts are always allowed, as are the endpoints of this
+    /// file's sinks of the same kind. Default: none.
+    allow_endpoints: Vec<String>,
+    /// Files and directories that an API-managed sink may name, such as certificates. Default: none.
+    allow_paths: Vec<String>,
+}
+
+/// The services with which API-managed sinks are built.
+pub(super) struct ManagedServices {
+    pub(super) for_requests: HostServices,
+    /// Allows every path: a stored sink keeps the files that it was accepted with.
+    pub(super) for_stored: HostServices,
+}
+
+impl RawRestrictions {
+    pub(super) fn validate<'a>(
+        &self,
+        file_sinks: impl IntoIterator<Item = &'a SinkDefinition>,
+        services: &HostServices,
+        problems: &mut Problems,
+    ) -> ManagedServices {
+        let mut restrictions = Restrictions::new();
+        for sink in file_sinks {
+            restrictions.allow_endpoints_of(&sink.kind, &sink.options);
+        }
+        for (index, url) in self.allow_endpoints.iter().enumerate() {
+            if let Err(error) = restrictions.allow_endpoint(url) {
+                let path = format!("managed_sinks.allow_endpoints[{index}]");
+                problems.add(path, error.to_string());
+            }
+        }
+        for path in &self.allow_paths {
+            restrictions.allow_path(path);
+        }
+        let for_requests = services.clone().with_restrictions(restrictions.clone());
+        restrictions.allow_path("/");
+        ManagedServices {
+            for_requests,
+            for_stored: services.clone().with_restrictions(restrictions),
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! The record of which tenants, sources and sinks this node has applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use metrics::gauge;
+use serde_json::Value;
+
+use super::Broken;
+use crate::config::{Config, Definitions, SinkInfo};
+use crate::store::model::{ConfigKey, Spec, Stored};
+
+/// A wrong secrets key breaks every tenant at once.
+const MAX_LOGGED: usize = 20;
+
+pub(super) struct Catalog {
+    pub(super) file: Arc<Definitions>,
+    pub(super) redacted_file: Value,
+    pub(super) sinks: BTreeMap<String, SinkInfo>,
+    entries: BTreeMap<ConfigKey, Entry>,
+    /// The keys of the entries that have an error.
+    broken: BTreeSet<ConfigKey>,
+}
+
+/// A stored tenant or source.
+pub(super) struct Entry {
+    pub(super) stored: Stored,
+    pub(super) sink_names: Vec<String>,
+    pub(super) own_sinks: Vec<SinkInfo>,
+    pub(super) warnings: Vec<String>,
+    pub(super) error: Option<String>,
+}
+
+impl Entry {
+    pub(super) fn spec(&self) -> Option<&Spec> {
+        match &self.stored {
+            Stored::Present(spec) => Some(spec),
+            Stored::Deleted | Stored::Unreadable(_) => None,
+        }
+    }
+}
+
+impl Catalog {
+    pub(super) fn new(config: &Config) -> Self {
+        let by_name = |sink: &SinkInfo| (sink.name.clone(), sink.clone());
+        Self {
+            file: Arc::clone(&config.definitions),
+            redacted_file: config.shown.clone(),
+            sinks: config.sinks.iter().map(by_name).collect(),
+            entries: BTreeMap::new(),
+            broken: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn entries(&self) -> &BTreeMap<ConfigKey, Entry> {
+        &self.entries
+    }
+
+    /// The tenant's own entry, if any, and then those of its sources.
+    pub(super) fn entries_of(&self, tenant: &str) -> impl Iterator<Item = (&ConfigKey, &Entry)> {
+        self.entries
+            .range(ConfigKey::tenant(tenant)..)
+            .take_while(move |(key, _)| key.tenant == tenant)
+    }
+
+    pub(super) fn has_tenant(&self, tenant: &str) -> bool {
+        self.file.routes.tenants.contains_key(tenant) || self.entries_of(tenant).next().is_some()
+    }
+
+    /// Adds, replaces or, with `None`, removes an entry.
+    pub(super) fn set(&mut self, key: ConfigKey, entry: Option<Entry>) {
+        self.broken.remove(&key);
+        for sink in self
+            .entries
+            .remove(&key)
+            .iter()
+            .flat_map(|old| &old.own_sinks)
+        {
+            self.sinks.remove(&sink.name);
+        }
+        let Some(entry) = entry else { return };
+        for sink in &entry.own_sinks {
+            self.sinks.insert(sink.name.clone(), sink.clone());
+        }
+        if entry.error.is_some() {
+            self.broken.insert(key.clone());
+        }
+        self.entries.insert(key, entry);
+    }
+
+    pub(super) fn broken_entries(&self) -> impl Iterator<Item = (&ConfigKey, &Entry)> {
+        self.broken
+            .iter()
+            .filter_map(|key| self.entries.get_key_value(key))
+    }
+
+    /// Sorted.
+    pub(super) fn broken(&self) -> Vec<Broken> {
+        self.broken_entries()
+            .map(|(key, entry)| Broken {
+                tenant: key.tenant.clone(),
+                source: key.source.clone(),
+                error: entry.error.clone().unwrap_or_default(),
+            })
+            .collect()
+    }
+
+    /// Logs the differences from an earlier result of [`Catalog::broken`].
+    pub(super) fn report(&self, before: &[Broken]) {
+        let broken = self.broken();
+        gauge!("ankusa_config_broken").set(broken.len() as f64);
+        let new = broken.iter().filter(|it| before.binary_search(it).is_err());
+        for new in new.take(MAX_LOGGED) {
+            tracing::error!(
+                tenant = new.tenant,
+                source = new.source,
+                error = new.error,
+                broken = broken.len(),
+                "cannot build a stored tenant or source; the affected deliveries stay pending"
+            );
+        }
+        if broken.len() < before.len() {
+            tracing::info!(
+                resolved = before.len() - broken.len(),
+                broken = broken.len(),
+                "broken tenants or sources were repaired or deleted"
+            );
+        }
+    }
+}

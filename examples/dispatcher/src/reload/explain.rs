@@ -1,0 +1,97 @@
+//! Shows which sinks a sample hook would reach.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dispatch_api::Envelope;
+use dispatch_api::dispatch::UNROUTED;
+use dispatch_api::message::{EnvelopeId, HeaderField, is_needed_for_delivery};
+use dispatch_api::routes::TenantRoutes;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::ChangeError;
+use crate::ingest::{NoEndpoint, Sources};
+
+/// A hook to route. It is not verified, stored or delivered.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Sample {
+    /// The source, as in a webhook URL.
+    pub(crate) source: String,
+    /// The tenant, as in a webhook URL.
+    pub(crate) tenant: Option<String>,
+    #[serde(default)]
+    pub(crate) headers: BTreeMap<String, String>,
+    #[serde(default)]
+    pub(crate) body: String,
+}
+
+/// The route of a sample hook.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Explanation {
+    pub(crate) source: String,
+    pub(crate) tenant: String,
+    pub(crate) event_type: Option<String>,
+    /// The sinks of the route, the selected ones first.
+    pub(crate) sinks: Vec<SinkMatch>,
+}
+
+/// The result of one sink's filter.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SinkMatch {
+    pub(crate) sink: String,
+    pub(crate) selected: bool,
+    /// The sink is selected only because its filter needs the body, which is not readable as JSON.
+    pub(crate) undecided: bool,
+}
+
+pub(crate) fn explain(
+    sources: &Sources,
+    routes: &TenantRoutes,
+    sample: &Sample,
+) -> Result<Explanation, ChangeError> {
+    let broken = |field| ChangeError::invalid(field, "is broken, so its sinks are unknown");
+    let endpoint = match sources.find(sample.tenant.as_deref(), &sample.source) {
+        Ok(endpoint) => endpoint,
+        Err(NoEndpoint::Unknown) => return Err(ChangeError::SourceNotFound),
+        Err(NoEndpoint::Unavailable) => return Err(broken("source")),
+    };
+    let routed = routes
+        .explain(&sample.envelope(endpoint.source.id(), &endpoint.tenant))
+        .ok_or(ChangeError::SourceNotFound)?;
+    if routed.sinks.iter().any(|sink| **sink == *UNROUTED) {
+        return Err(broken("tenant"));
+    }
+    let describe = |sink: &Arc<str>| SinkMatch {
+        sink: sink.to_string(),
+        selected: routed.sinks.contains(sink),
+        undecided: routed.undecided.contains(sink),
+    };
+    let sinks = routed.sinks.iter().chain(&routed.skipped);
+    Ok(Explanation {
+        source: endpoint.source.id().to_owned(),
+        tenant: endpoint.tenant,
+        sinks: sinks.map(describe).collect(),
+        event_type: routed.event_type,
+    })
+}
+
+impl Sample {
+    fn envelope(&self, source: &str, tenant: &str) -> Envelope {
+        let id = EnvelopeId::v7(0, &[0; 10]);
+        let mut envelope = Envelope::new(id, source, 0, self.body.clone()).with_tenant(tenant);
+        let mut headers = Vec::new();
+        for (name, value) in &self.headers {
+            let name = name.to_ascii_lowercase();
+            if name == "content-type" {
+                envelope = envelope.with_content_type(value);
+            }
+            // Filters see only the headers that ingest stores.
+            if is_needed_for_delivery(&name, value.as_bytes()) {
+                headers.push(HeaderField::from_bytes(&name, value.as_bytes()));
+            }
+        }
+        envelope.with_headers(headers)
+    }
+}

@@ -1,0 +1,187 @@
+//! Writes tenants and sources to the store, and applies the store's changes to this node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch_api::plugin::RateLimitedLog;
+use dispatch_api::routes::RouteChange;
+use tokio::sync::MutexGuard;
+use tokio::time::{Instant, sleep};
+
+use super::update::{Update, route_change};
+use super::{ChangeError, Live, blocking, detached};
+use crate::config::managed::{Compiled, Compiler};
+use crate::store::model::{ConfigChanges, ConfigKey, Expect, Revision, Spec, Stored};
+use crate::store::{RoutesVersion, StoreError};
+
+/// How often a node looks for the changes of other nodes.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often broken tenants and sources are built again, in case a missing file has appeared.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The exclusive right to change this node's configuration. Use it in a [`detached`] task.
+pub(super) struct Writer<'a> {
+    live: &'a Live,
+    pub(super) version: MutexGuard<'a, RoutesVersion>,
+    /// Remembers the sinks that validation built, until they are routed.
+    compiler: Arc<Compiler>,
+}
+
+impl Live {
+    /// Applies the changes of other nodes, and retries what is broken. Never returns.
+    pub(crate) async fn follow(self) {
+        let interval = match self.0.store.backend().cluster() {
+            Some(_) => POLL_INTERVAL,
+            None => REPAIR_INTERVAL,
+        };
+        let log = RateLimitedLog::new();
+        let mut repaired_at = Instant::now();
+        loop {
+            sleep(interval).await;
+            let round = async {
+                let mut writer = self.writer().await?;
+                if repaired_at.elapsed() >= REPAIR_INTERVAL {
+                    repaired_at = Instant::now();
+                    writer.repair().await?;
+                }
+                Ok::<_, StoreError>(())
+            };
+            if let Err(error) = round.await
+                && let Some(count) = log.due()
+            {
+                tracing::warn!(count, %error, "cannot apply stored tenants and sources; retrying");
+            }
+        }
+    }
+
+    /// Waits for other changes on this node, and applies those in the store.
+    pub(super) async fn writer(&self) -> Result<Writer<'_>, StoreError> {
+        let version = self.0.version.lock().await;
+        let mut writer = Writer {
+            live: self,
+            version,
+            compiler: self.compiler(),
+        };
+        writer.catch_up().await?;
+        Ok(writer)
+    }
+
+    /// Lets a read see every change that any node has acknowledged.
+    pub(super) async fn refresh(&self) -> Result<(), StoreError> {
+        let live = self.clone();
+        detached(async move { live.writer().await.map(drop) }).await
+    }
+}
+
+impl Writer<'_> {
+    pub(super) async fn validate(
+        &self,
+        key: &ConfigKey,
+        spec: &Spec,
+    ) -> Result<Compiled, ChangeError> {
+        let (compiler, key, spec) = (Arc::clone(&self.compiler), key.clone(), spec.clone());
+        Ok(blocking(move || compiler.validate(&key, &spec)).await?)
+    }
+
+    /// Stores and applies a validated specification. Returns whether `expect` was met.
+    pub(super) async fn put(
+        &mut self,
+        key: &ConfigKey,
+        spec: &Spec,
+        compiled: Compiled,
+        expect: Expect,
+    ) -> Result<bool, StoreError> {
+        let change = RouteChange::set(compiled.routes);
+        self.live.0.router.check(&change).await?;
+        let backend = self.live.0.store.backend();
+        let is_stored = backend.put_config(key, spec, expect).await?;
+        self.catch_up().await?;
+        Ok(is_stored)
+    }
+
+    pub(super) async fn catch_up(&mut self) -> Result<(), StoreError> {
+        let backend = self.live.0.store.backend();
+        let changes = backend.config_changes(self.version.revision).await?;
+        let revision = changes.revision;
+        let rows = self.differences(changes);
+        if rows.is_empty() && revision == self.version.revision {
+            return Ok(());
+        }
+        let updates = self.compile(rows).await;
+        self.apply(updates, revision).await
+    }
+
+    /// The rows that differ from the catalog.
+    fn differences(&self, changes: ConfigChanges) -> BTreeMap<ConfigKey, Stored> {
+        let catalog = self.live.catalog();
+        let mut rows = changes.entries;
+        if changes.is_snapshot {
+            for key in catalog.entries().keys() {
+                rows.entry(key.clone()).or_insert(Stored::Deleted);
+            }
+        }
+        rows.retain(|key, new| {
+            catalog
+                .entries()
+                .get(key)
+                .is_none_or(|old| old.stored != *new)
+        });
+        rows
+    }
+
+    async fn repair(&mut self) -> Result<(), StoreError> {
+        let rows: BTreeMap<_, _> = self
+            .live
+            .catalog()
+            .broken_entries()
+            .filter(|(_, entry)| entry.spec().is_some())
+            .map(|(key, entry)| (key.clone(), entry.stored.clone()))
+            .collect();
+        let mut updates = self.compile(rows).await;
+        updates.retain(|update| {
+            let catalog = self.live.catalog();
+            let old = catalog.entries().get(&update.key);
+            old.map(|old| &old.error) != update.entry.as_ref().map(|new| &new.error)
+        });
+        if updates.is_empty() {
+            return Ok(());
+        }
+        self.apply(updates, self.version.revision).await
+    }
+
+    async fn compile(&self, rows: BTreeMap<ConfigKey, Stored>) -> Vec<Update> {
+        if rows.is_empty() {
+            return Vec::new();
+        }
+        let compiler = Arc::clone(&self.compiler);
+        let compile = move |(key, stored)| Update::compile(&compiler, key, stored);
+        blocking(move || rows.into_iter().map(compile).collect()).await
+    }
+
+    async fn apply(&mut self, updates: Vec<Update>, revision: Revision) -> Result<(), StoreError> {
+        // A URL closes before its route goes, and opens after its route has come. Otherwise a
+        // tenant's hook could take the shared route.
+        let sources = self.live.sources().load_full();
+        for update in updates.iter().filter(|update| update.is_removal()) {
+            update.apply_to(&sources);
+        }
+        let version = RoutesVersion {
+            revision,
+            ..self.version.clone()
+        };
+        let change = route_change(&updates);
+        self.live.0.router.apply(&change, version.clone()).await?;
+        *self.version = version;
+        self.compiler = self.live.compiler();
+
+        let mut catalog = self.live.catalog_mut();
+        let broken_before = catalog.broken();
+        for update in updates {
+            update.apply_to(&sources);
+            catalog.set(update.key, update.entry);
+        }
+        catalog.report(&broken_before);
+        Ok(())
+    }
+}

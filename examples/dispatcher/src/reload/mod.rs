@@ -1,0 +1,252 @@
+//! The configuration of a running service: the file, and the tenants and sources in the store.
+//!
+//! An API request validates its change and stores it. Every node, including the one that took the
+//! request, then applies the change from the store's feed. SIGHUP replaces the file.
+
+mod catalog;
+mod checks;
+mod explain;
+mod feed;
+mod file;
+mod removal;
+mod sources;
+mod tenants;
+mod update;
+mod views;
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::panic::resume_unwind;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use arc_swap::ArcSwap;
+use dispatch_api::claim::ClaimError;
+use dispatch_api::plugin::Problems;
+use dispatch_api::routes::TenantRoutes;
+use dispatch_api::value;
+use host_common::claim_check::ObjectClaimCheck;
+use serde_json::Value;
+use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
+
+use self::catalog::Catalog;
+pub(crate) use self::checks::check_sinks;
+pub(crate) use self::explain::{Explanation, Sample, explain};
+use self::file::Listener;
+pub(crate) use self::removal::Removal;
+pub(crate) use self::views::*;
+use crate::config::managed::Compiler;
+use crate::config::{Config, Definitions, SinkFactory, SinkInfo};
+use crate::http::auth::Access;
+use crate::ingest::Sources;
+use crate::store::model::{Backlog, Revision};
+use crate::store::{Router, RoutesVersion, Store, StoreError};
+
+/// A handle to the configuration in use.
+#[derive(Clone)]
+pub(crate) struct Live(Arc<Shared>);
+
+struct Shared {
+    path: PathBuf,
+    /// The file as it was at startup.
+    initial: Arc<Definitions>,
+    store: Store,
+    bodies: Option<Arc<ObjectClaimCheck>>,
+    ingest_prefix: String,
+    ingest_address: OnceLock<SocketAddr>,
+    admin: Listener,
+    gateway: Option<Listener>,
+    router: Router,
+    sources: Arc<ArcSwap<Sources>>,
+    catalog: RwLock<Catalog>,
+    /// What has been applied. Its lock serializes changes; ingest and delivery never take it.
+    version: Mutex<RoutesVersion>,
+}
+
+/// Why a request about a tenant or source failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ChangeError {
+    #[error("a tenant's name must be 1 to 64 letters, digits, `_` or `-`")]
+    InvalidTenant,
+    #[error(transparent)]
+    Invalid(#[from] Problems),
+    #[error("there is no such tenant")]
+    TenantNotFound,
+    #[error("there is no such source, or it does not serve this tenant")]
+    SourceNotFound,
+    #[error("the source already exists")]
+    SourceExists,
+    #[error("the configuration file defines this tenant; change it there")]
+    DefinedInFile,
+    #[error("deliveries are still pending")]
+    HasDeliveries(Backlog),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    ClaimCheck(#[from] ClaimError),
+}
+
+impl ChangeError {
+    fn invalid(field: &str, cause: impl Into<String>) -> Self {
+        let mut problems = Problems::new();
+        problems.add(field, cause);
+        Self::Invalid(problems)
+    }
+}
+
+impl Live {
+    /// Takes the sources and routes out of `config`, and adds those in the store.
+    pub(crate) async fn start(
+        path: &Path,
+        config: &mut Config,
+        store: Store,
+    ) -> Result<Self, StoreError> {
+        let file = config.routes.fingerprint();
+        let (catalog, revision) = load_stored(config, &store).await?;
+        let version = RoutesVersion { file, revision };
+        let routes = std::mem::take(&mut config.routes);
+        let claims = config.claim_check.as_ref();
+        catalog.report(&[]);
+        Ok(Self(Arc::new(Shared {
+            path: path.to_owned(),
+            initial: Arc::clone(&config.definitions),
+            router: Router::start(&store, routes, version.clone()).await?,
+            store,
+            bodies: claims.map(|claims| Arc::clone(&claims.bodies)),
+            ingest_prefix: config.http.prefix.clone(),
+            ingest_address: OnceLock::new(),
+            admin: Listener::new(config.admin, &config.access),
+            gateway: claims.map(|claims| Listener::new(claims.address, &claims.access)),
+            sources: Arc::new(ArcSwap::from_pointee(std::mem::take(&mut config.sources))),
+            catalog: RwLock::new(catalog),
+            version: Mutex::new(version),
+        })))
+    }
+
+    pub(crate) fn routes(&self) -> &Arc<TenantRoutes> {
+        self.0.router.routes()
+    }
+
+    pub(crate) fn sources(&self) -> &Arc<ArcSwap<Sources>> {
+        &self.0.sources
+    }
+
+    pub(crate) fn admin_access(&self) -> Arc<ArcSwap<Access>> {
+        Arc::clone(&self.0.admin.access)
+    }
+
+    pub(crate) fn gateway_access(&self) -> Option<Arc<ArcSwap<Access>>> {
+        Some(Arc::clone(&self.0.gateway.as_ref()?.access))
+    }
+
+    /// Records the bound address, whose port the file may leave to the system.
+    pub(crate) fn set_ingest_address(&self, address: SocketAddr) {
+        self.0.ingest_address.get_or_init(|| address);
+    }
+
+    /// The file as written, with its secrets redacted.
+    pub(crate) fn file(&self) -> Value {
+        let mut file = self.catalog().redacted_file.clone();
+        if let Some(address) = self.0.ingest_address.get() {
+            file["http"]["port"] = address.port().into();
+        }
+        file
+    }
+
+    /// All sinks, ordered by name.
+    pub(crate) fn sinks(&self) -> Vec<SinkInfo> {
+        self.catalog().sinks.values().cloned().collect()
+    }
+
+    pub(crate) fn sink(&self, name: &str) -> Option<SinkInfo> {
+        self.catalog().sinks.get(name).cloned()
+    }
+
+    /// The stored tenants and sources that this node cannot build.
+    pub(crate) fn broken(&self) -> Vec<Broken> {
+        self.catalog().broken()
+    }
+
+    /// Reports which sinks a sample hook would reach.
+    pub(crate) fn explain(&self, sample: &Sample) -> Result<Explanation, ChangeError> {
+        explain(&self.0.sources.load(), self.routes(), sample)
+    }
+
+    fn catalog(&self) -> RwLockReadGuard<'_, Catalog> {
+        self.0
+            .catalog
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn catalog_mut(&self) -> RwLockWriteGuard<'_, Catalog> {
+        self.0
+            .catalog
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn definitions(&self) -> Arc<Definitions> {
+        Arc::clone(&self.catalog().file)
+    }
+
+    /// A compiler for the next change.
+    fn compiler(&self) -> Arc<Compiler> {
+        let file = self.definitions();
+        let factory = SinkFactory::new(&file.registry).reusing(self.routes());
+        Arc::new(Compiler::new(file, factory))
+    }
+}
+
+impl fmt::Debug for Live {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Live").finish_non_exhaustive()
+    }
+}
+
+/// Adds the stored tenants and sources to `config`. Returns the broken ones, whose deliveries would
+/// stay pending.
+pub(crate) async fn add_stored_routes(
+    config: &mut Config,
+    store: &Store,
+) -> Result<Vec<Broken>, StoreError> {
+    let (catalog, _) = load_stored(config, store).await?;
+    Ok(catalog.broken())
+}
+
+async fn load_stored(
+    config: &mut Config,
+    store: &Store,
+) -> Result<(Catalog, Revision), StoreError> {
+    let changes = store.backend().config_changes(Revision::default()).await?;
+    let factory = SinkFactory::new(&config.definitions.registry);
+    let catalog = update::extend(config, factory, changes.entries);
+    Ok((catalog, changes.revision))
+}
+
+fn check_tenant(tenant: &str) -> Result<(), ChangeError> {
+    match value::name(tenant) {
+        Ok(_) => Ok(()),
+        Err(_) => Err(ChangeError::InvalidTenant),
+    }
+}
+
+/// Completes `work` even if the caller is cancelled, so that no change stops halfway.
+async fn detached<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
+    join(tokio::spawn(work)).await
+}
+
+/// Runs `work` away from the threads that serve requests.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    join(tokio::task::spawn_blocking(work)).await
+}
+
+async fn join<T>(task: JoinHandle<T>) -> T {
+    match task.await.map_err(|error| error.try_into_panic()) {
+        Ok(value) => value,
+        Err(Ok(panic)) => resume_unwind(panic),
+        // The runtime is shutting down, and will drop the caller too.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}

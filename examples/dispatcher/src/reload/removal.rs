@@ -1,0 +1,140 @@
+//! Deletes tenants and sources, and disposes of their backlog.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::feed::POLL_INTERVAL;
+use super::{ChangeError, Live, Removed, check_tenant, detached};
+use crate::store::StoreError;
+use crate::store::model::{Backlog, ConfigKey, Filter};
+
+/// How long a deletion waits for deliveries in flight.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_COUNTED: usize = 1_000_000;
+
+/// What a deletion does with pending deliveries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Removal {
+    /// The deletion is rejected if there are any.
+    IfDrained,
+    DeadLetter,
+    /// They are erased with all other data of the tenant. For a source, the same as `DeadLetter`.
+    Erase,
+}
+
+impl Removal {
+    fn check(self, backlog: Backlog) -> Result<(), ChangeError> {
+        if self == Self::IfDrained && backlog.pending > 0 {
+            return Err(ChangeError::HasDeliveries(backlog));
+        }
+        Ok(())
+    }
+}
+
+impl Live {
+    /// Deletes a tenant with its API-managed sources. An interrupted deletion can be repeated.
+    pub(crate) async fn delete_tenant(
+        &self,
+        tenant: &str,
+        removal: Removal,
+    ) -> Result<Removed, ChangeError> {
+        check_tenant(tenant)?;
+        detached(self.clone().remove_tenant(tenant.to_owned(), removal)).await
+    }
+
+    /// Deletes an API-managed source. Its backlog is dead-lettered when the call returns.
+    pub(crate) async fn delete_source(
+        &self,
+        tenant: &str,
+        name: &str,
+        removal: Removal,
+    ) -> Result<(), ChangeError> {
+        let key = ConfigKey::source(tenant, name);
+        detached(self.clone().remove_source(key, removal)).await
+    }
+
+    async fn remove_tenant(self, tenant: String, removal: Removal) -> Result<Removed, ChangeError> {
+        if self.definitions().routes.tenants.contains_key(&tenant) {
+            return Err(ChangeError::DefinedInFile);
+        }
+        let backend = self.0.store.backend();
+        let backlog = backend.backlog_of_tenant(&tenant).await?;
+        let has_backlog = backlog.pending > 0;
+        removal.check(backlog)?;
+        let is_paused = backend.paused_tenants().await?.contains_key(&*tenant);
+        let filter = Filter {
+            tenant: Some(tenant.clone()),
+            ..Filter::default()
+        };
+        let dead_before = backend.count_dead_letters(&filter, MAX_COUNTED).await?;
+
+        let was_stored = backend.delete_tenant(&tenant).await?;
+        if !(was_stored || has_backlog || is_paused || removal == Removal::Erase) {
+            return Err(ChangeError::TenantNotFound);
+        }
+        self.propagate().await?;
+
+        let (mut erased, mut dead_lettered) = (0, 0);
+        if removal == Removal::Erase {
+            erased = backend.erase_tenant(&tenant).await?.hooks;
+            if let Some(bodies) = &self.0.bodies {
+                bodies.delete_tenant(&tenant).await?;
+            }
+        } else if has_backlog || backend.backlog_of_tenant(&tenant).await?.pending > 0 {
+            self.dead_letter(&tenant, &filter).await?;
+            let dead = backend.count_dead_letters(&filter, MAX_COUNTED).await?;
+            dead_lettered = u64::try_from(dead - dead_before).unwrap_or(0);
+        }
+        if is_paused {
+            backend.set_tenant_paused(&tenant, false).await?;
+        }
+        tracing::info!(tenant, dead_lettered, erased, "deleted a tenant");
+        Ok(Removed {
+            tenant,
+            dead_lettered,
+            erased,
+        })
+    }
+
+    async fn remove_source(self, key: ConfigKey, removal: Removal) -> Result<(), ChangeError> {
+        self.refresh().await?;
+        let id = self.find_source(&key)?.source_id;
+        let backend = self.0.store.backend();
+        removal.check(backend.backlog_of(&id).await?)?;
+        backend.delete_config(&key).await?;
+        self.propagate().await?;
+        if backend.backlog_of(&id).await?.pending > 0 {
+            let filter = Filter {
+                source_id: Some(id.clone()),
+                ..Filter::default()
+            };
+            self.dead_letter(&key.tenant, &filter).await?;
+        }
+        tracing::info!(source = id, "deleted a source");
+        Ok(())
+    }
+
+    /// Applies a deletion here, and gives the other nodes time to stop accepting its hooks.
+    async fn propagate(&self) -> Result<(), StoreError> {
+        self.refresh().await?;
+        if self.0.store.backend().cluster().is_some() {
+            sleep(2 * POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// The router dead-letters the deliveries that lost their route. Those to shared sinks still
+    /// have one, and are dead-lettered here.
+    async fn dead_letter(&self, tenant: &str, filter: &Filter) -> Result<(), StoreError> {
+        self.0.router.settled(tenant, SETTLE_TIMEOUT).await?;
+        let mut as_of = None;
+        loop {
+            let batch = self.0.store.backend().dead_letter(filter, as_of).await?;
+            if !batch.more || batch.dead_lettered == 0 {
+                return Ok(());
+            }
+            as_of = Some(batch.as_of);
+        }
+    }
+}

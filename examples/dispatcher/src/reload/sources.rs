@@ -1,0 +1,143 @@
+//! Lists and changes API-managed sources.
+
+use dispatch_api::value;
+use serde_json::{Value, json};
+
+use super::catalog::Entry;
+use super::{ChangeError, Live, SourceView, check_tenant, detached};
+use crate::config::managed::{CONFIGURED, source_id};
+use crate::config::redact;
+use crate::store::model::{ConfigKey, Expect, Spec};
+
+/// The fields of a [`SourceView`] that a request may send back, and that are ignored.
+const READ_ONLY: [&str; 6] = [
+    "error",
+    "ingest_path",
+    "name",
+    "source_id",
+    "tenant",
+    "warnings",
+];
+
+impl Live {
+    pub(crate) async fn sources_of(&self, tenant: &str) -> Result<Vec<SourceView>, ChangeError> {
+        check_tenant(tenant)?;
+        self.refresh().await?;
+        let catalog = self.catalog();
+        let entries = catalog.entries_of(tenant);
+        Ok(entries
+            .filter_map(|(key, entry)| self.view(key, entry))
+            .collect())
+    }
+
+    pub(crate) async fn source(&self, tenant: &str, name: &str) -> Result<SourceView, ChangeError> {
+        self.refresh().await?;
+        self.find_source(&ConfigKey::source(tenant, name))
+    }
+
+    /// Creates a source. This node accepts its hooks when the call returns.
+    pub(crate) async fn create_source(
+        &self,
+        tenant: &str,
+        name: &str,
+        spec: Spec,
+    ) -> Result<SourceView, ChangeError> {
+        let key = source_key(tenant, name)?;
+        detached(self.clone().put_source(key, spec, Expect::Absent)).await
+    }
+
+    pub(crate) async fn replace_source(
+        &self,
+        tenant: &str,
+        name: &str,
+        spec: Spec,
+    ) -> Result<SourceView, ChangeError> {
+        let key = source_key(tenant, name)?;
+        detached(self.clone().put_source(key, spec, Expect::Present)).await
+    }
+
+    async fn put_source(
+        self,
+        key: ConfigKey,
+        spec: Spec,
+        expect: Expect,
+    ) -> Result<SourceView, ChangeError> {
+        let mut writer = self.writer().await?;
+        let id = source_id(&key).unwrap_or_default();
+        let is_new = matches!(expect, Expect::Absent);
+        let is_stored = self.catalog().entries().contains_key(&key);
+        if !is_stored && self.sources().load().has(&id) {
+            return Err(ChangeError::SourceExists);
+        }
+        if is_stored != is_new {
+            let spec = for_storage(spec);
+            let compiled = writer.validate(&key, &spec).await?;
+            if writer.put(&key, &spec, compiled, expect).await? {
+                tracing::info!(source = id, created = is_new, "stored a source");
+                return self.find_source(&key);
+            }
+        }
+        match is_new {
+            true => Err(ChangeError::SourceExists),
+            false => Err(ChangeError::SourceNotFound),
+        }
+    }
+
+    pub(super) fn find_source(&self, key: &ConfigKey) -> Result<SourceView, ChangeError> {
+        let catalog = self.catalog();
+        let entry = catalog.entries().get(key);
+        entry
+            .and_then(|entry| self.view(key, entry))
+            .ok_or(ChangeError::SourceNotFound)
+    }
+
+    /// `None` for the entry of a tenant.
+    fn view(&self, key: &ConfigKey, entry: &Entry) -> Option<SourceView> {
+        let id = source_id(key)?;
+        let spec = entry.spec().cloned().unwrap_or_default();
+        let mut spec = redact::spec(spec, &self.0.initial.registry);
+        // Clients require these fields.
+        let verification = spec.get("provider").cloned().unwrap_or(json!("none"));
+        for (field, default) in [
+            ("trust_url_tenant", json!(false)),
+            ("verify", json!({ "type": verification })),
+            ("on_verify_failure", json!("reject")),
+            ("sinks", json!([])),
+        ] {
+            spec.entry(field).or_insert(default);
+        }
+        Some(SourceView {
+            tenant: key.tenant.clone(),
+            name: key.source.clone()?,
+            ingest_path: format!("{}/{id}", self.0.ingest_prefix),
+            source_id: id,
+            error: entry.error.clone(),
+            warnings: entry.warnings.clone(),
+            spec,
+        })
+    }
+}
+
+fn source_key(tenant: &str, name: &str) -> Result<ConfigKey, ChangeError> {
+    check_tenant(tenant)?;
+    value::name(name).map_err(|error| ChangeError::invalid("name", error))?;
+    Ok(ConfigKey::source(tenant, name))
+}
+
+/// Drops the read-only fields, and writes sinks in the form that older nodes and clients read.
+fn for_storage(mut spec: Spec) -> Spec {
+    spec.retain(|field, _| !READ_ONLY.contains(&field.as_str()));
+    let sinks = spec.get_mut("sinks").and_then(Value::as_array_mut);
+    for sink in sinks.into_iter().flatten() {
+        match sink {
+            Value::String(name) => *sink = json!({"type": CONFIGURED, "name": name}),
+            Value::Object(table) if !table.contains_key("type") => {
+                if let Some(kind) = table.remove("kind") {
+                    table.insert("type".to_owned(), kind);
+                }
+            }
+            _ => {}
+        }
+    }
+    spec
+}

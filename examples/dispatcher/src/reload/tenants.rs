@@ -1,0 +1,223 @@
+//! Lists, changes and pauses tenants.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use dispatch_api::routes::RouteChange;
+use serde_json::Value;
+
+use super::catalog::Catalog;
+use super::feed::Writer;
+use super::{
+    ChangeError, Live, ManagedBy, TenantChange, TenantPage, TenantSummary, TenantView, check_sinks,
+    check_tenant, detached,
+};
+use crate::config::managed::Compiled;
+use crate::config::redact;
+use crate::store::model::{ConfigKey, Expect, Spec};
+
+/// The fields of a [`TenantView`] that a request may send back, and that are ignored.
+const READ_ONLY: [&str; 4] = ["error", "managed_by", "paused", "tenant"];
+
+/// A validated change of a tenant's sinks.
+struct Plan {
+    spec: Spec,
+    compiled: Compiled,
+    report: TenantChange,
+}
+
+impl Live {
+    /// Lists, in order of name, the tenants that are configured or paused.
+    pub(crate) async fn tenants(
+        &self,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Result<TenantPage, ChangeError> {
+        self.refresh().await?;
+        let paused = self.0.store.backend().paused_tenants().await?;
+        let catalog = self.catalog();
+        let after = after.unwrap_or_default();
+        let later = (Bound::Excluded(after), Bound::Unbounded);
+
+        // One name more than the limit shows whether there is another page.
+        let mut names = BTreeSet::new();
+        let stored = catalog.entries().range(ConfigKey::tenant(after)..);
+        for (key, _) in stored.filter(|(key, _)| key.tenant != after) {
+            names.insert(key.tenant.as_str());
+            if names.len() > limit {
+                break;
+            }
+        }
+        let in_file = catalog.file.routes.tenants.range::<str, _>(later);
+        names.extend(in_file.map(|(name, _)| name.as_str()).take(limit + 1));
+        names.extend(paused.range::<str, _>(later).map(|(name, _)| &**name));
+
+        let summary = |name: &&str| summarize(&catalog, name, paused.contains_key(*name));
+        let entries: Vec<_> = names.iter().take(limit).map(summary).collect();
+        let last = entries.last().filter(|_| names.len() > limit);
+        Ok(TenantPage {
+            next: last.map(|last| last.tenant.clone()),
+            entries,
+        })
+    }
+
+    pub(crate) async fn tenant(&self, tenant: &str) -> Result<TenantView, ChangeError> {
+        let paused = self.find_tenant(tenant).await?;
+        let catalog = self.catalog();
+        let entry = catalog.entries().get(&ConfigKey::tenant(tenant));
+        let in_file = catalog.redacted_file["tenants"][tenant]["sinks"].as_array();
+        let stored = || match entry?.spec() {
+            Some(spec) => self.redacted_sinks(spec),
+            None => Some(Vec::new()),
+        };
+        Ok(TenantView {
+            tenant: tenant.to_owned(),
+            managed_by: managed_by(&catalog, tenant),
+            sinks: in_file.cloned().or_else(stored),
+            paused,
+            error: entry.and_then(|entry| entry.error.clone()),
+        })
+    }
+
+    /// Creates a tenant or replaces its sinks. This node uses them when the call returns.
+    pub(crate) async fn put_tenant(
+        &self,
+        tenant: &str,
+        spec: Spec,
+    ) -> Result<TenantChange, ChangeError> {
+        let (live, key) = (self.clone(), ConfigKey::tenant(tenant));
+        detached(async move {
+            let mut writer = live.writer().await?;
+            let plan = live.plan(&writer, &key, spec).await?;
+            writer
+                .put(&key, &plan.spec, plan.compiled, Expect::Any)
+                .await?;
+            let created = plan.report.created;
+            tracing::info!(tenant = key.tenant, created, "set the sinks of a tenant");
+            Ok(plan.report)
+        })
+        .await
+    }
+
+    /// Reports what [`Live::put_tenant`] would do, and checks the destinations.
+    pub(crate) async fn preview_tenant(
+        &self,
+        tenant: &str,
+        spec: Spec,
+    ) -> Result<TenantChange, ChangeError> {
+        let (live, key) = (self.clone(), ConfigKey::tenant(tenant));
+        let plan = detached(async move { live.plan(&live.writer().await?, &key, spec).await });
+        let plan = plan.await?;
+        Ok(TenantChange {
+            dry_run: true,
+            checks: check_sinks(plan.compiled.sinks).await,
+            ..plan.report
+        })
+    }
+
+    /// Pauses or resumes all deliveries of a tenant. Its hooks are still accepted.
+    pub(crate) async fn pause_tenant(&self, tenant: &str, paused: bool) -> Result<(), ChangeError> {
+        self.find_tenant(tenant).await?;
+        let (store, tenant) = (self.0.store.clone(), tenant.to_owned());
+        detached(async move {
+            store.backend().set_tenant_paused(&tenant, paused).await?;
+            let action = if paused { "paused" } else { "resumed" };
+            tracing::info!(tenant, "{action} a tenant");
+            Ok(())
+        })
+        .await
+    }
+
+    /// Returns whether the tenant is paused. A tenant also exists without configuration, if a source
+    /// accepts its hooks or some are pending.
+    async fn find_tenant(&self, tenant: &str) -> Result<bool, ChangeError> {
+        // The file tolerates names that the API does not create.
+        if !self.catalog().has_tenant(tenant) {
+            check_tenant(tenant)?;
+        }
+        self.refresh().await?;
+        let backend = self.0.store.backend();
+        let is_paused = backend.paused_tenants().await?.contains_key(tenant);
+        if is_paused || self.serves(tenant) || backend.backlog_of_tenant(tenant).await?.pending > 0
+        {
+            return Ok(is_paused);
+        }
+        Err(ChangeError::TenantNotFound)
+    }
+
+    fn serves(&self, tenant: &str) -> bool {
+        let (catalog, sources) = (self.catalog(), self.sources().load());
+        let mut ids = catalog.file.routes.sources.keys();
+        catalog.has_tenant(tenant) || ids.any(|id| sources.find(Some(tenant), id).is_ok())
+    }
+
+    async fn plan(
+        &self,
+        writer: &Writer<'_>,
+        key: &ConfigKey,
+        mut spec: Spec,
+    ) -> Result<Plan, ChangeError> {
+        check_tenant(&key.tenant)?;
+        if self.definitions().routes.sinks_of(&key.tenant).is_some() {
+            return Err(ChangeError::DefinedInFile);
+        }
+        spec.retain(|field, _| !READ_ONLY.contains(&field.as_str()));
+        let compiled = writer.validate(key, &spec).await?;
+        let change = RouteChange::set(compiled.routes.clone());
+        let moves = self.0.router.preview(&change).await?;
+        let report = TenantChange {
+            tenant: key.tenant.clone(),
+            dry_run: false,
+            created: !self.catalog().has_tenant(&key.tenant),
+            sinks: self.redacted_sinks(&spec),
+            warnings: compiled.warnings(),
+            checks: Vec::new(),
+            moves,
+        };
+        Ok(Plan {
+            spec,
+            compiled,
+            report,
+        })
+    }
+
+    fn redacted_sinks(&self, spec: &Spec) -> Option<Vec<Value>> {
+        match redact::spec(spec.clone(), &self.0.initial.registry).remove("sinks") {
+            Some(Value::Array(sinks)) => Some(sinks),
+            _ => None,
+        }
+    }
+}
+
+fn managed_by(catalog: &Catalog, tenant: &str) -> ManagedBy {
+    let is_stored = catalog.entries().contains_key(&ConfigKey::tenant(tenant));
+    match catalog.file.routes.tenants.get(tenant) {
+        Some(in_file) if in_file.sinks.is_some() || !is_stored => ManagedBy::File,
+        _ => ManagedBy::Api,
+    }
+}
+
+fn summarize(catalog: &Catalog, tenant: &str, paused: bool) -> TenantSummary {
+    let sinks_in_file = catalog.file.routes.sinks_of(tenant);
+    let mut summary = TenantSummary {
+        tenant: tenant.to_owned(),
+        managed_by: managed_by(catalog, tenant),
+        sinks: sinks_in_file.unwrap_or_default().to_vec(),
+        sources: Vec::new(),
+        paused,
+        error: None,
+    };
+    for (key, entry) in catalog.entries_of(tenant) {
+        match &key.source {
+            Some(name) => summary.sources.push(name.clone()),
+            None => summary.sinks.extend_from_slice(&entry.sink_names),
+        }
+        if let Some(error) = &entry.error {
+            summary.error.get_or_insert_with(|| match &key.source {
+                Some(name) => format!("source {name}: {error}"),
+                None => error.clone(),
+            });
+        }
+    }
+    summary
+}

@@ -1,0 +1,124 @@
+//! What one stored row changes in the routes, the source table and the catalog.
+
+use std::sync::Arc;
+
+use dispatch_api::plugin::{Problem, Problems};
+use dispatch_api::routes::{RouteChange, RouteTable};
+
+use super::catalog::{Catalog, Entry};
+use crate::config::managed::{Compiled, Compiler, source_id};
+use crate::config::{Config, Definitions, SinkFactory};
+use crate::ingest::{Source, Sources};
+use crate::store::model::{ConfigKey, Stored};
+
+pub(super) struct Update {
+    pub(super) key: ConfigKey,
+    /// `None` if the row was deleted.
+    pub(super) entry: Option<Entry>,
+    /// `None` if the tenant or source no longer exists.
+    routes: Option<RouteTable>,
+    source: Option<Arc<Source>>,
+}
+
+impl Update {
+    /// Builds the sinks that changed, and so may block.
+    pub(super) fn compile(compiler: &Compiler, key: ConfigKey, stored: Stored) -> Self {
+        let is_overridden =
+            key.source.is_none() && compiler.file.routes.sinks_of(&key.tenant).is_some();
+        let compiled = match &stored {
+            Stored::Deleted => return Self::deleted(&compiler.file, key),
+            _ if is_overridden => {
+                tracing::warn!(
+                    tenant = key.tenant,
+                    "the configuration file overrides the sinks that were set through the API"
+                );
+                Compiled::default()
+            }
+            Stored::Present(spec) => compiler.load(&key, spec),
+            Stored::Unreadable(cause) => {
+                let mut problems = Problems::new();
+                problems.add("", cause);
+                Compiled::suspended(&key, problems)
+            }
+        };
+        let errors: Vec<String> = compiled.problems.iter().map(Problem::to_string).collect();
+        let sink_names = compiled.sinks.iter().map(|sink| sink.name().to_owned());
+        let entry = Entry {
+            stored,
+            sink_names: sink_names.collect(),
+            warnings: compiled.warnings(),
+            own_sinks: compiled.own_sinks,
+            error: (!errors.is_empty()).then(|| errors.join("; ")),
+        };
+        Self {
+            key,
+            entry: Some(entry),
+            routes: Some(compiled.routes),
+            source: compiled.source,
+        }
+    }
+
+    /// What the file says about the same tenant or source, if anything, applies again.
+    fn deleted(file: &Definitions, key: ConfigKey) -> Self {
+        let in_file = source_id(&key).and_then(|id| file.routes.sources.get(&id));
+        let routes = if key.source.is_some() {
+            in_file.map(|source| source.route.clone())
+        } else if file.routes.sinks_of(&key.tenant).is_some() {
+            Some(RouteTable::new())
+        } else {
+            let shared = || RouteTable::new().with_shared_tenant(&key.tenant);
+            file.routes.declares(&key.tenant).then(shared)
+        };
+        Self {
+            key,
+            entry: None,
+            routes,
+            source: in_file.map(|routed| Arc::clone(&routed.source)),
+        }
+    }
+
+    pub(super) fn is_removal(&self) -> bool {
+        self.routes.is_none()
+    }
+
+    pub(super) fn apply_to(&self, sources: &Sources) {
+        match (source_id(&self.key), &self.source) {
+            (None, _) if self.is_removal() => sources.remove_tenant(&self.key.tenant),
+            (None, _) => sources.insert_tenant(&self.key.tenant),
+            (Some(id), _) if self.is_removal() => sources.remove(&id),
+            (Some(_), Some(source)) => sources.insert(Arc::clone(source)),
+            (Some(id), None) => sources.insert_unavailable(&id),
+        }
+    }
+}
+
+pub(super) fn route_change(updates: &[Update]) -> RouteChange {
+    let tables = updates.iter().filter_map(|update| update.routes.clone());
+    let mut change = RouteChange::set(tables.fold(RouteTable::new(), RouteTable::merge));
+    for update in updates.iter().filter(|update| update.is_removal()) {
+        change = match source_id(&update.key) {
+            Some(id) => change.without_source(&*id),
+            None => change.without_tenant(&*update.key.tenant),
+        };
+    }
+    change
+}
+
+/// Adds stored rows to the routes and sources of a configuration that is not in use yet.
+pub(super) fn extend(
+    config: &mut Config,
+    factory: SinkFactory,
+    rows: impl IntoIterator<Item = (ConfigKey, Stored)>,
+) -> Catalog {
+    let compiler = Compiler::new(Arc::clone(&config.definitions), factory);
+    let mut catalog = Catalog::new(config);
+    for (key, stored) in rows {
+        let update = Update::compile(&compiler, key, stored);
+        update.apply_to(&config.sources);
+        if let Some(routes) = update.routes {
+            config.routes = std::mem::take(&mut config.routes).merge(routes);
+        }
+        catalog.set(update.key, update.entry);
+    }
+    catalog
+}

@@ -1,0 +1,136 @@
+//! Tenants and sources as the admin API reports them. None of these types holds a secret.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use utoipa::ToSchema;
+
+use crate::store::BacklogMove;
+
+/// A page of tenants, in order of name.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct TenantPage {
+    pub(crate) entries: Vec<TenantSummary>,
+    /// The cursor of the next page, if there is one.
+    pub(crate) next: Option<String>,
+}
+
+/// Where a tenant is defined.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ManagedBy {
+    File,
+    Api,
+}
+
+/// A tenant in a list.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct TenantSummary {
+    pub(crate) tenant: String,
+    pub(crate) managed_by: ManagedBy,
+    /// The full names of its sinks. Empty if it uses the sinks of each source.
+    pub(crate) sinks: Vec<String>,
+    /// The names of its API-managed sources.
+    pub(crate) sources: Vec<String>,
+    pub(crate) paused: bool,
+    /// Why this node cannot build the tenant or one of its sources.
+    pub(crate) error: Option<String>,
+}
+
+/// The sinks of a tenant.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct TenantView {
+    pub(crate) tenant: String,
+    pub(crate) managed_by: ManagedBy,
+    /// The sinks as they were set, with secrets redacted. Null if the tenant uses the sinks of each
+    /// source, and empty if they cannot be decrypted.
+    pub(crate) sinks: Option<Vec<Value>>,
+    pub(crate) paused: bool,
+    /// Why this node cannot build the sinks.
+    pub(crate) error: Option<String>,
+}
+
+/// The result of setting a tenant's sinks.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct TenantChange {
+    pub(crate) tenant: String,
+    /// If true, nothing was changed.
+    pub(crate) dry_run: bool,
+    /// Whether the tenant is new.
+    pub(crate) created: bool,
+    /// The new sinks, with secrets redacted.
+    pub(crate) sinks: Option<Vec<Value>>,
+    /// Values that are accepted but probably unintended.
+    pub(crate) warnings: Vec<String>,
+    /// The health checks of the destinations. Only a dry run has them.
+    pub(crate) checks: Vec<SinkCheck>,
+    /// What happens to the pending deliveries.
+    pub(crate) moves: Vec<BacklogMove>,
+}
+
+/// The result of a sink's health check.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SinkCheck {
+    pub(crate) sink: String,
+    pub(crate) status: CheckStatus,
+    /// Why the check failed or was skipped.
+    pub(crate) detail: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum CheckStatus {
+    Ok,
+    Skipped,
+    Failed,
+}
+
+impl fmt::Display for SinkCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (sink, detail) = (&self.sink, self.detail.as_deref().unwrap_or_default());
+        match self.status {
+            CheckStatus::Ok => write!(f, "{sink}: ok"),
+            CheckStatus::Skipped => write!(f, "{sink}: skipped ({detail})"),
+            CheckStatus::Failed => write!(f, "{sink}: {detail}"),
+        }
+    }
+}
+
+/// The result of deleting a tenant.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Removed {
+    pub(crate) tenant: String,
+    /// The number of pending deliveries that were dead-lettered.
+    pub(crate) dead_lettered: u64,
+    /// The number of hooks that were erased.
+    pub(crate) erased: u64,
+}
+
+/// An API-managed source. Its other fields are the keys of `[sources.NAME]`, with secrets redacted.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SourceView {
+    pub(crate) tenant: String,
+    pub(crate) name: String,
+    /// The id of the source in messages and queries.
+    pub(crate) source_id: String,
+    /// The path at which it accepts hooks.
+    pub(crate) ingest_path: String,
+    /// Why this node cannot build the source or one of its sinks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<String>,
+    /// Values that are accepted but probably unintended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<String>,
+    #[serde(flatten)]
+    pub(crate) spec: Map<String, Value>,
+}
+
+/// A stored tenant or source that this node cannot build. The affected deliveries stay pending.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Broken {
+    pub(crate) tenant: String,
+    /// The name of the source, or null if the tenant's own sinks are broken.
+    pub(crate) source: Option<String>,
+    pub(crate) error: String,
+}
