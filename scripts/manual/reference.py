@@ -11,7 +11,7 @@ from typing import Any
 from .tables import Options, section
 
 CATALOG = Path("examples/host-common/src/metrics/catalog.toml")
-METRIC_SOURCES = ["dispatch-api/src/dispatch", "examples/dispatcher/src", "examples/worker/src"]
+METRIC_SOURCES = ["dispatch-api/src/routes", "examples/dispatcher/src", "examples/worker/src"]
 SYNTAX = "[Configuration](../configuration.md) explains placeholders, durations and sizes."
 
 

@@ -1,5 +1,7 @@
 //! Metrics as Prometheus text.
 
+mod catalog;
+
 use std::time::Duration;
 
 use axum::Router;
@@ -41,6 +43,7 @@ pub fn record(instance: Option<&str>) -> Result<PrometheusHandle, BuildError> {
         .set_buckets_for_metric(Matcher::Prefix("ankusa_ingest".to_owned()), &SHORT_SECONDS)?
         .set_buckets_for_metric(Matcher::Prefix("ankusa_wal".to_owned()), &SHORT_SECONDS)?
         .install_recorder()?;
+    catalog::describe();
     let recorded = metrics.clone();
     tokio::spawn(async move {
         loop {

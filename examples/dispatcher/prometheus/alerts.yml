@@ -1,0 +1,74 @@
+groups:
+  - name: dispatcher
+    rules:
+      - alert: DispatcherDown
+        expr: up{job="dispatcher"} == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: The dispatcher at {{ $labels.instance }} cannot be scraped.
+
+      - alert: DispatcherRejectsHooks
+        expr: sum by (job, outcome) (increase(ankusa_ingest_requests_total{outcome=~"overload|store_unavailable|quarantine_full|quarantine_rate_limited"}[10m])) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: Hooks are rejected ({{ $labels.outcome }}). Some providers do not retry.
+
+      - alert: DispatcherRefusesRequests
+        expr: sum by (job, reason) (increase(ankusa_ingest_refused_total{reason=~"overload|payload_too_large|source_unavailable"}[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Requests are rejected unread ({{ $labels.reason }}).
+
+      - alert: DispatcherTenantOverQuota
+        expr: sum by (job, tenant_id) (increase(ankusa_ingest_requests_total{outcome=~"rate_limited|tenant_overload"}[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Tenant {{ $labels.tenant_id }} is over its quota.
+
+      - alert: DispatcherVerificationFails
+        expr: sum by (job, source_id) (increase(ankusa_ingest_verify_failures_total[10m])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Requests to {{ $labels.source_id }} fail verification. Check its secret.
+
+      - alert: DispatcherQuarantineNotEmpty
+        expr: max by (job) (ankusa_quarantine_entries) > 0
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: Release or discard the quarantined requests before they expire.
+
+      - alert: DispatcherDeliveryDelayed
+        expr: max by (job) (ankusa_queue_oldest_due_age_seconds) > 300
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: A delivery has been pending for {{ $value | humanizeDuration }}.
+
+      - alert: DispatcherDeadLetters
+        expr: max by (job) (ankusa_queue_dead) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Replay or discard the {{ $value }} dead letters.
+
+      - alert: DispatcherConfigurationBroken
+        expr: max by (job) (ankusa_config_broken) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: An API-managed tenant or source cannot be built.
+
+      - alert: DispatcherMaintenanceFails
+        expr: sum by (job, step) (increase(ankusa_store_maintenance_failures_total[5m])) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: The maintenance step {{ $labels.step }} keeps failing.
+
+      - alert: DispatcherDiskLow
+        expr: ankusa_disk_free_bytes < 1e9
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Less than 1 GB is free for the store.
