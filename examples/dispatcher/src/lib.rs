@@ -48,7 +48,7 @@ pub use crate::ingest::fuzz_verify;
 pub use crate::ingest::{Capture, HttpSettings, Ingest, Sources};
 pub use crate::store::Store;
 
-/// The code of the workspace's README, compiled and run with this crate's tests.
+/// Runs the page's example as a doctest.
 #[cfg(doctest)]
-#[doc = include_str!("../../../README.md")]
-struct WorkspaceReadme;
+#[doc = include_str!("../../../docs/embedding.md")]
+struct EmbeddingGuide;
