@@ -1,0 +1,59 @@
+"""The worker consumes NATS and Kafka by name, and retries a command that fails once.
+
+Needs `dispatcher` and `worker` on the PATH, and scripts/with_kafka.sh around it.
+"""
+
+import asyncio
+import json
+import subprocess
+from pathlib import Path
+
+import tomli_w
+from scenarios.harness.brokers import kafka_sink, nats_sink
+from scenarios.harness.checks import STALL_TIMEOUT, require
+from scenarios.harness.ledger import EVENT_HEADER, Ledger
+from scenarios.harness.node import Config
+from scenarios.harness.testbed import testbed
+
+BODIES = [f"order {number}" for number in range(20)]
+FAIL_ONCE = 'mkdir "$0.failed" 2>/dev/null && exit 1; echo "$(cat)" >>"$0.handled"'
+
+
+def run(folder: Path, command: list[str], config: Config, text: str = "") -> None:
+    (folder / "config.toml").write_text(tomli_w.dumps(config))
+    subprocess.run(
+        [*command, "--config", "config.toml"],
+        cwd=folder,
+        input=text,
+        text=True,
+        check=True,
+        timeout=STALL_TIMEOUT,
+    )
+
+
+async def main() -> None:
+    async with testbed() as bed:
+        kafka, nats = await kafka_sink(bed, Ledger()), await nats_sink(bed, Ledger())
+        sinks = {"kafka": kafka, "nats": nats}
+        hooks = (
+            {"source_id": "shop", "headers": {EVENT_HEADER: body}, "body": body}
+            for body in BODIES
+        )
+        config = {"sinks": sinks, "sources": {"shop": {"sinks": list(sinks)}}}
+        run(bed.directory, ["dispatcher", "send"], config, "\n".join(map(json.dumps, hooks)))
+
+        sources: dict[str, Config] = {
+            "kafka": kafka | {"group": "worker"},
+            "nats": {"kind": "nats", "servers": nats["servers"], "stream": "HOOKS", "durable": "worker"},
+        }
+        for name, source in sources.items():
+            source["wait_ms"] = 2_000
+            source["handler"] = {"kind": "command", "command": ["sh", "-c", FAIL_ONCE, name]}
+        run(bed.directory, ["worker", "--until-empty"], {"sources": sources})
+
+        for name in sources:
+            handled = (bed.directory / f"{name}.handled").read_text().splitlines()
+            require(sorted(handled) == sorted(BODIES), f"{name} delivered {handled}")
+
+
+asyncio.run(main())
