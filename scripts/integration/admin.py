@@ -18,6 +18,9 @@ from ankusa import (
     ClaimCheckClient,
     ClaimIntegrityError,
     ClaimNotFoundError,
+    RoleNotEnabledError,
+    RouteNotFoundError,
+    RoutesClient,
     SourceConflictError,
     SourceInvalidError,
     SourceNotFoundError,
@@ -38,7 +41,7 @@ sinks = ["narrow"]
 # Takes no message of the size that is sent here.
 [sinks.narrow]
 kind = "sqs"
-queue_url = "http://127.0.0.1:9/000000000000/hooks"
+queue_url = "{queue}"
 region = "us-east-1"
 access_key_id = "test"
 secret_access_key = "test"
@@ -138,6 +141,37 @@ def check(hooks, base):
     assert raises(SourceConflictError, again).status == 409
 
 
+def check_quarantine(hooks, base):
+    admin, sources = AdminClient(base), SourcesClient(base)
+
+    def spec(secret):
+        return SourceSpec([{"type": "log"}], {"type": "github", "secret": secret}, "quarantine")
+
+    assert admin.list_quarantined()["entries"] == []
+    sources.create_source("acme", "held", spec("wrong"))
+    signature = hmac.new(b"right", b"{}", hashlib.sha256).hexdigest()
+    post(hooks.replace("{source}", "acme.held"), "{}", {"x-hub-signature-256": f"sha256={signature}"})
+    (entry,) = admin.list_quarantined({"limit": 10})["entries"]
+    assert (entry["source_id"], entry["reason"]) == ("acme.held", "no_match")
+    sources.update_source("acme", "held", spec("right"))
+    job = admin.create_replay({"kind": "quarantine", "source_id": "acme.held"})
+    while admin.get_replay(job["id"])["delivered"] < 1:
+        time.sleep(0.05)
+    assert admin.list_quarantined()["entries"] == []
+
+
+def check_differences(hooks, base):
+    """The differences from Ankusa that docs/admin-api.md lists."""
+    admin, sources = AdminClient(base), SourcesClient(base)
+    raises(RoleNotEnabledError, lambda: admin.create_replay({"kind": "archive"}))
+    raises(RouteNotFoundError, RoutesClient(base).list_routes)
+    http = {"type": "http", "url": hooks.replace("{source}", "unused")}
+    accepted = http | {"allow_unsigned": True, "ordered": True}
+    sources.create_source("acme", "http", SourceSpec([accepted]))
+    for sink in [http | {"method": "put"}, {"type": "rabbitmq"}]:
+        raises(SourceInvalidError, lambda: sources.create_source("acme", "bad", SourceSpec([sink])))
+
+
 def main(dispatcher):
     # Ends this where something never answers.
     signal.alarm(120)
@@ -161,7 +195,8 @@ def main(dispatcher):
             told = dict(serve.stdout.readline().split(maxsplit=1) for _ in range(4))
             hooks = told["hooks"].split()[1]
             check_capture_and_claims(hooks, told["claims"].strip(), queue)
-            check(hooks, told["page"].strip())
+            for part in (check, check_quarantine, check_differences):
+                part(hooks, told["page"].strip())
         finally:
             for process in started:
                 process.kill()

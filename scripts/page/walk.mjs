@@ -7,6 +7,7 @@ import { join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { chromium } from 'playwright-core';
+import { walkTenants } from './tenants.mjs';
 
 const { values: options } = parseArgs({ options: { screenshots: { type: 'string' } } });
 const folder = resolve('target/page');
@@ -102,19 +103,19 @@ secret_access_key = "test"
 
   // The queue does not exist: four hooks are dead letters. At the fifth the sink rests, and hooks wait.
   await page.goto(admin);
-  await firstLine('All is well');
+  await firstLine('Healthy');
   for (let dead = 1; dead <= 4; dead++) {
     await send();
     await page.locator('nav b', { hasText: dead }).waitFor();
   }
   for (let waiting = 1; waiting <= 4; waiting++) await send();
-  await firstLine('1 of 1 sink is down: main. 4 hooks of 1 tenant wait');
+  await firstLine('1 of 1 sink is down: main. 4 hooks of 1 tenant are pending');
   await page.locator('#first').getByText('Create the queue').waitFor();
   await picture('sinks');
 
   // One of those that wait is tried: it is delivered, and the others follow.
   sqs(endpoint, 'CreateQueue', { QueueName: 'hooks' });
-  await page.locator('#first').getByText('Try now').click();
+  await page.locator('#first').getByText('Retry now').click();
   await confirm();
   await firstLine('4 dead letters');
   await page.getByRole('link', { name: 'Hooks' }).click();
@@ -127,10 +128,12 @@ secret_access_key = "test"
   await page.getByText('Replay …').click();
   await confirm();
   await page.getByRole('cell', { name: 'done' }).waitFor();
-  await firstLine('All is well: 1 sink healthy, all hooks are delivered.');
+  await firstLine('Healthy: 1 sink, no hooks pending.');
   await picture('replays');
 
   assert.deepEqual(received(endpoint, queue).sort(), sent.sort(), 'the queue holds each hook once');
+
+  await walkTenants({ page, hooks, admin, picture, firstLine, confirm });
 }
 
 rmSync(folder, { recursive: true, force: true });
@@ -143,13 +146,13 @@ page.setDefaultTimeout(10_000);
 const errors = [];
 page.on('pageerror', (error) => errors.push(error));
 try {
-  await Promise.race([walk(page), sleep(60_000).then(() => assert.fail('it takes longer than a minute'))]);
+  await Promise.race([walk(page), sleep(120_000).then(() => assert.fail('timed out after two minutes'))]);
   assert.deepEqual(errors, [], 'the page has errors');
-  console.log('The page leads from a missing queue to 8 hooks in it, each once.');
+  console.log('dashboard: the walk passed');
 } catch (error) {
   const picture = join(folder, 'failed.png');
   await page.screenshot({ path: picture });
-  console.error(`${error.message}\nThe page then: ${picture}`);
+  console.error(`${error.message}\nScreenshot: ${picture}`);
   process.exitCode = 1;
 } finally {
   started.forEach((child) => child.kill('SIGKILL'));

@@ -1,8 +1,11 @@
-//! What an operator and their tools ask the dispatcher: the admin API, the page, metrics, health.
+//! The admin listener: API, dashboard, metrics and health checks.
 
 mod dashboard;
-mod fields;
+mod extract;
+mod openapi;
 mod routes;
+mod status;
+pub(crate) mod types;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -32,6 +35,13 @@ pub(crate) struct Operator {
     pub(crate) services: HostServices,
     pub(crate) health: Health,
     pub(crate) live: Live,
+}
+
+impl Operator {
+    /// The time that ages such as `2h` refer to, in unix milliseconds.
+    fn now(&self) -> i64 {
+        self.services.unix_ms() as i64
+    }
 }
 
 /// Serves `/metrics`, `/health` and `/ready` at this address, and the API where there is somebody

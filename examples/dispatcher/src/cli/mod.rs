@@ -4,7 +4,9 @@ pub(crate) mod args;
 mod backup;
 mod check;
 mod client;
+#[cfg(feature = "dev-tools")]
 mod dev;
+mod explain;
 pub(crate) mod send;
 mod serve;
 mod sinks;
@@ -15,9 +17,10 @@ use clap::Parser as _;
 use dispatch_api::plugin::Registry;
 use host_common::terminal::{Exit, could_not_start, log, print};
 use host_common::traces;
+use serde_json::json;
 
 use self::args::{Cli, Command};
-use crate::store;
+use crate::{config, store};
 
 /// Runs the `dispatcher` command line with every plugin that is linked into the program.
 ///
@@ -47,6 +50,7 @@ pub async fn run(cli: Cli) -> Exit {
         Err(error) => return could_not_start(&error),
     };
     let exit = match cli.command {
+        #[cfg(feature = "dev-tools")]
         Command::Demo => dev::demo::run().await,
         Command::Serve { config } => serve::run(&config, &registry).await,
         Command::Send(args) => {
@@ -59,13 +63,19 @@ pub async fn run(cli: Cli) -> Exit {
             serve,
             enqueue,
         } => match store::install(&url, &serve, &enqueue).await {
-            Ok(version) => print(&format!("the schema `dispatch` is of version {version}\n")),
+            Ok(version) => print(&format!("the schema `dispatch` is at version {version}\n")),
             Err(problem) => could_not_start(&problem),
         },
         Command::Backup { store, output } => backup::create(store, &output),
         Command::Restore { store, input } => backup::restore(store, &input),
-        Command::Operate(asks) => client::run(asks).await,
+        Command::Operate(command) => client::run(command).await,
+        Command::ConfigSchema => {
+            let schemas =
+                json!({ "file": config::schema(), "sink": config::sink_options_schema() });
+            print(&format!("{schemas:#}\n"))
+        }
         Command::Sinks { json } => sinks::list(&registry, json),
+        #[cfg(feature = "dev-tools")]
         Command::Sqs { addr, queues } => dev::sqs::serve(addr, &queues).await,
     };
     traces::flush().await;

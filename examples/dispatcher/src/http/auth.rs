@@ -15,13 +15,13 @@ use sha2::{Digest as _, Sha256};
 
 use crate::http::error::ApiError;
 
-/// Who may ask.
+/// The access rules of a listener.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct Access {
-    /// SHA-256 digests of the tokens, each of which may do everything. Without one, nobody is asked.
+    /// SHA-256 digests of the tokens, each of which has all rights. If empty, none is required.
     pub tokens: Vec<[u8; 32]>,
-    /// A proxy in front has checked who calls, and under which name.
+    /// A proxy authenticates callers and checks the host name.
     pub is_behind_proxy: bool,
 }
 
@@ -90,13 +90,7 @@ pub(crate) async fn guard(
 ) -> Response {
     let checked = access.load().check(request.method(), request.headers());
     match checked {
-        Ok(()) => match next.run(request).await {
-            // In words that clients read.
-            response if response.status() == StatusCode::PAYLOAD_TOO_LARGE => {
-                ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "payload_too_large").into_response()
-            }
-            response => response,
-        },
+        Ok(()) => next.run(request).await,
         Err(refusal) if refusal.status() == StatusCode::UNAUTHORIZED => {
             let asks = [(header::WWW_AUTHENTICATE, "Bearer realm=\"ankusa\"")];
             (asks, refusal).into_response()

@@ -23,9 +23,6 @@ pub(crate) struct ErrorBody {
     /// Why a hook could not be read or verified.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
-    /// The name of the invalid header.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    header: Option<String>,
     /// The maximum size of a body, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<usize>,
@@ -97,6 +94,15 @@ impl ApiError {
         error
     }
 
+    /// Replaces the code if the error is about a field.
+    pub(crate) fn with_field_code(mut self, code: &'static str) -> Self {
+        if self.body.field.is_some() {
+            self.code = code;
+            code.clone_into(&mut self.body.error);
+        }
+        self
+    }
+
     pub(crate) fn with_field(mut self, field: impl Into<String>) -> Self {
         self.body.field = Some(field.into());
         self
@@ -109,11 +115,6 @@ impl ApiError {
 
     pub(crate) fn with_reason(mut self, reason: impl Into<String>) -> Self {
         self.body.reason = Some(reason.into());
-        self
-    }
-
-    pub(crate) fn with_header(mut self, name: impl Into<String>) -> Self {
-        self.body.header = Some(name.into());
         self
     }
 

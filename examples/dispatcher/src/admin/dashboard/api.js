@@ -4,14 +4,17 @@ import { ask, h, search } from './parts.js';
 
 const NO_CONNECTION = 'No connection to the server.';
 const SILENCE_MS = 30_000;
+/** The live state lists this many sinks, the most urgent first. */
+export const LIVE_SINKS = 100;
 
 const MEANINGS = {
-  cross_origin: 'The server takes changes only from its own page.',
+  cross_origin: 'The server accepts changes only from its own dashboard.',
+  hook_filtered: 'The current filters do not select this hook.',
   hook_not_found: 'There is no such hook. Delivered hooks are deleted after store.keep.',
-  replay_finished: 'This replay has ended.',
-  sink_not_found: 'There is no such sink any more.',
-  store_unavailable: 'The store does not answer. Try again in a moment.',
-  too_many_replays: 'No more replays may run at a time. Cancel one, or wait.',
+  replay_finished: 'This replay has finished.',
+  sink_not_found: 'This sink no longer exists.',
+  store_unavailable: 'The store is unavailable. Try again in a moment.',
+  too_many_replays: 'Too many replays are unfinished. Cancel one, or wait.',
 };
 
 let asking = null;
@@ -23,7 +26,7 @@ function askForToken() {
   asking ??= new Promise((resolve) =>
     ask({
       title: 'Token',
-      text: known ? 'The server does not know this token.' : 'This server asks for a token.',
+      text: known ? 'The server rejected the token.' : 'This server requires a token.',
       fields: h('label', null, 'Token', h('input', input)),
       go: 'Continue',
       run: ({ token }) => sessionStorage.setItem('token', token.trim()),
@@ -33,7 +36,12 @@ function askForToken() {
   return asking;
 }
 
-/** Sends a request and returns the response. Fails with a sentence for the reader. */
+/**
+ * Sends a request and returns the response. Fails with a sentence for the reader.
+ * @param {string} method
+ * @param {string} path
+ * @param {{ query?: object, body?: object, signal?: AbortSignal, accept?: string }} [options]
+ */
 export async function request(method, path, { query, body, signal, accept = 'application/json' } = {}) {
   for (;;) {
     const token = sessionStorage.getItem('token');
@@ -52,7 +60,7 @@ export async function request(method, path, { query, body, signal, accept = 'app
 
 async function refusal(response) {
   const { error, field, message } = await response.json().catch(() => ({}));
-  const words = ['The server answered', response.status, error, field, message].filter(Boolean).join(' ');
+  const words = ['The server responded with', response.status, error, field, message].filter(Boolean).join(' ');
   return MEANINGS[error] ?? `${words}.`;
 }
 
@@ -62,7 +70,11 @@ export const get = async (path, query) => (await request('GET', path, { query })
 /** What the server said last of its sinks; since when there is no connection, and why; whether updates are paused. */
 export const live = { state: null, lost: null, error: null, paused: false };
 
-export const sinkNames = () => live.state?.sinks.map(({ name }) => name) ?? [];
+/** The choices for a filter, or nothing if there are too many sinks to list. */
+export function sinkNames() {
+  const { sinks = [], sinks_total: total = 0 } = live.state ?? {};
+  return total > sinks.length ? undefined : sinks.map(({ name }) => name).sort();
+}
 
 let skew = 0;
 let connection = null;
@@ -99,13 +111,13 @@ export const unfollow = () => connection?.abort();
 
 /** Reads events until the stream ends, or is silent for so long that it may be dead. */
 async function read(signal, hear) {
-  const response = await request('GET', 'sinks', { accept: 'text/event-stream', signal });
+  const response = await request('GET', 'sinks', { query: { limit: LIVE_SINKS }, accept: 'text/event-stream', signal });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let text = '';
   for (;;) {
     const silence = setTimeout(() => reader.cancel(), SILENCE_MS);
     const { value, done } = await reader.read().finally(() => clearTimeout(silence));
-    if (done) return;
+    if (done) throw new Error('The status stream ended.');
     const events = (text + value).split('\n\n');
     text = events.pop();
     const last = events.findLast((event) => event.startsWith('data:'));

@@ -1,4 +1,7 @@
+// @ts-check
 // Ordering keys that a failing hook blocks, and the action that unblocks one.
+
+/** @import { BlockedKey } from './types.js' */
 
 import { get, request, sinkNames } from './api.js';
 import { ask, button, empty, filters, link, number, sentence, table, time } from './parts.js';
@@ -10,12 +13,14 @@ const COLUMNS = {
   'Blocking hook': 'id',
   Since: '',
   Attempts: 'number',
-  Waiting: 'number',
+  Pending: 'number',
   'Last error': 'rest quiet',
   Actions: 'actions',
 };
 
+/** @param {Record<string, string>} query */
 export function blockedKeys(query) {
+  /** @type {BlockedKey[]} */
   let entries;
   return {
     async load() {
@@ -28,6 +33,7 @@ export function blockedKeys(query) {
   };
 }
 
+/** @param {BlockedKey} entry */
 const row = (entry) => ({
   key: `${entry.sink} ${entry.hook}`,
   cells: [
@@ -43,7 +49,11 @@ const row = (entry) => ({
   ],
 });
 
-/** A button that dead-letters a pending delivery, after confirmation. */
+/**
+ * A button that dead-letters a pending delivery, after confirmation.
+ * @param {string} id
+ * @param {string} sink
+ */
 export function abandon(id, sink) {
   const dialog = {
     title: `Abandon the delivery to ${sink}`,

@@ -9,7 +9,7 @@ const COLUMNS = {
   'Dead letters': 'number',
   First: '',
   Last: '',
-  'What to do': 'rest quiet',
+  Reason: 'rest quiet',
   Actions: 'actions',
 };
 
@@ -62,10 +62,10 @@ function replay({ since, ...filter }, { count: total, maybe_stored: maybe }, wha
   ask({
     title: `Replay ${what}`,
     text: [
-      'Sends them again, and waits while live hooks are late. Correct the cause first, or they die again.',
+      'Requeues them, giving priority to live hooks. Correct the cause first, or they will fail again.',
       maybe > 0 && `The destination may have ${number(maybe)} of them already.`,
     ],
-    fields: h('label', null, 'Hooks a second', h('input', input)),
+    fields: h('label', null, 'Hooks per second', h('input', input)),
     go: `Send ${count(total, 'hook')}`,
     async run({ rate }) {
       const body = { kind: 'dlq', ...filter, since: since && +since, rate: +rate };
@@ -78,7 +78,7 @@ function replay({ since, ...filter }, { count: total, maybe_stored: maybe }, wha
 function discard(filter, total, what) {
   ask({
     title: `Discard ${what}`,
-    text: 'They are deleted like delivered hooks, and no replay finds them.',
+    text: 'They can no longer be replayed, and expire like delivered hooks.',
     go: `Discard ${count(total, 'dead letter')}`,
     danger: true,
     async run(_, progress, signal) {

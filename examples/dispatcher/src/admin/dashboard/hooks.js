@@ -12,6 +12,7 @@ const COLUMNS = {
   Hook: 'id',
   Source: '',
   Tenant: '',
+  'Event type': '',
   Size: 'number',
   Signature: '',
   Deliveries: 'rest',
@@ -22,7 +23,7 @@ const DELIVERY_COLUMNS = {
   At: '',
   Attempt: 'number',
   Took: 'number',
-  Answer: 'rest',
+  Result: 'rest',
   Actions: 'actions',
 };
 
@@ -45,13 +46,14 @@ export function hooks(query) {
           source_id: ['Source'],
           tenant: ['Tenant'],
           sink: ['Sink', sinkNames()],
-          state: ['State', ['waiting', 'delivered', 'dead']],
+          state: ['State', ['waiting', 'delivered', 'dead', 'filtered']],
+          event_type: ['Event type'],
           code: ['Error'],
           since: ['Since'],
         }),
         entries.length
           ? table('Hooks, newest first', COLUMNS, entries.map(row))
-          : empty(cursor ? 'None so far.' : 'No hook matches.'),
+          : empty(cursor ? 'No match among the hooks searched so far.' : 'No hook matches.'),
         cursor && link('Older hooks', 'hooks', { ...query, cursor }),
       ];
     },
@@ -65,13 +67,16 @@ const row = (hook) => ({
     link(hook.id, 'hook', { id: hook.id }),
     hook.source_id,
     hook.tenant_id ?? '–',
+    hook.event_type ?? '–',
     size(hook.size),
     hook.verification ?? '–',
-    hook.deliveries.map((delivery) => h('span', { class: 'delivery' }, state(delivery, `${delivery.sink} `))),
+    hook.filtered
+      ? 'filtered'
+      : hook.deliveries.map((delivery) => h('span', { class: 'delivery' }, state(delivery, `${delivery.sink} `))),
   ],
 });
 
-const DOTS = { delivered: 'ok delivered', waiting: 'late', dead: 'down', discarded: 'paused' };
+const DOTS = { delivered: 'ok delivered', waiting: 'lagging', dead: 'down', discarded: 'paused' };
 
 const state = ({ state, code }, sink) => [
   h('i', { class: `dot ${DOTS[state]}` }),
@@ -104,16 +109,25 @@ export function hook({ id }, redraw) {
     const { sink } = delivery;
     ask({
       title: `Send to ${sink}`,
-      text: `Sends this hook to ${sink} now.${delivery.state === 'delivered' ? ' It will be there twice.' : ''}`,
+      text: `Sends this hook to ${sink} now.${delivery.state === 'delivered' ? ' The destination receives a duplicate.' : ''}`,
       go: 'Send 1 hook',
       run: () => request('POST', `${path}/resend`, { body: { sink } }),
+    });
+  }
+
+  function routeAgain() {
+    ask({
+      title: 'Route again',
+      text: 'Sends this hook to the sinks whose filters select it now.',
+      go: 'Send 1 hook',
+      run: () => request('POST', `${path}/resend`),
     });
   }
 
   function deliveryRows(delivery) {
     const { sink, due_at: due, ended_at: ended, took_ms: took, blocked_by: head } = delivery;
     const pending = delivery.state === 'waiting';
-    const scheduled = due > now() ? `next try in ${duration(due - now())}` : 'due now';
+    const scheduled = due > now() ? `next attempt in ${duration(due - now())}` : 'due now';
     const next = head ? link('blocked by an earlier hook', 'hook', { id: head }) : scheduled;
     const cells = [
       sink,
@@ -123,7 +137,7 @@ export function hook({ id }, redraw) {
       took == null ? '–' : `${number(took)} ms`,
       delivery.provider_id ?? '–',
       [
-        !head && button(pending ? 'Try now' : 'Send again', () => resend(delivery), `Send to ${sink}`),
+        !head && button(pending ? 'Retry now' : 'Resend', () => resend(delivery), `Send to ${sink}`),
         pending && abandon(id, sink),
       ],
     ];
@@ -151,11 +165,12 @@ export function hook({ id }, redraw) {
       const facts = [
         hook.source_id,
         hook.tenant_id && `tenant ${hook.tenant_id}`,
+        hook.event_type && `event type ${hook.event_type}`,
         ['received ', time(hook.received_at)],
         size(hook.size),
         hook.content_type,
         hook.verification && `signature ${hook.verification}`,
-        hook.dedupe_key && `repeat key ${hook.dedupe_key}`,
+        hook.dedupe_key && `dedupe key ${hook.dedupe_key}`,
         hook.traceparent && `trace ${hook.traceparent.split('-')[1]}`,
       ];
       const headers = hook.headers.map((cells) => ({ cells }));
@@ -166,7 +181,9 @@ export function hook({ id }, redraw) {
           { class: 'facts quiet' },
           facts.map((fact) => fact && h('li', null, fact)),
         ),
-        table('Deliveries, each with its failures', DELIVERY_COLUMNS, hook.deliveries.flatMap(deliveryRows)),
+        hook.filtered
+          ? h('p', null, 'No sink selected this hook. ', button('Route again', routeAgain))
+          : table('Deliveries and their failures', DELIVERY_COLUMNS, hook.deliveries.flatMap(deliveryRows)),
         h(
           'details',
           null,

@@ -4,9 +4,10 @@ import { follow, live, unfollow } from './api.js';
 import { blockedKeys } from './blocked-keys.js';
 import { deadLetters } from './dead-letters.js';
 import { hook, hooks } from './hooks.js';
-import { ask, count, draw, duration, errorCode, h, link, number, sentence, sum, time, url } from './parts.js';
+import { ask, draw, duration, h, number, time, url } from './parts.js';
 import { replays } from './replays.js';
-import { action, condition, sinks } from './sinks.js';
+import { sinks } from './sinks.js';
+import { noProblems, problems } from './status.js';
 
 const VIEWS = { sinks, hooks, hook, dead: deadLetters, replays, blocked: blockedKeys };
 const NAMES = { sinks: 'Sinks', hooks: 'Hooks', dead: 'Dead letters', replays: 'Replays' };
@@ -71,107 +72,10 @@ function redraw() {
   draw($('nav'), Object.entries(NAMES).map(tab));
 }
 
-const REFUSALS = {
-  no_space: ['the disk is nearly full', 'Free some space on the disk of the store.'],
-  cannot_write: ['the store cannot write', 'Look at its disk, or at the log of the database.'],
-  no_database: ['PostgreSQL does not answer', 'Look whether it runs and this server reaches it: the log here says what happened.'],
-  no_file: ["the store's file was deleted or moved", 'Restart the server once no hook waits.'],
-};
-
-/** acme; acme and main; acme, main and 5 more */
-function names(sinks) {
-  const all = sinks.map(({ name }) => name);
-  const last = all.length > 3 ? `${number(all.splice(2).length)} more` : all.pop();
-  return all.length ? `${all.join(', ')} and ${last}` : last;
-}
-
-/** 3,210 hooks of 1 tenant wait, the oldest for 14 min. */
-function waiting(sinks) {
-  const hooks = sum(sinks.map((sink) => sink.waiting));
-  if (!hooks) return '';
-  const tenants = sinks.length === 1 && sinks[0].tenants_waiting;
-  const oldest = Math.max(...sinks.map((sink) => sink.oldest_due_ms));
-  const whose = tenants ? ` of ${count(tenants, 'tenant')}` : '';
-  const age = oldest ? `, the oldest for ${duration(oldest)}` : '';
-  return ` ${count(hooks, 'hook')}${whose} ${hooks === 1 ? 'waits' : 'wait'}${age}.`;
-}
-
-/** What is not all right, the worst first: a level, what to say, and what a person can do. */
-function problems({ ready, reason, sinks, dead, dead_letters: letters }) {
-  const found = [];
-  const add = (level, say, ...todo) => found.push({ level, say, todo });
-  const [down, late, paused] = ['down', 'late', 'paused'].map((is) => sinks.filter((sink) => condition(sink) === is));
-  const are = (some, what) => {
-    const verb = some.length === 1 ? 'is' : 'are';
-    return `${number(some.length)} of ${count(sinks.length, 'sink')} ${verb} ${what}: ${names(some)}.${waiting(some)}`;
-  };
-
-  if (ready === 'unavailable') {
-    const [why, todo] = REFUSALS[reason] ?? ['the store does not take them', 'Look at the log of the server.'];
-    add(
-      'bad',
-      `New hooks are refused: ${why}.`,
-      todo,
-      ' Senders that do not try again have to be asked for a redelivery.',
-    );
-  }
-  if (ready === 'draining') add('warn', 'The server is stopping: it takes no new hooks.', 'What waits is kept.');
-  if (down.length) {
-    const error = down[0].last_error;
-    const same = error && down.every((sink) => sink.last_error?.code === error.code);
-    const healthy = sinks.filter((sink) => condition(sink) === 'healthy').length;
-    const others = healthy && healthy === sinks.length - down.length - paused.length ? ' Others are on time.' : '';
-    const todo = same ? [errorCode(error), ' ', sentence(error.reason)] : link('See what each of them needs', 'sinks');
-    add('bad', are(down, 'down') + others, todo, ' ', down.length === 1 && action('retry', down[0]));
-  }
-  const blocked = sinks.filter((sink) => sink.blocked_keys);
-  if (blocked.length) {
-    const keys = count(sum(blocked.map((sink) => sink.blocked_keys)), 'ordering key');
-    add('warn', `Failing hooks block ${keys} at ${names(blocked)}.`, link('Show the blocking hooks', 'blocked'));
-  }
-  const failing = sinks.filter((sink) => condition(sink) === 'failing');
-  if (failing.length) {
-    const { name, last_error: error } = failing[0];
-    const why = error && [errorCode(error), ' ', sentence(error.reason), ' '];
-    add('warn', are(failing, 'failing'), why, link('Show the pending hooks', 'hooks', { sink: name, state: 'waiting' }));
-  }
-  if (late.length) {
-    const rate = sum(late.map((sink) => sink.delivered.at(-2)));
-    const rest = rate && duration((sum(late.map((sink) => sink.waiting)) / rate) * 60_000);
-    const todo = rate
-      ? `At ${number(rate)} a minute that takes ${rest}. Make the destination faster, or raise the sink's concurrency or rate_limit.`
-      : 'Nothing was delivered in the last minute: look at the destination.';
-    const { last_error: error, oldest_tenant: tenant } = late[0];
-    const whose = tenant ? ` The oldest is of ${tenant}. ` : ' ';
-    const why = error && [errorCode(error), ' ', sentence(error.reason), whose, action('retry', late[0])];
-    add('warn', are(late, 'late'), why ?? todo);
-  }
-  if (paused.length) {
-    add(
-      'warn',
-      are(paused, 'paused'),
-      paused.length === 1 ? action('resume', paused[0]) : link('Resume them', 'sinks'),
-    );
-  }
-  if (letters) {
-    const recent = sum(dead);
-    const say = count(letters, 'dead letter') + (recent ? `, ${number(recent)} in the last hour.` : '.');
-    add('warn', say, 'Correct the cause, then ', link('replay or discard them', 'dead'), '.');
-  }
-  return found;
-}
-
-function allWell({ sinks, waiting, accepted }) {
-  if (!sinks.length) return { level: 'warn', say: 'There are no sinks.', todo: ['Name one in the configuration.'] };
-  const rest = waiting ? `${count(waiting, 'hook')} on the way` : 'all hooks are delivered';
-  const say = `All is well: ${count(sinks.length, 'sink')} healthy, ${rest}.`;
-  return { level: 'ok', say, todo: [`${count(sum(accepted), 'hook')} came in the last hour.`] };
-}
-
 function connection({ state, lost, error }) {
-  const say = `The page has lost the server for ${duration(Date.now() - lost)}.`;
-  const from = state && ['What you see is from ', time(state.at), '. '];
-  return { level: 'bad', say, todo: [from, error, ' It is tried again every second.'] };
+  const say = `No status from the server for ${duration(Date.now() - lost)}.`;
+  const from = state && ['The data shown is from ', time(state.at), '. '];
+  return { level: 'bad', say, todo: [from, error, ' Retrying every second.'] };
 }
 
 let spoken = '';
@@ -181,7 +85,7 @@ function drawFirstLine() {
   if (!state && !lost) return;
   const found = state ? problems(state) : [];
   if (lost) found.unshift(connection(live));
-  const [first, ...others] = found.length ? found : [allWell(state)];
+  const [first, ...others] = found.length ? found : [noProblems(state)];
   const dot = (level) => h('i', { class: `dot ${level}` });
   const since = paused && ['At ', time(state.at), ': '];
   const more = others.map(({ level, say, todo }) => h('li', null, dot(level), say, ' ', todo));
@@ -210,7 +114,7 @@ $('#pause').onclick = () => {
 
 addEventListener('hashchange', open);
 addEventListener('unhandledrejection', ({ reason }) => {
-  ask({ title: 'Not done', text: reason.message, close: 'Close' });
+  ask({ title: 'Request failed', text: reason.message, close: 'Close' });
 });
 // A dialog may have changed what the view shows.
 document.addEventListener('close', () => view && (view.loadedAt = 0), true);

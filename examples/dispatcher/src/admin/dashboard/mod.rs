@@ -1,4 +1,4 @@
-//! The page: files that are part of the program.
+//! The dashboard, whose files are embedded in the binary.
 
 use axum::Router;
 use axum::http::{HeaderName, header};
@@ -27,6 +27,7 @@ const FILES: &[(&str, &str, &str)] = &[
     file!("parts.js", SCRIPT),
     file!("replays.js", SCRIPT),
     file!("sinks.js", SCRIPT),
+    file!("status.js", SCRIPT),
 ];
 
 /// Scripts, styles and data of this host alone.

@@ -89,6 +89,8 @@ export function size(bytes) {
 /** Local time, with the day unless it is today; UTC in the tooltip. */
 export function time(ms) {
   const at = new Date(ms);
+  // Older releases stored any number as a time.
+  if (!(at.getFullYear() <= 9999)) return String(ms);
   const today = at.toDateString() === new Date().toDateString();
   const day = today ? '' : `${at.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' })} `;
   const iso = at.toISOString();
@@ -226,6 +228,8 @@ document.addEventListener('keydown', (event) => {
  * Opens a dialog with a paragraph for each text. `run(values, progress, signal)` does what the button
  * says: the dialog shows its progress and can stop it, closes when it has succeeded, and says why it
  * has not.
+ * @param {{ title: string, text?: unknown, fields?: unknown, go?: string, run?: Function,
+ *   close?: string | null, danger?: boolean }} options
  */
 export function ask({ title, text, fields, go, run, close = 'Cancel', danger }) {
   const stop = new AbortController();
@@ -265,15 +269,15 @@ export function ask({ title, text, fields, go, run, close = 'Cancel', danger }) 
 }
 
 const CLASSES = {
-  config: 'Something has to be corrected. Until then, hooks to this sink wait or become dead letters.',
-  permanent: 'This hook does not pass as it is. Others do.',
-  retry_after: 'The destination asked for a pause. Such hooks are tried again for 24 hours.',
-  transient: 'Time may heal it: such hooks are tried again for 24 hours.',
+  config: 'This is a configuration error. Until it is corrected, hooks for this sink stay pending or become dead letters.',
+  permanent: 'The destination cannot accept this hook. Other hooks are not affected.',
+  retry_after: 'The destination is throttling requests. The hook is retried, by default for 24 hours.',
+  transient: 'This error may be temporary. The hook is retried, by default for 24 hours.',
 };
 
 const OUTCOMES = {
   not_stored: 'The destination has not stored the hook.',
-  unknown: 'The destination may have stored the hook: sent again, it can be there twice.',
+  unknown: 'The destination may have stored the hook, so a retry can create a duplicate.',
 };
 
 /** An error code, which opens its words: what to do, and whether the destination may have the hook. */
@@ -283,7 +287,7 @@ export function errorCode({ code, reason, class: kind, outcome, since, at, hook 
     CLASSES[kind],
     OUTCOMES[outcome],
     since && h('span', null, 'Since ', time(since), ', last at ', time(at), '.'),
-    hook && link('A hook that failed so', 'hook', { id: hook }),
+    hook && link('Show an affected hook', 'hook', { id: hook }),
   ];
   return h('button', { class: 'code', onclick: () => ask({ title: code, text, close: 'Close' }) }, code);
 }

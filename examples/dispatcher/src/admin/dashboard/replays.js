@@ -5,12 +5,12 @@ import { ask, button, count, empty, h, link, number, table, time } from './parts
 
 const COLUMNS = {
   Started: '',
-  'Dead letters': 'rest',
+  Selection: 'rest',
   State: '',
   Sent: 'number',
   Progress: '',
   Delivered: 'number',
-  'Died again': 'number',
+  'Dead letters': 'number',
   Rate: 'number',
   Actions: 'actions',
 };
@@ -30,7 +30,7 @@ export function replays() {
     const resume = () =>
       ask({
         title: 'Resume the replay',
-        text: `Sends what is left: ${hooks}.`,
+        text: `Sends the remaining ${hooks}.`,
         go: `Send ${hooks}`,
         run,
       });
@@ -39,7 +39,7 @@ export function replays() {
       key: id,
       cells: [
         time(job.created_at),
-        [words(filter), error && h('div', { class: 'bad error' }, error)],
+        [job.kind === 'quarantine' && 'quarantine: ', words(filter), error && h('div', { class: 'bad error' }, error)],
         state,
         job.finished_at ? number(moved) : `${number(moved)} of ${number(total)}`,
         h('progress', bar),
@@ -61,7 +61,7 @@ export function replays() {
     draw: () =>
       jobs.length
         ? table('Replays, newest first', COLUMNS, jobs.map(row))
-        : empty('No replays yet. They begin at the ', link('dead letters', 'dead'), '.'),
+        : empty('No replays yet. Start one from the ', link('dead letters', 'dead'), '.'),
   };
 }
 

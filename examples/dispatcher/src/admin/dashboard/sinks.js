@@ -1,19 +1,15 @@
 // Sinks: those that need a person first, and what can be done about each.
 
-import { live, now, request } from './api.js';
+import { LIVE_SINKS, get, live, now, request } from './api.js';
 import {
   ask, button, count, duration, empty, errorCode, h, link, number, sentence, spark, sum, table, url,
 } from './parts.js';
-
-/** A sink that is not down is late once its oldest delivery has been due for longer. */
-const LATE_MS = 60_000;
-const SHOWN = 100;
 
 const COLUMNS = {
   Sink: 'name',
   To: 'to quiet',
   State: 'state',
-  Waiting: 'number',
+  Pending: 'number',
   Oldest: 'number',
   'Delivered in 1 h': 'number rate',
   Dead: 'number',
@@ -21,31 +17,21 @@ const COLUMNS = {
   Actions: 'actions',
 };
 
-const ORDER = ['down', 'blocked', 'failing', 'paused', 'late', 'healthy'];
-
-/** What a person has to know of a sink: one of `ORDER`. */
-export function condition(sink) {
-  if (sink.state === 'paused') return 'paused';
-  if (sink.state === 'down' || sink.down_tenants.length) return 'down';
-  if (sink.state !== 'healthy') return sink.state;
-  return sink.oldest_due_ms > LATE_MS ? 'late' : 'healthy';
+function condition(sink) {
+  return sink.lagging ? 'lagging' : sink.state;
 }
 
 /** A button that asks first, and then pauses, resumes, retries or probes the sink. */
 export function action(verb, { name, waiting }) {
   const [title, text, go] = {
-    probe: ['Try now', 'Sends 1 hook that waits. The sink stays paused.', 'Send 1 hook'],
+    probe: ['Probe', 'Sends 1 pending hook. The sink stays paused.', 'Send 1 hook'],
     retry: [
-      'Try now',
-      'Sends what waits, also what is to be tried again later. If the sink is down, 1 hook goes first.',
+      'Retry now',
+      'Sends the pending hooks without waiting for their backoff. If the sink is down, 1 hook probes it first.',
       `Send ${count(waiting, 'hook')}`,
     ],
-    resume: [
-      'Resume',
-      `Sends what waits, ${count(waiting, 'hook')}, and what comes.`,
-      `Send ${count(waiting, 'hook')}`,
-    ],
-    pause: ['Pause', 'Its hooks are kept and wait until you resume it, also over a restart.', 'Pause'],
+    resume: ['Resume', `Resumes delivery, starting with ${count(waiting, 'pending hook')}.`, 'Resume'],
+    pause: ['Pause', 'Its hooks stay pending until you resume it, also across restarts.', 'Pause'],
   }[verb];
   const path = `sinks/${encodeURIComponent(name)}/${verb === 'retry' ? 'resume' : verb}`;
   const run = () => request('POST', path);
@@ -58,7 +44,7 @@ function state(sink) {
   if (sink.state === 'blocked') return link(count(sink.blocked_keys, 'blocked key'), 'blocked', { sink: sink.name });
   if (sink.state !== 'down') return condition(sink);
   const rest = sink.next_try_at - now();
-  return rest > 0 ? `down, next try in ${duration(rest)}` : 'down, trying now';
+  return rest > 0 ? `down, next probe in ${duration(rest)}` : 'down, probing';
 }
 
 function row(sink) {
@@ -69,7 +55,7 @@ function row(sink) {
     is,
     cells: [
       [h('i', { class: `dot ${is}` }), name],
-      sink.kind ? `${sink.kind} ${sink.to}` : 'not configured any more',
+      sink.kind ? `${sink.kind} ${sink.to}` : 'not configured',
       state(sink),
       waiting ? link(number(waiting), 'hooks', { sink: name, state: 'waiting' }) : '0',
       oldest ? duration(oldest) : '–',
@@ -87,7 +73,7 @@ function row(sink) {
 const chart = (what, values) =>
   h('div', null, h('dt', null, `${what} in the last hour`), h('dd', null, spark(values, what), number(sum(values))));
 
-export function sinks({ find = '', all }) {
+export function sinks({ find = '', limit }) {
   const oninput = ({ target }) => {
     history.replaceState(null, '', url('sinks', { find: target.value }));
     dispatchEvent(new Event('hashchange'));
@@ -103,23 +89,25 @@ export function sinks({ find = '', all }) {
       return same ? { key: sink.name, same } : row(sink);
     });
   };
+  let found;
   return {
+    lively: !limit,
+    async load() {
+      if (find || limit) found = await get('sinks', { search: find, limit: limit ?? LIVE_SINKS });
+    },
     draw() {
       if (!live.state) return null;
       const { accepted, delivered, dead } = live.state;
-      const rank = (sink) => ORDER.indexOf(condition(sink));
-      const found = live.state.sinks
-        .filter(({ name, to }) => `${name} ${to}`.toLowerCase().includes(find.toLowerCase()))
-        .sort((a, b) => rank(a) - rank(b) || (a.name < b.name ? -1 : 1));
-      const shown = all ? found : found.slice(0, SHOWN);
+      const { sinks: shown, sinks_total: total } = found ?? live.state;
+      const more = Math.min(total, shown.length * 10);
       const input = h('input', { type: 'search', value: find, oninput, placeholder: 'all' });
       return [
         h('dl', null, chart('accepted', accepted), chart('delivered', delivered), chart('dead letters', dead)),
         h('form', { class: 'filters', onsubmit }, h('label', null, 'Sink', input)),
-        found.length
-          ? table('Sinks, those that need a person first', COLUMNS, changed(shown))
+        total
+          ? table('Sinks, the most urgent first', COLUMNS, changed(shown))
           : empty(find ? 'No sink matches.' : 'The configuration has no sinks.'),
-        shown.length < found.length && link(`Show all ${count(found.length, 'sink')}`, 'sinks', { find, all: 1 }),
+        shown.length < total && link(`Show ${number(more)} of ${count(total, 'sink')}`, 'sinks', { find, limit: more }),
       ];
     },
   };

@@ -1,198 +1,127 @@
-//! `/v1/hooks` and `/v1/dlq`: what became of hooks, and to send them again.
+//! `/v1/hooks`.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Json;
-use axum::body::Bytes;
-use axum::extract::{Path, State};
-use axum::http::header;
-use axum::response::IntoResponse;
+use axum::response::Response;
 use dispatch_api::message::EnvelopeId;
-use serde_json::{Value, json};
-use tokio::time::sleep;
 
+use super::{ApiResult, Context, download};
 use crate::admin::Operator;
-use crate::admin::fields::Fields;
+use crate::admin::extract::{Path, Query, QueryAndBody};
+use crate::admin::types::{
+    ErrorBody, Filtered, HookFilter, HookRecord, HookState, Page, Paging, Resend,
+};
 use crate::http::error::ApiError;
-use crate::store::model::{DeadLetterCursor, DeadLettered, DeliveryState, HookQuery, HookRecord};
+use crate::store::model::HookQuery;
 
-/// The limit of `total` in a filtered list of dead letters.
-const MAX_COUNTED: usize = 10_000;
-/// The waits for recalled deliveries to return to the store. Their sink sends nothing meanwhile.
-const RECALL_DELAYS_MS: [u64; 4] = [20, 80, 200, 700];
-
-type Asked = State<Arc<Operator>>;
-
-fn hook_id(id: &str) -> Result<EnvelopeId, ApiError> {
-    id.parse()
-        .map_err(|_| ApiError::not_found("hook_not_found"))
-}
-
-pub(crate) async fn list(
-    State(operator): Asked,
-    mut fields: Fields,
-) -> Result<Json<Value>, ApiError> {
-    let states = "waiting, delivered, dead or discarded";
-    let filter = fields.filter()?;
-    if filter.id.is_some() || filter.error_class.is_some() {
-        let name = filter.id.map_or("error_class", |_| "id");
-        let known = "expected source_id, tenant, sink, code, state, since or until";
-        return Err(ApiError::field(name, known));
-    }
+/// List hooks
+#[utoipa::path(get, path = "/v1/hooks", tag = "hooks", params(HookFilter, Paging), responses(
+    (status = 200, description = "The hooks, newest first.", body = Page<HookRecord>),
+))]
+pub(super) async fn list_hooks(
+    operator: Context,
+    Query(request): Query<Filtered<HookFilter, Paging>>,
+) -> ApiResult<Json<Page<HookRecord>>> {
+    let state = request.filter.state;
     let query = HookQuery {
-        filter,
-        state: fields.parsed("state", states, DeliveryState::from_name)?,
-        cursor: fields.number("cursor", 0..=i64::MAX)?,
-        limit: fields.limit()?,
-        ..HookQuery::default()
+        event_type: request.filter.event_type.clone(),
+        filter: request.filter.resolve(operator.now())?,
+        state: state.and_then(HookState::of_delivery),
+        filtered: state == Some(HookState::Filtered),
+        cursor: request.options.sequence_cursor()?,
+        limit: request.options.limit(),
     };
-    fields.end()?;
     let page = operator.store.backend().list_hooks(&query).await?;
-    let next = page.next.map(|cursor| cursor.to_string());
-    Ok(Json(
-        json!({ "entries": page.entries, "next_cursor": next }),
-    ))
+    Ok(Json(page.into()))
 }
 
-pub(crate) async fn one(
-    State(operator): Asked,
+/// Get a hook
+#[utoipa::path(get, path = "/v1/hooks/{id}", tag = "hooks", responses(
+    (status = 200, description = "The hook, with its headers and failed attempts.", body = HookRecord),
+    (status = 404, description = "`hook_not_found`.", body = ErrorBody),
+))]
+pub(super) async fn get_hook(
+    operator: Context,
     Path(id): Path<String>,
-) -> Result<Json<HookRecord>, ApiError> {
-    let hook = operator.store.backend().hook(hook_id(&id)?).await?;
-    hook.map(Json)
-        .ok_or_else(|| ApiError::not_found("hook_not_found"))
+) -> ApiResult<Json<HookRecord>> {
+    let hook = operator.store.backend().hook(parse_id(&id)?).await?;
+    hook.map(Json).ok_or_else(not_found)
 }
 
-pub(crate) async fn body(
-    State(operator): Asked,
+/// Download the body of a hook
+#[utoipa::path(get, path = "/v1/hooks/{id}/body", tag = "hooks", responses(
+    (status = 200, description = "The body as received.", content_type = "application/octet-stream"),
+    (status = 404, description = "`hook_not_found`.", body = ErrorBody),
+))]
+pub(super) async fn get_hook_body(
+    operator: Context,
     Path(id): Path<String>,
-) -> Result<impl IntoResponse, ApiError> {
-    let body = operator.store.backend().body(hook_id(&id)?).await?;
-    let body = body.ok_or_else(|| ApiError::not_found("hook_not_found"))?;
-    // Whatever a sender sent, no browser runs it.
-    let headers = [
-        (header::CONTENT_TYPE, "application/octet-stream"),
-        (header::CONTENT_DISPOSITION, "attachment"),
-        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
-        (header::CACHE_CONTROL, "no-store"),
-    ];
-    Ok((headers, body))
+) -> ApiResult<Response> {
+    let body = operator.store.backend().body(parse_id(&id)?).await?;
+    body.map(download).ok_or_else(not_found)
 }
 
-pub(crate) async fn resend(
-    State(operator): Asked,
+/// Deliver a hook again
+///
+/// Repeats the hook's deliveries. If it has none, or none for `sink`, it is routed with the current
+/// filters.
+#[utoipa::path(post, path = "/v1/hooks/{id}/resend", tag = "hooks", request_body = Option<Resend>, responses(
+    (status = 200, description = "The hook.", body = HookRecord),
+    (status = 404, description = "The hook, or its sink, source or tenant, does not exist.", body = ErrorBody),
+    (status = 409, description = "`hook_filtered`: the filters still reject it.", body = ErrorBody),
+))]
+pub(super) async fn resend_hook(
+    operator: Context,
     Path(id): Path<String>,
-    query: Fields,
-    body: Bytes,
-) -> Result<Json<HookRecord>, ApiError> {
-    let mut fields = query.and_body(&body)?;
-    let sink = fields.text("sink")?;
-    fields.end()?;
-    let (hook, replay) = (hook_id(&id)?, operator.services.new_envelope_id());
-    if !operator
-        .store
-        .backend()
-        .resend(hook, sink.as_deref(), replay)
-        .await?
-    {
-        // `one` says so where it is the hook that is missing.
-        drop(one(State(operator), Path(id)).await?);
-        return Err(ApiError::not_found("sink_not_found"));
-    }
-    tracing::info!(%hook, %replay, "an operator sends a hook again");
-    one(State(operator), Path(id)).await
-}
-
-pub(crate) async fn dead_letters(
-    State(operator): Asked,
-    mut fields: Fields,
-) -> Result<Json<Value>, ApiError> {
-    let filter = fields.filter()?;
-    let expected = "next_cursor of the page before";
-    let cursor = fields.parsed("cursor", expected, DeadLetterCursor::parse)?;
-    let limit = fields.limit()?;
-    fields.end()?;
+    QueryAndBody(request): QueryAndBody<Resend>,
+) -> ApiResult<Json<HookRecord>> {
     let store = operator.store.backend();
-    let total = match filter.is_all() {
-        true => store.counts().dead,
-        false => store.count_dead_letters(&filter, MAX_COUNTED).await?,
+    let hook = parse_id(&id)?;
+    let sink = request.sink.as_deref();
+    let replay = operator.services.new_envelope_id();
+    if !store.resend(hook, sink, replay).await? {
+        let sinks = route_again(&operator, hook, sink).await?;
+        store.add_deliveries(hook, &sinks, replay).await?;
+    }
+    tracing::info!(%hook, %replay, "resending a hook");
+    store.hook(hook).await?.map(Json).ok_or_else(not_found)
+}
+
+/// The sinks that select a stored hook now.
+async fn route_again(
+    operator: &Operator,
+    id: EnvelopeId,
+    only: Option<&str>,
+) -> ApiResult<Vec<Arc<str>>> {
+    let store = operator.store.backend();
+    let envelope = store.envelope(id).await?.ok_or_else(not_found)?;
+    let Some(routed) = operator.live.routes().explain(&envelope) else {
+        let code = only.map_or("source_not_found", |_| "sink_not_found");
+        return Err(ApiError::not_found(code));
     };
-    let page = store.list_dead_letters(&filter, cursor, limit).await?;
-    let next = page.next.map(|cursor| cursor.to_string());
-    Ok(Json(
-        json!({ "total": total, "entries": page.entries, "next_cursor": next }),
-    ))
-}
-
-pub(crate) async fn dead_letter_groups(
-    State(operator): Asked,
-    mut fields: Fields,
-) -> Result<Json<Value>, ApiError> {
-    let filter = fields.filter()?;
-    fields.end()?;
-    let groups = operator.store.backend().dead_letter_groups(&filter).await?;
-    let total: i64 = groups.iter().map(|group| group.count).sum();
-    Ok(Json(json!({ "total": total, "groups": groups })))
-}
-
-pub(crate) async fn discard(
-    State(operator): Asked,
-    query: Fields,
-    body: Bytes,
-) -> Result<Json<Value>, ApiError> {
-    let mut fields = query.and_body(&body)?;
-    let filter = fields.filter()?;
-    fields.end()?;
-    let deleted = operator.store.backend().discard(&filter).await?;
-    tracing::info!(deleted, "an operator discards dead letters");
-    Ok(Json(json!({ "deleted": deleted })))
-}
-
-/// Dead-letters pending deliveries.
-pub(crate) async fn dead_letter(
-    State(operator): Asked,
-    query: Fields,
-    body: Bytes,
-) -> Result<Json<DeadLettered>, ApiError> {
-    let mut fields = query.and_body(&body)?;
-    let (filter, all) = (fields.filter()?, fields.flag("all")?);
-    let as_of = fields.time("as_of")?;
-    fields.end()?;
-    if filter.is_all() && !all {
-        let message = "expected a filter such as id, sink or tenant, or `all` set to true";
-        return Err(ApiError::field("all", message));
+    let is_wanted = |sink: &Arc<str>| only.is_none_or(|only| only == &**sink);
+    let sinks: Vec<_> = routed.sinks.into_iter().filter(is_wanted).collect();
+    if sinks.is_empty() {
+        return Err(match routed.skipped.iter().any(is_wanted) {
+            true => ApiError::conflict("hook_filtered")
+                .with_message("the current filters do not select this hook"),
+            false => ApiError::not_found("sink_not_found"),
+        });
     }
-    let store = operator.store.backend();
-    let mut result = store.dead_letter(&filter, as_of).await?;
-    // Most claimed deliveries only wait for a slot or a rate limit, and can be recalled. A client
-    // that polls for those that were really sent must not hold their sinks again and again.
-    if as_of.is_none() || result.dead_lettered > 0 {
-        let sinks = result.in_flight_at.iter().cloned();
-        let _holds: Vec<_> = sinks.map(|sink| operator.dispatcher.hold(sink)).collect();
-        for delay in RECALL_DELAYS_MS {
-            if result.in_flight == 0 || result.more {
-                break;
-            }
-            sleep(Duration::from_millis(delay)).await;
-            let earlier = result.dead_lettered;
-            result = store.dead_letter(&filter, Some(result.as_of)).await?;
-            result.dead_lettered += earlier;
-        }
+    // If a tenant with its own sinks was removed, its hooks must not reach a shared sink.
+    if let Some(tenant) = envelope.tenant_id()
+        && !store.tenant_sinks(Some(tenant)).await?.is_empty()
+    {
+        operator.live.tenant(tenant).await?;
     }
-    if result.dead_lettered > 0 {
-        let count = result.dead_lettered;
-        tracing::info!(count, "an operator dead-lettered pending deliveries");
-    }
-    Ok(Json(result))
+    Ok(sinks)
 }
 
-pub(crate) async fn blocked_keys(
-    State(operator): Asked,
-    mut fields: Fields,
-) -> Result<Json<Value>, ApiError> {
-    let (filter, limit) = (fields.filter()?, fields.limit()?);
-    fields.end()?;
-    let keys = operator.store.backend().blocked_keys(&filter, limit);
-    Ok(Json(json!({ "entries": keys.await? })))
+fn parse_id(id: &str) -> ApiResult<EnvelopeId> {
+    id.parse().map_err(|_| not_found())
+}
+
+fn not_found() -> ApiError {
+    ApiError::not_found("hook_not_found")
 }

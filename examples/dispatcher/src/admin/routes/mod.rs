@@ -1,60 +1,99 @@
-//! The routes of the admin API.
+//! The routes of the admin API. A handler's doc comment is its description in the OpenAPI document.
 
+mod config;
+mod dead_letters;
 mod hooks;
+mod quarantine;
 mod replays;
 mod sinks;
 mod sources;
+mod tenants;
 
 use std::sync::Arc;
 
-use axum::Router;
+use axum::body::Bytes;
 use axum::extract::DefaultBodyLimit;
-use axum::http::StatusCode;
-use axum::routing::{get, post};
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Json, Router};
+use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouterExt as _};
+use utoipa_axum::routes;
 
-use super::Operator;
+use super::{Operator, openapi};
 use crate::http::error::ApiError;
 use crate::store::StoreError;
 
-/// Of the bodies that the API takes.
-const LARGEST_REQUEST: usize = 64 << 10;
+const MAX_BODY_BYTES: usize = 64 << 10;
+/// A sample contains the body of a hook.
+const MAX_SAMPLE_BYTES: usize = 8 << 20;
+
+type Context = axum::extract::State<Arc<Operator>>;
+type ApiResult<T> = Result<T, ApiError>;
 
 pub(super) fn api(operator: Arc<Operator>) -> Router {
-    Router::new()
-        .route("/v1/sinks", get(sinks::list))
-        .route("/v1/sinks/{name}/{action}", post(sinks::act))
-        .route("/v1/hooks", get(hooks::list))
-        .route("/v1/hooks/{id}", get(hooks::one))
-        .route("/v1/hooks/{id}/body", get(hooks::body))
-        .route("/v1/hooks/{id}/resend", post(hooks::resend))
-        .route(
-            "/v1/dlq",
-            get(hooks::dead_letters)
-                .post(hooks::dead_letter)
-                .delete(hooks::discard),
-        )
-        .route("/v1/blocked-keys", get(hooks::blocked_keys))
-        .route("/v1/dlq/groups", get(hooks::dead_letter_groups))
-        .route("/v1/replays", get(replays::list).post(replays::create))
-        .route("/v1/replays/{id}", get(replays::one).patch(replays::update))
-        .route("/v1/config", get(sources::config))
-        .route(
-            "/v1/tenants/{tenant}/sources",
-            get(sources::list).post(sources::create),
-        )
-        .route(
-            "/v1/tenants/{tenant}/sources/{name}",
-            get(sources::one)
-                .put(sources::replace)
-                .delete(sources::delete),
-        )
-        .layer(DefaultBodyLimit::max(LARGEST_REQUEST))
+    // One entry per operation, so that each can have its own layers.
+    let (router, described) = OpenApiRouter::default()
+        .routes(routes!(config::get_config))
+        .routes(routes!(config::explain).layer(DefaultBodyLimit::max(MAX_SAMPLE_BYTES)))
+        .routes(routes!(sinks::list_sinks))
+        .routes(routes!(sinks::get_sink))
+        .routes(routes!(sinks::pause_sink))
+        .routes(routes!(sinks::resume_sink))
+        .routes(routes!(sinks::probe_sink))
+        .routes(routes!(sinks::list_blocked_keys))
+        .routes(routes!(hooks::list_hooks))
+        .routes(routes!(hooks::get_hook))
+        .routes(routes!(hooks::get_hook_body))
+        .routes(routes!(hooks::resend_hook))
+        .routes(routes!(dead_letters::list_dead_letters))
+        .routes(routes!(dead_letters::group_dead_letters))
+        .routes(routes!(dead_letters::discard_dead_letters))
+        .routes(routes!(dead_letters::abandon_deliveries))
+        .routes(routes!(quarantine::list_quarantined))
+        .routes(routes!(quarantine::get_quarantined))
+        .routes(routes!(quarantine::get_quarantined_body))
+        .routes(routes!(quarantine::discard_quarantined))
+        .routes(routes!(replays::list_replays))
+        .routes(routes!(replays::create_replay))
+        .routes(routes!(replays::get_replay))
+        .routes(routes!(replays::update_replay))
+        .routes(routes!(tenants::list_tenants))
+        .routes(routes!(tenants::get_tenant_sinks))
+        .routes(routes!(tenants::put_tenant_sinks))
+        .routes(routes!(tenants::pause_tenant))
+        .routes(routes!(tenants::resume_tenant))
+        .routes(routes!(tenants::delete_tenant))
+        .routes(routes!(sources::list_sources))
+        .routes(routes!(sources::create_source))
+        .routes(routes!(sources::get_source))
+        .routes(routes!(sources::replace_source))
+        .routes(routes!(sources::delete_source))
+        .split_for_parts();
+    let document = Json(Arc::new(openapi::document(described)));
+    router
+        .route("/openapi.json", get(document))
+        .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .with_state(operator)
+}
+
+/// Returns a sender's bytes in a way that no browser executes.
+fn download(body: impl Into<Bytes>) -> Response {
+    let headers = [
+        (header::CONTENT_TYPE, "application/octet-stream"),
+        (header::CONTENT_DISPOSITION, "attachment"),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::CACHE_CONTROL, "no-store"),
+    ];
+    (headers, body.into()).into_response()
 }
 
 impl From<StoreError> for ApiError {
     fn from(error: StoreError) -> Self {
-        tracing::warn!(%error, "a request of an operator failed");
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, "store_unavailable")
+        if let StoreError::Conflict(message) = error {
+            return Self::conflict("store_conflict").with_message(&*message);
+        }
+        tracing::warn!(%error, "an API request failed");
+        Self::unavailable("store_unavailable")
     }
 }

@@ -1,112 +1,113 @@
-//! `/v1/replays`: dead letters begin anew, so many a second.
-
-use std::sync::Arc;
+//! `/v1/replays`.
 
 use axum::Json;
-use axum::body::Bytes;
-use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use serde_json::{Value, json};
 
-use crate::admin::Operator;
-use crate::admin::fields::Fields;
+use super::{ApiResult, Context};
+use crate::admin::extract::{Fields, JsonBody, Path};
+use crate::admin::types::{
+    DeliveryFilter, ErrorBody, Filtered, QuarantineFilter, Replay, ReplayOptions, ReplayPatch,
+    Replays,
+};
 use crate::http::error::ApiError;
-use crate::store::model::{NewReplay, Replay, ReplayChange, ReplayStart, ReplayState};
+use crate::store::model::{NewReplay, ReplayChange, ReplayStart};
 
-type Asked = State<Arc<Operator>>;
+const DEFAULT_RATE: i64 = 1_000;
+const DEFAULT_MAX_LAG_MS: i64 = 2_000;
 
-/// Dead letters a second, and how long live hooks may wait in milliseconds.
-const RATE: i64 = 1_000;
-const MAX_LAG_MS: i64 = 2_000;
-
-fn pace(fields: &mut Fields) -> Result<(Option<i64>, Option<i64>), ApiError> {
-    let rate = fields.number("rate", 1..=100_000)?;
-    Ok((rate, fields.number("max_lag_ms", 100..=600_000)?))
-}
-
-pub(crate) async fn create(
-    State(operator): Asked,
-    query: Fields,
-    body: Bytes,
-) -> Result<(StatusCode, Json<Replay>), ApiError> {
-    let mut fields = query.and_body(&body)?;
-    match fields.text("kind")?.as_deref() {
-        Some("dlq") => {}
-        Some("archive") => {
-            return Err(ApiError::role_not_enabled("storage"));
+/// Start a replay
+///
+/// The kind `dlq` requeues dead letters. The kind `quarantine` verifies quarantined requests with
+/// the current secrets and delivers those that pass; it takes no `sink`, `code` or `error_class`.
+#[utoipa::path(
+    post, path = "/v1/replays", tag = "replays",
+    request_body = Filtered<DeliveryFilter, ReplayOptions>,
+    responses(
+        (status = 200, description = "An unfinished replay has the same kind and filter.", body = Replay),
+        (status = 202, description = "The new replay.", body = Replay),
+        (status = 409, description = "`too_many_replays` or `role_not_enabled`.", body = ErrorBody),
+    ),
+)]
+pub(super) async fn create_replay(
+    operator: Context,
+    fields: Fields,
+) -> ApiResult<(StatusCode, Json<Replay>)> {
+    let (filter, options) = match fields.text("kind") {
+        Some("dlq") => {
+            let request: Filtered<DeliveryFilter, ReplayOptions> = fields.parse()?;
+            (request.filter.resolve(operator.now())?, request.options)
         }
-        _ => return Err(ApiError::field("kind", "expected dlq")),
-    }
-    let (rate, max_lag_ms) = pace(&mut fields)?;
-    let filter = fields.filter()?;
-    fields.end()?;
-    let id = operator.services.new_envelope_id();
-    let rate = rate.unwrap_or(RATE);
-    let max_lag_ms = max_lag_ms.unwrap_or(MAX_LAG_MS);
+        Some("quarantine") => {
+            let request: Filtered<QuarantineFilter, ReplayOptions> = fields.parse()?;
+            (request.filter.resolve(operator.now())?, request.options)
+        }
+        Some("archive") => return Err(ApiError::role_not_enabled("storage")),
+        _ => return Err(ApiError::field("kind", "expected dlq or quarantine")),
+    };
     let new = NewReplay {
-        kind: crate::store::model::ReplayKind::Dlq,
-        id,
+        id: operator.services.new_envelope_id(),
+        kind: options.kind,
         filter,
-        rate,
-        max_lag_ms,
+        rate: options.rate.unwrap_or(DEFAULT_RATE),
+        max_lag_ms: options.max_lag_ms.unwrap_or(DEFAULT_MAX_LAG_MS),
     };
     match operator.store.backend().start_replay(&new).await? {
         ReplayStart::Created(replay) => {
-            tracing::info!(%id, rate, "an operator replays dead letters");
+            tracing::info!(id = %new.id, kind = ?new.kind, rate = new.rate, "started a replay");
             Ok((StatusCode::ACCEPTED, Json(replay)))
         }
         ReplayStart::Exists(replay) => Ok((StatusCode::OK, Json(replay))),
-        ReplayStart::TooMany => Err(ApiError::new(StatusCode::CONFLICT, "too_many_replays")),
+        ReplayStart::TooMany => Err(ApiError::conflict("too_many_replays")),
     }
 }
 
-pub(crate) async fn list(State(operator): Asked) -> Result<Json<Value>, ApiError> {
+/// List replays
+#[utoipa::path(get, path = "/v1/replays", tag = "replays", responses(
+    (status = 200, description = "Unfinished replays and the last 100 finished ones.", body = Replays),
+))]
+pub(super) async fn list_replays(operator: Context) -> ApiResult<Json<Replays>> {
     let replays = operator.store.backend().list_replays(None).await?;
-    Ok(Json(json!({ "replays": replays })))
+    Ok(Json(Replays { replays }))
 }
 
-pub(crate) async fn one(
-    State(operator): Asked,
+/// Get a replay
+#[utoipa::path(get, path = "/v1/replays/{id}", tag = "replays", responses(
+    (status = 200, description = "The replay.", body = Replay),
+    (status = 404, description = "`replay_not_found`.", body = ErrorBody),
+))]
+pub(super) async fn get_replay(
+    operator: Context,
     Path(id): Path<String>,
-) -> Result<Json<Replay>, ApiError> {
+) -> ApiResult<Json<Replay>> {
     let replay = operator.store.backend().replay(&id).await?;
-    replay
-        .map(Json)
-        .ok_or_else(|| ApiError::not_found("replay_not_found"))
+    replay.map(Json).ok_or_else(not_found)
 }
 
-pub(crate) async fn update(
-    State(operator): Asked,
+/// Pause, resume or cancel a replay, or change its rate
+#[utoipa::path(patch, path = "/v1/replays/{id}", tag = "replays", request_body = ReplayPatch, responses(
+    (status = 200, description = "The changed replay.", body = Replay),
+    (status = 404, description = "`replay_not_found`.", body = ErrorBody),
+    (status = 409, description = "`replay_finished`.", body = ErrorBody),
+))]
+pub(super) async fn update_replay(
+    operator: Context,
     Path(id): Path<String>,
-    body: Bytes,
-) -> Result<Json<Replay>, ApiError> {
-    let mut fields = Fields::of_body(&body)?;
-    let state = fields.parsed(
-        "state",
-        "running, paused or cancelled",
-        |state| match state {
-            "running" => Some(ReplayState::Running),
-            "paused" => Some(ReplayState::Paused),
-            "cancelled" => Some(ReplayState::Cancelled),
-            _ => None,
-        },
-    )?;
-    let (rate, max_lag_ms) = pace(&mut fields)?;
-    fields.end()?;
-    if one(State(Arc::clone(&operator)), Path(id.clone()))
-        .await?
-        .state
-        .is_finished()
-    {
-        return Err(ApiError::new(StatusCode::CONFLICT, "replay_finished"));
+    JsonBody(patch): JsonBody<ReplayPatch>,
+) -> ApiResult<Json<Replay>> {
+    let store = operator.store.backend();
+    let replay = store.replay(&id).await?.ok_or_else(not_found)?;
+    if replay.state.is_finished() {
+        return Err(ApiError::conflict("replay_finished"));
     }
     let change = ReplayChange {
-        state,
-        rate,
-        max_lag_ms,
+        state: patch.state.map(Into::into),
+        rate: patch.rate,
+        max_lag_ms: patch.max_lag_ms,
     };
-    let updated = operator.store.backend().update_replay(&id, change).await?;
-    updated
-        .map(Json)
-        .ok_or_else(|| ApiError::not_found("replay_not_found"))
+    let updated = store.update_replay(&id, change).await?;
+    updated.map(Json).ok_or_else(not_found)
+}
+
+fn not_found() -> ApiError {
+    ApiError::not_found("replay_not_found")
 }

@@ -1,94 +1,101 @@
-//! `/v1/config` and `/v1/tenants/{tenant}/sources`.
-
-use std::sync::Arc;
+//! `/v1/tenants/{tenant}/sources`: API-managed sources.
 
 use axum::Json;
-use axum::body::Bytes;
-use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
-use crate::admin::Operator;
-use crate::admin::fields::Fields;
+use super::{ApiResult, Context};
+use crate::admin::extract::{JsonBody, Path, Query};
+use crate::admin::types::{DeleteSource, ErrorBody, SourceDefinition, SourceView, Sources};
 use crate::http::error::ApiError;
-use crate::reload::{ChangeError, Removal, SourceView};
+use crate::reload::Removal;
 
-type Context = State<Arc<Operator>>;
-
-pub(crate) async fn config(State(operator): Context) -> Json<Value> {
-    Json(operator.live.file())
-}
-
-fn invalid(message: &str) -> ApiError {
-    ApiError::bad_request("invalid_source").with_message(message)
-}
-
-fn spec(body: &Bytes) -> Result<Map<String, Value>, ApiError> {
-    serde_json::from_slice(body).map_err(|_| invalid("expected a JSON object"))
-}
-
-impl From<ChangeError> for ApiError {
-    fn from(error: ChangeError) -> Self {
-        match error {
-            ChangeError::InvalidTenant => Self::bad_request("invalid_tenant"),
-            ChangeError::SourceNotFound => Self::not_found("source_not_found"),
-            ChangeError::SourceExists => Self::conflict("source_exists"),
-            ChangeError::HasDeliveries(backlog) => Self::conflict("source_has_deliveries")
-                .with_backlog(backlog.pending, backlog.in_flight),
-            ChangeError::Store(error) => error.into(),
-            other => invalid(&other.to_string().replace('\n', "; ")),
-        }
-    }
-}
-
-pub(crate) async fn list(
-    State(operator): Context,
+/// List a tenant's API-managed sources
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/sources", tag = "sources", responses(
+    (status = 200, description = "The sources by name, with secrets redacted.", body = Sources),
+))]
+pub(super) async fn list_sources(
+    operator: Context,
     Path(tenant): Path<String>,
-) -> Result<Json<Value>, ApiError> {
+) -> ApiResult<Json<Sources>> {
     let entries = operator.live.sources_of(&tenant).await?;
-    Ok(Json(json!({ "tenant": tenant, "entries": entries })))
+    Ok(Json(Sources { tenant, entries }))
 }
 
-pub(crate) async fn one(
-    State(operator): Context,
+/// Create a source
+#[utoipa::path(
+    post, path = "/v1/tenants/{tenant}/sources", tag = "sources",
+    request_body(content = SourceDefinition, example = json!({"name": "billing", "sinks": [{"kind": "log"}]})),
+    responses(
+        (status = 201, description = "The source accepts hooks.", body = SourceView),
+        (status = 409, description = "`source_exists` or `store_conflict`.", body = ErrorBody),
+    ),
+)]
+pub(super) async fn create_source(
+    operator: Context,
+    Path(tenant): Path<String>,
+    body: ApiResult<JsonBody<SourceDefinition>>,
+) -> ApiResult<(StatusCode, Json<SourceView>)> {
+    let JsonBody(SourceDefinition(spec)) = body.map_err(source_error)?;
+    let name = spec.get("name").and_then(Value::as_str);
+    let name = name.unwrap_or_default().to_owned();
+    let source = operator.live.create_source(&tenant, &name, spec).await;
+    Ok((StatusCode::CREATED, Json(source.map_err(source_error)?)))
+}
+
+/// Get a source
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/sources/{name}", tag = "sources", responses(
+    (status = 200, description = "The source, with secrets redacted.", body = SourceView),
+    (status = 404, description = "`source_not_found`.", body = ErrorBody),
+))]
+pub(super) async fn get_source(
+    operator: Context,
     Path((tenant, name)): Path<(String, String)>,
-) -> Result<Json<SourceView>, ApiError> {
+) -> ApiResult<Json<SourceView>> {
     Ok(Json(operator.live.source(&tenant, &name).await?))
 }
 
-pub(crate) async fn create(
-    State(operator): Context,
-    Path(tenant): Path<String>,
-    body: Bytes,
-) -> Result<(StatusCode, Json<SourceView>), ApiError> {
-    let mut spec = spec(&body)?;
-    let name = spec.remove("name").unwrap_or_default();
-    let name = name.as_str().unwrap_or_default();
-    let source = operator.live.create_source(&tenant, name, spec).await?;
-    Ok((StatusCode::CREATED, Json(source)))
+/// Replace a source
+///
+/// Omitted keys return to their defaults.
+#[utoipa::path(
+    put, path = "/v1/tenants/{tenant}/sources/{name}", tag = "sources",
+    request_body(content = SourceDefinition, example = json!({"sinks": [{"kind": "log"}]})),
+    responses(
+        (status = 200, description = "The new definition is in effect.", body = SourceView),
+        (status = 404, description = "`source_not_found`.", body = ErrorBody),
+        (status = 409, description = "`source_exists` (in the file) or `store_conflict`.", body = ErrorBody),
+    ),
+)]
+pub(super) async fn replace_source(
+    operator: Context,
+    Path((tenant, name)): Path<(String, String)>,
+    body: ApiResult<JsonBody<SourceDefinition>>,
+) -> ApiResult<Json<SourceView>> {
+    let JsonBody(SourceDefinition(spec)) = body.map_err(source_error)?;
+    let source = operator.live.replace_source(&tenant, &name, spec).await;
+    source.map(Json).map_err(source_error)
 }
 
-pub(crate) async fn replace(
-    State(operator): Context,
+/// Delete a source
+#[utoipa::path(delete, path = "/v1/tenants/{tenant}/sources/{name}", tag = "sources", params(DeleteSource), responses(
+    (status = 204, description = "The source is deleted."),
+    (status = 404, description = "`source_not_found`.", body = ErrorBody),
+    (status = 409, description = "`source_has_deliveries`.", body = ErrorBody),
+))]
+pub(super) async fn delete_source(
+    operator: Context,
     Path((tenant, name)): Path<(String, String)>,
-    body: Bytes,
-) -> Result<Json<SourceView>, ApiError> {
-    let spec = spec(&body)?;
-    Ok(Json(
-        operator.live.replace_source(&tenant, &name, spec).await?,
-    ))
-}
-
-pub(crate) async fn delete(
-    State(operator): Context,
-    Path((tenant, name)): Path<(String, String)>,
-    mut fields: Fields,
-) -> Result<StatusCode, ApiError> {
-    let removal = match fields.text("deliveries")?.as_deref() {
+    Query(query): Query<DeleteSource>,
+) -> ApiResult<StatusCode> {
+    let removal = match query.deliveries.as_deref() {
         Some("dead_letter") => Removal::DeadLetter,
         _ => Removal::IfDrained,
     };
-    fields.end()?;
     operator.live.delete_source(&tenant, &name, removal).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn source_error(error: impl Into<ApiError>) -> ApiError {
+    error.into().with_field_code("invalid_source")
 }

@@ -1,7 +1,12 @@
 //! The admin API and the commands over it, as the person on call uses them.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
+mod client;
+mod quarantine;
+mod requests;
+#[path = "../support/mod.rs"]
 mod support;
+mod tenants;
 
 use std::collections::HashSet;
 
@@ -10,7 +15,7 @@ use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation, SqsServer};
 use support::service::{Service, config, free_port, post, until};
-use support::{CANARY, Workplace, has, run, server_with, sqs_sink};
+use support::{CANARY, Ran, Workplace, has, run, server_with, sqs_sink};
 use tokio::time::{Duration, Instant, sleep};
 
 struct Api<'a>(&'a Service, Client);
@@ -35,6 +40,14 @@ impl Api<'_> {
 
     async fn post(&self, path: &str, body: Value) -> (u16, Value) {
         self.ask(Method::POST, path, body).await
+    }
+
+    /// Runs a command against this service, and checks its exit status.
+    async fn command(&self, line: &str, status: i32) -> Ran {
+        let words: Vec<&str> = line.split(' ').chain(["--url", &self.0.admin]).collect();
+        let ran = run(&words).await;
+        assert_eq!(ran.status, status, "{line}\n{}{}", ran.stdout, ran.stderr);
+        ran
     }
 
     /// Begins a replay, and returns its path.
@@ -62,6 +75,19 @@ impl Api<'_> {
 async fn serve(server: &SqsServer, queue: &str) -> (Workplace, Service) {
     let sink = sqs_sink(&server.queue_url(queue));
     let workplace = Workplace::new(&config(&sink, free_port()));
+    let service = Service::start(&workplace, &[]).await;
+    (workplace, service)
+}
+
+/// A service whose sink `main` writes to the queue `hooks`, and does not time out under load.
+async fn serve_with(
+    server: &SqsServer,
+    edit: impl FnOnce(String) -> String,
+) -> (Workplace, Service) {
+    let config = config(&sqs_sink(&server.queue_url("hooks")), 0);
+    let workplace = Workplace::new(&edit(
+        config.replace("timeout_ms = 500", "timeout_ms = 30000"),
+    ));
     let service = Service::start(&workplace, &[]).await;
     (workplace, service)
 }
@@ -245,7 +271,7 @@ async fn a_hook_that_is_tried_again_much_later_is_shown_as_late_and_tried_when_a
         let shown = format!("/sinks/0/{shown}");
         api.until("/v1/sinks", &shown, expected).await;
     }
-    assert_eq!(api.post("/v1/sinks/main/resume", Value::Null).await.0, 200);
+    has(&api.command("resume main", 0).await.stdout, "main  healthy");
     until("it arrives", || ids(&server, "hooks").len() == 1).await;
 }
 
@@ -483,7 +509,7 @@ async fn on_a_single_node_a_backlog_follows_a_rename_at_once_and_in_order() {
         .replace("rate = 0.001", "rate = 1000");
     workplace.write("dispatcher.toml", &renamed);
     support::signal(&service.child, "-HUP");
-    service.says("were read again").await;
+    service.says("configuration reloaded").await;
     assert_eq!(post(&support::client(), &service.url, 5).await, Some(201));
     until("all arrive", || ids(&server, "hooks.fifo").len() == 6).await;
     let expected = [0, 1, 2, 3, 4, 5].map(|event| json!({"event": event}).to_string());

@@ -1,0 +1,58 @@
+//! The running configuration, and the errors of changing it.
+
+use axum::Json;
+use serde_json::Value;
+
+use super::{ApiResult, Context};
+use crate::admin::extract::JsonBody;
+use crate::admin::types::{ErrorBody, Explanation, Sample};
+use crate::http::error::ApiError;
+use crate::reload::ChangeError;
+
+/// Get the configuration file
+#[utoipa::path(get, path = "/v1/config", tag = "config", responses(
+    (status = 200, description = "The file, with secrets redacted.", body = Object),
+))]
+pub(super) async fn get_config(operator: Context) -> Json<Value> {
+    Json(operator.live.file())
+}
+
+/// Show which sinks a sample hook would reach
+///
+/// The sample is not verified, stored or delivered.
+#[utoipa::path(post, path = "/v1/explain", tag = "config", request_body = Sample, responses(
+    (status = 200, description = "Each sink of the route.", body = Explanation),
+    (status = 404, description = "`source_not_found` or `tenant_not_found`.", body = ErrorBody),
+))]
+pub(super) async fn explain(
+    operator: Context,
+    JsonBody(sample): JsonBody<Sample>,
+) -> ApiResult<Json<Explanation>> {
+    Ok(Json(operator.live.explain(&sample)?))
+}
+
+impl From<ChangeError> for ApiError {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::InvalidTenant => Self::bad_request("invalid_tenant"),
+            ChangeError::Invalid(problems) => {
+                let field = problems.iter().next().map(|problem| &*problem.path);
+                let lines: Vec<String> = problems.iter().map(ToString::to_string).collect();
+                Self::field(field.unwrap_or_default(), &lines.join("; "))
+            }
+            ChangeError::TenantNotFound => Self::not_found("tenant_not_found"),
+            ChangeError::SourceNotFound => Self::not_found("source_not_found"),
+            ChangeError::SourceExists => Self::conflict("source_exists"),
+            ChangeError::DefinedInFile => Self::conflict("tenant_read_only")
+                .with_message("the configuration file defines this tenant; change it there"),
+            ChangeError::HasDeliveries(backlog) => Self::conflict("source_has_deliveries")
+                .with_backlog(backlog.pending, backlog.in_flight),
+            ChangeError::Store(error) => error.into(),
+            ChangeError::ClaimCheck(error) => {
+                tracing::warn!(%error, "cannot erase a tenant's bodies");
+                Self::unavailable("store_unavailable")
+                    .with_message("the claim-check store failed; repeat the request")
+            }
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! `/v1/dlq`.
+
+use std::time::Duration;
+
+use axum::Json;
+use tokio::time::sleep;
+
+use super::{ApiResult, Context};
+use crate::admin::extract::{Query, QueryAndBody};
+use crate::admin::types::{
+    AbandonOptions, DeadLetterGroups, DeadLetterPage, DeadLettered, DeliveryFilter, Discarded,
+    Filtered, Paging, resolve_time,
+};
+use crate::http::error::ApiError;
+use crate::store::model::DeadLetterCursor;
+
+/// The limit of `total` in a filtered list of dead letters.
+const MAX_COUNTED: usize = 10_000;
+/// The waits for recalled deliveries to return to the store. Their sink sends nothing meanwhile.
+const RECALL_DELAYS_MS: [u64; 4] = [20, 80, 200, 700];
+
+/// List dead letters
+#[utoipa::path(get, path = "/v1/dlq", tag = "dlq", params(DeliveryFilter, Paging), responses(
+    (status = 200, description = "One entry per hook and sink, newest first.", body = DeadLetterPage),
+))]
+pub(super) async fn list_dead_letters(
+    operator: Context,
+    Query(request): Query<Filtered<DeliveryFilter, Paging>>,
+) -> ApiResult<Json<DeadLetterPage>> {
+    let filter = request.filter.resolve(operator.now())?;
+    let cursor = request.options.cursor(DeadLetterCursor::parse)?;
+    let limit = request.options.limit();
+    let store = operator.store.backend();
+    let total = match filter.is_all() {
+        true => store.counts().dead,
+        false => store.count_dead_letters(&filter, MAX_COUNTED).await?,
+    };
+    let page = store.list_dead_letters(&filter, cursor, limit).await?;
+    Ok(Json(DeadLetterPage {
+        total,
+        entries: page.entries,
+        next_cursor: page.next.map(|cursor| cursor.to_string()),
+    }))
+}
+
+/// Count dead letters by sink and error code
+#[utoipa::path(get, path = "/v1/dlq/groups", tag = "dlq", params(DeliveryFilter), responses(
+    (status = 200, description = "The groups, most recent first.", body = DeadLetterGroups),
+))]
+pub(super) async fn group_dead_letters(
+    operator: Context,
+    Query(filter): Query<DeliveryFilter>,
+) -> ApiResult<Json<DeadLetterGroups>> {
+    let filter = filter.resolve(operator.now())?;
+    let groups = operator.store.backend().dead_letter_groups(&filter).await?;
+    let total = groups.iter().map(|group| group.count).sum();
+    Ok(Json(DeadLetterGroups { total, groups }))
+}
+
+/// Discard up to 10,000 dead letters
+///
+/// Their hooks then expire like delivered ones. Without a filter, every dead letter matches.
+#[utoipa::path(delete, path = "/v1/dlq", tag = "dlq", params(DeliveryFilter), responses(
+    (status = 200, description = "Repeat the request until `deleted` is 0.", body = Discarded),
+))]
+pub(super) async fn discard_dead_letters(
+    operator: Context,
+    QueryAndBody(filter): QueryAndBody<DeliveryFilter>,
+) -> ApiResult<Json<Discarded>> {
+    let filter = filter.resolve(operator.now())?;
+    let deleted = operator.store.backend().discard(&filter).await?;
+    tracing::info!(deleted, "discarded dead letters");
+    Ok(Json(Discarded { deleted }))
+}
+
+/// Dead-letter up to 10,000 pending deliveries
+#[utoipa::path(
+    post, path = "/v1/dlq", tag = "dlq",
+    request_body = Filtered<DeliveryFilter, AbandonOptions>,
+    responses((status = 200, description = "To continue, repeat the request with `as_of`.", body = DeadLettered)),
+)]
+pub(super) async fn abandon_deliveries(
+    operator: Context,
+    QueryAndBody(request): QueryAndBody<Filtered<DeliveryFilter, AbandonOptions>>,
+) -> ApiResult<Json<DeadLettered>> {
+    let filter = request.filter.resolve(operator.now())?;
+    let as_of = resolve_time("as_of", request.options.as_of, operator.now())?;
+    if filter.is_all() && !request.options.all {
+        let message = "expected a filter such as id, sink or tenant, or `all` set to true";
+        return Err(ApiError::field("all", message));
+    }
+    let store = operator.store.backend();
+    let mut result = store.dead_letter(&filter, as_of).await?;
+    // Most claimed deliveries only wait for a slot or a rate limit, and can be recalled. A client
+    // that polls for those that were really sent must not hold their sinks again and again.
+    if as_of.is_none() || result.dead_lettered > 0 {
+        let sinks = result.in_flight_at.iter().cloned();
+        let _holds: Vec<_> = sinks.map(|sink| operator.dispatcher.hold(sink)).collect();
+        for delay in RECALL_DELAYS_MS {
+            if result.in_flight == 0 || result.more {
+                break;
+            }
+            sleep(Duration::from_millis(delay)).await;
+            let earlier = result.dead_lettered;
+            result = store.dead_letter(&filter, Some(result.as_of)).await?;
+            result.dead_lettered += earlier;
+        }
+    }
+    if result.dead_lettered > 0 {
+        let count = result.dead_lettered;
+        tracing::info!(count, "dead-lettered pending deliveries");
+    }
+    Ok(Json(result))
+}

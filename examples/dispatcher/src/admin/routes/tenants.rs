@@ -1,0 +1,132 @@
+//! `/v1/tenants`.
+
+use axum::Json;
+
+use super::{ApiResult, Context};
+use crate::admin::extract::{JsonBody, Path, Query, QueryAndBody};
+use crate::admin::types::{
+    DeleteTenant, DryRun, ErrorBody, Page, Paging, PendingDeliveries, Removed, TenantChange,
+    TenantDefinition, TenantPause, TenantSummary, TenantView,
+};
+use crate::http::error::ApiError;
+use crate::reload::{ChangeError, Removal};
+
+/// List tenants
+#[utoipa::path(get, path = "/v1/tenants", tag = "tenants", params(Paging), responses(
+    (status = 200, description = "The tenants of the file and the API, by name.", body = Page<TenantSummary>),
+))]
+pub(super) async fn list_tenants(
+    operator: Context,
+    Query(paging): Query<Paging>,
+) -> ApiResult<Json<Page<TenantSummary>>> {
+    let after = paging.cursor.as_deref();
+    let page = operator.live.tenants(after, paging.limit()).await?;
+    Ok(Json(Page {
+        entries: page.entries,
+        next_cursor: page.next,
+    }))
+}
+
+/// Get a tenant's sinks
+#[utoipa::path(get, path = "/v1/tenants/{tenant}/sinks", tag = "tenants", responses(
+    (status = 200, description = "The tenant, with secrets redacted.", body = TenantView),
+    (status = 404, description = "`tenant_not_found`.", body = ErrorBody),
+))]
+pub(super) async fn get_tenant_sinks(
+    operator: Context,
+    Path(tenant): Path<String>,
+) -> ApiResult<Json<TenantView>> {
+    Ok(Json(operator.live.tenant(&tenant).await?))
+}
+
+/// Replace a tenant's sinks
+///
+/// Creates the tenant if necessary. Its backlog moves to the new sinks.
+#[utoipa::path(
+    put, path = "/v1/tenants/{tenant}/sinks", tag = "tenants", params(DryRun),
+    request_body(content = TenantDefinition, example = json!({"sinks": [{"name": "out", "kind": "log"}]})),
+    responses(
+        (status = 200, description = "The change, or its preview.", body = TenantChange),
+        (status = 409, description = "`tenant_read_only` or `store_conflict`.", body = ErrorBody),
+    ),
+)]
+pub(super) async fn put_tenant_sinks(
+    operator: Context,
+    Path(tenant): Path<String>,
+    Query(query): Query<DryRun>,
+    body: ApiResult<JsonBody<TenantDefinition>>,
+) -> ApiResult<Json<TenantChange>> {
+    let JsonBody(TenantDefinition(spec)) = body.map_err(sinks_error)?;
+    let change = match query.dry_run {
+        true => operator.live.preview_tenant(&tenant, spec).await,
+        false => operator.live.put_tenant(&tenant, spec).await,
+    };
+    change.map(Json).map_err(sinks_error)
+}
+
+/// Pause a tenant
+///
+/// Its hooks are still accepted, and stay pending at every sink.
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/pause", tag = "tenants", responses(
+    (status = 200, description = "The paused tenant.", body = TenantPause),
+    (status = 404, description = "`tenant_not_found`.", body = ErrorBody),
+    (status = 409, description = "`store_conflict`.", body = ErrorBody),
+))]
+pub(super) async fn pause_tenant(
+    operator: Context,
+    Path(tenant): Path<String>,
+) -> ApiResult<Json<TenantPause>> {
+    operator.live.pause_tenant(&tenant, true).await?;
+    Ok(Json(TenantPause {
+        tenant,
+        paused: true,
+    }))
+}
+
+/// Resume a tenant
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/resume", tag = "tenants", responses(
+    (status = 200, description = "The resumed tenant.", body = TenantPause),
+    (status = 404, description = "`tenant_not_found`.", body = ErrorBody),
+))]
+pub(super) async fn resume_tenant(
+    operator: Context,
+    Path(tenant): Path<String>,
+) -> ApiResult<Json<TenantPause>> {
+    operator.live.pause_tenant(&tenant, false).await?;
+    Ok(Json(TenantPause {
+        tenant,
+        paused: false,
+    }))
+}
+
+/// Delete a tenant and its API-managed sources
+///
+/// Erasing can take minutes on a large store. It continues if the client disconnects, and can be
+/// repeated.
+#[utoipa::path(delete, path = "/v1/tenants/{tenant}", tag = "tenants", params(DeleteTenant), responses(
+    (status = 200, description = "The tenant is deleted.", body = Removed),
+    (status = 404, description = "`tenant_not_found`.", body = ErrorBody),
+    (status = 409, description = "`tenant_has_deliveries`, `tenant_read_only` or `store_conflict`.", body = ErrorBody),
+))]
+pub(super) async fn delete_tenant(
+    operator: Context,
+    Path(tenant): Path<String>,
+    QueryAndBody(request): QueryAndBody<DeleteTenant>,
+) -> ApiResult<Json<Removed>> {
+    let removal = match (request.erase, request.deliveries) {
+        (true, _) => Removal::Erase,
+        (false, Some(PendingDeliveries::DeadLetter)) => Removal::DeadLetter,
+        (false, None) => Removal::IfDrained,
+    };
+    match operator.live.delete_tenant(&tenant, removal).await {
+        Err(ChangeError::HasDeliveries(backlog)) => {
+            Err(ApiError::conflict("tenant_has_deliveries")
+                .with_backlog(backlog.pending, backlog.in_flight))
+        }
+        result => Ok(Json(result?)),
+    }
+}
+
+fn sinks_error(error: impl Into<ApiError>) -> ApiError {
+    error.into().with_field_code("invalid_sinks")
+}

@@ -1,0 +1,24 @@
+//! The requests and responses of the admin API, shared by the server and the command line.
+//!
+//! Their doc comments are the descriptions in the OpenAPI document.
+
+mod definitions;
+mod requests;
+mod responses;
+mod scalars;
+mod status;
+
+pub(crate) use self::definitions::*;
+pub(crate) use self::requests::*;
+pub(crate) use self::responses::*;
+pub(crate) use self::scalars::Time;
+pub(crate) use self::status::*;
+pub(crate) use crate::http::error::ErrorBody;
+pub(crate) use crate::reload::{
+    Broken, CheckStatus, Explanation, Removed, Sample, SourceView, TenantChange, TenantSummary,
+    TenantView,
+};
+pub(crate) use crate::store::model::{
+    BlockedKey, DeadLettered, HookRecord, QuarantineDeleted, QuarantineEntry, Replay, ReplayKind,
+    ReplayState,
+};

@@ -1,0 +1,322 @@
+//! The parameters of requests.
+
+use dispatch_api::message::EnvelopeId;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::scalars::{self, Time};
+use crate::http::error::ApiError;
+use crate::store::model::{DeliveryState, Filter, ReplayKind, ReplayState};
+
+const DEFAULT_PAGE_SIZE: usize = 100;
+const MAX_PAGE_SIZE: usize = 1_000;
+
+/// A filter and the options of an operation, as one flat object.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Filtered<F, O> {
+    #[serde(flatten)]
+    pub(crate) filter: F,
+    #[serde(flatten)]
+    pub(crate) options: O,
+}
+
+/// Selects the deliveries that match all given fields.
+#[derive(Debug, Default, Serialize, Deserialize, IntoParams, ToSchema)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct DeliveryFilter {
+    /// The source of the hook.
+    pub(crate) source_id: Option<String>,
+    /// The id of the hook.
+    #[param(value_type = Option<String>, format = "uuid")]
+    #[schema(value_type = Option<String>, format = "uuid")]
+    pub(crate) id: Option<EnvelopeId>,
+    /// The tenant; `default` includes hooks without one.
+    pub(crate) tenant: Option<String>,
+    /// The name of the sink.
+    pub(crate) sink: Option<String>,
+    /// The error code of the last failure.
+    pub(crate) code: Option<String>,
+    /// The class of the last failure.
+    pub(crate) error_class: Option<ErrorClass>,
+    /// The earliest time, inclusive: of dead-lettering for dead letters, otherwise of acceptance.
+    pub(crate) since: Option<Time>,
+    /// The latest time, inclusive.
+    pub(crate) until: Option<Time>,
+}
+
+impl DeliveryFilter {
+    pub(crate) fn resolve(self, now: i64) -> Result<Filter, ApiError> {
+        Ok(Filter {
+            source_id: self.source_id,
+            id: self.id,
+            tenant: self.tenant,
+            sink: self.sink,
+            code: self.code,
+            error_class: self.error_class.map(|class| class.as_str().to_owned()),
+            since: resolve_time("since", self.since, now)?,
+            until: resolve_time("until", self.until, now)?,
+        })
+    }
+}
+
+pub(crate) fn resolve_time(
+    field: &str,
+    time: Option<Time>,
+    now: i64,
+) -> Result<Option<i64>, ApiError> {
+    time.map(|time| time.unix_ms(now))
+        .transpose()
+        .map_err(|error| ApiError::field(field, &error.to_string()))
+}
+
+/// The class of a failure. Configuration errors count as `permanent`.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ErrorClass {
+    Permanent,
+    Throttled,
+    Transient,
+}
+
+impl ErrorClass {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Permanent => "permanent",
+            Self::Throttled => "throttled",
+            Self::Transient => "transient",
+        }
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct HookFilter {
+    /// The source of the hook.
+    pub(crate) source_id: Option<String>,
+    /// The tenant; `default` includes hooks without one.
+    pub(crate) tenant: Option<String>,
+    /// The event type.
+    pub(crate) event_type: Option<String>,
+    /// The sink of one of its deliveries.
+    pub(crate) sink: Option<String>,
+    /// The error code of that delivery's last failure.
+    pub(crate) code: Option<String>,
+    /// The state of that delivery.
+    pub(crate) state: Option<HookState>,
+    /// The earliest time of acceptance, inclusive.
+    pub(crate) since: Option<Time>,
+    /// The latest time of acceptance, inclusive.
+    pub(crate) until: Option<Time>,
+}
+
+impl HookFilter {
+    pub(crate) fn resolve(self, now: i64) -> Result<Filter, ApiError> {
+        Ok(Filter {
+            source_id: self.source_id,
+            tenant: self.tenant,
+            sink: self.sink,
+            code: self.code,
+            since: resolve_time("since", self.since, now)?,
+            until: resolve_time("until", self.until, now)?,
+            ..Filter::default()
+        })
+    }
+}
+
+/// The state of a delivery, or `filtered` for a hook that no sink selected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum HookState {
+    #[serde(alias = "pending")]
+    Waiting,
+    Delivered,
+    Dead,
+    Discarded,
+    Filtered,
+}
+
+impl HookState {
+    pub(crate) fn of_delivery(self) -> Option<DeliveryState> {
+        match self {
+            Self::Waiting => Some(DeliveryState::Pending),
+            Self::Delivered => Some(DeliveryState::Delivered),
+            Self::Dead => Some(DeliveryState::Dead),
+            Self::Discarded => Some(DeliveryState::Discarded),
+            Self::Filtered => None,
+        }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct QuarantineFilter {
+    /// The source that received the request.
+    pub(crate) source_id: Option<String>,
+    /// The id of the request.
+    #[param(value_type = Option<String>, format = "uuid")]
+    pub(crate) id: Option<EnvelopeId>,
+    /// The tenant.
+    pub(crate) tenant: Option<String>,
+    /// The earliest time of receipt, inclusive.
+    pub(crate) since: Option<Time>,
+    /// The latest time of receipt, inclusive.
+    pub(crate) until: Option<Time>,
+}
+
+impl QuarantineFilter {
+    pub(crate) fn resolve(self, now: i64) -> Result<Filter, ApiError> {
+        Ok(Filter {
+            source_id: self.source_id,
+            id: self.id,
+            tenant: self.tenant,
+            since: resolve_time("since", self.since, now)?,
+            until: resolve_time("until", self.until, now)?,
+            ..Filter::default()
+        })
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Paging {
+    /// The maximum number of entries. The default is 100; a value above 1,000 means 1,000.
+    #[serde(default, deserialize_with = "scalars::limit")]
+    pub(crate) limit: Option<usize>,
+    /// The `next_cursor` of the previous page.
+    pub(crate) cursor: Option<String>,
+}
+
+impl Paging {
+    pub(crate) fn limit(&self) -> usize {
+        page_size(self.limit)
+    }
+
+    pub(crate) fn cursor<T>(&self, parse: fn(&str) -> Option<T>) -> Result<Option<T>, ApiError> {
+        let invalid = || ApiError::field("cursor", "expected the next_cursor of the previous page");
+        let cursor = self.cursor.as_deref();
+        cursor
+            .map(|text| parse(text).ok_or_else(invalid))
+            .transpose()
+    }
+
+    /// The cursor of a list that is ordered by sequence number.
+    pub(crate) fn sequence_cursor(&self) -> Result<Option<i64>, ApiError> {
+        self.cursor(|text| text.parse().ok().filter(|number| *number >= 0))
+    }
+}
+
+pub(crate) fn page_size(limit: Option<usize>) -> usize {
+    limit.unwrap_or(DEFAULT_PAGE_SIZE).min(MAX_PAGE_SIZE)
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct Limit {
+    /// The maximum number of entries.
+    #[serde(default, deserialize_with = "scalars::limit")]
+    pub(crate) limit: Option<usize>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct StatusQuery {
+    /// Lists only the sinks whose name or destination contains this text, ignoring case.
+    pub(crate) search: Option<String>,
+    /// The maximum length of each list. With a limit, the sinks that need attention come first.
+    #[serde(default, deserialize_with = "scalars::limit")]
+    pub(crate) limit: Option<usize>,
+}
+
+#[derive(Debug, Serialize, Deserialize, IntoParams, ToSchema)]
+pub(crate) struct Resend {
+    /// The only sink to deliver to.
+    pub(crate) sink: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize, IntoParams, ToSchema)]
+pub(crate) struct AbandonOptions {
+    /// Must be true if there is no filter.
+    #[serde(default, deserialize_with = "scalars::flag")]
+    pub(crate) all: bool,
+    /// The `as_of` of the response that this request continues.
+    pub(crate) as_of: Option<Time>,
+}
+
+#[derive(Debug, Serialize, Deserialize, IntoParams, ToSchema)]
+pub(crate) struct ReplayOptions {
+    pub(crate) kind: ReplayKind,
+    /// Hooks per second. The default is 1,000.
+    #[serde(default, deserialize_with = "scalars::rate")]
+    #[schema(minimum = 1, maximum = 100000)]
+    pub(crate) rate: Option<i64>,
+    /// The replay defers a tenant whose live deliveries lag by more than this. The default is 2,000.
+    #[serde(default, deserialize_with = "scalars::max_lag_ms")]
+    #[schema(minimum = 100, maximum = 600000)]
+    pub(crate) max_lag_ms: Option<i64>,
+}
+
+/// A change to a replay. Absent fields keep their values.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReplayPatch {
+    pub(crate) state: Option<RequestedState>,
+    /// Hooks per second.
+    #[serde(default, deserialize_with = "scalars::rate")]
+    #[schema(minimum = 1, maximum = 100000)]
+    pub(crate) rate: Option<i64>,
+    /// The replay defers a tenant whose live deliveries lag by more than this.
+    #[serde(default, deserialize_with = "scalars::max_lag_ms")]
+    #[schema(minimum = 100, maximum = 600000)]
+    pub(crate) max_lag_ms: Option<i64>,
+}
+
+/// The states of a replay that an operator can set.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RequestedState {
+    Running,
+    Paused,
+    Cancelled,
+}
+
+impl From<RequestedState> for ReplayState {
+    fn from(state: RequestedState) -> Self {
+        match state {
+            RequestedState::Running => Self::Running,
+            RequestedState::Paused => Self::Paused,
+            RequestedState::Cancelled => Self::Cancelled,
+        }
+    }
+}
+
+#[derive(Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct DryRun {
+    /// Validates the sinks, checks their destinations and reports which backlog would move, but
+    /// changes nothing.
+    #[serde(default, deserialize_with = "scalars::flag")]
+    pub(crate) dry_run: bool,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct DeleteSource {
+    /// With `dead_letter`, pending deliveries become dead letters. Otherwise they prevent the deletion.
+    pub(crate) deliveries: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct DeleteTenant {
+    /// With `dead_letter`, pending deliveries become dead letters. Otherwise they prevent the deletion.
+    pub(crate) deliveries: Option<PendingDeliveries>,
+    /// Also deletes the tenant's hooks, bodies, dedupe keys and quarantined requests, irreversibly.
+    #[serde(default, deserialize_with = "scalars::flag")]
+    pub(crate) erase: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum PendingDeliveries {
+    DeadLetter,
+}

@@ -1,0 +1,104 @@
+//! The state of the service and its sinks.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Broken;
+use crate::store::LastError;
+
+/// The state of the service. A series has 60 counts, one per minute, and ends with the current one.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Status {
+    /// The store's clock.
+    pub(crate) at: i64,
+    /// The `status` of `/ready`: `ready`, `unavailable` or `draining`.
+    pub(crate) ready: String,
+    /// Why the store rejects hooks.
+    pub(crate) reason: Option<String>,
+    /// The series of accepted hooks.
+    pub(crate) accepted: Vec<u32>,
+    /// The series of successful deliveries.
+    pub(crate) delivered: Vec<u32>,
+    /// The series of new dead letters.
+    pub(crate) dead: Vec<u32>,
+    /// The number of pending deliveries.
+    pub(crate) waiting: i64,
+    pub(crate) dead_letters: i64,
+    /// The number of quarantined requests, or null if the store did not respond in time.
+    pub(crate) quarantined: Option<i64>,
+    pub(crate) sinks: Vec<SinkStatus>,
+    /// The number of sinks that match `search`, regardless of `limit`.
+    pub(crate) sinks_total: usize,
+    /// All sinks by condition, regardless of `search` and `limit`.
+    pub(crate) summary: Vec<SinkGroup>,
+    /// The API-managed tenants and sources that this node cannot load.
+    pub(crate) broken: Vec<Broken>,
+    pub(crate) broken_total: usize,
+    pub(crate) paused_tenants: Vec<String>,
+    pub(crate) paused_tenants_total: usize,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SinkStatus {
+    pub(crate) name: String,
+    /// The plugin, or null if the sink is not in the running configuration.
+    pub(crate) kind: Option<String>,
+    /// The destination, without secrets.
+    pub(crate) to: Option<String>,
+    pub(crate) state: SinkHealth,
+    /// The state is `healthy`, but a delivery has been due for more than a minute.
+    #[serde(default)]
+    pub(crate) lagging: bool,
+    /// The number of pending deliveries.
+    pub(crate) waiting: i64,
+    /// The number of tenants with pending deliveries.
+    pub(crate) tenants_waiting: usize,
+    /// The number of pending deliveries that have failed before.
+    #[serde(default)]
+    pub(crate) retrying: i64,
+    /// The number of ordering keys that a failing hook blocks, counted up to 1,000.
+    #[serde(default)]
+    pub(crate) blocked_keys: i64,
+    /// How long the oldest delivery has been due or failing.
+    pub(crate) oldest_due_ms: i64,
+    /// The tenant of that delivery.
+    pub(crate) oldest_tenant: Option<String>,
+    pub(crate) dead_letters: i64,
+    /// When an open circuit breaker allows the next probe.
+    pub(crate) next_try_at: Option<i64>,
+    pub(crate) paused_at: Option<i64>,
+    /// Up to 10 tenants whose circuit breakers are open. Empty if the whole sink is down.
+    pub(crate) down_tenants: Vec<String>,
+    /// The series of successful deliveries.
+    pub(crate) delivered: Vec<u32>,
+    /// The last failure within an hour.
+    pub(crate) last_error: Option<LastError>,
+}
+
+/// `down`: a circuit breaker is open. `blocked`: a failing hook blocks an ordering key. `failing`:
+/// deliveries are still being retried after 3 seconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum SinkHealth {
+    // In order of urgency.
+    Down,
+    Blocked,
+    Failing,
+    Paused,
+    Healthy,
+}
+
+/// The totals of the sinks with the same `state` and `lagging`.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SinkGroup {
+    pub(crate) state: SinkHealth,
+    pub(crate) lagging: bool,
+    pub(crate) count: usize,
+    pub(crate) waiting: i64,
+    pub(crate) blocked_keys: i64,
+    pub(crate) oldest_due_ms: i64,
+    /// Successful deliveries in the last complete minute.
+    pub(crate) delivered_last_minute: u32,
+    /// The first three sinks by name.
+    pub(crate) examples: Vec<SinkStatus>,
+}

@@ -1,0 +1,327 @@
+//! The arguments of the commands that use the admin API.
+
+use std::path::PathBuf;
+
+use clap::Subcommand;
+use dispatch_api::message::EnvelopeId;
+
+/// The commands that use the admin API.
+#[derive(Debug, Subcommand)]
+#[non_exhaustive]
+pub enum Operate {
+    /// List dead letters by sink and cause
+    DeadLetters {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Which hooks.
+        #[command(flatten)]
+        which: WhichArgs,
+    },
+    /// Deliver dead letters again, and wait for the result
+    Replay {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Which hooks.
+        #[command(flatten)]
+        which: WhichArgs,
+        /// The maximum number of hooks per second
+        #[arg(long, default_value_t = 1_000)]
+        rate: u32,
+    },
+    /// Pause delivery to a sink; its hooks stay pending
+    Pause {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// The name of the sink
+        sink: String,
+    },
+    /// Resume a sink, and retry its pending hooks now
+    Resume {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// The name of the sink
+        sink: String,
+    },
+    /// List recent hooks, or show one
+    Hooks {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Which hooks.
+        #[command(flatten)]
+        which: WhichArgs,
+        /// Only this state: waiting, delivered, dead, discarded or filtered
+        #[arg(long)]
+        state: Option<String>,
+        /// The maximum number of hooks
+        #[arg(long, default_value_t = 100)]
+        limit: usize,
+        /// Show this hook and its last failure; --json includes up to 100 failures
+        id: Option<String>,
+    },
+    /// List the ordering keys that a failing hook blocks
+    #[non_exhaustive]
+    Blocked {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Which keys.
+        #[command(flatten)]
+        which: WhichArgs,
+    },
+    /// Dead-letter pending hooks, by id or filter; `replay` can deliver them later
+    #[non_exhaustive]
+    #[command(group = clap::ArgGroup::new("selection").required(true).multiple(true)
+        .args(["id", "source", "tenant", "sink", "code", "all"]))]
+    Abandon {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Which hooks.
+        #[command(flatten)]
+        which: WhichArgs,
+        /// Only hooks whose last attempt failed with this error code
+        #[arg(long)]
+        code: Option<String>,
+        /// Every pending hook
+        #[arg(long, conflicts_with_all = ["id", "source", "tenant", "sink", "code"])]
+        all: bool,
+        /// The id of one hook
+        id: Option<String>,
+    },
+    /// Deliver one hook again; a filtered hook is routed with the current filters
+    #[non_exhaustive]
+    Resend {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Only to this sink
+        #[arg(long, value_name = "NAME")]
+        sink: Option<String>,
+        /// The id of the hook
+        id: EnvelopeId,
+    },
+    /// Show which sinks a sample hook would reach, without delivering it
+    #[non_exhaustive]
+    Explain {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// The hook.
+        #[command(flatten)]
+        sample: SampleArgs,
+    },
+    /// List, change, pause or delete tenants
+    #[non_exhaustive]
+    #[command(alias = "tenant")]
+    Tenants {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// The operation.
+        #[command(subcommand)]
+        command: TenantCommand,
+    },
+    /// Inspect, release or discard requests that failed verification
+    #[non_exhaustive]
+    Quarantine {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// The operation.
+        #[command(subcommand)]
+        command: QuarantineCommand,
+    },
+}
+
+impl Operate {
+    pub(crate) fn admin(&self) -> &AdminArgs {
+        match self {
+            Self::DeadLetters { admin, .. }
+            | Self::Replay { admin, .. }
+            | Self::Pause { admin, .. }
+            | Self::Resume { admin, .. }
+            | Self::Blocked { admin, .. }
+            | Self::Abandon { admin, .. }
+            | Self::Resend { admin, .. }
+            | Self::Explain { admin, .. }
+            | Self::Tenants { admin, .. }
+            | Self::Quarantine { admin, .. }
+            | Self::Hooks { admin, .. } => admin,
+        }
+    }
+}
+
+/// The address of the admin API, and the output format.
+#[derive(Debug, clap::Args)]
+pub struct AdminArgs {
+    /// The admin listener; if it requires a token, set DISPATCHER_TOKEN
+    #[arg(
+        long,
+        global = true,
+        value_name = "URL",
+        default_value = "http://127.0.0.1:4002"
+    )]
+    pub url: String,
+    /// Print the response as JSON
+    #[arg(long, global = true)]
+    pub json: bool,
+}
+
+/// Selects the hooks that match all given flags.
+#[derive(Debug, Default, clap::Args)]
+pub struct WhichArgs {
+    /// Only this source
+    #[arg(long, value_name = "ID")]
+    pub source: Option<String>,
+    /// Only this tenant
+    #[arg(long, value_name = "ID")]
+    pub tenant: Option<String>,
+    /// Only this sink
+    #[arg(long, value_name = "NAME")]
+    pub sink: Option<String>,
+}
+
+/// Describes a sample hook.
+#[derive(Debug, clap::Args)]
+pub struct SampleArgs {
+    /// Use the routes of this configuration file instead of a running service
+    #[arg(long, value_name = "FILE", conflicts_with = "url")]
+    pub(crate) config: Option<PathBuf>,
+    /// The source that receives the hook
+    #[arg(long, value_name = "ID")]
+    pub(crate) source: String,
+    /// The tenant in the hook's URL
+    #[arg(long, value_name = "ID")]
+    pub(crate) tenant: Option<String>,
+    /// A request header; may be repeated
+    #[arg(long = "header", short = 'H', value_name = "NAME: VALUE")]
+    pub(crate) headers: Vec<String>,
+    /// The file with the body; `-` reads standard input. By default the body is empty
+    #[arg(value_name = "BODY")]
+    pub(crate) body: Option<PathBuf>,
+}
+
+/// An operation on tenants.
+#[derive(Debug, Subcommand)]
+#[non_exhaustive]
+pub enum TenantCommand {
+    /// List tenants by name
+    List {
+        /// List the tenants and sources that cannot be loaded, with the cause
+        #[arg(long, conflicts_with = "after")]
+        broken: bool,
+        /// Start after this name
+        #[arg(long, value_name = "TENANT")]
+        after: Option<String>,
+        /// The maximum number of entries
+        #[arg(long, default_value_t = 100)]
+        limit: usize,
+    },
+    /// Show a tenant's sinks, with secrets redacted
+    Show {
+        /// The name of the tenant
+        tenant: String,
+    },
+    /// List a tenant's API-managed sources
+    Sources {
+        /// The name of the tenant
+        tenant: String,
+    },
+    /// Create a tenant or replace its sinks; its backlog moves to the new sinks
+    Set {
+        /// The name of the tenant
+        tenant: String,
+        /// A JSON object with the key "sinks"; `-` reads standard input
+        file: PathBuf,
+        /// Check the destinations and show which backlog would move, but change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Pause delivery of a tenant's hooks at all sinks
+    Pause {
+        /// The name of the tenant
+        tenant: String,
+    },
+    /// Resume delivery of a tenant's hooks
+    Resume {
+        /// The name of the tenant
+        tenant: String,
+    },
+    /// Delete a tenant and its API-managed sources; by default, pending hooks prevent this
+    Delete {
+        /// The name of the tenant
+        tenant: String,
+        /// Turn pending hooks into dead letters
+        #[arg(long, conflicts_with = "erase")]
+        dead_letter: bool,
+        /// Also delete all its hooks, bodies and quarantined requests, irreversibly
+        #[arg(long)]
+        erase: bool,
+    },
+}
+
+/// An operation on the quarantine.
+#[derive(Debug, Subcommand)]
+#[non_exhaustive]
+pub enum QuarantineCommand {
+    /// List quarantined requests, newest first
+    List {
+        /// Which requests.
+        #[command(flatten)]
+        which: QuarantineArgs,
+        /// The maximum number of requests
+        #[arg(long, default_value_t = 100)]
+        limit: usize,
+    },
+    /// Show one quarantined request
+    Show {
+        /// The id of the request
+        id: EnvelopeId,
+        /// Print only its body, as text with control characters escaped
+        #[arg(long)]
+        body: bool,
+    },
+    /// Verify requests with the current secrets, and deliver those that pass
+    Release {
+        /// Which requests.
+        #[command(flatten)]
+        which: QuarantineArgs,
+        /// The maximum number of requests per second
+        #[arg(long, default_value_t = 1_000)]
+        rate: u32,
+    },
+    /// Delete quarantined requests, irreversibly
+    Discard {
+        /// Which requests.
+        #[command(flatten)]
+        which: QuarantineArgs,
+        /// Every quarantined request
+        #[arg(long, required_unless_present = "filter", conflicts_with = "filter")]
+        all: bool,
+    },
+}
+
+/// Selects the quarantined requests that match all given flags.
+#[derive(Debug, clap::Args)]
+#[group(id = "filter", multiple = true)]
+pub struct QuarantineArgs {
+    /// Only this source
+    #[arg(long, value_name = "ID")]
+    pub(crate) source: Option<String>,
+    /// Only this tenant
+    #[arg(long, value_name = "ID")]
+    pub(crate) tenant: Option<String>,
+    /// Only requests received at or after this time: RFC 3339, a date, or an age such as 2h
+    #[arg(long, value_name = "TIME")]
+    pub(crate) since: Option<String>,
+    /// Only requests received at or before this time
+    #[arg(long, value_name = "TIME")]
+    pub(crate) until: Option<String>,
+    /// Only the request with this id
+    pub(crate) id: Option<EnvelopeId>,
+}

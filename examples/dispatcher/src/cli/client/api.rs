@@ -1,0 +1,234 @@
+//! An HTTP client for the admin API whose errors name their cause.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use bytes::Bytes;
+use dispatch_api::value;
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
+use reqwest::{Client, Method, StatusCode, Url};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::admin::types::{ErrorBody, Filtered, Page, Paging, Status, StatusQuery};
+
+const TOKEN_VARIABLE: &str = "DISPATCHER_TOKEN";
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// A change may wait for a destination's health check, or for deliveries in flight.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
+
+pub(super) struct Api {
+    client: Client,
+    base: Url,
+    authorization: Option<HeaderValue>,
+}
+
+/// An error response of the API.
+#[derive(Debug, thiserror::Error)]
+#[error("{} ({}, status {})", describe(.body), .body.error, .status.as_u16())]
+pub(super) struct Rejection {
+    pub(super) status: StatusCode,
+    pub(super) body: ErrorBody,
+}
+
+fn describe(body: &ErrorBody) -> String {
+    if let Some(pending) = body.pending {
+        return format!("{pending} deliveries are pending; wait for them, or use --dead-letter");
+    }
+    match (&body.field, &body.message) {
+        (Some(field), Some(message)) if !message.starts_with(field) => {
+            format!("{field}: {message}")
+        }
+        (_, Some(message)) => message.clone(),
+        (_, None) if body.error == "not_found" => {
+            "no such route; check that --url names the admin listener of this version".to_owned()
+        }
+        (_, None) => body.error.replace('_', " "),
+    }
+}
+
+impl Api {
+    pub(super) fn new(url: &str) -> Result<Self> {
+        let client = Client::builder()
+            .connect_timeout(CONNECT_TIMEOUT)
+            .no_proxy();
+        Ok(Self {
+            client: client.build().context("cannot create an HTTP client")?,
+            base: parse_url(url).context("--url: expected a URL such as http://127.0.0.1:4002")?,
+            authorization: authorization()?,
+        })
+    }
+
+    /// Starts a request to the path with these segments below `/v1`.
+    pub(super) fn request(&self, method: Method, segments: &[&str]) -> Request<'_> {
+        let mut url = self.base.clone();
+        if let Ok(mut path) = url.path_segments_mut() {
+            path.pop_if_empty().push("v1").extend(segments);
+        }
+        Request {
+            api: self,
+            timeout: Some(if method.is_safe() {
+                READ_TIMEOUT
+            } else {
+                WRITE_TIMEOUT
+            }),
+            method,
+            url,
+            body: None,
+        }
+    }
+
+    pub(super) fn get(&self, segments: &[&str]) -> Request<'_> {
+        self.request(Method::GET, segments)
+    }
+
+    pub(super) fn post(&self, segments: &[&str]) -> Request<'_> {
+        self.request(Method::POST, segments)
+    }
+
+    /// The status of the service, with at most `limit` entries in each list.
+    pub(super) async fn status(&self, limit: usize) -> Result<Status> {
+        let query = StatusQuery {
+            search: None,
+            limit: Some(limit),
+        };
+        self.get(&["sinks"]).query(&query)?.send().await
+    }
+
+    /// Reads pages until it has `limit` entries or the list ends.
+    pub(super) async fn list<T: DeserializeOwned>(
+        &self,
+        resource: &str,
+        filter: &impl Serialize,
+        mut cursor: Option<String>,
+        limit: usize,
+    ) -> Result<Page<T>> {
+        let mut entries = Vec::new();
+        loop {
+            let options = Paging {
+                limit: Some(limit - entries.len()),
+                cursor,
+            };
+            let request = self.get(&[resource]).query(&Filtered { filter, options })?;
+            let page: Page<T> = request.send().await?;
+            entries.extend(page.entries);
+            cursor = page.next_cursor;
+            if entries.len() >= limit || cursor.is_none() {
+                return Ok(Page {
+                    entries,
+                    next_cursor: cursor,
+                });
+            }
+        }
+    }
+
+    /// The address for messages. The full URL may contain a password.
+    fn origin(&self) -> String {
+        self.base.origin().ascii_serialization()
+    }
+
+    fn transport_error(&self, error: reqwest::Error) -> anyhow::Error {
+        let origin = self.origin();
+        let is_connect = error.is_connect();
+        let error = anyhow::Error::new(error.without_url());
+        let cause = error.root_cause();
+        match is_connect {
+            true => anyhow!("cannot connect to {origin}: {cause}; is `dispatcher serve` running?"),
+            false => anyhow!("no complete response from {origin}: {cause}"),
+        }
+    }
+
+    fn unexpected_response(&self) -> String {
+        format!(
+            "the response of {} is not from a dispatcher's admin API",
+            self.origin()
+        )
+    }
+}
+
+pub(super) struct Request<'a> {
+    api: &'a Api,
+    method: Method,
+    url: Url,
+    body: Option<Vec<u8>>,
+    timeout: Option<Duration>,
+}
+
+impl Request<'_> {
+    pub(super) fn query(mut self, query: &impl Serialize) -> Result<Self> {
+        self.url
+            .set_query(Some(&serde_urlencoded::to_string(query)?));
+        Ok(self)
+    }
+
+    pub(super) fn json(mut self, body: &impl Serialize) -> Result<Self> {
+        self.body = Some(serde_json::to_vec(body)?);
+        Ok(self)
+    }
+
+    pub(super) fn without_timeout(mut self) -> Self {
+        self.timeout = None;
+        self
+    }
+
+    pub(super) async fn send<T: DeserializeOwned>(self) -> Result<T> {
+        let api = self.api;
+        serde_json::from_slice(&self.bytes().await?).with_context(|| api.unexpected_response())
+    }
+
+    pub(super) async fn bytes(self) -> Result<Bytes> {
+        let api = self.api;
+        let mut request = api.client.request(self.method, self.url);
+        if let Some(timeout) = self.timeout {
+            request = request.timeout(timeout);
+        }
+        if let Some(authorization) = &api.authorization {
+            request = request.header(AUTHORIZATION, authorization);
+        }
+        if let Some(body) = self.body {
+            request = request.header(CONTENT_TYPE, "application/json").body(body);
+        }
+        let failed = |error| api.transport_error(error);
+        let response = request.send().await.map_err(failed)?;
+        let status = response.status();
+        let body = response.bytes().await.map_err(failed)?;
+        if status.is_success() {
+            return Ok(body);
+        }
+        let Ok(body) = serde_json::from_slice::<ErrorBody>(&body) else {
+            bail!("{}: status {status}", api.unexpected_response());
+        };
+        Err(if status != StatusCode::UNAUTHORIZED {
+            Rejection { status, body }.into()
+        } else if api.base.password().is_some() {
+            anyhow!("the API rejected the token in --url")
+        } else if api.authorization.is_some() {
+            anyhow!("the API rejected the token in {TOKEN_VARIABLE}")
+        } else {
+            anyhow!("the API requires a token: set {TOKEN_VARIABLE}")
+        })
+    }
+}
+
+/// Like curl, assumes `http://` if there is no scheme.
+fn parse_url(text: &str) -> Option<Url> {
+    let url = match text.contains("://") {
+        true => Url::parse(text),
+        false => Url::parse(&format!("http://{}", text.trim())),
+    };
+    url.ok()
+        .filter(|url| matches!(url.scheme(), "http" | "https"))
+}
+
+fn authorization() -> Result<Option<HeaderValue>> {
+    let token = std::env::var(TOKEN_VARIABLE).unwrap_or_default();
+    let token = value::secret(&token);
+    if token.is_empty() {
+        return Ok(None);
+    }
+    let mut header = HeaderValue::try_from(format!("Bearer {token}"))
+        .map_err(|_| anyhow!("{TOKEN_VARIABLE} contains a control character"))?;
+    header.set_sensitive(true);
+    Ok(Some(header))
+}

@@ -1,0 +1,109 @@
+//! Prints results as tables or JSON.
+
+use std::fmt::Display;
+use std::time::{Duration, UNIX_EPOCH};
+
+use comfy_table::{Table, presets};
+use dispatch_api::plugin::shown;
+use host_common::terminal::{Exit, escape, print, tell};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+const MAX_CELL_CHARS: usize = 2_000;
+/// The end of the year 9999 in unix milliseconds. An HTTP date cannot express a later time.
+const MAX_DATE_MS: u64 = 253_402_300_799_999;
+
+/// The result of a command.
+pub(super) struct Output {
+    json: Value,
+    text: String,
+    /// Printed to standard error after the text.
+    notes: Vec<String>,
+    pub(super) exit: Exit,
+}
+
+impl Output {
+    pub(super) fn lines(
+        response: &impl Serialize,
+        lines: impl IntoIterator<Item: AsRef<str>>,
+    ) -> Self {
+        let mut text = String::new();
+        for line in lines {
+            text.push_str(&escape(line.as_ref()));
+            text.push('\n');
+        }
+        Self {
+            json: json!(response),
+            text,
+            notes: Vec::new(),
+            exit: Exit::Done,
+        }
+    }
+
+    pub(super) fn table<const N: usize>(
+        response: &impl Serialize,
+        header: [&str; N],
+        rows: impl IntoIterator<Item = [String; N]>,
+    ) -> Self {
+        let mut table = Table::new();
+        table.load_style(presets::NOTHING).set_header(header);
+        for row in rows {
+            // Senders and destinations control much of this text.
+            table.add_row(row.map(|cell| shown(&cell, MAX_CELL_CHARS)));
+        }
+        for column in table.column_iter_mut() {
+            column.set_padding((0, 2));
+        }
+        Self::lines(response, table.trim_fmt().lines())
+    }
+
+    /// A table of search results.
+    pub(super) fn list<const N: usize>(
+        response: &impl Serialize,
+        header: [&str; N],
+        rows: impl ExactSizeIterator<Item = [String; N]>,
+    ) -> Self {
+        let note = (rows.len() == 0).then_some("nothing matches");
+        Self::table(response, header, rows).with_notes(note)
+    }
+
+    pub(super) fn with_notes(mut self, notes: impl IntoIterator<Item: Into<String>>) -> Self {
+        self.notes.extend(notes.into_iter().map(Into::into));
+        self
+    }
+
+    pub(super) fn print(self, as_json: bool) -> Exit {
+        let printed = if as_json {
+            print(&format!("{}\n", self.json))
+        } else {
+            let printed = print(&self.text);
+            self.notes.iter().for_each(|note| tell(&escape(note)));
+            printed
+        };
+        match printed {
+            Exit::Done => self.exit,
+            failed => failed,
+        }
+    }
+}
+
+pub(super) fn optional(value: Option<impl Display>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+pub(super) fn joined(values: &[String]) -> String {
+    optional((!values.is_empty()).then(|| values.join(", ")))
+}
+
+/// The name of an enum's variant in the API.
+pub(super) fn variant(value: &impl Serialize) -> String {
+    optional(json!(value).as_str())
+}
+
+/// Older releases stored any number as a time, so one that is no date is shown as it is.
+pub(super) fn time(unix_ms: i64) -> String {
+    match u64::try_from(unix_ms) {
+        Ok(ms @ ..=MAX_DATE_MS) => httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(ms)),
+        _ => unix_ms.to_string(),
+    }
+}

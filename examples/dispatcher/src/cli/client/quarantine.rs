@@ -1,0 +1,114 @@
+//! `quarantine` and its subcommands.
+
+use anyhow::{Result, ensure};
+use host_common::terminal::{Exit, could_not_start, warn};
+use reqwest::Method;
+
+use super::api::Api;
+use super::output::{Output, optional, time};
+use super::{names, replays};
+use crate::admin::types::{
+    Page, QuarantineDeleted, QuarantineEntry, QuarantineFilter, ReplayKind, Time,
+};
+use crate::cli::args::operate::{QuarantineArgs, QuarantineCommand};
+
+const HEADER: [&str; 6] = [
+    "ID",
+    "SOURCE_ID",
+    "TENANT_ID",
+    "RECEIVED_AT",
+    "SIZE",
+    "REASON",
+];
+
+pub(super) async fn run(api: &Api, command: QuarantineCommand) -> Result<Output> {
+    match command {
+        QuarantineCommand::List { which, limit } => {
+            let page = list(api, &which.into(), limit).await?;
+            let more = "there may be more; raise --limit or add a filter";
+            Ok(Output::list(&page, HEADER, page.entries.iter().map(row))
+                .with_notes(page.next_cursor.is_some().then_some(more)))
+        }
+        QuarantineCommand::Show { id, body: false } => {
+            let entry: QuarantineEntry = api.get(&["quarantine", &id.to_string()]).send().await?;
+            Ok(Output::table(&entry, HEADER, [row(&entry)]))
+        }
+        QuarantineCommand::Show { id, body: true } => {
+            let request = api.get(&["quarantine", &id.to_string(), "body"]);
+            let bytes = request.bytes().await?;
+            let body = String::from_utf8_lossy(&bytes);
+            Ok(Output::lines(&body, body.lines()))
+        }
+        QuarantineCommand::Release { which, rate } => release(api, which.into(), rate).await,
+        QuarantineCommand::Discard { which, .. } => discard(api, which.into()).await,
+    }
+}
+
+async fn list(api: &Api, filter: &QuarantineFilter, limit: usize) -> Result<Page<QuarantineEntry>> {
+    api.list("quarantine", filter, None, limit).await
+}
+
+async fn release(api: &Api, filter: QuarantineFilter, rate: u32) -> Result<Output> {
+    let replay = replays::start(api, ReplayKind::Quarantine, &filter, rate).await?;
+    if replay.total == 0 {
+        ensure!(filter.id.is_none(), "no quarantined request has this id");
+        names::check_source(api, filter.source_id.as_deref()).await?;
+        names::check_tenant(api, filter.tenant.as_deref()).await?;
+    }
+    let replay = replays::follow(api, replay).await?;
+    let mut output = replays::report(&replay);
+    if replay.moved == 0 && !list(api, &filter, 1).await?.entries.is_empty() {
+        warn(&"nothing was released: check that the server has loaded the corrected secret");
+        output.exit = Exit::SomeNotDelivered;
+    }
+    Ok(output)
+}
+
+async fn discard(api: &Api, mut filter: QuarantineFilter) -> Result<Output> {
+    let mut total = QuarantineDeleted {
+        deleted: 0,
+        bytes: 0,
+    };
+    if filter.until.is_none() {
+        // Spares the requests that arrive meanwhile, which could also keep the loop going.
+        filter.until = Some(Time::UnixMs(api.status(0).await?.at));
+    }
+    loop {
+        let request = api.request(Method::DELETE, &["quarantine"]);
+        let batch: QuarantineDeleted = request.query(&filter)?.send().await?;
+        if batch.deleted == 0 {
+            break;
+        }
+        total.deleted += batch.deleted;
+        total.bytes += batch.bytes;
+    }
+    let row = [total.deleted.to_string(), total.bytes.to_string()];
+    let mut output = Output::table(&total, ["DELETED", "BYTES"], [row]);
+    if total.deleted == 0 {
+        output.exit = could_not_start(&"no quarantined request matches");
+    }
+    Ok(output)
+}
+
+fn row(entry: &QuarantineEntry) -> [String; 6] {
+    [
+        entry.id.to_string(),
+        entry.source_id.clone(),
+        optional(entry.tenant_id.as_ref()),
+        time(entry.received_at),
+        entry.size.to_string(),
+        entry.reason.clone(),
+    ]
+}
+
+impl From<QuarantineArgs> for QuarantineFilter {
+    fn from(which: QuarantineArgs) -> Self {
+        Self {
+            source_id: which.source,
+            id: which.id,
+            tenant: which.tenant,
+            since: which.since.map(Time::Text),
+            until: which.until.map(Time::Text),
+        }
+    }
+}

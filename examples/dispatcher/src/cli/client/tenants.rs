@@ -1,0 +1,173 @@
+//! `tenants` and its subcommands.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, bail};
+use host_common::terminal::Exit;
+use reqwest::Method;
+use serde_json::Value;
+
+use super::api::Api;
+use super::output::{Output, joined, optional, variant};
+use super::read_input;
+use crate::admin::types::{
+    CheckStatus, DeleteTenant, DryRun, Page, PendingDeliveries, Removed, Sources, TenantChange,
+    TenantDefinition, TenantPause, TenantSummary, TenantView,
+};
+use crate::cli::args::operate::TenantCommand;
+
+pub(super) async fn run(api: &Api, command: TenantCommand) -> Result<Output> {
+    match command {
+        TenantCommand::List { broken, limit, .. } if broken => list_broken(api, limit).await,
+        TenantCommand::List { after, limit, .. } => list(api, after, limit).await,
+        TenantCommand::Show { tenant } => show(api, &tenant).await,
+        TenantCommand::Sources { tenant } => list_sources(api, &tenant).await,
+        TenantCommand::Set {
+            tenant,
+            file,
+            dry_run,
+        } => set(api, &tenant, &file, dry_run).await,
+        TenantCommand::Pause { tenant } => pause_or_resume(api, &tenant, "pause").await,
+        TenantCommand::Resume { tenant } => pause_or_resume(api, &tenant, "resume").await,
+        TenantCommand::Delete {
+            tenant,
+            dead_letter,
+            erase,
+        } => {
+            let deliveries = dead_letter.then_some(PendingDeliveries::DeadLetter);
+            delete(api, &tenant, DeleteTenant { deliveries, erase }).await
+        }
+    }
+}
+
+async fn list(api: &Api, after: Option<String>, limit: usize) -> Result<Output> {
+    let page: Page<TenantSummary> = api.list("tenants", &(), after, limit).await?;
+    let header = [
+        "TENANT",
+        "MANAGED_BY",
+        "PAUSED",
+        "SINKS",
+        "SOURCES",
+        "ERROR",
+    ];
+    let rows = page.entries.iter().map(|tenant| {
+        [
+            tenant.tenant.clone(),
+            variant(&tenant.managed_by),
+            tenant.paused.to_string(),
+            joined(&tenant.sinks),
+            joined(&tenant.sources),
+            optional(tenant.error.as_ref()),
+        ]
+    });
+    let next = page.next_cursor.as_ref();
+    let more = next.map(|last| format!("the list continues with --after {last}"));
+    Ok(Output::list(&page, header, rows).with_notes(more))
+}
+
+async fn list_broken(api: &Api, limit: usize) -> Result<Output> {
+    let status = api.status(limit).await?;
+    let rows = status.broken.iter().map(|broken| {
+        [
+            broken.tenant.clone(),
+            optional(broken.source.as_ref()),
+            broken.error.clone(),
+        ]
+    });
+    let total = status.broken_total;
+    let more = (total > limit).then(|| format!("showing {limit} of {total}; raise --limit"));
+    Ok(Output::list(&status.broken, ["TENANT", "SOURCE", "ERROR"], rows).with_notes(more))
+}
+
+async fn show(api: &Api, tenant: &str) -> Result<Output> {
+    let view: TenantView = api.get(&["tenants", tenant, "sinks"]).send().await?;
+    let text = serde_json::to_string_pretty(&view)?;
+    Ok(Output::lines(&view, text.lines()))
+}
+
+async fn list_sources(api: &Api, tenant: &str) -> Result<Output> {
+    let sources: Sources = api.get(&["tenants", tenant, "sources"]).send().await?;
+    let rows = sources.entries.iter().map(|source| {
+        [
+            source.source_id.clone(),
+            source.ingest_path.clone(),
+            optional(source.error.as_ref()),
+        ]
+    });
+    let header = ["SOURCE_ID", "INGEST_PATH", "ERROR"];
+    Ok(Output::list(&sources, header, rows))
+}
+
+async fn set(api: &Api, tenant: &str, file: &Path, dry_run: bool) -> Result<Output> {
+    let change: TenantChange = api
+        .request(Method::PUT, &["tenants", tenant, "sinks"])
+        .query(&DryRun { dry_run })?
+        .json(&read_definition(file)?)?
+        .send()
+        .await?;
+    let result = match (change.dry_run, change.created) {
+        (true, _) => "dry run, nothing was changed",
+        (false, true) => "created",
+        (false, false) => "updated",
+    };
+    let mut lines = vec![format!("tenant {}: {result}", change.tenant)];
+    for check in &change.checks {
+        let (sink, status) = (&check.sink, variant(&check.status));
+        lines.push(match &check.detail {
+            Some(detail) => format!("check of {sink}: {status} ({detail})"),
+            None => format!("check of {sink}: {status}"),
+        });
+    }
+    for backlog in &change.moves {
+        let target = match backlog.to.is_empty() {
+            true => variant(&backlog.outcome),
+            false => joined(&backlog.to),
+        };
+        let (from, pending) = (&backlog.from, backlog.pending);
+        let or_more = if backlog.truncated { " or more" } else { "" };
+        lines.push(format!("backlog of {from}: {pending}{or_more} -> {target}"));
+    }
+    let mut output = Output::lines(&change, lines);
+    if change
+        .checks
+        .iter()
+        .any(|check| matches!(check.status, CheckStatus::Failed))
+    {
+        output.exit = Exit::CouldNotStart;
+    }
+    let warnings = change.warnings.iter();
+    Ok(output.with_notes(warnings.map(|warning| format!("warning: {warning}"))))
+}
+
+fn read_definition(file: &Path) -> Result<TenantDefinition> {
+    let text = read_input(file)?;
+    let expected = format!(
+        r#"{}: expected JSON such as {{"sinks":[…]}}"#,
+        file.display()
+    );
+    // Parsed as any JSON first, because a type error would quote the input.
+    let parsed = serde_json::from_str(text.trim_start_matches('\u{feff}'));
+    match parsed.with_context(|| expected.clone())? {
+        Value::Object(definition) => Ok(TenantDefinition(definition)),
+        _ => bail!(expected),
+    }
+}
+
+async fn pause_or_resume(api: &Api, tenant: &str, action: &str) -> Result<Output> {
+    let state: TenantPause = api.post(&["tenants", tenant, action]).send().await?;
+    let row = [state.tenant.clone(), state.paused.to_string()];
+    Ok(Output::table(&state, ["TENANT", "PAUSED"], [row]))
+}
+
+async fn delete(api: &Api, tenant: &str, options: DeleteTenant) -> Result<Output> {
+    let request = api.request(Method::DELETE, &["tenants", tenant]);
+    // The time that this takes grows with the tenant's data.
+    let removed: Removed = request.query(&options)?.without_timeout().send().await?;
+    let header = ["TENANT", "DEAD_LETTERED", "ERASED"];
+    let row = [
+        removed.tenant.clone(),
+        removed.dead_lettered.to_string(),
+        removed.erased.to_string(),
+    ];
+    Ok(Output::table(&removed, header, [row]))
+}

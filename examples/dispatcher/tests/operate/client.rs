@@ -1,0 +1,74 @@
+//! The command line's errors and output.
+
+use axum::Router;
+
+use crate::support::service::Service;
+use crate::support::{self, CANARY, Ran, Workplace, has, run, server_with};
+use crate::{Api, serve_with};
+
+#[tokio::test]
+async fn a_failed_command_names_the_cause() {
+    let server = server_with(&["hooks"]).await;
+    let with_token = "[admin]\nauth.tokens = [{ id = 'ops', token = 'right' }]";
+    let (_workplace, service) =
+        serve_with(&server, |config| config.replace("[admin]", with_token)).await;
+    let without_scheme = service.admin.trim_start_matches("http://");
+    for (token, line, status, message) in [
+        ("", "hooks", 1, "requires a token"),
+        ("wrong", "hooks", 1, "rejected the token"),
+        ("right\n", "hooks", 0, "nothing matches"),
+        ("right", "hooks --state daed", 1, "--state"),
+        ("right", "pause mian", 1, "sink not found"),
+        ("right", "replay --sink mian", 1, "no sink named `mian`"),
+        ("right", "replay --source gihub", 1, "no source named"),
+        ("right", "replay --tenant amce", 1, "no tenant named"),
+        ("right", "replay --sink main --source github", 0, "nothing"),
+    ] {
+        let words: Vec<&str> = line.split(' ').chain(["--url", without_scheme]).collect();
+        let mut command = support::command(&words);
+        command.env("DISPATCHER_TOKEN", token);
+        let ran = Ran::from(command.output().await.unwrap());
+        assert_eq!(ran.status, status, "{line}: {}", ran.stderr);
+        has(&ran.stderr, message);
+    }
+}
+
+#[tokio::test]
+async fn a_response_of_another_service_is_no_success() {
+    for body in ["<html>", "{}"] {
+        let other = Router::new().fallback(body);
+        let address = dispatcher::listen(([127, 0, 0, 1], 0).into(), other).await;
+        let url = format!("http://:{CANARY}@{}", address.unwrap());
+        for line in ["pause main", "hooks", "replay", "tenants delete acme"] {
+            let words: Vec<&str> = line.split(' ').chain(["--url", &url]).collect();
+            let ran = run(&words).await;
+            assert_eq!(ran.status, 1, "{line}");
+            has(&ran.stderr, "is not from a dispatcher");
+            assert!(!ran.stderr.contains(CANARY));
+        }
+    }
+}
+
+#[tokio::test]
+async fn any_stored_time_and_text_is_printed_safely() {
+    let workplace = Workplace::new(
+        "http = { ip = '127.0.0.1', port = 0 }
+         admin.port = 0
+         store.url = 'sqlite:hooks.db'
+         sources.github.sinks = ['main']
+         sinks.main.kind = 'log'",
+    );
+    assert_eq!(
+        workplace.send(&support::hooks("acme", 1), &[]).await.status,
+        0
+    );
+    // Older releases accepted both values.
+    let corrupt = "UPDATE hooks SET tenant = ?, request = json_set(request, '$.received_at', 1767225600000000)";
+    rusqlite::Connection::open(workplace.path("hooks.db"))
+        .and_then(|db| db.execute(corrupt, ["e\u{1b}[31m\nFAKE"]))
+        .unwrap();
+
+    let service = Service::start(&workplace, &[]).await;
+    let listed = Api(&service, support::client()).command("hooks", 0).await;
+    has(&listed.stdout, r"e\u{1b}[31m\nFAKE  1767225600000000");
+}

@@ -1,0 +1,55 @@
+// Continues the walk with API-managed tenants: the quarantine, filters, and more sinks than fit one page.
+
+import assert from 'node:assert/strict';
+import { createHmac } from 'node:crypto';
+
+export async function walkTenants({ page, hooks, admin, picture, firstLine, confirm }) {
+  async function api(method, path, body) {
+    const response = await fetch(`${admin}/v1/${path}`, { method, body: JSON.stringify(body) });
+    assert.ok(response.ok, await response.text());
+  }
+  const source = (secret, wanted) => ({
+    name: 'shop',
+    verify: { type: 'github', secret },
+    on_verify_failure: 'quarantine',
+    event_type: { json: 'type' },
+    sinks: [{ name: 'out', kind: 'log', filter: { event_type: wanted } }],
+  });
+  const openView = (name) => page.locator('nav').getByRole('link', { name }).click();
+
+  // Both the secret and the filter are wrong.
+  await api('POST', 'tenants/acme/sources', source('wrong', 'order.payed'));
+  const body = JSON.stringify({ type: 'order.paid' });
+  const headers = { 'x-hub-signature-256': `sha256=${createHmac('sha256', 'right').update(body).digest('hex')}` };
+  await fetch(`${hooks}/webhooks/acme.shop`, { method: 'POST', headers, body });
+  await firstLine('1 request failed verification');
+  await picture('quarantine');
+  await api('PUT', 'tenants/acme/sources/shop', source('right', 'order.payed'));
+  await page.getByRole('button', { name: 'Release' }).click();
+  await confirm();
+  await page.getByRole('row', { name: /quarantine: all.*done/ }).waitFor();
+
+  await openView('Hooks');
+  const filtered = page.getByRole('row', { name: /order\.paid.*filtered/ });
+  await filtered.waitFor();
+  await picture('filtered');
+  await filtered.getByRole('link').click();
+  await api('PUT', 'tenants/acme/sources/shop', source('right', 'order.paid'));
+  await page.getByRole('button', { name: 'Route again' }).click();
+  await confirm();
+  await page.getByRole('cell', { name: 'delivered' }).waitFor();
+
+  // The last sinks by name are beyond the first page.
+  const sinks = Array.from({ length: 10 }, (_, index) => ({ name: `out${index}`, kind: 'log' }));
+  for (let tenant = 10; tenant < 22; tenant++) await api('PUT', `tenants/t${tenant}/sinks`, { sinks });
+  await api('POST', 'sinks/t21:out9/pause');
+  await api('POST', 'tenants/t10/pause');
+  await openView('Sinks');
+  await firstLine('1 of 122 sinks is paused: t21:out9.');
+  await page.locator('#first').getByText('1 tenant is paused: t10.').waitFor();
+  await page.getByRole('rowheader', { name: 't21:out9' }).waitFor();
+  assert.equal(await page.locator('tbody tr').count(), 100);
+  await picture('many-sinks');
+  await page.getByRole('searchbox').fill('T21:out8');
+  await page.getByRole('rowheader', { name: 't21:out8' }).waitFor();
+}
