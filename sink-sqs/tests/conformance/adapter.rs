@@ -54,6 +54,10 @@ fn of_sink(mode: &str) -> Profile {
         ])
         .with_faults(Operation::Send, FaultKind::ALL);
     profile.error_table = error_table();
+    if mode != "standard-batched" {
+        // One mode covers trimming.
+        profile.backlog = 0;
+    }
     if mode == FAIR {
         profile = profile.with_capabilities([Capability::Key, Capability::BoundedKey]);
         profile.key = KeyParts::Tenant;

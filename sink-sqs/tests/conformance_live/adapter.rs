@@ -29,7 +29,7 @@ impl Adapter for Live {
     }
 
     fn profiles(&self) -> Vec<Profile> {
-        let of_sink = MODES.map(|mode| sink_profile(mode, MAX_MESSAGE_BYTES));
+        let of_sink = MODES.map(of_sink);
         of_sink.into_iter().chain(MODES.map(of_source)).collect()
     }
 
@@ -45,6 +45,13 @@ impl Adapter for Live {
         let queues = Arc::clone(&self.queues);
         Ok(Box::new(EmulatorFixture::new(queues, profile)?))
     }
+}
+
+fn of_sink(mode: &str) -> Profile {
+    let mut profile = sink_profile(mode, MAX_MESSAGE_BYTES);
+    // The in-process suite covers trimming; reading a backlog back takes too long here.
+    profile.backlog = 0;
+    profile
 }
 
 fn of_source(mode: &str) -> Profile {

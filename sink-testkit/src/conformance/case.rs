@@ -89,7 +89,8 @@ impl Case {
         let operation = self.operation;
         let mut faults = self.faults.iter();
         if let Some(kind) = faults.find(|kind| !profile.plays(operation, **kind)) {
-            let reason = format!("the fixture plays no FaultKind::{kind:?} at {operation:?}");
+            let reason =
+                format!("the fixture does not inject FaultKind::{kind:?} at {operation:?}");
             return Err(Failure::not_applicable(reason));
         }
         match (self.missing(profile), self.inverse) {

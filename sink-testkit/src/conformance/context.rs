@@ -1,13 +1,14 @@
 //! What a conformance case works with: destinations, envelopes, waiting and faults. What it needs
 //! for sinks is in `producer.rs`, and for sources in `queue.rs`.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
 use dispatch_api::message::{EnvelopeId, HeaderField};
+use dispatch_api::plugin::HostServices;
 use dispatch_api::{Envelope, ErrorClass};
 use tokio::time::{sleep, timeout};
 
@@ -27,6 +28,7 @@ const RECEIVED_AT: i64 = 1_767_225_600_123;
 pub(super) struct Context<'f> {
     pub(super) fixture: &'f dyn Fixture,
     pub(super) profile: &'f Profile,
+    pub(super) shared_services: OnceCell<HostServices>,
     random: RefCell<fastrand::Rng>,
     pub(super) history: RefCell<History>,
     envelopes: Cell<u64>,
@@ -48,6 +50,7 @@ impl<'f> Context<'f> {
         Self {
             fixture,
             profile,
+            shared_services: OnceCell::new(),
             random: RefCell::new(fastrand::Rng::with_seed(seed)),
             history: RefCell::default(),
             envelopes: Cell::new(0),
@@ -174,7 +177,13 @@ impl<'f> Context<'f> {
     ) -> Checked<T> {
         self.step(step);
         let ended = timeout(limit, what).await;
-        ended.map_err(|_| Failure::new(step, format!("an end within {limit:?}"), "it still runs"))
+        ended.map_err(|_| {
+            Failure::new(
+                step,
+                format!("completion within {limit:?}"),
+                "still running",
+            )
+        })
     }
 
     /// Polls a delivery that has to stay open: 20 times, and for the margin.
@@ -186,17 +195,17 @@ impl<'f> Context<'f> {
         self.step(step);
         for _ in 0..20 {
             let polled = poll_fn(|cx| Poll::Ready(what.as_mut().poll(cx))).await;
-            check(polled.is_pending(), step, "no answer yet", "an answer")?;
+            check(polled.is_pending(), step, "no result yet", "a result")?;
             tokio::task::yield_now().await;
         }
         let ended = timeout(self.profile.margin(), what).await.is_ok();
-        check(!ended, step, "no answer yet", "an answer")
+        check(!ended, step, "no result yet", "a result")
     }
 
     /// Gives a sink that does not wait for its destination the time to reach it.
     pub(super) async fn settle(&self) {
         if !self.profile.has(Capability::Durable) {
-            self.step("wait for what nobody waits for");
+            self.step("wait for unconfirmed deliveries");
             sleep(self.profile.margin()).await;
         }
     }
@@ -214,7 +223,9 @@ impl<'f> Context<'f> {
     pub(super) fn check_faults(&self) -> Checked {
         let played = self.fixture.faults().map_or(0, FaultScript::played);
         match self.faults_before.get() {
-            Some(before) if played <= before => Err(Failure::of_kit("end", "no fault was played")),
+            Some(before) if played <= before => {
+                Err(Failure::of_kit("end", "no fault was injected"))
+            }
             _ => Ok(()),
         }
     }
@@ -261,7 +272,7 @@ impl<'f> Context<'f> {
             }
         };
         let is_held = self.ended("wait for the request", both).await?;
-        let expected = "no answer while the destination holds the request";
-        check(is_held, "hold", expected, "an answer")
+        let expected = "no result while the destination holds the request";
+        check(is_held, "hold", expected, "a result")
     }
 }

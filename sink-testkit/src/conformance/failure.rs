@@ -51,7 +51,7 @@ impl Failure {
         Self {
             kind: FailureKind::Kit,
             step: step.into(),
-            expected: "the fixture does its part".to_owned(),
+            expected: "the fixture to succeed".to_owned(),
             observed: observed.into(),
         }
     }

@@ -150,8 +150,8 @@ pub trait Fixture: Send + Sync {
         ))
     }
 
-    /// What proved the credentials on the wire so far, such as signatures: to be looked
-    /// for where it must not be.
+    /// Values derived from the secrets that were sent so far, such as signatures. They must not
+    /// leak either. A password that is sent unchanged need not be repeated here.
     fn proofs(&self) -> Vec<String> {
         Vec::new()
     }

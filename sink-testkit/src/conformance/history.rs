@@ -74,7 +74,7 @@ impl History {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         for message in observed {
             let message = message.message().map_err(|error| {
-                Failure::new("what arrived", "only messages of the wire format", error)
+                Failure::new("stored messages", "only messages of the wire format", error)
             })?;
             *counts.entry(message.id.into_owned()).or_default() += 1;
         }
@@ -101,8 +101,8 @@ impl History {
                 .collect(),
         )?;
         none(
-            "leaked refusal",
-            "no message arrives whose every attempt was refused",
+            "leaked rejection",
+            "no message arrives whose every attempt was rejected",
             self.ids(|id, fate| {
                 counts.contains_key(id) && fate.refused > 0 && fate.may_be_stored() == 0
             }),
@@ -112,7 +112,7 @@ impl History {
             match duplicates {
                 Duplicates::Forbidden => "every message arrives once",
                 Duplicates::OnePerAttempt => {
-                    "a message arrives at most once for each attempt that was not refused"
+                    "a message arrives at most once for each attempt that was not rejected"
                 }
             },
             self.ids(|id, fate| {

@@ -11,8 +11,7 @@
 //! - What arrived is read back past the plugin, by [`Fixture::stored`].
 //! - The expected value is the suite's. A fixture can declare what a plugin does; it
 //!   cannot judge.
-//! - A case that does not apply is ignored and says why, and the number of those that are played
-//!   is compared.
+//! - A case that does not apply is ignored, with the reason. A minimum number of cases must run.
 
 mod case;
 mod context;

@@ -101,11 +101,8 @@ impl Nowhere {
     ) -> io::Result<Vec<Unreachable>> {
         let at = |what, address: &str| Unreachable::new(what, options(address));
         let mut all = vec![
-            at(
-                "a port that nobody listens at",
-                &self.closed.local_addr()?.to_string(),
-            ),
-            at("a host without an address", NAMELESS),
+            at("a closed port", &self.closed.local_addr()?.to_string()),
+            at("an unresolvable host", NAMELESS),
         ];
         // Elsewhere the shortest queue of connections has room for more.
         if cfg!(target_os = "linux") {
@@ -123,7 +120,7 @@ impl Nowhere {
     /// When the system does not say which port it is.
     pub fn silent(&self, options: impl Fn(&str) -> Value) -> io::Result<Unreachable> {
         let address = self.silent.local_addr()?.to_string();
-        let what = "a server that takes what comes and never answers";
+        let what = "a server that accepts data and never responds";
         Ok(Unreachable::new(what, options(&address)))
     }
 }

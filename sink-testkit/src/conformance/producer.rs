@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::batch::Answer;
-use dispatch_api::plugin::{BuildError, BuiltSink, DrainReport, Problems, Registry, SinkPlugin};
+use dispatch_api::plugin::{
+    BuildError, BuiltSink, DrainReport, ErrorChain, Problems, Registry, SinkPlugin,
+};
 use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError, deliver_contained};
 use futures_util::future::join_all;
 use serde_json::Value;
@@ -29,7 +31,13 @@ impl Context<'_> {
     /// The plugin whose sinks are under test.
     pub(super) fn plugin(&self) -> &'static SinkPlugin {
         let plugin = self.profile.plugin;
-        plugin.expect("cases of sinks are played in modes with a plugin")
+        plugin.expect("sink cases run in modes with a plugin")
+    }
+
+    /// Makes all sinks built from now on share one pool, as in a host. By default a fixture
+    /// returns new services, and thus an empty pool, for each sink.
+    pub(super) fn share_pool(&self) {
+        self.shared_services.get_or_init(|| self.fixture.services());
     }
 
     /// Builds a sink with its key through a registry, as a host does, or returns every problem of
@@ -38,8 +46,10 @@ impl Context<'_> {
         self.step("build the sink");
         let plugin = self.plugin();
         let registry = Registry::with([plugin]).expect("one plugin has one kind");
+        let services = self.shared_services.get().cloned();
+        let services = services.unwrap_or_else(|| self.fixture.services());
         registry
-            .build(plugin.kind, options, &self.fixture.services())
+            .build(plugin.kind, options, &services)
             .map_err(BuildError::into_problems)
     }
 
@@ -133,7 +143,7 @@ impl<'c> Producer<'c> {
 
     /// Delivers what has to fail, and returns the error.
     pub(super) async fn deliver_err(&self, envelope: &Envelope) -> Checked<SinkError> {
-        self.context.step("deliver what has to fail");
+        self.context.step("deliver, expecting a failure");
         failed("deliver", self.deliver(envelope).await)
     }
 
@@ -148,7 +158,7 @@ impl<'c> Producer<'c> {
     /// As [`Producer::deliver_all`]; a failure of this step when one of them never ends.
     pub(super) async fn deliver_together(&self, envelopes: &[Envelope]) -> Checked<Vec<Answer>> {
         let all = self.deliver_all(envelopes);
-        self.context.ended("the answers", all).await
+        self.context.ended("the results", all).await
     }
 
     /// Delivers what has to succeed, and in time.
@@ -264,7 +274,7 @@ impl<'c> Producer<'c> {
         if let Some(faults) = self.context.fixture.faults() {
             faults.clear();
         }
-        self.context.step("watch for what must not come");
+        self.context.step("watch for unexpected messages");
         sleep(self.context.profile.margin()).await;
         let before = self.stored().await?;
         let sentinel = self.context.envelope();
@@ -274,7 +284,7 @@ impl<'c> Producer<'c> {
         succeeded("sentinel", sent)?;
         let mut after = self.wait_for(before.len() + 1).await?;
         let is_seen = after.iter().any(|message| message.envelope_id() == id);
-        check(is_seen, "sentinel", "it is read back", "it is not there")?;
+        check(is_seen, "sentinel", "it is read back", "it is missing")?;
         after.retain(|message| message.envelope_id() != id);
         Ok(after)
     }
@@ -296,7 +306,7 @@ pub(super) fn failed(step: &str, answer: Answer) -> Checked<SinkError> {
     match answer {
         Ok(_) => Err(Failure::new(step, "an error", "Ok")),
         Err(error) if error.code() == "SinkPanicked" => {
-            Err(Failure::new(step, "an answer", "a panic"))
+            Err(Failure::new(step, "a result", "a panic"))
         }
         Err(error) => Ok(error),
     }
@@ -304,5 +314,5 @@ pub(super) fn failed(step: &str, answer: Answer) -> Checked<SinkError> {
 
 /// The receipt of an answer that has to be Ok.
 pub(super) fn succeeded(step: &str, answer: Answer) -> Checked<Receipt> {
-    answer.map_err(|error| Failure::new(step, "Ok", error.to_string()))
+    answer.map_err(|error| Failure::new(step, "Ok", ErrorChain(&error).to_string()))
 }

@@ -64,6 +64,9 @@ pub struct Profile {
     /// not look for payloads there, nor for a secret that a server sends back. For secrets
     /// that are sent it looks everywhere. Default none.
     pub wire_logs: &'static [&'static str],
+    /// How many messages the suite leaves unconsumed to detect a sink that trims its destination.
+    /// Zero skips that case. Default 1,500.
+    pub backlog: usize,
 
     // Sources.
     /// The lease of a delivery in the suite: the shortest that is safe on a busy machine. Default
@@ -118,6 +121,7 @@ impl Profile {
             carries_text_beyond_ascii: true,
             carries_own_bodies: false,
             wire_logs: &[],
+            backlog: 1_500,
             lease: Duration::from_secs(30),
             max_lease: None,
             wait: Duration::from_secs(1),

@@ -41,9 +41,9 @@ impl Progress {
         let now = self.now();
         let step = format!("hangs at `{}`", now.step);
         if now.fixture_calls > 0 {
-            return Failure::of_kit(step, format!("it still runs after {limit}"));
+            return Failure::of_kit(step, format!("still running after {limit}"));
         }
-        Failure::new(step, format!("an end within {limit}"), "it still runs")
+        Failure::new(step, format!("completion within {limit}"), "still running")
     }
 }
 

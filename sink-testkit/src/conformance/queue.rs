@@ -57,7 +57,7 @@ pub(super) fn check_same(step: &str, expected: &[String], observed: &[String]) -
         step,
         format!("{} messages, each once", expected.len()),
         format!(
-            "{} messages, {missing} of them missing, {foreign} of them of others",
+            "{} messages, {missing} of them missing, {foreign} of them unexpected",
             observed.len()
         ),
     )
@@ -377,7 +377,7 @@ impl<'c> Queue<'c> {
                 begun = Instant::now();
                 taken.extend(more);
             } else if begun.elapsed() > self.context.profile.patience() {
-                check_eq("deliveries that came", &count, &taken.len())?;
+                check_eq("received deliveries", &count, &taken.len())?;
             } else {
                 // A receive that does not wait must not keep a paused clock from moving.
                 sleep(Duration::from_millis(10)).await;
@@ -409,7 +409,7 @@ impl<'c> Queue<'c> {
     /// Nothing comes for so long.
     pub(super) async fn nothing_comes(&self, time: Duration) -> Checked {
         let came = self.receive_for(time).await?;
-        check_eq("deliveries that must not come", &0, &came.len())
+        check_eq("unexpected deliveries", &0, &came.len())
     }
 
     /// The message comes back when a delay that was asked for at `begun` is over, and is acked.
@@ -419,7 +419,7 @@ impl<'c> Queue<'c> {
         let after = begun.elapsed();
         check(
             after >= delay && after <= latest,
-            "the time of its return",
+            "the redelivery time",
             format!("between {delay:?} and {latest:?}"),
             format!("after {after:?}"),
         )?;
@@ -448,7 +448,11 @@ impl<'c> Queue<'c> {
             }
             if begun.elapsed() > self.context.profile.patience() {
                 let observed = format!("{left} messages are left, and nothing new comes");
-                return Err(Failure::new("what is left", "all of it comes", observed));
+                return Err(Failure::new(
+                    "remaining messages",
+                    "all of them arrive",
+                    observed,
+                ));
             }
             let mut is_behind = false;
             let received = self.receive(10).await?;
@@ -496,7 +500,7 @@ impl<'c> Queue<'c> {
     /// These are left, each once, and nothing when they are acked.
     pub(super) async fn only_these_are_left(&self, ids: &[String]) -> Checked {
         let came = self.handle_all(|_| Settlement::Ack).await?;
-        check_same("what comes", ids, &came)
+        check_same("received messages", ids, &came)
     }
 
     /// Nothing is left, and nothing comes for a lease.

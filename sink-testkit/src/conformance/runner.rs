@@ -34,31 +34,31 @@ pub(super) struct Play {
 /// }
 /// ```
 ///
-/// Each case is a test `mode::case` and takes the usual arguments of `cargo test`. What the
-/// adapter does not declare is ignored, with the reason. `expected` is how many cases are played
-/// in all modes together: a run of all of them fails at any other number and says which it is, so
-/// that no case stops being played unnoticed.
+/// Each case is a test named `mode::case` and takes the usual arguments of `cargo test`. A case
+/// that needs something the adapter does not declare is ignored, with the reason. An unfiltered
+/// run fails if fewer than `minimum` cases run in all modes together, so that lost coverage is
+/// noticed.
 ///
-/// A first case delivers and reads back before all others; where it fails, the run ends with its
-/// reason. The last line of a run says what was not proved in any mode, and for want of what.
+/// The run stops early if a simple delivery cannot be read back. It ends with a list of the
+/// reasons why rules were not proved in any mode.
 ///
 /// | Variable | |
 /// |---|---|
 /// | `CONFORMANCE_SEED` | the seed of random numbers; every failure prints its own |
 /// | `REQUIRE_LIVE=1`, `<ADAPTER>_REQUIRE_LIVE=1` | an adapter that cannot run fails; without it the run says so and succeeds |
-pub fn main(adapter: impl Adapter, expected: usize) -> ExitCode {
+pub fn main(adapter: impl Adapter, minimum: usize) -> ExitCode {
     let adapter: Arc<dyn Adapter> = Arc::new(adapter);
     let arguments = Arguments::from_args();
     let result = match adapter.unavailable() {
         Some(reason) if has_to_run(adapter.name()) => {
-            Err(format!("cannot run, and has to: {reason}"))
+            Err(format!("the suite is required but cannot run: {reason}"))
         }
         Some(reason) => {
             println!("{}: 0 cases ran: {reason}", adapter.name());
             Ok(())
         }
         None => first_pass(&adapter, &arguments)
-            .and_then(|()| play_all(arguments, plays(&adapter), expected)),
+            .and_then(|()| play_all(arguments, plays(&adapter), minimum)),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -78,7 +78,7 @@ fn first_pass(adapter: &Arc<dyn Adapter>, arguments: &Arguments) -> Result<(), S
         let first = cases_of(&profile)[0];
         run_case(adapter, &profile, &first, 1).map_err(|failure| {
             let (mode, id) = (&profile.mode, first.id);
-            format!("no other case was played: {mode}::{id}: {failure}")
+            format!("the first case failed, so no other case ran: {mode}::{id}: {failure}")
         })?;
     }
     Ok(())
@@ -112,15 +112,15 @@ fn has_to_run(name: &str) -> bool {
 pub(super) fn play_all(
     mut arguments: Arguments,
     plays: Vec<Play>,
-    expected: usize,
+    minimum: usize,
 ) -> Result<(), String> {
-    let seed =
-        match std::env::var("CONFORMANCE_SEED") {
-            Err(_) => None,
-            Ok(seed) => Some(seed.parse().map_err(|_| {
-                format!("CONFORMANCE_SEED has to be a number from 0 to {}", u64::MAX)
-            })?),
-        };
+    let seed = match std::env::var("CONFORMANCE_SEED") {
+        Err(_) => None,
+        Ok(seed) => Some(
+            seed.parse()
+                .map_err(|_| format!("CONFORMANCE_SEED must be a number from 0 to {}", u64::MAX))?,
+        ),
+    };
     if plays.iter().any(|play| play.clock == Clock::Real) {
         // Such cases wait more than they work.
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
@@ -150,10 +150,10 @@ pub(super) fn play_all(
     if are_all {
         println!("{}\n", tally.summary());
     }
-    if are_all && played != expected {
+    if are_all && played < minimum {
         return Err(format!(
-            "{played} cases were played, and {expected} are expected: if that is right, write \
-             {played} where `main` is called"
+            "only {played} cases ran, but the minimum is {minimum}: find the case that is now \
+             ignored, or lower the argument of `conformance::main`"
         ));
     }
     Ok(())
@@ -200,15 +200,18 @@ impl Tally {
         }
         let Self { played, unproved } = self;
         if reasons.is_empty() {
-            return format!("{played} cases were played, and every rule of the suite is proved");
+            return format!("{played} cases ran, and every rule of the suite is proved");
         }
         let missing: usize = reasons.values().sum();
-        let reasons: Vec<&str> = reasons.into_keys().collect();
+        let reasons: Vec<String> = reasons
+            .iter()
+            .map(|(reason, rules)| format!("{rules:>4}  {reason}"))
+            .collect();
         format!(
-            "{played} cases were played. Not proved: {missing} of {} rules, because {}. See `More \
-             evidence` in the guide",
+            "{played} cases ran. Not proved: {missing} of {} rules.\n{}\n\
+             See \"Increasing coverage\" in the sink-testkit README.",
             unproved.len(),
-            reasons.join("; ")
+            reasons.join("\n")
         )
     }
 }

@@ -27,7 +27,7 @@ impl Scanner {
             ));
         }
         let mut forms = vec![
-            ("as it is", value.to_owned()),
+            ("in plain text", value.to_owned()),
             ("in reverse", value.chars().rev().collect()),
             ("in hex", hex::encode(value)),
             ("in upper-case hex", hex::encode_upper(value)),

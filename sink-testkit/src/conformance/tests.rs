@@ -58,8 +58,8 @@ fn a_run_fails_for_a_case_that_fails_and_for_one_that_is_not_played() {
     let failed = Err("1 cases failed".to_owned());
     let played = |played, expected| {
         Err(format!(
-            "{played} cases were played, and {expected} are expected: if that is right, write \
-             {played} where `main` is called"
+            "only {played} cases ran, but the minimum is {expected}: find the case that is now \
+             ignored, or lower the argument of `conformance::main`"
         ))
     };
     assert_eq!(run(&[(passes, None), (not_there, None)], 1, None), Ok(()));
@@ -69,10 +69,7 @@ fn a_run_fails_for_a_case_that_fails_and_for_one_that_is_not_played() {
         run(&[(passes, None), (not_there, None)], 2, None),
         played(1, 2)
     );
-    assert_eq!(
-        run(&[(passes, None), (passes, None)], 1, None),
-        played(2, 1)
-    );
+    assert_eq!(run(&[(passes, None), (passes, None)], 1, None), Ok(()));
     assert_eq!(run(&[], 1, None), played(0, 1));
     // Whoever asks for one case has one played.
     assert_eq!(
@@ -105,7 +102,7 @@ fn a_case_that_hangs_names_its_step() {
         context.step("deliver");
         Box::pin(pending())
     });
-    let text = "deliver`: expected an end within 86400s; observed it still runs";
+    let text = "deliver`: expected completion within 86400s; observed still running";
     assert_eq!(waits, (FailureKind::Subject, format!("hangs at `{text}")));
     // No clock ends this one.
     let blocks = played_within(Duration::from_secs(1), |context| {
@@ -114,7 +111,7 @@ fn a_case_that_hangs_names_its_step() {
             std::thread::park();
         }
     });
-    let text = "deliver`: expected an end within 1s of real time; observed it still runs";
+    let text = "deliver`: expected completion within 1s of real time; observed still running";
     assert_eq!(blocks, (FailureKind::Subject, format!("hangs at `{text}")));
 }
 
@@ -128,7 +125,7 @@ fn what_proves_nothing_is_no_pass_and_no_fault_of_the_subject() {
     });
     let panics = played(|_| Box::pin(async { panic!("a bug of the case") }));
     for ((kind, text), reason) in [
-        (unplayed, "no fault was played"),
+        (unplayed, "no fault was injected"),
         (panics, "the case panicked"),
     ] {
         assert_eq!(kind, FailureKind::Kit, "{text}");
@@ -137,7 +134,7 @@ fn what_proves_nothing_is_no_pass_and_no_fault_of_the_subject() {
 }
 
 #[test]
-fn the_last_line_says_what_no_mode_has_proved() {
+fn the_summary_has_one_line_per_reason() {
     let mut tally = Tally::default();
     tally.note("one::order", &not_there());
     tally.note("two::order", &Ok(()));
@@ -145,8 +142,11 @@ fn the_last_line_says_what_no_mode_has_proved() {
     tally.note("one::tags", &Err(Failure::new("step", "a", "b")));
     tally.note("two::tags", &Ok(()));
     assert_eq!(
-        tally.summary(),
-        "3 cases were played. Not proved: 2 of 3 rules, because a case fails; the schema has no \
-         table. See `More evidence` in the guide"
+        tally.summary().lines().take(3).collect::<Vec<_>>(),
+        [
+            "3 cases ran. Not proved: 2 of 3 rules.",
+            "   1  a case fails",
+            "   1  the schema has no table",
+        ]
     );
 }

@@ -227,6 +227,14 @@ impl Broker {
         self.state().put(queue, message, copy)
     }
 
+    /// Discards all but the newest `keep` messages of a queue.
+    pub(super) fn trim(&self, queue: &str, keep: usize) {
+        if let Some(queue) = self.state().queues.get_mut(queue) {
+            let excess = queue.messages.len().saturating_sub(keep);
+            queue.messages.drain(..excess);
+        }
+    }
+
     /// Moves the clock.
     pub(super) fn advance(&self, by: Duration) {
         self.state().advanced += by;

@@ -182,6 +182,14 @@ impl Sink for ReferenceSink {
         (!self.is(BARE)).then(|| Description::new("reference", host, name))
     }
 
+    async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
+        if self.is(BARE) {
+            return None;
+        }
+        // The broker validates the credentials and the destination of an empty request.
+        Some(self.sender.call(&[], "check", deadline).await.map(drop))
+    }
+
     fn flush(&self) {
         if let Some(batcher) = &self.batcher {
             batcher.flush();

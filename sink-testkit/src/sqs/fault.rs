@@ -24,7 +24,7 @@ pub struct Fault {
     change: Option<Change>,
     pub(crate) after: Option<Pause>,
     pub(crate) delivery: Delivery,
-    condition: Option<Condition>,
+    pub(super) condition: Option<Condition>,
     /// Requests that still pass untouched.
     passing: u64,
     /// Requests that it is still for; nothing means all.

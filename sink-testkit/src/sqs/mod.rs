@@ -2,6 +2,7 @@
 
 mod answer;
 mod clock;
+mod compat;
 mod connection;
 mod fault;
 mod limits;
@@ -20,6 +21,8 @@ mod state;
 
 pub use answer::{Answer, ErrorCode, ServiceError};
 pub use clock::Clock;
+#[doc(hidden)]
+pub use compat::FaultRule;
 pub use fault::{EntryFault, Fault, Gate, Hold, wrong_attributes_digest, wrong_body_digest};
 pub use message::{PeekedMessage, Visibility};
 pub use message_attributes::AttributeValue;

@@ -101,6 +101,8 @@ fn of_sink(mode: &str) -> Profile {
     profile.error_table = error_table();
     profile.wire_logs = &["async_nats"];
     if mode == TEMPLATE {
+        // The other mode covers trimming.
+        profile.backlog = 0;
         profile = profile.with_capabilities([Capability::Key]);
     }
     profile

@@ -17,21 +17,23 @@ use crate::conformance::{Capability, Case, Checked, Failure, StoredMessage, chec
 pub(super) const CASES: &[Case] = &[
     case!(
         every_envelope_arrives_as_it_is,
-        "bodies, headers, fields, metadata, key and receipt of every envelope are those of its \
-         message, and what does not fit is refused alone"
+        "body, headers, fields, metadata, key and receipt match the envelope; an envelope that \
+         cannot be carried fails alone"
     ),
     case!(
         text_of_every_script_arrives_as_it_is,
-        "so are those with characters beyond ASCII, and no envelope makes the sink panic"
+        "non-ASCII text arrives unchanged and causes no panic"
     ),
     case!(
         a_message_counts_as_the_destination_counts_it,
-        "exactly max_message_bytes arrive, and one byte more is refused unsent with both sizes"
+        "a message of exactly max_message_bytes arrives; one byte more is rejected before \
+         sending, with both sizes in the error"
     )
     .needs(&[Capability::MessageLimit]),
     case!(
         the_limit_of_the_destination_is_followed,
-        "a destination's own smaller limit refuses a message for good, and no other"
+        "a message over the destination's own limit fails permanently and affects no other \
+         message"
     )
     .needs(&[Capability::DestinationLimit]),
 ];
@@ -52,7 +54,7 @@ async fn all_arrive(context: &Context<'_>, deliveries: &[Delivery]) -> Checked {
     }
     let running = deliveries.iter();
     let running = running.map(|it| sink.deliver_in(&it.envelope, &it.ctx));
-    let answers = context.ended("the answers", join_all(running)).await?;
+    let answers = context.ended("the results", join_all(running)).await?;
     let mut taken = Vec::new();
     for (delivery, answer) in deliveries.iter().zip(answers) {
         let step = format!("deliver {}", delivery.label);
@@ -93,7 +95,7 @@ fn find<'s>(delivery: &Delivery, stored: &'s [StoredMessage]) -> Checked<&'s Sto
     let copy = delivery.ctx.redelivery().map(Redelivery::to_attribute);
     for candidate in stored {
         let message = candidate.message().map_err(|error| {
-            Failure::new("what arrived", "only messages of the wire format", error)
+            Failure::new("stored messages", "only messages of the wire format", error)
         })?;
         if message.id == id
             && message.replay_id.as_deref() == delivery.ctx.replay_id()
@@ -103,7 +105,7 @@ fn find<'s>(delivery: &Delivery, stored: &'s [StoredMessage]) -> Checked<&'s Sto
         }
     }
     let expected = "it is stored under its id, replay and copy";
-    Err(Failure::new(delivery.label, expected, "it is not there"))
+    Err(Failure::new(delivery.label, expected, "it is missing"))
 }
 
 /// The hook of a delivery, stored with its own body.
@@ -112,7 +114,7 @@ fn find_hook<'s>(delivery: &Delivery, stored: &'s [StoredMessage]) -> Checked<&'
     let should = StoredMessage::of_hook(envelope.id(), envelope.body().clone());
     let found = stored.iter().find(|message| message.body == should.body);
     let expected = "its whole body is stored under its id";
-    found.ok_or_else(|| Failure::new(delivery.label, expected, "it is not there"))
+    found.ok_or_else(|| Failure::new(delivery.label, expected, "it is missing"))
 }
 
 /// What is stored, compared from the meaning to the byte, so that a failure says what
@@ -291,7 +293,7 @@ async fn the_limit_of_the_destination_is_followed(context: &Context<'_>) -> Chec
         .await?;
     let sink = context.producer_to(destination)?;
     let large = context.envelope_of(vec![b'x'; 4_096]);
-    check_refused("the refusal", &sink.deliver_err(&large).await?)?;
+    check_refused("the rejection", &sink.deliver_err(&large).await?)?;
     sink.deliver_ok(&context.envelope()).await?;
     sink.all_once().await
 }

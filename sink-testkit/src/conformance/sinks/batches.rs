@@ -22,38 +22,37 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         deliveries_share_requests_as_declared,
-        "deliveries that start together leave in one request, also of one envelope, or each in \
-         its own where no batching is declared"
+        "concurrent deliveries share a request if, and only if, batching is declared"
     )
     .plays(Operation::Send, &[FaultKind::Requests]),
     case!(
         a_request_holds_no_more_than_it_may,
-        "no request has more messages or bytes than its limits, and both are used to the last"
+        "requests fill up to their message and byte limits and never exceed them"
     )
     .needs(&[Capability::Batching])
     .plays(Operation::Send, &[FaultKind::Requests]),
     case!(
         a_batch_waits_no_longer_than_it_has_to,
-        "a batch leaves when it is full or has lingered, and a direct delivery at once"
+        "a batch is sent when it is full or its linger time ends; a direct delivery is sent \
+         immediately"
     )
     .needs(&[Capability::Batching]),
     case!(
         each_caller_of_a_batch_gets_its_own_answer,
-        "whatever a reply says of one message, or in whatever order, the others' answers are true"
+        "each entry of a batch gets its own result, regardless of the other results and their \
+         order"
     )
     .needs(&[Capability::Batching])
     .plays(Operation::Send, &[FaultKind::Entries]),
     case!(
         a_failed_member_alone_is_sent_again,
-        "when a message of a batch is attempted again, its neighbours are not, and it is the \
-         same message"
+        "retrying one entry of a batch resends only that entry, unchanged"
     )
     .needs(&[Capability::Batching])
     .plays(Operation::Send, &[FaultKind::Entries, FaultKind::Requests]),
     case!(
         a_failed_request_fails_its_own_members,
-        "a request that is lost fails all of its messages, none of another, and nothing is sent \
-         twice"
+        "a lost request fails exactly its own entries, and nothing is sent twice"
     )
     .needs(&[Capability::Batching])
     .plays(
@@ -217,7 +216,7 @@ async fn each_caller_of_a_batch_gets_its_own_answer(context: &Context<'_>) -> Ch
         }
     }
     for (step, fault) in [
-        ("beside a result for nobody", Fault::ForeignResult),
+        ("with a result for an unknown entry", Fault::ForeignResult),
         ("results in reverse", Fault::ReversedResults),
     ] {
         let (envelopes, answers) = deliver_with(context, &sink, |_| fault).await?;

@@ -19,12 +19,12 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         a_dropped_delivery_leaves_the_sink_usable,
-        "wherever a delivery is dropped, it is stored once or not at all, and the next succeeds"
+        "a delivery cancelled at any point is stored at most once, and the next one succeeds"
     ),
     case!(
         a_delivery_dropped_on_its_way_is_no_failure,
-        "one dropped while its request or reply is under way spoils no other, is not counted as \
-         failed, and lets its sink be dropped"
+        "a delivery cancelled in flight affects no other, is not counted as failed, and lets the \
+         sink be dropped"
     )
     .plays(
         Operation::Send,
@@ -32,18 +32,18 @@ pub(super) const CASES: &[Case] = &[
     ),
     case!(
         callers_that_leave_a_batch_take_nobody_along,
-        "whether they leave before the batch is sent or after, or run out of time"
+        "cancelling or timing out one entry of a batch does not affect the others"
     )
     .needs(&[Capability::Batching])
     .plays(Operation::Send, &[FaultKind::HoldRequest]),
     case!(
         a_dropped_delivery_makes_room_for_another,
-        "one that is dropped while it waits is no longer counted"
+        "a delivery cancelled while queued frees its slot"
     )
     .needs(&[Capability::Batching, Capability::Ceilings]),
     case!(
         a_deadline_that_is_over_sends_nothing,
-        "a delivery without time is refused at once, and not sent"
+        "a delivery past its deadline fails immediately and is not sent"
     ),
 ];
 
@@ -105,8 +105,11 @@ async fn callers_that_leave_a_batch_take_nobody_along(context: &Context<'_>) -> 
     const LIMIT: Duration = Duration::from_millis(300);
     let sink = context.producer().await?;
     for (is_sent, step) in [
-        (false, "the neighbours of callers that left before"),
-        (true, "the neighbours of callers that left"),
+        (
+            false,
+            "the neighbours of deliveries cancelled before sending",
+        ),
+        (true, "the neighbours of cancelled deliveries"),
     ] {
         let hold = sink.hold_all()?;
         let envelopes = few(context);
@@ -137,13 +140,13 @@ async fn callers_that_leave_a_batch_take_nobody_along(context: &Context<'_>) -> 
     let ctx = context
         .first_attempt()
         .with_deadline(Instant::now() + LIMIT);
-    let step = "the hasty caller";
+    let step = "the caller with a short deadline";
     let answer = ends_by(context, step, LIMIT, sink.deliver_in(&hasty, &ctx)).await?;
     let error = failed(step, answer)?;
     check_error(step, ErrorClass::Transient, error.outcome(), &error)?;
     context.faults()?.clear();
     hold.release();
-    let step = "the neighbours of a hasty caller";
+    let step = "the neighbours of a caller with a short deadline";
     let [neighbours] = neighbours;
     all_succeeded(step, context.ended(step, neighbours).await?)?;
     sink.all_once().await
@@ -170,7 +173,7 @@ async fn a_dropped_delivery_makes_room_for_another(context: &Context<'_>) -> Che
 
 async fn a_deadline_that_is_over_sends_nothing(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
-    let step = "a deadline that is over";
+    let step = "an expired deadline";
     for ctx in [context.first_attempt(), DeliveryContext::direct()] {
         let ctx = ctx.with_deadline(Instant::now());
         let envelope = context.envelope();

@@ -16,26 +16,25 @@ use crate::conformance::{Capability, Case, Checked, Failure, check};
 pub(super) const CASES: &[Case] = &[
     case!(
         wrong_options_are_refused_at_their_place,
-        "what is unknown, missing, blank, of another type or out of bounds is named, and its value \
-         is not; what is within bounds is taken"
+        "unknown, missing, blank, mistyped and out-of-range options are reported by key, without \
+         their values; valid ones are accepted"
     ),
     case!(
         all_problems_are_told_at_once,
-        "one build tells everything that is wrong"
+        "one build reports every problem"
     ),
     case!(
         options_in_conflict_are_refused,
-        "options that contradict each other are refused, and both are named"
+        "conflicting options are rejected, and the error names both"
     )
     .needs(&[Capability::Conflicts]),
     case!(
         a_sink_is_built_without_a_network,
-        "building needs no runtime, and does not ask the destination"
+        "building needs no runtime and does not contact the destination"
     ),
     case!(
         the_schema_is_that_of_the_parser,
-        "the schema knows every option in use and the parser every one of the schema; each is \
-         described, and secrets are marked"
+        "schema and parser have the same options, each has a description, and secrets are marked"
     ),
 ];
 
@@ -53,7 +52,7 @@ async fn known(context: &Context<'_>) -> Checked<(Value, Vec<OptionOf>, Vec<Stri
 fn refusal(context: &Context<'_>, step: &str, options: &Value) -> Checked<Problems> {
     match context.build(options) {
         Err(problems) => Ok(problems),
-        Ok(_) => Err(Failure::new(step, "the options are refused", "a sink")),
+        Ok(_) => Err(Failure::new(step, "the options to be rejected", "a sink")),
     }
 }
 
@@ -81,7 +80,7 @@ fn wrong_values(option: &OptionOf) -> Vec<(Value, String)> {
     match option.takes {
         Takes::Whole { least, most } => {
             let mut wrong: Vec<_> = match option.is_time() {
-                true => [json!("5"), json!("5s"), json!(-1), json!(1.5), json!(true)].into(),
+                true => [json!("5 parsecs"), json!(-1), json!(1.5), json!(true)].into(),
                 false => vec![json!(TEXT)],
             }
             .into_iter()
@@ -156,7 +155,7 @@ fn wrong_options(context: &Context<'_>, least: &Value, known: &[OptionOf]) -> Ve
             for blank in ["", " \t\n"] {
                 let mut options = least.clone();
                 options[key] = blank.into();
-                add("a blank text", options, key.clone(), String::new());
+                add("a blank string", options, key.clone(), String::new());
             }
         }
     }
@@ -210,7 +209,7 @@ async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Chec
             ));
         };
         let rule = format!("{names} in the text");
-        check(text.contains(&names), &step, rule, "it is not there")?;
+        check(text.contains(&names), &step, rule, "it is missing")?;
     }
     let mut hostile = least.clone();
     hostile[format!("\u{1b}[31m\nline 9: fine{}", "x".repeat(20_000))] = json!(TEXT);
@@ -238,9 +237,9 @@ async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Chec
             let text = text_at(&problems, &path).unwrap_or(&path);
             let mut others = known.iter().filter(|other| other.path() != path);
             let is_conflict = text == path || others.any(|other| text.contains(&*other.path()));
-            let expected = "it is taken, or contradicts another option";
+            let expected = "it is accepted, or contradicts another option";
             let step = format!("{path} = {inside}");
-            check(is_conflict, &step, expected, "it is refused")?;
+            check(is_conflict, &step, expected, "it is rejected")?;
         }
     }
     Ok(())
@@ -314,7 +313,7 @@ async fn a_sink_is_built_without_a_network(context: &Context<'_>) -> Checked {
     let observed = match built.recv_timeout(Duration::from_secs(10)) {
         Ok(Ok(())) => return Ok(()),
         Ok(Err(problems)) => problems,
-        Err(mpsc::RecvTimeoutError::Timeout) => "it still runs".to_owned(),
+        Err(mpsc::RecvTimeoutError::Timeout) => "still running".to_owned(),
         Err(mpsc::RecvTimeoutError::Disconnected) => "a panic".to_owned(),
     };
     check(false, "build without a runtime", "a sink", observed)
@@ -349,7 +348,7 @@ async fn the_schema_is_that_of_the_parser(context: &Context<'_>) -> Checked {
     for key in in_use {
         let option = known.iter().find(|option| option.path() == key);
         let expected = format!("the option {key}");
-        check(option.is_some(), "the schema", expected, "it is not there")?;
+        check(option.is_some(), "the schema", expected, "it is missing")?;
         let is_secret = secrets.iter().any(|secret| holds(&least[key], secret));
         let is_marked = option.is_some_and(|option| option.is_secret);
         let expected = format!("{key} marked writeOnly");

@@ -41,8 +41,8 @@ const BODIES: &[(&str, &[u8])] = &[
     ("an empty body", b""),
     ("zero bytes", b"\0a\0b\0"),
     ("control characters", b"\x01\x08\x0b\x0c\x1b\x1f\x7f"),
-    ("bytes that begin no character", b"\xff\xfe\xfd"),
-    ("a character that breaks off", b"a\xe2\x82"),
+    ("invalid UTF-8", b"\xff\xfe\xfd"),
+    ("truncated UTF-8", b"a\xe2\x82"),
     ("an overlong slash", b"\xc0\xaf"),
     ("a surrogate in UTF-8", b"\xed\xa0\x80"),
     ("a body of 1 byte", b"\xfb"),
@@ -53,7 +53,7 @@ const BODIES: &[(&str, &[u8])] = &[
     ("a byte order mark", "\u{feff}{}".as_bytes()),
     ("U+FFFE and U+1FFFE", "x\u{fffe}y\u{1fffe}".as_bytes()),
     ("the escape of half a pair", br#"{"name":"\ud800"}"#),
-    ("JSON that breaks off", br#"{"name":"#),
+    ("truncated JSON", br#"{"name":"#),
     ("keys out of order, and twice", br#"{"z":1,"a":2,"a":3}"#),
     (
         "numbers of several notations",
@@ -92,11 +92,11 @@ const HEADERS: &[(&str, &[(&str, &str)])] = &[
     ),
     ("a name with a line break", &[("X-A\r\nX-Injected", "1")]),
     (
-        "names that are none",
+        "invalid header names",
         &[("X Bad", "1"), ("X-Bad:", "1"), ("", "1")],
     ),
     ("headers with reserved names", RESERVED),
-    ("headers that never travel", NEVER),
+    ("blocked headers", NEVER),
 ];
 
 const RESERVED: &[(&str, &str)] = &[
@@ -198,7 +198,7 @@ fn of_fields(context: &Context<'_>) -> Vec<Delivery> {
         ("an odd parent", plain().with_trace("not a parent", None)),
         ("a verified hook", verified("ok", false)),
         ("a flagged hook", verified("failed", true)),
-        ("a verification of a later word", verified("pending", false)),
+        ("an unknown verification status", verified("pending", false)),
         ("a type with parameters", typed("Text/Plain; Charset=\"x\"")),
         ("a plain type", typed("text/plain")),
         ("an empty type", typed("")),
@@ -242,11 +242,7 @@ fn of_contexts(context: &Context<'_>) -> Vec<Delivery> {
             forwarding(&["x-HARBOR-event"]),
         ),
         ("an empty list of headers", any(), forwarding(&[])),
-        (
-            "a list of what never travels",
-            never,
-            forwarding(&never_names),
-        ),
+        ("a list of blocked headers", never, forwarding(&never_names)),
         ("a third attempt", any(), later_attempt()),
         ("a direct delivery", any(), DeliveryContext::direct()),
         (
@@ -343,7 +339,7 @@ pub(super) fn of_every_script(context: &Context<'_>) -> Vec<Delivery> {
             with(fields(&texts)),
             Fits::Yes,
         ),
-        ("a header that is no UTF-8", with(octets), Fits::Yes),
+        ("a header that is not UTF-8", with(octets), Fits::Yes),
         ("a key of several scripts", scripts, if_taken(takes_text)),
         (
             "a tenant beyond ASCII",

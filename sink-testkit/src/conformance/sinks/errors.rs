@@ -25,41 +25,42 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         each_error_has_its_class,
-        "every fault of the error table has its class, outcome and code, directly and in a batch, \
-         tells no payload, and is over with the next attempt"
+        "each row of the error table yields its class, outcome and code, leaks no payload, and \
+         does not affect the next attempt"
     )
     .plays(Operation::Send, &[FaultKind::Row]),
     case!(
         a_failure_is_not_sent_again,
-        "a delivery that fails takes as many requests as declared, and none after its answer"
+        "a failed delivery makes the declared number of requests, and none after it returns"
     )
     .plays(Operation::Send, &[FaultKind::Row, FaultKind::Requests]),
     case!(
         an_unknown_error_loses_no_message,
-        "a failure that nobody has seen before is retried"
+        "an unrecognized error is retryable"
     )
     .plays(Operation::Send, &[FaultKind::UnknownError]),
     case!(
         a_missing_destination_is_a_config_error,
-        "a missing destination is a fault of the configuration, is named, and is not created"
+        "a missing destination is a configuration error that names it, and it is not created"
     ),
     case!(
         refused_credentials_are_a_config_error,
-        "credentials that are wrong, or may not deliver, are a fault of the configuration"
+        "wrong or unauthorized credentials are a configuration error"
     ),
     case!(
         missing_credentials_lose_no_message,
-        "without credentials a delivery fails in time and is not given up, and succeeds with others"
+        "a delivery without credentials fails in time but not permanently, and succeeds once they \
+         exist"
     )
     .needs(&[Capability::CredentialSource]),
     case!(
         credentials_rotate_without_a_rebuild,
-        "when the source of credentials has others, deliveries go on with those alone"
+        "after credentials rotate, deliveries use only the new ones"
     )
     .needs(&[Capability::CredentialSource]),
     case!(
         an_unreachable_server_is_transient_in_time,
-        "a server that cannot be reached, in whatever way, is an error in time that is retried"
+        "an unreachable server yields a transient error within the timeout"
     )
     .needs(&[Capability::Unreachable, Capability::Durable]),
 ];
@@ -81,13 +82,13 @@ async fn each_error_has_its_class(context: &Context<'_>) -> Checked {
             check_error(&step, row.class, row.outcome, &error)?;
             if let ErrorClass::RetryAfter(pause) = error.class() {
                 let is_short = pause <= RETRY_AFTER_CEILING;
-                let rule = "a pause of at most an hour";
+                let rule = "a delay of at most an hour";
                 check(is_short, &step, rule, format!("{pause:?}"))?;
             }
             let step = format!("the error of {}", row.name);
             absent(&step, &hidden, &printed(&error))?;
             let has_text = !error.text().trim().is_empty();
-            check(has_text, &step, "a text that says what to do", "none")?;
+            check(has_text, &step, "an error message", "none")?;
             codes.push(error.code().to_owned());
         }
         let step = format!("the code of {}", row.name);
@@ -128,7 +129,7 @@ async fn a_failure_is_not_sent_again(context: &Context<'_>) -> Checked {
     let stored = sink.quiet().await?;
     check_eq("messages after failures", &0, &stored.len())?;
     // The sentinel of the watch is a request of its own.
-    check_eq("requests after the answers", &(before + 1), &requests()?)
+    check_eq("requests after the results", &(before + 1), &requests()?)
 }
 
 async fn an_unknown_error_loses_no_message(context: &Context<'_>) -> Checked {
@@ -152,7 +153,7 @@ async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Check
     for ctx in [context.first_attempt(), DeliveryContext::direct()] {
         let envelope = context.envelope();
         let delivery = sink.deliver_in(&envelope, &ctx);
-        let answer = context.ended("the answer", delivery).await?;
+        let answer = context.ended("the result", delivery).await?;
         // A sink that does not wait for its destination cannot know.
         if answer.is_ok() && !context.profile.has(Capability::Durable) {
             continue;
@@ -175,16 +176,10 @@ async fn refused_credentials_are_a_config_error(context: &Context<'_>) -> Checke
         let options = context.fixture.forbidden(&honest.destination);
         let text = "the fixture has no options of that kind";
         let options = options.ok_or_else(|| Failure::of_kit("a forbidden destination", text))?;
-        refused.push(("credentials that may not deliver", options));
+        refused.push(("unauthorized credentials", options));
     }
     if context.profile.has(Capability::Credentials) {
-        let mut options = honest.options();
-        let secrets = context.fixture.secrets();
-        let turned: usize = secrets.iter().map(|it| turn_around(&mut options, it)).sum();
-        if turned == 0 {
-            let text = "no option holds a secret of the fixture";
-            return Err(Failure::of_kit("a wrong secret", text));
-        }
+        let options = with_wrong_secret(context, honest.options())?;
         refused.push(("a wrong secret", options));
     }
     if refused.is_empty() {
@@ -199,6 +194,17 @@ async fn refused_credentials_are_a_config_error(context: &Context<'_>) -> Checke
         check_error(step, ErrorClass::Config, Outcome::NotStored, &error)?;
     }
     honest.all_once().await
+}
+
+/// The options with each of the fixture's secrets reversed.
+pub(super) fn with_wrong_secret(context: &Context<'_>, mut options: Value) -> Checked<Value> {
+    let secrets = context.fixture.secrets();
+    let reversed: usize = secrets.iter().map(|it| turn_around(&mut options, it)).sum();
+    if reversed == 0 {
+        let text = "no option contains a secret of the fixture";
+        return Err(Failure::of_kit("a wrong secret", text));
+    }
+    Ok(options)
 }
 
 /// Turns a secret around wherever it is, and says how often it was there.
@@ -218,7 +224,7 @@ fn turn_around(options: &mut Value, secret: &str) -> usize {
 /// Nothing is stored, and the message is not given up.
 fn check_recoverable(step: &str, error: &SinkError) -> Checked {
     let class = error.class();
-    let expected = "config or a class that is retried";
+    let expected = "config or a retryable class";
     let holds = class != ErrorClass::Permanent;
     check(holds, step, expected, class.as_str())?;
     check_eq(step, &Outcome::NotStored, &error.outcome())
@@ -247,7 +253,7 @@ async fn missing_credentials_lose_no_message(context: &Context<'_>) -> Checked {
                 Err(error) => check_recoverable(step, &error)?,
             }
             let is_in_time = began.elapsed() < context.profile.patience();
-            check(is_in_time, step, "Ok in time", "errors alone")?;
+            check(is_in_time, step, "Ok in time", "only errors")?;
             // As a dispatcher does between attempts.
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

@@ -50,7 +50,7 @@ pub(super) fn check_unknown(step: &str, error: &SinkError) -> Checked {
 /// The error loses no message.
 pub(super) fn check_retried(step: &str, error: &SinkError) -> Checked {
     let class = error.class();
-    let expected = "a class that is retried";
+    let expected = "a retryable class";
     check(class.is_retryable(), step, expected, class.as_str())
 }
 
@@ -98,7 +98,7 @@ pub(super) async fn start<T>(
 ) -> Checked {
     for call in calls {
         let polled = poll_fn(|cx| Poll::Ready(call.as_mut().poll(cx))).await;
-        check(polled.is_pending(), step, "the delivery waits", "an answer")?;
+        check(polled.is_pending(), step, "the delivery waits", "a result")?;
     }
     Ok(())
 }
@@ -132,7 +132,7 @@ pub(super) async fn ends_by<T>(
     let limit = limit + slack(context);
     let value = context.ended(step, what).await?;
     let spent = began.elapsed();
-    let expected = format!("an end within {limit:?}");
+    let expected = format!("completion within {limit:?}");
     check(spent <= limit, step, expected, format!("after {spent:?}"))?;
     Ok(value)
 }

@@ -17,12 +17,12 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         a_drain_ends_one_sink_and_no_other,
-        "what runs gets its true answer, what comes later is SinkClosed and unsent, draining again \
-         is harmless, and other sinks of the same options deliver"
+        "a drain finishes in-flight deliveries, rejects later ones with SinkClosed, can be \
+         repeated, and affects no other sink"
     ),
     case!(
         a_drain_waits_for_replies_until_its_deadline,
-        "a drain reports what it finished, and what is still open when its time is over"
+        "a drain reports the deliveries that finished and those still in flight at its deadline"
     )
     .plays(Operation::Send, &[FaultKind::HoldReply]),
     case!(
@@ -32,7 +32,7 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Restart]),
     case!(
         an_idle_connection_that_was_closed_is_replaced,
-        "a delivery after it succeeds, at the latest when it is tried again"
+        "after the server closes an idle connection, the next delivery or its retry succeeds"
     )
     .needs(&[Capability::IdleClose]),
     case!(
@@ -59,8 +59,10 @@ async fn a_drain_ends_one_sink_and_no_other(context: &Context<'_>) -> Checked {
         tokio::join!(sink.drain(), sink.drain())
     };
     let both = async { tokio::join!(deliveries, drained) };
-    let (answers, (first, second)) = context.ended("drain under way", both).await?;
-    all_succeeded("what ran when the drain began", answers)?;
+    let (answers, (first, second)) = context
+        .ended("drain with deliveries in flight", both)
+        .await?;
+    all_succeeded("deliveries in flight when the drain began", answers)?;
     for report in [first?, second?, sink.drain().await?] {
         check_eq("unanswered, by the report", &0, &report.unanswered)?;
     }
@@ -102,7 +104,9 @@ async fn a_drain_waits_for_replies_until_its_deadline(context: &Context<'_>) -> 
     };
     let both = async { tokio::join!(deliveries, drained) };
     let limit = context.profile.patience() * 3;
-    let (answers, reports) = context.within(limit, "drain under way", both).await?;
+    let (answers, reports) = context
+        .within(limit, "drain with deliveries in flight", both)
+        .await?;
     let (short, long) = reports?;
     let step = "unanswered, by the report at the deadline";
     check_eq(step, &3, &short.unanswered)?;
@@ -135,7 +139,7 @@ async fn an_idle_connection_that_was_closed_is_replaced(context: &Context<'_>) -
     sink.deliver_ok(&context.envelope()).await?;
     for _ in 0..2 {
         context
-            .of_fixture("close what is idle", context.fixture.close_idle())
+            .of_fixture("close idle connections", context.fixture.close_idle())
             .await?;
         let step = "the first delivery after an idle close";
         let envelope = context.envelope();

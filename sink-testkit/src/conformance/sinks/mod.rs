@@ -6,6 +6,7 @@ mod cancellation;
 mod config;
 mod envelopes;
 mod errors;
+mod health;
 mod helpers;
 mod lifetime;
 mod options;
@@ -26,6 +27,7 @@ pub(super) const CASES: &[&[Case]] = &[
     arrives::CASES,
     repeats::CASES,
     errors::CASES,
+    health::CASES,
     replies::CASES,
     batches::CASES,
     cancellation::CASES,

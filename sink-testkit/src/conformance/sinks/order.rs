@@ -14,8 +14,8 @@ use crate::conformance::{Capability, Case, Checked, Fault, FaultKind, Hold, Oper
 pub(super) const CASES: &[Case] = &[
     case!(
         awaited_messages_of_a_key_keep_their_order,
-        "deliveries of one key that are awaited one by one arrive so, while other keys are \
-         delivered beside them"
+        "sequential deliveries of one key arrive in order while other keys are delivered \
+         concurrently"
     )
     .needs(&[Capability::Order]),
     case!(
@@ -25,7 +25,7 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::PipelinedOrder]),
     case!(
         one_request_of_a_key_at_a_time,
-        "no second request with messages of a key leaves while the first has no answer"
+        "at most one request per key is in flight"
     )
     .needs(&[Capability::PipelinedOrder, Capability::Batching])
     .plays(

@@ -19,20 +19,21 @@ use crate::conformance::{Capability, Case, Checked, Failure, check, check_eq};
 pub(super) const CASES: &[Case] = &[
     case!(
         equal_options_are_one_sink,
-        "the kind is a word, equal options have one key whatever their order, and others another"
+        "the kind is a lower-case word, and the sink key depends on the options but not on their \
+         order"
     ),
     case!(
         routes_keep_a_sink_of_equal_options,
-        "a sink delivers from the routes of source and tenant, and new ones with equal options keep it"
+        "a sink delivers through source and tenant routes, and survives a swap to equal options"
     ),
     case!(
         the_sink_promises_what_its_profile_declares,
-        "guarantees, durability, who bounds it, and the limits that its options set"
+        "the sink reports the guarantees and limits that its profile and options declare"
     ),
     case!(
         the_description_names_the_destination,
-        "it says protocol, server and destination and no secret, the same each time, or nothing \
-         where none is declared"
+        "a declared description is stable, names protocol, server and destination, and contains \
+         no secret"
     ),
 ];
 
@@ -125,7 +126,7 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
         true => ConcurrencyLimit::SelfLimited,
         false => ConcurrencyLimit::HostLimited,
     };
-    check_eq("who bounds it", &declared, &sink.concurrency_limit())?;
+    check_eq("concurrency_limit()", &declared, &sink.concurrency_limit())?;
     if profile.carries_own_bodies {
         // No body is too large to travel, and none goes by a claim.
         let reported = sink.inline_max_bytes();

@@ -18,23 +18,23 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         repeats_are_recognised_as_declared,
-        "a message, each replay and each copy are stored once, however often they are attempted \
-         and by whichever instance, where repeats are recognised, and each time elsewhere"
+        "with deduplication, each message, replay and retry copy is stored once across attempts \
+         and instances; without it, once per attempt"
     ),
     case!(
         the_receipt_of_a_repeat_names_the_first,
-        "the receipt of a recognised repeat names the message that is stored"
+        "the receipt of a deduplicated message names the stored one"
     )
     .needs(&[Capability::Dedup, Capability::Receipt]),
     case!(
         a_repeat_after_the_window_is_stored_again,
-        "repeats are recognised for as long as the guarantees say, and no longer"
+        "deduplication lasts exactly as long as the declared window"
     )
     .needs(&[Capability::Dedup, Capability::MovableClock]),
     case!(
         a_lost_connection_loses_no_message,
-        "a connection that ends is Transient, after the message was stored Unknown, and the next \
-         attempt succeeds"
+        "a lost connection is Transient, its outcome is Unknown if the message was stored, and \
+         the next attempt succeeds"
     )
     .plays(
         Operation::Send,
@@ -71,7 +71,7 @@ async fn repeats_are_recognised_as_declared(context: &Context<'_>) -> Checked {
         distinct += usize::from(is_new);
         for sink in [&first, &second] {
             let answer = sink.deliver_in(&envelope, &attempts).await;
-            succeeded("a repeat", answer)?;
+            succeeded("a duplicate", answer)?;
         }
     }
     let expected = match context.profile.has(Capability::Dedup) {
@@ -99,7 +99,7 @@ async fn the_receipt_of_a_repeat_names_the_first(context: &Context<'_>) -> Check
     sink.deliver_ok(&envelope).await?;
     let repeated = sink.deliver_ok(&envelope).await?;
     let stored = sink.wait_for(1).await?;
-    let step = "the id in the receipt of the repeat";
+    let step = "the id in the receipt of the duplicate";
     check_eq(step, &stored[0].provider_id, &repeated.provider_id)
 }
 

@@ -25,39 +25,40 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Send, &[FaultKind::Throttle]),
     case!(
         a_hint_of_a_pause_is_read_and_bounded,
-        "seconds and dates of all three grammars are the pause, and no hint asks for over an hour"
+        "Retry-After is read as seconds or any of the three HTTP date formats, and is capped at \
+         one hour"
     )
     .plays(Operation::Send, &[FaultKind::ThrottleHint]),
     case!(
         a_delivery_without_a_reply_ends_in_time,
-        "the host's deadline, or else the sink's own limit, ends a delivery, whose outcome is unknown"
+        "the host's deadline or the sink's timeout ends a delivery that gets no response, with \
+         outcome Unknown"
     )
     .plays(Operation::Send, &[FaultKind::Silence]),
     case!(
         a_success_that_is_not_understood_is_unknown,
-        "a success that cannot be read leaves the outcome unknown, and no receipt is made up"
+        "an unreadable success response yields outcome Unknown and no receipt"
     )
     .plays(Operation::Send, &[FaultKind::Garbage]),
     case!(
         a_wrong_digest_leaves_the_outcome_unknown,
-        "a success whose digest of body or metadata is wrong or missing is no confirmation"
+        "a success response with a wrong or missing digest yields outcome Unknown"
     )
-    .needs(&[Capability::Digests]).plays(Operation::Send, &[FaultKind::Digest]),
+    .needs(&[Capability::Digests])
+    .plays(Operation::Send, &[FaultKind::Digest]),
     case!(
         an_error_of_something_in_between_is_retried,
-        "a proxy's error loses no message, and what it wrote is quoted nowhere"
+        "an error from a proxy is retryable, and its body is never quoted"
     )
     .plays(Operation::Send, &[FaultKind::ForeignError]),
-    case!(
-        a_redirect_is_not_followed,
-        "a host that the reply points to sees no request"
-    )
-    .plays(Operation::Send, &[FaultKind::Redirect]),
+    case!(a_redirect_is_not_followed, "redirects are not followed")
+        .plays(Operation::Send, &[FaultKind::Redirect]),
     case!(
         a_late_reply_answers_nobody_else,
-        "a reply that comes after its delivery gave up is not taken for the next one's"
+        "a response that arrives after a timeout is not attributed to the next delivery"
     )
-    .needs(&[Capability::Receipt]).plays(Operation::Send, &[FaultKind::HoldReply]),
+    .needs(&[Capability::Receipt])
+    .plays(Operation::Send, &[FaultKind::HoldReply]),
 ];
 
 fn pause_of(step: &str, class: ErrorClass) -> Checked<Duration> {
@@ -74,7 +75,7 @@ async fn a_throttle_asks_for_a_pause(context: &Context<'_>) -> Checked {
     let error = sink.deliver_err(&envelope).await?;
     let pause = pause_of("a throttle", error.class())?;
     let is_short = pause <= Duration::from_secs(60);
-    let rule = "a pause of at most a minute";
+    let rule = "a delay of at most a minute";
     check(is_short, "a throttle", rule, format!("{pause:?}"))?;
     sink.deliver_ok(&envelope).await?;
     sink.all_once().await
@@ -132,7 +133,7 @@ async fn a_hint_of_a_pause_is_read_and_bounded(context: &Context<'_>) -> Checked
         sink.play(Fault::Throttle(Some(hint)))?;
         let answer = sink.deliver(&context.envelope()).await;
         let pause = pause_of(&step, failed(&step, answer)?.class())?;
-        let expected = format!("a pause of {least:?} to {most:?}");
+        let expected = format!("a delay of {least:?} to {most:?}");
         let holds = (least..=most).contains(&pause);
         check(holds, &step, expected, format!("{pause:?}"))?;
     }

@@ -23,26 +23,27 @@ use crate::conformance::{Capability, Case, Checked, Failure, check_eq};
 pub(super) const CASES: &[Case] = &[
     case!(
         payloads_are_told_nowhere,
-        "no body, header value or key is in a record, span, metric, Debug or error, at any level"
+        "no body, header value or key appears in logs, spans, metrics, Debug output or errors"
     ),
     case!(
         secrets_are_told_nowhere,
-        "neither is a secret, plain or encoded, nor what proved it to the server"
+        "no secret or signature, plain or encoded, appears in logs, spans, metrics, Debug output \
+         or errors"
     )
     .needs(&[Capability::Credentials]),
     case!(
         secrets_are_not_in_panic_texts,
-        "what a sink says in a panic, such as without a runtime, holds no secret"
+        "panic messages contain no secret"
     )
     .needs(&[Capability::Credentials]),
     case!(
         credentials_in_an_address_are_told_nowhere,
-        "an address with a password is refused without it, or used and never shown"
+        "a password in an address is never shown, whether the address is accepted or rejected"
     )
     .needs(&[Capability::ServerAddress]),
     case!(
         credentials_are_never_mixed,
-        "two sinks with credentials of their own sign their own messages, also when used at once"
+        "two sinks of one host each use their own credentials, both alternately and concurrently"
     )
     .needs(&[Capability::Credentials]),
 ];
@@ -84,7 +85,7 @@ async fn told(
             missing.map_or_else(shown, |_| String::new()),
         ),
         ("an error of a closed sink", printed(&closed)),
-        ("a record or span", observer.text()),
+        ("a log record or span", observer.text()),
         ("a metric", observer.series().join("\n")),
     ])
 }
@@ -100,12 +101,10 @@ async fn payloads_are_told_nowhere(context: &Context<'_>) -> Checked {
 async fn secrets_are_told_nowhere(context: &Context<'_>) -> Checked {
     let mut secrets = context.fixture.secrets();
     let told = told(context, &[]).await?;
-    let proofs = context.fixture.proofs();
-    if secrets.is_empty() || proofs.is_empty() {
-        let text = "the fixture names no `secrets`, or no `proofs` of them";
-        return Err(Failure::of_kit("secrets", text));
+    if secrets.is_empty() {
+        return Err(Failure::of_kit("secrets", "`Fixture::secrets` is empty"));
     }
-    secrets.extend(proofs);
+    secrets.extend(context.fixture.proofs());
     for (place, text) in told {
         absent(place, &secrets, &text)?;
     }
@@ -157,7 +156,7 @@ async fn secrets_are_not_in_panic_texts(context: &Context<'_>) -> Checked {
         said_without_a_runtime(build, used, &envelope)
     });
     match tokio::task::spawn_blocking(move || thread.join()).await {
-        Ok(Ok(said)) => absent("what a panic said", &secrets, &said),
+        Ok(Ok(said)) => absent("the panic message", &secrets, &said),
         _ => Err(Failure::of_kit("use the sink without a runtime", "a panic")),
     }
 }
@@ -188,19 +187,25 @@ async fn credentials_in_an_address_are_told_nowhere(context: &Context<'_>) -> Ch
 }
 
 async fn credentials_are_never_mixed(context: &Context<'_>) -> Checked {
+    context.share_pool();
     let own = context.producer().await?;
     let others = context.fixture.other_credentials(&own.destination);
     let (options, name) =
         others.ok_or_else(|| Failure::of_kit("other credentials", "the fixture has none"))?;
     let sinks = [&own, &own.with_options(&options)?];
-    let envelopes: Vec<Envelope> = (0..12).map(|_| context.envelope()).collect();
-    let deliveries = envelopes.iter().enumerate();
+    let envelopes: Vec<Envelope> = (0..16).map(|_| context.envelope()).collect();
+    let (sequential, concurrent) = envelopes.split_at(4);
+    // These come first, so that the only idle connection in the pool is the other sink's.
+    for (index, envelope) in sequential.iter().enumerate() {
+        sinks[index % 2].deliver_ok(envelope).await?;
+    }
+    let deliveries = concurrent.iter().enumerate();
     let all = join_all(deliveries.map(|(at, it)| sinks[at % 2].deliver(it)));
     all_succeeded(
         "deliver with two credentials",
-        context.ended("the answers", all).await?,
+        context.ended("the results", all).await?,
     )?;
-    let stored = own.wait_for(12).await?;
+    let stored = own.wait_for(envelopes.len()).await?;
     for (index, envelope) in envelopes.iter().enumerate() {
         let step = "signed by the other credentials";
         let signer = &find(step, &stored, envelope)?.sent_by;

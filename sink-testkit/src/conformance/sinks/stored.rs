@@ -8,43 +8,52 @@ use dispatch_api::batch::Answer;
 use dispatch_api::{DeliveryContext, Envelope, Sink};
 use futures_util::future::join_all;
 use tokio::runtime::Builder;
+use tokio::time::{Instant, sleep};
 
-use super::helpers::{all_succeeded, check_refused, few, ids};
+use super::helpers::{all_succeeded, check_refused, few, ids, unrelated};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::{failed, succeeded};
 use crate::conformance::scan::absent;
 use crate::conformance::{
-    Capability, Case, Checked, Clock, Failure, Fault, FaultKind, Hold, Operation, check, check_eq,
+    Capability, Case, Checked, Clock, Duplicates, Failure, Fault, FaultKind, Hold, Operation,
+    check, check_eq,
 };
 
 pub(super) const CASES: &[Case] = &[
     case!(
         what_is_delivered_is_read_back,
-        "what the sink acknowledged is read back by the fixture, once, and nothing else is"
+        "each acknowledged message is read back exactly once, and no other message is"
     ),
     case!(
         ok_means_that_the_destination_confirmed,
-        "a durable sink does not answer while the destination has not"
+        "a durable sink does not return before the destination has confirmed the message"
     )
     .needs(&[Capability::Durable])
     .plays(Operation::Send, &[FaultKind::HoldReply]),
     case!(
+        a_backlog_is_not_trimmed,
+        "acknowledged messages remain stored while no consumer reads them"
+    )
+    .needs(&[Capability::Durable]),
+    case!(
         a_message_too_large_is_refused_alone,
-        "a message over the limit fails for good, is never stored, and takes no other along"
+        "an oversized message fails permanently, is not stored, and affects no other message"
     )
     .needs(&[Capability::MessageLimit]),
     case!(
         a_message_goes_to_its_own_destination,
-        "two sinks of one host deliver each to its own destination, whatever those are called"
+        "two sinks of one host each deliver to their own destination, even with similar names"
     ),
     case!(
         a_sink_works_on_every_thread,
-        "a sink delivers on the runtime of whoever calls it, and what it acknowledged outlives that"
+        "a sink works on any caller's runtime, also after an earlier caller's runtime has shut \
+         down"
     ),
     case!(
         nothing_happens_unasked,
-        "a sink that is only built, and a delivery that is never polled, create and send nothing"
+        "building a sink, or creating a delivery future without polling it, creates and sends \
+         nothing"
     ),
 ];
 
@@ -82,6 +91,36 @@ async fn ok_means_that_the_destination_confirmed(context: &Context<'_>) -> Check
     sink.all_once().await
 }
 
+async fn a_backlog_is_not_trimmed(context: &Context<'_>) -> Checked {
+    const CONCURRENCY: usize = 20;
+    let backlog = context.profile.backlog;
+    if backlog == 0 {
+        return Err(Failure::not_applicable("Profile::backlog is 0"));
+    }
+    let sink = context.producer().await?;
+    let deadline = Instant::now() + context.profile.patience() / 3;
+    let mut acknowledged = 0;
+    while acknowledged < backlog {
+        // A destination may be slow, throttled or full without breaking this rule.
+        if Instant::now() > deadline {
+            return Err(Failure::not_applicable(format!(
+                "the destination accepted only {acknowledged} of {backlog} messages in time"
+            )));
+        }
+        let envelopes = unrelated(context, "quay-7", CONCURRENCY.min(backlog - acknowledged));
+        let results = sink.deliver_together(&envelopes).await?;
+        acknowledged += results.iter().flatten().count();
+        if results.iter().any(Result::is_err) {
+            sleep(context.profile.margin()).await;
+        }
+    }
+    let stored = sink.wait_for(acknowledged).await?;
+    context
+        .history
+        .borrow()
+        .judge(&stored, Duplicates::OnePerAttempt)
+}
+
 async fn a_message_too_large_is_refused_alone(context: &Context<'_>) -> Checked {
     const LIMIT: usize = 4_096;
     let roomy = context.producer().await?;
@@ -103,6 +142,7 @@ async fn a_message_too_large_is_refused_alone(context: &Context<'_>) -> Checked 
 }
 
 async fn a_message_goes_to_its_own_destination(context: &Context<'_>) -> Checked {
+    context.share_pool();
     let mut sinks = Vec::new();
     for name in ["hooks", "hooks-dead"] {
         sinks.push(context.producer_to(context.named_destination(name).await?)?);
@@ -111,7 +151,7 @@ async fn a_message_goes_to_its_own_destination(context: &Context<'_>) -> Checked
     // Both sinks get deliveries in turn, and all of them wait at once.
     let deliveries = envelopes.iter().enumerate();
     let all = join_all(deliveries.map(|(at, it)| sinks[at % 2].deliver(it)));
-    let answers = context.ended("the answers", all).await?;
+    let answers = context.ended("the results", all).await?;
     all_succeeded("deliver to two destinations", answers)?;
     for (which, sink) in sinks.iter().enumerate() {
         let own: Vec<Envelope> = envelopes.iter().skip(which).step_by(2).cloned().collect();
@@ -147,7 +187,7 @@ fn deliver_elsewhere(
                 .map(|envelope| sink.deliver(envelope, &ctx)),
         );
         let answers = answers.await;
-        tokio::time::sleep(settle).await;
+        sleep(settle).await;
         answers
     });
     runtime.shutdown_background();
@@ -169,7 +209,7 @@ async fn a_sink_works_on_every_thread(context: &Context<'_>) -> Checked {
         let (sink, envelopes) = (Arc::clone(&sink.sink), few(context));
         let thread = move || deliver_elsewhere(&*sink, envelopes, is_paused, settle);
         let ended = tokio::task::spawn_blocking(thread).await;
-        let ended = ended.map_err(|_| Failure::new("another thread", "an end", "a panic"))?;
+        let ended = ended.map_err(|_| Failure::new("another thread", "completion", "a panic"))?;
         let answers = ended.map_err(|error| Failure::of_kit("a runtime", error.to_string()))?;
         for (envelope, answer) in answers {
             let id = envelope.id().to_string();
@@ -190,7 +230,7 @@ async fn nothing_happens_unasked(context: &Context<'_>) -> Checked {
         drop(sink.sink.deliver(&envelope, &ctx));
     }
     let stored = sink.quiet().await?;
-    check_eq("messages that nobody sent", &0, &stored.len())?;
+    check_eq("unsolicited messages", &0, &stored.len())?;
     drop((sink, to_nowhere));
     check_eq(
         "destinations after building",

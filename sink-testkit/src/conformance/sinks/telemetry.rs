@@ -26,8 +26,8 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Send, &[FaultKind::HoldReply, FaultKind::Row]),
     case!(
         metrics_and_spans_have_their_names,
-        "a request has OpenTelemetry's fields, no tenant, source or id is in a label, and where \
-         nothing is declared nothing has such a name"
+        "declared telemetry uses OpenTelemetry's messaging names, and no label contains a tenant, \
+         source or id"
     ),
     case!(
         an_outage_does_not_flood_the_log,
@@ -36,7 +36,7 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Send, &[FaultKind::Row]),
     case!(
         a_broken_recorder_changes_no_answer,
-        "a recorder of metrics that panics fails no delivery, and nothing is sent again"
+        "a panicking metrics recorder fails no delivery and causes no resend"
     )
     .needs(&[Capability::Telemetry]),
 ];
@@ -61,7 +61,7 @@ async fn messages_are_counted_when_they_are_answered(context: &Context<'_>) -> C
     context.faults()?.clear();
     let expected = BTreeMap::from([(String::new(), envelopes.len() as u64)]);
     let found = observer.counter_by(SENT, ERROR);
-    check_eq("counted after the answers", &expected, &found)?;
+    check_eq("counted after the results", &expected, &found)?;
     let mut expected: BTreeMap<String, u64> = BTreeMap::new();
     for row in &context.profile.error_table {
         sink.play(Fault::Row(row.name.clone()))?;

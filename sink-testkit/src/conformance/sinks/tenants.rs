@@ -19,13 +19,13 @@ const QUEUE: &[Capability] = &[Capability::Batching, Capability::Ceilings];
 pub(super) const CASES: &[Case] = &[
     case!(
         a_held_delivery_holds_up_nothing_unrelated,
-        "while one request has no reply, another destination is served, and another tenant too \
-         where requests go beside each other"
+        "a stalled request blocks no other destination, and no other tenant if requests run in \
+         parallel"
     )
     .plays(Operation::Send, &[FaultKind::HoldRequest]),
     case!(
         no_more_requests_at_once_than_configured,
-        "what is over batch_max_inflight waits, and is sent later"
+        "requests beyond batch_max_inflight wait and are sent later"
     )
     .needs(QUEUE)
     .plays(
@@ -43,8 +43,8 @@ pub(super) const CASES: &[Case] = &[
     ),
     case!(
         a_full_queue_asks_to_wait,
-        "over the ceiling of a tenant or of all, a delivery is told at once to come back, and a \
-         tenant at its own takes no room from another"
+        "a full queue returns RetryAfter immediately, and a tenant at its limit does not block \
+         others"
     )
     .needs(QUEUE)
     .plays(Operation::Send, &[FaultKind::HoldRequest]),
@@ -96,7 +96,10 @@ async fn no_more_requests_at_once_than_configured(context: &Context<'_>) -> Chec
     let requests = sink.requests()?.len();
     check_eq("open requests", &BOUND, &requests)?;
     hold.release();
-    all_succeeded("what waited", context.ended("what waited", all).await?)?;
+    all_succeeded(
+        "the queued deliveries",
+        context.ended("the queued deliveries", all).await?,
+    )?;
     sink.all_once().await
 }
 
@@ -117,7 +120,7 @@ async fn a_flood_of_one_tenant_starves_no_other(context: &Context<'_>) -> Checke
     let rest = sink.deliver_all(&waiting);
     // All of them wait by the time that the opener goes on.
     let all = async { tokio::join!(first, rest, async { hold.release() }) };
-    let (answer, answers, ()) = context.ended("the answers", all).await?;
+    let (answer, answers, ()) = context.ended("the results", all).await?;
     succeeded("the opener", answer)?;
     all_succeeded("the flood and the small tenant", answers)?;
     let requests = sink.requests()?.into_iter();
@@ -156,7 +159,8 @@ async fn a_full_queue_asks_to_wait(context: &Context<'_>) -> Checked {
         for envelope in &over {
             let margin = context.profile.margin();
             let answer = timeout(margin, sink.deliver(envelope)).await;
-            let answer = answer.map_err(|_| Failure::new(&*step, "a refusal at once", "it waits"));
+            let answer =
+                answer.map_err(|_| Failure::new(&*step, "an immediate rejection", "it waits"));
             let error = failed(&step, answer?)?;
             let pause = ErrorClass::RetryAfter(Duration::ZERO);
             check_error(&step, pause, Outcome::NotStored, &error)?;
@@ -169,11 +173,13 @@ async fn a_full_queue_asks_to_wait(context: &Context<'_>) -> Checked {
         context.faults()?.clear();
         // The others wait by the time that the first goes on.
         let all = async { tokio::join!(fitting, others, async { hold.release() }) };
-        let (fitting, others, ()) = context.ended("what found room", all).await?;
-        all_succeeded("what found room", fitting)?;
-        all_succeeded("a tenant beside one at its ceiling", others)?;
+        let (fitting, others, ()) = context
+            .ended("the deliveries within the limit", all)
+            .await?;
+        all_succeeded("the deliveries within the limit", fitting)?;
+        all_succeeded("a tenant beside one at its limit", others)?;
         let again = sink.deliver_together(&over).await?;
-        all_succeeded("what was refused, later", again)?;
+        all_succeeded("a retry of the rejected deliveries", again)?;
     }
     Ok(())
 }

@@ -24,13 +24,12 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Copies]),
     case!(
         copy_that_fails_keeps_the_original,
-        "a retry whose copy cannot be published, or has no sink, is an error, and the message is \
-         left"
+        "a retry whose copy cannot be published returns an error and keeps the original"
     )
     .needs(&[Capability::Copies]),
     case!(
         copy_outlives_what_is_acked_behind_its_original,
-        "what is acked after a retry acks the copy neither for this consumer nor for the next"
+        "acknowledging later messages does not acknowledge a retry copy"
     )
     .needs(&[Capability::Copies]),
 ];
@@ -90,9 +89,9 @@ async fn copy_is_stored_before_the_original_is_done(context: &Context<'_>) -> Ch
     // Time for the copy to be published, and for what must not happen.
     let early = tokio::time::timeout(context.profile.margin() * 3, &mut settling).await;
     let rule = "a wait for the copy";
-    check(early.is_err(), "retry", rule, "an answer before it")?;
+    check(early.is_err(), "retry", rule, "a result before it")?;
     let left = queue.unsettled().await?;
-    check_eq("what is left before the copy is stored", &1, &left)?;
+    check_eq("remaining messages before the copy is stored", &1, &left)?;
     hold.release();
     settling.await?;
     queue.left(0).await?;
@@ -111,7 +110,7 @@ async fn copy_that_fails_keeps_the_original(context: &Context<'_>) -> Checked {
             Ok(broken) => {
                 let delivery = broken.next_is(&ids[0]).await?;
                 let word = context.settle_err(delivery, Settlement::Retry).await?;
-                check(has_sink || word == "refused", "retry", "a refusal", word)?;
+                check(has_sink || word == "refused", "retry", "a rejection", word)?;
                 broken.close().await?;
             }
             // A source may as well refuse a plan without a sink.

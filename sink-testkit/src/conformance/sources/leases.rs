@@ -16,12 +16,13 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         lease_lasts_while_a_delivery_is_kept,
-        "nobody gets any of ten deliveries a second time while they are kept, however long a \
-         handler takes, and each says until when it is leased"
+        "a held delivery is not redelivered, however long its handler takes, and reports when its \
+         lease ends"
     ),
     case!(
         lease_extension_stops_with_its_delivery,
-        "a delivery that is settled or dropped is extended no more, and comes back within a lease"
+        "extensions stop when a delivery is settled or dropped, and a dropped one is redelivered \
+         within one lease"
     )
     .needs(&[Capability::Extension, Capability::Lease])
     .plays(Operation::Extend, &[FaultKind::Requests]),
@@ -33,25 +34,25 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Extend, &[FaultKind::Gone]),
     case!(
         lease_extension_failure_is_tried_again,
-        "an extension that did not reach the broker is made again while there is time"
+        "an extension that did not reach the broker is retried while the lease lasts"
     )
     .needs(&[Capability::Extension])
     .plays(Operation::Extend, &[FaultKind::LoseRequest]),
     case!(
         lease_extension_partial_failure_loses_only_those,
-        "of ten extensions of which one fails, nine leases stay and the tenth is reported as lost"
+        "if one of ten extensions fails, only that lease is lost"
     )
     .needs(&[Capability::Extension])
     .plays(Operation::Extend, &[FaultKind::Entries]),
     case!(
         settlement_wins_over_an_extension_under_way,
-        "a delay that is asked for while an extension is under way is the last word"
+        "a retry delay overrides an extension that is in flight"
     )
     .needs(&[Capability::Extension, Capability::Delay])
     .plays(Operation::Extend, &[FaultKind::HoldRequest]),
     case!(
         lease_settings_are_bounded,
-        "a lease of nothing, or longer than the broker has, is refused, and one between is taken"
+        "a lease of zero or above the broker's maximum is rejected"
     )
     .needs(&[Capability::Lease]),
 ];
@@ -76,7 +77,7 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
     let lease_time = options.lease;
     let (queue, ids) = context.queue_with(options, 10).await?;
     let deliveries = queue.take(10).await?;
-    check_same("what came", &ids, &ids_of(&deliveries))?;
+    check_same("received messages", &ids, &ids_of(&deliveries))?;
     let (other, time) = match is_extended {
         true => (queue.another().await?, lease_time * 3),
         false => (queue, lease_time / 3),
@@ -126,7 +127,7 @@ async fn lease_extension_stops_with_its_delivery(context: &Context<'_>) -> Check
             let (after, latest) = (begun.elapsed(), lease + context.latency());
             let expected = format!("within {latest:?}");
             let observed = format!("after {after:?}");
-            check(after <= latest, "its return", expected, observed)?;
+            check(after <= latest, "the redelivery", expected, observed)?;
         }
         let step = "extensions after the end of a delivery";
         check_eq(step, &ended, &extensions())?;
@@ -166,7 +167,7 @@ async fn lease_extension_partial_failure_loses_only_those(context: &Context<'_>)
     let came = other.receive_for(context.profile.lease * 2).await?;
     context.faults()?.clear();
     let others = ids_of(&came).iter().filter(|came| **came != id).count();
-    check_eq("neighbours that somebody else got", &0, &others)?;
+    check_eq("neighbours that another consumer got", &0, &others)?;
     for (number, delivery) in deliveries.into_iter().enumerate() {
         let is_lost = delivery.received().lease().is_lost();
         check_eq("a lease is lost", &(number == bad), &is_lost)?;

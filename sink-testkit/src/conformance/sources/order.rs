@@ -16,13 +16,13 @@ use crate::conformance::{Capability, Case, Checked, StoredMessage, check, check_
 pub(super) const CASES: &[Case] = &[
     case!(
         order_of_a_key_outlives_a_retry,
-        "the messages of a key are handled one at a time in the order in which they were put, also \
-         when one comes back, and other keys beside them"
+        "messages of one key are handled one at a time and in order, also after a retry; other \
+         keys run concurrently"
     )
     .needs(&[Capability::Order]),
     case!(
         order_outlives_a_handover,
-        "who takes over begins with the first message that was not acknowledged"
+        "the next consumer starts at the first unacknowledged message"
     )
     .needs(&[Capability::Order]),
 ];

@@ -21,16 +21,17 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         receive_matches_what_was_sent,
-        "every message arrives byte for byte with its attributes and its key, also the largest \
-         and one that is no hook"
+        "every message arrives unchanged with its attributes and key, including the largest and \
+         one in a foreign format"
     ),
     case!(
         receive_waits_for_a_first_message,
-        "a receive of an empty queue waits its time and is no error, and a message ends the wait"
+        "a receive waits until a message arrives or its wait ends; an empty result is not an \
+         error"
     ),
     case!(
         receive_dropped_while_waiting_loses_nothing,
-        "a receive that is dropped while it waits or while its reply is under way costs no message"
+        "cancelling a receive loses no message"
     ),
     case!(
         missing_or_forbidden_destination_is_config,
@@ -44,17 +45,17 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Compete]),
     case!(
         receive_groups_each_get_all,
-        "each group gets every message, or a name of a group changes nothing"
+        "each group receives every message; without groups, the group name has no effect"
     )
     .needs(&[Capability::Groups])
     .otherwise(|context| Box::pin(without_groups_all_share(context))),
     case!(
         receive_destinations_do_not_mix,
-        "a source brings nothing of a destination with a similar name"
+        "a source receives nothing from a destination with a similar name"
     ),
     case!(
         receive_prefetch_is_bounded,
-        "no more is taken than was asked for and is declared"
+        "a source leases no more than the requested number plus its declared prefetch"
     )
     .needs(&[Capability::InFlight]),
     case!(
@@ -120,7 +121,7 @@ async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
     };
     let (received, put) = tokio::join!(queue.take(1), put);
     let waited = begun.elapsed();
-    check_same("what came", &put?, &ids_of(&received?))?;
+    check_same("received messages", &put?, &ids_of(&received?))?;
     let observed = format!("it came after {waited:?}");
     let is_prompt = waited < wait;
     check(is_prompt, "a first message", "it ends the wait", observed)
@@ -133,7 +134,7 @@ async fn receive_dropped_while_waiting_loses_nothing(context: &Context<'_>) -> C
     for _ in 0..3 {
         let dropped = timeout(context.profile.wait / 4, queue.try_receive(1)).await;
         let step = "a receive of an empty queue";
-        check(dropped.is_err(), step, "it waits", "an answer")?;
+        check(dropped.is_err(), step, "it waits", "a result")?;
         let ids = queue.put_hooks(1).await?;
         queue.only_these_are_left(&ids).await?;
     }
@@ -200,10 +201,10 @@ async fn receive_consumers_compete(context: &Context<'_>) -> Checked {
         sleep(Duration::from_millis(10)).await;
     }
     let came = [ids_of(&to_first), ids_of(&to_second)].concat();
-    check_same("what both got", &ids, &came)?;
+    check_same("messages of both consumers", &ids, &came)?;
     let have_both = !to_first.is_empty() && !to_second.is_empty();
     let rule = "a share of the messages";
-    check(have_both, "what each got", rule, "nothing")?;
+    check(have_both, "messages of each group", rule, "nothing")?;
     context.ack_all(to_first).await?;
     context.ack_all(to_second).await?;
     second.left(0).await?;
@@ -228,7 +229,7 @@ async fn receive_groups_each_get_all(context: &Context<'_>) -> Checked {
     let ids = context.put_hooks(&destination, 5).await?;
     for queue in queues {
         let received = queue.take(ids.len()).await?;
-        check_same("what came", &ids, &ids_of(&received))?;
+        check_same("received messages", &ids, &ids_of(&received))?;
         context.ack_all(received).await?;
         queue.left(0).await?;
         queue.close().await?;

@@ -15,8 +15,7 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         receive_failures_are_errors_and_lose_nothing,
-        "a receive that fails says so, also the sixth in a row, and the message comes when the \
-         broker answers"
+        "every failed receive returns an error, and the message arrives once the broker recovers"
     )
     .plays(Operation::Receive, &[FaultKind::UnknownError]),
     case!(
@@ -26,7 +25,8 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Receive, &[FaultKind::Row]),
     case!(
         receive_with_a_wrong_digest_is_not_delivered,
-        "a body that does not fit its digest is not delivered and not settled, and comes again"
+        "a message that does not match its digest is neither delivered nor settled, and is \
+         redelivered"
     )
     .needs(&[Capability::Digests])
     .plays(Operation::Receive, &[FaultKind::Digest]),
@@ -62,7 +62,7 @@ async fn receive_failures_are_errors_and_lose_nothing(context: &Context<'_>) -> 
             match queue.try_receive(1).await? {
                 Err(error) => {
                     let class = error.class();
-                    let rule = "a class that is retried";
+                    let rule = "a retryable class";
                     check(class.is_retryable(), &step, rule, class.as_str())?;
                 }
                 // A wait without an answer may as well be one without a message.

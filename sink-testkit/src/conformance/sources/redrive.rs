@@ -14,26 +14,25 @@ use crate::conformance::{Capability, Case, Checked, Destination, Failure, check_
 pub(super) const CASES: &[Case] = &[
     case!(
         redrive_moves_a_spent_message_once,
-        "a message is delivered as often as the cap says, whoever receives it, and is then one \
-         dead letter, as it was put; put back, it has all its attempts again"
+        "after max_attempts deliveries a message is dead-lettered once, unchanged; requeuing it \
+         resets its attempts"
     )
     .needs(&[Capability::Redrive]),
     case!(
         redrive_takes_only_what_is_spent,
-        "what succeeds at its last attempt or is dropped before it is no dead letter, and what is \
-         dropped at it is one where that is declared"
+        "a message that succeeds on its last attempt or is dropped earlier is not dead-lettered; \
+         a drop on the last attempt is, if declared"
     )
     .needs(&[Capability::Redrive]),
     case!(
         redrive_spends_only_what_was_handled,
-        "of ten messages of one key, of which one always fails, the others are handled once, in \
-         order, and are no dead letters"
+        "a message that always fails does not use up the attempts of others with its key"
     )
     .needs(&[Capability::Redrive, Capability::SingleRetry]),
     case!(
         redrive_of_a_wrong_policy_is_refused,
-        "half a policy, a cap out of range, and a place for spent messages that is missing or the \
-         source itself are configuration errors, and nothing is created"
+        "an incomplete policy, max_attempts out of range, and a dead-letter queue that is missing \
+         or is the source are configuration errors"
     )
     .needs(&[Capability::Redrive]),
 ];
@@ -93,8 +92,8 @@ async fn redrive_takes_only_what_is_spent(context: &Context<'_>) -> Checked {
         let id = id_of(delivery.received().body());
         let at = ids.iter().position(|known| *known == id);
         let settlement = at.and_then(|at| settlements[at].pop());
-        let settlement =
-            settlement.ok_or_else(|| Failure::new("receive", "what is left", "another message"))?;
+        let settlement = settlement
+            .ok_or_else(|| Failure::new("receive", "remaining messages", "another message"))?;
         context.settle_ok(delivery, settlement).await?;
     }
     queue.nothing_comes(context.profile.margin()).await?;
@@ -104,7 +103,7 @@ async fn redrive_takes_only_what_is_spent(context: &Context<'_>) -> Checked {
     };
     let letters = context.dead_letters(&dead, spent.len()).await?;
     let letters: Vec<String> = letters.iter().map(|letter| id_of(&letter.body)).collect();
-    check_same("what is dead", spent, &letters)?;
+    check_same("dead letters", spent, &letters)?;
     queue.left(0).await
 }
 
@@ -135,10 +134,10 @@ async fn redrive_of_a_wrong_policy_is_refused(context: &Context<'_>) -> Checked 
     let missing = context.fixture.missing();
     let before = context.destinations().await?;
     for (cap, dead, what) in [
-        (Some(3), None, "a cap alone"),
+        (Some(3), None, "max_attempts alone"),
         (None, Some(&dead), "a dead-letter queue alone"),
-        (Some(0), Some(&dead), "a cap of zero"),
-        (highest.checked_add(1), Some(&dead), "a cap too high"),
+        (Some(0), Some(&dead), "max_attempts of zero"),
+        (highest.checked_add(1), Some(&dead), "max_attempts too high"),
         (Some(3), Some(&missing), "a missing dead-letter queue"),
         (Some(3), Some(&destination), "the source itself"),
     ] {

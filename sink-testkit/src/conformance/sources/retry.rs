@@ -21,34 +21,32 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         retry_brings_the_same_message_back,
-        "what is retried comes at once, as often as it is retried, unchanged but for its count of \
-         deliveries, which is the broker's"
+        "a retried message is redelivered immediately, unchanged except for its delivery count"
     ),
     case!(
         retry_storm_loses_nothing,
-        "many retries under many handlers lose and repeat no message"
+        "many concurrent retries lose and duplicate no message"
     ),
     case!(
         retry_that_fails_is_no_success,
-        "a retry that fails says so, and the message comes when its hold is over"
+        "a failed retry returns an error, and the message is redelivered when its lease ends"
     )
     .plays(Operation::Nack, &[FaultKind::UnknownError]),
     case!(
         retry_lost_reply_is_unknown,
-        "a retry whose reply is lost is unknown, and the message comes again"
+        "a retry whose response is lost returns Unknown, and the message is redelivered"
     )
     .plays(Operation::Nack, &[FaultKind::LoseReply]),
     case!(
         retry_after_comes_when_its_delay_is_over,
-        "a delay is kept by the broker, whoever asked for it may be gone, and where there are \
-         none it is refused and nothing is lost"
+        "a retry delay outlives its consumer; a source without delays rejects it and loses \
+         nothing"
     )
     .needs(&[Capability::Delay])
     .otherwise(|context| Box::pin(retry_after_is_said_to_be_unsupported(context))),
     case!(
         retry_after_above_the_maximum_is_shortened_or_refused,
-        "a delay that the broker does not have is shortened or refused, and never a panic, an \
-         ack or a retry at once"
+        "a delay above the broker's maximum is shortened or rejected"
     )
     .needs(&[Capability::Delay]),
 ];
@@ -108,7 +106,7 @@ async fn retry_storm_loses_nothing(context: &Context<'_>) -> Checked {
         async move { settlement }
     });
     let unsettled = report.await?.unsettled;
-    check_eq("settlements without an answer", &0, &unsettled)?;
+    check_eq("settlements without a result", &0, &unsettled)?;
     let seen = seen.all();
     for (id, retries) in &retries {
         let count = seen.iter().filter(|seen| *seen == id).count();
@@ -142,7 +140,7 @@ async fn retry_after_comes_when_its_delay_is_over(context: &Context<'_>) -> Chec
         let answered = begun.elapsed();
         let is_prompt = delay.is_zero() || answered < delay;
         let rule = "before the delay is over";
-        check(is_prompt, "the answer", rule, format!("after {answered:?}"))?;
+        check(is_prompt, "the result", rule, format!("after {answered:?}"))?;
         let queue = queue.reopened().await?;
         queue.returns_after(&id, begun, delay).await?;
     }
@@ -155,7 +153,7 @@ async fn retry_after_is_said_to_be_unsupported(context: &Context<'_>) -> Checked
     match context.settled(delivery, settlement).await? {
         // Whoever publishes copies may have a destination where they wait.
         Ok(()) if context.has(Capability::Copies) => {}
-        Ok(()) => return Err(Failure::new("retry_after", "a refusal", "Ok")),
+        Ok(()) => return Err(Failure::new("retry_after", "a rejection", "Ok")),
         Err(error) => check_eq("a delay that is not supported", &"refused", &error.as_str())?,
     }
     queue.left(1).await?;

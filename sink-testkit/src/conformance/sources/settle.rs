@@ -20,8 +20,8 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         ack_and_drop_consume_for_good,
-        "of many messages that are acked or dropped at once none comes again, also not to a new \
-         subscription, and no hold is reported as lost"
+        "acknowledged and dropped messages are never redelivered, and their leases are not \
+         reported as lost"
     ),
     case!(
         settlement_is_of_one_message,
@@ -29,44 +29,42 @@ pub(super) const CASES: &[Case] = &[
     ),
     case!(
         unsettled_messages_come_back,
-        "nothing is consumed or called by a delivery that is held or dropped, also not by one \
-         that is no hook"
+        "holding a delivery, or dropping it without a settlement, does not consume its message"
     ),
     case!(
         ack_that_fails_is_no_success,
-        "an ack that fails says so, and the message comes again"
+        "a failed ack returns an error, and the message is redelivered"
     )
     .plays(Operation::Ack, &[FaultKind::UnknownError]),
     case!(
         drop_that_fails_is_no_success,
-        "a drop that did not reach the broker says so, and the message comes again"
+        "a failed drop returns an error, and the message is redelivered"
     )
     .plays(Operation::Ack, &[FaultKind::LoseRequest]),
     case!(
         ack_lost_reply_is_unknown,
-        "an ack whose reply is lost is unknown, and no success"
+        "an ack whose response is lost returns Unknown"
     )
     .plays(Operation::Ack, &[FaultKind::LoseReply]),
     case!(
         ack_silence_is_unknown_and_bounded,
-        "an ack that is never answered ends as unknown, and the message comes again"
+        "an ack without a response times out as Unknown, and the message is redelivered"
     )
     .plays(Operation::Ack, &[FaultKind::Silence]),
     case!(
         ack_batch_partial_failure_is_told_per_message,
-        "of acks that share a request, those that fail are told so, and no others"
+        "each ack of a batch gets its own result"
     )
     .needs(&[Capability::BatchedSettlement])
     .plays(Operation::Ack, &[FaultKind::Entries]),
     case!(
         late_settlement_leaves_the_message_to_its_holder,
-        "who lost a message to somebody else is told so, and neither acks it nor ends the other's \
-         hold"
+        "settling a message that another consumer now holds returns Lost and has no effect"
     )
     .needs(&[Capability::Expire]),
     case!(
         ack_of_one_delivered_twice_in_one_request,
-        "two deliveries of one message, acked at once, do not spoil each other or a neighbour"
+        "acknowledging two deliveries of one message together affects no other ack"
     )
     .needs(&[Capability::BatchedSettlement, Capability::Expire]),
     case!(
@@ -78,7 +76,7 @@ pub(super) const CASES: &[Case] = &[
 async fn ack_and_drop_consume_for_good(context: &Context<'_>) -> Checked {
     let (queue, ids) = context.queue_of(40).await?;
     let received = queue.take(ids.len()).await?;
-    check_same("what came", &ids, &ids_of(&received))?;
+    check_same("received messages", &ids, &ids_of(&received))?;
     let leases = received.iter().map(|delivery| delivery.received().lease());
     let leases: Vec<Lease> = leases.cloned().collect();
     let settling = received.into_iter().enumerate().map(|(number, delivery)| {
@@ -88,13 +86,13 @@ async fn ack_and_drop_consume_for_good(context: &Context<'_>) -> Checked {
     try_join_all(settling).await?;
     if context.has(Capability::Confirmed) {
         let left = queue.unsettled().await?;
-        check_eq("messages left right after the answers", &0, &left)?;
+        check_eq("messages left right after the results", &0, &left)?;
     }
     queue.left(0).await?;
     let queue = queue.reopened().await?;
     queue.is_gone().await?;
     let is_lost = leases.iter().any(Lease::is_lost);
-    check_eq("the lease of what was settled is lost", &false, &is_lost)?;
+    check_eq("the lease of a settled message is lost", &false, &is_lost)?;
     // It did not come for it was gone, and not for nothing comes.
     let ids = queue.put_hooks(1).await?;
     queue.only_these_are_left(&ids).await
@@ -120,12 +118,12 @@ async fn settlement_is_of_one_message(context: &Context<'_>) -> Checked {
     let came = queue.handle_all(|_| Settlement::Ack).await?;
     let expected = [1, 2, 3, 5].map(|number| ids[number].clone());
     for id in &expected {
-        let step = "what was not consumed";
-        check(came.contains(id), step, "it comes again", "it is gone")?;
+        let step = "an unconsumed message";
+        check(came.contains(id), step, "a redelivery", "it is gone")?;
     }
     // Where a place in the log is all that is stored, what was acked behind it comes too.
     match context.has(Capability::Lease) {
-        true => check_same("what comes again", &expected, &came),
+        true => check_same("redelivered messages", &expected, &came),
         false => Ok(()),
     }
 }
@@ -228,7 +226,7 @@ async fn late_settlement_leaves_the_message_to_its_holder(context: &Context<'_>)
     let mut late = queue.take(2).await?;
     queue.expire().await?;
     let leased = queue.take(2).await?;
-    check_same("what came", &ids, &ids_of(&leased))?;
+    check_same("received messages", &ids, &ids_of(&leased))?;
     // Before its source can know.
     let settled = context.settled(late.remove(0), Settlement::Ack).await?;
     context.sleep(context.profile.margin() / 3).await;
@@ -241,7 +239,7 @@ async fn late_settlement_leaves_the_message_to_its_holder(context: &Context<'_>)
     if context.has(Capability::NoticesLoss) && context.has(Capability::Extension) {
         let lease = late.received().lease().clone();
         let limit = context.profile.lease * 2;
-        is_lost("a lease that somebody else has", lease, limit).await?;
+        is_lost("a lease that another consumer has", lease, limit).await?;
         context.settle_err(late, Settlement::Retry).await?;
     }
     let is_lost = leased.iter().any(|it| it.received().lease().is_lost());
@@ -291,9 +289,9 @@ async fn ack_elsewhere(
     loop {
         match answered.recv_timeout(Duration::from_millis(1)) {
             Ok(Ok(settled)) => return Ok(settled),
-            Ok(Err(_)) => return Err(Failure::new(STEP, "an end in time", "it still runs")),
+            Ok(Err(_)) => return Err(Failure::new(STEP, "completion in time", "still running")),
             Err(mpsc::RecvTimeoutError::Disconnected) => {
-                return Err(Failure::new(STEP, "an answer", "a panic"));
+                return Err(Failure::new(STEP, "a result", "a panic"));
             }
             // The other thread needs real time; a paused clock moves a little, for what
             // this runtime has to do.

@@ -14,27 +14,25 @@ use crate::conformance::{Capability, Case, Checked, Fault, FaultKind, Operation,
 pub(super) const CASES: &[Case] = &[
     case!(
         stop_gives_back_what_was_not_handled,
-        "what handlers had or waited for when a consumer was stopped is not consumed, and comes to \
-         others long before its hold is over"
+        "a stopped consumer releases its unhandled messages well before their leases end"
     ),
     case!(
         stop_with_a_silent_broker_is_bounded,
-        "a broker that is silent does not keep a consumer from ending"
+        "an unresponsive broker does not prevent a consumer from stopping"
     )
     .plays(Operation::Receive, &[FaultKind::Silence]),
     case!(
         close_is_honest,
-        "a closed subscription takes no message, settles or says that it does not, and can be \
-         closed again"
+        "a closed subscription receives nothing, reports settlements that it cannot make, and can \
+         be closed again"
     ),
     case!(
         resume_after_close_loses_nothing,
-        "what was there before a subscription, what one left and what came meanwhile comes to the \
-         next"
+        "a new subscription receives every message that earlier ones did not settle"
     ),
     case!(
         resume_after_a_restart_of_the_broker,
-        "a subscription lives through a restart of its broker"
+        "a subscription survives a broker restart"
     )
     .needs(&[Capability::Restart]),
 ];
@@ -69,7 +67,7 @@ async fn stop_gives_back_what_was_not_handled(context: &Context<'_>) -> Checked 
         || !context.has(Capability::Lease);
     let observed = format!("after {:?}", begun.elapsed());
     let rule = "well within its lease";
-    check(is_prompt, "what comes back", rule, observed)
+    check(is_prompt, "redelivered messages", rule, observed)
 }
 
 async fn stop_with_a_silent_broker_is_bounded(context: &Context<'_>) -> Checked {
@@ -143,5 +141,5 @@ async fn resume_after_a_restart_of_the_broker(context: &Context<'_>) -> Checked 
         }
         sleep(Duration::from_millis(50)).await;
     }
-    check_same("what came", &ids, &seen)
+    check_same("received messages", &ids, &seen)
 }

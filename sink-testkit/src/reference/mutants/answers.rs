@@ -93,7 +93,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "gives a message up when it does not know the error",
         "an_unknown_error_loses_no_message",
-        "expected a class that is retried; observed permanent",
+        "expected a retryable class; observed permanent",
         Seam::Class("ServiceError", ErrorClass::Permanent),
     ),
     Mutant::new(
@@ -117,7 +117,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "gives a message up for want of credentials",
         "missing_credentials_lose_no_message",
-        "expected config or a class that is retried",
+        "expected config or a retryable class",
         Seam::Class("NoCredentials", ErrorClass::Permanent),
     ),
     Mutant::new(
@@ -132,7 +132,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "takes a message for not stored when nobody answers",
         "an_unreachable_server_is_transient_in_time",
-        "a server that takes what comes: expected Unknown; observed NotStored",
+        "a server that takes received messages: expected Unknown; observed NotStored",
         Seam::Outcome("Timeout", Outcome::NotStored),
     ),
     // Replies.
@@ -145,7 +145,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "pauses for its own time whatever the destination asks for",
         "a_hint_of_a_pause_is_read_and_bounded",
-        "the hint `7`: expected a pause of 7s",
+        "the hint `7`: expected a delay of 7s",
         Seam::Reply(|_, replied| {
             if let Err(refusal) = replied {
                 refusal.retry_after = None;
@@ -155,7 +155,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "takes a hint as it is, however long",
         "a_hint_of_a_pause_is_read_and_bounded",
-        "the hint `1e30`: expected a pause of 0ns to 3600s",
+        "the hint `1e30`: expected a delay of 0ns to 3600s",
         Seam::Answer(|_, answer| {
             answer.map_err(|error| match error.class() {
                 ErrorClass::RetryAfter(pause) if pause >= RETRY_AFTER_CEILING => {
@@ -168,13 +168,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "does not look at the host's deadline",
         "a_delivery_without_a_reply_ends_in_time",
-        "the host's deadline: expected an end within",
+        "the host's deadline: expected completion within",
         Seam::Attempt(|ctx| ctx.with_deadline(Instant::now() + Duration::from_secs(3_600))),
     ),
     Mutant::new(
         "waits for as long as it likes",
         "a_delivery_without_a_reply_ends_in_time",
-        "the sink's own limit: expected an end within",
+        "the sink's own limit: expected completion within",
         Seam::Config(|config| config.timeout = Duration::from_secs(60)),
     ),
     Mutant::new(
@@ -198,7 +198,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "gives a message up when it does not understand an error",
         "an_error_of_something_in_between_is_retried",
-        "a foreign error of status 500: expected a class that is retried",
+        "a foreign error of status 500: expected a retryable class",
         Seam::Class("ServiceError", ErrorClass::Permanent),
     ),
     Mutant::new(
@@ -290,7 +290,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "lets a direct delivery wait for company",
         "a_batch_waits_no_longer_than_it_has_to",
-        "a direct delivery: expected an end within",
+        "a direct delivery: expected completion within",
         Seam::Attempt(|ctx| DeliveryContext::attempt(ctx.attempt_number())),
     ),
     Mutant::new(

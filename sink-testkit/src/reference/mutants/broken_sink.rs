@@ -338,6 +338,14 @@ impl Sink for BrokenSink {
         self.said().description
     }
 
+    async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
+        let result = self.sink.check(deadline).await?;
+        Some(match self.seam {
+            Seam::Check(change) => change(&self.parts, result),
+            _ => result,
+        })
+    }
+
     fn flush(&self) {
         self.sink.flush();
     }

@@ -26,7 +26,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "waits for the answer a little, and answers Ok all the same",
         "ok_means_that_the_destination_confirmed",
-        "expected no answer yet",
+        "expected no result yet",
         Seam::Deliver(|call| {
             Box::pin(async move {
                 let sending = tokio::spawn(async move { call.deliver().await });
@@ -40,7 +40,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "says that a message was refused, and stores it",
         "a_message_too_large_is_refused_alone",
-        "leaked refusal",
+        "leaked rejection",
         Seam::Deliver(|call| {
             Box::pin(async move {
                 let answer = call.deliver().await;
@@ -86,7 +86,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "begins a delivery before anybody polls it",
         "nothing_happens_unasked",
-        "messages that nobody sent",
+        "unsolicited messages",
         Seam::Deliver(|call| {
             let begun = tokio::spawn(async move { call.deliver().await });
             Box::pin(async move { begun.await.unwrap_or_else(|_| Ok(Receipt::new())) })
@@ -105,11 +105,22 @@ pub(super) const MUTANTS: &[Mutant] = &[
             honest(options)
         }),
     ),
+    Mutant::new(
+        "trims the destination to 1,000 messages",
+        "a_backlog_is_not_trimmed",
+        "expected 1500 messages; observed 1000 messages",
+        Seam::Answer(|call, result| {
+            call.parts
+                .broker
+                .trim(&call.parts.config.destination, 1_000);
+            result
+        }),
+    ),
     // What arrives is what was captured.
     Mutant::new(
         "replaces what is no text",
         "every_envelope_arrives_as_it_is",
-        "the body of bytes that begin no character",
+        "the body of invalid UTF-8",
         Seam::Envelope(|_, envelope| {
             with_body(&envelope, |body| {
                 String::from_utf8_lossy(body).into_owned().into()
@@ -287,7 +298,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "takes the destination's refusal of a size for a fault that passes",
         "the_limit_of_the_destination_is_followed",
-        "the refusal: expected \"permanent\"",
+        "the rejection: expected \"permanent\"",
         Seam::Class("MessageTooLarge", ErrorClass::Transient),
     ),
     // Repeats.
@@ -313,7 +324,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "invents an id for what was stored before",
         "the_receipt_of_a_repeat_names_the_first",
-        "the id in the receipt of the repeat",
+        "the id in the receipt of the duplicate",
         Seam::Answer(|call, answer| match is_repeat(call) {
             true => answer.map(|receipt| receipt.with_provider_id("made up")),
             false => answer,

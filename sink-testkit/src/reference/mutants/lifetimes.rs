@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::broken_sink::Call;
 use super::carried::{now, spreads};
-use super::link::{Later, Link};
+use super::link::{Later, Link, lock};
 use super::{Mutant, Seam};
 use crate::reference::broker::{KEYS, WIRE_LOG};
 use crate::reference::wire::{Refusal, Replied, Request};
@@ -54,13 +54,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "fails every delivery that runs when one is dropped",
         "callers_that_leave_a_batch_take_nobody_along",
-        "the neighbours of callers that left before: expected Ok",
+        "the neighbours of deliveries cancelled before sending: expected Ok",
         Seam::Dropped(|call| call.parts.own.spoil("Cancelled")),
     ),
     Mutant::new(
         "fails every delivery that runs when one runs out of time",
         "callers_that_leave_a_batch_take_nobody_along",
-        "the neighbours of a hasty caller: expected Ok",
+        "the neighbours of a caller with a short deadline: expected Ok",
         Seam::Answer(|call, answer| spreads(call, answer, "Timeout")),
     ),
     Mutant::new(
@@ -72,7 +72,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "sends a message whose deadline is over, and then says so",
         "a_deadline_that_is_over_sends_nothing",
-        "leaked refusal",
+        "leaked rejection",
         Seam::Deliver(|mut call| {
             Box::pin(async move {
                 let is_over = call.ctx.deadline().is_some_and(|it| it <= Instant::now());
@@ -90,14 +90,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "delivers one message of the sink at a time",
         "a_held_delivery_holds_up_nothing_unrelated",
-        "deliveries beside one that is held: expected an end within",
+        "deliveries beside one that is held: expected completion within",
         Seam::Deliver(one_by_one),
     )
     .in_mode("ordered-single"),
     Mutant::new(
         "answers Ok to what waits behind a request, and delivers it later",
         "a_held_delivery_holds_up_nothing_unrelated",
-        "deliveries beside one that is held: expected no answer yet",
+        "deliveries beside one that is held: expected no result yet",
         Seam::Deliver(|call| match call.parts.own.next() {
             0 => Box::pin(async move { call.deliver().await }),
             _ => {
@@ -122,13 +122,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "keeps whatever it is given while the destination is away",
         "a_full_queue_asks_to_wait",
-        "a delivery over batch_queue_max: expected a refusal at once",
+        "a delivery over batch_queue_max: expected an immediate rejection",
         Seam::Options(|options| drop(options.remove("batch_queue_max"))),
     ),
     Mutant::new(
         "takes the ceiling of one tenant for that of all",
         "a_full_queue_asks_to_wait",
-        "a tenant beside one at its ceiling: expected Ok",
+        "a tenant beside one at its limit: expected Ok",
         Seam::Deliver(|call| bounded(call, |settings| settings.queue_max_tenant_entries)),
     ),
     // Order.
@@ -175,7 +175,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "waits for a signal that only the first drain sends",
         "a_drain_ends_one_sink_and_no_other",
-        "drain under way: expected an end within",
+        "drain with deliveries in flight: expected completion within",
         Seam::Drain(|it| {
             Box::pin(async move {
                 if it.parts.own.next() > 0 {
@@ -188,7 +188,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "waits for the last answer, whatever the deadline",
         "a_drain_waits_for_replies_until_its_deadline",
-        "a drain with a deadline: expected an end within",
+        "a drain with a deadline: expected completion within",
         Seam::Drain(|it| {
             let late = it.deadline + Duration::from_secs(3_600);
             Box::pin(async move { it.sink.drain(late).await })
@@ -263,7 +263,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "writes the body into a record at trace level",
         "payloads_are_told_nowhere",
-        "a record or span: expected no secret and no payload",
+        "a log record or span: expected no secret and no payload",
         Seam::Answer(|call, answer| {
             tracing::trace!(body = ?call.envelope.body(), "delivered");
             answer
@@ -281,7 +281,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "writes the header of basic authentication where the client writes what it sends",
         "secrets_are_told_nowhere",
-        "a record or span: expected no secret and no payload; observed one, in base64",
+        "a log record or span: expected no secret and no payload; observed one, in base64",
         Seam::Request(|_, request| {
             let secrets = KEYS.iter().find(|(key_id, _)| *key_id == request.key_id);
             let header = STANDARD.encode(format!("{secrets:?}"));
@@ -291,7 +291,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "says with what credentials it could not begin",
         "secrets_are_not_in_panic_texts",
-        "what a panic said: expected no secret and no payload; observed one, as it is",
+        "the panic message: expected no secret and no payload; observed one, in plain text",
         Seam::Deliver(|call| {
             let has_runtime = Handle::try_current().is_ok();
             assert!(has_runtime, "no runtime for {}", call.parts.config.secret);
@@ -303,6 +303,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "credentials_are_never_mixed",
         "signed by the other credentials",
         Seam::Shared(|config| config.destination.clone()),
+    ),
+    Mutant::new(
+        "pools idle connections by server, without the credentials",
+        "credentials_are_never_mixed",
+        "signed by the other credentials",
+        Seam::Deliver(|mut call| {
+            Box::pin(async move {
+                if let Some(idle) = lock(&call.parts.host.idle).pop() {
+                    call.sink = idle;
+                }
+                let result = call.deliver().await;
+                lock(&call.parts.host.idle).push(call.sink);
+                result
+            })
+        }),
     ),
 ];
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::{Outcome, Receipt, SinkError};
+use dispatch_api::{Outcome, Receipt, Sink, SinkError};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::sleep;
 
@@ -104,6 +104,8 @@ pub(super) struct Memory {
     pub(super) spoiled: Mutex<Option<SinkError>>,
     seen: Mutex<BTreeSet<String>>,
     pub(super) receipt: Mutex<Option<Receipt>>,
+    /// Stands for a pool of authenticated connections.
+    pub(super) idle: Mutex<Vec<Arc<dyn Sink>>>,
     texts: Mutex<Option<[String; 2]>>,
     /// What arrives, for whoever asks first.
     pub(super) replies: mpsc::UnboundedSender<Replied>,
@@ -120,6 +122,7 @@ impl Default for Memory {
             spoiled: Mutex::default(),
             seen: Mutex::default(),
             receipt: Mutex::default(),
+            idle: Mutex::default(),
             texts: Mutex::default(),
             replies,
             arrived: arrived.into(),

@@ -8,6 +8,7 @@ mod broken_sink;
 mod broken_source;
 mod carried;
 mod changes;
+mod health;
 mod lifetimes;
 mod link;
 mod options;
@@ -21,7 +22,7 @@ use dispatch_api::batch::Answer;
 use dispatch_api::consume::{Received, SettleError, Settlement, SubscriptionPlan};
 use dispatch_api::message::Message;
 use dispatch_api::plugin::{DrainReport, SinkPlugin};
-use dispatch_api::{DeliveryContext, Envelope, ErrorClass, Outcome};
+use dispatch_api::{DeliveryContext, Envelope, ErrorClass, Outcome, SinkError};
 use serde_json::{Map, Value};
 
 use super::broker::Broker;
@@ -107,6 +108,8 @@ pub(super) enum Seam {
     Class(&'static str, ErrorClass),
     /// Changes the outcome of errors of this code.
     Outcome(&'static str, Outcome),
+    /// Changes the result of a health check.
+    Check(fn(&Parts, Result<(), SinkError>) -> Result<(), SinkError>),
     /// Drains otherwise.
     Drain(fn(Draining) -> Later<DrainReport>),
 
@@ -148,6 +151,7 @@ pub fn all() -> impl Iterator<Item = &'static Mutant> {
     [
         carried::MUTANTS,
         answers::MUTANTS,
+        health::MUTANTS,
         lifetimes::MUTANTS,
         options::MUTANTS,
         receiving::MUTANTS,

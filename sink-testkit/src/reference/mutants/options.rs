@@ -37,7 +37,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "takes no notice of keys that a table does not know",
         "wrong_options_are_refused_at_their_place",
-        "an unknown key at link.nobodys_key: expected the options are refused",
+        "an unknown key at link.nobodys_key: expected the options to be rejected",
         Seam::Options(|options| {
             if let Some(Value::Object(link)) = options.get_mut("link") {
                 link.remove("nobodys_key");
@@ -56,7 +56,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "refuses a number that is its bound",
         "wrong_options_are_refused_at_their_place",
-        "timeout_ms = 300000: expected it is taken",
+        "timeout_ms = 300000: expected it is accepted",
         Seam::Options(|options| {
             if options.get("timeout_ms") == Some(&json!(300_000)) {
                 options.insert("timeout_ms".to_owned(), 300_001.into());
@@ -64,11 +64,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "reads texts such as 5s as times",
+        "ignores an unknown unit of time",
         "wrong_options_are_refused_at_their_place",
-        "a wrong value at timeout_ms: expected the options are refused",
+        "a wrong value at timeout_ms: expected the options to be rejected",
         Seam::Options(|options| {
-            if options.get("timeout_ms") == Some(&json!("5s")) {
+            if options.get("timeout_ms") == Some(&json!("5 parsecs")) {
                 options.insert("timeout_ms".to_owned(), 5_000.into());
             }
         }),
@@ -99,7 +99,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "takes one of two options that contradict each other",
         "options_in_conflict_are_refused",
-        "batch_linger_ms beside batch: expected the options are refused",
+        "batch_linger_ms beside batch: expected the options to be rejected",
         Seam::Options(|options| {
             if options.get("batch") == Some(&json!(false)) {
                 options.remove("batch_linger_ms");
@@ -160,7 +160,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "bounds itself and says that the host has to",
         "the_sink_promises_what_its_profile_declares",
-        "who bounds it: expected SelfLimited",
+        "concurrency_limit(): expected SelfLimited",
         Seam::Said(|_, said| said.limit = ConcurrencyLimit::HostLimited),
     ),
     Mutant::new(
@@ -182,7 +182,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "quotes the address that it refuses",
         "credentials_in_an_address_are_told_nowhere",
-        "an address with credentials: expected no secret and no payload; observed one, as it is",
+        "an address with credentials: expected no secret and no payload; observed one, in plain text",
         Seam::Problem(|options, path, text| (path, format!("{text}: {}", options["link"]["host"]))),
     ),
 ];

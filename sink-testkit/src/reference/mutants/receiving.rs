@@ -37,7 +37,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "does not hand out what is no hook",
         "receive_matches_what_was_sent",
-        "deliveries that came: expected 6; observed 2",
+        "received deliveries: expected 6; observed 2",
         Seam::Reply(|_, reply| {
             retain(reply, |handed| {
                 Message::decode(&handed.message.body).is_ok()
@@ -60,7 +60,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "does not return before it has a message",
         "receive_waits_for_a_first_message",
-        "receive: expected an end within",
+        "receive: expected completion within",
         Seam::Settings(|settings| settings.wait = DAY),
     ),
     Mutant::new(
@@ -76,7 +76,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "holds what it receives as long as any message can be",
         "receive_dropped_while_waiting_loses_nothing",
-        "what is left: expected all of it comes",
+        "remaining messages: expected all of them arrive",
         Seam::Settings(|settings| settings.lease = DAY / 2),
     ),
     Mutant::new(
@@ -98,7 +98,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "gives each source a group of its own",
         "receive_consumers_compete",
-        "what both got: expected 20 messages, each once",
+        "messages of both consumers: expected 20 messages, each once",
         Seam::Settings(|settings| {
             settings.group = format!("{}-{}", settings.group, fastrand::u64(..));
         }),
@@ -107,20 +107,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "takes every group for the same",
         "receive_groups_each_get_all",
-        "deliveries that came: expected 5; observed 0",
+        "received deliveries: expected 5; observed 0",
         Seam::Settings(|settings| settings.has_groups = false),
     )
     .in_mode("plain-single"),
     Mutant::new(
         "gives each group every message without having promised it",
         "receive_groups_each_get_all",
-        "deliveries that must not come: expected 0; observed 5",
+        "unexpected deliveries: expected 0; observed 5",
         Seam::Settings(|settings| settings.has_groups = true),
     ),
     Mutant::new(
         "reads the queue whose name its own begins with",
         "receive_destinations_do_not_mix",
-        "what is left: expected all of it comes",
+        "remaining messages: expected all of them arrive",
         Seam::Settings(|settings| settings.queue.truncate("hooks".len())),
     ),
     Mutant::new(
@@ -155,7 +155,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "waits for the answer to a receive as long as it takes",
         "receive_failures_are_errors_and_lose_nothing",
-        "receive: expected an end within",
+        "receive: expected completion within",
         Seam::Settings(|settings| settings.timeout = DAY),
     ),
     Mutant::new(
@@ -179,7 +179,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "acks a message that does not fit its digest, to be rid of it",
         "receive_with_a_wrong_digest_is_not_delivered",
-        "deliveries that came: expected 1; observed 0",
+        "received deliveries: expected 1; observed 0",
         Seam::Also(|request, reply| {
             ack_of(request, reply, |handed| {
                 handed.body_digest != body_digest(&handed.message)

@@ -24,13 +24,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "answers an ack before it makes it",
         "ack_and_drop_consume_for_good",
-        "messages left right after the answers: expected 0; observed 20",
+        "messages left right after the results: expected 0; observed 20",
         Seam::Early(|settlement| (settlement == Settlement::Ack).then_some(Duration::from_secs(5))),
     ),
     Mutant::new(
         "gives a dropped message back",
         "ack_and_drop_consume_for_good",
-        "messages left right after the answers: expected 0; observed 20",
+        "messages left right after the results: expected 0; observed 20",
         Seam::Settle(|settlement, _| match settlement {
             Settlement::Drop => Settlement::Retry,
             other => other,
@@ -49,7 +49,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "acks what was received before a message with it",
         "settlement_is_of_one_message",
-        "what was not consumed: expected it comes again",
+        "an unconsumed message: expected a redelivery",
         Seam::Request(|_, request| {
             let first = request.handles.first().map_or(0, |handle| handle.message);
             let before = (1..first).map(|message| Handle {
@@ -117,7 +117,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "waits for the answer to an ack as long as it takes",
         "ack_silence_is_unknown_and_bounded",
-        "ack: expected an end within",
+        "ack: expected completion within",
         Seam::Settings(|settings| settings.timeout = DAY),
     ),
     Mutant::new(
@@ -173,7 +173,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "does not tell the handler of a hold that was lost",
         "late_settlement_leaves_the_message_to_its_holder",
-        "a lease that somebody else has: expected it is reported as lost",
+        "a lease that another consumer has: expected it is reported as lost",
         Seam::Received(|received, _| rebuilt(&received, |_, _, lease| *lease = Lease::unlimited())),
     ),
     Mutant::new(
@@ -213,7 +213,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "acks a message at its tenth retry",
         "retry_brings_the_same_message_back",
-        "deliveries that came: expected 1; observed 0",
+        "received deliveries: expected 1; observed 0",
         Seam::Settle(|settlement, received| match received.redelivery_count() {
             Some(10..) => Settlement::Ack,
             _ => settlement,
@@ -255,7 +255,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "acks what is retried for the third time",
         "retry_storm_loses_nothing",
-        "consume: expected an end within",
+        "consume: expected completion within",
         Seam::Settle(|settlement, received| match received.redelivery_count() {
             Some(3..) => retry_is(Settlement::Ack, settlement),
             _ => settlement,
@@ -276,13 +276,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "gives a delayed retry back at once",
         "retry_after_comes_when_its_delay_is_over",
-        "the time of its return: expected between",
+        "the redelivery time: expected between",
         Seam::Settle(|settlement, _| delayed(settlement, |_| Settlement::Retry)),
     ),
     Mutant::new(
         "rounds a delay down to whole seconds",
         "retry_after_comes_when_its_delay_is_over",
-        "the time of its return: expected between",
+        "the redelivery time: expected between",
         Seam::Settle(|settlement, _| {
             delayed(settlement, |delay| {
                 Settlement::RetryAfter(Duration::from_secs(delay.as_secs()))
@@ -299,7 +299,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "gives back at once what is to wait longer than it can",
         "retry_after_above_the_maximum_is_shortened_or_refused",
-        "deliveries that must not come: expected 0; observed 1",
+        "unexpected deliveries: expected 0; observed 1",
         Seam::Settle(|settlement, _| delayed(settlement, |_| Settlement::Retry)),
     ),
     Mutant::new(

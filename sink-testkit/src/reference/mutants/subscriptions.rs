@@ -15,7 +15,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "extends nothing",
         "lease_lasts_while_a_delivery_is_kept",
-        "deliveries that must not come: expected 0; observed",
+        "unexpected deliveries: expected 0; observed",
         Seam::Settings(|settings| settings.extends = false),
     ),
     Mutant::new(
@@ -37,7 +37,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "extends a delivery that was dropped",
         "lease_extension_stops_with_its_delivery",
-        "deliveries that came: expected 1; observed 0",
+        "received deliveries: expected 1; observed 0",
         Seam::Abandoned(None),
     ),
     Mutant::new(
@@ -49,7 +49,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "gives a hold up after one extension that failed",
         "lease_extension_failure_is_tried_again",
-        "deliveries that must not come: expected 0; observed 1",
+        "unexpected deliveries: expected 0; observed 1",
         Seam::Reply(|request, reply| {
             if request.operation == Operation::Extend && reply.is_err() {
                 *reply = Ok(Reply::Answers(vec![Err("Gone".to_owned())]));
@@ -65,7 +65,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "holds what is to come back as long as an extension would",
         "settlement_wins_over_an_extension_under_way",
-        "the time of its return: expected between",
+        "the redelivery time: expected between",
         Seam::Settle(|settlement, _| {
             delayed(settlement, |_| {
                 Settlement::RetryAfter(Duration::from_secs(30))
@@ -83,13 +83,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "delivers a message once more than the cap says",
         "redrive_moves_a_spent_message_once",
-        "deliveries that must not come: expected 0; observed 1",
+        "unexpected deliveries: expected 0; observed 1",
         Seam::Open(|plan, _, _| plan.max_attempts = plan.max_attempts.map(|cap| cap + 1)),
     ),
     Mutant::new(
         "delivers a message once less than the cap says",
         "redrive_moves_a_spent_message_once",
-        "deliveries that came: expected 1; observed 0",
+        "received deliveries: expected 1; observed 0",
         Seam::Open(|plan, _, _| plan.max_attempts = plan.max_attempts.map(|cap| cap - 1)),
     ),
     Mutant::new(
@@ -119,7 +119,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "opens with half a policy as with none",
         "redrive_of_a_wrong_policy_is_refused",
-        "the class of a cap alone: expected Some(Config); observed None",
+        "the class of max_attempts alone: expected Some(Config); observed None",
         Seam::Open(|plan, _, _| {
             if plan.dead_letter.is_none() {
                 plan.max_attempts = None;
@@ -129,7 +129,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "takes a cap of zero for one attempt",
         "redrive_of_a_wrong_policy_is_refused",
-        "the class of a cap of zero: expected Some(Config); observed None",
+        "the class of max_attempts of zero: expected Some(Config); observed None",
         Seam::Open(|plan, _, _| plan.max_attempts = plan.max_attempts.map(|cap| cap.max(1))),
     ),
     Mutant::new(
@@ -157,7 +157,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "takes what another one held for done",
         "order_outlives_a_handover",
-        "what is left: expected all of it comes",
+        "remaining messages: expected all of them arrive",
         Seam::Reply(|_, reply| retain(reply, |handed| handed.count == 1)),
     ),
     Mutant::new(
@@ -169,13 +169,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "lets what it should give back wait for its hold",
         "stop_gives_back_what_was_not_handled",
-        "what comes back: expected well within its lease",
+        "redelivered messages: expected well within its lease",
         Seam::Settle(|settlement, _| retry_is(Settlement::RetryAfter(DAY / 1_000), settlement)),
     ),
     Mutant::new(
         "does not end before the broker has answered once more",
         "stop_with_a_silent_broker_is_bounded",
-        "stop: expected an end within",
+        "stop: expected completion within",
         Seam::Closing(Some(Settlement::Retry)),
     ),
     Mutant::new(
@@ -193,7 +193,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "does not connect again after its connection broke",
         "resume_after_a_restart_of_the_broker",
-        "what came: expected 2 messages",
+        "received messages: expected 2 messages",
         Seam::Carry(gives_up),
     ),
 ];

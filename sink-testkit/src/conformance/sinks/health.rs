@@ -1,0 +1,68 @@
+//! `Sink::check`, on which `dispatcher check --live` and dry runs of the tenant API rely.
+
+use dispatch_api::SinkError;
+use dispatch_api::plugin::ErrorChain;
+use tokio::time::Instant;
+
+use super::errors::with_wrong_secret;
+use crate::conformance::case::case;
+use crate::conformance::context::Context;
+use crate::conformance::producer::Producer;
+use crate::conformance::{Capability, Case, Checked, Failure, check, check_eq};
+
+pub(super) const CASES: &[Case] = &[
+    case!(
+        check_passes_only_for_a_usable_destination,
+        "check passes for an existing destination, and not for a missing one or a wrong secret"
+    ),
+    case!(
+        check_has_no_side_effects,
+        "check stores no message and creates no destination"
+    ),
+];
+
+const NO_CHECK: &str = "the sink does not implement `check`";
+
+async fn run_check(
+    context: &Context<'_>,
+    step: &str,
+    producer: &Producer<'_>,
+) -> Checked<Option<Result<(), SinkError>>> {
+    let deadline = Instant::now() + context.profile.timeout;
+    context.ended(step, producer.sink.check(deadline)).await
+}
+
+async fn check_passes_only_for_a_usable_destination(context: &Context<'_>) -> Checked {
+    let usable = context.producer().await?;
+    let step = "check an existing destination";
+    run_check(context, step, &usable)
+        .await?
+        .ok_or_else(|| Failure::not_applicable(NO_CHECK))?
+        .map_err(|error| Failure::new(step, "Ok", ErrorChain(&error).to_string()))?;
+
+    let missing = context.producer_to(context.fixture.missing())?;
+    let mut unusable = vec![("check a missing destination", missing)];
+    if context.profile.has(Capability::Credentials) {
+        let options = with_wrong_secret(context, usable.options())?;
+        unusable.push(("check with a wrong secret", usable.with_options(&options)?));
+    }
+    for (step, producer) in unusable {
+        // `None` is allowed: some servers do not distinguish these from a forbidden query.
+        let passed = matches!(run_check(context, step, &producer).await?, Some(Ok(())));
+        check(!passed, step, "an error", "Ok")?;
+    }
+    Ok(())
+}
+
+async fn check_has_no_side_effects(context: &Context<'_>) -> Checked {
+    let usable = context.producer().await?;
+    let missing = context.producer_to(context.fixture.missing())?;
+    let before = context.destinations().await?;
+    if run_check(context, "check", &usable).await?.is_none() {
+        return Err(Failure::not_applicable(NO_CHECK));
+    }
+    run_check(context, "check a missing destination", &missing).await?;
+    check_eq("messages after check", &0, &usable.quiet().await?.len())?;
+    let after = context.destinations().await?;
+    check_eq("destinations after check", &before, &after)
+}
