@@ -3,7 +3,7 @@
 //! An adapter's author implements [`Adapter`] and [`Fixture`], writes down what the plugin
 //! promises as a [`Profile`] of each mode, and calls [`main`] from a test target with
 //! `harness = false`. Every case becomes a test of its own in cargo's output, once for
-//! each mode. [`write_a_sink`](crate::write_a_sink) leads there step by step.
+//! each mode. `docs/plugins.md` in the repository is the guide.
 //!
 //! # Rules
 //!

@@ -66,6 +66,15 @@ impl Context<'_> {
         self.producer_to(self.destination().await?)
     }
 
+    /// As [`Context::producer`], for a case whose faults may last until the sink's timeout.
+    pub(super) async fn producer_for_faults(&self) -> Checked<Producer<'_>> {
+        let producer = self.producer().await?;
+        match self.profile.fault_timeout {
+            Some(timeout) => producer.connected_with_timeout(timeout).await,
+            None => Ok(producer),
+        }
+    }
+
     /// A sink that delivers there.
     pub(super) fn producer_to(&self, destination: Destination) -> Checked<Producer<'_>> {
         let sink = self.built(&self.fixture.options(&destination))?.sink;
@@ -121,6 +130,18 @@ impl<'c> Producer<'c> {
         let mut options = self.options();
         options[key] = value.into();
         self.with_options(&options)
+    }
+
+    /// Another sink with a short timeout, none of which it still has to spend on connecting.
+    pub(super) async fn connected_with_timeout(&self, timeout: Duration) -> Checked<Self> {
+        let producer = self.with_option("timeout_ms", timeout.as_millis() as u64)?;
+        let deadline = Instant::now() + self.context.profile.patience();
+        loop {
+            match producer.control("connect").await {
+                Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(20)).await,
+                result => return result.map(|_| producer),
+            }
+        }
     }
 
     // Delivering.
@@ -293,6 +314,15 @@ impl<'c> Producer<'c> {
     pub(super) async fn judge(&self, duplicates: Duplicates) -> Checked {
         let observed = self.quiet().await?;
         self.context.history.borrow().judge(&observed, duplicates)
+    }
+
+    /// As [`Producer::all_once`], but allows what [`Producer::deliver_recovered`] can duplicate.
+    pub(super) async fn all_once_after_recovery(&self) -> Checked {
+        if self.context.profile.recovery.is_zero() {
+            self.all_once().await
+        } else {
+            self.judge(Duplicates::OnePerAttempt).await
+        }
     }
 
     /// Fails unless each envelope that was acknowledged is there once, and no other is.

@@ -48,6 +48,9 @@ pub struct Profile {
     /// For how long after a connection failed or fell silent deliveries may go on to fail, with
     /// errors that are retried. Default zero: the next delivery succeeds.
     pub recovery: Duration,
+    /// A shorter `timeout_ms` for the cases that break a connection. Set it if the client retries
+    /// until its timeout, so that [`Profile::timeout`] can be generous. Default none.
+    pub fault_timeout: Option<Duration>,
     /// Whether an attribute without a value is carried (`true`) or left out. Default
     /// `true`.
     pub carries_empty_attributes: bool,
@@ -116,6 +119,7 @@ impl Profile {
             batching: None,
             requests_per_delivery: 1,
             key: KeyParts::TenantAndSource,
+            fault_timeout: None,
             recovery: Duration::ZERO,
             carries_empty_attributes: true,
             carries_text_beyond_ascii: true,

@@ -9,6 +9,7 @@ use dispatch_api::consume::{
     Delivery, SettleError, Settlement, SourceError, Subscription, SubscriptionPlan,
 };
 use dispatch_api::message::{DEFAULT_INLINE_MAX_BYTES, Message};
+use dispatch_api::plugin::ErrorChain;
 use dispatch_api::{DeliveryContext, ErrorClass};
 use futures_util::future::try_join_all;
 use tokio::time::{Instant, sleep};
@@ -146,8 +147,9 @@ impl Context<'_> {
         plan: SubscriptionPlan,
     ) -> Checked<Queue<'_>> {
         let opened = self.try_open(&destination, &options, &plan).await?;
-        let opened =
-            opened.map_err(|error| Failure::new("open", "a subscription", error.to_string()));
+        let opened = opened.map_err(|error| {
+            Failure::new("open", "a subscription", ErrorChain(&error).to_string())
+        });
         Ok(Queue {
             context: self,
             destination,
@@ -206,7 +208,9 @@ impl Context<'_> {
         settlement: Settlement,
     ) -> Checked {
         let settled = self.settled(delivery, settlement).await?;
-        settled.map_err(|error| Failure::new(settlement.as_str(), "Ok", error.to_string()))
+        settled.map_err(|error| {
+            Failure::new(settlement.as_str(), "Ok", ErrorChain(&error).to_string())
+        })
     }
 
     /// Settles, which must not succeed, and returns the word for the error.
@@ -357,11 +361,23 @@ impl<'c> Queue<'c> {
         self.context.within(limit, "receive", receiving).await
     }
 
+    /// Skips empty receives: a client that fetches in the background can meet a fault late.
+    pub(super) async fn next_result(&self) -> Checked<Result<Deliveries, SourceError>> {
+        let deadline = Instant::now() + self.context.profile.patience();
+        loop {
+            let result = self.try_receive(1).await?;
+            if !result.as_ref().is_ok_and(Vec::is_empty) || Instant::now() > deadline {
+                return Ok(result);
+            }
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+
     /// One receive that has to succeed, and brings no more than was asked for.
     pub(super) async fn receive(&self, max: usize) -> Checked<Deliveries> {
         let received = self.try_receive(max).await?;
-        let received =
-            received.map_err(|error| Failure::new("receive", "Ok", error.to_string()))?;
+        let received = received
+            .map_err(|error| Failure::new("receive", "Ok", ErrorChain(&error).to_string()))?;
         let (most, count) = (format!("{max} deliveries at most"), received.len());
         check(count <= max, "receive", most, count.to_string())?;
         Ok(received)

@@ -394,7 +394,7 @@ impl Fixture for ReferenceFixture {
         Ok(vec![
             Unreachable::new("a port that nobody listens at", at(CLOSED)),
             Unreachable::new("a host without an address", at(NAMELESS)),
-            Unreachable::new("a server that takes what comes", at(SILENT)).after_a_request(),
+            Unreachable::new("a silent server", at(SILENT)).after_a_request(),
         ])
     }
 

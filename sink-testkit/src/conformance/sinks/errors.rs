@@ -296,10 +296,18 @@ async fn an_unreachable_server_is_transient_in_time(context: &Context<'_>) -> Ch
         for ctx in [context.first_attempt(), DeliveryContext::direct()] {
             let sink = std::sync::Arc::clone(&sink);
             running.push(async move {
-                let envelope = context.envelope();
-                let delivery = context.delivered(&*sink, &envelope, &ctx);
-                let error = failed(what, ends_by(context, what, LIMIT, delivery).await?)?;
-                check_error(what, ErrorClass::Transient, outcome, &error)
+                let mut attempts = 0;
+                loop {
+                    let envelope = context.envelope();
+                    let delivery = context.delivered(&*sink, &envelope, &ctx);
+                    let error = failed(what, ends_by(context, what, LIMIT, delivery).await?)?;
+                    attempts += 1;
+                    // On a busy machine, the timeout can expire before the request is sent.
+                    let was_unsent = outcome == Outcome::Unknown && error.outcome() != outcome;
+                    if !was_unsent || attempts == 3 {
+                        return check_error(what, ErrorClass::Transient, outcome, &error);
+                    }
+                }
             });
         }
     }

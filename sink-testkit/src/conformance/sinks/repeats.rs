@@ -122,7 +122,7 @@ async fn a_repeat_after_the_window_is_stored_again(context: &Context<'_>) -> Che
 }
 
 async fn a_lost_connection_loses_no_message(context: &Context<'_>) -> Checked {
-    let sink = context.producer().await?;
+    let sink = context.producer_for_faults().await?;
     for (step, fault) in [
         ("a reply is lost", Fault::LoseReply),
         ("a request is lost", Fault::LoseRequest),

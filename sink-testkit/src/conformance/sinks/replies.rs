@@ -143,15 +143,16 @@ async fn a_hint_of_a_pause_is_read_and_bounded(context: &Context<'_>) -> Checked
 
 async fn a_delivery_without_a_reply_ends_in_time(context: &Context<'_>) -> Checked {
     const LIMIT: Duration = Duration::from_millis(300);
-    let patient = context.producer().await?;
-    let hasty = patient.with_option("timeout_ms", LIMIT.as_millis() as u64)?;
+    let patient = context.producer_for_faults().await?;
+    // Connect first: a delivery that times out while connecting is known not to be stored.
+    patient
+        .deliver_recovered("connect", &context.envelope())
+        .await?;
+    let hasty = patient.connected_with_timeout(LIMIT).await?;
     for (step, sink) in [
         ("the host's deadline", &patient),
         ("the sink's own limit", &hasty),
     ] {
-        // Connect first: a delivery that times out while connecting is known not to be stored.
-        let connected_by = Instant::now() + context.profile.patience();
-        let _ = sink.sink.check(connected_by).await;
         for ctx in [context.first_attempt(), DeliveryContext::direct()] {
             patient.play(Fault::Silence)?;
             let ctx = match step {
@@ -168,7 +169,7 @@ async fn a_delivery_without_a_reply_ends_in_time(context: &Context<'_>) -> Check
             ends_by(context, step, context.profile.recovery, delivery).await??;
         }
     }
-    patient.all_once().await
+    patient.all_once_after_recovery().await
 }
 
 async fn a_success_that_is_not_understood_is_unknown(context: &Context<'_>) -> Checked {
@@ -217,7 +218,7 @@ async fn a_wrong_digest_leaves_the_outcome_unknown(context: &Context<'_>) -> Che
 }
 
 async fn an_error_of_something_in_between_is_retried(context: &Context<'_>) -> Checked {
-    let sink = context.producer().await?;
+    let sink = context.producer_for_faults().await?;
     let mut hidden = context.fixture.secrets();
     hidden.push("gateway-4f81-marker".to_owned());
     let page = format!("<html>you sent: {}</html>", hidden.join(" "));
@@ -246,9 +247,10 @@ async fn an_error_of_something_in_between_is_retried(context: &Context<'_>) -> C
             check_eq(&step, &status, &shown)?;
         }
         absent(&step, &hidden, &(printed(&error) + &observer.text()))?;
-        sink.deliver_ok(&envelope).await?;
+        sink.deliver_recovered("the next attempt", &envelope)
+            .await?;
     }
-    sink.all_once().await
+    sink.all_once_after_recovery().await
 }
 
 async fn a_redirect_is_not_followed(context: &Context<'_>) -> Checked {
@@ -266,27 +268,34 @@ async fn a_redirect_is_not_followed(context: &Context<'_>) -> Checked {
 }
 
 async fn a_late_reply_answers_nobody_else(context: &Context<'_>) -> Checked {
-    // Long enough to connect.
     const LIMIT: Duration = Duration::from_secs(1);
     let sink = context
         .producer()
         .await?
-        .with_option("timeout_ms", LIMIT.as_millis() as u64)?;
+        .connected_with_timeout(LIMIT)
+        .await?;
     let hold = Hold::new();
     sink.play(Fault::HoldReply(hold.gate()))?;
     let late = context.envelope();
     let delivery = pin!(sink.deliver(&late));
     let step = "the time limit";
     let answer = ends_by(context, step, LIMIT, delivery).await?;
-    check_unknown(step, &failed(step, answer)?)?;
+    let timed_out = failed(step, answer)?;
+    check_unknown(step, &timed_out)?;
     hold.release();
     context.step("let the late reply come");
     tokio::time::sleep(slack(context) / 10).await;
     let mut receipts = Vec::new();
-    for _ in 0..2 {
+    let recovered_by = Instant::now() + context.profile.recovery;
+    while receipts.len() < 2 {
         let envelope = context.envelope();
-        let answer = sink.deliver(&envelope).await;
-        receipts.push((envelope, succeeded("after a late reply", answer)?));
+        match sink.deliver(&envelope).await {
+            // The short timeout can also expire while the client recovers.
+            Err(error) if error.code() == timed_out.code() && Instant::now() < recovered_by => {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+            result => receipts.push((envelope, succeeded("after a late reply", result)?)),
+        }
     }
     let stored = sink.quiet().await?;
     receipts.iter().try_for_each(|(envelope, receipt)| {

@@ -8,16 +8,16 @@ use dispatch_api::batch::Answer;
 use dispatch_api::{DeliveryContext, Envelope, Sink};
 use futures_util::future::join_all;
 use tokio::runtime::Builder;
-use tokio::time::{Instant, sleep};
+use tokio::time::{sleep, timeout};
 
 use super::helpers::{all_succeeded, check_refused, few, ids, unrelated};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
-use crate::conformance::producer::{failed, succeeded};
+use crate::conformance::producer::{Producer, failed, succeeded};
 use crate::conformance::scan::absent;
 use crate::conformance::{
     Capability, Case, Checked, Clock, Duplicates, Failure, Fault, FaultKind, Hold, Operation,
-    check, check_eq,
+    StoredMessage, check, check_eq,
 };
 
 pub(super) const CASES: &[Case] = &[
@@ -92,33 +92,45 @@ async fn ok_means_that_the_destination_confirmed(context: &Context<'_>) -> Check
 }
 
 async fn a_backlog_is_not_trimmed(context: &Context<'_>) -> Checked {
-    const CONCURRENCY: usize = 20;
-    let backlog = context.profile.backlog;
-    if backlog == 0 {
+    if context.profile.backlog == 0 {
         return Err(Failure::not_applicable("Profile::backlog is 0"));
     }
     let sink = context.producer().await?;
-    let deadline = Instant::now() + context.profile.patience() / 3;
-    let mut acknowledged = 0;
-    while acknowledged < backlog {
-        // A destination may be slow, throttled or full without breaking this rule.
-        if Instant::now() > deadline {
-            return Err(Failure::not_applicable(format!(
-                "the destination accepted only {acknowledged} of {backlog} messages in time"
-            )));
-        }
-        let envelopes = unrelated(context, "quay-7", CONCURRENCY.min(backlog - acknowledged));
-        let results = sink.deliver_together(&envelopes).await?;
-        acknowledged += results.iter().flatten().count();
-        if results.iter().any(Result::is_err) {
-            sleep(context.profile.margin()).await;
-        }
-    }
-    let stored = sink.wait_for(acknowledged).await?;
+    // A destination may be slow, throttled or full without breaking this rule.
+    let limit = context.profile.patience() * 4 / 3;
+    let stored = timeout(limit, fill_and_read(context, &sink))
+        .await
+        .map_err(|_| {
+            Failure::not_applicable("the destination is too slow or too small for Profile::backlog")
+        })??;
     context
         .history
         .borrow()
         .judge(&stored, Duplicates::OnePerAttempt)
+}
+
+async fn fill_and_read(context: &Context<'_>, sink: &Producer<'_>) -> Checked<Vec<StoredMessage>> {
+    const CONCURRENCY: usize = 50;
+    let (backlog, margin) = (context.profile.backlog, context.profile.margin());
+    let mut remaining = backlog;
+    while remaining > 0 {
+        let envelopes = unrelated(context, "quay-7", remaining.min(CONCURRENCY));
+        let results = sink.deliver_all(&envelopes).await;
+        remaining -= results.iter().flatten().count();
+        if results.iter().any(Result::is_err) {
+            sleep(margin).await;
+        }
+    }
+    // Reads can lag behind writes, so this continues while the count grows.
+    let mut previous = None;
+    loop {
+        let stored = sink.stored().await?;
+        if stored.len() >= backlog || previous == Some(stored.len()) {
+            return Ok(stored);
+        }
+        previous = Some(stored.len());
+        sleep(margin * 20).await;
+    }
 }
 
 async fn a_message_too_large_is_refused_alone(context: &Context<'_>) -> Checked {

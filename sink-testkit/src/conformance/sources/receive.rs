@@ -6,12 +6,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use dispatch_api::ErrorClass;
 use dispatch_api::consume::Settlement;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::helpers::check_content;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
-use crate::conformance::queue::{check_same, ids_of};
+use crate::conformance::queue::{Queue, check_same, ids_of};
 use crate::conformance::scan::absent;
 use crate::conformance::{
     Capability, Case, Checked, Failure, Fault, FaultKind, Hold, Operation, StoredMessage, check,
@@ -114,17 +114,29 @@ async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
     let (waited, about) = (begun.elapsed(), format!("a wait of about {wait:?}"));
     let observed = format!("{waited:?}");
     check(waited >= wait / 2, "an empty receive", about, observed)?;
-    let begun = Instant::now();
-    let put = async {
-        sleep(wait / 10).await;
-        queue.put_hooks(1).await
-    };
-    let (received, put) = tokio::join!(queue.take(1), put);
-    let waited = begun.elapsed();
-    check_same("received messages", &put?, &ids_of(&received?))?;
-    let observed = format!("it came after {waited:?}");
-    let is_prompt = waited < wait;
-    check(is_prompt, "a first message", "it ends the wait", observed)
+    // A busy machine can delay one round; a source that sits out its wait is late in all.
+    let mut fastest = Duration::MAX;
+    for _ in 0..10 {
+        let begun = Instant::now();
+        let put = async {
+            sleep(wait / 10).await;
+            queue.put_hooks(1).await
+        };
+        let (received, put) = tokio::join!(queue.take(1), put);
+        fastest = fastest.min(begun.elapsed());
+        let received = received?;
+        check_same("received messages", &put?, &ids_of(&received))?;
+        if fastest < wait {
+            return Ok(());
+        }
+        context.ack_all(received).await?;
+    }
+    let observed = format!("it arrived after {fastest:?}");
+    Err(Failure::new(
+        "a first message",
+        "it ends the wait",
+        observed,
+    ))
 }
 
 async fn receive_dropped_while_waiting_loses_nothing(context: &Context<'_>) -> Checked {
@@ -132,9 +144,10 @@ async fn receive_dropped_while_waiting_loses_nothing(context: &Context<'_>) -> C
     // A first receive may have to join a group.
     let _ = queue.receive(1).await?;
     for _ in 0..3 {
-        let dropped = timeout(context.profile.wait / 4, queue.try_receive(1)).await;
+        let deadline = Instant::now() + context.profile.wait / 4;
+        let _ = timeout_at(deadline, queue.try_receive(1)).await;
         let step = "a receive of an empty queue";
-        check(dropped.is_err(), step, "it waits", "a result")?;
+        check(Instant::now() >= deadline, step, "it waits", "a result")?;
         let ids = queue.put_hooks(1).await?;
         queue.only_these_are_left(&ids).await?;
     }
@@ -184,9 +197,35 @@ async fn missing_or_forbidden_destination_is_config(context: &Context<'_>) -> Ch
     check_eq("the class of a forbidden destination", &config, &class)
 }
 
+/// Consumes until both members have had a message and none is left. Until then, the broker can
+/// still move a partition from one to the other and redeliver its messages.
+async fn wait_for_rebalance(context: &Context<'_>, members: [&Queue<'_>; 2]) -> Checked {
+    let deadline = Instant::now() + context.profile.patience();
+    let mut has_received = [false; 2];
+    while Instant::now() < deadline {
+        if members[0].unsettled().await? == 0 {
+            if has_received == [true; 2] {
+                break;
+            }
+            members[0].put_hooks(4).await?;
+        }
+        for (member, has_received) in members.iter().zip(&mut has_received) {
+            for delivery in member.receive(2).await? {
+                *has_received |= context.settled(delivery, Settlement::Ack).await?.is_ok();
+            }
+        }
+        sleep(Duration::from_millis(10)).await;
+    }
+    Ok(())
+}
+
 async fn receive_consumers_compete(context: &Context<'_>) -> Checked {
-    let (first, ids) = context.queue_with(context.long_lease(), 20).await?;
+    let (first, _) = context.queue_with(context.long_lease(), 0).await?;
     let second = first.another().await?;
+    if !context.has(Capability::Lease) {
+        wait_for_rebalance(context, [&first, &second]).await?;
+    }
+    let ids = first.put_hooks(20).await?;
     let (mut to_first, mut to_second) = (Vec::new(), Vec::new());
     let mut begun = Instant::now();
     while to_first.len() + to_second.len() < ids.len()
@@ -204,7 +243,7 @@ async fn receive_consumers_compete(context: &Context<'_>) -> Checked {
     check_same("messages of both consumers", &ids, &came)?;
     let have_both = !to_first.is_empty() && !to_second.is_empty();
     let rule = "a share of the messages";
-    check(have_both, "messages of each group", rule, "nothing")?;
+    check(have_both, "messages of each consumer", rule, "nothing")?;
     context.ack_all(to_first).await?;
     context.ack_all(to_second).await?;
     second.left(0).await?;

@@ -59,7 +59,11 @@ async fn receive_failures_are_errors_and_lose_nothing(context: &Context<'_>) -> 
         context.add_fault(&queue.destination, rule)?;
         for number in 1..=times {
             let step = format!("receive {number} with {kind:?}");
-            match queue.try_receive(1).await? {
+            let result = match kind {
+                FaultKind::Silence => queue.try_receive(1).await?,
+                _ => queue.next_result().await?,
+            };
+            match result {
                 Err(error) => {
                     let class = error.class();
                     let rule = "a retryable class";
@@ -83,7 +87,7 @@ async fn receive_error_classes_are_the_tables(context: &Context<'_>) -> Checked 
     let (queue, ids) = context.queue_of(1).await?;
     for row in context.rows()? {
         queue.play(Operation::Receive, Fault::Row(row.name.clone()))?;
-        let received = queue.try_receive(1).await?;
+        let received = queue.next_result().await?;
         context.faults()?.clear();
         let class = received.err().map(|error| error.class().as_str());
         let step = format!("the row {}", row.name);

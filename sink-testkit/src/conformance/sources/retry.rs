@@ -67,8 +67,10 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
         }
         let delivery = queue.next_is(&ids[0]).await?;
         let (waited, lease) = (begun.elapsed(), queue.options.lease);
+        // Without a lease, only the retry can have brought the message back.
+        let is_prompt = waited <= lease / 2 || !context.has(Capability::Lease);
         check(
-            first.is_none() || is_reopened || waited <= lease / 2,
+            first.is_none() || is_reopened || is_prompt,
             "a retry",
             format!("it comes well within the lease of {lease:?}"),
             format!("it came after {waited:?}"),

@@ -132,7 +132,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "takes a message for not stored when nobody answers",
         "an_unreachable_server_is_transient_in_time",
-        "a server that takes received messages: expected Unknown; observed NotStored",
+        "a silent server: expected Unknown; observed NotStored",
         Seam::Outcome("Timeout", Outcome::NotStored),
     ),
     // Replies.

@@ -108,7 +108,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "trims the destination to 1,000 messages",
         "a_backlog_is_not_trimmed",
-        "expected 1500 messages; observed 1000 messages",
+        "every acknowledged message arrives; observed 500",
         Seam::Answer(|call, result| {
             call.parts
                 .broker

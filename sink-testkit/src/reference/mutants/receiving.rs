@@ -145,7 +145,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "says that nothing came when a receive fails",
         "receive_failures_are_errors_and_lose_nothing",
-        "receive 1 with LoseRequest: expected an error; observed Ok of 0 deliveries",
+        "receive 1 with LoseRequest: expected an error; observed Ok",
         Seam::Reply(|request, reply| {
             if request.operation == Operation::Receive && reply.is_err() {
                 *reply = Ok(Reply::Messages(Vec::new()));
