@@ -1,8 +1,7 @@
 //! What the producer and the consumer of librdkafka have in common.
 
 use std::ops::Deref;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use dispatch_api::SinkError;
 use rdkafka::ClientContext;
@@ -38,26 +37,30 @@ impl<T: Send + 'static> Drop for Client<T> {
     }
 }
 
-/// Listens to what a client says beside its answers: whether brokers refuse its credentials.
+/// Remembers a failed TLS or SASL handshake, which librdkafka reports only through a callback.
 #[derive(Clone, Default)]
-pub(crate) struct Refusals(Arc<AtomicBool>);
+pub(crate) struct Refusals(Arc<Mutex<Option<Code>>>);
 
 impl ClientContext for Refusals {
     fn error(&self, error: KafkaError, _: &str) {
         let code = error.rdkafka_error_code();
-        if let Some(Code::Authentication | Code::SaslAuthenticationFailed) = code {
-            self.0.store(true, Ordering::Release);
+        if let Some(Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL) = code {
+            *self.last() = code;
         }
         tracing::debug!(?code, "librdkafka reports an error");
     }
 }
 
 impl Refusals {
+    fn last(&self) -> MutexGuard<'_, Option<Code>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Nobody could be asked in time. Clients that are refused go on to ask.
     pub(crate) fn no_answer(&self, topic: &str, source: Option<KafkaError>) -> SinkError {
-        match self.0.load(Ordering::Acquire) {
-            true => errors::failed(Code::Authentication, topic, false),
-            false => errors::not_connected(source),
+        match *self.last() {
+            Some(code) => errors::failed(code, topic, false),
+            None => errors::not_connected(source),
         }
     }
 
@@ -78,7 +81,7 @@ impl Refusals {
             // The runtime ends.
             Err(_) => return Err(errors::not_connected(None)),
         };
-        self.0.store(false, Ordering::Release);
+        *self.last() = None;
         let mut known = metadata.topics().iter();
         let fault = match known.find(|known| known.name() == topic) {
             Some(found) => found.error().map(Code::from),

@@ -35,11 +35,11 @@ pub(crate) const OWNED: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "the sink waits for all replicas in sync",
+        "the sink waits for all in-sync replicas",
         &["acks", "request.required.acks"],
     ),
     (
-        "the sink's producer is always idempotent, and goes on after a lost message",
+        "the producer is always idempotent, and continues after a failed record",
         &[
             "enable.gapless.guarantee",
             "enable.idempotence",
@@ -47,7 +47,7 @@ pub(crate) const OWNED: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "the source commits what was settled",
+        "the source commits the offsets of settled records",
         &[
             "auto.commit.enable",
             "enable.auto.commit",
@@ -55,20 +55,26 @@ pub(crate) const OWNED: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "the source is a member by the classic protocol, and hears of no partition's end",
+        "the source uses the classic group protocol without end-of-partition events",
         &["enable.partition.eof", "group.protocol"],
     ),
-    ("no topic is ever created", &["allow.auto.create.topics"]),
-    ("no further code is loaded", &["plugin.library.paths"]),
-    ("no real broker would be asked", &["test.mock.num.brokers"]),
+    ("topics are never created", &["allow.auto.create.topics"]),
+    (
+        "librdkafka plugins are not loaded",
+        &["plugin.library.paths"],
+    ),
+    (
+        "it would bypass the real brokers",
+        &["test.mock.num.brokers"],
+    ),
 ];
 
-/// Properties that say how brokers are reached, by how they begin: a producer of dead letters has
-/// them as well.
-const CONNECTION: &[&str] = &[
+/// Prefixes of a source's properties that also apply to its producers of retries and dead letters.
+const SHARED_WITH_COPIES: &[&str] = &[
     "api.version.",
     "broker.",
     "client.dns.",
+    "compression.",
     "enable.ssl.",
     "enable.sasl.",
     "https.",
@@ -80,15 +86,15 @@ const CONNECTION: &[&str] = &[
     "ssl_",
 ];
 
-/// Where a new group begins.
+/// Where a group without committed offsets starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[schemars(rename = "KafkaStart")]
 pub enum Start {
-    /// With the oldest record that is kept.
+    /// At the oldest retained record.
     #[default]
     Earliest,
-    /// With what comes from now on.
+    /// At the next record that is produced.
     Latest,
 }
 
@@ -148,13 +154,15 @@ impl TopicClient {
         client
     }
 
-    /// The configuration of a producer to another topic of the same brokers, as large as these
-    /// take messages.
-    pub(crate) fn dead_letter_producer(&self) -> ClientConfig {
+    /// The configuration of a source's producer of retries or dead letters. Only the topic limits
+    /// the size of its records.
+    pub(crate) fn copy_producer(&self) -> ClientConfig {
         let mut of_connection = self.clone();
-        of_connection
-            .properties
-            .retain(|name, _| CONNECTION.iter().any(|start| name.starts_with(start)));
+        of_connection.properties.retain(|name, _| {
+            SHARED_WITH_COPIES
+                .iter()
+                .any(|start| name.starts_with(start))
+        });
         of_connection.producer(MAX_MESSAGE_BYTES)
     }
 
@@ -222,7 +230,7 @@ mod tests {
     #[test]
     fn the_producer_of_dead_letters_has_the_connection_s_properties_and_no_others() {
         let properties = [("sasl.username", "u"), ("fetch.min.bytes", "2")];
-        let producer = client(5_000, &properties).dead_letter_producer();
+        let producer = client(5_000, &properties).copy_producer();
         assert_eq!(producer.get("sasl.username"), Some("u"));
         assert_eq!(producer.get("fetch.min.bytes"), None);
     }

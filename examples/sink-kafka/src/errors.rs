@@ -14,35 +14,36 @@ fn row(code: Code) -> (ErrorClass, &'static str, &'static str) {
         Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidMessageSize => (
             Permanent,
             "MessageTooLarge",
-            "the message is over the topic's max.message.bytes: lower inline_max_bytes, so that \
-             large bodies go through the claim check, or raise the topic's limit",
+            "the record exceeds the topic's max.message.bytes: raise that limit, or lower \
+             inline_max_bytes to send large bodies through the claim check",
         ),
-        Code::InvalidRecord => (Permanent, "InvalidRecord", "the topic refuses the record"),
+        Code::InvalidRecord => (Permanent, "InvalidRecord", "the broker rejected the record"),
         Code::InvalidTimestamp => (
             Permanent,
             "InvalidTimestamp",
-            "the topic refuses the time at which the hook was received",
+            "the broker rejected the record's timestamp, which is the time the hook was received",
         ),
         Code::UnknownTopicOrPartition | Code::UnknownTopic | Code::UnknownPartition => (
             Config,
             "UnknownTopic",
-            "create the topic, or correct topic; none is ever created",
+            "the topic does not exist or is not visible to this client: create it, or correct \
+             `topic`",
         ),
-        Code::InvalidTopic => (Config, "InvalidTopic", "the brokers refuse its name"),
+        Code::InvalidTopic => (Config, "InvalidTopic", "the topic name is invalid"),
         Code::TopicAuthorizationFailed => (
             Config,
             "TopicAuthorizationFailed",
-            "allow this client to describe the topic, and to write to it or to read it",
+            "access denied: grant Describe, and Write or Read, on the topic",
         ),
         Code::GroupAuthorizationFailed => (
             Config,
             "GroupAuthorizationFailed",
-            "allow this client to read the topic with its consumer group",
+            "access denied: grant Read on the consumer group",
         ),
         Code::ClusterAuthorizationFailed | Code::TransactionalIdAuthorizationFailed => (
             Config,
             "ClusterAuthorizationFailed",
-            "allow this client idempotent writes",
+            "access denied: grant IdempotentWrite on the cluster",
         ),
         Code::Authentication
         | Code::SaslAuthenticationFailed
@@ -50,13 +51,18 @@ fn row(code: Code) -> (ErrorClass, &'static str, &'static str) {
         | Code::IllegalSASLState => (
             Config,
             "AuthenticationFailed",
-            "the brokers refuse the credentials: correct the properties security.protocol and \
-             sasl.*",
+            "authentication failed: check the properties security.protocol and sasl.*",
+        ),
+        Code::SSL => (
+            Transient,
+            "ConnectFailed",
+            "the TLS handshake failed: check ssl.ca.location, the broker's certificate and the \
+             client certificate",
         ),
         Code::PolicyViolation => (
             Config,
             "PolicyViolation",
-            "a policy of the brokers forbids it",
+            "the request violates a broker policy",
         ),
         Code::UnsupportedForMessageFormat | Code::UnsupportedVersion | Code::UnsupportedFeature => {
             (
@@ -65,19 +71,19 @@ fn row(code: Code) -> (ErrorClass, &'static str, &'static str) {
                 "the brokers are too old for idempotent writes or for headers",
             )
         }
-        Code::QueueFull => (LATER, "QueueFull", "too many messages wait in the client"),
+        Code::QueueFull => (LATER, "QueueFull", "the producer queue is full"),
         Code::ThrottlingQuotaExceeded => (LATER, "Throttled", "a quota is exhausted"),
         Code::NotEnoughReplicas | Code::ISRInsufficient | Code::NotEnoughReplicasAfterAppend => (
             Transient,
             "NotEnoughReplicas",
-            "fewer replicas are in sync than the topic demands",
+            "fewer replicas are in sync than min.insync.replicas requires",
         ),
         Code::MessageTimedOut
         | Code::RequestTimedOut
         | Code::OperationTimedOut
         | Code::TimedOutQueue
         | Code::WaitingForCoordinator
-        | Code::WaitCache => (Transient, "Timeout", "no answer of the brokers in time"),
+        | Code::WaitCache => (Transient, "Timeout", "the request timed out"),
         Code::BrokerTransportFailure
         | Code::AllBrokersDown
         | Code::NetworkException
@@ -93,13 +99,13 @@ fn row(code: Code) -> (ErrorClass, &'static str, &'static str) {
         | Code::PurgeInflight => (
             Transient,
             "ProducerReplaced",
-            "the producer lost track of its sequence; a new one takes its place",
+            "the producer lost its sequence state and is being replaced",
         ),
         Code::PollExceeded => (
             Transient,
             "PollExceeded",
-            "the process stood still for longer than max.poll.interval.ms, and its partitions \
-             went to others: it joins the group again",
+            "the consumer exceeded max.poll.interval.ms and lost its partitions; it is rejoining \
+             the group",
         ),
         Code::IllegalGeneration
         | Code::UnknownMemberId
@@ -111,9 +117,9 @@ fn row(code: Code) -> (ErrorClass, &'static str, &'static str) {
         | Code::AssignmentLost => (
             Transient,
             "NotAssigned",
-            "the group gives the partition to another member",
+            "the partition was assigned to another member of the group",
         ),
-        _ => (Transient, "BrokerError", "the brokers refuse the request"),
+        _ => (Transient, "BrokerError", "the broker returned an error"),
     }
 }
 
@@ -144,7 +150,7 @@ pub(crate) fn is_config(code: Code) -> bool {
 
 /// No broker answered. Nothing was sent.
 pub(crate) fn not_connected(source: Option<KafkaError>) -> SinkError {
-    let text = "no broker could be asked: check brokers, network and security.protocol";
+    let text = "no broker is reachable: check `brokers`, the network and security.protocol";
     let error = SinkError::transient(Outcome::NotStored, "ConnectFailed", text);
     match source {
         Some(source) => error.with_source(source),
@@ -157,15 +163,16 @@ pub(crate) fn invalid_configuration(_: KafkaError) -> SinkError {
     // What librdkafka says of it may repeat a value.
     SinkError::config(
         "InvalidConfiguration",
-        "librdkafka refuses the properties together: an idempotent producer allows at most 5 \
-         requests in flight, session.timeout.ms is at most max.poll.interval.ms, and \
-         security.protocol has to suit how librdkafka is built",
+        "librdkafka cannot create a client from the properties: check that certificates and keys \
+         are readable, that sasl.mechanism is supported and has its credentials, that \
+         max.in.flight is at most 5, and that session.timeout.ms does not exceed \
+         max.poll.interval.ms",
     )
 }
 
 /// No answer by the deadline.
 pub(crate) fn timeout() -> SinkError {
-    let text = "no answer of the brokers in time";
+    let text = "the request timed out";
     SinkError::transient(Outcome::Unknown, "Timeout", text)
 }
 

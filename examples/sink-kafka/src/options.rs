@@ -4,29 +4,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use dispatch_api::plugin::Problems;
-use rdkafka::ClientConfig;
-use rdkafka::error::KafkaError;
-use rdkafka::types::RDKafkaConfRes;
+use dispatch_api::plugin::{HostServices, Problems};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use zeroize::Zeroizing;
 
-use crate::client_config::{OWNED, Start, TopicClient};
+use crate::client_config::{Start, TopicClient};
+use crate::properties::{self, Property};
 
 // The comments on the fields are the options' reference: they become the descriptions of the
 // JSON schema, which also says what `read_options` checks.
-
-/// Shows no value: until options are checked, any text may be a misplaced secret.
-macro_rules! opaque_debug {
-    ($name:ident) => {
-        impl fmt::Debug for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.debug_struct(stringify!($name)).finish_non_exhaustive()
-            }
-        }
-    };
-}
 
 /// Defines the options of one direction: its own, and those of the client. They are one table to
 /// the user, and serde's `flatten` would lose the places of problems.
@@ -36,56 +22,63 @@ macro_rules! options_with_client {
         $(#[$attribute])*
         #[serde(default)]
         pub struct $name {
-            /// The brokers to begin with, required: `host` or `host:port` (9092 is the default).
-            #[schemars(example = ["127.0.0.1:9092"])]
+            /// The bootstrap brokers, each `host` or `host:port` (default port 9092). Required.
+            #[schemars(example = ["127.0.0.1:9092"], extend("x-destination" = "server"))]
             pub brokers: Option<Vec<String>>,
-            /// The topic, required: 1 to 249 letters, digits and `._-`. It has to exist: none is
-            /// ever created.
-            pub topic: Option<String>,
             $($own)*
-            /// How long a delivery or another request may take in milliseconds, the client's own
-            /// retries included. 100 to 300000, default 5000.
+            /// The timeout of a delivery or request in milliseconds, including librdkafka's
+            /// retries. 100 to 300000, default 5000.
             #[schemars(range(min = 100, max = 300_000))]
             pub timeout_ms: Option<u64>,
-            /// Further properties of librdkafka by their names, such as `security.protocol`.
-            /// Those that the plugin sets itself are refused. Values are texts, whole numbers or
-            /// true and false; they are never shown.
-            #[schemars(extend("writeOnly" = true))]
+            /// Additional librdkafka properties, such as `"security.protocol"`. Values are strings,
+            /// integers or booleans, and are treated as secrets. Properties that the plugin sets
+            /// itself are rejected. Default: none.
+            #[schemars(extend("writeOnly" = true, "x-verbatim" = true))]
             pub properties: BTreeMap<String, Property>,
         }
 
         impl $name {
             /// The topic and how its brokers are reached, checked.
-            pub(crate) fn client(&mut self, problems: &mut Problems) -> TopicClient {
+            pub(crate) fn client(
+                &mut self,
+                services: &HostServices,
+                problems: &mut Problems,
+            ) -> TopicClient {
+                let properties = std::mem::take(&mut self.properties);
                 TopicClient {
                     brokers: brokers(self.brokers.take(), problems),
                     topic: topic(self.topic.take(), problems),
                     timeout: Duration::from_millis(self.timeout_ms.unwrap_or(5_000)),
-                    properties: properties(std::mem::take(&mut self.properties), problems),
+                    properties: properties::validate(properties, services, problems),
                 }
             }
         }
 
-        opaque_debug!($name);
+        /// Shows no value: until options are checked, any string may be a misplaced secret.
+        impl fmt::Debug for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.debug_struct(stringify!($name)).finish_non_exhaustive()
+            }
+        }
     };
 }
 
 options_with_client! {
     /// Sends messages to a Kafka topic.
-    ///
-    /// `None` stands for an option's default. End a literal with `..SinkOptions::default()`:
-    /// options are added over time.
     #[schemars(rename = "KafkaSinkOptions", extend("required" = ["brokers", "topic"]))]
     SinkOptions {
-        /// The largest body in bytes that travels inside its message; a larger one goes by
-        /// claim where the host has a claim check, and else inside as long as the message
-        /// fits. 1 and more, default 65536, or half of `max_message_bytes` if that is less. A
-        /// message holds its body in base64.
+        /// An existing topic: 1 to 249 letters, digits and `._-`. `{tenant_id}` selects one topic
+        /// per tenant. Required.
+        #[schemars(example = &"hooks", extend("x-destination" = "address", "x-template" = "tenant"))]
+        pub topic: Option<String>,
+        /// The largest body, in bytes before base64 encoding, that is sent inline. Larger bodies go
+        /// to the claim check if the host has one. At least 1; default 65536, or half of
+        /// `max_message_bytes` if that is less.
         #[schemars(range(min = 1))]
         pub inline_max_bytes: Option<u64>,
-        /// The largest message in bytes, key, headers and body together; a larger one is
-        /// refused without a request. 1 to 100000000, default 1000000. Keep it below the
-        /// topic's `max.message.bytes`, which also counts some hundred bytes around them.
+        /// The largest record in bytes, including key and headers; a larger one is rejected before
+        /// sending. Keep it a few hundred bytes below the topic's `max.message.bytes`. 1 to
+        /// 100000000, default 1000000.
         #[schemars(range(min = 1, max = 100_000_000))]
         pub max_message_bytes: Option<u64>,
     }
@@ -93,35 +86,20 @@ options_with_client! {
 
 options_with_client! {
     /// Consumes a Kafka topic as a member of a consumer group.
-    ///
-    /// `None` stands for an option's default. End a literal with `..SourceOptions::default()`:
-    /// options are added over time.
     #[schemars(rename = "KafkaSourceOptions", extend("required" = ["brokers", "topic", "group"]))]
     SourceOptions {
-        /// The consumer group, required, 1 to 249 characters. Subscribers of the same group
-        /// share the topic's partitions.
+        /// An existing topic: 1 to 249 letters, digits and `._-`. Required.
+        pub topic: Option<String>,
+        /// The consumer group, whose members share the topic's partitions. 1 to 249 characters.
+        /// Required.
         #[schemars(length(min = 1, max = 249))]
         pub group: Option<String>,
-        /// Where a group begins that has committed nothing: `earliest`, the default, or
-        /// `latest`, which passes over what was there before.
+        /// Where a group without committed offsets starts: `earliest` (default) or `latest`.
         pub start: Option<Start>,
         /// How long a receive waits for a message, in milliseconds. 0 to 60000, default 20000.
         #[schemars(range(min = 0, max = 60_000))]
         pub wait_ms: Option<u64>,
     }
-}
-
-/// The value of a property.
-#[derive(Clone, Deserialize, Serialize, JsonSchema)]
-#[serde(untagged)]
-#[schemars(rename = "KafkaProperty")]
-pub enum Property {
-    /// true or false.
-    Flag(bool),
-    /// A whole number.
-    Number(i64),
-    /// Anything else.
-    Text(String),
 }
 
 impl SinkOptions {
@@ -154,8 +132,6 @@ impl SourceOptions {
     }
 }
 
-opaque_debug!(Property);
-
 fn brokers(brokers: Option<Vec<String>>, problems: &mut Problems) -> Vec<String> {
     let mut brokers = brokers.unwrap_or_default();
     for (index, broker) in brokers.iter_mut().enumerate() {
@@ -163,7 +139,7 @@ fn brokers(brokers: Option<Vec<String>>, problems: &mut Problems) -> Vec<String>
         if !is_broker(broker) {
             problems.add(
                 format!("brokers[{index}]"),
-                "expected host or host:port; encryption is the property security.protocol",
+                "expected host or host:port; enable TLS with the property security.protocol",
             );
         }
     }
@@ -203,47 +179,6 @@ pub(crate) fn is_topic(text: &str) -> bool {
             .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-/// Properties as librdkafka takes them.
-fn properties(
-    properties: BTreeMap<String, Property>,
-    problems: &mut Problems,
-) -> BTreeMap<String, Zeroizing<String>> {
-    let checked = properties.into_iter().filter_map(|(name, value)| {
-        let value = Zeroizing::new(match value {
-            Property::Flag(flag) => flag.to_string(),
-            Property::Number(number) => number.to_string(),
-            Property::Text(text) => text,
-        });
-        problems.ok_at(format!("properties.{name}"), check_property(&name, &value))?;
-        Some((name, value))
-    });
-    checked.collect()
-}
-
-/// Asks librdkafka itself about one property. What it says is not quoted: it repeats values.
-fn check_property(name: &str, value: &str) -> Result<(), String> {
-    if let Some((why, _)) = OWNED.iter().find(|(_, owned)| owned.contains(&name)) {
-        return Err(format!("belongs to the plugin: {why}"));
-    }
-    if name.contains('\0') || value.contains('\0') {
-        return Err("holds NUL".to_owned());
-    }
-    let problem = match ClientConfig::new().set(name, value).create_native_config() {
-        Ok(_) => return Ok(()),
-        Err(KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, ..)) => {
-            "librdkafka, as it is built here, knows no such property"
-        }
-        Err(KafkaError::ClientConfig(_, reason, ..))
-            if reason.contains("not supported in this build") =>
-        {
-            "librdkafka is built without what this property needs: build it with the feature ssl, \
-             gssapi or curl of the crate rdkafka"
-        }
-        Err(_) => "librdkafka refuses the value; its CONFIGURATION.md lists what it accepts",
-    };
-    Err(problem.to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use crate::KafkaSink;
@@ -267,7 +202,7 @@ mod tests {
 
     #[test]
     fn what_is_wrong_is_told_at_its_key_and_never_quoted() {
-        check(&json!({"brokers": []}), &["brokers: missing: set it"]);
+        check(&json!({"brokers": []}), &["brokers: missing"]);
         for broker in ["", "kafka://canary:1", "u:canary@host", "canary:0"] {
             let brokers = json!({"brokers": [broker]});
             check(&brokers, &["brokers[0]: expected host"]);
@@ -275,15 +210,26 @@ mod tests {
         for topic in ["canary/b", ".."] {
             check(&json!({"topic": topic}), &["topic: expected 1 to 249"]);
         }
-        for (name, problem) in [
-            ("acks", "belongs to the plugin: the sink waits"),
-            ("retries", "belongs to the plugin: set timeout_ms"),
-            ("linger.ms", "librdkafka refuses the value"),
-            ("no.such", "librdkafka, as it is built here, knows"),
-            ("ssl.key.password", "librdkafka is built without"),
+        for (name, value, problem) in [
+            ("acks", "canary", "reserved by the plugin: the sink waits"),
+            (
+                "retries",
+                "canary",
+                "reserved by the plugin: set timeout_ms",
+            ),
+            ("linger.ms", "canary", "invalid value"),
+            ("no.such", "canary", "unknown librdkafka property"),
+            // librdkafka words an unsupported property and an unsupported value differently.
+            (
+                "sasl.oauthbearer.scope",
+                "canary",
+                "not supported by this build",
+            ),
+            ("builtin.features", "oidc", "not supported by this build"),
+            ("sasl.mechanism", "AWS_MSK_IAM", "IAM authentication is not"),
         ] {
             let expected = format!("properties.{name}: {problem}");
-            check(&json!({"properties": {name: "canary"}}), &[&expected]);
+            check(&json!({"properties": {name: value}}), &[&expected]);
         }
     }
 

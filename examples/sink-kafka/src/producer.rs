@@ -85,8 +85,16 @@ impl Producers {
         looked.unwrap_or_else(|_| Err(self.refusals.no_answer(&self.topic, None)))
     }
 
-    /// Whether the topic is there.
+    /// Asks the brokers whether the topic exists, even if it was found before.
     pub(crate) async fn check(&self, deadline: Instant) -> Result<(), SinkError> {
+        let current = self.lock(deadline).await?.current.clone();
+        match current.filter(|producer| producer.fatal().is_none()) {
+            Some(producer) => self.find_topic(&producer, deadline).await,
+            None => self.ensure_ready(deadline).await,
+        }
+    }
+
+    async fn ensure_ready(&self, deadline: Instant) -> Result<(), SinkError> {
         let asked = Instant::now();
         let mut slot = self.lock(deadline).await?;
         self.ready(&mut slot, asked, deadline).await.map(drop)
@@ -167,7 +175,7 @@ impl Producers {
             // The client tells an unknown topic only later than this.
             producer.doubt_topic();
             // Records time out together, and share one lookup.
-            if let Err(error) = self.check(deadline).await
+            if let Err(error) = self.ensure_ready(deadline).await
                 && error.class() == ErrorClass::Config
                 && error.code() != "AuthenticationFailed"
             {

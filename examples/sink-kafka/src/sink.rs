@@ -4,7 +4,7 @@ use std::num::NonZeroUsize;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::message::Message;
+use dispatch_api::message::{Format, Message};
 use dispatch_api::plugin::{
     ConcurrencyLimit, Description, Guarantees, HostServices, ManagedSink, Ordering, Problems,
     Publish, RateLimitedLog, inline_limit,
@@ -17,6 +17,9 @@ use crate::client_config::TopicClient;
 use crate::options::SinkOptions;
 use crate::producer::{Producers, Record};
 
+/// By default, Kafka 4 rejects a timestamp that is further ahead.
+const MAX_FUTURE_MS: u64 = 3_600_000;
+
 /// Sends deliveries to one topic, and waits for the brokers' acknowledgement of each.
 pub type KafkaSink = ManagedSink<KafkaPublisher>;
 
@@ -28,8 +31,9 @@ pub struct KafkaPublisher {
     inline_max_bytes: NonZeroUsize,
     max_message_bytes: usize,
     producers: Producers,
-    /// For records whose batch was refused for its size.
+    /// For records whose batch was rejected as a whole.
     alone: Producers,
+    services: HostServices,
 }
 
 #[async_trait]
@@ -37,12 +41,14 @@ impl Publish for KafkaPublisher {
     type Options = SinkOptions;
     type Record = Record;
 
+    const SUPPORTS_RAW: bool = true;
+
     fn new(
         mut options: SinkOptions,
-        _: &HostServices,
+        services: &HostServices,
         mut problems: Problems,
     ) -> Result<Self, Problems> {
-        let client = options.client(&mut problems);
+        let client = options.client(services, &mut problems);
         let max = options.max_message_bytes.unwrap_or(1_000_000);
         let inline_max_bytes = inline_limit(options.inline_max_bytes, Some(max), &mut problems);
         let max_message_bytes = usize::try_from(max).unwrap_or(usize::MAX);
@@ -53,6 +59,7 @@ impl Publish for KafkaPublisher {
             producers: Producers::new(&client.topic, producer),
             alone: Producers::new(&client.topic, alone),
             client,
+            services: services.clone(),
             inline_max_bytes,
             max_message_bytes,
         })
@@ -85,6 +92,9 @@ impl Publish for KafkaPublisher {
             Err(error) if error.code() == "MessageTooLarge" => {
                 let stored = self.alone.store(&record, deadline).await;
                 stored.inspect(|_| self.warn_of_rejected_batch())
+            }
+            Err(error) if matches!(error.code(), "InvalidRecord" | "InvalidTimestamp") => {
+                self.alone.store(&record, deadline).await
             }
             stored => stored,
         };
@@ -147,19 +157,24 @@ impl KafkaPublisher {
         let of_copy = of_copy
             .filter(|(name, _)| !attributes.iter().any(|(known, _)| known == name))
             .map(|(name, value)| (&**name, &**value));
-        // A record takes no time before 1970, and 0 stands for none.
-        let timestamp = Some(message.received_at).filter(|at| *at > 0);
-        let payload = message.encode().into();
+        // Without a timestamp, librdkafka uses the current time.
+        let accepted = 1..self.services.unix_ms().saturating_add(MAX_FUTURE_MS);
+        let timestamp = Some(message.received_at)
+            .filter(|at| u64::try_from(*at).is_ok_and(|at| accepted.contains(&at)));
+        let payload = message.payload();
         let record = Record::new(Some(key), payload, headers.chain(of_copy), timestamp);
         let (size, max) = (record.size, self.max_message_bytes);
         if size > max {
+            let alternative = match message.format {
+                Format::Raw => "use the default format with a claim check",
+                _ => "lower inline_max_bytes to send large bodies through the claim check",
+            };
             return Err(SinkError::permanent(
                 "MessageTooLarge",
                 format!(
-                    "the message of {size} bytes, key and headers included, is over \
-                     max_message_bytes ({max}): lower inline_max_bytes, so that large bodies go \
-                     through the host's claim check, or raise max_message_bytes if the topic \
-                     takes more"
+                    "the record has {size} bytes with key and headers, which exceeds \
+                     max_message_bytes ({max}): raise that limit if the topic allows it, or \
+                     {alternative}"
                 ),
             ));
         }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dispatch_api::ErrorClass;
 use dispatch_api::consume::{SourceError, SourceMeter};
-use dispatch_api::plugin::ErrorChain;
+use dispatch_api::plugin::{ErrorChain, catch_recorder_panic};
 use rdkafka::consumer::{
     BaseConsumer, CommitMode, Consumer as _, ConsumerContext, Rebalance, StreamConsumer,
 };
@@ -28,6 +28,12 @@ pub(super) struct Member {
 
 impl Member {
     pub(super) fn new(settings: &Settings, meter: SourceMeter) -> Result<Self, SourceError> {
+        catch_recorder_panic(|| {
+            metrics::describe_counter!(
+                "ankusa_kafka_revoked_partitions_total",
+                "Partitions that the group revoked from this consumer."
+            );
+        });
         let context = Context {
             offsets: Mutex::default(),
             news: Notify::new(),
@@ -105,8 +111,8 @@ impl Member {
             return SourceError::new(
                 ErrorClass::Permanent,
                 "ConsumerFenced",
-                "the brokers take this member for an old one, for instance since another has the \
-                 same group.instance.id: open another subscription",
+                "the consumer was fenced, possibly by another with the same group.instance.id: \
+                 open a new subscription",
             );
         }
         let code = error.rdkafka_error_code().unwrap_or(Code::Fail);
@@ -162,7 +168,7 @@ impl ConsumerContext for Context {
             && let Some(first) = revoked.elements().first()
             && let Err(error) = consumer.resume(&list(first.topic(), &paused))
         {
-            tracing::debug!(error = %ErrorChain(&error), "partitions are not resumed");
+            tracing::debug!(error = %ErrorChain(&error), "failed to resume partitions");
         }
         for partition in revoked_partitions {
             self.offsets().revoke(partition);

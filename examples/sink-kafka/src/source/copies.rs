@@ -1,15 +1,25 @@
 //! Publishes the copies that stand for retries.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::claim::redeem;
 use dispatch_api::message::{Content, Message, Redelivery};
-use dispatch_api::{DeliveryContext, Envelope, Outcome, SinkError, deliver_contained};
+use dispatch_api::{DeliveryContext, Envelope, Outcome, Sink, SinkError, deliver_contained};
 use tokio::time::{Instant, timeout_at};
 
 use super::Shared;
 use super::record::StoredRecord;
 use crate::errors;
+use crate::producer::Producers;
+
+/// Where the copy for a retry is published.
+pub(super) enum Retries {
+    /// Through the plan's sink, which accepts only webhook messages.
+    Sink(Arc<dyn Sink>),
+    /// To the consumed topic, byte for byte.
+    OwnTopic(Box<Producers>),
+}
 
 impl Shared {
     /// Publishes a copy that is handed out no sooner than after the delay.
@@ -23,11 +33,11 @@ impl Shared {
         delay: Duration,
         deadline: Instant,
     ) -> Result<(), SinkError> {
-        let Some(sink) = &self.out_retry else {
+        let Some(retries) = &self.retries else {
             return Err(SinkError::config(
                 "NoRetrySink",
-                "Kafka gives nothing back, so that a retry is a copy: set out_retry to the sink \
-                 that publishes it",
+                "a Kafka record is retried by publishing a copy: set out_retry to the sink that \
+                 publishes it",
             ));
         };
         let mut redelivery = Redelivery::new(record.count().saturating_add(1));
@@ -36,6 +46,13 @@ impl Shared {
             redelivery.not_before = Some(self.services.unix_ms().saturating_add(delay));
         }
         redelivery.group = Some(self.settings.group.clone());
+        let sink = match retries {
+            Retries::Sink(sink) => sink,
+            Retries::OwnTopic(producers) => {
+                let copy = record.to_copy(Some(&redelivery));
+                return producers.store(&copy, deadline).await.map(drop);
+            }
+        };
         redelivery.key = record.key.clone();
         redelivery.attributes = record.headers.clone();
         let publishing = async {
@@ -54,8 +71,7 @@ impl Shared {
         let message = Message::decode(&record.payload).map_err(|error| {
             SinkError::permanent(
                 "NotRepeatable",
-                "a sink takes no copy of what is no message of the wire format: settle with drop, \
-                 or leave it for a consumer that understands it",
+                "the record is not a webhook message, so out_retry cannot copy it: ack or drop it",
             )
             .with_source(error)
         })?;
@@ -65,14 +81,14 @@ impl Shared {
                 let store = self.services.claim_check().ok_or_else(|| {
                     SinkError::config(
                         "ClaimCheckMissing",
-                        "the body lies in a claim store, and the source's host has no claim \
-                         check: configure the one that the producer used",
+                        "the body is in a claim check, but none is configured: configure the one \
+                         that the producer used",
                     )
                 })?;
                 let digest = message.sha256.as_deref().unwrap_or_default();
                 let redeemed = redeem(&**store, claim, digest).await;
                 redeemed.map_err(|error| {
-                    let text = "the body cannot be redeemed for the copy";
+                    let text = "failed to fetch the body from the claim check";
                     let failed = match error.is_retryable() {
                         true => SinkError::transient(Outcome::NotStored, "ClaimUnavailable", text),
                         false => SinkError::permanent("ClaimRefused", text),

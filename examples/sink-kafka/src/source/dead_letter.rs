@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::record::StoredRecord;
 use crate::client_config::TopicClient;
 use crate::options::is_topic;
-use crate::producer::{Producers, Record};
+use crate::producer::Producers;
 
 /// After how many deliveries a message is spent, and the topic that takes it then.
 pub(super) struct DeadLetter {
@@ -25,32 +25,32 @@ impl DeadLetter {
     pub(super) fn declared(
         plan: &SubscriptionPlan,
         client: &TopicClient,
+        can_retry: bool,
     ) -> Result<Option<Self>, SourceError> {
         let Some((max_attempts, topic)) = plan.redrive()? else {
             return Ok(None);
         };
         let (code, text) = match topic {
             // Only copies count further, so that no message would ever be spent.
-            _ if max_attempts > 1 && plan.out_retry.is_none() => (
+            _ if max_attempts > 1 && !can_retry => (
                 "NoRetrySink",
-                "max_attempts is above 1 and out_retry is not set: on Kafka a retry is a copy, \
-                 and only copies count. Set out_retry to the sink that publishes them, or \
-                 max_attempts to 1",
+                "max_attempts above 1 needs out_retry, because a Kafka record is retried by \
+                 publishing a copy",
             ),
             _ if !is_topic(topic) => (
                 "InvalidDeadLetter",
-                "dead_letter is no topic's name: expected 1 to 249 ASCII letters, digits, dots, \
-                 underscores and hyphens",
+                "dead_letter is not a valid topic name: expected 1 to 249 ASCII letters, digits, \
+                 dots, underscores and hyphens",
             ),
             _ if topic == client.topic => (
                 "DeadLetterIsSource",
-                "the dead-letter topic is the one that is consumed: name another",
+                "dead_letter must differ from the consumed topic",
             ),
             _ => {
                 return Ok(Some(Self {
                     max_attempts,
                     topic: topic.to_owned(),
-                    producers: Producers::new(topic, client.dead_letter_producer()),
+                    producers: Producers::new(topic, client.copy_producer()),
                 }));
             }
         };
@@ -67,13 +67,7 @@ impl DeadLetter {
         record: &StoredRecord,
         deadline: Instant,
     ) -> Result<(), SinkError> {
-        let headers = record.headers.iter();
-        let record = Record::new(
-            record.key.clone(),
-            record.payload.clone(),
-            headers.map(|(name, value)| (&**name, &**value)),
-            record.timestamp,
-        );
+        let record = record.to_copy(None);
         self.producers.store(&record, deadline).await.map(drop)
     }
 }

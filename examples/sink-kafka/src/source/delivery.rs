@@ -81,7 +81,8 @@ fn as_begun(error: SettleError, is_copied: bool) -> SettleError {
         SettleError::Lost(error) if is_copied => SettleError::Unknown(error.unwrap_or_else(|| {
             SourceError::transient(
                 "NotAssigned",
-                "the partition went to another member after the copy was stored: both come",
+                "the partition was reassigned after the copy was stored; the original is also \
+                 redelivered",
             )
         })),
         other => other,

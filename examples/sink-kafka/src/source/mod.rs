@@ -14,9 +14,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::Sink;
 use dispatch_api::consume::{
-    RepublishesRetries, Source, SourceError, SourceMeter, Subscription, SubscriptionPlan,
+    BuiltSource, RepublishesRetries, Source, SourceError, SourceMeter, Subscription,
+    SubscriptionPlan,
 };
 use dispatch_api::plugin::{HostServices, Problems, read_options};
 use rdkafka::consumer::Consumer as _;
@@ -25,10 +25,12 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use self::client::{Context, Member};
+use self::copies::Retries;
 use self::dead_letter::DeadLetter;
 use self::receive::{KafkaSubscription, tend};
 use crate::client_config::{Start, TopicClient};
 use crate::options::SourceOptions;
+use crate::producer::Producers;
 
 /// A topic to consume as a member of a consumer group: a description, until it is opened.
 ///
@@ -48,19 +50,21 @@ use crate::options::SourceOptions;
 /// attributes are the headers. `Debug` shows no credential.
 #[derive(Clone)]
 pub struct KafkaSource {
-    settings: Arc<Settings>,
+    pub(crate) settings: Arc<Settings>,
     services: HostServices,
+    /// Whether retries are appended to the consumed topic when the plan has no `out_retry`.
+    retries_to_own_topic: bool,
 }
 
 /// Checked options.
 #[derive(Debug)]
-struct Settings {
+pub(crate) struct Settings {
     /// `<topic>/<group>`.
     name: String,
-    client: TopicClient,
-    group: String,
+    pub(crate) client: TopicClient,
+    pub(crate) group: String,
     start: Start,
-    wait: Duration,
+    pub(crate) wait: Duration,
 }
 
 /// What opening a source found out, and what its deliveries share.
@@ -68,8 +72,7 @@ struct Shared {
     settings: Arc<Settings>,
     services: HostServices,
     context: Arc<Context>,
-    /// Publishes the copies that stand for retries.
-    out_retry: Option<Arc<dyn Sink>>,
+    retries: Option<Retries>,
     dead_letter: Option<DeadLetter>,
     /// Gone once the subscription is closed.
     member: Mutex<Option<Arc<Member>>>,
@@ -99,10 +102,10 @@ impl KafkaSource {
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
         let mut options: SourceOptions = read_options(options, &mut problems);
-        let client = options.client(&mut problems);
+        let client = options.client(services, &mut problems);
         let group = options.group.unwrap_or_default();
         if group.contains(char::is_control) {
-            problems.add("group", "holds a control character");
+            problems.add("group", "contains a control character");
         }
         let settings = Settings {
             name: format!("{}/{group}", client.topic),
@@ -114,6 +117,7 @@ impl KafkaSource {
         problems.into_result(Self {
             settings: Arc::new(settings),
             services: services.clone(),
+            retries_to_own_topic: false,
         })
     }
 
@@ -124,13 +128,33 @@ impl KafkaSource {
     }
 }
 
+/// Builds the source for a registry, whose users have no sink to offer for retries.
+pub(crate) fn build(options: &Value, services: &HostServices) -> Result<BuiltSource, Problems> {
+    let mut source = KafkaSource::from_options(options, services)?;
+    source.retries_to_own_topic = true;
+    let settings = Arc::clone(&source.settings);
+    Ok(BuiltSource::new(&settings.name, source, settings.wait))
+}
+
 #[async_trait]
 impl Source for KafkaSource {
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
         let settings = &self.settings;
         let TopicClient { topic, timeout, .. } = &settings.client;
-        let dead_letter = DeadLetter::declared(plan, &settings.client)?;
-        let meter = SourceMeter::new("kafka", topic, &settings.group);
+        let retries = match &plan.out_retry {
+            Some(sink) => Some(Retries::Sink(Arc::clone(sink))),
+            None if self.retries_to_own_topic => {
+                let producers = Producers::new(topic, settings.client.copy_producer());
+                Some(Retries::OwnTopic(Box::new(producers)))
+            }
+            None => None,
+        };
+        let dead_letter = DeadLetter::declared(plan, &settings.client, retries.is_some())?;
+        let meter = SourceMeter::new(
+            "kafka",
+            &self.services.destination_label(topic),
+            &settings.group,
+        );
         let member = Arc::new(Member::new(settings, meter)?);
         member.find_topic(topic, *timeout).await?;
         if let Some(DeadLetter { topic, .. }) = &dead_letter {
@@ -139,8 +163,8 @@ impl Source for KafkaSource {
                 "UnknownTopic" => SourceError::config(
                     "DeadLetterMissing",
                     format!(
-                        "there is no dead-letter topic `{topic}`: create it, or correct \
-                         dead_letter; the source never creates one"
+                        "the dead-letter topic `{topic}` does not exist: create it, or correct \
+                         dead_letter"
                     ),
                 ),
                 _ => error,
@@ -152,7 +176,7 @@ impl Source for KafkaSource {
             settings: Arc::clone(settings),
             services: self.services.clone(),
             context: Arc::clone(member.consumer().context()),
-            out_retry: plan.out_retry.clone(),
+            retries,
             dead_letter,
             left: member.left(),
             member: Mutex::new(Some(member)),

@@ -256,8 +256,7 @@ impl Shared {
                 message_id = delivery.received.id(),
                 error = %ErrorChain(&error),
                 count,
-                "a spent message could not be moved to the dead-letter topic: it stays, and is \
-                 moved when it comes back"
+                "failed to move a record to the dead-letter topic; retrying at its next delivery"
             );
         }
     }
@@ -298,10 +297,7 @@ impl Shared {
 fn not_joined(name: &str) -> SourceError {
     SourceError::transient(
         "NotJoined",
-        format!(
-            "`{name}`: the group has not given this member its partitions yet; it waits for \
-             members that have not answered"
-        ),
+        format!("`{name}`: the consumer group is rebalancing and has not assigned partitions yet"),
     )
 }
 

@@ -9,6 +9,8 @@ use dispatch_api::consume::{Lease, Received};
 use dispatch_api::message::Redelivery;
 use rdkafka::message::{BorrowedMessage, Headers as _, Message as _, Timestamp};
 
+use crate::producer::Record;
+
 /// One record.
 #[derive(Default)]
 pub(super) struct StoredRecord {
@@ -63,6 +65,25 @@ impl StoredRecord {
             .with_group(key.map(|key| String::from_utf8_lossy(key).into_owned()))
             .with_redelivery_count(Some(self.count().get()))
             .with_sent_at(self.sent_at)
+    }
+
+    /// The same key, payload, headers and timestamp, optionally marked as a retry.
+    pub(super) fn to_copy(&self, redelivery: Option<&Redelivery>) -> Record {
+        let mark = redelivery.map(Redelivery::to_attribute);
+        let headers = self
+            .headers
+            .iter()
+            .map(|(name, value)| (&**name, &**value))
+            .chain(
+                mark.iter()
+                    .map(|mark| (Redelivery::ATTRIBUTE, mark.as_bytes())),
+            );
+        Record::new(
+            self.key.clone(),
+            self.payload.clone(),
+            headers,
+            self.timestamp,
+        )
     }
 
     /// Which delivery this is: a record counts the copies that were made before it.

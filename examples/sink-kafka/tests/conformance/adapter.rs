@@ -14,13 +14,12 @@ use crate::fixture::TopicFixture;
 
 /// The sink's default.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 1_000_000;
-/// The sink's default.
-pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Long enough for a delivery among others that keep the machine busy, and short enough to
-/// wait for the end of those that nobody answers.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(2);
+/// A new producer needs up to two seconds for its first record, and more on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(12);
+/// librdkafka retries over a broken connection until its timeout, which some cases wait for.
+const FAULT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The client looks once a second for what is out of time, and connects anew then.
-const RECOVERY: Duration = Duration::from_secs(5);
+const RECOVERY: Duration = Duration::from_secs(20);
 
 /// One record a request.
 pub(crate) const SINGLE: &str = "single";
@@ -86,7 +85,10 @@ fn of_sink(mode: &str) -> Profile {
             ],
         );
     }
+    // The suite on real brokers covers trimming; the mock cluster trims by itself.
+    profile.backlog = 0;
     profile.timeout = TIMEOUT;
+    profile.fault_timeout = Some(FAULT_TIMEOUT);
     profile.recovery = RECOVERY;
     profile.error_table = error_table();
     profile
@@ -109,13 +111,11 @@ pub(crate) fn anywhere(mode: &str) -> Profile {
     ])
 }
 
-/// A row for each refusal of the sink's documentation that the client hands on at once. One for
-/// its size is played by the limit of a topic: the sink sends the record once more, alone.
+/// The errors that the sink reports immediately. After a permanent one it first resends the record
+/// alone, which `tests/it/sending.rs` covers.
 fn error_table() -> Vec<ErrorRow> {
     let not_stored = Outcome::NotStored;
     [
-        ("INVALID_RECORD", ErrorClass::Permanent, not_stored),
-        ("INVALID_TIMESTAMP", ErrorClass::Permanent, not_stored),
         ("TOPIC_AUTHORIZATION_FAILED", ErrorClass::Config, not_stored),
         ("POLICY_VIOLATION", ErrorClass::Config, not_stored),
         ("UNKNOWN", ErrorClass::Transient, Outcome::Unknown),
@@ -135,7 +135,7 @@ fn error_table() -> Vec<ErrorRow> {
 /// - Faults of a nack or an extension: no request stands for one.
 /// - Fetches and their replies that are lost: the client connects anew by itself, and no receive
 ///   hears of it.
-fn of_source() -> Profile {
+pub(crate) fn of_source() -> Profile {
     let mut profile = Profile::source(GROUP).with_capabilities([
         Capability::Compete,
         Capability::Groups,
@@ -180,8 +180,6 @@ fn of_source() -> Profile {
     profile.error_table = rows
         .map(|(name, class, _)| ErrorRow::new(*name, *class, Outcome::NotStored))
         .collect();
-    // A new producer takes up to a second for its first record, and half of a longer lease is
-    // what the suite gives a copy.
     profile.lease = Duration::from_secs(1);
     profile.wait = Duration::from_millis(500);
     profile.timeout = GROUP_TIMEOUT;

@@ -219,7 +219,7 @@ impl State {
     fn create(&self, topic: &str, partitions: i32) -> Result<(), FixtureError> {
         match &self.kind {
             Kind::Mock(mock) => Ok(mock.create_topic(topic, partitions, 1)?),
-            Kind::Real(topics) => topics.create(topic, partitions),
+            Kind::Real(topics) => topics.create(topic, partitions, &[]),
         }
     }
 

@@ -14,9 +14,10 @@ use sink_testkit::conformance::{
     StoredMessage, Unreachable,
 };
 
-use crate::adapter::{DEFAULT_TIMEOUT, SINGLE, TIMEOUT};
+use crate::adapter::SINGLE;
 use crate::brokers::Brokers;
 use crate::consuming::Consuming;
+use crate::listener::Listener;
 use crate::producing::{DEPOT, HARBOR, Producing, STRANGER};
 use crate::topics::Topics;
 use crate::wire::Session;
@@ -28,6 +29,7 @@ pub(crate) struct TopicFixture {
     brokers: Brokers,
     /// Between the plugin and the brokers, where these are the case's own.
     proxy: Option<FaultProxy>,
+    listener: Listener,
     wire: Producing,
     /// Tells this case's topics from those of others at the same brokers.
     prefix: String,
@@ -54,6 +56,7 @@ impl TopicFixture {
             }
         };
         Ok(Self {
+            listener: Listener::plaintext(&proxy.address()),
             proxy: Some(proxy),
             brokers,
             wire,
@@ -64,10 +67,15 @@ impl TopicFixture {
     }
 
     /// On real brokers, which others use as well. What it makes there is among these topics.
-    pub(crate) async fn live(topics: Arc<Topics>, profile: &Profile) -> Result<Self, FixtureError> {
+    pub(crate) async fn live(
+        topics: Arc<Topics>,
+        listener: Listener,
+        profile: &Profile,
+    ) -> Result<Self, FixtureError> {
         let brokers = Brokers::real(topics).await?;
         Ok(Self {
             proxy: None,
+            listener,
             wire: Producing::new(brokers.address()),
             brokers,
             prefix: format!("{}-", HostServices::new().new_envelope_id()),
@@ -76,32 +84,28 @@ impl TopicFixture {
         })
     }
 
-    /// The options of a sink of this user; real brokers ask nobody who it is.
+    /// The options of a sink of this user; on real brokers, the listener's user applies.
     fn options_of(&self, destination: &Destination, (user, password): (&str, &str)) -> Value {
-        // A restart takes the client as long as it waits for the next try.
-        let mut properties = json!({"reconnect.backoff.ms": 10, "reconnect.backoff.max.ms": 100});
+        let mut options = self
+            .listener
+            .options(destination.name(), self.profile.timeout);
+        let properties = &mut options["properties"];
         if self.profile.mode == SINGLE {
             properties["batch.num.messages"] = 1.into();
         }
-        let mut timeout = DEFAULT_TIMEOUT;
         if self.proxy.is_some() {
-            timeout = TIMEOUT;
             properties["security.protocol"] = "sasl_plaintext".into();
             properties["sasl.mechanism"] = "PLAIN".into();
             properties["sasl.username"] = user.into();
             properties["sasl.password"] = password.into();
         }
-        let brokers = match &self.proxy {
-            Some(proxy) => proxy.address(),
-            None => self.brokers.address().to_owned(),
-        };
-        json!({
-            "brokers": brokers.split(',').collect::<Vec<_>>(),
-            "topic": destination.name(),
-            "timeout_ms": timeout.as_millis() as u64,
-            "properties": properties,
-        })
+        options
     }
+}
+
+/// Cases share real brokers, and must not rebalance each other's groups.
+fn group_id(destination: &Destination, group: &str) -> String {
+    format!("{}-{group}", destination.name())
 }
 
 #[async_trait]
@@ -136,6 +140,8 @@ impl Fixture for TopicFixture {
     }
 
     fn other_credentials(&self, destination: &Destination) -> Option<(Value, String)> {
+        // Only the proxy knows a second user.
+        self.proxy.as_ref()?;
         let (user, _) = DEPOT;
         Some((self.options_of(destination, DEPOT), user.to_owned()))
     }
@@ -154,12 +160,6 @@ impl Fixture for TopicFixture {
     }
 
     fn secrets(&self) -> Vec<String> {
-        let (_, password) = HARBOR;
-        vec![password.to_owned()]
-    }
-
-    /// A password proves itself.
-    fn proofs(&self) -> Vec<String> {
         let (_, password) = HARBOR;
         vec![password.to_owned()]
     }
@@ -229,25 +229,30 @@ impl Fixture for TopicFixture {
         options: &SourceOptions,
     ) -> Result<Arc<dyn Source>, String> {
         let (user, password) = HARBOR;
-        let proxy = self.proxy.as_ref().ok_or("real brokers play no faults")?;
         if options.is_forbidden {
             self.brokers.forbid(destination.name());
         }
         let millis = |duration: Duration| Some(duration.as_millis() as u64);
-        let mut own = KafkaOptions::new([proxy.address()], destination.name(), &*options.group);
+        let common = self
+            .listener
+            .options(destination.name(), self.profile.timeout);
+        let mut own: KafkaOptions = serde_json::from_value(common).unwrap();
+        own.group = Some(group_id(destination, &options.group));
         own.wait_ms = millis(options.wait);
-        own.timeout_ms = millis(self.profile.timeout);
+        // The mock cluster waits this long for the members of a group that all have left.
+        let session_timeout = if self.proxy.is_some() {
+            "4000"
+        } else {
+            "45000"
+        };
         for (name, value) in [
             // A member hears of others, and of records, when it asks the next time.
             ("heartbeat.interval.ms", "100"),
-            // The mock cluster waits this long for members of a group that all have left.
-            ("session.timeout.ms", "4000"),
+            ("session.timeout.ms", session_timeout),
             ("fetch.wait.max.ms", "50"),
             ("fetch.error.backoff.ms", "200"),
             // When a connection that is silent is given up.
             ("socket.timeout.ms", "7000"),
-            ("reconnect.backoff.ms", "10"),
-            ("reconnect.backoff.max.ms", "100"),
             ("sasl.username", user),
             ("sasl.password", password),
         ] {
@@ -273,7 +278,9 @@ impl Fixture for TopicFixture {
         destination: &Destination,
         group: &str,
     ) -> Result<usize, FixtureError> {
-        self.brokers.lag(destination.name(), group).await
+        self.brokers
+            .lag(destination.name(), &group_id(destination, group))
+            .await
     }
 
     fn sink(&self, destination: &Destination) -> Option<Arc<dyn Sink>> {

@@ -11,6 +11,7 @@ mod adapter;
 mod brokers;
 mod consuming;
 mod fixture;
+mod listener;
 mod producing;
 mod topics;
 mod wire;
@@ -20,5 +21,5 @@ use std::process::ExitCode;
 use sink_testkit::conformance;
 
 fn main() -> ExitCode {
-    conformance::main(adapter::Mocked, 137)
+    conformance::main(adapter::Mocked, 141)
 }

@@ -22,12 +22,7 @@ pub(crate) const DEPOT: (&str, &str) = ("depot", "depot-s3cret-9d07ac15e3b862");
 pub(crate) const STRANGER: (&str, &str) = ("stranger", "stranger-s3cret-5be0c7");
 
 /// The refusals of the profile's rows.
-const ROWS: [(&str, Error); 5] = [
-    ("INVALID_RECORD", Error::RD_KAFKA_RESP_ERR_INVALID_RECORD),
-    (
-        "INVALID_TIMESTAMP",
-        Error::RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP,
-    ),
+const ROWS: [(&str, Error); 3] = [
     ("TOPIC_AUTHORIZATION_FAILED", FORBIDDEN),
     (
         "POLICY_VIOLATION",

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use rdkafka::ClientConfig;
@@ -11,6 +11,7 @@ use rdkafka::client::DefaultClientContext;
 use rdkafka::error::KafkaError;
 use rdkafka::types::RDKafkaErrorCode;
 use sink_testkit::conformance::FixtureError;
+use tokio::time::Instant;
 
 /// How long brokers may take to answer a request.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -20,6 +21,7 @@ const AT_ONCE: usize = 100;
 /// The topics that one run made and has not deleted yet.
 pub(crate) struct Topics {
     brokers: String,
+    admin: OnceLock<AdminClient<DefaultClientContext>>,
     made: Mutex<BTreeSet<String>>,
 }
 
@@ -28,6 +30,7 @@ impl Topics {
     pub(crate) fn at(brokers: String) -> Arc<Self> {
         Arc::new(Self {
             brokers,
+            admin: OnceLock::new(),
             made: Mutex::default(),
         })
     }
@@ -38,20 +41,59 @@ impl Topics {
     }
 
     /// Creates a topic. Blocks, and is not for a thread that runs tasks.
-    pub(crate) fn create(&self, topic: &str, partitions: i32) -> Result<(), FixtureError> {
+    pub(crate) fn create(
+        &self,
+        topic: &str,
+        partitions: i32,
+        config: &[(&str, &str)],
+    ) -> Result<(), FixtureError> {
         // Noted first: where no answer comes, it may be there.
         self.made().insert(topic.to_owned());
-        let new = NewTopic::new(topic, partitions, TopicReplication::Fixed(1));
+        let mut new = NewTopic::new(topic, partitions, TopicReplication::Fixed(1));
+        new.config = config.to_vec();
         let answers =
             self.ask(async |admin, options| admin.create_topics([&new], options).await)?;
         let Some((_, code)) = answers.into_iter().find_map(Result::err) else {
-            return Ok(());
+            return self.wait_for_leaders(topic, partitions);
         };
         if code == RDKafkaErrorCode::TopicAlreadyExists {
             // Somebody else's.
             self.made().remove(topic);
         }
         Err(FixtureError::new(format!("create {topic}: {code}")))
+    }
+
+    /// The controller confirms a topic before the brokers serve it.
+    fn wait_for_leaders(&self, topic: &str, partitions: i32) -> Result<(), FixtureError> {
+        let client = self.admin().inner();
+        let deadline = Instant::now() + PATIENCE;
+        let query = |partition| {
+            // A query for a topic that librdkafka has cached as missing waits for its timeout.
+            let metadata = client.fetch_metadata(Some(topic), PATIENCE)?;
+            match metadata.topics()[0].error() {
+                Some(error) => Err(KafkaError::MetadataFetch(error.into())),
+                None => client.fetch_watermarks(topic, partition, PATIENCE),
+            }
+        };
+        for partition in 0..partitions {
+            while let Err(error) = query(partition) {
+                if Instant::now() > deadline {
+                    return Err(error.into());
+                }
+                std::thread::sleep(Duration::from_millis(50));
+            }
+        }
+        Ok(())
+    }
+
+    fn admin(&self) -> &AdminClient<DefaultClientContext> {
+        self.admin.get_or_init(|| {
+            ClientConfig::new()
+                .set("bootstrap.servers", &self.brokers)
+                .set("allow.auto.create.topics", "false")
+                .create()
+                .unwrap()
+        })
     }
 
     /// What a run comes to whose topics have to be gone at its end, however it ended.
@@ -90,9 +132,6 @@ impl Topics {
             &AdminOptions,
         ) -> Result<Vec<TopicResult>, KafkaError>,
     ) -> Result<Vec<TopicResult>, FixtureError> {
-        let admin = ClientConfig::new()
-            .set("bootstrap.servers", &self.brokers)
-            .create()?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -100,6 +139,6 @@ impl Topics {
             .request_timeout(Some(PATIENCE))
             // The brokers say what became of it before nobody listens.
             .operation_timeout(Some(PATIENCE / 2));
-        Ok(runtime.block_on(question(&admin, &options))?)
+        Ok(runtime.block_on(question(self.admin(), &options))?)
     }
 }

@@ -1,7 +1,7 @@
-//! The conformance suite against real brokers, which `KAFKA_BROKERS` names, joined by commas.
-//! It creates topics there, and deletes them when it ends.
+//! The conformance suites against the real brokers in `KAFKA_BROKERS`, on temporary topics.
+//! With the variables of `scripts/with_kafka.sh`, the sink is also tested over `SASL_SSL`.
 //!
-//! Without it no case runs, and `REQUIRE_LIVE=1` makes that a failure.
+//! Without brokers no case runs, and `REQUIRE_LIVE=1` makes that a failure.
 #![allow(
     clippy::panic,
     clippy::unwrap_used,
@@ -13,10 +13,13 @@
 mod adapter;
 #[path = "../conformance/brokers.rs"]
 mod brokers;
+mod clients;
 #[path = "../conformance/consuming.rs"]
 mod consuming;
 #[path = "../conformance/fixture.rs"]
 mod fixture;
+#[path = "../conformance/listener.rs"]
+mod listener;
 #[path = "../conformance/producing.rs"]
 mod producing;
 #[path = "../conformance/topics.rs"]
@@ -26,13 +29,25 @@ mod wire;
 
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
-use sink_testkit::conformance::{self, Adapter, Fixture, FixtureError, Profile};
-use topics::Topics;
+use libtest_mimic::Arguments;
+use sink_testkit::conformance::{self, Adapter, Capability, Fixture, FixtureError, Profile};
 
-/// The sink on the brokers where these topics are; without an address there are none.
-struct Live(Arc<Topics>);
+use crate::fixture::TopicFixture;
+use crate::listener::Listener;
+use crate::topics::Topics;
+
+const PLAINTEXT: &str = "plaintext";
+const SASL_SSL: &str = "sasl-ssl";
+const MIN_SINK_CASES: usize = 32;
+const MIN_SOURCE_CASES: usize = 27;
+
+struct Live {
+    topics: Arc<Topics>,
+    secure: Option<Listener>,
+}
 
 #[async_trait]
 impl Adapter for Live {
@@ -41,26 +56,56 @@ impl Adapter for Live {
     }
 
     fn profiles(&self) -> Vec<Profile> {
-        [adapter::SINGLE, adapter::SHARED]
-            .map(adapter::anywhere)
-            .to_vec()
+        let mut profiles = vec![of_sink(PLAINTEXT), of_source()];
+        profiles.extend(self.secure.is_some().then(|| of_sink(SASL_SSL)));
+        profiles
     }
 
     fn unavailable(&self) -> Option<String> {
-        let is_nowhere = self.0.brokers().is_empty();
-        is_nowhere.then(|| "KAFKA_BROKERS names no brokers".to_owned())
+        let is_unset = self.topics.brokers().is_empty();
+        is_unset.then(|| "KAFKA_BROKERS is not set".to_owned())
     }
 
     async fn fixture(&self, profile: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
-        let topics = Arc::clone(&self.0);
+        let listener = match &self.secure {
+            Some(secure) if profile.mode == SASL_SSL => secure.clone(),
+            _ => Listener::plaintext(self.topics.brokers()),
+        };
+        let topics = Arc::clone(&self.topics);
         Ok(Box::new(
-            fixture::TopicFixture::live(topics, profile).await?,
+            TopicFixture::live(topics, listener, profile).await?,
         ))
     }
 }
 
+fn of_sink(mode: &str) -> Profile {
+    let mut profile = adapter::anywhere(mode);
+    // No case waits for this timeout, so it can be generous.
+    profile.timeout = Duration::from_secs(25);
+    profile
+}
+
+fn of_source() -> Profile {
+    let mut profile = adapter::of_source();
+    profile.faults.clear();
+    profile.capabilities.remove(&Capability::Restart);
+    profile.capabilities.remove(&Capability::Forbidden);
+    profile
+}
+
 fn main() -> ExitCode {
-    let brokers = std::env::var("KAFKA_BROKERS").unwrap_or_default();
-    let topics = Topics::at(brokers);
-    topics.gone_after(conformance::main(Live(Arc::clone(&topics)), 60))
+    let topics = Topics::at(std::env::var("KAFKA_BROKERS").unwrap_or_default());
+    let adapter = Live {
+        topics: Arc::clone(&topics),
+        secure: Listener::secure(),
+    };
+    if adapter.unavailable().is_none() {
+        let trials = clients::trials(&topics, adapter.secure.as_ref());
+        if libtest_mimic::run(&Arguments::from_args(), trials).has_failed() {
+            return topics.gone_after(ExitCode::FAILURE);
+        }
+    }
+    let sink_modes = if adapter.secure.is_some() { 2 } else { 1 };
+    let minimum = sink_modes * MIN_SINK_CASES + MIN_SOURCE_CASES;
+    topics.gone_after(conformance::main(adapter, minimum))
 }

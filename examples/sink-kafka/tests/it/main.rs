@@ -3,8 +3,10 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
+mod compat;
 mod consuming;
 mod keeping;
 mod pipelining;
+mod registration;
 mod sending;
 mod support;

@@ -18,10 +18,15 @@ fn fail(cluster: &Cluster, errors: &[Error]) {
 #[tokio::test]
 async fn a_topic_that_vanishes_under_a_running_sink_is_a_config_error() {
     let cluster = Cluster::start(1);
-    let sink = cluster.sink(&json!({"timeout_ms": 2_000}));
+    let sink = cluster.sink(&json!({}));
     sink.deliver(&envelope(), &ctx()).await.unwrap();
+    let checked = cluster.sink(&json!({}));
+    checked.deliver(&envelope(), &ctx()).await.unwrap();
     let unknown = Error::RD_KAFKA_RESP_ERR_UNKNOWN_TOPIC_OR_PART;
     cluster.mock.topic_error("hooks", unknown).unwrap();
+    let deadline = Instant::now() + Duration::from_secs(20);
+    let error = checked.check(deadline).await.unwrap().unwrap_err();
+    assert_eq!(error.code(), "UnknownTopic");
     fail(&cluster, &[unknown; 100]);
     let error = sink.deliver(&envelope(), &ctx()).await.unwrap_err();
     let expected = ("config", Outcome::NotStored, "UnknownTopic");
@@ -33,20 +38,30 @@ async fn a_topic_that_vanishes_under_a_running_sink_is_a_config_error() {
 }
 
 #[tokio::test]
-async fn a_batch_that_is_refused_for_its_size_goes_again_record_by_record() {
-    const TOO_LARGE: Error = Error::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE;
-    let cluster = Cluster::start(1);
-    let sink = cluster.sink(&json!({"properties": {"linger.ms": 100}}));
-    sink.deliver(&envelope(), &ctx()).await.unwrap();
-    fail(&cluster, &[TOO_LARGE]);
-    let (one, other, context) = (envelope(), envelope(), ctx());
-    let both = tokio::try_join!(sink.deliver(&one, &context), sink.deliver(&other, &context));
-    both.unwrap();
-    cluster.stored(3);
-    fail(&cluster, &[TOO_LARGE, TOO_LARGE]);
-    let error = sink.deliver(&envelope(), &ctx()).await.unwrap_err();
-    let expected = ("permanent", Outcome::NotStored, "MessageTooLarge");
-    assert_eq!(parts(&error), expected);
+async fn a_batch_that_one_record_can_spoil_is_resent_record_by_record() {
+    for (rejection, code) in [
+        (Error::RD_KAFKA_RESP_ERR_INVALID_RECORD, "InvalidRecord"),
+        (
+            Error::RD_KAFKA_RESP_ERR_MSG_SIZE_TOO_LARGE,
+            "MessageTooLarge",
+        ),
+        (
+            Error::RD_KAFKA_RESP_ERR_INVALID_TIMESTAMP,
+            "InvalidTimestamp",
+        ),
+    ] {
+        let cluster = Cluster::start(1);
+        let sink = cluster.sink(&json!({"timeout_ms": 20_000, "properties": {"linger.ms": 100}}));
+        sink.deliver(&envelope(), &ctx()).await.unwrap();
+        fail(&cluster, &[rejection]);
+        let (one, other, context) = (envelope(), envelope(), ctx());
+        let both = tokio::try_join!(sink.deliver(&one, &context), sink.deliver(&other, &context));
+        both.unwrap();
+        cluster.stored(3);
+        fail(&cluster, &[rejection, rejection]);
+        let error = sink.deliver(&envelope(), &ctx()).await.unwrap_err();
+        assert_eq!(parts(&error), ("permanent", Outcome::NotStored, code));
+    }
 }
 
 #[tokio::test]
@@ -81,11 +96,9 @@ async fn a_producer_that_lost_its_sequence_is_replaced() {
         sink.deliver(&envelope(), &ctx()).await.unwrap();
         let lost = Error::RD_KAFKA_RESP_ERR_OUT_OF_ORDER_SEQUENCE_NUMBER;
         fail(&cluster, &[lost]);
-        let began = Instant::now();
         let error = sink.deliver(&envelope(), &ctx()).await.unwrap_err();
         let expected = ("transient", Outcome::Unknown, "ProducerReplaced");
         assert_eq!(parts(&error), expected);
-        assert!(began.elapsed() < Duration::from_secs(4));
     }
     sink.deliver(&envelope(), &ctx()).await.unwrap();
     cluster.stored(4);

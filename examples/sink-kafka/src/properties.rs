@@ -1,0 +1,155 @@
+//! Validates the librdkafka properties that users set.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::{fmt, fs};
+
+use dispatch_api::plugin::{Fingerprint, HostServices, Problems, Restrictions};
+use rdkafka::ClientConfig;
+use rdkafka::error::KafkaError;
+use rdkafka::types::RDKafkaConfRes;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use zeroize::Zeroizing;
+
+use crate::client_config::OWNED;
+
+/// Prefixes of the properties that run commands, load libraries or use the host's identity.
+const PRIVILEGED: &[&str] = &[
+    "sasl.kerberos.",
+    "sasl.oauthbearer.metadata.",
+    "ssl.engine.",
+    "ssl.providers",
+];
+
+/// The value of a librdkafka property.
+#[derive(Clone, Deserialize, Serialize, JsonSchema)]
+#[serde(untagged)]
+#[schemars(rename = "KafkaProperty")]
+pub enum Property {
+    /// A boolean.
+    Flag(bool),
+    /// An integer.
+    Number(i64),
+    /// A string.
+    Text(String),
+}
+
+impl fmt::Debug for Property {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Property").finish_non_exhaustive()
+    }
+}
+
+/// librdkafka's own messages are not passed on, because they quote the value.
+#[derive(Debug, thiserror::Error)]
+enum PropertyError {
+    #[error("reserved by the plugin: {0}")]
+    Reserved(&'static str),
+    #[error("contains a NUL character")]
+    Nul,
+    #[error("unknown librdkafka property")]
+    Unknown,
+    #[error("invalid value; see CONFIGURATION.md of librdkafka")]
+    InvalidValue,
+    #[error(
+        "not supported by this build: TLS, SCRAM, gzip and zstd need the cargo feature \
+         sink-kafka/full, Kerberos needs rdkafka/gssapi, and OIDC needs rdkafka/curl"
+    )]
+    NotBuilt,
+    #[error("IAM authentication is not supported; use SCRAM-SHA-512 or a TLS client certificate")]
+    Iam,
+    #[error("can be set only in the configuration file")]
+    Privileged,
+    #[error(
+        "an API-managed sink may not read this file; pass its contents in ssl.ca.pem, \
+         ssl.certificate.pem or ssl.key.pem"
+    )]
+    ForbiddenFile,
+}
+
+/// Returns the valid properties as strings, and reports the others.
+pub(crate) fn validate(
+    properties: BTreeMap<String, Property>,
+    services: &HostServices,
+    problems: &mut Problems,
+) -> BTreeMap<String, Zeroizing<String>> {
+    let mut valid = BTreeMap::new();
+    for (name, value) in properties {
+        let value = Zeroizing::new(match value {
+            Property::Flag(flag) => flag.to_string(),
+            Property::Number(number) => number.to_string(),
+            Property::Text(text) => text,
+        });
+        match check(&name, &value, services.restrictions()) {
+            Ok(()) => {
+                valid.insert(name, value);
+            }
+            Err(error) => problems.add(format!("properties.{name}"), error.to_string()),
+        }
+    }
+    valid
+}
+
+fn check(
+    name: &str,
+    value: &str,
+    restrictions: Option<&Restrictions>,
+) -> Result<(), PropertyError> {
+    if let Some((why, _)) = OWNED.iter().find(|(_, owned)| owned.contains(&name)) {
+        return Err(PropertyError::Reserved(why));
+    }
+    if name.contains('\0') || value.contains('\0') {
+        return Err(PropertyError::Nul);
+    }
+    if name.starts_with("sasl.mechanism") && value.eq_ignore_ascii_case("AWS_MSK_IAM") {
+        return Err(PropertyError::Iam);
+    }
+    if let Some(restrictions) = restrictions {
+        if PRIVILEGED.iter().any(|prefix| name.starts_with(prefix)) {
+            return Err(PropertyError::Privileged);
+        }
+        if named_file(name, value).is_some_and(|path| !restrictions.allows_path(path)) {
+            return Err(PropertyError::ForbiddenFile);
+        }
+    }
+    match ClientConfig::new().set(name, value).create_native_config() {
+        Ok(_) => Ok(()),
+        Err(KafkaError::ClientConfig(RDKafkaConfRes::RD_KAFKA_CONF_UNKNOWN, ..)) => {
+            Err(PropertyError::Unknown)
+        }
+        Err(KafkaError::ClientConfig(_, reason, ..))
+            if reason.contains("not supported in this build")
+                || reason.starts_with("Unsupported value") =>
+        {
+            Err(PropertyError::NotBuilt)
+        }
+        Err(_) => Err(PropertyError::InvalidValue),
+    }
+}
+
+fn named_file<'v>(name: &str, value: &'v str) -> Option<&'v Path> {
+    let is_path = [".location", ".file", ".keytab"]
+        .iter()
+        .any(|suffix| name.ends_with(suffix));
+    let is_system_roots = name.ends_with(".ca.location") && value == "probe";
+    // librdkafka ignores leading white space.
+    (is_path && !is_system_roots).then(|| Path::new(value.trim_start()))
+}
+
+/// Covers the files that the properties name, so that a reload picks up a renewed certificate.
+pub(crate) fn files_fingerprint(options: &Value, services: &HostServices) -> Fingerprint {
+    let properties = options["properties"].as_object().into_iter().flatten();
+    let contents: Vec<_> = properties
+        .filter_map(|(name, value)| named_file(name, value.as_str()?))
+        .filter(|path| {
+            services
+                .restrictions()
+                .is_none_or(|rules| rules.allows_path(path))
+        })
+        .filter(|path| path.is_file())
+        .map(|path| Zeroizing::new(fs::read(path).unwrap_or_default()))
+        .collect();
+    Fingerprint::of(contents.iter().map(|bytes| bytes.as_slice()))
+}
