@@ -1,18 +1,16 @@
-# Brokers for people who have Docker: docker compose -f docker-compose.integration.yml up
-# scripts/integration.sh starts and stops them itself. The tests of this repository do not
-# need them.
+# Optional local brokers: docker compose -f docker-compose.integration.yml up
+# scripts/integration.sh also tests against them if Docker is available.
 services:
-  # Point a sink at endpoint = "http://127.0.0.1:4566" with any keys; an access key id of twelve
-  # digits selects the account of that number. Unlike SQS it stores the repeat of a FIFO message
-  # again once the first copy was consumed, and after the first receive it does not see a changed
-  # redrive policy.
+  # Use endpoint = "http://127.0.0.1:4566" with any keys; a twelve-digit access key id selects that
+  # account. Unlike SQS, it stops deduplicating a FIFO message once it is consumed, and ignores
+  # changes to a redrive policy after the first receive.
   sqs:
     image: floci/floci:1.7.0
     ports:
       - "127.0.0.1:4566:4566"
 
-  # servers = ["127.0.0.1:4222"]; the tests find it by NATS_URL=127.0.0.1:4222. NATS_PORT sets
-  # another port, where a nats-server of the machine's own has this one.
+  # servers = ["127.0.0.1:4222"]; the tests find it by NATS_URL=127.0.0.1:4222. NATS_PORT overrides
+  # the port.
   nats:
     image: nats:2.11-alpine
     command: ["--jetstream", "--store_dir", "/data", "--http_port", "8222"]
@@ -26,7 +24,7 @@ services:
       - /data
 
   # brokers = ["127.0.0.1:9092"]; the tests find it by KAFKA_BROKERS=127.0.0.1:9092. One node
-  # in KRaft mode, which creates no topic by itself.
+  # in KRaft mode, without automatic topic creation.
   kafka:
     image: apache/kafka:3.9.1
     environment:

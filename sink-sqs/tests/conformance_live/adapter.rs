@@ -1,4 +1,4 @@
-//! Declares what the SQS sink and source support on an emulator.
+//! Declares what the SQS sink and source support on an emulator or on AWS.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,19 +7,46 @@ use async_trait::async_trait;
 use sink_testkit::conformance::{Adapter, Divergence, Fixture, FixtureError, Profile};
 
 use crate::divergences;
-use crate::emulator::EmulatorFixture;
-use crate::plain::{Named, Queues};
+use crate::fixture::LiveFixture;
 use crate::profiles::{MODES, sink_profile, source_profile};
+use crate::queues::Queues;
+use crate::service::variable;
 
 /// What emulators take at most.
 const MAX_MESSAGE_BYTES: usize = 262_144;
 /// Half of it is what an emulator that answers slowly has for an extension.
 const LEASE: Duration = Duration::from_secs(6);
 
-/// The plugin on an emulator.
+const MIN_SINK_CASES: usize = 121;
+const MIN_SOURCE_CASES: usize = 108;
+
+/// The default has no service, and reports the suite as unavailable.
+#[derive(Default)]
 pub(crate) struct Live {
-    pub(crate) named: Named,
-    pub(crate) queues: Arc<Queues>,
+    queues: Option<Arc<Queues>>,
+    emulator: Option<String>,
+}
+
+impl Live {
+    pub(crate) fn new(queues: Arc<Queues>) -> Self {
+        Self {
+            emulator: queues.service.emulator.clone(),
+            queues: Some(queues),
+        }
+    }
+
+    /// The source cases need exact message counts, and those of AWS are approximate.
+    fn tests_sources(&self) -> bool {
+        self.emulator.is_some() || variable("SQS_TEST_SOURCES").as_deref() == Some("1")
+    }
+
+    pub(crate) fn minimum_cases(&self) -> usize {
+        if self.tests_sources() {
+            MIN_SINK_CASES + MIN_SOURCE_CASES
+        } else {
+            MIN_SINK_CASES
+        }
+    }
 }
 
 #[async_trait]
@@ -29,21 +56,32 @@ impl Adapter for Live {
     }
 
     fn profiles(&self) -> Vec<Profile> {
-        let of_sink = MODES.map(of_sink);
-        of_sink.into_iter().chain(MODES.map(of_source)).collect()
+        let mut profiles = MODES.map(of_sink).to_vec();
+        if self.tests_sources() {
+            profiles.extend(MODES.map(of_source));
+        }
+        profiles
     }
 
     fn unavailable(&self) -> Option<String> {
-        self.named.unavailable()
+        let reason = "neither SQS_EMULATOR_URL nor SQS_TEST_AWS_REGION is set";
+        self.queues.is_none().then(|| reason.to_owned())
     }
 
     fn divergences(&self, profile: &Profile) -> Vec<Divergence> {
-        divergences::of(&self.named.emulator, &profile.mode)
+        match &self.emulator {
+            Some(emulator) => divergences::of(emulator, &profile.mode),
+            None if variable("AWS_SESSION_TOKEN").is_some() => vec![Divergence {
+                case: "wrong_options_are_refused_at_their_place",
+                reason: "the sink treats a blank session_token as unset",
+            }],
+            None => Vec::new(),
+        }
     }
 
     async fn fixture(&self, profile: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
-        let queues = Arc::clone(&self.queues);
-        Ok(Box::new(EmulatorFixture::new(queues, profile)?))
+        let queues = self.queues.clone().expect("no case runs without a service");
+        Ok(Box::new(LiveFixture::new(queues, profile).await?))
     }
 }
 

@@ -7,11 +7,25 @@ pub(crate) fn of(emulator: &str, mode: &str) -> Vec<Divergence> {
     let is_fifo = mode.starts_with("fifo");
     let known: &[Divergence] = match emulator {
         "moto" if is_fifo => MOTO_FIFO,
+        "elasticmq" if mode == "fifo-batched" => ELASTICMQ_FIFO_BATCHED,
         "fauxqs" => FAUXQS,
         _ => &[],
     };
     known.to_vec()
 }
+
+const NO_SEQUENCE_NUMBER: &str = "ElasticMQ omits SequenceNumber from SendMessageBatch results";
+
+const ELASTICMQ_FIFO_BATCHED: &[Divergence] = &[
+    Divergence {
+        case: "every_envelope_arrives_as_it_is",
+        reason: NO_SEQUENCE_NUMBER,
+    },
+    Divergence {
+        case: "text_of_every_script_arrives_as_it_is",
+        reason: NO_SEQUENCE_NUMBER,
+    },
+];
 
 const MOTO_FIFO: &[Divergence] = &[
     Divergence {
