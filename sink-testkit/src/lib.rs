@@ -12,8 +12,10 @@ pub mod outbox;
 pub mod reference;
 pub mod sqs;
 #[cfg(feature = "conformance")]
-#[doc = include_str!("../docs/write-a-sink.md")]
+/// The complete sink of the plugin guide, `docs/plugins.md` in the repository.
+///
+#[doc = concat!("```no_run\n", include_str!("../examples/write_a_sink/sink.rs"), "# fn main() {}\n```")]
 pub mod write_a_sink {}
 #[cfg(feature = "conformance")]
-#[doc = include_str!("../docs/write-a-source.md")]
+/// See "Writing a queue source" in the plugin guide, `docs/plugins.md` in the repository.
 pub mod write_a_source {}

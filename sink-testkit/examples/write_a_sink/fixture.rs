@@ -8,6 +8,8 @@ use sink_testkit::conformance::{
 };
 use tempfile::TempDir;
 
+const SIGNING_KEY: &str = "journal-key-5c1f93ab77";
+
 /// The journal sink, for the suite.
 pub(crate) struct Journal;
 
@@ -52,7 +54,11 @@ impl Fixture for Files {
     }
 
     fn options(&self, destination: &Destination) -> Value {
-        json!({ "path": destination.name() })
+        json!({ "path": destination.name(), "signing_key": SIGNING_KEY })
+    }
+
+    fn secrets(&self) -> Vec<String> {
+        vec![SIGNING_KEY.to_owned()]
     }
 
     async fn stored(&self, destination: &Destination) -> Result<Vec<StoredMessage>, FixtureError> {

@@ -1,6 +1,6 @@
-//! A sink and its conformance test, as `docs/write-a-sink.md` explains them.
+//! A sink and its conformance test, as `docs/plugins.md` explains them.
 //!
-//! `cargo run --example write_a_sink` plays the suite; `cargo test` does too.
+//! `cargo run --example write_a_sink` runs the suite; `cargo test` does too.
 
 mod fixture;
 mod sink;
@@ -10,5 +10,5 @@ extern crate self as sink_journal;
 pub use sink::PLUGIN;
 
 fn main() -> std::process::ExitCode {
-    sink_testkit::conformance::main(fixture::Journal, 23)
+    sink_testkit::conformance::main(fixture::Journal, 26)
 }
