@@ -468,7 +468,7 @@ async fn a_stopped_server_is_told_once_with_its_cause_while_hooks_are_tried_agai
     let ran = workplace.send(&hooks("acme", 20), &[]).await;
     assert_eq!(ran.status, 3);
     assert_eq!(
-        ran.stderr.matches("trying again").count(),
+        ran.stderr.matches("; retrying").count(),
         1,
         "{}",
         ran.stderr
