@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::dispatch::{Dispatcher, Stop};
-use dispatch_api::routes::TenantRoutes;
 use host_common::terminal;
 use tokio::io::BufWriter;
 use tokio::sync::Mutex;
@@ -49,11 +48,10 @@ pub(crate) async fn send(
     output: Output,
     stop: Stop,
 ) -> Result<Summary, StoreError> {
-    let history = Store::Sqlite(store.clone())
-        .adopt_routes(&config.routes)
+    let routes = Store::Sqlite(store.clone())
+        .load_routes(config.routes)
         .await?;
-    let routes = Arc::new(TenantRoutes::new(config.routes));
-    routes.remember(history);
+    let routes = Arc::new(routes);
     let bar = progress_bar(output.json || output.quiet, store.clone());
     let outbox = Arc::new(Reported {
         store: store.clone(),
