@@ -24,6 +24,8 @@ build() {
     for package in dispatch-api dispatcher fuzz host-common; do
         options+=(--config "profile.dev.package.$package.rustflags = [$coverage]")
     done
+    # Skips the empty build script of dispatch-api, which would not link once instrumented.
+    options+=(--config "target.$(rustc --print host-tuple).dispatch-api.rustc-cfg = []")
     cp Cargo.lock scripts/fuzz/Cargo.lock
     # Per-package flags are an unstable feature of cargo.
     RUSTC_BOOTSTRAP=1 "${CARGO:-cargo}" build -Zprofile-rustflags "${options[@]}" \
