@@ -5,6 +5,7 @@ mod support;
 
 use serde_json::{Value, json};
 use sink_testkit::sqs::{Answer, ErrorCode, Fault, Operation};
+use support::service::Service;
 use support::{
     CANARY, Workplace, has, hooks, one_queue, server_with, signal, sqs_sink, stored_bodies,
 };
@@ -39,6 +40,77 @@ async fn every_hook_reaches_the_sinks_of_its_tenant_and_no_other() {
             assert_eq!(message.tenant_id.as_deref(), Some(tenant));
         }
     }
+}
+
+#[tokio::test]
+async fn filters_use_the_event_type_of_a_provider_whose_secret_is_not_set() {
+    let server = server_with(&["hooks"]).await;
+    let workplace = Workplace::new(&format!(
+        r#"
+[sources.stripe]
+provider = "stripe"
+secret = "${{NO_SUCH_VARIABLE}}"
+sinks = [{{ name = "main", filter.event_type.prefix = "invoice." }}]
+[sinks.main]
+{}"#,
+        sqs_sink(&server.queue_url("hooks")),
+    ));
+    let input = json!([
+        {"source_id": "stripe", "body": {"type": "invoice.paid"}},
+        {"source_id": "stripe", "body": {"type": "charge.failed"}, "dedupe_key": 1},
+        {"source_id": "stripe", "body": {"type": "charge.failed"}, "dedupe_key": 1},
+        {"source_id": "stripe", "body": "unreadable"},
+    ]);
+    let ran = workplace.send(&input.to_string(), &[]).await;
+    assert_eq!(ran.status, 0, "{}", ran.stderr);
+    has(
+        &ran.stderr,
+        "4 hooks: 2 delivered, 0 dead-lettered, 1 filtered, 1 duplicates",
+    );
+    let lines = ran.json_lines();
+    assert_eq!(
+        lines
+            .iter()
+            .filter(|line| line["outcome"] == "filtered")
+            .count(),
+        1
+    );
+    let mut bodies = stored_bodies(&server, "hooks");
+    bodies.sort_unstable();
+    assert_eq!(bodies, ["unreadable", r#"{"type":"invoice.paid"}"#]);
+}
+
+#[tokio::test]
+async fn a_stored_tenant_gets_its_own_sinks_unless_it_is_paused() {
+    let workplace = Workplace::new(
+        r#"
+http = { ip = "127.0.0.1", port = 0 }
+admin.port = 0
+store.url = "sqlite:hooks.db"
+sinks.main.kind = "log"
+sources.github.sinks = ["main"]
+"#,
+    );
+    let change_tenant = async |method, action: &str, body: Value| {
+        let mut service = Service::start(&workplace, &[]).await;
+        let url = format!("{}/v1/tenants/acme/{action}", service.admin);
+        let request = support::client()
+            .request(method, url)
+            .body(body.to_string());
+        request.send().await.unwrap().error_for_status().unwrap();
+        service.child.kill().await.unwrap();
+    };
+
+    let sinks = json!({"sinks": [{"name": "out", "kind": "log"}]});
+    change_tenant(reqwest::Method::PUT, "sinks", sinks).await;
+    let ran = workplace.send(&hooks("acme", 1), &[]).await;
+    assert_eq!(ran.status, 0, "{}", ran.stderr);
+    assert_eq!(ran.json_lines()[0]["sink"], "acme:out");
+
+    change_tenant(reqwest::Method::POST, "pause", json!({})).await;
+    let ran = workplace.send("", &[]).await;
+    assert_eq!(ran.status, 1);
+    has(&ran.stderr, "the tenant `acme` is paused");
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ mod report;
 use std::path::Path;
 use std::sync::Arc;
 
+use anyhow::bail;
 use arc_swap::ArcSwap;
 use dispatch_api::dispatch::Stop;
 use dispatch_api::plugin::{HostServices, Registry};
@@ -30,8 +31,8 @@ use crate::admin;
 use crate::config::Config;
 use crate::health::Health;
 use crate::http::auth::Access;
-use crate::reload::add_stored_routes;
-use crate::store::{Location, Sqlite, Store, StoreError};
+use crate::reload::{Broken, add_stored_routes};
+use crate::store::{Sqlite, Store};
 
 pub(super) async fn run(args: SendArgs, registry: &Registry) -> Result<Exit, String> {
     let metrics = args.metrics_addr.map(|_| metrics::record(Some("default")));
@@ -105,7 +106,7 @@ async fn open_for_send(path: &Path, registry: &Registry) -> Result<(Config, Sqli
         .map_err(|problems| problems_in(path, &problems))?;
     config.warn(path);
     let settings = config.store.clone().unwrap_or_default();
-    if let Location::Postgres(_) = settings.location {
+    if settings.location.is_shared() {
         return Err(
             "`send` does not support PostgreSQL: set `store.url` to an SQLite file or remove \
              `[store]`; to add hooks to PostgreSQL, call `dispatch.enqueue`"
@@ -114,30 +115,29 @@ async fn open_for_send(path: &Path, registry: &Registry) -> Result<(Config, Sqli
     }
     let sqlite = Sqlite::open(&settings, &config.services)?;
     let store = Store::Sqlite(sqlite.clone());
-    let known = async {
-        Ok::<_, StoreError>((
-            store.backend().overview().await?,
-            add_stored_routes(&mut config, &store).await?,
-        ))
-    };
-    let (overview, broken) = known.await.map_err(|error| error.to_string())?;
-    let mut sinks = overview.sinks.iter();
-    if let Some(sink) = sinks.find(|sink| sink.paused_at.is_some()) {
-        return Err(format!(
-            "the sink `{}` is paused in this store: start `serve` and resume it first",
-            sink.name
-        ));
-    }
-    if let Some(broken) = broken.first() {
-        return Err(format!(
-            "the stored configuration of tenant `{}` is broken: {}",
-            broken.tenant, broken.error
-        ));
-    }
+    load_stored(&mut config, &store)
+        .await
+        .map_err(|error| error.to_string())?;
     if let Some(claims) = &config.claim_check {
         claims.bodies.set_index(store);
     }
     Ok((config, sqlite))
+}
+
+/// Adds the stored routes, and rejects a store in which a delivery could stay pending forever.
+async fn load_stored(config: &mut Config, store: &Store) -> anyhow::Result<()> {
+    if let Some(Broken { tenant, error, .. }) = add_stored_routes(config, store).await?.first() {
+        bail!("the stored configuration of tenant `{tenant}` is broken: {error}");
+    }
+    let paused = "is paused in this store: start `serve` and resume it first";
+    let sinks = store.backend().overview().await?.sinks;
+    if let Some(sink) = sinks.iter().find(|sink| sink.paused_at.is_some()) {
+        bail!("the sink `{}` {paused}", sink.name);
+    }
+    if let Some(tenant) = store.backend().paused_tenants().await?.keys().next() {
+        bail!("the tenant `{tenant}` {paused}");
+    }
+    Ok(())
 }
 
 fn same_file(one: &Path, other: &Path) -> bool {
