@@ -4,21 +4,23 @@
 //! Every hook must arrive once, in order, and at a sink of its tenant. `SWAP_SEEDS=N` runs N seeds.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::dispatch::{DispatchSettings, Dispatcher, Stop};
+use dispatch_api::dispatch::{DispatchSettings, Dispatcher, Stop, UNROUTED};
+use dispatch_api::filter::Filter;
 use dispatch_api::message::HeaderForwarding;
 use dispatch_api::plugin::{DrainReport, Guarantees, HostServices, Ordering, Registry, SinkPlugin};
-use dispatch_api::routes::{DeliveryOptions, NamedSink, RouteChange, RouteTable};
-use dispatch_api::{DeliveryContext, Envelope, Outcome, Receipt, Sink, SinkError};
+use dispatch_api::routes::{DeliveryOptions, NamedSink, RateLimit, RouteChange, RouteTable};
+use dispatch_api::{DeliveryContext, Envelope, Field, Outcome, Receipt, Sink, SinkError};
 use fastrand::Rng;
 use serde_json::{Map, json};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::fixture::{Fixture, HOUR, eventually, new_id};
+use super::fixture::{Fixture, HOUR, eventually, hook_of, new_id};
 use crate::store::model::{ConfigKey, Expect, Revision};
 use crate::store::{NewHook, Router, RoutesVersion, Store};
 
@@ -290,4 +292,61 @@ async fn postgres() {
             simulate(fixture, seed).await;
         }
     }
+}
+
+on_both_stores!(
+    an_unrouted_hook_that_no_sink_selects_is_stored_without_deliveries,
+    pausing_a_tenant_recalls_the_deliveries_claimed_ahead,
+);
+
+async fn an_unrouted_hook_that_no_sink_selects_is_stored_without_deliveries(store: Fixture) {
+    let filter = Filter::parse(&json!({"event_type": "push"})).unwrap();
+    let sink = Endpoint::default()
+        .named("main", "shared")
+        .with_filter(filter);
+    let table = RouteTable::new()
+        .with_source("github", [sink], HeaderForwarding::Default)
+        .with_event_type("github", [Field::Json("type".to_owned())]);
+    let _node = Node::start(store.store.clone(), table, RoutesVersion::default()).await;
+    let id = store
+        .add(hook_of(
+            SWAPPED,
+            "github",
+            r#"{"type":"ping"}"#,
+            &[UNROUTED],
+        ))
+        .await;
+    eventually("it is filtered", async || {
+        store.deliveries(id).await.is_empty()
+    })
+    .await;
+    store.expect_counts(0, 0, 0).await;
+    // Only `dispatch.enqueue` stores a hook without its event type.
+    if store.cluster().is_some() {
+        assert_eq!(
+            store.envelope(id).await.unwrap().unwrap().event_type(),
+            Some("ping")
+        );
+    }
+}
+
+async fn pausing_a_tenant_recalls_the_deliveries_claimed_ahead(store: Fixture) {
+    let mut options = DeliveryOptions::default();
+    options.rate_limit = RateLimit::new(0.001, NonZeroU32::MIN);
+    let sink = Endpoint::default()
+        .named("main", "shared")
+        .with_options(options);
+    let table = RouteTable::new().with_source("github", [sink], HeaderForwarding::Default);
+    let _node = Node::start(store.store.clone(), table, RoutesVersion::default()).await;
+    for tenant in [SWAPPED, BYSTANDER].repeat(4) {
+        store.add(hook_of(tenant, "github", "1", &["main"])).await;
+    }
+    let claimed = async |tenant: &str| store.backlog_of_tenant(tenant).await.unwrap().in_flight;
+    eventually("both are claimed", async || {
+        claimed(SWAPPED).await >= 3 && claimed(BYSTANDER).await >= 3
+    })
+    .await;
+    store.set_tenant_paused(SWAPPED, true).await.unwrap();
+    eventually("one is released", async || claimed(SWAPPED).await == 0).await;
+    assert!(claimed(BYSTANDER).await >= 2);
 }

@@ -30,7 +30,7 @@ impl Routing for Postgres {
         self.take_and_settle(transitions).await
     }
 
-    async fn announce_file(&self, fingerprint: &str) -> Result<()> {
+    async fn announce_file(&self, fingerprint: Option<&str>) -> Result<()> {
         let sql = "UPDATE nodes SET routes = $2, routes_at = now_ms() WHERE id = $1 AND routes IS DISTINCT FROM $2";
         let node = self.state().node;
         self.query(sql, &[&node, &fingerprint]).await.map(drop)
@@ -90,9 +90,9 @@ impl Routing for Postgres {
         )
     }
 
-    async fn forget_breakers(&self, sinks: &[&str]) -> Result<()> {
-        let sql = "DELETE FROM breakers WHERE sink = ANY($1)";
-        self.query(sql, &[&sinks]).await.map(drop)
+    async fn forget_breakers(&self, sinks: &[&str], delay_ms: i64) -> Result<()> {
+        let sql = "DELETE FROM breakers WHERE sink = ANY($1) AND until > now_ms() + $2";
+        self.query(sql, &[&sinks, &delay_ms]).await.map(drop)
     }
 }
 

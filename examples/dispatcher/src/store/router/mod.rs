@@ -69,7 +69,7 @@ impl Router {
             .await?;
         // A running dispatcher probes a rebuilt sink. A new one would adopt the stored breakers.
         let rebuilt: Vec<&str> = plan.rebuilt.iter().map(|sink| &**sink).collect();
-        store.routing().forget_breakers(&rebuilt).await?;
+        store.routing().forget_breakers(&rebuilt, 0).await?;
         let mover = tokio::spawn(mover::run(Arc::clone(&node))).abort_handle();
         Ok(Self { node, mover })
     }
@@ -121,7 +121,7 @@ impl Node {
         let (db, revision) = (self.store.routing(), version.revision.number);
         let mut applied = self.applied.lock().await;
         self.store.require_features(change.table()).await?;
-        db.announce_file(&version.file).await?;
+        db.announce_file(Some(&version.file)).await?;
         let plan = self.plan(change, revision).await?;
 
         // After the histories, so that these include what their writer has stored.

@@ -20,6 +20,8 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 const PAGES_PER_ROUND: usize = 4;
 /// A transfer that waits longer than this for other nodes is logged.
 const SLOW_ROLLOUT_MS: i64 = 10_000;
+/// Only a throttle opens a circuit breaker for longer than this.
+const MAX_PROBE_DELAY_MS: i64 = 60_000;
 
 struct Mover {
     node: Arc<Node>,
@@ -57,7 +59,7 @@ pub(super) async fn run(node: Arc<Node>) {
         slow_rollouts: RateLimitedLog::new(),
     };
     let failures = RateLimitedLog::new();
-    loop {
+    while !node.routes.snapshot().is_drained() {
         let started = Instant::now();
         match mover.round().await {
             // Leaves the store to ingest and delivery for a part of the time.
@@ -71,6 +73,7 @@ pub(super) async fn run(node: Arc<Node>) {
                 // Lets the hooks that were routed just before the change reach the store's queue.
                 sleep(INTERVAL).await;
             }
+            Err(_) if node.routes.snapshot().is_drained() => {}
             Err(error) => {
                 if let Some(count) = failures.due() {
                     tracing::warn!(count, %error, "cannot check or move the backlogs of changed routes; retrying");
@@ -79,6 +82,8 @@ pub(super) async fn run(node: Arc<Node>) {
             }
         }
     }
+    // Another node takes over now, or else when this one's lease ends.
+    let _ = node.store.routing().announce_file(None).await;
 }
 
 impl Mover {
@@ -125,7 +130,7 @@ impl Mover {
         let db = self.node.store.routing();
         let mut applied = self.node.applied.lock().await;
         // Again, in case the node has a new lease, or a change failed after its announcement.
-        db.announce_file(&applied.version.file).await?;
+        db.announce_file(Some(&applied.version.file)).await?;
         let open = db.transfers().await?;
         let holds: HashSet<_> = open.iter().flat_map(|open| open.transfer.holds()).collect();
         let lifted: Vec<_> = applied.holds.difference(&holds).cloned().collect();
@@ -249,6 +254,11 @@ impl Mover {
         if done.is_empty() || routes.is_drained() {
             return Ok(());
         }
+        // A node that lagged may have shared a throttle of the previous destination.
+        let rebuilt = done.iter().filter(|open| open.transfer.is_rebuild());
+        let rebuilt: Vec<_> = rebuilt.map(|open| &*open.transfer.from.sink).collect();
+        db.forget_breakers(&rebuilt, MAX_PROBE_DELAY_MS).await?;
+
         let paused = db.paused_sinks().await?;
         for open in done {
             let sink = &open.transfer.from.sink;

@@ -147,8 +147,8 @@ pub(in crate::store) trait Routing: RouteRecords + Send + Sync {
     /// their hooks.
     async fn settle_unclaimed(&self, transitions: Vec<Transition>) -> Result<HashSet<i64>>;
 
-    /// Tells the other nodes which file this one is about to route by.
-    async fn announce_file(&self, _fingerprint: &str) -> Result<()> {
+    /// Tells the other nodes which file this one is about to route by. `None`: it is shutting down.
+    async fn announce_file(&self, _fingerprint: Option<&str>) -> Result<()> {
         Ok(())
     }
 
@@ -178,8 +178,8 @@ pub(in crate::store) trait Routing: RouteRecords + Send + Sync {
         Ok(())
     }
 
-    /// Deletes the stored circuit breakers of these sinks.
-    async fn forget_breakers(&self, _sinks: &[&str]) -> Result<()> {
+    /// Deletes the stored circuit breakers of these sinks whose next probe is further away than this.
+    async fn forget_breakers(&self, _sinks: &[&str], _delay_ms: i64) -> Result<()> {
         Ok(())
     }
 }
