@@ -16,7 +16,7 @@ allowed() {
 
 found=$(
     allowed sink-sqs <<'END'
-send client errors http options telemetry wire
+send client compat errors http options telemetry wire
 receive client errors options telemetry wire
 client credential_chain credentials errors http
 errors credentials error_codes http wire
@@ -30,15 +30,17 @@ wire -
 END
     allowed dispatch-api <<'END'
 dispatch claim departure drain envelope error message plugin rate_limited_log retry routes sink stop
-routes drain encoding envelope error field message plugin retry sink
-plugin claim departure drain envelope error message rate_limited_log retry sink
-consume error message plugin rate_limited_log retry sink stop
+routes drain encoding envelope error field filter message plugin retry sink
+plugin claim departure drain envelope error message rate_limited_log retry sink value
+consume error message plugin rate_limited_log retry sink stop value
 batch departure drain error runtime sink
 sink drain envelope error message
 message claim departure encoding envelope error
 claim encoding envelope error
 envelope encoding
+filter field plugin
 field envelope
+value plugin
 departure -
 retry error
 drain error
@@ -46,10 +48,17 @@ error -
 stop -
 rate_limited_log -
 END
+    allowed examples/dispatcher <<'END'
+admin config health http reload store
+reload config http ingest store
+config claim_check http ingest store
+ingest health http store
+claim_check http store
+replay store
+health store
+http -
+store -
+log_sink -
+END
 )
 [ -z "$found" ] || { echo "$found" >&2; exit 1; }
-
-# No two modules of the host import each other, directly or by way of others: tsort names them.
-grep -roE --exclude=lib.rs '^use crate::(\{[^}]+|\w+)' examples/dispatcher/src |
-    sed -E 's|.*src/(\w+)[^:]*:use crate::|\1 |; s|[{,]| |g' |
-    awk '{ for (i = 2; i <= NF; i++) print $1, $i }' | tsort >/dev/null

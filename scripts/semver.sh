@@ -13,6 +13,7 @@ if [ ! -x "$tools/bin/cargo-semver-checks" ]; then
     cargo install --quiet --locked --debug --root "$tools" "cargo-semver-checks@$version" \
         --config 'profile.dev.package."*".opt-level=0' --config profile.dev.debug=false
 fi
+[ "${1-}" != --install-only ] || exit 0
 
 # Left to itself, the tool compiles all dependencies again for each crate and revision. Generating
 # the JSON here reuses those of `cargo doc`. Only rustdoc sees RUSTC_BOOTSTRAP, which would
