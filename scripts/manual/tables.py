@@ -40,11 +40,12 @@ class Options:
 
     def kind(self, schema: Schema) -> str:
         names: list[str] = []
+        states_limits = re.search(r"\d( \w+)? (to|or) \d", schema["description"])
         for variant in self.variants(schema):
             if "const" in variant or "enum" in variant:
                 values = variant.get("enum") or [variant["const"]]
                 names += [f"`{value}`" for value in values if value is not None]
-            elif "minimum" in variant and "maximum" in variant:
+            elif "minimum" in variant and "maximum" in variant and not states_limits:
                 names.append(f"{variant['minimum']} to {variant['maximum']}")
             else:
                 types = variant.get("type", [])
@@ -74,7 +75,7 @@ class Options:
             kind = self.kind(schema)
             if schema.get("writeOnly"):
                 kind += "; secret"
-            if name in table.get("required", []):
+            if name in table.get("required", []) and "required" not in schema["description"].lower():
                 kind += "; required"
             yield Option(key, kind, one_line(schema["description"]))
             yield from self.members(schema, key)

@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Checks that optional dependencies can be left out, and that the worker links no database.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+excludes() { # PATTERN CARGO_ARGUMENT...
+    local tree
+    tree=$(cargo tree --locked --edges normal --prefix none "${@:2}")
+    if grep -E "^\S*($1)" <<<"$tree"; then
+        echo "${*:2} must not depend on these crates" >&2
+        exit 1
+    fi
+}
+
+excludes 'sqlite|postgres|testkit' --package worker --all-features
+excludes 'postgres|nats|testkit|quick-xml' --package dispatcher --no-default-features
+
+# `sso` is the only feature that no other step compiles.
+cargo clippy --quiet --locked --package dispatcher --package worker --no-default-features --features sso -- -D warnings
