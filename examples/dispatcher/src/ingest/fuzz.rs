@@ -17,13 +17,18 @@ const P256_KEY: &str = "036b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a139
 
 static SOURCES: LazyLock<Vec<Source>> = LazyLock::new(|| providers::names().map(source).collect());
 
-fn source(provider: &str) -> Source {
-    let (key, value) = match provider {
+/// The name of a provider's key, and a well-formed value for it.
+pub(super) fn any_key(provider: &str) -> (&'static str, &'static str) {
+    match provider {
         "discord" => ("public_key", ED25519_KEY),
         "sendgrid" => ("public_key", P256_KEY),
         "postmark" => ("secret", "a:b"),
         _ => ("secret", "abcd"),
-    };
+    }
+}
+
+fn source(provider: &str) -> Source {
+    let (key, value) = any_key(provider);
     let options = json!({"provider": provider, key: value, "verify_token": "a"});
     let raw: RawSource = serde_json::from_value(options).expect("these are keys of a source");
     let mut problems = Problems::new();

@@ -24,6 +24,8 @@ mod settings;
 mod source;
 mod sources;
 mod template;
+#[cfg(test)]
+mod tests;
 mod verify;
 
 pub(crate) use self::event::parse_field;

@@ -1,0 +1,138 @@
+use hyper::Request;
+
+use super::{Host, Release, assert_response};
+
+fn source(name: &str, secret: &str) -> String {
+    format!(
+        "[sources.{name}]
+        sinks = [{{ name = 'main', filter.'json.id'.neq = 'unwanted' }}]
+        verify = {{ type = 'token', location = 'query', param = 'token', secret = '{secret}' }}
+        on_verify_failure = 'quarantine'
+        dedupe.json = 'id'
+        "
+    )
+}
+
+#[tokio::test]
+async fn a_released_request_is_deduplicated_and_filtered_like_a_live_one() {
+    let host = Host::new(&source("shop", "wrong"));
+    for id in ["a", "a", "b", "unwanted", "ping"] {
+        let response = host
+            .post("shop?token=right", format!(r#"{{"id":"{id}"}}"#))
+            .await;
+        assert_response(
+            &response,
+            202,
+            r#"{"status":"quarantined","reason":"no_match"}"#,
+        );
+    }
+    for (text, reason) in [
+        ("[sources]", "unknown_source"),
+        ("sources.shop.sinks = ['main']", "no_verification"),
+    ] {
+        host.reload(text);
+        assert_eq!(host.release_all().await, [Release::Held(reason); 5]);
+    }
+
+    host.reload(&(source("shop", "right") + "handshakes = [{ when.'json:id' = 'ping' }]"));
+    // A quarantined request must not have used up its key.
+    assert_response(
+        &host.post("shop?token=right", r#"{"id":"b"}"#).await,
+        201,
+        r#""ID"}"#,
+    );
+    let first = host.quarantined().await.remove(0);
+    assert_eq!(
+        host.release_all().await,
+        [
+            Release::Admitted,
+            Release::Duplicate,
+            Release::Duplicate,
+            Release::Admitted,
+            Release::Gone
+        ]
+    );
+    assert_eq!(
+        host.ingest.release(first, None).await.unwrap(),
+        Release::Gone
+    );
+    let pending = host.pending().await;
+    let keys: Vec<_> = pending
+        .iter()
+        .filter_map(|hook| hook.dedupe_key())
+        .collect();
+    assert_eq!(keys, ["b", "a"]);
+    assert!(host.quarantined().await.is_empty());
+}
+
+#[tokio::test]
+async fn credentials_are_not_quarantined() {
+    for (location, query, header) in [
+        ("'bearer'", "", "cookie"),
+        ("'query', param = 't'", "t=canary", "x-api-key"),
+        ("'header', header = 'X-Gate'", "", "x-gate"),
+    ] {
+        let host = Host::new(&format!(
+            "[sources.shop]
+            sinks = ['main']
+            on_verify_failure = 'quarantine'
+            verify = {{ type = 'token', secret = 'wrong', location = {location} }}"
+        ));
+        let request = Request::post(format!("/webhooks/shop?{query}"))
+            .header("authorization", "Bearer canary")
+            .header(header, "canary");
+        host.send(request, "").await;
+        let head = String::from_utf8(host.quarantined().await.remove(0).head).unwrap();
+        assert!(!head.contains("canary"), "{head}");
+    }
+}
+
+#[tokio::test]
+async fn a_sender_that_waits_for_the_basic_challenge_gets_it() {
+    for on_failure in ["reject", "quarantine"] {
+        let host = Host::new(&format!(
+            "[sources.mail]
+            sinks = ['main']
+            provider = 'postmark'
+            secret = 'a:b'
+            on_verify_failure = '{on_failure}'"
+        ));
+        assert_response(
+            &host.post("mail", "").await,
+            401,
+            "www-authenticate: Basic realm=",
+        );
+        assert!(host.quarantined().await.is_empty());
+    }
+}
+
+#[tokio::test]
+async fn a_flood_is_bounded_and_spares_genuine_hooks_and_other_sources() {
+    for (limits, status, error) in [
+        (
+            "{ rate = 0.001, burst = 3 }",
+            429,
+            "quarantine_rate_limited",
+        ),
+        (
+            "{ max_bytes = 70_000 }",
+            503,
+            r#"retry-after: 60 | {"error":"quarantine_full"}"#,
+        ),
+    ] {
+        let sources = source("flooded", "right") + &source("quiet", "right");
+        let host = Host::new(&format!("quarantine = {limits}\n{sources}"));
+        let body = "x".repeat(10_000);
+        for _ in 0..3 {
+            assert_response(&host.post("flooded", &body).await, 202, "quarantined");
+        }
+        assert_response(&host.post("flooded", &body).await, status, error);
+        assert_response(
+            &host.post("flooded?token=right", &body).await,
+            201,
+            "accepted",
+        );
+        assert_response(&host.post("quiet", &body).await, 202, "quarantined");
+        assert_eq!(host.quarantined().await.len(), 4);
+    }
+}
