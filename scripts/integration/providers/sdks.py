@@ -11,13 +11,13 @@ import io
 import json
 import subprocess
 import sys
+import tomllib
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from urllib.parse import parse_qsl
 
-import tomllib
 from Adyen.util import is_valid_hmac_notification, is_valid_hmac_payload
 from discord_interactions import verify_key
 from hubspot.utils.signature import Signature as HubSpotSignature
@@ -54,12 +54,23 @@ def adyen(request: Request) -> object:
 def discord(request: Request) -> object:
     # The SDK prints every failure.
     with contextlib.redirect_stdout(io.StringIO()):
-        return verify_key(request.body.encode(), request.headers["x-signature-ed25519"], request.headers["x-signature-timestamp"], request.key)
+        return verify_key(
+            request.body.encode(),
+            request.headers["x-signature-ed25519"],
+            request.headers["x-signature-timestamp"],
+            request.key,
+        )
 
 
 def hubspot(request: Request) -> object:
     # The SDK leaves the documented decoding of the URL to its caller.
-    signature = HubSpotSignature.get_signature(request.key, request.body, "v3", http_uri=request.url.replace("%40", "@"), timestamp=request.headers["x-hubspot-request-timestamp"])
+    signature = HubSpotSignature.get_signature(
+        request.key,
+        request.body,
+        "v3",
+        http_uri=request.url.replace("%40", "@"),
+        timestamp=request.headers["x-hubspot-request-timestamp"],
+    )
     return signature == request.headers["x-hubspot-signature-v3"]
 
 
@@ -69,16 +80,27 @@ def paddle(request: Request) -> object:
 
 
 def sendgrid(request: Request) -> object:
-    return EventWebhook(request.key).verify_signature(request.body, request.headers["x-twilio-email-event-webhook-signature"], request.headers["x-twilio-email-event-webhook-timestamp"])
+    return EventWebhook(request.key).verify_signature(
+        request.body,
+        request.headers["x-twilio-email-event-webhook-signature"],
+        request.headers["x-twilio-email-event-webhook-timestamp"],
+    )
 
 
 def slack(request: Request) -> object:
-    signature = SignatureVerifier(request.key).generate_signature(timestamp=request.headers["x-slack-request-timestamp"], body=request.body)
+    signature = SignatureVerifier(request.key).generate_signature(
+        timestamp=request.headers["x-slack-request-timestamp"], body=request.body
+    )
     return signature == request.headers["x-slack-signature"]
 
 
 def square(request: Request) -> object:
-    return verify_signature(request_body=request.body, signature_header=request.headers["x-square-hmacsha256-signature"], signature_key=request.key, notification_url=request.url)
+    return verify_signature(
+        request_body=request.body,
+        signature_header=request.headers["x-square-hmacsha256-signature"],
+        signature_key=request.key,
+        notification_url=request.url,
+    )
 
 
 def standard_webhooks(request: Request) -> object:
@@ -105,7 +127,12 @@ def stripe(request: Request) -> object:
 def twilio(request: Request) -> object:
     form = MultiDict(parse_qsl(request.body, keep_blank_values=True))
     settings = request.headers.get("x-twilio-webhooks-signature-settings")
-    return RequestValidator(request.key).validate(request.url, request.body if "bodySHA256" in request.url else form, request.headers["x-twilio-signature"], get_signature_algorithm(settings))
+    return RequestValidator(request.key).validate(
+        request.url,
+        request.body if "bodySHA256" in request.url else form,
+        request.headers["x-twilio-signature"],
+        get_signature_algorithm(settings),
+    )
 
 
 PYTHON_SDKS: dict[str, Callable[[Request], object]] = {
@@ -140,7 +167,9 @@ def read_requests(path: Path, providers: list[str]) -> Iterator[Request]:
             response = None
             if vector in handshakes:
                 response = vector["response"].split(" | ")[-1]
-            request = Request(provider, key, url, vector.get("headers", {}), body, response)
+            request = Request(
+                provider, key, url, vector.get("headers", {}), body, response
+            )
             yield request
             if body:
                 tampered = body.replace("genuine", "altered")

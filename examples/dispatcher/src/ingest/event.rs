@@ -112,16 +112,3 @@ impl RawEventType {
 fn list(value: &Option<OneOrMany<String>>) -> &[String] {
     value.as_ref().map(OneOrMany::as_slice).unwrap_or_default()
 }
-
-/// Validates the keys `header` and `json` of a table that names a field.
-pub(crate) fn parse_field(
-    header: Option<String>,
-    json: Option<String>,
-    problems: &mut Problems,
-) -> Option<Field> {
-    let raw = RawEventType {
-        header: header.map(OneOrMany::One),
-        json: json.map(OneOrMany::One),
-    };
-    raw.validate(problems).pop()
-}

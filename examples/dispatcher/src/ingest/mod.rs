@@ -28,14 +28,13 @@ mod template;
 mod tests;
 mod verify;
 
-pub(crate) use self::event::parse_field;
 pub use self::fuzz::fuzz_verify;
-pub(crate) use self::quarantine::Release;
+pub(crate) use self::quarantine::body_holds_token;
 pub(crate) use self::quota::RawRateLimits;
 pub use self::server::Capture;
 pub use self::service::Ingest;
 pub use self::settings::HttpSettings;
 pub(crate) use self::settings::{RawHttp, RawQuarantine};
-pub(crate) use self::source::{RawSource, Source, is_tenant};
+pub(crate) use self::source::{RawSource, Source};
 pub(crate) use self::sources::NoEndpoint;
 pub use self::sources::Sources;

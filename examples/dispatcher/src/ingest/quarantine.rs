@@ -47,6 +47,13 @@ struct StoredHead {
     /// Replaces the token that was removed from the target or the headers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     token: Option<TokenDigest>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    token_in_body: bool,
+}
+
+/// Whether a quarantined request's body may hold its source's token, and so must not be shown.
+pub(crate) fn body_holds_token(request: &QuarantinedRequest) -> bool {
+    serde_json::from_slice::<StoredHead>(&request.head).map_or(true, |head| head.token_in_body)
 }
 
 impl StoredHead {
@@ -67,13 +74,15 @@ impl StoredHead {
             let value = value.as_bytes().iter().copied().map(char::from);
             (is_needed && !holds_token(name, source)).then(|| (name.to_string(), value.collect()))
         });
-        let removed = source
+        let token_in_body = source
             .token()
-            .filter(|token| token.selector.field().is_none());
+            .is_some_and(|token| token.selector.field().is_some());
+        let removed = source.token().filter(|_| !token_in_body);
         Self {
             target: target_without_token(&request.head.uri, source),
             headers: headers.collect(),
             token: removed.and_then(|token| token.presented(request).ok()),
+            token_in_body,
         }
     }
 

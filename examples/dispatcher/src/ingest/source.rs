@@ -233,6 +233,11 @@ impl RawSource {
         if !has_nested_key {
             raw.secret.clone_from(&self.secret);
             raw.public_key.clone_from(&self.public_key);
+        } else if has_key {
+            problems.add(
+                "verify",
+                "the key is set both here and on the source: remove one",
+            );
         }
         if let Some((_, provider)) = preset {
             raw = raw.over(&provider.verify);
@@ -334,6 +339,6 @@ impl RawSource {
 }
 
 /// Whether a tenant's name is safe in URLs and claim-check paths.
-pub(crate) fn is_tenant(name: &str) -> bool {
+pub(super) fn is_tenant(name: &str) -> bool {
     dispatch_api::value::name(name).is_ok_and(|valid| valid == name)
 }

@@ -21,7 +21,7 @@ use super::Ingest;
 use super::quarantine::Release;
 use crate::config::Config;
 use crate::store::model::{Filter, Order, QuarantinedRequest};
-use crate::store::{Backend as _, Location, Settings, Sqlite, Store};
+use crate::store::{Location, Settings, Sqlite, Store};
 
 const NOW: u64 = 1_767_225_600;
 
@@ -108,12 +108,11 @@ impl Host {
 
     async fn quarantined(&self) -> Vec<QuarantinedRequest> {
         let all = Filter::default();
-        let page = self
-            .store
-            .list_quarantined(&all, Order::OldestFirst, None, 1_000);
+        let store = self.ingest.0.store.backend();
+        let page = store.list_quarantined(&all, Order::OldestFirst, None, 1_000);
         let mut requests = Vec::new();
         for entry in page.await.unwrap().entries {
-            requests.extend(self.store.quarantined(entry.id).await.unwrap());
+            requests.extend(store.quarantined(entry.id).await.unwrap());
         }
         requests
     }

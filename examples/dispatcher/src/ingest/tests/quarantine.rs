@@ -1,6 +1,7 @@
 use hyper::Request;
 
 use super::{Host, Release, assert_response};
+use crate::ingest::body_holds_token;
 
 fn source(name: &str, secret: &str) -> String {
     format!(
@@ -66,11 +67,12 @@ async fn a_released_request_is_deduplicated_and_filtered_like_a_live_one() {
 }
 
 #[tokio::test]
-async fn credentials_are_not_quarantined() {
+async fn credentials_are_removed_or_their_body_is_marked() {
     for (location, query, header) in [
         ("'bearer'", "", "cookie"),
         ("'query', param = 't'", "t=canary", "x-api-key"),
         ("'header', header = 'X-Gate'", "", "x-gate"),
+        ("'json', json = 't'", "", "cookie"),
     ] {
         let host = Host::new(&format!(
             "[sources.shop]
@@ -82,7 +84,9 @@ async fn credentials_are_not_quarantined() {
             .header("authorization", "Bearer canary")
             .header(header, "canary");
         host.send(request, "").await;
-        let head = String::from_utf8(host.quarantined().await.remove(0).head).unwrap();
+        let stored = host.quarantined().await.remove(0);
+        assert_eq!(body_holds_token(&stored), location.contains("json"));
+        let head = String::from_utf8(stored.head).unwrap();
         assert!(!head.contains("canary"), "{head}");
     }
 }

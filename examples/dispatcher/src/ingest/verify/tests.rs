@@ -197,6 +197,7 @@ fn a_source_that_cannot_work_is_rejected_with_the_key_and_the_cause() {
         ("", "handshakes = [{}]", "handshakes[0].when: required for POST"),
         ("", "handshakes = [{ metod = 'GET' }]", "handshakes[0].metod: "),
         ("", "responses = [{ respond.text = '{body}' }]", "responses[0].respond.text: unknown placeholder"),
+        (github, "verify.secret = 'b'", "verify: the key is set both here and on the source"),
         (github, "verify.secrt = 'a'", "verify.secrt: unknown key `secrt`, did you mean `secret`?"),
         (github, "verify.tolerance_seconds = 5", "verify.tolerance_seconds: this signature has no timestamp"),
         (github, "verify.location = 'basic'", "verify.location: does not apply to type `hmac`"),
