@@ -71,6 +71,7 @@ async fn an_erased_tenant_leaves_nothing_behind(mut store: Fixture) {
         }
     );
     assert!(!store.contains(MARKER).await);
+    assert!(!format!("{:?}", store.overview().await.unwrap()).contains(MARKER));
     assert!(store.rows("SELECT 1 FROM repeats").await.is_empty());
     assert_eq!(store.bodies_to_delete(HOUR).await.unwrap(), ["acme/1"]);
     store.expect_counts(1, 0, 0).await;

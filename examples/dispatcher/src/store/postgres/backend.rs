@@ -57,7 +57,10 @@ impl Backend for Postgres {
     async fn erase_tenant(&self, tenant: &str) -> Result<Erased> {
         // First, so that no row becomes a hook behind the scan of hooks.
         let enqueued = self.erase_enqueued(tenant).await?;
+        // Before and after, to read the last errors of all nodes and to publish the cleared ones.
+        self.refresh_stats().await?;
         let mut erased = sql::erase_tenant(self, tenant).await?;
+        self.refresh_stats().await?;
         erased.hooks += enqueued;
         Ok(erased)
     }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::message::EnvelopeId;
 use tokio::time::{Instant, sleep};
 
+use super::hooks::sequence_number;
 use super::row::first;
 use super::{DELETE_BATCH, Database, MAX_BULK, Statement, Update, delete_batches, list, values};
 use crate::store::backend::Quarantine as _;
@@ -22,6 +24,7 @@ pub(in crate::store) async fn erase_tenant(db: &impl Database, tenant: &str) -> 
     let hooks = erase_hooks(db, tenant).await?;
     erase_dedupe_keys(db, tenant).await?;
     expire_bodies(db, tenant).await?;
+    clear_last_errors(db).await?;
     db.scrub().await?;
     Ok(Erased { hooks, quarantined })
 }
@@ -149,4 +152,33 @@ async fn expire_bodies(db: &impl Database, tenant: &str) -> Result<()> {
             .await?;
         after = last;
     }
+}
+
+/// A sink's last error outlives its hook, and a destination's message may quote that hook.
+async fn clear_last_errors(db: &impl Database) -> Result<()> {
+    const CLEARED: &str = "the hook has been deleted";
+    let errors = db.lanes(|lanes| {
+        let errors = lanes
+            .last_errors()
+            .filter(|(_, error)| error.reason != CLEARED);
+        Vec::from_iter(errors.map(|(sink, error)| (Arc::clone(sink), error.hook.clone())))
+    });
+    for (sink, hook) in errors.await? {
+        if let Ok(id) = hook.parse::<EnvelopeId>()
+            && sequence_number(db, id).await?.is_some()
+        {
+            continue;
+        }
+        db.lanes(move |lanes| {
+            if let Some(error) = lanes.last_error_mut(&sink)
+                && error.hook == hook
+            {
+                error.reason = CLEARED.to_owned();
+                // Nodes keep the later of two errors.
+                error.at += 1;
+            }
+        })
+        .await?;
+    }
+    Ok(())
 }

@@ -89,7 +89,7 @@ impl<D: Database> Hooks for D {
     }
 }
 
-async fn sequence_number(db: &impl Database, id: EnvelopeId) -> Result<Option<i64>> {
+pub(super) async fn sequence_number(db: &impl Database, id: EnvelopeId) -> Result<Option<i64>> {
     let sql = "SELECT seq FROM hooks WHERE id = $1";
     first(&db.read(Statement::new(sql, values![id])).await?, "seq")
 }

@@ -147,7 +147,7 @@ impl Sqlite {
             _ => None,
         };
         let lock = path.as_deref().map(open::lock).transpose()?;
-        path.as_deref().map(rewrite::remove_copy).transpose()?;
+        path.as_deref().map(open::remove_copy).transpose()?;
         let db = open::read_write(path.as_deref())?;
         let disk = path.as_deref().map(Disk::new).transpose()?;
         let last = "SELECT seq, kept_at FROM hooks ORDER BY seq DESC LIMIT 1";

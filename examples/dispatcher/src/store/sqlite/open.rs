@@ -1,6 +1,6 @@
 //! Locks, opens and migrates the database.
 
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -135,4 +135,20 @@ pub(super) fn pragma(db: &Connection, name: &str) -> rusqlite::Result<i64> {
 pub(super) fn used_bytes(db: &Connection) -> rusqlite::Result<u64> {
     let pages = pragma(db, "page_count")? - pragma(db, "freelist_count")?;
     Ok((pages * pragma(db, "page_size")?) as u64)
+}
+
+/// Where a rewrite builds the new file.
+pub(super) fn copy_of(path: &Path) -> PathBuf {
+    sibling(path, ".rewrite")
+}
+
+/// Removes the files of an interrupted rewrite.
+pub(super) fn remove_copy(path: &Path) -> io::Result<()> {
+    for suffix in ["", "-journal"] {
+        match fs::remove_file(sibling(&copy_of(path), suffix)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
 }

@@ -8,7 +8,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,8 +17,7 @@ use tokio::task::{JoinError, spawn_blocking};
 use tokio::time::{Instant, sleep};
 
 use super::disk::{BUSY_TIMEOUT, Disk};
-use super::open::{self, FileError};
-use super::path::sibling;
+use super::open::{self, FileError, copy_of, remove_copy};
 use super::writer::Writer;
 use super::{Sqlite, mirror};
 use crate::store::StoreError;
@@ -127,21 +126,6 @@ impl Sqlite {
     }
 }
 
-fn copy_of(path: &Path) -> PathBuf {
-    sibling(path, ".rewrite")
-}
-
-/// Removes the files of an interrupted rewrite.
-pub(super) fn remove_copy(path: &Path) -> io::Result<()> {
-    for suffix in ["", "-journal"] {
-        match fs::remove_file(sibling(&copy_of(path), suffix)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-    }
-    Ok(())
-}
-
 fn abandon(writer: &mut Writer, path: &Path) -> Result<()> {
     remove_copy(path)?;
     Ok(mirror::stop_log(&writer.db)?)
@@ -207,5 +191,36 @@ fn remove_wal(db: &Connection) -> Result<()> {
             Err(error.into())
         }
         _ => Err(RewriteError::InUse),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dispatch_api::plugin::HostServices;
+
+    use super::*;
+    use crate::store::{Location, Settings};
+
+    #[tokio::test]
+    async fn the_file_is_not_replaced_while_another_connection_has_it_open() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("hooks.db");
+        fs::write(copy_of(&path), "left by a crash").unwrap();
+        let settings = Settings {
+            location: Location::File(path.clone()),
+            ..Settings::default()
+        };
+        let store = Sqlite::open(&settings, &HostServices::new()).unwrap();
+        assert!(!copy_of(&path).exists());
+
+        let backup = open::read_only(&path).unwrap();
+        open::version(&backup).unwrap();
+        store.on_writer(&path, begin).await.unwrap();
+        let replaced = store.on_writer(&path, replace).await;
+        assert!(matches!(replaced, Err(RewriteError::InUse)), "{replaced:?}");
+
+        drop(backup);
+        store.rewrite().await.unwrap();
+        store.forget_position("still writable").await.unwrap();
     }
 }

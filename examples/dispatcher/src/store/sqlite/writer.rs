@@ -13,10 +13,10 @@ use rusqlite::Connection;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::Shared;
 use super::disk::{BUSY_TIMEOUT, Disk, checkpoint};
 use super::maintenance::Maintenance;
 use super::retention::Retention;
+use super::{Shared, open};
 use crate::store::figures::{Counts, Tally};
 use crate::store::lanes::{Fresh, LaneKey, Lanes, Pauses, Place};
 use crate::store::model::DeliveryState::{Dead, Pending};
@@ -200,6 +200,10 @@ impl Writer {
     }
 
     fn close(self) -> Result<(), StoreError> {
+        if let Some(path) = &self.shared.path {
+            // The next start tries again.
+            let _ = open::remove_copy(path);
+        }
         match checkpoint(&self.db, BUSY_TIMEOUT) {
             Ok(true) => Ok(()),
             Ok(false) => Err(StoreError::Unavailable(
