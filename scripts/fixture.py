@@ -7,6 +7,7 @@ after its schema version. See docs/compatibility.md.
 
 import argparse
 import base64
+import hmac
 import json
 import os
 import re
@@ -25,8 +26,9 @@ from typing import Any
 
 STORES = Path(__file__).parent.parent / "examples/dispatcher/tests/compat/stores"
 TOKEN = "fixture-token"
-# Dedupe keys last a year at most. Moving their expiry to 2200 is the only edit made.
-EXTEND_DEDUPE_KEYS = "UPDATE repeats SET expires = 7258118400000"
+SECRETS_KEY = "01" * 32
+# Moving the expiry of dedupe keys and quarantined requests to 2200 is the only edit.
+EXTEND_EXPIRY = "UPDATE {table} SET expires = 7258118400000"
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 CONFIG = """\
@@ -39,6 +41,21 @@ dispatch = { retry = { base_ms = 300000 } }
 [sources.shop]
 dedupe = { header = "X-Event-Id" }
 sinks = ["main"]
+"""
+# For the releases that store tenants. The tests release with the right SIGNING_SECRET.
+TENANT_CONFIG = """
+[rate_limits]
+default = { max_backlog_bytes = 1000000 }
+
+[sources.signed]
+provider = "github"
+secret = "${SIGNING_SECRET}"
+on_verify_failure = "quarantine"
+sinks = ["main"]
+
+[sources.filtered]
+event_type = { json = "type" }
+sinks = [{ name = "main", filter = { event_type = "wanted" } }]
 """
 SINK = """
 [tenants.{name}]
@@ -134,16 +151,20 @@ def start(command: list[str], last_line: str) -> Iterator[list[str]]:
             process.communicate()
 
 
-def write_config(binary: str, path: Path) -> None:
+def write_config(binary: str, path: Path) -> bool:
+    """Use every feature that the binary has. Return whether it stores tenants."""
     config = CONFIG
     for name in ("main", "missing", "paused"):
         config += SINK.format(name=name, endpoint="SQS_URL")
     config += SINK.format(name="down", endpoint="DOWN_SQS_URL")
-    # Strict order stores state of its own, in the releases that have it.
-    path.write_text(config + "ordered = true\n")
+    ordered = config + "ordered = true\n"
+    encrypted = ordered.replace("keep =", f'secrets_key = "{SECRETS_KEY}", keep =')
     check = [binary, "check", "--config", str(path)]
-    if subprocess.run(check, capture_output=True, check=False).returncode != 0:
-        path.write_text(config)
+    for candidate in (encrypted + TENANT_CONFIG, ordered, config):
+        path.write_text(candidate)
+        if subprocess.run(check, capture_output=True, check=False).returncode == 0:
+            break
+    return TENANT_CONFIG in candidate
 
 
 def populate(service: Service) -> list[Hook]:
@@ -184,11 +205,29 @@ def populate(service: Service) -> list[Hook]:
     return [discarded, *attempted, *queued]
 
 
-def record(service: Service, hooks: list[Hook]) -> dict[str, Any]:
+def populate_tenant_data(service: Service) -> list[str]:
+    """Store a paused tenant, a filtered hook and a quarantined request.
+
+    Return the API paths that show them.
+    """
+    for name in ("replaced", "out"):
+        sinks = [{"name": name, "kind": "log"}]
+        service.api("PUT", "/v1/tenants/stored/sinks", {"sinks": sinks})
+    service.api("POST", "/v1/tenants/stored/pause")
+    url, body = service.ingest_url + "/webhooks", b'{"type":"unwanted"}'
+    headers = {"Content-Type": "application/json"}
+    filtered = request("POST", f"{url}/filtered", body, headers)
+    signature = hmac.digest(TOKEN.encode(), body, "sha256").hex()
+    headers["X-Hub-Signature-256"] = f"sha256={signature}"
+    request("POST", f"{url}/signed", body, headers)
+    return ["/v1/tenants/stored/sinks", f"/v1/hooks/{filtered['id']}", "/v1/quarantine"]
+
+
+def record(service: Service, hooks: list[Hook], more: list[str]) -> dict[str, Any]:
     """Return the API responses that a restart must not change."""
     # On PostgreSQL, totals lag behind the rows.
     service.wait_for("/v1/dlq", lambda page: page["total"] == len(page["entries"]))
-    paths = ["/v1/dlq", "/v1/replays", "/v1/tenants/acme/sources"]
+    paths = ["/v1/dlq", "/v1/replays", "/v1/tenants/acme/sources", *more]
     paths += [f"/v1/hooks/{hook.id}" for hook in hooks if hook.sink != "down"]
     return {path: service.api("GET", path) for path in paths}
 
@@ -200,19 +239,21 @@ def enqueue(url: str) -> Hook:
     return Hook(hook_id.strip(), "/webhooks/main/shop", "sql", body, "main", "waiting")
 
 
-def dump_sqlite(database: Path, output: Path) -> str:
+def dump_sqlite(database: Path, expiring: list[str], output: Path) -> str:
     """Dump the store, and return the name of its format."""
     with closing(sqlite3.connect(database)) as db:
-        db.execute(EXTEND_DEDUPE_KEYS)
+        for table in expiring:
+            db.execute(EXTEND_EXPIRY.format(table=table))
         (version,) = db.execute("PRAGMA user_version").fetchone()
         statements = [*db.iterdump(), f"PRAGMA user_version = {version};\n"]
     output.write_text("\n".join(statements))
     return f"sqlite-{version}"
 
 
-def dump_postgres(url: str, output: Path) -> str:
+def dump_postgres(url: str, expiring: list[str], output: Path) -> str:
     """Dump the store, and return the name of its format."""
-    psql(url, EXTEND_DEDUPE_KEYS)
+    for table in expiring:
+        psql(url, EXTEND_EXPIRY.format(table=table))
     dump = run("pg_dump", "--inserts", "--no-owner", url)
     # Comments, blank lines, psql's commands, and a setting unknown before version 17.
     noise = r"^(--.*|\\.*|SET transaction_timeout.*|)\n"
@@ -237,24 +278,27 @@ def write_fixture(binary: str, fixture: Path, database: Path) -> str:
         os.environ.update(
             STORE_URL=store_url,
             CLAIMS_URL=(fixture / "claims").as_uri(),
+            SIGNING_SECRET="a-wrong-secret",
             SQS_URL=sqs_url,
             DOWN_SQS_URL=f"http://127.0.0.1:{down.getsockname()[1]}",
         )
         config = fixture / "dispatcher.toml"
-        write_config(binary, config)
+        stores_tenants = write_config(binary, config)
         serve = [binary, "serve", "--config", str(config)]
         ingest_url, admin_url, *_ = stack.enter_context(start(serve, "store "))
         service = Service(ingest_url, admin_url)
+        paths = populate_tenant_data(service) if stores_tenants else []
         hooks = populate(service)
-        responses = record(service, hooks)
+        responses = record(service, hooks, paths)
 
     if server:
         hooks.append(enqueue(store_url))
     expected = {"hooks": [asdict(hook) for hook in hooks], "responses": responses}
     (fixture / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
+    expiring = ["repeats", "quarantine"] if stores_tenants else ["repeats"]
     if server:
-        return dump_postgres(store_url, fixture / "store.sql")
-    return dump_sqlite(database, fixture / "store.sql")
+        return dump_postgres(store_url, expiring, fixture / "store.sql")
+    return dump_sqlite(database, expiring, fixture / "store.sql")
 
 
 def main() -> None:

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use dispatch_api::plugin::HostServices;
 use host_common::terminal::{Exit, could_not_start, print, problems_in};
 
-use super::serve::DEFAULT_STORE;
 use crate::cli::args::StoreArgs;
-use crate::config::store_url;
+use crate::config::{DEFAULT_STORE, store_url};
 use crate::store::Location;
 use crate::store::backup::{self, BackupError, Contents};
 

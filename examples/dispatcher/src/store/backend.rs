@@ -19,9 +19,9 @@ use super::figures::{Counts, Overview};
 use super::model::{
     Backlog, BlockedKey, ConfigChanges, ConfigKey, DeadLetter, DeadLetterCursor, DeadLetterGroup,
     DeadLetterRef, DeadLettered, Erased, Expect, Feature, Filter, HookQuery, HookRecord, Kept,
-    MadeSource, NewHook, NewReplay, Order, Page, QuarantineDeleted, QuarantineEntry,
-    QuarantineLimits, QuarantineUsage, Quarantined, QuarantinedRequest, Replay, ReplayChange,
-    ReplayStart, ReplayState, Result, Revision, Spec, Stored,
+    NewHook, NewReplay, Order, Page, QuarantineDeleted, QuarantineEntry, QuarantineLimits,
+    QuarantineUsage, Quarantined, QuarantinedRequest, Replay, ReplayChange, ReplayStart,
+    ReplayState, Result, Revision, Spec, Stored,
 };
 
 /// A store.
@@ -198,7 +198,7 @@ pub(crate) trait Replays {
 
 /// Stored configuration.
 #[async_trait]
-pub(crate) trait Configuration: Sync {
+pub(crate) trait Configuration {
     /// The tenants and sources that changed after a revision, at a cost that depends only on their
     /// number. If the store does not know the revision, the result is a snapshot.
     async fn config_changes(&self, since: Revision) -> Result<ConfigChanges>;
@@ -221,29 +221,6 @@ pub(crate) trait Configuration: Sync {
 
     /// Fails while a node without the feature is alive, and keeps such nodes from starting afterwards.
     async fn require(&self, feature: Feature) -> Result<()>;
-
-    /// The readable API-managed sources, ordered by tenant and name.
-    async fn sources(&self) -> Result<Vec<MadeSource>> {
-        let mut sources = Vec::new();
-        for (key, stored) in self.config_changes(Revision::default()).await?.entries {
-            if let (tenant, Some(name), Stored::Present(spec)) = (key.tenant, key.source, stored) {
-                sources.push(MadeSource { tenant, name, spec });
-            }
-        }
-        Ok(sources)
-    }
-
-    async fn put_source(&self, source: MadeSource) -> Result<()> {
-        let key = ConfigKey::source(source.tenant, source.name);
-        self.put_config(&key, &source.spec, Expect::Any)
-            .await
-            .map(drop)
-    }
-
-    async fn delete_source(&self, source: &MadeSource) -> Result<()> {
-        let key = ConfigKey::source(&source.tenant, &source.name);
-        self.delete_config(&key).await.map(drop)
-    }
 }
 
 /// Quarantined requests. Of a filter, the source, id, tenant and time of receipt apply.

@@ -38,12 +38,11 @@ pub(crate) use self::backend::Backend;
 pub use self::figures::Counts;
 pub(crate) use self::figures::{LastError, SinkState, reason};
 pub use self::location::Location;
-pub(crate) use self::model::MadeSource;
 pub use self::model::{Kept, Key, NewHook, StoreError};
 #[cfg(feature = "postgres")]
 pub use self::postgres::Postgres;
 #[cfg(feature = "postgres")]
-pub(crate) use self::postgres::{connect_to, install, wait_for_server};
+pub(crate) use self::postgres::install;
 pub(crate) use self::router::{BacklogMove, Router, RoutesVersion};
 pub(crate) use self::secrets::SecretsKeys;
 pub use self::settings::Settings;
@@ -182,7 +181,7 @@ impl Outbox for Store {
 pub(crate) async fn check_connection(location: &Location) -> Result<bool, String> {
     match location {
         #[cfg(feature = "postgres")]
-        Location::Postgres(server) => match connect_to(server).await {
+        Location::Postgres(server) => match postgres::connect_to(server).await {
             Ok(_) => Ok(true),
             Err(problem) => Err(location.describe(problem)),
         },
@@ -194,7 +193,7 @@ pub(crate) async fn check_connection(location: &Location) -> Result<bool, String
 pub(crate) async fn wait_until_reachable(location: &Location) -> Result<(), String> {
     match location {
         #[cfg(feature = "postgres")]
-        Location::Postgres(server) => wait_for_server(server)
+        Location::Postgres(server) => postgres::wait_for_server(server)
             .await
             .map_err(|error| location.describe(error)),
         Location::Memory | Location::File(_) => Ok(()),

@@ -99,6 +99,7 @@ impl Node {
             .read("dispatcher.toml")
             .replace("${STORE_URL}", store_url)
             .replace("${CLAIMS_URL}", &claims_url)
+            .replace("${SIGNING_SECRET}", "fixture-token")
             .replace("${DOWN_SQS_URL}", "${SQS_URL}")
             .replace("${SQS_URL}/000000000000/", &sqs.queue_url(""));
         workplace.write("dispatcher.toml", &config);

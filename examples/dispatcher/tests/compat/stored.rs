@@ -58,6 +58,18 @@ async fn verify(node: &Node) {
     verify_backlog(node).await;
     verify_bodies(node).await;
     verify_dedupe_keys(node).await;
+    verify_quarantine(node).await;
+}
+
+/// The request was quarantined under a wrong secret. This node has the right one.
+async fn verify_quarantine(node: &Node) {
+    let Some(quarantine) = node.expected.responses.get("/v1/quarantine") else {
+        return;
+    };
+    let id = quarantine["entries"][0]["id"].as_str().unwrap();
+    node.post("/v1/replays", r#"{"kind":"quarantine"}"#).await;
+    let delivered = json!({"deliveries": [{"sink": "main", "state": "delivered"}]});
+    node.wait_for(&format!("/v1/hooks/{id}"), &delivered).await;
 }
 
 /// The pause holds. Pending and replayed hooks arrive once, and no other hook is sent again.

@@ -7,7 +7,6 @@ mod quarantine;
 mod query;
 mod records;
 mod replay;
-mod source;
 
 use std::sync::Arc;
 
@@ -30,7 +29,6 @@ pub(crate) use self::records::{
 pub(crate) use self::replay::{
     NewReplay, Replay, ReplayChange, ReplayKind, ReplayStart, ReplayState,
 };
-pub(crate) use self::source::MadeSource;
 
 /// Why an operation failed. The caller may retry.
 #[derive(Clone, Debug, thiserror::Error)]
