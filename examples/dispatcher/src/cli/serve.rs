@@ -18,7 +18,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::{self, Operator};
 use crate::claim_check::gateway;
-use crate::config::DEFAULT_STORE;
 use crate::config::{Config, ConfigFile, SinkFactory, default_store};
 use crate::health::Health;
 use crate::ingest::Capture;

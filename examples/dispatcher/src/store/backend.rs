@@ -21,7 +21,7 @@ use super::model::{
     DeadLetterRef, DeadLettered, Erased, Expect, Feature, Filter, HookQuery, HookRecord, Kept,
     NewHook, NewReplay, Order, Page, QuarantineDeleted, QuarantineEntry, QuarantineLimits,
     QuarantineUsage, Quarantined, QuarantinedRequest, Replay, ReplayChange, ReplayStart,
-    ReplayState, Result, Revision, Spec, Stored,
+    ReplayState, Result, Revision, Spec,
 };
 
 /// A store.
@@ -202,8 +202,6 @@ pub(crate) trait Configuration {
     /// The tenants and sources that changed after a revision, at a cost that depends only on their
     /// number. If the store does not know the revision, the result is a snapshot.
     async fn config_changes(&self, since: Revision) -> Result<ConfigChanges>;
-
-    async fn config(&self, key: &ConfigKey) -> Result<Stored>;
 
     /// Returns false, and changes nothing, if the expectation is not met.
     async fn put_config(&self, key: &ConfigKey, spec: &Spec, expect: Expect) -> Result<bool>;

@@ -27,11 +27,8 @@ mod settings;
 mod sql;
 mod sqlite;
 
-use std::collections::BTreeSet;
-
 use dispatch_api::dispatch::{Claim, Ended, Outbox, OutboxError};
 use dispatch_api::plugin::HostServices;
-use dispatch_api::routes::{RouteTable, TenantSink};
 use tokio::time::Instant;
 
 pub(crate) use self::backend::Backend;
@@ -115,20 +112,6 @@ impl Store {
     /// The shutdown was not clean. No data is lost.
     pub async fn close(&self) -> Result<(), StoreError> {
         self.backend().close().await
-    }
-
-    /// Prepares the store for these routes, before they take effect. Returns the history for
-    /// `TenantRoutes::remember`.
-    pub(crate) async fn adopt_routes(
-        &self,
-        routes: &RouteTable,
-    ) -> Result<BTreeSet<TenantSink>, StoreError> {
-        let backend = self.backend();
-        if !routes.strict_sinks().is_empty() {
-            backend.require(model::Feature::StrictOrder).await?;
-        }
-        backend.record_tenant_sinks(&routes.tenant_sinks()).await?;
-        backend.tenant_sinks(None).await
     }
 
     pub(crate) fn backend(&self) -> &(dyn Backend + 'static) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dispatch_api::routes::TenantSink;
 use futures_util::future::join_all;
 
-use super::fixture::{Fixture, eventually, spec};
+use super::fixture::{Fixture, eventually, spec, stored};
 use crate::store::model::Stored::{Deleted, Present, Unreadable};
 use crate::store::model::{ConfigKey, Expect, Revision};
 
@@ -32,7 +32,7 @@ async fn a_write_happens_only_if_its_expectation_is_met(store: Fixture) {
             if is_written {
                 expected = Present(spec(text));
             }
-            assert_eq!(store.config(&key).await.unwrap(), expected);
+            assert_eq!(stored(&*store, &key).await, expected);
         }
         assert!(store.delete_config(&key).await.unwrap());
         assert!(!store.delete_config(&key).await.unwrap());
@@ -105,7 +105,7 @@ async fn a_lost_revision_gets_a_snapshot(store: Fixture) {
     let key = ConfigKey::tenant("acme");
     store.put(&key, "").await;
     let after = store.config_changes(before.revision).await.unwrap();
-    assert_eq!(after.revision.number(), before.revision.number());
+    assert_eq!(after.revision.number, before.revision.number);
     assert!(after.is_snapshot);
     assert_eq!(after.entries, [(key, Present(spec("")))].into());
 }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::store::model::{
     ConfigKey, DeliveryRecord, Expect, Filter, QuarantineEntry, QuarantineLimits,
-    QuarantinedRequest, Spec,
+    QuarantinedRequest, Revision, Spec, Stored,
 };
 use crate::store::sql::{Database as _, Row, Statement, Value};
 use crate::store::{Backend, Counts, Kept, Key, Location, NewHook, SecretsKeys, Settings, Store};
@@ -271,4 +271,9 @@ pub(in crate::store) fn spec(secret: &str) -> Spec {
 pub(in crate::store) fn keys(numbers: &[u8]) -> SecretsKeys {
     let keys: Vec<_> = numbers.iter().map(|n| hex::encode([*n; 32])).collect();
     SecretsKeys::parse(keys.iter().map(String::as_str)).unwrap()
+}
+
+pub(in crate::store) async fn stored(store: &dyn Backend, key: &ConfigKey) -> Stored {
+    let mut all = store.config_changes(Revision::default()).await.unwrap();
+    all.entries.remove(key).unwrap_or(Stored::Deleted)
 }

@@ -60,13 +60,6 @@ pub(crate) struct Revision {
     pub(in crate::store) nonce: i64,
 }
 
-impl Revision {
-    /// Increases in commit order.
-    pub(crate) fn number(self) -> i64 {
-        self.number
-    }
-}
-
 /// The changes that lead to a revision.
 #[derive(Clone, Debug)]
 pub(crate) struct ConfigChanges {

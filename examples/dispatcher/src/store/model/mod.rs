@@ -19,9 +19,7 @@ pub(crate) use self::quarantine::{
     QuarantineDeleted, QuarantineEntry, QuarantineLimits, QuarantineUsage, Quarantined,
     QuarantinedRequest,
 };
-pub(crate) use self::query::{
-    DeadLetterCursor, DeadLetterRef, ERROR_CLASSES, Filter, HookQuery, Order, Page,
-};
+pub(crate) use self::query::{DeadLetterCursor, DeadLetterRef, Filter, HookQuery, Order, Page};
 pub(crate) use self::records::{
     Backlog, BlockedKey, DeadLetter, DeadLetterGroup, DeadLettered, DeliveryRecord, Erased,
     FailureRecord, HookRecord, HookSummary, RequestRecord,

@@ -41,9 +41,6 @@ pub(crate) struct Filter {
     pub(crate) until: Option<i64>,
 }
 
-/// The classes of errors that clients of the API know.
-pub(crate) const ERROR_CLASSES: [&str; 3] = ["permanent", "throttled", "transient"];
-
 impl Filter {
     pub(crate) fn is_all(&self) -> bool {
         *self == Self::default()

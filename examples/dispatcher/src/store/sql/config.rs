@@ -69,19 +69,6 @@ impl<D: Database> Configuration for D {
         })
     }
 
-    async fn config(&self, key: &ConfigKey) -> Result<Stored> {
-        let mut values = Vec::new();
-        let sql = format!(
-            "SELECT spec FROM {} WHERE {}",
-            table_of(key),
-            is_row(key, &mut values)
-        );
-        let rows = self.read(Statement::new(sql, values)).await?;
-        Ok(rows
-            .first()
-            .map_or(Stored::Deleted, |row| decode_spec(self, key, row)))
-    }
-
     async fn put_config(&self, key: &ConfigKey, spec: &Spec, expect: Expect) -> Result<bool> {
         if key.source.is_none() {
             self.require(Feature::TenantSinks).await?;

@@ -124,13 +124,16 @@ async fn erase_batch<D: Database>(db: &D, hooks: &str) -> Result<bool> {
 }
 
 async fn erase_dedupe_keys(db: &impl Database, tenant: &str) -> Result<()> {
-    let sql = "DELETE FROM repeats WHERE (tenant, source, key) IN (
-                   SELECT tenant, source, key FROM repeats WHERE tenant = $1 LIMIT $2)";
-    let delete = Statement::new(sql, values![tenant, DELETE_BATCH as i64]);
-    // A short batch does not prove the end: expiry may have deleted some of its keys.
-    let is_more = "SELECT 1 FROM repeats WHERE tenant = $1 LIMIT 1 OFFSET $2";
-    let is_more = Statement::new(is_more, delete.values.clone());
-    while !db.write_all(vec![is_more.clone(), delete.clone()]).await?[0].is_empty() {}
+    let keys = "FROM repeats WHERE tenant = $1 AND source = $2";
+    // A short batch would not prove the end: expiry may have deleted some of its keys.
+    let has_more = format!("SELECT 1 {keys} LIMIT 1 OFFSET {DELETE_BATCH}");
+    let delete = format!("DELETE {keys} AND key IN (SELECT key {keys} LIMIT {DELETE_BATCH})");
+    let sources = "SELECT DISTINCT source FROM repeats WHERE tenant = $1";
+    for row in db.read(Statement::new(sources, values![tenant])).await? {
+        let values = values![tenant, row.get::<String>("source")?];
+        let step = [&has_more, &delete].map(|sql| Statement::new(sql.clone(), values.clone()));
+        while !db.write_all(step.to_vec()).await?[0].is_empty() {}
+    }
     Ok(())
 }
 

@@ -11,9 +11,6 @@ use tokio::time::Instant;
 
 use super::statements::execute;
 
-/// How many logged changes one statement applies.
-const BATCH: i64 = 32;
-
 struct Table {
     name: String,
     /// Empty for a few tiny tables, which are copied whole.
@@ -50,17 +47,21 @@ impl Table {
             db.execute_batch(&format!("{delete}; {insert}"))?;
             return Ok(true);
         }
-        let batch = format!("FROM changed_{name} ORDER BY rowid LIMIT {BATCH}");
-        let is_changed = format!("({key}) IN (SELECT {key} {batch})");
-        let forget = format!("DELETE FROM changed_{name} WHERE rowid IN (SELECT rowid {batch})");
-        loop {
-            execute(db, &format!("{delete} WHERE {is_changed}"), [])?;
-            execute(db, &format!("{insert} WHERE {is_changed}"), [])?;
-            let is_current = execute(db, &forget, [])? < BATCH;
-            if is_current || Instant::now() >= deadline {
-                return Ok(is_current);
+        // One row at a time: for `(…) IN (SELECT …)`, SQLite scans the whole table.
+        let next = format!("FROM changed_{name} ORDER BY rowid LIMIT 1");
+        let [delete, insert] =
+            [delete, insert].map(|sql| format!("{sql} WHERE ({key}) = (SELECT {key} {next})"));
+        let forget = format!("DELETE FROM changed_{name} WHERE rowid = (SELECT rowid {next})");
+        let mut has_next = db.prepare(&format!("SELECT 1 {next}"))?;
+        while has_next.exists([])? {
+            for sql in [&delete, &insert, &forget] {
+                execute(db, sql, [])?;
+            }
+            if Instant::now() >= deadline {
+                return Ok(!has_next.exists([])?);
             }
         }
+        Ok(true)
     }
 }
 
@@ -166,7 +167,8 @@ mod tests {
         change(2);
         assert!(!catch_up(&db, &copy, Instant::now()).unwrap());
         change(3);
-        while !catch_up(&db, &copy, Instant::now()).unwrap() {}
+        let later = Instant::now() + std::time::Duration::from_secs(600);
+        assert!(catch_up(&db, &copy, later).unwrap());
         assert_eq!(contents(&open::read_only(&copy).unwrap()), contents(&db));
     }
 }

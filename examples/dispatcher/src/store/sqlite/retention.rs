@@ -19,7 +19,6 @@ use crate::store::sql::quarantine;
 
 /// How long one transaction deletes. Ingest waits meanwhile.
 const STEP_TIME: Duration = Duration::from_millis(5);
-const KEYS_PER_STATEMENT: i64 = 100;
 
 pub(super) struct Retention {
     keep_ms: i64,
@@ -173,11 +172,12 @@ fn next_candidate(db: &Connection, swept: i64) -> rusqlite::Result<Option<Candid
 /// Deletes dedupe keys for one step. Returns whether more may have expired.
 pub(super) fn delete_keys(db: &Connection, now: i64) -> rusqlite::Result<bool> {
     let deadline = Instant::now() + STEP_TIME;
-    let sql = "DELETE FROM repeats WHERE (tenant, source, key) IN (
-                   SELECT tenant, source, key FROM repeats WHERE expires <= ?1 LIMIT ?2)";
+    // One key at a time: for `(…) IN (SELECT …)`, SQLite scans the whole table.
+    let sql = "DELETE FROM repeats WHERE (tenant, source, key) = (
+                   SELECT tenant, source, key FROM repeats WHERE expires <= ?1 LIMIT 1)";
     let transaction = db.unchecked_transaction()?;
     loop {
-        let is_more = execute(db, sql, [now, KEYS_PER_STATEMENT])? == KEYS_PER_STATEMENT;
+        let is_more = execute(db, sql, [now])? > 0;
         if !is_more || Instant::now() >= deadline {
             transaction.commit()?;
             return Ok(is_more);
@@ -201,13 +201,14 @@ mod tests {
     use super::super::open;
     use super::*;
 
-    /// The SQLite instructions needed to delete one hook that lies between `count` old dead letters
-    /// and `count` young hooks, after a restart.
+    /// The SQLite instructions needed to delete one hook and its key, which lie between `count` old
+    /// dead letters and `count` young hooks, after a restart.
     fn cost_of_one_expiry(count: i64) -> u64 {
         let mut db = open::read_write(None).unwrap();
         db.execute_batch(&format!(
             "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i <= 2 * {count})
              INSERT INTO hooks SELECT i, randomblob(16), i, 'github', NULL, '', x'' FROM n;
+             INSERT INTO repeats SELECT 'default', source, seq, id, kept_at FROM hooks;
              INSERT INTO deliveries(hook, sink, tenant, state, due)
              SELECT seq, 'main', '', iif(seq <= {count}, 2, 1), seq FROM hooks"
         ))
@@ -219,6 +220,7 @@ mod tests {
         let sweep = |db: &Connection, now| {
             let mut retention = Retention::new(db, &settings).unwrap();
             while retention.delete_hooks(db, now).unwrap() {}
+            while delete_keys(db, now).unwrap() {}
         };
         sweep(&db, count);
         let instructions = Arc::new(AtomicU64::new(0));

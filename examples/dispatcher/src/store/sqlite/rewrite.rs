@@ -25,7 +25,7 @@ use crate::store::StoreError;
 /// How long the first step of catching up may delay ingest.
 const FIRST_STEP: Duration = Duration::from_millis(10);
 /// Each further step may take this much longer, so that catching up outpaces any ingest.
-const STEP_GROWTH: Duration = Duration::from_micros(250);
+const STEP_GROWTH: Duration = Duration::from_millis(1);
 /// How long another process may keep the file open.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_DELAY: Duration = Duration::from_millis(250);

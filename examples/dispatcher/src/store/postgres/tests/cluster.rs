@@ -3,7 +3,7 @@
 use super::*;
 use crate::store::StoreError;
 use crate::store::backend::{Configuration as _, Hooks as _};
-use crate::store::contract::fixture::{keys, spec};
+use crate::store::contract::fixture::{keys, spec, stored};
 use crate::store::model::{ConfigKey, Expect, Feature, HookQuery, Stored};
 use crate::store::sql::encryption;
 
@@ -70,16 +70,10 @@ async fn a_key_takes_effect_when_the_last_node_without_it_has_left() {
 
     let second = start(&[2, 1]).await;
     put(&second, "3").await.unwrap();
-    assert_eq!(
-        first.config(&key).await.unwrap(),
-        Stored::Present(spec("3"))
-    );
+    assert_eq!(stored(&first, &key).await, Stored::Present(spec("3")));
     retire(first, 2).await;
     let third = start(&[2]).await;
-    assert_eq!(
-        third.config(&key).await.unwrap(),
-        Stored::Present(spec("3"))
-    );
+    assert_eq!(stored(&third, &key).await, Stored::Present(spec("3")));
 }
 
 #[tokio::test]
