@@ -96,10 +96,10 @@ impl<'a> Scanner<'a> {
         node.clear();
         self.skip_whitespace();
         let start = self.rest;
-        let descends = !node.children.is_empty();
-        if descends && self.consume('{') {
+        let wants_element = node.children.iter().any(|child| child.index.is_some());
+        if !node.children.is_empty() && self.consume('{') {
             self.members(&mut node.children)?;
-        } else if descends && self.consume('[') {
+        } else if wants_element && self.consume('[') {
             self.elements(&mut node.children)?;
         } else {
             self.skip_value()?;
