@@ -132,14 +132,14 @@ async fn a_request_that_nobody_waits_for_any_more_holds_up_no_hook() {
     let queues = server_with(&["hooks"]).await;
     let config = config(&sqs_sink(&queues.queue_url("hooks")), 0);
     let service = Service::start(&Workplace::new(&config), &[]).await;
-    let slow = "ALTER TABLE dispatch.sources RENAME TO slow; CREATE VIEW dispatch.sources AS \
+    let slow = "ALTER TABLE dispatch.quarantine RENAME TO slow; CREATE VIEW dispatch.quarantine AS \
                 SELECT * FROM dispatch.slow WHERE (SELECT pg_sleep(25)) IS NOT NULL";
     let database = connect(database_of(&config)).await;
     database.batch_execute(slow).await.unwrap();
     let client = support::client();
     for event in 0..20 {
-        let sources = client.get(format!("{}/v1/tenants/acme/sources", service.admin));
-        let asked = sources.timeout(Duration::from_millis(50)).send().await;
+        let list = client.get(format!("{}/v1/quarantine", service.admin));
+        let asked = list.timeout(Duration::from_millis(50)).send().await;
         assert!(asked.unwrap_err().is_timeout());
         assert_eq!(post(&client, &service.url, event).await, Some(201));
     }
