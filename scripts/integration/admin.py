@@ -165,7 +165,7 @@ def check_differences(hooks, base):
     admin, sources = AdminClient(base), SourcesClient(base)
     raises(RoleNotEnabledError, lambda: admin.create_replay({"kind": "archive"}))
     raises(RouteNotFoundError, RoutesClient(base).list_routes)
-    http = {"type": "http", "url": hooks.replace("{source}", "unused")}
+    http = {"type": "http", "url": hooks.replace("{source}", "unused"), "allow_private": True}
     accepted = http | {"allow_unsigned": True, "ordered": True}
     sources.create_source("acme", "http", SourceSpec([accepted]))
     for sink in [http | {"method": "put"}, {"type": "rabbitmq"}]:

@@ -19,7 +19,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-TOKEN = "openapi-test"
+TOKEN = "token-of-the-openapi-test"
 CHECKS = [
     "not_a_server_error",
     "status_code_conformance",
@@ -48,9 +48,9 @@ on_verify_failure = "quarantine"
 sinks = ["main"]
 
 [sinks]
-main = {{ kind = "http", url = "{mock}/200" }}
-rejecting = {{ kind = "http", url = "{mock}/400" }}
-failing = {{ kind = "http", url = "{mock}/500", ordered = true }}
+main = {{ kind = "http", allow_private = true, url = "{mock}/200" }}
+rejecting = {{ kind = "http", allow_private = true, url = "{mock}/400" }}
+failing = {{ kind = "http", allow_private = true, url = "{mock}/500", ordered = true }}
 """
 
 
@@ -126,6 +126,7 @@ def seed(service: Service) -> dict[str, str]:
     wait_for("a blocked key", lambda: service.api("GET", "blocked-keys")["entries"])
     sinks = [{"name": "out", "kind": "log"}]
     service.api("PUT", "tenants/acme/sinks", {"sinks": sinks})
+    service.api("PUT", "tenants/deleted/sinks", {"sinks": sinks})
     service.api("POST", "tenants/acme/sources", {"name": "seeded", "sinks": sinks})
     # A replay to a paused sink stays unfinished.
     service.api("POST", "sinks/rejecting/pause")

@@ -31,11 +31,16 @@ def mock_sink(sink: Any) -> Any:
     if not isinstance(sink, dict):
         return 0
     harmless = {key: sink[key] for key in ("name", "filter") if key in sink}
-    return {"name": "out", "kind": "http", "url": MOCK_URL} | harmless
+    return {
+        "name": "out",
+        "kind": "http",
+        "url": MOCK_URL,
+        "allow_private": True,
+    } | harmless
 
 
 def before_call(
-    context: object, case: schemathesis.Case, kwargs: dict[str, Any]
+    context: object, case: "schemathesis.Case[Any]", kwargs: dict[str, Any]
 ) -> None:
     case.body = confine(case.body)
     # Random ids only ever produce a 404, so every other request gets seeded ones.
@@ -43,6 +48,8 @@ def before_call(
     if calls[case.operation.label] % 2:
         for collection, parameter in re.findall(r"(\w+)/\{(\w+)\}", case.path):
             case.path_parameters[parameter] = SEEDED_IDS[collection]
+        if case.path == "/v1/tenants/{tenant}":
+            case.path_parameters["tenant"] = "deleted"
         if isinstance(case.body, dict) and "source" in case.body:
             case.body["source"] = "shop"
 

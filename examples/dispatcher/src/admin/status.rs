@@ -1,6 +1,6 @@
 //! Combines the store's statistics, the circuit breakers and the configuration into one status.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use dispatch_api::dispatch::OpenBreaker;
 use tokio::time::{Instant, timeout};
 
 use super::Operator;
-use super::types::{SinkGroup, SinkHealth, SinkStatus, Status, StatusQuery};
+use super::types::{Broken, SinkGroup, SinkHealth, SinkStatus, Status, StatusQuery};
 use crate::config::SinkInfo;
 use crate::store::{SinkState, StoreError};
 
@@ -112,7 +112,30 @@ impl Operator {
                 sinks.push(describe(name.to_string(), state, open, now));
             }
         }
+        mark_broken(&mut sinks, &self.live.broken());
         sinks
+    }
+}
+
+/// A sink that cannot be built makes no attempts, and would therefore appear healthy.
+fn mark_broken(sinks: &mut [SinkStatus], broken: &[Broken]) {
+    // The names of API-managed sinks start with these.
+    let prefixes: HashSet<String> = broken
+        .iter()
+        .map(|owner| match &owner.source {
+            Some(source) => format!("{}.{source}.", owner.tenant),
+            None => format!("{}:", owner.tenant),
+        })
+        .collect();
+    let tenants: HashSet<&str> = broken.iter().map(|owner| &*owner.tenant).collect();
+    for sink in sinks {
+        let prefix = sink.name.trim_end_matches(|c| c != ':' && c != '.');
+        let tenant = sink.oldest_tenant.as_deref();
+        let is_missing = sink.kind.is_none() && tenant.is_some_and(|name| tenants.contains(name));
+        if sink.state == SinkHealth::Healthy && (prefixes.contains(prefix) || is_missing) {
+            sink.state = SinkHealth::Broken;
+            sink.lagging = false;
+        }
     }
 }
 

@@ -9,20 +9,20 @@ use crate::{Api, serve_with};
 #[tokio::test]
 async fn a_failed_command_names_the_cause() {
     let server = server_with(&["hooks"]).await;
-    let with_token = "[admin]\nauth.tokens = [{ id = 'ops', token = 'right' }]";
+    let with_token = &format!("[admin]\nauth.tokens = [{{ id = 'ops', token = '{CANARY}' }}]");
     let (_workplace, service) =
         serve_with(&server, |config| config.replace("[admin]", with_token)).await;
     let without_scheme = service.admin.trim_start_matches("http://");
     for (token, line, status, message) in [
         ("", "hooks", 1, "requires a token"),
         ("wrong", "hooks", 1, "rejected the token"),
-        ("right\n", "hooks", 0, "nothing matches"),
-        ("right", "hooks --state daed", 1, "--state"),
-        ("right", "pause mian", 1, "sink not found"),
-        ("right", "replay --sink mian", 1, "no sink named `mian`"),
-        ("right", "replay --source gihub", 1, "no source named"),
-        ("right", "replay --tenant amce", 1, "no tenant named"),
-        ("right", "replay --sink main --source github", 0, "nothing"),
+        (&format!("{CANARY}\n"), "hooks", 0, "nothing matches"),
+        (CANARY, "hooks --state daed", 1, "--state"),
+        (CANARY, "pause mian", 1, "sink not found"),
+        (CANARY, "replay --sink mian", 1, "no sink named `mian`"),
+        (CANARY, "replay --source gihub", 1, "no source named"),
+        (CANARY, "replay --tenant amce", 1, "no tenant named"),
+        (CANARY, "replay --sink main --source github", 0, "nothing"),
     ] {
         let words: Vec<&str> = line.split(' ').chain(["--url", without_scheme]).collect();
         let mut command = support::command(&words);

@@ -449,7 +449,7 @@ async fn the_backlog_of_a_tenant_removed_at_a_restart_never_reaches_the_shared_s
     workplace.write("dispatcher.toml", &shared);
     let service = Service::start(&workplace, &[]).await;
     let api = Api(&service, support::client());
-    api.until("/v1/sinks", "/waiting", json!(1)).await;
+    api.until("/v1/sinks", "/dead_letters", json!(1)).await;
     assert_eq!(api.post("/v1/sinks/acme/resume", Value::Null).await.0, 200);
     let code = "/entries/0/deliveries/0/code";
     let hooks = api.until("/v1/hooks", code, json!("TenantRemoved")).await;

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, stream};
+use reqwest::Method;
 use serde_json::json;
 
-use crate::support::service::signed;
+use crate::support::service::{post, signed};
 use crate::support::{self, has, server_with};
 use crate::{Api, serve_with};
 
@@ -59,7 +60,9 @@ async fn one_command_delivers_exactly_the_genuine_hooks_after_the_secret_is_corr
 
     let released = api.command("quarantine release --json", 0).await;
     let replay = &released.json_lines()[0];
-    assert_eq!([&replay["delivered"], &replay["skipped"]], [1_000, 100]);
+    assert_eq!([&replay["moved"], &replay["skipped"]], [1_000, 100]);
+    let path = format!("/v1/replays/{}", replay["id"].as_str().unwrap());
+    api.until(&path, "/delivered", json!(1_000)).await;
     let delivered = support::stored_bodies(&server, "hooks");
     assert_eq!(delivered.len(), 1_000);
     let genuine: BTreeSet<String> = (0..1_000).map(|event| signed(event).0).collect();
@@ -78,4 +81,47 @@ async fn one_command_delivers_exactly_the_genuine_hooks_after_the_secret_is_corr
         let ran = api.command(&format!("quarantine {command}"), status).await;
         has(&ran.stdout, output);
     }
+}
+
+#[tokio::test]
+async fn a_release_finishes_although_no_sink_selects_the_hook() {
+    let server = server_with(&["hooks"]).await;
+    let (_workplace, service) = serve_with(&server, |config| config).await;
+    let api = Api(&service, support::client());
+    let mut source = json!({
+        "name": "shop",
+        "verify": {"type": "github", "secret": "mistyped"},
+        "on_verify_failure": "quarantine",
+        "sinks": [{"kind": "log", "filter": {"json.event": "other"}}],
+    });
+    api.post("/v1/tenants/acme/sources", source.clone()).await;
+    let url = service.url.replace("github", "acme.shop");
+    assert_eq!(post(&api.1, &url, 0).await, Some(202));
+
+    source["verify"]["secret"] = json!("github-demo");
+    api.ask(Method::PUT, "/v1/tenants/acme/sources/shop", source)
+        .await;
+    api.command("quarantine release", 0).await;
+    api.until("/v1/hooks", "/entries/0/filtered", json!(true))
+        .await;
+}
+
+#[tokio::test]
+async fn a_body_that_holds_the_senders_secret_is_not_shown() {
+    let server = server_with(&["hooks"]).await;
+    let source = "[sources.graph]
+        provider = 'microsoft_graph'
+        secret = 'mistyped'
+        on_verify_failure = 'quarantine'
+        sinks = ['main']";
+    let (_workplace, service) = serve_with(&server, |config| config + source).await;
+    let api = Api(&service, support::client());
+    let body = json!({"value": [{"clientState": support::CANARY}]});
+    let request = api.1.post(service.url.replace("github", "graph"));
+    request.body(body.to_string()).send().await.unwrap();
+
+    let page = api.get("/v1/quarantine").await;
+    let id = page["entries"][0]["id"].as_str().unwrap();
+    let response = api.get(&format!("/v1/quarantine/{id}/body")).await;
+    assert_eq!(response["error"], "body_holds_credentials");
 }

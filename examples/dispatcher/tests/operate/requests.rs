@@ -19,7 +19,7 @@ async fn ordinary_spellings_are_accepted_and_errors_name_the_field() {
         ("state=pending&limit=99999", 1),
         ("state=dead&state=waiting", 1),
         ("since=2020-01-01&until=2200-01-01T00:00:00Z", 1),
-        ("since=2020-01-01T00:00:00+02:00", 1),
+        ("since=2020-01-01T00:00:00%2B02:00", 1),
         ("since=1h", 1),
         ("until=1h", 0),
     ] {

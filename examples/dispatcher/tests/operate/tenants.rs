@@ -146,7 +146,7 @@ async fn broken_tenants_and_sources_are_listed_with_the_cause() {
     let spare = "[sinks.spare]\nkind = 'log'\n";
     let (workplace, mut service) = serve_with(&server, |config| config + spare).await;
     let api = Api(&service, support::client());
-    let sinks = json!([{"kind": "configured", "name": "spare"}]);
+    let sinks = json!([{"kind": "configured", "name": "spare"}, {"kind": "log", "name": "own"}]);
     api.ask(
         Method::PUT,
         "/v1/tenants/acme/sinks",
@@ -164,6 +164,12 @@ async fn broken_tenants_and_sources_are_listed_with_the_cause() {
     workplace.write("dispatcher.toml", &config);
     let service = Service::start(&workplace, &[]).await;
     let api = Api(&service, support::client());
+    let url = service.url.replace("github", "acme/github");
+    assert_eq!(post(&api.1, &url, 0).await, Some(201));
+    for sink in ["acme:own", "globex.shop.own", "spare"] {
+        api.until(&format!("/v1/sinks/{sink}"), "/state", json!("broken"))
+            .await;
+    }
     let broken = api.command("tenants list --broken", 0).await.stdout;
     let causes = broken.lines().filter(|line| line.contains("spare"));
     assert_eq!(causes.count(), 2, "{broken}");

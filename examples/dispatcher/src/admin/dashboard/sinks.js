@@ -63,7 +63,7 @@ function row(sink) {
       dead ? link(number(dead), 'dead', { sink: name }) : '0',
       error ? [errorCode(error), ' ', sentence(error.reason)] : '–',
       [
-        is !== 'healthy' && action(is === 'paused' ? 'probe' : 'retry', sink),
+        is !== 'healthy' && is !== 'broken' && action(is === 'paused' ? 'probe' : 'retry', sink),
         action(is === 'paused' ? 'resume' : 'pause', sink),
       ],
     ],

@@ -72,6 +72,8 @@ function sinkProblem(group, status) {
   const say = `${share} ${only ? 'is' : 'are'} ${group.lagging ? 'lagging' : group.state}: ${sinks}.${backlog(group)}`;
   const cause = first.last_error && [!only && `${first.name}: `, lastError(first)];
   switch (group.state) {
+    case 'broken':
+      return notice('bad', say);
     case 'down':
       return notice('bad', say, cause, only ? action('retry', first) : link('Show the sinks', 'sinks'));
     case 'blocked': {

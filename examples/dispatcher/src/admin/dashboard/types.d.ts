@@ -19,7 +19,7 @@ export interface Sink {
 }
 
 export interface SinkGroup {
-  state: 'down' | 'blocked' | 'failing' | 'paused' | 'healthy';
+  state: 'broken' | 'down' | 'blocked' | 'failing' | 'paused' | 'healthy';
   lagging: boolean;
   count: number;
   waiting: number;

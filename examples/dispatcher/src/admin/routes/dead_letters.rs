@@ -76,7 +76,7 @@ pub(super) async fn discard_dead_letters(
 /// Dead-letter up to 10,000 pending deliveries
 #[utoipa::path(
     post, path = "/v1/dlq", tag = "dlq",
-    request_body = Filtered<DeliveryFilter, AbandonOptions>,
+    request_body(content = Filtered<DeliveryFilter, AbandonOptions>, example = json!({"sink": "billing"})),
     responses((status = 200, description = "To continue, repeat the request with `as_of`.", body = DeadLettered)),
 )]
 pub(super) async fn abandon_deliveries(

@@ -1,6 +1,7 @@
 //! `/v1/quarantine`. A replay of kind `quarantine` releases its requests.
 
 use axum::Json;
+use axum::http::StatusCode;
 use axum::response::Response;
 
 use super::{ApiResult, Context, download};
@@ -10,6 +11,7 @@ use crate::admin::types::{
     ErrorBody, Filtered, Limit, Page, Paging, QuarantineDeleted, QuarantineEntry, QuarantineFilter,
 };
 use crate::http::error::ApiError;
+use crate::ingest::body_holds_token;
 use crate::store::model::{Order, QuarantinedRequest};
 
 const DEFAULT_DISCARD_LIMIT: usize = 1_000;
@@ -47,13 +49,21 @@ pub(super) async fn get_quarantined(
 /// Download the body of a quarantined request
 #[utoipa::path(get, path = "/v1/quarantine/{id}/body", tag = "quarantine", responses(
     (status = 200, description = "The unverified body.", content_type = "application/octet-stream"),
+    (status = 403, description = "`body_holds_credentials` or `unknown_host`.", body = ErrorBody),
     (status = 404, description = "`request_not_found`.", body = ErrorBody),
 ))]
 pub(super) async fn get_quarantined_body(
     operator: Context,
     Path(id): Path<String>,
 ) -> ApiResult<Response> {
-    Ok(download(find(&operator, &id).await?.body))
+    let request = find(&operator, &id).await?;
+    if body_holds_token(&request) {
+        return Err(ApiError::new(
+            StatusCode::FORBIDDEN,
+            "body_holds_credentials",
+        ));
+    }
+    Ok(download(request.body))
 }
 
 /// Delete quarantined requests, oldest first

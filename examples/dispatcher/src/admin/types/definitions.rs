@@ -41,9 +41,10 @@ impl ToSchema for SourceDefinition {}
 impl PartialSchema for SourceDefinition {
     fn schema() -> RefOr<Schema> {
         let source = "The keys of `[sources.NAME]` in the configuration, with inline sinks.";
-        let name = "Required for creation: 1 to 64 letters, digits, `_` or `-`.";
+        let name = "Required for creation, and ignored otherwise.";
+        let name = described(Type::String, name).pattern(Some("^[A-Za-z0-9_-]{1,64}$"));
         described(Type::Object, source)
-            .property("name", described(Type::String, name))
+            .property("name", name)
             .property("sinks", sinks())
             .required("sinks")
             .into()

@@ -76,11 +76,13 @@ pub(crate) struct SinkStatus {
 }
 
 /// `down`: a circuit breaker is open. `blocked`: a failing hook blocks an ordering key. `failing`:
-/// deliveries are still being retried after 3 seconds.
+/// deliveries are still being retried after 3 seconds. `broken`: its tenant or source cannot be
+/// loaded completely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum SinkHealth {
     // In order of urgency.
+    Broken,
     Down,
     Blocked,
     Failing,

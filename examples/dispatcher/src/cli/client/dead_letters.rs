@@ -7,10 +7,11 @@ use host_common::terminal::{Exit, could_not_start, warn};
 use tokio::time::{Instant, sleep};
 
 use super::api::Api;
-use super::output::{Output, time};
+use super::output::{Output, optional, time, variant};
 use super::{names, replays};
 use crate::admin::types::{
-    AbandonOptions, DeadLetterGroups, DeadLettered, DeliveryFilter, Filtered, ReplayKind, Time,
+    AbandonOptions, DeadLetterGroups, DeadLettered, DeliveryFilter, Filtered, Replay, ReplayKind,
+    ReplayState, Time,
 };
 
 /// How long `abandon` waits for deliveries in flight.
@@ -42,7 +43,24 @@ pub(super) async fn replay(api: &Api, filter: DeliveryFilter, rate: u32) -> Resu
         names::check_source(api, filter.source_id.as_deref()).await?;
         names::check_tenant(api, filter.tenant.as_deref()).await?;
     }
-    Ok(replays::report(&replays::follow(api, replay).await?))
+    Ok(report_replay(&replays::follow(api, replay).await?))
+}
+
+fn report_replay(replay: &Replay) -> Output {
+    let header = ["ID", "STATE", "MOVED", "DELIVERED", "DEAD", "ERROR"];
+    let row = [
+        replay.id.clone(),
+        variant(&replay.state),
+        replay.moved.to_string(),
+        replay.delivered.to_string(),
+        replay.dead.to_string(),
+        optional(replay.error.as_ref()),
+    ];
+    let mut output = Output::table(replay, header, [row]);
+    if replay.state != ReplayState::Done || replay.dead > 0 {
+        output.exit = Exit::SomeNotDelivered;
+    }
+    output.with_notes((replay.total == 0).then_some("nothing matches"))
 }
 
 pub(super) async fn abandon(api: &Api, filter: DeliveryFilter, all: bool) -> Result<Output> {

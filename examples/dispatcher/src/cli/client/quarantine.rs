@@ -5,10 +5,10 @@ use host_common::terminal::{Exit, could_not_start, warn};
 use reqwest::Method;
 
 use super::api::Api;
-use super::output::{Output, optional, time};
+use super::output::{Output, optional, time, variant};
 use super::{names, replays};
 use crate::admin::types::{
-    Page, QuarantineDeleted, QuarantineEntry, QuarantineFilter, ReplayKind, Time,
+    Page, QuarantineDeleted, QuarantineEntry, QuarantineFilter, ReplayKind, ReplayState, Time,
 };
 use crate::cli::args::operate::{QuarantineArgs, QuarantineCommand};
 
@@ -56,8 +56,16 @@ async fn release(api: &Api, filter: QuarantineFilter, rate: u32) -> Result<Outpu
         names::check_tenant(api, filter.tenant.as_deref()).await?;
     }
     let replay = replays::follow(api, replay).await?;
-    let mut output = replays::report(&replay);
-    if replay.moved == 0 && !list(api, &filter, 1).await?.entries.is_empty() {
+    let row = [
+        replay.id.clone(),
+        variant(&replay.state),
+        replay.total.to_string(),
+        replay.moved.to_string(),
+    ];
+    let mut output = Output::table(&replay, ["ID", "STATE", "MATCHED", "RELEASED"], [row]);
+    if replay.state != ReplayState::Done {
+        output.exit = Exit::SomeNotDelivered;
+    } else if replay.moved == 0 && !list(api, &filter, 1).await?.entries.is_empty() {
         warn(&"nothing was released: check that the server has loaded the corrected secret");
         output.exit = Exit::SomeNotDelivered;
     }

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use host_common::terminal::{Exit, escape, tell};
+use host_common::terminal::{escape, tell};
 use reqwest::Method;
 use serde::Serialize;
 use tokio::time::sleep;
 
 use super::api::Api;
-use super::output::{Output, optional, variant};
 use crate::admin::types::{
     Filtered, Replay, ReplayKind, ReplayOptions, ReplayPatch, ReplayState, RequestedState,
 };
@@ -43,10 +42,10 @@ pub(super) async fn start(
     request.json(&patch)?.send().await
 }
 
-/// Waits until the replay is stopped, or all its deliveries have finished.
+/// Waits until the replay is stopped, or has finished with all the deliveries that it requeued.
 pub(super) async fn follow(api: &Api, mut replay: Replay) -> Result<Replay> {
     tell(&format!(
-        "replay {}: waiting for its deliveries, including their retries; it continues if this command is stopped",
+        "replay {}: waiting for it to finish, including retries; it continues if this command is stopped",
         escape(&replay.id)
     ));
     while is_active(&replay) {
@@ -59,24 +58,9 @@ pub(super) async fn follow(api: &Api, mut replay: Replay) -> Result<Replay> {
 fn is_active(replay: &Replay) -> bool {
     match replay.state {
         ReplayState::Running => true,
+        // A released hook has any number of deliveries, so the counts cannot show their end.
+        ReplayState::Done if replay.kind == ReplayKind::Quarantine => false,
         ReplayState::Done => replay.delivered + replay.dead < replay.moved,
         ReplayState::Paused | ReplayState::Cancelled => false,
     }
-}
-
-pub(super) fn report(replay: &Replay) -> Output {
-    let header = ["ID", "STATE", "MOVED", "DELIVERED", "DEAD", "ERROR"];
-    let row = [
-        replay.id.clone(),
-        variant(&replay.state),
-        replay.moved.to_string(),
-        replay.delivered.to_string(),
-        replay.dead.to_string(),
-        optional(replay.error.as_ref()),
-    ];
-    let mut output = Output::table(replay, header, [row]);
-    if replay.state != ReplayState::Done || replay.dead > 0 {
-        output.exit = Exit::SomeNotDelivered;
-    }
-    output.with_notes((replay.total == 0).then_some("nothing matches"))
 }
