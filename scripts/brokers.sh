@@ -28,7 +28,7 @@ step "sink-kafka on Apache Kafka"
 scripts/with_kafka.sh "$kafka" --quiet --test-threads 12
 
 step "sink-sqs on ElasticMQ"
-scripts/with_elasticmq.sh "$sqs" --quiet --test-threads 24
+scripts/with_elasticmq.sh "$sqs" --quiet --test-threads 16
 
 step "the AWS mode of the SQS suite, on ElasticMQ"
 scripts/with_elasticmq.sh python3 scripts/integration/aws_mode.py "$sqs"

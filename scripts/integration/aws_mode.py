@@ -43,7 +43,7 @@ def queues() -> list[str]:
 def run(name: str, arguments: list[str], status: int, interrupt: bool = False) -> None:
     before = queues()
     with subprocess.Popen(
-        [sys.argv[1], "--quiet", "--test-threads=24", *arguments],
+        [sys.argv[1], "--quiet", "--test-threads=12", *arguments],
         env=ENVIRONMENT,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -9,7 +9,7 @@ use dispatch_api::{DeliveryContext, Envelope, ErrorClass, Outcome};
 
 use super::arrives::of_size;
 use super::helpers::{
-    all_succeeded, check_error, check_receipt, check_unknown, ends_by, few, full, ids,
+    all_succeeded, check_error, check_receipt, check_unknown, ends_by, few, full, ids, slack,
 };
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
@@ -135,20 +135,30 @@ async fn a_request_holds_no_more_than_it_may(context: &Context<'_>) -> Checked {
 async fn a_batch_waits_no_longer_than_it_has_to(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
     let limits = batching(context)?;
+    // Ample for a busy server, and far below the long linger that is set below.
+    let round_trip = slack(context) * 2;
+    // The first delivery also connects, and may find the server cold.
+    sink.control("the first delivery").await?;
     let envelope = context.envelope();
     let alone = sink.deliver(&envelope);
-    let answer = ends_by(context, "a lone delivery", limits.linger, alone).await?;
+    let answer = ends_by(
+        context,
+        "a lone delivery",
+        limits.linger + round_trip,
+        alone,
+    )
+    .await?;
     succeeded("a lone delivery", answer)?;
     let sink = sink.with_option("batch_linger_ms", 20_000)?;
     let envelopes: Vec<Envelope> = (0..limits.max_entries)
         .map(|_| context.envelope())
         .collect();
     let all = sink.deliver_all(&envelopes);
-    let answers = ends_by(context, "a full batch", Duration::ZERO, all).await?;
+    let answers = ends_by(context, "a full batch", round_trip, all).await?;
     all_succeeded("a full batch", answers)?;
     let (envelope, ctx) = (context.envelope(), DeliveryContext::direct());
     let direct = sink.deliver_in(&envelope, &ctx);
-    let answer = ends_by(context, "a direct delivery", Duration::ZERO, direct).await?;
+    let answer = ends_by(context, "a direct delivery", round_trip, direct).await?;
     succeeded("a direct delivery", answer)?;
     sink.all_once().await
 }

@@ -121,7 +121,7 @@ async fn resume_after_close_loses_nothing(context: &Context<'_>) -> Checked {
 }
 
 async fn resume_after_a_restart_of_the_broker(context: &Context<'_>) -> Checked {
-    let (queue, _, delivery) = context.received().await?;
+    let (queue, acked, delivery) = context.received().await?;
     context.settle_ok(delivery, Settlement::Ack).await?;
     let mut ids = queue.put_hooks(1).await?;
     let restarted = context.fixture.restart();
@@ -134,7 +134,8 @@ async fn resume_after_a_restart_of_the_broker(context: &Context<'_>) -> Checked 
         if let Ok(received) = queue.try_receive(1).await? {
             for delivery in received {
                 let id = id_of(delivery.received().body());
-                if context.settled(delivery, Settlement::Ack).await?.is_ok() {
+                // A broker can lose an ack that it confirmed just before it stopped.
+                if context.settled(delivery, Settlement::Ack).await?.is_ok() && id != acked {
                     seen.push(id);
                 }
             }
