@@ -12,7 +12,7 @@ crate=$work/sink-journal
 [ -x .venv/bin/python ] || python3 -m venv .venv
 .venv/bin/pip install --quiet --disable-pip-version-check --requirement scripts/scenarios/requirements.txt
 
-.venv/bin/python -B scripts/plugin_guide.py "$crate"
+.venv/bin/python -B scripts/integration/plugin_guide.py "$crate"
 cp sink-testkit/examples/write_a_sink/sink.rs "$crate/src/lib.rs"
 cp Cargo.lock "$crate"
 # A stable path and the workspace's profiles let cargo reuse what it has compiled.
@@ -20,4 +20,5 @@ sed -i "s|\"\.\./dispatcher/|\"$PWD/|" "$crate/Cargo.toml"
 sed -n '/^\[profile\./,$p' Cargo.toml >>"$crate/Cargo.toml"
 cargo build --quiet --manifest-path "$crate/Cargo.toml" --target-dir "$(target_dir)"
 
-.venv/bin/python -B scripts/external_plugin.py "$(target_dir)/debug/sink-journal" "$crate/journal.toml"
+PYTHONPATH=scripts .venv/bin/python -B scripts/integration/external_plugin.py \
+    "$(target_dir)/debug/sink-journal" "$crate/journal.toml"
