@@ -145,6 +145,7 @@ def run_schemathesis(service: Service, folder: Path, mock: str, examples: int) -
         "SCHEMATHESIS_HOOKS": "openapi_hooks",
         "PYTHONPATH": str(Path(__file__).resolve().parent),
         "PYTHONHASHSEED": "0",
+        "PYTHONDONTWRITEBYTECODE": "1",
         "MOCK_URL": f"{mock}/200",
         "SEEDED_IDS": json.dumps(seed(service)),
     }
