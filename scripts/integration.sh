@@ -56,6 +56,14 @@ npm install --silent --no-audit --no-fund --prefix "$work" fauxqs@1.9.2 pg@8.23.
 step "the published client of the admin API"
 .venv/bin/python scripts/integration/admin.py "$dispatcher"
 
+step "the admin API against its OpenAPI document"
+[ -x "$work/openapi/bin/python" ] || python3 -m venv "$work/openapi"
+"$work/openapi/bin/pip" install --quiet --disable-pip-version-check --requirement scripts/integration/openapi-requirements.txt
+"$work/openapi/bin/python" scripts/integration/openapi.py "$dispatcher"
+
+step "provider vectors against the official SDKs"
+scripts/integration/providers.sh
+
 # The test programs of a package by name, as `cargo test --workspace` builds them: asked for by
 # package they would be built a second time, with other features of what they share.
 built() { # FOLDER NAME...
@@ -124,7 +132,7 @@ require_program pgbouncer
 live=(scripts/with_postgres.sh env REQUIRE_LIVE=1 cargo test --quiet --workspace)
 # The contract suite, and the tests of this backend alone.
 "${live[@]}" --lib store::
-"${live[@]}" --test postgres --test operate --test compat --test connections -- --skip a_replay_that_is_killed
+"${live[@]}" --test postgres --test operate --test tenants --test compat --test connections -- --skip a_replay_that_is_killed
 scripts/with_postgres.sh .venv/bin/python scripts/integration/enqueue.py "$dispatcher"
 
 step "a standby promotion under load"
@@ -135,6 +143,16 @@ if baseline_or_skip "the rolling upgrade"; then
     baseline=$(scripts/baseline.sh)
     scripts/scenarios.sh upgrade --dispatcher "$dispatcher" --baseline "$baseline" --hooks 80 --rate 80
 fi
+
+step "Apache Kafka and ElasticMQ"
+scripts/brokers.sh
+
+step "a tenant swapped through every plugin on three nodes"
+build_programs
+scripts/with_kafka.sh scripts/scenarios.sh swap --dispatcher "$dispatcher" --backlog 100 --hooks 20 --rate 10
+
+step "the worker on NATS and Kafka"
+PYTHONPATH=scripts scripts/with_kafka.sh .venv/bin/python -B scripts/integration/worker.py
 
 if docker info >/dev/null 2>&1 && docker compose version >/dev/null 2>&1; then
     step "containers of docker-compose.integration.yml"
