@@ -40,15 +40,28 @@ async def main() -> None:
             for body in BODIES
         )
         config = {"sinks": sinks, "sources": {"shop": {"sinks": list(sinks)}}}
-        run(bed.directory, ["dispatcher", "send"], config, "\n".join(map(json.dumps, hooks)))
+        run(
+            bed.directory,
+            ["dispatcher", "send"],
+            config,
+            "\n".join(map(json.dumps, hooks)),
+        )
 
         sources: dict[str, Config] = {
             "kafka": kafka | {"group": "worker"},
-            "nats": {"kind": "nats", "servers": nats["servers"], "stream": "HOOKS", "durable": "worker"},
+            "nats": {
+                "kind": "nats",
+                "servers": nats["servers"],
+                "stream": "HOOKS",
+                "durable": "worker",
+            },
         }
         for name, source in sources.items():
             source["wait_ms"] = 2_000
-            source["handler"] = {"kind": "command", "command": ["sh", "-c", FAIL_ONCE, name]}
+            source["handler"] = {
+                "kind": "command",
+                "command": ["sh", "-c", FAIL_ONCE, name],
+            }
         run(bed.directory, ["worker", "--until-empty"], {"sources": sources})
 
         for name in sources:

@@ -9,7 +9,9 @@ from . import examples, links, reference
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="scripts/manual.sh", description=__doc__)
-    parser.add_argument("--write", action="store_true", help="regenerate docs/reference")
+    parser.add_argument(
+        "--write", action="store_true", help="regenerate docs/reference"
+    )
     write = parser.parse_args().write
 
     problems: list[str] = []
@@ -18,7 +20,9 @@ def main() -> None:
             path.write_text(text)
         elif path.read_text() != text:
             problems.append(f"{path} is out of date: run scripts/manual.sh --write")
-    for name in subprocess.check_output(["git", "ls-files", "*.md"], text=True).splitlines():
+    for name in subprocess.check_output(
+        ["git", "ls-files", "*.md"], text=True
+    ).splitlines():
         problems += links.problems(Path(name))
     for page in sorted(Path("docs").glob("*.md")):
         problems += examples.problems(page)

@@ -11,7 +11,10 @@ def prose(page: Path) -> str:
 
 def anchors(page: Path) -> set[str]:
     headings = re.findall(r"(?m)^#+ (.*)$", prose(page))
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    return {
+        re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-")
+        for heading in headings
+    }
 
 
 def problems(page: Path) -> Iterator[str]:

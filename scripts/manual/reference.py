@@ -11,8 +11,14 @@ from typing import Any
 from .tables import Options, section
 
 CATALOG = Path("examples/host-common/src/metrics/catalog.toml")
-METRIC_SOURCES = ["dispatch-api/src/routes", "examples/dispatcher/src", "examples/worker/src"]
-SYNTAX = "[Configuration](../configuration.md) explains placeholders, durations and sizes."
+METRIC_SOURCES = [
+    "dispatch-api/src/routes",
+    "examples/dispatcher/src",
+    "examples/worker/src",
+]
+SYNTAX = (
+    "[Configuration](../configuration.md) explains placeholders, durations and sizes."
+)
 
 
 def output(*command: str) -> Any:
@@ -29,7 +35,11 @@ def dispatcher() -> str:
     tables = groupby(Options(schemas["file"]), lambda option: option.key.split(".")[0])
     sections = [section(name, list(options)) for name, options in tables]
     sections.append(section("Options of every sink", list(Options(schemas["sink"]))))
-    return page("Dispatcher options", f"{SYNTAX} See also the [plugin options](plugins.md).", sections)
+    return page(
+        "Dispatcher options",
+        f"{SYNTAX} See also the [plugin options](plugins.md).",
+        sections,
+    )
 
 
 def plugins() -> str:
@@ -50,19 +60,29 @@ def worker() -> str:
         "Every source": schemas["source"],
         **schemas["plugins"],
     }
-    sections = [section(title, list(Options(schema))) for title, schema in tables.items()]
+    sections = [
+        section(title, list(Options(schema))) for title, schema in tables.items()
+    ]
     return page("Worker options", SYNTAX, sections)
 
 
 def metrics() -> str:
     catalog = tomllib.loads(CATALOG.read_text())
-    code = "".join(file.read_text() for folder in METRIC_SOURCES for file in Path(folder).rglob("*.rs"))
+    code = "".join(
+        file.read_text()
+        for folder in METRIC_SOURCES
+        for file in Path(folder).rglob("*.rs")
+    )
     if different := set(re.findall(r'"(ankusa_\w+)"', code)) ^ set(catalog):
         raise SystemExit(f"{CATALOG} and the code differ in {sorted(different)}")
     table = "| Metric | Type | Labels | Description |\n|---|---|---|---|\n"
     for name, metric in catalog.items():
         table += f"| `{name}` | {metric['type']} | {metric.get('labels', '')} | {metric['help']} |\n"
-    return page("Metrics", "Plugins add [metrics of their own](../../sink-sqs/README.md#telemetry).", [table])
+    return page(
+        "Metrics",
+        "Plugins add [metrics of their own](../../sink-sqs/README.md#telemetry).",
+        [table],
+    )
 
 
 def pages() -> dict[Path, str]:

@@ -50,14 +50,18 @@ class Options:
             else:
                 types = variant.get("type", [])
                 types = [types] if isinstance(types, str) else types
-                names += [TYPE_NAMES.get(name, name) for name in types if name != "null"]
+                names += [
+                    TYPE_NAMES.get(name, name) for name in types if name != "null"
+                ]
         return ", ".join(dict.fromkeys(names))
 
     def members(self, schema: Schema | bool, path: str) -> Iterator[Option]:
         for variant in self.variants(schema):
             yield from self.members(variant.get("items", False), f"{path}[]")
             yield from self.properties(variant, path)
-            yield from self.members(variant.get("additionalProperties", False), f"{path}.NAME")
+            yield from self.members(
+                variant.get("additionalProperties", False), f"{path}.NAME"
+            )
 
     def properties(self, table: Schema, path: str) -> Iterator[Option]:
         properties = table.get("properties")
@@ -75,7 +79,10 @@ class Options:
             kind = self.kind(schema)
             if schema.get("writeOnly"):
                 kind += "; secret"
-            if name in table.get("required", []) and "required" not in schema["description"].lower():
+            if (
+                name in table.get("required", [])
+                and "required" not in schema["description"].lower()
+            ):
                 kind += "; required"
             yield Option(key, kind, one_line(schema["description"]))
             yield from self.members(schema, key)
