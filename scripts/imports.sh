@@ -38,7 +38,7 @@ sink drain envelope error message
 message claim departure encoding envelope error
 claim encoding envelope error
 envelope encoding
-filter field plugin
+filter field message plugin value
 field envelope
 value plugin
 departure -

@@ -57,9 +57,8 @@ step "the published client of the admin API"
 .venv/bin/python scripts/integration/admin.py "$dispatcher"
 
 step "the admin API against its OpenAPI document"
-[ -x "$work/openapi/bin/python" ] || python3 -m venv "$work/openapi"
-"$work/openapi/bin/pip" install --quiet --disable-pip-version-check --requirement scripts/integration/openapi-requirements.txt
-"$work/openapi/bin/python" scripts/integration/openapi.py "$dispatcher"
+.venv/bin/pip install --quiet --disable-pip-version-check --requirement scripts/integration/openapi-requirements.txt
+.venv/bin/python scripts/integration/openapi.py "$dispatcher"
 
 step "provider vectors against the official SDKs"
 scripts/integration/providers.sh

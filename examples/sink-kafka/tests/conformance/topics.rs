@@ -80,6 +80,10 @@ impl Topics {
                 if Instant::now() > deadline {
                     return Err(error.into());
                 }
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "the queries block this thread too"
+                )]
                 std::thread::sleep(Duration::from_millis(50));
             }
         }

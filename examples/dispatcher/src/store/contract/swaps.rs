@@ -61,7 +61,12 @@ impl Endpoint {
 impl Sink for Endpoint {
     async fn deliver(&self, hook: &Envelope, _: &DeliveryContext) -> Result<Receipt, SinkError> {
         let number: usize = serde_json::from_slice(hook.body()).unwrap();
-        sleep(Duration::from_millis(if number % 7 == 0 { 80 } else { 2 })).await;
+        sleep(Duration::from_millis(if number.is_multiple_of(7) {
+            80
+        } else {
+            2
+        }))
+        .await;
         if self.owner.is_some() && self.owner != hook.tenant_id() {
             return Err(SinkError::permanent("WrongTenant", "of another tenant"));
         }
