@@ -95,7 +95,7 @@ impl InFlight {
             SinkError::transient(
                 Outcome::NotStored,
                 "SinkClosed",
-                "the sink is drained and takes no more deliveries",
+                "the sink is drained and accepts no more deliveries",
             )
         })
     }

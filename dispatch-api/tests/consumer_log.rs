@@ -86,7 +86,7 @@ async fn of_a_hundred_failed_receives_seven_are_logged_and_that_they_are_over() 
     let mut steps: Vec<Step> = (0..100).map(|_| Step::Fails(failed())).collect();
     steps.push(Step::Brings(vec![("m", None)]));
     run(&Scripted::unordered(steps), |_| Ok(Settlement::Ack)).await;
-    assert_eq!(log.count("cannot receive; trying again"), 7);
+    assert_eq!(log.count("cannot receive; retrying"), 7);
     assert_eq!(log.count("config: AccessDenied: allow it"), 7);
     assert_eq!(log.count("receiving again"), 1);
     assert_eq!(log.count("consumer{source=\"scripted\"}"), 8);

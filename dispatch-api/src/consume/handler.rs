@@ -120,7 +120,7 @@ impl Observer for LogObserver {
                 in_a_row,
                 pause_ms = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX),
                 error = %ErrorChain(error),
-                "cannot receive; trying again"
+                "cannot receive; retrying"
             );
         }
     }

@@ -315,7 +315,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
             Attempted::Interrupted(request) => {
                 took = now - request.departed;
                 self.report.unanswered += 1;
-                let text = "the dispatcher stopped before the sink answered";
+                let text = "the dispatcher stopped before the sink responded";
                 let error = SinkError::transient(Outcome::Unknown, "Interrupted", text);
                 self.policy.count(&mut delivery.tries, took, Some(&error));
                 (Verdict::Released, End::Retry(Duration::ZERO, error))

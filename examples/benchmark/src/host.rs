@@ -32,13 +32,13 @@ pub(crate) struct Options {
     /// The program, as `cargo build --release -p dispatcher` makes it
     #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/release/dispatcher"))]
     dispatcher: PathBuf,
-    /// How often everything runs
+    /// The number of rounds
     #[arg(long, default_value_t = 3)]
     rounds: usize,
     /// How long `serve` is under load each time, in seconds
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// How many connections send
+    /// The number of connections
     #[arg(long, default_value_t = 64)]
     connections: usize,
     /// How many hooks `send` reads from a file
@@ -85,7 +85,7 @@ fn measure(options: &Options, folder: &Path) -> Result<String, Failure> {
     for round in 1..=options.rounds {
         let run = serve(options, &server, folder, &store)?;
         let (per_second, cpu, p99) = (run.hooks_per_second, run.cpu_us, run.p99_ms);
-        eprintln!("round {round}: serve {per_second:>7.0} hooks/s {cpu:>6.1} µs  99 % {p99:.1} ms");
+        eprintln!("round {round}: serve {per_second:>7.0} hooks/s {cpu:>6.1} µs  p99 {p99:.1} ms");
         served.push(run);
         let send = send(options, &server, folder)?;
         let peer = client(Kind::SdkBatched, &server, SIZE, 50_000)?.cpu_us();

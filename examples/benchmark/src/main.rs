@@ -36,17 +36,17 @@ enum Command {
     Run(run::Options),
     /// Measures the dispatcher as a whole, and writes its part of BENCHMARKS.md. Needs wrk
     Host(host::Options),
-    /// The server that answers, on a free port, until its standard input ends
+    /// Runs the queue server on a free port until its standard input ends
     Server {
-        /// The directory of certificate.pem and key.pem; plain HTTP without
+        /// The directory of certificate.pem and key.pem; default: plain HTTP
         #[arg(long)]
         tls: Option<PathBuf>,
     },
-    /// One client, which prints one line of JSON
+    /// Runs one client and prints one line of JSON
     Client {
-        /// Which one
+        /// The client
         kind: client::Kind,
-        /// Where the server listens
+        /// The server's address
         #[arg(long)]
         addr: SocketAddr,
         /// Connect with TLS; SSL_CERT_FILE names the certificate to trust
@@ -55,13 +55,13 @@ enum Command {
         /// The size of a hook's body in bytes
         #[arg(long, default_value_t = 1_024)]
         size: usize,
-        /// How many hooks
+        /// The number of hooks
         #[arg(long, default_value_t = 50_000)]
         messages: usize,
     },
-    /// How long deliveries wait for their answers, as one line of JSON
+    /// Measures delivery latency and prints one line of JSON
     Latency {
-        /// Where the server listens
+        /// The server's address
         #[arg(long)]
         addr: SocketAddr,
         /// How many lone messages, and how many seconds of a steady stream

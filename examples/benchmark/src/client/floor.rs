@@ -161,17 +161,17 @@ impl Connection {
         self.reply.clear();
         loop {
             if self.stream.read_buf(&mut self.reply).await? == 0 {
-                return Err("the connection ended within the answer".into());
+                return Err("the connection closed during the response".into());
             }
             if let Some(end) = memmem::find(&self.reply, b"\r\n\r\n") {
                 let head = std::str::from_utf8(&self.reply[..end])?;
                 if !head.starts_with("HTTP/1.1 200 ") {
-                    return Err("the request is refused".into());
+                    return Err("the request was rejected".into());
                 }
                 let length: usize = head
                     .split("\r\n")
                     .find_map(|line| line.strip_prefix("content-length: "))
-                    .ok_or("an answer without a length")?
+                    .ok_or("the response has no length")?
                     .parse()?;
                 if self.reply.len() == end + 4 + length {
                     self.reply_body = end + 4;

@@ -42,7 +42,7 @@ pub(crate) const REGION: &str = "us-east-1";
 /// A client that is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum, Serialize, Deserialize)]
 pub(crate) enum Kind {
-    /// The least that can be done: batches over hand-written sockets
+    /// The lower bound: batches over hand-written sockets
     Floor,
     /// sink-sqs as a dispatcher uses it
     SinkBatched,
@@ -50,7 +50,7 @@ pub(crate) enum Kind {
     SinkSingle,
     /// aws-sdk-sqs, batches filled by hand
     SdkBatched,
-    /// aws-sdk-sqs, a message a request
+    /// aws-sdk-sqs, one message per request
     SdkSingle,
     /// sink-sqs consuming, one call per settlement
     ConsumeEach,
@@ -162,9 +162,9 @@ pub(crate) async fn measure(
         Kind::SdkConsumeEach => sdk::consume(job, false).await?,
         #[cfg(feature = "peers")]
         Kind::SdkConsumeBatched => sdk::consume(job, true).await?,
-        other => return Err(format!("{other} is in builds with the feature `peers` only").into()),
+        other => return Err(format!("{other} requires the cargo feature `peers`").into()),
     }
-    let measured = meter.measured().ok_or("too few answers to measure")?;
+    let measured = meter.measured().ok_or("too few responses to measure")?;
     println!("{}", serde_json::to_string(&measured)?);
     Ok(())
 }

@@ -212,7 +212,10 @@ async fn the_writable_server_is_found_behind_a_frozen_one_and_a_standby() {
     assert_eq!(ran.status, 1);
     has(
         &ran.stderr,
-        &format!("{}: the database does not answer; {}: ", hosts[0], hosts[1]),
+        &format!(
+            "{}: the database does not respond; {}: ",
+            hosts[0], hosts[1]
+        ),
     );
     has(&ran.stderr, "does not allow writes");
 }

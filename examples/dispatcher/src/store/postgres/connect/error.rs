@@ -11,7 +11,7 @@ use tokio_postgres::error::SqlState;
 use super::tls::TlsError;
 use crate::store::StoreError;
 
-const NO_RESPONSE: &str = "the database does not answer";
+const NO_RESPONSE: &str = "the database does not respond";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
