@@ -86,4 +86,6 @@ pub(crate) enum Feature {
     TenantPause,
     Filters,
     EncryptedSecrets,
+    /// An API-managed source with options that they reject.
+    SourceOptions,
 }

@@ -17,6 +17,7 @@ impl Feature {
             Self::TenantPause => "tenant pause",
             Self::Filters => "filters",
             Self::EncryptedSecrets => "encrypted secrets",
+            Self::SourceOptions => "newer source options",
         }
     }
 
@@ -24,7 +25,11 @@ impl Feature {
     fn min_version(self) -> i64 {
         match self {
             Self::StrictOrder => 2,
-            Self::TenantSinks | Self::TenantPause | Self::Filters | Self::EncryptedSecrets => 3,
+            Self::TenantSinks
+            | Self::TenantPause
+            | Self::Filters
+            | Self::EncryptedSecrets
+            | Self::SourceOptions => 3,
         }
     }
 }

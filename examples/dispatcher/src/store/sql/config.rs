@@ -1,5 +1,7 @@
 //! Stored configuration: tenants and sources, their change feed, and the history of tenants' sinks.
 
+mod legacy;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
@@ -72,6 +74,8 @@ impl<D: Database> Configuration for D {
     async fn put_config(&self, key: &ConfigKey, spec: &Spec, expect: Expect) -> Result<bool> {
         if key.source.is_none() {
             self.require(Feature::TenantSinks).await?;
+        } else if !legacy::is_readable_source(spec) {
+            self.require(Feature::SourceOptions).await?;
         }
         let spec = serde_json::to_string(spec).expect("a JSON object serializes");
         loop {
