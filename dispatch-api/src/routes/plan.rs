@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::history::{RouteHistory, RouteId, find};
 use super::table::TenantRoute;
-use super::{NamedSink, RouteChange, RouteSnapshot};
+use super::{NamedSink, RouteChange, RouteSnapshot, RouteTable};
 
 /// The effects of a [`RouteChange`], for an outbox that moves backlogs itself.
 #[derive(Debug)]
@@ -78,6 +78,50 @@ impl RouteSnapshot {
             updates,
             rebuilt,
         }
+    }
+
+    /// A change that sets or removes again each route whose stored history names other sinks than
+    /// these routes do. Planning it brings those histories up to date.
+    #[must_use]
+    pub fn reassert(
+        &self,
+        stored: impl IntoIterator<Item = (RouteId, RouteHistory)>,
+    ) -> RouteChange {
+        let (mut table, mut outdated) = (RouteTable::new(), Vec::new());
+        for (id, history) in stored {
+            let members = history.sinks.iter().filter(|_| history.is_active);
+            let recorded: BTreeSet<_> = members.map(|member| &*member.name).collect();
+            let current: BTreeSet<_> = self.sinks_of(&id).iter().map(NamedSink::name).collect();
+            if recorded == current {
+                continue;
+            }
+            match &id {
+                RouteId::Source(id) => {
+                    let route = self.sources.get(id).cloned();
+                    table.sources.extend(route.map(|route| (id.clone(), route)));
+                }
+                RouteId::Tenant(id) => {
+                    let route = self.tenants.get(id).cloned();
+                    table.tenants.extend(route.map(|route| (id.clone(), route)));
+                }
+            }
+            outdated.push(id);
+        }
+        // Only those that the table does not set are removed.
+        outdated
+            .into_iter()
+            .fold(RouteChange::set(table), |change, id| match id {
+                RouteId::Source(id) => change.without_source(id),
+                RouteId::Tenant(id) => change.without_tenant(id),
+            })
+    }
+
+    fn sinks_of(&self, id: &RouteId) -> &[NamedSink] {
+        let sinks = match id {
+            RouteId::Source(id) => self.sources.get(id).map(|source| &*source.sinks),
+            RouteId::Tenant(id) => self.tenants.get(id).map(TenantRoute::sinks),
+        };
+        sinks.unwrap_or_default()
     }
 
     fn active_history(&self, id: &RouteId) -> Option<&RouteHistory> {

@@ -89,6 +89,38 @@ async fn renamed_sinks_keep_their_backlog_and_pause_across_a_restart(mut store: 
     assert_eq!(names(&store.claim(1).await), ["y"]);
 }
 
+#[cfg(feature = "postgres")]
+#[tokio::test]
+async fn a_node_with_a_wrong_file_does_not_affect_later_changes() {
+    let Some(store) = Fixture::postgres().await else {
+        return;
+    };
+    let router = start(&store.store, source("github", "a=1")).await;
+    store.set_paused("a", true).await.unwrap();
+    let id = store.add(hook_of("acme", "github", "{}", &["a"])).await;
+    let github = [dispatch_api::routes::RouteId::Source("github".to_owned())];
+    let history = async || {
+        let stored = store.store.routing().route_histories(Some(&github)).await;
+        stored.unwrap().remove(0).history
+    };
+    let original = history().await;
+
+    let services = dispatch_api::plugin::HostServices::new();
+    let stray = Store::open(&store.settings, &services).await.unwrap();
+    drop(start(&stray, source("typo", "a=1")).await);
+    assert_ne!(history().await, original);
+    stray.close().await.unwrap();
+    eventually("the history is corrected", async || {
+        history().await == original
+    })
+    .await;
+
+    reload(&router, source("github", "b=1")).await;
+    until_moved(&store).await;
+    assert_eq!(store.deliveries(id).await[0].sink, "b");
+    store.claim(0).await;
+}
+
 async fn a_swap_ends_backoffs_whether_or_not_the_name_changes(store: Fixture) {
     let router = start(&store.store, source("github", "a=1")).await;
     store

@@ -118,8 +118,39 @@ impl Drop for Router {
 
 impl Node {
     async fn apply(&self, change: &RouteChange, version: RoutesVersion) -> Result<RoutePlan> {
-        let (db, revision) = (self.store.routing(), version.revision.number);
         let mut applied = self.applied.lock().await;
+        self.apply_locked(&mut applied, change, version).await
+    }
+
+    /// Corrects the histories that a node with another file has left behind. Otherwise the next
+    /// change would be planned from routes that no node has. Returns false if it is too early.
+    async fn reassert(&self) -> Result<bool> {
+        let db = self.store.routing();
+        let mut applied = self.applied.lock().await;
+        let version = applied.version.clone();
+        let mut stored = db.route_histories(None).await?;
+        stored.retain(|stored| stored.revision <= version.revision.number);
+        // After the read, because a node announces its file before it records its routes.
+        let has_one_file = db.rollout().await?.has_one_file;
+        let routes = self.routes.snapshot();
+        if !has_one_file || routes.is_drained() {
+            return Ok(false);
+        }
+        let change = routes.reassert(stored.into_iter().map(|stored| (stored.id, stored.history)));
+        let is_outdated = change.ids().next().is_some();
+        if is_outdated {
+            self.apply_locked(&mut applied, &change, version).await?;
+        }
+        Ok(true)
+    }
+
+    async fn apply_locked(
+        &self,
+        applied: &mut Applied,
+        change: &RouteChange,
+        version: RoutesVersion,
+    ) -> Result<RoutePlan> {
+        let (db, revision) = (self.store.routing(), version.revision.number);
         self.store.require_features(change.table()).await?;
         db.announce_file(Some(&version.file)).await?;
         let plan = self.plan(change, revision).await?;
@@ -168,7 +199,10 @@ impl Node {
         let paused = self.store.routing().paused_sinks().await?;
         for update in &plan.updates {
             for planned in &update.transfers {
-                if paused.contains(&planned.sink) && !self.pass_pause_on(plan, planned).await? {
+                let successor = planned.successor.as_ref();
+                let would_resume = paused.contains(&planned.sink)
+                    && successor.is_some_and(|sink| !paused.contains(sink));
+                if would_resume && !self.pass_pause_on(plan, planned).await? {
                     tracing::warn!(
                         sink = &*planned.sink,
                         successor = planned.successor.as_deref(),

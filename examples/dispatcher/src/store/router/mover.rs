@@ -28,6 +28,8 @@ struct Mover {
     /// By the id of their transfer.
     scans: HashMap<i64, Scan>,
     slow_rollouts: RateLimitedLog,
+    /// A node with another file may have recorded its routes.
+    doubts_histories: bool,
 }
 
 /// The passes over one backlog. The transfer ends with a final pass that finds nothing to move.
@@ -57,6 +59,7 @@ pub(super) async fn run(node: Arc<Node>) {
         node: Arc::clone(&node),
         scans: HashMap::new(),
         slow_rollouts: RateLimitedLog::new(),
+        doubts_histories: false,
     };
     let failures = RateLimitedLog::new();
     while !node.routes.snapshot().is_drained() {
@@ -93,10 +96,14 @@ impl Mover {
         let open = self.synchronize().await?;
         gauge!("ankusa_queue_transfers").set(open.len() as f64);
         let mut scans = std::mem::take(&mut self.scans);
+        let rollout = db.rollout().await?;
+        self.doubts_histories |= !rollout.has_one_file;
+        if self.doubts_histories && rollout.has_one_file && rollout.is_mover {
+            self.doubts_histories = !node.reassert().await?;
+        }
         if open.is_empty() {
             return Ok(Progress::Done);
         }
-        let rollout = db.rollout().await?;
         if !rollout.is_mover {
             return Ok(Progress::Waiting);
         }
@@ -121,6 +128,8 @@ impl Mover {
                 }));
             }
         }
+        // The node that opened them may have come and gone between two rounds.
+        self.doubts_histories |= done.iter().any(|open| open.transfer.is_from_file);
         self.close(&done).await?;
         Ok(next)
     }
