@@ -303,7 +303,9 @@ async fn an_unreachable_server_is_transient_in_time(context: &Context<'_>) -> Ch
                     let error = failed(what, ends_by(context, what, LIMIT, delivery).await?)?;
                     attempts += 1;
                     // On a busy machine, the timeout can expire before the request is sent.
-                    let was_unsent = outcome == Outcome::Unknown && error.outcome() != outcome;
+                    let was_unsent = error.class() == ErrorClass::Transient
+                        && outcome == Outcome::Unknown
+                        && error.outcome() != outcome;
                     if !was_unsent || attempts == 3 {
                         return check_error(what, ErrorClass::Transient, outcome, &error);
                     }
