@@ -55,7 +55,7 @@ tenant = "a b"
 verify = { type = "githb" }
 on_verify_failure = "rejetc"
 dedupe = { heder = "x-event-id" }
-accepted_status = 204
+accepted_status = 302
 
 [tenants.acme]
 sinks = []
@@ -89,7 +89,7 @@ sinks = []
         "sources.github.on_verify_failure: ",
         "sources.github.dedupe.heder: unknown key `heder`, did you mean `header`?",
         "sources.github.dedupe: expected one of `header` and `json`",
-        "sources.github.accepted_status: expected 200, 201 or 202",
+        "sources.github.accepted_status: expected 200, 201",
         "sources.github.sinks[1].filtr: unknown key `filtr`, did you mean `filter`?",
         "http.ip: expected an IP address",
         "http.prefix: expected a path such as /webhooks",

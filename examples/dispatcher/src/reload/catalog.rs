@@ -10,7 +10,7 @@ use super::Broken;
 use crate::config::{Config, Definitions, SinkInfo};
 use crate::store::model::{ConfigKey, Spec, Stored};
 
-/// A wrong secrets key breaks every tenant at once.
+/// One missing sink or plugin can break every tenant at once.
 const MAX_LOGGED: usize = 20;
 
 pub(super) struct Catalog {

@@ -92,6 +92,7 @@ impl Writer<'_> {
         compiled: Compiled,
         expect: Expect,
     ) -> Result<bool, StoreError> {
+        self.live.0.removals.check(key)?;
         let change = RouteChange::set(compiled.routes);
         self.live.0.router.check(&change).await?;
         let backend = self.live.0.store.backend();

@@ -35,6 +35,7 @@ pub(crate) use self::checks::check_sinks;
 pub(crate) use self::explain::{Explanation, Sample, explain};
 use self::file::Listener;
 pub(crate) use self::removal::Removal;
+use self::removal::Removals;
 pub(crate) use self::views::*;
 use crate::config::managed::Compiler;
 use crate::config::{Config, Definitions, SinkFactory, SinkInfo};
@@ -60,6 +61,7 @@ struct Shared {
     router: Router,
     sources: Arc<ArcSwap<Sources>>,
     catalog: RwLock<Catalog>,
+    removals: Removals,
     /// What has been applied. Its lock serializes changes; ingest and delivery never take it.
     version: Mutex<RoutesVersion>,
 }
@@ -120,6 +122,7 @@ impl Live {
             gateway: claims.map(|claims| Listener::new(claims.address, &claims.access)),
             sources: Arc::new(ArcSwap::from_pointee(std::mem::take(&mut config.sources))),
             catalog: RwLock::new(catalog),
+            removals: Removals::default(),
             version: Mutex::new(version),
         })))
     }

@@ -1,5 +1,6 @@
 //! Deletes tenants and sources, and disposes of their backlog.
 
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -27,6 +28,33 @@ impl Removal {
     fn check(self, backlog: Backlog) -> Result<(), ChangeError> {
         if self == Self::IfDrained && backlog.pending > 0 {
             return Err(ChangeError::HasDeliveries(backlog));
+        }
+        Ok(())
+    }
+}
+
+/// The deletions in progress on this node. A tenant or source that was created again meanwhile would
+/// have its new hooks erased or dead-lettered.
+#[derive(Default)]
+pub(super) struct Removals(Mutex<Vec<Weak<ConfigKey>>>);
+
+impl Removals {
+    /// The deletion is in progress until the result is dropped.
+    fn begin(&self, key: ConfigKey) -> Arc<ConfigKey> {
+        let key = Arc::new(key);
+        let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        running.retain(|other| other.strong_count() > 0);
+        running.push(Arc::downgrade(&key));
+        key
+    }
+
+    pub(super) fn check(&self, key: &ConfigKey) -> Result<(), StoreError> {
+        let tenant = ConfigKey::tenant(&key.tenant);
+        let running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut removed = running.iter().filter_map(Weak::upgrade);
+        if removed.any(|removed| *removed == *key || *removed == tenant) {
+            let cause = "this tenant or source is still being deleted; retry afterwards";
+            return Err(StoreError::Conflict(cause.into()));
         }
         Ok(())
     }
@@ -69,6 +97,7 @@ impl Live {
         };
         let dead_before = backend.count_dead_letters(&filter, MAX_COUNTED).await?;
 
+        let _in_progress = self.0.removals.begin(ConfigKey::tenant(&tenant));
         let was_stored = backend.delete_tenant(&tenant).await?;
         if !(was_stored || has_backlog || is_paused || removal == Removal::Erase) {
             return Err(ChangeError::TenantNotFound);
@@ -102,6 +131,7 @@ impl Live {
         let id = self.find_source(&key)?.source_id;
         let backend = self.0.store.backend();
         removal.check(backend.backlog_of(&id).await?)?;
+        let _in_progress = self.0.removals.begin(key.clone());
         backend.delete_config(&key).await?;
         self.propagate().await?;
         if backend.backlog_of(&id).await?.pending > 0 {
@@ -136,5 +166,21 @@ impl Live {
             }
             as_of = Some(batch.as_of);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleting_a_tenant_blocks_only_its_own_writes_until_it_ends() {
+        let removals = Removals::default();
+        let source = ConfigKey::source("acme", "shop");
+        let in_progress = removals.begin(ConfigKey::tenant("acme"));
+        removals.check(&source).unwrap_err();
+        removals.check(&ConfigKey::tenant("globex")).unwrap();
+        drop(in_progress);
+        removals.check(&source).unwrap();
     }
 }

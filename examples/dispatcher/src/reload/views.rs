@@ -44,7 +44,7 @@ pub(crate) struct TenantView {
     pub(crate) tenant: String,
     pub(crate) managed_by: ManagedBy,
     /// The sinks as they were set, with secrets redacted. Null if the tenant uses the sinks of each
-    /// source, and empty if they cannot be decrypted.
+    /// source, and empty if they cannot be read.
     pub(crate) sinks: Option<Vec<Value>>,
     pub(crate) paused: bool,
     /// Why this node cannot build the sinks.
