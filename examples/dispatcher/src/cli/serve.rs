@@ -189,13 +189,15 @@ async fn bind_ingest(
 /// The dispatcher stops after the listener, so that it still delivers the last hooks.
 async fn ingest_and_deliver(capture: Capture, dispatcher: &Dispatcher<Store>, stop: &Stop) {
     let stop_delivery = Stop::new();
+    // In a task of its own, so that a busy dispatcher does not delay new connections.
+    let listener = JoinSet::from_iter([capture.run(stop.clone())]);
     let ingest = async {
         let overdue = async {
             stop.requested().await;
             sleep(INGEST_DRAIN_TIMEOUT).await;
         };
         tokio::select! {
-            () = capture.run(stop.clone()) => {}
+            _ = listener.join_all() => {}
             // A slower request is still stored, and delivered after the next start.
             () = overdue => {}
         }

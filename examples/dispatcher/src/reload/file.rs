@@ -7,6 +7,7 @@ use arc_swap::ArcSwap;
 use dispatch_api::plugin::Problems;
 use dispatch_api::routes::RouteChange;
 use host_common::terminal::{error, problems_in, tell, warn};
+use tokio::runtime::Handle;
 
 use super::catalog::Catalog;
 use super::{ChangeError, Live, blocking, update};
@@ -52,7 +53,9 @@ struct Prepared {
 impl Live {
     /// Reads the file and its secret files again. An invalid file changes nothing.
     pub(crate) async fn reload(&self) {
-        match self.replace_file().await {
+        // Both building and applying take time in proportion to the number of tenants.
+        let (live, runtime) = (self.clone(), Handle::current());
+        match blocking(move || runtime.block_on(live.replace_file())).await {
             Ok(()) => return tell(&"configuration reloaded"),
             Err(ChangeError::Invalid(problems)) => error(&problems_in(&self.0.path, &problems)),
             Err(other) => error(&other),
@@ -62,12 +65,11 @@ impl Live {
 
     async fn replace_file(&self) -> Result<(), ChangeError> {
         let mut writer = self.writer().await?;
-        let live = self.clone();
         let Prepared {
             config,
             catalog,
             fingerprint,
-        } = blocking(move || live.prepare()).await?;
+        } = self.prepare()?;
         config.warn(&self.0.path);
         for section in config.definitions.sections_needing_restart(&self.0.initial) {
             warn(&format!("the changes to [{section}] require a restart"));
