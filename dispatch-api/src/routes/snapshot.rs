@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::history::{RouteHistory, RouteId, find};
 use super::shards::ShardedMap;
 use super::table::{RouteChange, SourceRoute, TenantRoute};
-use super::{DeliveryOptions, NamedSink};
+use super::{DeliveryOptions, NamedSink, UNROUTED};
 use crate::plugin::registry::SinkKey;
 
 /// The routes at one moment.
@@ -104,9 +104,14 @@ impl RouteSnapshot {
             self.sources_of(tenant)
                 .filter_map(|source| self.find_route(source, Some(tenant)))
         };
+        let leads_to_sink = |route: Route<'_>| match sink {
+            // Unrouted hooks may belong to any of the tenant's sources.
+            UNROUTED => !route.is_suspended,
+            _ => find(route.sinks, sink).is_some(),
+        };
         self.suspended_routes > 0
             && routes().any(|route| route.is_suspended)
-            && routes().all(|route| find(route.sinks, sink).is_none())
+            && !routes().any(leads_to_sink)
     }
 
     pub(super) fn find_route(&self, source_id: &str, tenant_id: Option<&str>) -> Option<Route<'_>> {
