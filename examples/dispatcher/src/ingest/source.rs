@@ -4,7 +4,7 @@ use std::fmt;
 
 use dispatch_api::Field;
 use dispatch_api::message::is_ever_forwarded;
-use dispatch_api::plugin::{Problems, unknown};
+use dispatch_api::plugin::{Problems, read_options, unknown};
 use hyper::StatusCode;
 use hyper::header::HeaderName;
 use schemars::JsonSchema;
@@ -47,7 +47,9 @@ pub(crate) struct RawSource {
     #[schemars(with = "Option<String>", extend("writeOnly" = true))]
     verify_token: Option<SecretString>,
     /// How requests are authenticated. Default: as the provider does it, or not at all.
-    verify: Option<RawVerify>,
+    // `patternProperties` leaves the keys to `verifier`, since type `none` allows any.
+    #[schemars(with = "Option<RawVerify>", extend("patternProperties" = {}))]
+    verify: Option<Value>,
     /// What happens to a request that fails verification: `reject` (401), `quarantine` (stored, to
     /// be verified again) or `accept_flag` (delivered, marked as failed). Default: `reject`.
     on_verify_failure: Option<OnFailure>,
@@ -206,11 +208,23 @@ impl RawSource {
     }
 
     fn verify_type(&self) -> Option<&str> {
-        self.verify.as_ref()?.kind.as_deref()
+        self.verify.as_ref()?.get("type")?.as_str()
     }
 
     fn verifier(&self, problems: &mut Problems) -> Option<Verifier> {
         let has_key = self.secret.is_some() || self.public_key.is_some();
+        if self.verify_type() == Some("none") {
+            let table = self.verify.as_ref().and_then(Value::as_object);
+            if has_key || table.is_some_and(|table| table.len() > 1) {
+                let text = "type `none` accepts every request: secrets and other keys are ignored";
+                problems.warn("verify", text);
+            }
+            return None;
+        }
+        let mut raw: RawVerify = match &self.verify {
+            Some(table) => under("verify", problems, |problems| read_options(table, problems)),
+            None => RawVerify::default(),
+        };
         let Some(name) = self.verify_type().or(self.provider.as_deref()) else {
             if self.verify.is_some() {
                 problems.add("verify.type", "required unless `provider` is set");
@@ -228,7 +242,6 @@ impl RawSource {
             );
         }
 
-        let mut raw = self.verify.clone().unwrap_or_default();
         let has_nested_key = raw.secret.is_some() || raw.public_key.is_some();
         if !has_nested_key {
             raw.secret.clone_from(&self.secret);

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use dispatch_api::plugin::{Problems, unknown};
 use schemars::JsonSchema;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::event::{RawDedupe, RawEventType};
 use super::handshake::RawHandshake;
@@ -54,6 +55,9 @@ pub(super) fn require(key: &str, name: &str, problems: &mut Problems) -> Option<
 pub(super) enum Inherited<T> {
     Enabled(bool),
     Provider(String),
+    /// Always an error. Serde would otherwise read a list as the fields of `T`, in order.
+    #[schemars(skip)]
+    List(Vec<IgnoredAny>),
     Table(T),
 }
 
@@ -69,6 +73,10 @@ impl<T> Inherited<T> {
             None => return column(provider?),
             Some(Self::Enabled(false)) => return None,
             Some(Self::Table(table)) => return Some(table),
+            Some(Self::List(_entries)) => {
+                problems.add("", "put a list in { header = […] } or { json = […] }");
+                return None;
+            }
             Some(Self::Enabled(true)) => provider,
             Some(Self::Provider(name)) => Some(require("", name, problems)?),
         };

@@ -60,9 +60,9 @@ pub(in crate::ingest) struct RawVerify {
     pub(super) timestamp_key: Option<String>,
     /// The format of the timestamp. Default: `seconds`.
     pub(super) timestamp_format: Option<TimeFormat>,
-    /// The largest difference between the timestamp and the time of arrival, in seconds, 0 to 3600.
-    /// Default: 300.
-    #[schemars(range(max = 3_600))]
+    /// The largest difference between the timestamp and the time of arrival, in seconds, 0 to
+    /// 604800 (7 days). A captured request can be replayed for this long. Default: 300.
+    #[schemars(range(max = 604_800))]
     pub(super) tolerance_seconds: Option<u64>,
     /// Up to 4 other forms of the signature. Each is a table that overrides keys of this one, and a
     /// request passes if any form matches. Default: none.

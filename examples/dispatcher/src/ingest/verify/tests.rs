@@ -187,11 +187,13 @@ fn a_source_that_cannot_work_is_rejected_with_the_key_and_the_cause() {
         ("", "provider = 'discord'; public_key = 'abcd'", "public_key: expected an Ed25519"),
         ("", "provider = 'meta'; secret = 'a'", "verify_token: required"),
         ("", "provider = 'twilio'; secret = 'a'", "the signature covers the URL: set http.public_url"),
-        ("", "provider = 'stripe'; secret = 'a'; verify.tolerance_seconds = 3601", "verify.tolerance_seconds: expected 0 to 3600"),
+        ("", "provider = 'stripe'; secret = 'a'; verify.tolerance_seconds = '8d'", "verify.tolerance_seconds: expected 0 to 604800"),
         ("", "verify = { type = 'token', secret = 'a', location = 'header' }", "verify.header: required with location"),
         ("", "dedupe = 'woocommerce'", "dedupe: no such field is known"),
         ("", "dedupe = { json = 'id', ttl = 1 }", "dedupe.ttl: unknown key"),
         ("", "event_type.json = 'a[*].b'", "event_type.json: a path must select one value"),
+        ("", "event_type = ['type']", "event_type: put a list in"),
+        (github, "verify.type = false", "verify.type: expected a string"),
         ("", "accepted_status = 302", "accepted_status: expected 200, 201, 202 or 204"),
         ("", "forward_query = 'Cookie'", "forward_query: this header is never forwarded"),
         ("", "handshakes = [{}]", "handshakes[0].when: required for POST"),
@@ -216,6 +218,24 @@ fn a_source_that_cannot_work_is_rejected_with_the_key_and_the_cause() {
             "{keys}: {problems}"
         );
         assert_eq!(problems.iter().count(), 1, "{keys}: {problems}");
+    }
+}
+
+#[test]
+fn keys_beside_type_none_only_get_a_warning() {
+    for (keys, warnings) in [
+        ("", 0),
+        ("verify.comment = 'off'", 1),
+        ("verify.secret = 1; verify.hash = 'md5'", 1),
+        ("verify.tolerance_seconds = 9_999_999", 1),
+        ("provider = 'github'; secret = 'a'", 1),
+    ] {
+        let text = format!("verify.type = 'none';{keys}").replace(';', "\n");
+        let mut problems = Problems::new();
+        let raw: RawSource = read_options(&toml::from_str(&text).unwrap(), &mut problems);
+        assert!(raw.validate("test", &mut problems).verifier.is_none());
+        assert!(problems.is_empty(), "{keys}: {problems}");
+        assert_eq!(problems.warnings().count(), warnings, "{keys}");
     }
 }
 
