@@ -200,7 +200,12 @@ impl Ingest {
             return Ok(Release::Gone);
         }
         let verification = Verification::new("ok", false);
-        let hook = intake.admit(&endpoint, &request, body.clone(), entry.id, verification)?;
+        let mut hook = intake.admit(&endpoint, &request, body.clone(), entry.id, verification)?;
+        // The dedupe window starts on arrival. Otherwise a release would merge distinct events that
+        // share a key and arrived further apart than the window.
+        let now = intake.services.unix_ms();
+        let age = Duration::from_millis(now.saturating_sub(entry.received_at.unsigned_abs()));
+        hook.repeats_for = hook.repeats_for.and_then(|ttl| ttl.checked_sub(age));
         Ok(match store.release(hook, replay).await? {
             Some(Kept::New) => Release::Admitted,
             Some(Kept::Repeat(_)) => Release::Duplicate,

@@ -1,6 +1,6 @@
 use hyper::Request;
 
-use super::{Host, Release, assert_response};
+use super::{Host, NOW, Release, assert_response};
 use crate::ingest::body_holds_token;
 
 fn source(name: &str, secret: &str) -> String {
@@ -64,6 +64,19 @@ async fn a_released_request_is_deduplicated_and_filtered_like_a_live_one() {
         .collect();
     assert_eq!(keys, ["b", "a"]);
     assert!(host.quarantined().await.is_empty());
+}
+
+#[tokio::test]
+async fn the_dedupe_window_of_a_released_request_starts_on_arrival() {
+    let shop = |secret| source("shop", secret) + "dedupe.ttl_seconds = 60";
+    let host = Host::new(&shop("wrong"));
+    for seconds in [0, 100, 200, 210] {
+        host.set_time(NOW + seconds);
+        host.post("shop?token=right", r#"{"id":"a"}"#).await;
+    }
+    host.reload(&shop("right"));
+    host.release_all().await;
+    assert_eq!(host.pending().await.len(), 3);
 }
 
 #[tokio::test]
