@@ -8,8 +8,8 @@ cd "$(dirname "$0")/.."
 # allowed CRATE < LIST: each line names a module and the modules that it may import.
 allowed() {
     while read -r module may; do
-        find "$1"/src/"$module"{,.rs} -name '*.rs' ! -name tests.rs 2>/dev/null |
-            xargs sed -s '/^#\[cfg(test)\]$/,$d' | grep -oE '\buse crate::[a-z_]+' | sort -u |
+        find "$1"/src/"$module"{,.rs} -name '*.rs' ! -name tests.rs ! -path '*/tests/*' 2>/dev/null |
+            xargs sed -s '/^\(pub([a-z]*) \)\?mod tests {$/,$d' | grep -oE '\buse crate::[a-z_]+' | sort -u |
             grep -vxE "use crate::($module|${may// /|})" | sed "s|^|$1/src/$module: |" || true
     done
 }
@@ -39,7 +39,7 @@ message claim departure encoding envelope error
 claim encoding envelope error
 envelope encoding
 filter field message plugin value
-field envelope
+field envelope message
 value plugin
 departure -
 retry error
@@ -49,7 +49,7 @@ stop -
 rate_limited_log -
 END
     allowed examples/dispatcher <<'END'
-admin config health http reload store
+admin config health http ingest reload store
 reload config http ingest store
 config claim_check http ingest store
 ingest health http store
