@@ -18,6 +18,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::claims::ClaimGateway;
+use crate::hook;
 
 type Table = Map<String, Value>;
 
@@ -148,7 +149,7 @@ impl Config {
         // These variables are set for each hook, and expanded by the command's shell.
         let options = ParseOptions {
             shell_key: Some("command"),
-            shell_prefix: "DISPATCH_",
+            shell_variables: hook::VARIABLES,
         };
         let document = Document::parse_with(text, services, options)?;
         let mut problems = document.problems;
@@ -320,7 +321,7 @@ mod tests {
     #[test]
     fn a_source_uses_its_own_handler_or_the_common_one() {
         let text = r#"
-            handler = { kind = "command", command = ["sh", "-c", "echo ${DISPATCH_ID}"], timeout_ms = "2m" }
+            handler = { kind = "command", command = ["sh", "-c", "echo ${DISPATCH_ID} ${DISPATCH_HEADER_A} ${DISPATCH_OWN:-x}"], timeout_ms = "2m" }
 
             [sources.invoices]
             kind = "sqs"
@@ -341,7 +342,10 @@ mod tests {
         assert_eq!(invoices.command, None);
         assert_eq!(invoices.queue.plan.max_attempts, Some(5));
         assert_eq!(invoices.queue.plan.dead_letter.as_deref(), Some("dead"));
-        assert_eq!(orders.command.as_ref().unwrap()[2], "echo ${DISPATCH_ID}");
+        assert_eq!(
+            orders.command.as_ref().unwrap()[2],
+            "echo ${DISPATCH_ID} ${DISPATCH_HEADER_A} x"
+        );
         assert_eq!(orders.settings.concurrency.get(), 4);
         assert_eq!(orders.settings.handler_timeout, Duration::from_secs(120));
     }

@@ -10,6 +10,26 @@ use dispatch_api::plugin::ErrorChain;
 use host_common::traces::{self, Span};
 use tokio::time::{Instant, sleep};
 
+/// The names that [`Hook::variables`] sets.
+pub(crate) const VARIABLES: &[&str] = &[
+    "DISPATCH_ID",
+    "DISPATCH_SOURCE_ID",
+    "DISPATCH_TENANT_ID",
+    "DISPATCH_RECEIVED_AT",
+    "DISPATCH_CONTENT_TYPE",
+    "DISPATCH_SIZE",
+    "DISPATCH_DEDUPE_KEY",
+    "DISPATCH_IDEMPOTENCY_KEY",
+    "DISPATCH_REPLAY_ID",
+    "DISPATCH_TRUSTED",
+    "DISPATCH_TRACEPARENT",
+    "DISPATCH_TRACESTATE",
+    "DISPATCH_GROUP",
+    "DISPATCH_MESSAGE_ID",
+    "DISPATCH_REDELIVERY_COUNT",
+    "DISPATCH_HEADER_*",
+];
+
 /// A decoded message whose body is here.
 #[derive(Debug)]
 pub(crate) struct Hook<'a> {

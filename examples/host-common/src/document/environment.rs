@@ -106,8 +106,15 @@ impl Filler<'_> {
 
     /// Whether `text` starts with a variable that exists only once the command runs.
     fn is_shell_variable(&self, text: &str) -> bool {
-        let name = text.split([':', '}']).next().unwrap_or_default();
-        name.starts_with(self.options.shell_prefix) && self.services.env(name).is_none()
+        let name = text
+            .split(|c| !is_name_character(c))
+            .next()
+            .unwrap_or_default();
+        let matches = |pattern: &&str| match pattern.strip_suffix('*') {
+            Some(prefix) => name.starts_with(prefix),
+            None => name == *pattern,
+        };
+        self.options.shell_variables.iter().any(matches) && self.services.env(name).is_none()
     }
 
     /// A secret written as `"$NAME"` would be that easily guessed text.
@@ -286,7 +293,7 @@ mod tests {
             services: &services(),
             options: ParseOptions {
                 shell_key: Some("command"),
-                shell_prefix: "DISPATCH_",
+                shell_variables: &["DISPATCH_ID"],
             },
             problems: &mut problems,
         };

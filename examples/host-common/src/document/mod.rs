@@ -30,8 +30,9 @@ pub struct Document {
 pub struct ParseOptions {
     /// The key, at any depth, whose strings a shell may expand. `$NAME` is not reported there.
     pub shell_key: Option<&'static str>,
-    /// Under that key, unset variables with this prefix are left to the shell.
-    pub shell_prefix: &'static str,
+    /// Under that key, these variables are left to the shell if they are unset. A trailing `*`
+    /// matches any suffix.
+    pub shell_variables: &'static [&'static str],
 }
 
 impl Document {
