@@ -32,7 +32,7 @@ END
 dispatch claim departure drain envelope error message plugin rate_limited_log retry routes sink stop
 routes drain encoding envelope error field filter message plugin retry sink
 plugin claim departure drain envelope error message rate_limited_log retry sink value
-consume error message plugin rate_limited_log retry sink stop value
+consume error message plugin rate_limited_log retry sink stop
 batch departure drain error runtime sink
 sink drain envelope error message
 message claim departure encoding envelope error
@@ -40,7 +40,7 @@ claim encoding envelope error
 envelope encoding
 filter field message plugin value
 field envelope message
-value plugin
+value -
 departure -
 retry error
 drain error

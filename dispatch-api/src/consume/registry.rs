@@ -10,8 +10,7 @@ use serde_json::{Map, Value};
 
 use super::error::SourceError;
 use super::source::{Source, Subscription, SubscriptionPlan};
-use crate::plugin::{BuildError, DuplicateKind, HostServices, Problems, read_options};
-use crate::value::normalize;
+use crate::plugin::{BuildError, DuplicateKind, HostServices, Problems, normalize, read_options};
 
 /// Builds a queue source from its options, without network access. Reports all problems at once.
 pub type BuildSource = fn(&Value, &HostServices) -> Result<BuiltSource, Problems>;

@@ -10,7 +10,7 @@ pub(crate) mod services;
 mod template;
 
 pub use self::format::WithFormat;
-pub use self::options::{Problem, Problems, inline_limit, read_options, shown, unknown};
+pub use self::options::{Problem, Problems, inline_limit, normalize, read_options, shown, unknown};
 pub use self::publish::{ManagedSink, Publish};
 pub use self::registry::{
     BuildError, BuildSink, BuiltSink, DuplicateKind, Fingerprint, Registry, SinkKey, SinkPlugin,

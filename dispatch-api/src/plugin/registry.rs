@@ -7,11 +7,11 @@ use std::sync::Arc;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
+use super::options::normalize;
 use crate::plugin::options::{Problems, unknown};
 use crate::plugin::schema::OptionsSchema;
 use crate::plugin::services::HostServices;
 use crate::sink::Sink;
-use crate::value::normalize;
 
 /// Builds a sink from its options. It needs no network, and reports everything
 /// wrong with the options at once.

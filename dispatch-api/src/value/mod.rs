@@ -22,8 +22,6 @@ use std::time::Duration;
 use bytesize::ByteSize;
 
 pub use self::timestamp::{time, time_or_ago, unix_ms};
-use crate::plugin::options::Problems;
-pub use crate::plugin::options::normalize;
 
 const MAX_NAME_BYTES: usize = 64;
 /// Keeps a duration far from `Duration::MAX`, where `humantime` can panic.
@@ -195,17 +193,5 @@ pub fn name(text: &str) -> Result<&str, ValueError> {
         Ok(text)
     } else {
         Err(ValueError::Name)
-    }
-}
-
-/// Warns about an invalid [name] where existing configurations may rely on it.
-pub fn check_name(text: &str, path: &str, problems: &mut Problems) {
-    if let Err(error) = name(text) {
-        problems.warn(
-            path,
-            format!(
-                "this name may not work in URLs, sink templates or claim-check references: {error}"
-            ),
-        );
     }
 }

@@ -131,6 +131,14 @@ impl Problems {
         });
     }
 
+    /// Warns about an invalid [name](crate::value::name), which existing configurations may rely on.
+    pub fn check_name(&mut self, path: &str, name: &str) {
+        if let Err(error) = crate::value::name(name) {
+            let text = "this name may not work in URLs, sink templates or claim-check references";
+            self.warn(path, format!("{text}: {error}"));
+        }
+    }
+
     /// The distinct warnings, in the order in which they were found.
     pub fn warnings(&self) -> impl Iterator<Item = &Problem> {
         let mut seen = BTreeSet::new();

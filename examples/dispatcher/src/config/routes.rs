@@ -8,7 +8,6 @@ use dispatch_api::message::HeaderForwarding;
 use dispatch_api::plugin::{Problems, read_options, unknown};
 use dispatch_api::retry::RetryPolicy;
 use dispatch_api::routes::{NamedSink, RouteTable};
-use dispatch_api::value::check_name;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
@@ -85,7 +84,7 @@ impl FileRoutes {
         let own_name = id
             .split_once('.')
             .filter(|(tenant, _)| raw.tenant.as_deref() == Some(tenant));
-        check_name(own_name.map_or(id, |(_, name)| name), &path, problems);
+        problems.check_name(&path, own_name.map_or(id, |(_, name)| name));
         let routed = under(&path, problems, |problems| {
             route_source(id, raw, defaults, problems, |has_event_type, problems| {
                 self.has_event_type |= has_event_type;
@@ -108,7 +107,7 @@ impl FileRoutes {
         problems: &mut Problems,
     ) {
         let path = format!("tenants.{id}");
-        check_name(id, &path, problems);
+        problems.check_name(&path, id);
         let tenant = self.tenants.entry(id.to_owned()).or_default();
         tenant.is_declared = true;
         let table = std::mem::take(&mut self.table);

@@ -6,10 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use dispatch_api::plugin::{
     BuildError, BuiltSink, HostServices, OptionsSchema, Ordering, Problems, Registry, SinkKey,
-    unknown,
+    normalize, unknown,
 };
 use dispatch_api::routes::{DeliveryOptions, NamedSink, TenantRoutes};
-use dispatch_api::value::normalize;
 use host_common::traces::traced;
 use serde_json::Value;
 

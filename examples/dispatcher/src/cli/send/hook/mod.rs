@@ -125,7 +125,7 @@ impl<'a> Object<'a> {
         );
 
         if let Some(tenant) = self.name("tenant_id", is_dead_letter) {
-            value::check_name(&tenant, "tenant_id", &mut self.problems);
+            self.problems.check_name("tenant_id", &tenant);
             envelope = envelope.with_tenant(tenant);
         }
         if let Some(json) = self.non_empty("headers")
