@@ -81,7 +81,15 @@ impl Live {
             revision: writer.version.revision,
         };
         self.0.router.check(&change).await?;
-        self.0.router.apply(&change, version.clone()).await?;
+        // A tenant's URLs close before its route goes, so that no hook takes the shared route.
+        let (previous, sources) = (self.definitions(), self.sources().load_full());
+        let tenants = previous.routes.tenants.keys();
+        let removed: Vec<_> = tenants.filter(|name| !catalog.has_tenant(name)).collect();
+        removed.iter().for_each(|name| sources.remove_tenant(name));
+        if let Err(error) = self.0.router.apply(&change, version.clone()).await {
+            removed.iter().for_each(|name| sources.insert_tenant(name));
+            return Err(error.into());
+        }
         self.0.sources.store(Arc::new(config.sources));
         *writer.version = version;
         self.0.admin.access.store(Arc::new(config.access));
