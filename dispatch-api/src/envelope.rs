@@ -181,6 +181,7 @@ pub struct Envelope {
     dedupe_key: Option<String>,
     idempotency_key: Option<String>,
     event_type: Option<String>,
+    skipped_sinks: Vec<Arc<str>>,
     verification: Option<Verification>,
     traceparent: Option<String>,
     tracestate: Option<String>,
@@ -209,6 +210,7 @@ impl Envelope {
             dedupe_key: None,
             idempotency_key: None,
             event_type: None,
+            skipped_sinks: Vec::new(),
             verification: None,
             traceparent: None,
             tracestate: None,
@@ -265,6 +267,13 @@ impl Envelope {
     #[must_use]
     pub fn with_event_type(mut self, event_type: impl Into<String>) -> Self {
         self.event_type = Some(event_type.into());
+        self
+    }
+
+    /// Records the sinks whose filters rejected the hook, for display. Messages do not carry them.
+    #[must_use]
+    pub fn with_skipped_sinks(mut self, sinks: Vec<Arc<str>>) -> Self {
+        self.skipped_sinks = sinks;
         self
     }
 
@@ -353,6 +362,12 @@ impl Envelope {
         self.event_type.as_deref()
     }
 
+    /// The sinks whose filters rejected the hook when it was accepted.
+    #[must_use]
+    pub fn skipped_sinks(&self) -> &[Arc<str>] {
+        &self.skipped_sinks
+    }
+
     /// How the hook was verified.
     #[must_use]
     pub fn verification(&self) -> Option<&Verification> {
@@ -426,6 +441,7 @@ impl PartialEq for Envelope {
             && self.dedupe_key == other.dedupe_key
             && self.idempotency_key == other.idempotency_key
             && self.event_type == other.event_type
+            && self.skipped_sinks == other.skipped_sinks
             && self.verification == other.verification
             && self.traceparent == other.traceparent
             && self.tracestate == other.tracestate

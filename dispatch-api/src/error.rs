@@ -1,5 +1,7 @@
 //! `SinkError`: why a delivery failed, and whether to retry it.
 
+mod response;
+
 use std::borrow::Cow;
 use std::error::Error;
 use std::fmt;
@@ -99,6 +101,7 @@ struct Inner {
     code: Cow<'static, str>,
     text: Cow<'static, str>,
     status: Option<u16>,
+    response: Option<Arc<str>>,
     has_grace_period: bool,
     request_id: Option<Box<str>>,
     source: Option<Arc<dyn Error + Send + Sync>>,
@@ -150,6 +153,7 @@ impl SinkError {
                 code: code.into(),
                 text: text.into(),
                 status: None,
+                response: None,
                 has_grace_period: false,
                 request_id: None,
                 source: None,
@@ -168,6 +172,18 @@ impl SinkError {
     #[must_use]
     pub fn with_status(mut self, status: u16) -> Self {
         self.inner.status = Some(status);
+        self
+    }
+
+    /// Adds the first KiB of the destination's response, without any of the `secrets` that it echoes.
+    /// Pass more than a KiB if there is more, so that a secret at the limit is recognized.
+    #[must_use]
+    pub fn with_response<'a>(
+        mut self,
+        body: &[u8],
+        secrets: impl IntoIterator<Item = &'a str>,
+    ) -> Self {
+        self.inner.response = (!body.is_empty()).then(|| response::excerpt(body, secrets).into());
         self
     }
 
@@ -226,6 +242,13 @@ impl SinkError {
     #[must_use]
     pub fn status(&self) -> Option<u16> {
         self.inner.status
+    }
+
+    /// The start of the destination's response. It may quote the payload, so `Display` and `Debug`
+    /// omit it: store it with the hook, and never log it.
+    #[must_use]
+    pub fn response(&self) -> Option<&str> {
+        self.inner.response.as_deref()
     }
 
     /// The destination's own id of the request, where it gave one.

@@ -46,6 +46,15 @@ pub(crate) struct SentMessage<'a> {
 impl ReplyContext<'_> {
     /// Why a whole request failed, whose reply is no usable 200.
     pub(crate) fn request_error(&self) -> SinkError {
+        let (error, body) = (self.classify_request(), &self.exchange.reply.body);
+        // An echo of the request has the other messages of the batch, which may be other tenants'.
+        match String::from_utf8_lossy(body).contains("MessageBody") {
+            true => error,
+            false => error.with_response(body, self.exchange.credentials.secrets()),
+        }
+    }
+
+    fn classify_request(&self) -> SinkError {
         let reply = &self.exchange.reply;
         if (200..=299).contains(&reply.status) {
             return reply.identify(unexpected("unexpected success status other than 200"));
@@ -86,7 +95,9 @@ impl ReplyContext<'_> {
             CodeClass::Transient => Outcome::Unknown,
             CodeClass::Permanent | CodeClass::Config | CodeClass::Throttled => Outcome::NotStored,
         };
+        let response = entry.message.as_deref().unwrap_or_default();
         self.error(meaning, outcome, text)
+            .with_response(response.as_bytes(), self.exchange.credentials.secrets())
     }
 
     /// A reply of a proxy, a load balancer or another server.

@@ -163,8 +163,8 @@ impl Policy {
             Reroute::Replace(sinks) => End::Moved(sinks, route_removed(sink)),
             Reroute::Filtered => End::Delivered(Receipt::new()),
         };
-        if is_unrouted && let Some(event_type) = routes.event_type(envelope) {
-            delivery.envelope = delivery.envelope.with_event_type(event_type);
+        if is_unrouted {
+            delivery.envelope = routes.annotate(delivery.envelope);
         }
         Ended {
             is_filtered: matches!(end, End::Delivered(_)),

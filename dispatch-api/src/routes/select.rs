@@ -36,6 +36,18 @@ pub struct Routed {
     pub key: Option<String>,
 }
 
+impl Routed {
+    /// Records the event type and the skipped sinks in the hook, so that they are stored with it.
+    #[must_use]
+    pub fn annotate(&self, hook: Envelope) -> Envelope {
+        let hook = hook.with_skipped_sinks(self.skipped.clone());
+        match &self.event_type {
+            Some(event_type) => hook.with_event_type(event_type),
+            None => hook,
+        }
+    }
+}
+
 /// Where a pending delivery belongs.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -74,9 +86,12 @@ impl RouteSnapshot {
         Some(routed)
     }
 
-    pub(crate) fn event_type(&self, hook: &Envelope) -> Option<String> {
-        let route = self.find_route(hook.source_id(), hook.tenant_id())?;
-        route.select(hook, |_| false).event_type
+    /// Adds the event type and the skipped sinks to a hook that was stored before it was routed.
+    pub(crate) fn annotate(&self, hook: Envelope) -> Envelope {
+        match self.route(&hook, &[], None) {
+            Some(routed) => routed.annotate(hook),
+            None => hook,
+        }
     }
 
     /// Whether [`RouteSnapshot::reroute`] needs the hook's headers and body. Otherwise it reads only

@@ -1,5 +1,6 @@
 //! Runs replays: requeues their dead letters at the set rate, without delaying live hooks.
 
+mod hooks;
 mod quarantine;
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
@@ -10,6 +11,7 @@ use dispatch_api::plugin::RateLimitedLog;
 use metrics::counter;
 use tokio::time::{Instant, sleep};
 
+pub(crate) use self::hooks::run as run_hooks;
 pub(crate) use self::quarantine::run as run_quarantine;
 use crate::store::model::{DeadLetterCursor, DeadLetterRef, Replay, ReplayKind, ReplayState};
 use crate::store::{Backend, StoreError};
@@ -31,7 +33,7 @@ pub(crate) async fn run(store: &dyn Backend) {
     let mut runs: HashMap<String, Run> = HashMap::new();
     let errors = RateLimitedLog::new();
     loop {
-        let Ok(running) = running(store, ReplayKind::Dlq).await else {
+        let Ok(running) = running(store, &[ReplayKind::Dlq]).await else {
             sleep(RESCAN_DELAY).await;
             continue;
         };
@@ -59,14 +61,46 @@ pub(crate) async fn run(store: &dyn Backend) {
     }
 }
 
-/// The replays of this kind that this node must advance.
-async fn running(store: &dyn Backend, kind: ReplayKind) -> Result<Vec<Replay>, StoreError> {
+/// The replays of these kinds that this node must advance.
+async fn running(store: &dyn Backend, kinds: &[ReplayKind]) -> Result<Vec<Replay>, StoreError> {
     if store.cluster().is_some_and(|cluster| !cluster.is_leader()) {
         return Ok(Vec::new());
     }
     let mut replays = store.list_replays(Some(ReplayState::Running)).await?;
-    replays.retain(|replay| replay.kind == kind);
+    replays.retain(|replay| kinds.contains(&replay.kind));
     Ok(replays)
+}
+
+/// Pauses a replay whose deliveries mostly fail. Returns whether it did.
+async fn pause_if_failing(store: &dyn Backend, replay: &Replay) -> Result<bool, StoreError> {
+    let dead = replay.dead_since_resume;
+    let is_failing = dead >= MIN_FAILURES && dead > replay.delivered_since_resume;
+    if is_failing {
+        let why = "most replayed deliveries were dead-lettered again: fix the cause, then resume the replay";
+        store
+            .stop_replay(&replay.id, ReplayState::Paused, Some(why))
+            .await?;
+    }
+    Ok(is_failing)
+}
+
+/// Counts that a replay skipped a sink, and pauses the replay if it has stalled.
+async fn report_lag(
+    store: &dyn Backend,
+    replay: &Replay,
+    sink: &str,
+    progressed_at: Instant,
+) -> Result<(), StoreError> {
+    counter!("ankusa_replay_throttled_total", "reason" => "late").increment(1);
+    if progressed_at.elapsed() > STALL_TIMEOUT {
+        let why = format!(
+            "sink `{sink}` has been paused or lagging for ten minutes: resume the replay when it has recovered"
+        );
+        store
+            .stop_replay(&replay.id, ReplayState::Paused, Some(&why))
+            .await?;
+    }
+    Ok(())
 }
 
 /// The in-memory state of a running replay. After a restart it rescans the remaining dead letters.
@@ -112,14 +146,7 @@ impl Run {
 
     /// Returns how many dead letters it requeued.
     async fn step(&mut self, store: &dyn Backend, replay: &Replay) -> Result<usize, StoreError> {
-        let dead = replay.dead_since_resume;
-        if dead >= MIN_FAILURES && dead > replay.delivered_since_resume {
-            let why = Some(
-                "most replayed deliveries were dead-lettered again: fix the cause, then resume the replay",
-            );
-            store
-                .stop_replay(&replay.id, ReplayState::Paused, why)
-                .await?;
+        if pause_if_failing(store, replay).await? {
             return Ok(0);
         }
         let allowed = self.pace.available(replay.rate, Instant::now());
@@ -184,15 +211,7 @@ impl Run {
         }
         counter!("ankusa_replay_moved_total", "kind" => "dlq").increment(requeued as u64);
         if let Some(sink) = lagging {
-            counter!("ankusa_replay_throttled_total", "reason" => "late").increment(1);
-            if self.progressed_at.elapsed() > STALL_TIMEOUT {
-                let why = format!(
-                    "sink `{sink}` has been paused or lagging for ten minutes: resume the replay when it has recovered"
-                );
-                store
-                    .stop_replay(&replay.id, ReplayState::Paused, Some(&why))
-                    .await?;
-            }
+            report_lag(store, replay, &sink, self.progressed_at).await?;
         }
         Ok(requeued)
     }

@@ -5,6 +5,7 @@ mod client;
 mod errors;
 mod forwarding;
 mod options;
+mod secrets;
 mod signing;
 mod sink;
 #[cfg(test)]

@@ -57,6 +57,14 @@ impl HttpOptions {
             .ok_or("expected a URL such as https://example.com/hooks, without credentials")
     }
 
+    pub(crate) fn secrets(&self) -> &[String] {
+        match &self.secret {
+            None => &[],
+            Some(Secrets::One(secret)) => std::slice::from_ref(secret),
+            Some(Secrets::Many(secrets)) => secrets,
+        }
+    }
+
     /// A key for each secret.
     pub(crate) fn keys(&self) -> Result<Vec<SigningKey>, &'static str> {
         let secrets = match &self.secret {
@@ -64,8 +72,7 @@ impl HttpOptions {
                 return Err("required when allow_unsigned is false");
             }
             None => return Ok(Vec::new()),
-            Some(Secrets::One(secret)) => std::slice::from_ref(secret),
-            Some(Secrets::Many(secrets)) => secrets,
+            Some(_) => self.secrets(),
         };
         if secrets.is_empty() {
             return Err("expected at least one secret: whsec_ and base64");

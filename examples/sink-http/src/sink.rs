@@ -22,6 +22,7 @@ use crate::client::{ClientSettings, SharedClient};
 use crate::errors::{rejected, retry_after, unanswered};
 use crate::forwarding::HeaderFilter;
 use crate::options::HttpOptions;
+use crate::secrets::{known_to_endpoint, redacted};
 use crate::signing::SigningKey;
 
 /// Web application firewalls reject requests that lack these.
@@ -33,10 +34,14 @@ const DEFAULT_HEADERS: [(HeaderName, &str); 2] = [
 /// Beyond these limits, a new connection is cheaper than reading the rest of a response body.
 const MAX_DISCARDED_BYTES: usize = 64 * 1024;
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
+/// More than an error keeps, so that it recognizes a secret at its limit.
+const MAX_RETAINED_BYTES: usize = 2 * 1024;
 
 pub(crate) struct HttpPublisher {
     url: Url,
     keys: Vec<Arc<SigningKey>>,
+    /// Removed from the responses that errors carry.
+    secrets: Vec<String>,
     filter: HeaderFilter,
     final_statuses: Vec<u16>,
     headers: HeaderMap,
@@ -81,6 +86,7 @@ impl Publish for HttpPublisher {
         }
         let endpoint = redacted(&url);
         problems.into_result(Self {
+            secrets: known_to_endpoint(&options, &url),
             url,
             filter: HeaderFilter::new(&headers, !keys.is_empty()),
             keys: keys
@@ -192,16 +198,17 @@ impl Publish for HttpPublisher {
         let status = response.status();
         let hint = response.headers().get(RETRY_AFTER);
         let delay = hint.and_then(|hint| retry_after(hint.to_str().ok()?, self.services.now()));
-        discard_body(response, deadline).await;
+        let body = read_body(response, deadline).await;
         if status.is_success() {
             return Ok(Receipt::new());
         }
-        Err(rejected(
+        let error = rejected(
             status.as_u16(),
             delay,
             &self.final_statuses,
             &self.endpoint(),
-        ))
+        );
+        Err(error.with_response(&body, self.secrets.iter().map(String::as_str)))
     }
 }
 
@@ -223,17 +230,10 @@ impl fmt::Debug for HttpPublisher {
     }
 }
 
-/// The URL as it may be shown: its query can be a token, and so can a part of its path.
-fn redacted(url: &Url) -> String {
-    let is_token = |part: &str| part.len() >= 16 && part.bytes().any(|b| b.is_ascii_digit());
-    let path = url.path().split('/');
-    let path = path.map(|part| if is_token(part) { "..." } else { part });
-    url.origin().ascii_serialization() + &path.collect::<Vec<_>>().join("/")
-}
-
-/// Reads a short body to its end, so that the connection can be reused. The status has already
-/// decided the delivery, so this ignores errors and returns before `deadline`.
-async fn discard_body(mut response: Response, deadline: Instant) {
+/// Returns the start of the body. A short one is read to its end, so that the connection can be
+/// reused. The status has decided the delivery, so this ignores errors and returns before `deadline`.
+async fn read_body(mut response: Response, deadline: Instant) -> Vec<u8> {
+    let mut start = Vec::new();
     let remaining = deadline.saturating_duration_since(Instant::now());
     let read = async {
         let mut bytes = 0;
@@ -241,9 +241,11 @@ async fn discard_body(mut response: Response, deadline: Instant) {
             && let Ok(Some(chunk)) = response.chunk().await
         {
             bytes += chunk.len();
+            start.extend_from_slice(&chunk[..chunk.len().min(MAX_RETAINED_BYTES - start.len())]);
         }
     };
     let _ = timeout(DISCARD_TIMEOUT.min(remaining / 2), read).await;
+    start
 }
 
 #[cfg(test)]

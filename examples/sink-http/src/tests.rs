@@ -298,3 +298,39 @@ fn a_secret_is_required_only_if_allow_unsigned_is_false() {
         assert_eq!(sink.is_ok(), is_valid, "{options}");
     }
 }
+
+#[tokio::test]
+async fn an_error_has_the_response_without_the_credentials_that_it_echoes() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let options = json!({
+        "url": format!("http://{address}/in/canary0123456789ab?key=canary"),
+        "allow_private": true,
+        "headers": {"authorization": "Basic YW5uOmh1bnRlcjI=", "x-api-key": "sesame-7"},
+    });
+    tokio::spawn(async move {
+        let (mut socket, _) = listener.accept().await.unwrap();
+        let mut lines = BufReader::new(&mut socket).lines();
+        let mut response = "HTTP/1.1 422 \r\n\r\nno customer_id; password hunter2; ".to_owned();
+        while let Some(line) = lines
+            .next_line()
+            .await
+            .unwrap()
+            .filter(|line| !line.is_empty())
+        {
+            response += &line;
+        }
+        socket.write_all(response.as_bytes()).await.unwrap();
+    });
+    let sink = HttpSink::from_options(&options, &HostServices::new()).unwrap();
+    let error = sink
+        .deliver(&hook(), &DeliveryContext::direct())
+        .await
+        .unwrap_err();
+    assert_eq!(error.status(), Some(422));
+    let response = error.response().unwrap();
+    assert!(response.starts_with("no customer_id") && response.contains("x-api-key"));
+    for secret in ["canary", "0123456789", "YW5u", "hunter2", "sesame"] {
+        assert!(!response.contains(secret), "{response}");
+    }
+}

@@ -41,7 +41,7 @@ pub(crate) fn read_ack(payload: &[u8]) -> Result<Receipt, SinkError> {
         Ok(PubAck {
             error: Some(refusal),
             ..
-        }) => Err(refused(&refusal)),
+        }) => Err(refused(&refusal).with_response(payload, [])),
         Ok(PubAck { stream, seq, .. }) if !stream.is_empty() && seq > 0 => Ok(Receipt::new()
             .with_provider_id(format!("{stream}/{seq}"))
             .with_sequence(seq.to_string())),

@@ -20,6 +20,7 @@ pub(super) async fn run(bodies: &ObjectClaimCheck, store: &Store, grace: Duratio
         // If the index cannot be updated, the body is deleted again later.
         Ok(()) => drop(store.backend().forget_body(&path).await),
         Err(error) => {
+            store.backend().record_maintenance_failure("bodies", &error);
             if let Some(count) = log.due() {
                 tracing::warn!(count, %error, "cannot delete an expired body; retrying later");
             }

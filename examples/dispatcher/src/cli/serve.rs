@@ -156,11 +156,16 @@ impl Service {
         let mut background = JoinSet::new();
         background.spawn(signals.escalate(self.stop.clone(), DRAIN_TIMEOUT));
         background.spawn(operator.live.clone().follow());
+        background.spawn(store::monitor::run(
+            operator.store.clone(),
+            Arc::clone(&operator.dispatcher),
+        ));
         background.spawn(reload_on_hangup(operator.live.clone(), hangups));
         tokio::select! {
             () = ingest_and_deliver(self.capture, &operator.dispatcher, &self.stop) => {}
             () = replay::run(operator.store.backend()) => {}
             () = replay::run_quarantine(operator.store.backend(), release) => {}
+            () = replay::run_hooks(operator.store.backend(), operator.live.routes()) => {}
             () = share_breakers(operator) => {}
             // These tasks never end, but this propagates their panics.
             _ = background.join_all() => {}

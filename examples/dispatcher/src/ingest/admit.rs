@@ -30,17 +30,14 @@ impl Intake {
         let envelope = Envelope::new(id, &*source.id, request.received_at, body)
             .with_tenant(&endpoint.tenant)
             .with_verification(verification);
-        let mut envelope = describe(envelope, request.head, source);
+        let envelope = describe(envelope, request.head, source);
 
         let key_fields = dedupe.map_or(&[][..], |dedupe| &dedupe.body_fields);
         let routed = self
             .routes
             .route_with_key(&envelope, key_fields, self.settings.max_body_bytes)
             .ok_or_else(|| StoreError::Unavailable("the source's route is changing".into()))?;
-        if let Some(event_type) = routed.event_type {
-            envelope = envelope.with_event_type(event_type);
-        }
-        let mut hook = NewHook::new(envelope, routed.sinks);
+        let mut hook = NewHook::new(routed.annotate(envelope), routed.sinks);
         if let Some(dedupe) = dedupe {
             match dedupe.key(&request.head.headers, routed.key) {
                 Some(key) => {

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use super::body::{RequestBody, discard};
 use super::meters::{Outcome, count_refused};
+use super::rejections::Cause;
 use super::request::Request;
 use super::response::{Response, empty};
 use super::service::Intake;
@@ -66,9 +67,16 @@ impl Deferral {
     }
 
     fn response(&self) -> Response {
-        ApiError::new(self.status, self.outcome.code())
-            .with_retry_after(self.retry_after)
-            .response()
+        let code = self.outcome.code();
+        let cause = self
+            .outcome
+            .warning()
+            .map_or(Cause::Error(code), |_| Cause::Limit(code));
+        cause.attach(
+            ApiError::new(self.status, code)
+                .with_retry_after(self.retry_after)
+                .response(),
+        )
     }
 }
 
@@ -86,9 +94,17 @@ type Handled = Result<(Outcome, Response), Deferral>;
 
 impl Intake {
     pub(super) async fn respond(&self, request: hyper::Request<impl RequestBody>) -> Response {
+        let (head, body) = request.into_parts();
+        let mut response = self.receive(&head, body).await;
+        if let Some(cause) = response.extensions_mut().remove::<Cause>() {
+            self.report_rejection(head.uri.path(), response.status(), cause);
+        }
+        response
+    }
+
+    async fn receive(&self, head: &Parts, mut body: impl RequestBody) -> Response {
         let started = Instant::now();
-        let (head, mut body) = request.into_parts();
-        if let Err(response) = self.resolve(&head, body.size_hint().lower()) {
+        if let Err(response) = self.resolve(head, body.size_hint().lower()) {
             // A sender that waits for `100 Continue` has not started its body.
             if !head.headers.contains_key(EXPECT) {
                 discard(body, &self.settings);
@@ -105,11 +121,11 @@ impl Intake {
             }
         };
         // Again, because the tenant or the source may have been removed while the body arrived.
-        let endpoint = match self.resolve(&head, 0) {
+        let endpoint = match self.resolve(head, 0) {
             Ok(endpoint) => endpoint,
             Err(response) => return *response,
         };
-        let handled = self.handle(&endpoint, &head, &bytes, started).await;
+        let handled = self.handle(&endpoint, head, &bytes, started).await;
         let (outcome, response) =
             handled.unwrap_or_else(|deferral| (deferral.outcome, deferral.response()));
         self.meters
@@ -135,7 +151,7 @@ impl Intake {
         Err(Box::new(response))
     }
 
-    fn find(&self, path: &str) -> Result<Endpoint, NoEndpoint> {
+    pub(super) fn find(&self, path: &str) -> Result<Endpoint, NoEndpoint> {
         let path = path
             .strip_prefix(&self.settings.prefix)
             .and_then(|path| path.strip_prefix('/'))
@@ -195,6 +211,9 @@ impl Intake {
             Kept::New => (Outcome::Committed, id),
             Kept::Repeat(first) => (Outcome::Duplicate, first),
         };
+        self.store
+            .backend()
+            .record_hook(&source.id, &endpoint.tenant);
         let duplicate = outcome == Outcome::Duplicate;
         let receipt = Receipt::Accepted {
             id,
@@ -211,7 +230,8 @@ impl Intake {
     fn handshake(&self, endpoint: &Endpoint, request: &Request<'_>) -> Option<(Outcome, Response)> {
         let source = &*endpoint.source;
         let Some(handshake) = source.handshake(request) else {
-            let invalid = || ApiError::bad_request("invalid_handshake").response();
+            const CODE: &str = "invalid_handshake";
+            let invalid = || Cause::Error(CODE).attach(ApiError::bad_request(CODE).response());
             return (request.head.method != Method::POST).then(|| (Outcome::Handshake, invalid()));
         };
         Some(match handshake.respond(request, source.verifier.as_ref()) {
@@ -243,9 +263,14 @@ impl Intake {
             .quarantine(endpoint, request, body.clone(), reason)
             .await;
         if is_probed(source) {
-            let outcome =
-                stored.map_or_else(|deferral| deferral.outcome, |()| Outcome::Quarantined);
-            return Ok((outcome, unauthorized(source, reason)));
+            let response = unauthorized(source, reason);
+            return Ok(match stored {
+                Ok(()) => (
+                    Outcome::Quarantined,
+                    Cause::Quarantined(reason).attach(response),
+                ),
+                Err(deferral) => (deferral.outcome, response),
+            });
         }
         stored?;
         // A sender that needs a particular response would retry after 202, or disable the endpoint.
@@ -258,7 +283,7 @@ impl Intake {
         };
         Ok((
             Outcome::Quarantined,
-            custom.unwrap_or_else(|| receipt.response(status)),
+            Cause::Quarantined(reason).attach(custom.unwrap_or_else(|| receipt.response(status))),
         ))
     }
 
@@ -292,7 +317,7 @@ impl Receipt {
 
 fn refuse(error: &ApiError) -> Response {
     count_refused(error.code());
-    error.response()
+    Cause::Error(error.code()).attach(error.response())
 }
 
 fn methods(source: &Source) -> impl Iterator<Item = &str> {
@@ -325,7 +350,7 @@ fn unauthorized(source: &Source, reason: Reason) -> Response {
         let challenge = HeaderValue::from_static("Basic realm=\"webhooks\"");
         response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
     }
-    response
+    Cause::Unverified(reason).attach(response)
 }
 
 fn is_probed(source: &Source) -> bool {

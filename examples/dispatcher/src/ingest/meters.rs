@@ -1,7 +1,7 @@
 //! Metrics and warnings about requests, with bounded label values and log volume.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Once, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use dispatch_api::plugin::RateLimitedLog;
@@ -66,7 +66,7 @@ impl Outcome {
         OUTCOMES[self as usize]
     }
 
-    fn warning(self) -> Option<&'static str> {
+    pub(super) fn warning(self) -> Option<&'static str> {
         Some(match self {
             Self::QuarantineFull => "the quarantine is full; release or delete its entries",
             Self::QuarantineRateLimited => "they fail verification faster than quarantine.rate",
@@ -167,6 +167,21 @@ impl Meters {
         );
     }
 
+    /// Returns how many such requests there were since the last warning, if another is due.
+    pub(super) fn count_rejection(
+        &self,
+        source: Option<&str>,
+        reason: &'static str,
+    ) -> Option<u64> {
+        let meters = self.sources.get(source.unwrap_or(OTHER), source.is_some());
+        counter!("ankusa_ingest_rejections_total", "source_id" => Arc::clone(&meters.label), "reason" => reason).increment(1);
+        let mut warnings = meters
+            .rejection_warnings
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        warnings.entry(reason).or_default().due()
+    }
+
     pub(super) fn count_missing_key(&self, source: &Source) {
         let meters = self.sources.get(&source.id, true);
         meters.missing_keys.increment(1);
@@ -264,6 +279,8 @@ impl TenantMeters {
 }
 
 struct SourceMeters {
+    label: Arc<str>,
+    rejection_warnings: Mutex<HashMap<&'static str, RateLimitedLog>>,
     failures: [Counter; Reason::ALL.len()],
     /// One for each reason, so that unsigned scans do not hide a wrong secret.
     warnings: [RateLimitedLog; Reason::ALL.len()],
@@ -274,6 +291,8 @@ struct SourceMeters {
 impl SourceMeters {
     fn new(source: &str) -> Self {
         Self {
+            label: source.into(),
+            rejection_warnings: Mutex::default(),
             failures: Reason::ALL.map(|reason| {
                 counter!(
                     "ankusa_ingest_verify_failures_total",

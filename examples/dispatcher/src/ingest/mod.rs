@@ -16,6 +16,7 @@ mod options;
 mod providers;
 mod quarantine;
 mod quota;
+mod rejections;
 mod request;
 mod response;
 mod server;

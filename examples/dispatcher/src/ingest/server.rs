@@ -204,6 +204,7 @@ async fn serve(stream: TcpStream, server: Arc<Server>, mut closing: watch::Recei
         .max_header_size(MOST_HEADER_BYTES)
         .max_buf_size(READ_BUFFER);
     let stop = server.stop.clone();
+    let ingest = server.ingest.clone();
     let service = service_fn(move |request| {
         let server = Arc::clone(&server);
         async move { Ok::<_, Infallible>(server.respond(request).await) }
@@ -211,7 +212,12 @@ async fn serve(stream: TcpStream, server: Arc<Server>, mut closing: watch::Recei
     let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
     tokio::select! {
         biased;
-        _ = connection.as_mut() => return,
+        ended = connection.as_mut() => {
+            if let Err(error) = ended {
+                ingest.0.report_connection_error(&error);
+            }
+            return;
+        }
         _ = closing.wait_for(|closing| *closing) => {}
     }
     connection.as_mut().graceful_shutdown();

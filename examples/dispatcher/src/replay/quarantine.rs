@@ -25,7 +25,7 @@ pub(crate) async fn run<T, F>(
     let mut runs: HashMap<String, Run> = HashMap::new();
     let errors = RateLimitedLog::new();
     loop {
-        let Ok(replays) = running(store, ReplayKind::Quarantine).await else {
+        let Ok(replays) = running(store, &[ReplayKind::Quarantine]).await else {
             sleep(RESCAN_DELAY).await;
             continue;
         };

@@ -3,7 +3,8 @@
 //! Each database implements [`Backend`]. `sql` implements its supertraits once for both. A new
 //! operation gets a case in `contract`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,23 +18,33 @@ use tokio::time::Instant;
 use super::Store;
 use super::figures::{Counts, Overview};
 use super::model::{
-    Backlog, BlockedKey, ConfigChanges, ConfigKey, DeadLetter, DeadLetterCursor, DeadLetterGroup,
-    DeadLetterRef, DeadLettered, Erased, Expect, Feature, Filter, HookQuery, HookRecord, Kept,
-    NewHook, NewReplay, Order, Page, QuarantineDeleted, QuarantineEntry, QuarantineLimits,
-    QuarantineUsage, Quarantined, QuarantinedRequest, Replay, ReplayChange, ReplayStart,
-    ReplayState, Result, Revision, Spec,
+    Backlog, BlockedKey, BreakerId, ConfigChanges, ConfigKey, DeadLetter, DeadLetterCursor,
+    DeadLetterGroup, DeadLetterRef, DeadLettered, Erased, Expect, Feature, Filter, HookPage,
+    HookQuery, HookRecord, Kept, MaintenanceFailure, NewHook, NewReplay, Order, Outage, Page,
+    Period, QuarantineDeleted, QuarantineEntry, QuarantineLimits, QuarantineUsage, Quarantined,
+    QuarantinedRequest, Rejection, Rejections, Replay, ReplayChange, ReplayKind, ReplayStart,
+    ReplayState, Replayable, Result, Revision, Series, Spec,
 };
 
 /// A store.
 #[async_trait]
 pub(crate) trait Backend:
-    Hooks + Queues + DeadLetters + Replays + Configuration + Quarantine + Bodies + Send + Sync
+    Hooks
+    + Queues
+    + DeadLetters
+    + Replays
+    + Configuration
+    + Quarantine
+    + Bodies
+    + Activity
+    + Send
+    + Sync
 {
     /// Stores a hook with its deliveries, and returns once they are durable.
     async fn insert(&self, hook: NewHook) -> Result<Kept>;
 
     /// Adds a delivery, as part of `replay`, for each of these sinks that a stored hook has none for.
-    /// Returns how many it added.
+    /// Returns how many it added. If it added any, the hook counts toward the replay.
     async fn add_deliveries(
         &self,
         id: EnvelopeId,
@@ -59,6 +70,9 @@ pub(crate) trait Backend:
     /// The size of the tenant's pending and dead-lettered deliveries, from memory. The first call
     /// turns counting on.
     fn backlog_bytes(&self, tenant: &str) -> u64;
+
+    /// The same for every tenant with a backlog. Empty until counting is on.
+    fn backlog_sizes(&self) -> HashMap<String, u64>;
 
     /// Deletes expired data until none is left. A store also does this by itself.
     #[cfg_attr(not(test), allow(dead_code, reason = "only tests wait for it"))]
@@ -97,7 +111,14 @@ pub(crate) trait Cluster: Send + Sync {
 #[async_trait]
 pub(crate) trait Hooks {
     /// Newest first. A page examines a bounded number of hooks, however few of them match.
-    async fn list_hooks(&self, query: &HookQuery) -> Result<Page<HookRecord, i64>>;
+    async fn list_hooks(&self, query: &HookQuery) -> Result<HookPage>;
+
+    /// Adds a block of hooks to the search index. Returns false if none is ready. The index changes
+    /// how much a search reads, but never what it finds.
+    async fn extend_index(&self) -> Result<bool>;
+
+    /// Deletes the parts of the search index whose hooks are gone.
+    async fn expire_index(&self) -> Result<()>;
 
     /// One hook, with its request and failed attempts.
     async fn hook(&self, id: EnvelopeId) -> Result<Option<HookRecord>>;
@@ -194,6 +215,19 @@ pub(crate) trait Replays {
     /// Requeues dead letters if the replay is still running, and saves its progress in the same
     /// transaction. Returns how many were requeued.
     async fn requeue(&self, replay: &str, sink: &str, hooks: &[i64]) -> Result<usize>;
+
+    /// The same for successful deliveries.
+    async fn requeue_delivered(&self, replay: &str, sink: &str, hooks: &[i64]) -> Result<usize>;
+
+    /// How many entries a replay would have. A lower bound if there are very many.
+    async fn count_replayable(&self, kind: ReplayKind, filter: &Filter) -> Result<i64>;
+
+    /// The remaining entries of a replay of delivered or filtered hooks, oldest first.
+    async fn scan_replayable(
+        &self,
+        replay: &Replay,
+        after: Option<i64>,
+    ) -> Result<Page<Replayable, i64>>;
 }
 
 /// Stored configuration.
@@ -256,4 +290,42 @@ pub(crate) trait Bodies {
     async fn bodies_to_delete(&self, grace: Duration) -> Result<Vec<String>>;
 
     async fn forget_body(&self, path: &str) -> Result<()>;
+}
+
+/// What all nodes have been doing. Recording never waits for a write.
+#[async_trait]
+pub(crate) trait Activity {
+    /// Records that a source accepted a hook or a duplicate.
+    fn record_hook(&self, source: &str, tenant: &str);
+
+    fn record_rejection(&self, rejection: Rejection);
+
+    fn record_maintenance_failure(&self, step: &'static str, error: &dyn Display);
+
+    /// Starts or continues the outages of these breakers, and ends this node's others.
+    async fn record_open_breakers(&self, open: BTreeSet<BreakerId>) -> Result<()>;
+
+    /// Stores what this node has recorded, at a bounded rate.
+    async fn flush_activity(&self) -> Result<()>;
+
+    async fn expire_activity(&self) -> Result<()>;
+
+    /// The totals, or the counts of one sink.
+    async fn series(&self, period: Period, sink: Option<&str>) -> Result<Series>;
+
+    /// Up to 1,000 outages that lasted until `since` or later, latest first.
+    async fn outages(&self, since: i64, sink: Option<&str>) -> Result<Vec<Outage>>;
+
+    /// Up to 1,000 groups, largest first. `since` is rounded down to a minute.
+    async fn rejections(&self, since: i64, tenant: Option<&str>) -> Result<Vec<Rejections>>;
+
+    /// When each of these sources last accepted a hook, if it has.
+    async fn last_hooks(
+        &self,
+        sources: &[&str],
+        tenant: Option<&str>,
+    ) -> Result<BTreeMap<String, i64>>;
+
+    /// The steps that failed within the last 90 seconds.
+    async fn maintenance_failures(&self) -> Result<Vec<MaintenanceFailure>>;
 }

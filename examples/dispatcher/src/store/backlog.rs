@@ -31,6 +31,10 @@ impl BacklogSizes {
         self.bytes().get(tenant).copied().unwrap_or(0)
     }
 
+    pub(super) fn all(&self) -> HashMap<String, u64> {
+        self.bytes().clone()
+    }
+
     /// Counts a new hook until the next refresh, so that a burst cannot outrun the quota.
     pub(super) fn add(&self, hook: &NewHook) {
         if self.is_used() {

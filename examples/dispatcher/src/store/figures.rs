@@ -10,6 +10,8 @@ use dispatch_api::{ErrorClass, Outcome, SinkError};
 use metrics::gauge;
 use serde::{Deserialize, Serialize};
 
+use super::model::ResponseText;
+
 /// What an error says, and everything that caused it, on one line.
 pub(crate) fn reason(error: &SinkError) -> String {
     let causes = match std::error::Error::source(error) {
@@ -45,6 +47,8 @@ pub(super) struct Failure {
     pub(super) outcome: Outcome,
     pub(super) code: String,
     pub(super) reason: String,
+    pub(super) status: Option<u16>,
+    pub(super) response: Option<ResponseText>,
     pub(super) hook: EnvelopeId,
 }
 
@@ -56,6 +60,8 @@ impl Failure {
             // PostgreSQL rejects NUL in text.
             code: error.code().replace('\0', ""),
             reason: reason(error),
+            status: error.status(),
+            response: error.response().map(|text| ResponseText(text.to_owned())),
             hook,
         }
     }
@@ -80,12 +86,19 @@ pub(crate) struct LastError {
     pub(crate) hook: String,
 }
 
+impl LastError {
+    pub(super) fn is_throttle(&self) -> bool {
+        self.class == "retry_after"
+    }
+}
+
 /// What one transaction changes for a sink.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) counts: Counts,
     pub(super) delivered: u32,
     pub(super) died: u32,
+    pub(super) failures: u32,
     pub(super) failed: Option<Failure>,
 }
 
@@ -183,6 +196,17 @@ pub(crate) struct SinkState {
     pub(crate) paused_at: Option<i64>,
     /// Its last failure within an hour.
     pub(crate) last_error: Option<LastError>,
+}
+
+impl SinkState {
+    /// Whether deliveries are pending because the destination has asked some node to slow down.
+    pub(crate) fn is_throttled(&self, now: i64, is_breaker_open: bool) -> bool {
+        // A brief throttle is not reported as an open breaker.
+        const RECENT_MS: i64 = 60_000;
+        let throttle = self.last_error.as_ref().filter(|error| error.is_throttle());
+        self.counts.pending > 0
+            && throttle.is_some_and(|error| is_breaker_open || now - error.at < RECENT_MS)
+    }
 }
 
 /// What the store knows of all deliveries.

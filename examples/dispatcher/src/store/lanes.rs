@@ -80,7 +80,7 @@ pub(super) struct Lanes {
     /// Since the last claim.
     recalls: HashSet<Recall>,
     pub(super) accepted: LastHour,
-    died: LastHour,
+    pub(super) died: LastHour,
     /// What is handed out and not settled, by hook and sink.
     pub(super) claimed: HashMap<(i64, Arc<str>), Claimed>,
 }

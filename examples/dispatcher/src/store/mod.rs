@@ -18,6 +18,7 @@ mod figures;
 mod lanes;
 mod location;
 pub(crate) mod model;
+pub(crate) mod monitor;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod request;

@@ -1,11 +1,28 @@
 //! What is kept of a hook beside its body, as JSON that an operator can read.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use dispatch_api::Envelope;
 use dispatch_api::message::{EnvelopeId, HeaderField, Verification, is_needed_for_delivery};
+use dispatch_api::plugin::REDACTED;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+/// Parts of the names of query parameters whose values are not shown.
+const CREDENTIAL_WORDS: [&str; 10] = [
+    "auth",
+    "code",
+    "credential",
+    "jwt",
+    "key",
+    "pass",
+    "pwd",
+    "secret",
+    "sig",
+    "token",
+];
 
 #[derive(Serialize, Deserialize)]
 struct Request<'a> {
@@ -20,6 +37,8 @@ struct Request<'a> {
     content_type: Option<Cow<'a, str>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     event_type: Option<Cow<'a, str>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    skipped_sinks: Vec<Arc<str>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
     dedupe_key: Option<Cow<'a, str>>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -53,6 +72,7 @@ pub(super) fn encode(envelope: &Envelope) -> String {
             .collect(),
         content_type: envelope.content_type().map(Cow::Borrowed),
         event_type: envelope.event_type().map(Cow::Borrowed),
+        skipped_sinks: envelope.skipped_sinks().to_vec(),
         dedupe_key: envelope.dedupe_key().map(Cow::Borrowed),
         idempotency_key: Some(envelope.idempotency_key()),
         verification: envelope
@@ -65,9 +85,49 @@ pub(super) fn encode(envelope: &Envelope) -> String {
     serde_json::to_string(&request).expect("strings and numbers are JSON")
 }
 
-/// The text that a stored request contains if, and only if, it has this event type.
-pub(super) fn event_type_member(event_type: &str) -> String {
-    format!(r#""event_type":{}"#, serde_json::Value::from(event_type))
+/// The members that routing adds to the request of an enqueued hook, each followed by a comma.
+pub(super) fn annotations(envelope: &Envelope) -> Option<String> {
+    let (event_type, skipped) = (envelope.event_type(), envelope.skipped_sinks());
+    (event_type.is_some() || !skipped.is_empty()).then(|| {
+        format!(
+            r#""event_type":{},"skipped_sinks":{},"#,
+            json!(event_type),
+            json!(skipped)
+        )
+    })
+}
+
+/// Ingest removes only the source's own token, but a query may have others, such as a proxy's.
+pub(super) fn without_credentials(target: &str) -> String {
+    let Some((path, query)) = target.split_once('?') else {
+        return target.to_owned();
+    };
+    let is_credential = |name: &str| {
+        let name = percent_encoding::percent_decode_str(name)
+            .decode_utf8_lossy()
+            .to_ascii_lowercase();
+        CREDENTIAL_WORDS.iter().any(|word| name.contains(word))
+    };
+    let pairs = query.split('&').map(|pair| match pair.split_once('=') {
+        Some((name, _)) if is_credential(name) => format!("{name}={REDACTED}"),
+        _ => pair.to_owned(),
+    });
+    format!("{path}?{}", pairs.collect::<Vec<_>>().join("&"))
+}
+
+/// The fields that a search compares.
+#[derive(Default, Deserialize)]
+pub(super) struct SearchFields {
+    pub(super) received_at: Option<i64>,
+    pub(super) event_type: Option<String>,
+    pub(super) dedupe_key: Option<String>,
+}
+
+impl SearchFields {
+    /// All are absent if the request is corrupt.
+    pub(super) fn parse(request: &str) -> Self {
+        serde_json::from_str(request).unwrap_or_default()
+    }
 }
 
 /// The fields that operators see.
@@ -79,6 +139,8 @@ pub(super) struct Fields {
     pub(super) headers: Option<Vec<[String; 2]>>,
     pub(super) content_type: Option<String>,
     pub(super) event_type: Option<String>,
+    #[serde(default)]
+    pub(super) skipped_sinks: Vec<String>,
     pub(super) dedupe_key: Option<String>,
     pub(super) verification: Option<(String, bool)>,
     pub(super) traceparent: Option<String>,
@@ -104,6 +166,7 @@ pub(super) fn decode(
     let headers = request.headers.into_iter();
     let mut envelope = Envelope::new(id, source, request.received_at, Bytes::from(body))
         .with_request(request.method, request.path)
+        .with_skipped_sinks(request.skipped_sinks)
         .with_headers(headers.map(|(name, value)| HeaderField::new(name, value)));
     if let Some(key) = request.idempotency_key {
         envelope = envelope.with_idempotency_key(key);

@@ -25,7 +25,8 @@ pub(super) async fn list_hooks(
 ) -> ApiResult<Json<Page<HookRecord>>> {
     let state = request.filter.state;
     let query = HookQuery {
-        event_type: request.filter.event_type.clone(),
+        key: None,
+        text: None,
         filter: request.filter.resolve(operator.now())?,
         state: state.and_then(HookState::of_delivery),
         filtered: state == Some(HookState::Filtered),
@@ -33,7 +34,10 @@ pub(super) async fn list_hooks(
         limit: request.options.limit(),
     };
     let page = operator.store.backend().list_hooks(&query).await?;
-    Ok(Json(page.into()))
+    Ok(Json(Page {
+        entries: page.entries,
+        next_cursor: page.next.map(|cursor| cursor.to_string()),
+    }))
 }
 
 /// Get a hook

@@ -50,6 +50,7 @@ impl DeliveryFilter {
             source_id: self.source_id,
             id: self.id,
             tenant: self.tenant,
+            event_type: None,
             sink: self.sink,
             code: self.code,
             error_class: self.error_class.map(|class| class.as_str().to_owned()),
@@ -114,6 +115,7 @@ impl HookFilter {
         Ok(Filter {
             source_id: self.source_id,
             tenant: self.tenant,
+            event_type: self.event_type,
             sink: self.sink,
             code: self.code,
             since: resolve_time("since", self.since, now)?,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::fixture::{Fixture, HOUR, hook, hook_of, new_id, with_key};
-use crate::store::model::{HookQuery, Kept};
+use crate::store::model::{Filter, HookQuery, Kept};
 
 on_both_stores!(a_filtered_hook_is_listed_deduplicated_resent_and_expired);
 
@@ -28,7 +28,10 @@ async fn a_filtered_hook_is_listed_deduplicated_resent_and_expired(mut store: Fi
     ] {
         let query = HookQuery {
             filtered,
-            event_type,
+            filter: Filter {
+                event_type,
+                ..Filter::default()
+            },
             limit: 10,
             ..HookQuery::default()
         };

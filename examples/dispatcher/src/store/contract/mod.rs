@@ -26,15 +26,19 @@ macro_rules! on_both_stores {
 }
 
 mod actions;
+mod activity;
 mod config;
 mod deliveries;
 mod encryption;
 mod filtered;
 pub(super) mod fixture;
+mod history;
+mod hook_replays;
 mod ingest;
 mod quarantine;
 mod queries;
 mod retention;
 mod routes;
+mod search;
 mod swaps;
 mod tenants;

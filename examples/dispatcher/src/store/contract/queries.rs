@@ -69,7 +69,7 @@ async fn every_list_applies_a_filter_alike(store: Fixture) {
         (json!({"sink": "' OR '' = '"}), vec![]),
         (json!({"since": 1, "until": i64::MAX}), vec![second, first]),
         (json!({"since": i64::MAX}), vec![]),
-        (json!({"until": 1}), vec![]),
+        (json!({"until": 0}), vec![]),
     ] {
         let filter = filter(fields);
         let letters = store
@@ -89,7 +89,7 @@ async fn every_list_applies_a_filter_alike(store: Fixture) {
             store.dead_letter_groups(&filter).await.unwrap().len(),
         ];
         assert_eq!(counts, [expected.len(); 3], "{filter:?}");
-        if filter.id.is_none() && filter.error_class.is_none() {
+        if filter.error_class.is_none() {
             let query = HookQuery {
                 filter,
                 state: Some(DeliveryState::Dead),

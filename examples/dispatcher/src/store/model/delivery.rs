@@ -10,6 +10,7 @@ use dispatch_api::message::EnvelopeId;
 use serde::Serialize;
 
 use crate::store::figures::Failure;
+use crate::store::request;
 
 /// How many of a delivery's most recent failures are stored.
 pub(in crate::store) const MAX_FAILURES: i64 = 100;
@@ -31,17 +32,6 @@ pub(crate) enum DeliveryState {
 }
 
 impl DeliveryState {
-    /// The state with this name in the API.
-    pub(crate) fn from_name(name: &str) -> Option<Self> {
-        match name {
-            "waiting" | "pending" => Some(Self::Pending),
-            "delivered" => Some(Self::Delivered),
-            "dead" => Some(Self::Dead),
-            "discarded" => Some(Self::Discarded),
-            _ => None,
-        }
-    }
-
     pub(in crate::store) fn from_number(number: i64) -> Option<Self> {
         let all = [Self::Pending, Self::Delivered, Self::Dead, Self::Discarded];
         all.into_iter().find(|state| *state as i64 == number)
@@ -84,8 +74,8 @@ pub(in crate::store) struct Transition {
     pub(in crate::store) moved_to: Vec<Arc<str>>,
     /// It is deleted even if `moved_to` adds no delivery.
     pub(in crate::store) is_replaced: bool,
-    /// The event type that routing found in an enqueued hook.
-    pub(in crate::store) event_type: Option<String>,
+    /// What routing found out about an enqueued hook, as members of its stored request.
+    pub(in crate::store) annotations: Option<String>,
 }
 
 impl Transition {
@@ -94,14 +84,11 @@ impl Transition {
         let failure = |error| Some(Failure::new(delivery.envelope.id(), error));
         let tenant = delivery.envelope.tenant_id().unwrap_or_default();
         let lane = (Arc::clone(&delivery.sink), tenant.into());
-        let event_type = delivery
-            .envelope
-            .event_type()
-            .filter(|_| *delivery.sink == *UNROUTED);
+        let routed = Some(&delivery.envelope).filter(|_| *delivery.sink == *UNROUTED);
         let released = Self {
             took: ended.took,
             is_replaced: ended.is_replaced || ended.is_filtered,
-            event_type: event_type.map(str::to_owned),
+            annotations: routed.and_then(request::annotations),
             ..Self::release(
                 delivery.key,
                 lane,
@@ -156,7 +143,7 @@ impl Transition {
             failure: None,
             moved_to: Vec::new(),
             is_replaced: false,
-            event_type: None,
+            annotations: None,
         }
     }
 

@@ -1,5 +1,6 @@
 //! The types that cross the store interface. Times are unix milliseconds of the store's clock.
 
+mod activity;
 mod config;
 mod delivery;
 mod hook;
@@ -10,6 +11,9 @@ mod replay;
 
 use std::sync::Arc;
 
+pub(crate) use self::activity::{
+    BreakerId, MaintenanceFailure, Outage, OverQuota, Period, Rejection, Rejections, Series,
+};
 pub(crate) use self::config::{ConfigChanges, ConfigKey, Expect, Feature, Revision, Spec, Stored};
 pub(crate) use self::delivery::DeliveryState;
 pub use self::delivery::Key;
@@ -22,10 +26,10 @@ pub(crate) use self::quarantine::{
 pub(crate) use self::query::{DeadLetterCursor, DeadLetterRef, Filter, HookQuery, Order, Page};
 pub(crate) use self::records::{
     Backlog, BlockedKey, DeadLetter, DeadLetterGroup, DeadLettered, DeliveryRecord, Erased,
-    FailureRecord, HookRecord, HookSummary, RequestRecord,
+    FailureRecord, HookPage, HookRecord, HookSummary, RequestRecord, ResponseText, ScanProgress,
 };
 pub(crate) use self::replay::{
-    NewReplay, Replay, ReplayChange, ReplayKind, ReplayStart, ReplayState,
+    NewReplay, Replay, ReplayChange, ReplayKind, ReplayStart, ReplayState, Replayable,
 };
 
 /// Why an operation failed. The caller may retry.

@@ -23,6 +23,9 @@ pub(crate) struct Filter {
     /// The tenant; `default` for hooks without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) tenant: Option<String>,
+    /// The event type of the hook. It applies only to hooks and their replays.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) event_type: Option<String>,
     /// The name of the sink.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sink: Option<String>,
@@ -32,8 +35,8 @@ pub(crate) struct Filter {
     /// The class of the last failure: `permanent`, `throttled` or `transient`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) error_class: Option<String>,
-    /// The earliest time in unix milliseconds: of dead-lettering for dead letters, otherwise of
-    /// acceptance.
+    /// The earliest time in unix milliseconds: of dead-lettering for dead letters, of acceptance for
+    /// pending deliveries, and otherwise `received_at`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) since: Option<i64>,
     /// The latest time, likewise.
@@ -50,14 +53,17 @@ impl Filter {
 /// Requests a page of hooks.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct HookQuery {
-    /// Its `id` and `error_class` do not apply.
+    /// Its `error_class` does not apply.
     pub(crate) filter: Filter,
     /// Only hooks with a delivery in this state.
     pub(crate) state: Option<DeliveryState>,
     /// Only hooks without a delivery.
     pub(crate) filtered: bool,
-    pub(crate) event_type: Option<String>,
-    /// [`Page::next`] of the previous page.
+    /// The dedupe key, in any source and tenant.
+    pub(crate) key: Option<String>,
+    /// A text in the body. ASCII case is ignored.
+    pub(crate) text: Option<String>,
+    /// `next` of the previous page.
     pub(crate) cursor: Option<i64>,
     pub(crate) limit: usize,
 }

@@ -1,6 +1,7 @@
 //! What queries return. The admin API serializes these types, so their field names are public.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
 
 use dispatch_api::message::EnvelopeId;
@@ -23,6 +24,8 @@ pub(crate) struct HookSummary {
     pub(crate) content_type: Option<String>,
     /// Absent unless the source defines an event type and the hook has one.
     pub(crate) event_type: Option<String>,
+    /// The sender's id of the event.
+    pub(crate) dedupe_key: Option<String>,
 }
 
 /// A hook with its deliveries.
@@ -31,8 +34,13 @@ pub(crate) struct HookRecord {
     #[serde(flatten)]
     pub(crate) summary: HookSummary,
     pub(crate) verification: Option<String>,
-    pub(crate) dedupe_key: Option<String>,
     pub(crate) deliveries: Vec<DeliveryRecord>,
+    /// The sinks whose filters rejected the hook when it was accepted, and that have not got it since.
+    #[serde(default)]
+    pub(crate) skipped_sinks: Vec<String>,
+    /// The failed attempts at sinks that have since been replaced, oldest first. Absent in lists.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) earlier_failures: Vec<FailureRecord>,
     /// No sink's filter selected the hook, so it has no deliveries.
     #[serde(default)]
     pub(crate) filtered: bool,
@@ -42,10 +50,31 @@ pub(crate) struct HookRecord {
     pub(crate) request: Option<RequestRecord>,
 }
 
+/// Part of the result of a search.
+#[derive(Clone, Debug)]
+pub(crate) struct HookPage {
+    pub(crate) entries: Vec<HookRecord>,
+    /// Where the search continues. A page may be empty and still have a successor.
+    pub(crate) next: Option<i64>,
+    pub(crate) scan: ScanProgress,
+}
+
+/// How far one page of a search got.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ScanProgress {
+    /// How many hooks it examined. Those of other tenants, and those that the index ruled out, do not count.
+    pub(crate) examined: i64,
+    /// The time of the last of them.
+    pub(crate) reached_at: Option<i64>,
+    /// No further hook can match.
+    pub(crate) complete: bool,
+}
+
 /// The request that carried a hook. The fields are absent if the row is corrupt.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct RequestRecord {
     pub(crate) method: Option<String>,
+    /// Includes the query, without the values of parameters that are named like credentials.
     pub(crate) path: Option<String>,
     /// Names and values.
     pub(crate) headers: Option<Vec<[String; 2]>>,
@@ -86,6 +115,19 @@ pub(crate) struct FailureRecord {
     pub(crate) outcome: String,
     pub(crate) code: String,
     pub(crate) reason: String,
+    /// The status of the destination's response.
+    pub(crate) status: Option<i64>,
+    pub(crate) response: Option<ResponseText>,
+}
+
+/// The first KiB of a destination's response. It is untrusted text, and may quote the payload.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ResponseText(pub(crate) String);
+
+impl fmt::Debug for ResponseText {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "({} bytes)", self.0.len())
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -103,6 +145,9 @@ pub(crate) struct DeadLetter {
     pub(crate) attempts: i64,
     /// An attempt had an unknown outcome.
     pub(crate) maybe_stored: bool,
+    /// The status of the destination's last response.
+    pub(crate) status: Option<i64>,
+    pub(crate) response: Option<ResponseText>,
 }
 
 /// The dead letters with one sink and error code.

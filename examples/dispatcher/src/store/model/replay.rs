@@ -1,4 +1,6 @@
-//! Replays: durable jobs that requeue dead letters at a set rate.
+//! Replays: durable jobs that deliver stored hooks or requests at a set rate.
+
+use std::sync::Arc;
 
 use dispatch_api::message::EnvelopeId;
 use serde::{Deserialize, Serialize};
@@ -6,7 +8,7 @@ use utoipa::ToSchema;
 
 use super::query::Filter;
 
-/// A job that requeues dead letters, or releases quarantined requests, at a set rate.
+/// A job that delivers dead letters, quarantined requests, or delivered or filtered hooks at a set rate.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Replay {
     /// The `replay_id` of the replayed messages.
@@ -16,9 +18,9 @@ pub(crate) struct Replay {
     pub(crate) filter: Filter,
     /// Entries per second.
     pub(crate) rate: i64,
-    /// A `dlq` replay skips a tenant whose deliveries to the sink lag by more than this.
+    /// Except for the quarantine, a replay waits while a tenant's deliveries to a sink lag by more.
     pub(crate) max_lag_ms: i64,
-    /// Later dead letters are not part of it.
+    /// Later entries are not part of it.
     pub(crate) created_at: i64,
     /// When its state, rate or lag limit last changed.
     pub(crate) updated_at: i64,
@@ -30,7 +32,8 @@ pub(crate) struct Replay {
     /// `moved` and `skipped` together.
     pub(crate) scanned: i64,
     /// How many were requeued or discarded by something else; for the quarantine, how many were
-    /// duplicates or failed verification again. Zero until the replay is done.
+    /// duplicates or failed verification again; for filtered hooks, how many still match no filter.
+    /// Zero until the replay is done.
     pub(crate) skipped: i64,
     pub(crate) delivered: i64,
     /// How many were dead-lettered again.
@@ -51,6 +54,36 @@ pub(crate) enum ReplayKind {
     Dlq,
     /// Quarantined requests, which are verified again.
     Quarantine,
+    /// Successful deliveries, which are repeated.
+    Delivered,
+    /// Hooks that no sink selected, which are routed with the current filters.
+    Filtered,
+}
+
+impl ReplayKind {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Dlq => "dlq",
+            Self::Quarantine => "quarantine",
+            Self::Delivered => "delivered",
+            Self::Filtered => "filtered",
+        }
+    }
+}
+
+/// An entry of a replay of hooks. The tenant is empty if the hook has none.
+#[derive(Clone, Debug)]
+pub(crate) enum Replayable {
+    Delivered {
+        hook: i64,
+        tenant: Arc<str>,
+        sink: Arc<str>,
+    },
+    Filtered {
+        hook: i64,
+        tenant: Arc<str>,
+        id: EnvelopeId,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -59,7 +92,7 @@ pub(crate) enum ReplayState {
     Running,
     /// By an operator, or by itself.
     Paused,
-    /// All its dead letters were requeued.
+    /// All its entries were processed.
     Done,
     Cancelled,
 }

@@ -1,5 +1,6 @@
 //! The store interface, implemented for PostgreSQL.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -23,7 +24,7 @@ use crate::store::model::{
     StoreError,
 };
 use crate::store::secrets::SecretsKeys;
-use crate::store::sql::{self, Database, Row, Statement, Update};
+use crate::store::sql::{self, Database, Recorder, Row, SearchState, Statement, Update};
 
 #[async_trait]
 impl Backend for Postgres {
@@ -69,6 +70,10 @@ impl Backend for Postgres {
         self.0.backlog.get(tenant)
     }
 
+    fn backlog_sizes(&self) -> HashMap<String, u64> {
+        self.0.backlog.all()
+    }
+
     async fn prune(&self) -> Result<()> {
         self.run_maintenance().await
     }
@@ -77,6 +82,8 @@ impl Backend for Postgres {
         if self.0.pool.is_closed() {
             return Ok(());
         }
+        // Statistics must not delay the shutdown for long.
+        let _ = timeout(QUERY_TIMEOUT / 2, sql::activity::close(self)).await;
         let left = self.leave().await;
         self.0.pool.close();
         left
@@ -121,6 +128,29 @@ impl Cluster for Postgres {
 #[async_trait]
 impl Database for Postgres {
     const FOR_UPDATE: &str = "FOR UPDATE";
+    const GREATEST: &str = "greatest";
+    const RECENT_ACTIVITY: Option<&str> =
+        Some("SELECT minute, accepted, 0, delivered, 0, died FROM tallies");
+
+    fn contains(column: &str) -> String {
+        format!("position(? IN {column}) > 0")
+    }
+
+    fn recorder(&self) -> &Recorder {
+        &self.0.recorder
+    }
+
+    fn search_state(&self) -> &SearchState {
+        &self.0.search
+    }
+
+    fn is_writable(&self) -> bool {
+        self.fault().is_none()
+    }
+
+    async fn sequence_horizon(&self) -> Result<Option<i64>> {
+        self.await_horizon().await
+    }
 
     fn secrets_keys(&self) -> &SecretsKeys {
         &self.0.settings.secrets_keys

@@ -40,7 +40,7 @@ pub(super) async fn drain(shared: Weak<Shared>, enqueued: Arc<Notify>) {
         match store.drain_inbox().await {
             Ok(true) => last_activity = Instant::now(),
             Ok(false) => {}
-            Err(error) => failures.record("inbox", &error),
+            Err(error) => failures.record(&store, "inbox", &error),
         }
         drop(store);
         if last_activity.elapsed() < ACTIVE_PERIOD {

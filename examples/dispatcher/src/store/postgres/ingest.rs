@@ -154,11 +154,15 @@ impl Postgres {
     ) -> Result<usize> {
         // A hook without deliveries has no other row whose lock would hold off retention.
         let exclude_retention = "SELECT FROM retention FOR SHARE";
-        let add = "INSERT INTO deliveries(hook, sink, tenant, state, due, replay)
-                   SELECT seq, sink, coalesce(tenant, ''), 0, now_ms(), $3
-                   FROM hooks, unnest($2::text[]) sink WHERE id = $1
-                   ON CONFLICT DO NOTHING
-                   RETURNING sink, tenant, due, hook";
+        let add = "WITH added AS (
+                       INSERT INTO deliveries(hook, sink, tenant, state, due, replay)
+                       SELECT seq, sink, coalesce(tenant, ''), 0, now_ms(), $3
+                       FROM hooks, unnest($2::text[]) sink WHERE id = $1
+                       ON CONFLICT DO NOTHING
+                       RETURNING sink, tenant, due, hook),
+                   progress AS (
+                       UPDATE replays SET moved = moved + 1 WHERE id = $3 AND EXISTS(SELECT FROM added))
+                   SELECT * FROM added";
         let sinks: Vec<&str> = sinks.iter().map(|sink| &**sink).collect();
         let [_, added] = self
             .transaction(

@@ -12,6 +12,7 @@ mod breakers;
 mod claim;
 mod connect;
 mod features;
+mod horizon;
 mod inbox;
 mod ingest;
 mod jobs;
@@ -46,6 +47,7 @@ use self::state::NodeState;
 use super::Settings;
 use super::backlog::BacklogSizes;
 use super::model::Result;
+use super::sql::{Recorder, SearchState};
 
 /// The most hooks that may be queued for writing.
 const MAX_QUEUED: usize = 16_384;
@@ -69,6 +71,8 @@ struct Shared {
     /// Limits a flood of forged requests to one connection. They would wait for one row anyway.
     quarantining: tokio::sync::Mutex<()>,
     backlog: BacklogSizes,
+    recorder: Recorder,
+    search: SearchState,
     maintenance: tokio::sync::Mutex<Maintenance>,
     /// They hold weak references, and are aborted when the last clone of the store is dropped.
     jobs: tokio::sync::Mutex<JoinSet<()>>,
@@ -93,6 +97,8 @@ impl Postgres {
             polling: tokio::sync::Mutex::default(),
             quarantining: tokio::sync::Mutex::default(),
             backlog: BacklogSizes::default(),
+            recorder: Recorder::default(),
+            search: SearchState::default(),
             maintenance: tokio::sync::Mutex::default(),
             jobs: tokio::sync::Mutex::default(),
         }));

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use super::jobs::jittered;
 use super::{Postgres, Shared};
-use crate::store::backend::Cluster as _;
+use crate::store::backend::{Activity as _, Cluster as _};
 use crate::store::model::{Result, StoreError};
 use crate::store::sql::{Database as _, quarantine};
 
@@ -75,8 +75,9 @@ fn failure_counter(step: &'static str) -> Counter {
 pub(super) struct FailureLog(HashMap<&'static str, RateLimitedLog>);
 
 impl FailureLog {
-    pub(super) fn record(&mut self, step: &'static str, error: &StoreError) {
+    pub(super) fn record(&mut self, store: &Postgres, step: &'static str, error: &StoreError) {
         failure_counter(step).increment(1);
+        store.record_maintenance_failure(step, error);
         if let Some(count) = self.0.entry(step).or_default().due() {
             tracing::warn!(step, count, %error, "store maintenance failed; retrying");
         }
@@ -126,7 +127,7 @@ impl Postgres {
         let maintenance = &mut *self.0.maintenance.lock().await;
         let step = Step::CreatePartitions;
         if let Err(error) = self.run_step(step, maintenance).await {
-            maintenance.failures.record(step.label(), &error);
+            maintenance.failures.record(self, step.label(), &error);
         }
     }
 
@@ -141,7 +142,7 @@ impl Postgres {
                     round.has_more |= has_more;
                 }
                 Err(error) => {
-                    maintenance.failures.record(step.label(), &error);
+                    maintenance.failures.record(self, step.label(), &error);
                     round.error = Some(error);
                 }
             }

@@ -1,10 +1,11 @@
--- Version 3: stored tenants, encrypted secrets, backlog sizes and the quarantine.
+-- Version 3: stored tenants, encrypted secrets, backlog sizes, the quarantine, search and activity.
 -- No statement here scans a table, or locks one that `enqueue` uses.
 -- Delivery states: 0 pending, 1 delivered, 2 dead-lettered, 3 discarded.
 
-SELECT exclude_vacuum('nodes', 'deliveries', 'sources');
+SELECT exclude_vacuum('nodes', 'deliveries', 'sources', 'failures');
 LOCK TABLE nodes IN ACCESS EXCLUSIVE MODE;
 LOCK TABLE deliveries, sources IN SHARE ROW EXCLUSIVE MODE;
+LOCK TABLE failures IN ACCESS EXCLUSIVE MODE;
 
 ---- Stored configuration
 
@@ -178,15 +179,14 @@ END $$;
 CREATE TRIGGER queue_filtered_for_sweep AFTER DELETE ON deliveries REFERENCING OLD TABLE AS changed
     FOR EACH STATEMENT EXECUTE FUNCTION queue_filtered_for_sweep();
 
--- Records the event type of an enqueued hook, which is not known until a node routes it.
-CREATE FUNCTION set_event_type(hook bigint, event_type text) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    member text := '"event_type":' || to_json(event_type) || ',';
+-- Adds JSON members to the request of an enqueued hook, once: its event type and skipped sinks,
+-- which are not known until a node routes it.
+CREATE FUNCTION annotate_hook(hook bigint, members text) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
-    UPDATE dispatch.hooks SET request = '{' || member || substr(request, 2)
-    WHERE seq = hook AND member IS NOT NULL AND strpos(request, '"event_type":') = 0;
+    UPDATE dispatch.hooks SET request = '{' || members || substr(request, 2)
+    WHERE seq = hook AND members IS NOT NULL AND request !~ '"(event_type|skipped_sinks)":';
     IF FOUND THEN
-        INSERT INTO dispatch.hook_bytes SELECT dispatch.day_of(hook), octet_length(member)
+        INSERT INTO dispatch.hook_bytes SELECT dispatch.day_of(hook), octet_length(members)
         FROM dispatch.retention WHERE is_only_row AND hook > unmeasured_to;
     END IF;
 END $$;
@@ -228,3 +228,82 @@ CREATE TRIGGER count_quarantine_on_insert AFTER INSERT ON quarantine REFERENCING
     FOR EACH STATEMENT EXECUTE FUNCTION count_quarantine();
 CREATE TRIGGER count_quarantine_on_delete AFTER DELETE ON quarantine REFERENCING OLD TABLE AS changed
     FOR EACH STATEMENT EXECUTE FUNCTION count_quarantine();
+
+---- Responses
+
+ALTER TABLE failures ADD COLUMN status bigint;
+-- The first KiB.
+ALTER TABLE failures ADD COLUMN response text;
+
+---- Search index
+
+-- The hooks with `after_hook < seq <= last_hook`.
+CREATE TABLE hook_blocks(
+    last_hook       bigint PRIMARY KEY,
+    after_hook      bigint NOT NULL,
+    min_received_at bigint NOT NULL,
+    max_received_at bigint NOT NULL
+);
+
+-- Four bytes for each dedupe key, event type, tenant and source in a block.
+CREATE TABLE hook_terms(
+    shard  bigint NOT NULL,
+    block  bigint NOT NULL, -- hook_blocks.last_hook
+    hashes bytea NOT NULL,
+    PRIMARY KEY(shard, block)
+);
+
+---- Activity. An empty name stands for none.
+
+CREATE TABLE activity(
+    kind      bigint NOT NULL, -- 0: all sinks, one minute; 1: one sink, one minute; 2: one sink, one hour
+    minute    bigint NOT NULL,
+    sink      text COLLATE "C" NOT NULL,
+    accepted  bigint NOT NULL,
+    rejected  bigint NOT NULL,
+    delivered bigint NOT NULL,
+    failed    bigint NOT NULL,
+    dead      bigint NOT NULL,
+    PRIMARY KEY(kind, minute, sink)
+);
+
+CREATE TABLE outages(
+    sink         text COLLATE "C" NOT NULL,
+    tenant       text COLLATE "C" NOT NULL,
+    started_at   bigint NOT NULL,
+    seen_at      bigint NOT NULL,
+    is_open      bigint NOT NULL, -- the circuit breaker, at `seen_at`
+    is_throttled bigint NOT NULL,
+    code         text,
+    PRIMARY KEY(sink, tenant, started_at)
+);
+CREATE INDEX outages_seen ON outages(seen_at);
+
+CREATE TABLE rejections(
+    minute         bigint NOT NULL,
+    source         text COLLATE "C" NOT NULL,
+    tenant         text COLLATE "C" NOT NULL,
+    reason         text COLLATE "C" NOT NULL,
+    status         bigint NOT NULL,
+    is_quarantined bigint NOT NULL,
+    count          bigint NOT NULL,
+    first_at       bigint NOT NULL,
+    last_at        bigint NOT NULL,
+    PRIMARY KEY(minute, source, tenant, reason, status, is_quarantined)
+);
+
+CREATE TABLE last_hooks(
+    source text COLLATE "C" NOT NULL,
+    tenant text COLLATE "C" NOT NULL,
+    at     bigint NOT NULL,
+    PRIMARY KEY(source, tenant)
+);
+
+-- The latest run of failures of each step.
+CREATE TABLE maintenance_failures(
+    step     text COLLATE "C" PRIMARY KEY,
+    error    text NOT NULL,
+    count    bigint NOT NULL,
+    first_at bigint NOT NULL,
+    last_at  bigint NOT NULL
+);

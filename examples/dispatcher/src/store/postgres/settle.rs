@@ -13,6 +13,7 @@ use super::query::{Commit, Encoding, Query, json};
 use super::state::{Cursor, Lane, NodeState, Reconciliation};
 use crate::store::figures::Tally;
 use crate::store::model::{DeliveryState, Key, MAX_FAILURES, Result, Transition};
+use crate::store::sql::Events;
 
 const RELEASE_LANES: &str = "
     UPDATE owners o SET node = -o.node
@@ -20,9 +21,9 @@ const RELEASE_LANES: &str = "
     WHERE o.sink = lane.sink AND o.tenant = lane.tenant
         AND o.node = (SELECT id FROM nodes WHERE id = $2 AND may_claim(nodes))";
 
-const SET_EVENT_TYPES: &str = "
-    SELECT set_event_type(hook, event_type)
-    FROM json_to_recordset($1::text::json) AS e(hook bigint, event_type text) WHERE event_type IS NOT NULL";
+const ANNOTATE_HOOKS: &str = "
+    SELECT annotate_hook(hook, annotations)
+    FROM json_to_recordset($1::text::json) AS e(hook bigint, annotations text) WHERE annotations IS NOT NULL";
 
 /// A settlement locks the lane and then the next head of a key. A transfer uses the same order.
 const LOCK_STRICT_LANES: &str = "
@@ -46,11 +47,13 @@ struct Settlement<'a> {
     outcome: Option<&'static str>,
     code: Option<String>,
     reason: Option<String>,
+    status: Option<u16>,
+    response: Option<String>,
     took_ms: i64,
     receipt: Option<String>,
     moved_to: &'a [Arc<str>],
     is_replaced: bool,
-    event_type: Option<String>,
+    annotations: Option<String>,
 }
 
 impl<'a> Settlement<'a> {
@@ -70,12 +73,15 @@ impl<'a> Settlement<'a> {
             outcome: failure.map(|failure| failure.outcome.as_str()),
             code: failure.map(|failure| encoding.escape(&failure.code)),
             reason: failure.map(|failure| encoding.escape(&failure.reason)),
+            status: failure.and_then(|failure| failure.status),
+            response: failure
+                .and_then(|failure| Some(encoding.escape(&failure.response.as_ref()?.0))),
             took_ms: transition.took.as_millis() as i64,
             receipt: transition.receipt.as_deref().map(|id| encoding.escape(id)),
             moved_to: &transition.moved_to,
             is_replaced: transition.is_replaced,
-            event_type: transition
-                .event_type
+            annotations: transition
+                .annotations
                 .as_deref()
                 .map(|text| encoding.escape(text)),
         }
@@ -193,9 +199,9 @@ impl Postgres {
         let settlement = |transition| Settlement::new(transition, self.0.encoding);
         let settlements = json(&transitions.iter().map(settlement).collect::<Vec<_>>());
         let has_moves = transitions.iter().any(Transition::is_move);
-        let has_event_types = transitions
+        let has_annotations = transitions
             .iter()
-            .any(|transition| transition.event_type.is_some());
+            .any(|transition| transition.annotations.is_some());
         let commit = match transitions.is_empty() {
             true => Commit::Asynchronous,
             false => Commit::Durable,
@@ -213,7 +219,7 @@ impl Postgres {
                         &[&settlements, &MAX_FAILURES],
                     )
                     .only_if(!transitions.is_empty()),
-                    Query::new(SET_EVENT_TYPES, &[&settlements]).only_if(has_event_types),
+                    Query::new(ANNOTATE_HOOKS, &[&settlements]).only_if(has_annotations),
                     Query::new(RELEASE_LANES, &[&json(&owned.released), &owned.node])
                         .only_if(!owned.released.is_empty()),
                     Query::new(include_str!("queries/next.sql"), &[&json(&owned.cursors)])
@@ -245,6 +251,12 @@ impl Postgres {
                     ..Tally::default()
                 };
                 state.lanes.count(&transition.sink, tally, now);
+                // Triggers count the other events.
+                let events = Events {
+                    failed: transition.failure.is_some().into(),
+                    ..Events::default()
+                };
+                self.0.recorder.count(Some(&transition.sink), events, now);
             }
         }
         Ok(())

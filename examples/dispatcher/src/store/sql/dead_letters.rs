@@ -10,10 +10,15 @@ use super::{
 use crate::store::backend::DeadLetters;
 use crate::store::model::DeliveryState::{Dead, Discarded};
 use crate::store::model::{
-    DeadLetter, DeadLetterCursor, DeadLetterGroup, DeadLetterRef, Filter, Page, Result,
+    DeadLetter, DeadLetterCursor, DeadLetterGroup, DeadLetterRef, Filter, Page, ResponseText,
+    Result,
 };
 
 const MAX_GROUPS: usize = 1_000;
+/// The last attempt `f` of the delivery `d`.
+const LAST_ATTEMPT: &str =
+    "FROM failures f WHERE f.hook = d.hook AND f.sink = d.sink AND f.attempt > 0
+    ORDER BY f.at DESC, f.attempt DESC LIMIT 1";
 
 #[async_trait]
 impl<D: Database> DeadLetters for D {
@@ -34,7 +39,8 @@ impl<D: Database> DeadLetters for D {
         let matches = matches(&filter, Dead, &mut values);
         let sql = format!(
             "SELECT {HOOK_COLUMNS}, d.due, d.hook, d.sink, d.class, d.code, d.attempts, d.maybe_stored,
-                 coalesce({ERROR_CLASS}, 'permanent') AS error_class, {LAST_REASON} AS reason
+                 coalesce({ERROR_CLASS}, 'permanent') AS error_class, {LAST_REASON} AS reason,
+                 (SELECT f.status {LAST_ATTEMPT}) AS status, (SELECT f.response {LAST_ATTEMPT}) AS response
              FROM (
                  SELECT * FROM deliveries d
                  WHERE (d.due, d.hook, d.sink) < ($1, $2, $3) AND {matches}
@@ -137,6 +143,8 @@ fn decode_letter(row: &Row) -> Result<DeadLetter> {
         code: row.get("code")?,
         reason: row.get("reason")?,
         attempts: row.get("attempts")?,
+        status: row.get("status")?,
+        response: row.get::<Option<_>>("response")?.map(ResponseText),
         maybe_stored: row.get::<i64>("maybe_stored")? != 0,
     })
 }

@@ -8,7 +8,9 @@ use tokio::time::{Instant, sleep};
 
 use super::hooks::sequence_number;
 use super::row::first;
-use super::{DELETE_BATCH, Database, MAX_BULK, Statement, Update, delete_batches, list, values};
+use super::{
+    DELETE_BATCH, Database, MAX_BULK, Statement, Update, activity, delete_batches, list, values,
+};
 use crate::store::backend::Quarantine as _;
 use crate::store::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
 use crate::store::model::{Erased, Filter, Result, StoreError};
@@ -25,6 +27,7 @@ pub(in crate::store) async fn erase_tenant(db: &impl Database, tenant: &str) -> 
     erase_dedupe_keys(db, tenant).await?;
     expire_bodies(db, tenant).await?;
     clear_last_errors(db).await?;
+    activity::erase_tenant(db, tenant).await?;
     db.scrub().await?;
     Ok(Erased { hooks, quarantined })
 }

@@ -6,20 +6,17 @@ use async_trait::async_trait;
 use dispatch_api::Envelope;
 use dispatch_api::message::EnvelopeId;
 
-use super::filter::and;
 use super::queues::make_due;
 use super::row::first;
+use super::search::{Pacing, index, scan};
 use super::{Database, Row, Statement, Update, list, values};
 use crate::store::backend::Hooks;
 use crate::store::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
 use crate::store::model::{
-    BLOCKED, DeliveryRecord, FailureRecord, HookQuery, HookRecord, HookSummary, Page,
-    RequestRecord, Result,
+    BLOCKED, DeliveryRecord, FailureRecord, HookPage, HookQuery, HookRecord, HookSummary, Order,
+    RequestRecord, ResponseText, Result,
 };
 use crate::store::request::{self, Fields};
-
-/// The most hooks that one page examines.
-const MAX_EXAMINED: i64 = 20_000;
 
 /// The columns of the hook `h` that [`decode_hook`] reads.
 pub(super) const HOOK_COLUMNS: &str =
@@ -27,15 +24,27 @@ pub(super) const HOOK_COLUMNS: &str =
 
 #[async_trait]
 impl<D: Database> Hooks for D {
-    async fn list_hooks(&self, query: &HookQuery) -> Result<Page<HookRecord, i64>> {
-        let found = search(self, query).await?;
-        let next = match found.last().filter(|_| found.len() == query.limit) {
-            Some(last) => Some(*last),
-            None => last_examined(self, query).await?,
+    async fn list_hooks(&self, query: &HookQuery) -> Result<HookPage> {
+        let pacing = match query.key {
+            Some(_) => Pacing::FullSpeed,
+            None => Pacing::YieldToIngest,
         };
-        let mut entries = load(self, found).await?;
+        let found = scan(self, query, Order::NewestFirst, pacing).await?;
+        let mut entries = load(self, found.hooks).await?;
         entries.iter_mut().for_each(|hook| hook.request = None);
-        Ok(Page { entries, next })
+        Ok(HookPage {
+            entries,
+            next: found.next,
+            scan: found.progress,
+        })
+    }
+
+    async fn extend_index(&self) -> Result<bool> {
+        index::extend(self).await
+    }
+
+    async fn expire_index(&self) -> Result<()> {
+        index::expire(self).await
     }
 
     async fn hook(&self, id: EnvelopeId) -> Result<Option<HookRecord>> {
@@ -52,6 +61,7 @@ impl<D: Database> Hooks for D {
             let own = failures.extract_if(.., |failure| failure.sink == delivery.sink);
             delivery.failures = Some(own.collect());
         }
+        hook.earlier_failures = failures;
         Ok(Some(hook))
     }
 
@@ -94,56 +104,11 @@ pub(super) async fn sequence_number(db: &impl Database, id: EnvelopeId) -> Resul
     first(&db.read(Statement::new(sql, values![id])).await?, "seq")
 }
 
-/// The sequence numbers of the hooks of a page.
-async fn search(db: &impl Database, query: &HookQuery) -> Result<Vec<i64>> {
-    let filter = &query.filter;
-    let mut values = values![
-        query.cursor.unwrap_or(i64::MAX),
-        filter.since.unwrap_or(0),
-        filter.until.unwrap_or(i64::MAX),
-        query.limit as i64,
-    ];
-    let source = and(&mut values, "source = ?", filter.source_id.as_deref());
-    let tenant = "coalesce(tenant, 'default') = ?";
-    let tenant = and(&mut values, tenant, filter.tenant.as_deref());
-    let mut delivery = and(&mut values, "sink = ?", filter.sink.as_deref());
-    delivery += &and(&mut values, "code = ?", filter.code.as_deref());
-    if let Some(state) = query.state {
-        delivery += &format!(" AND state = {state}");
-    }
-    if !delivery.is_empty() {
-        delivery = format!(" AND EXISTS(SELECT 1 FROM deliveries WHERE hook = seq{delivery})");
-    }
-    if query.filtered {
-        delivery += " AND NOT EXISTS(SELECT 1 FROM deliveries WHERE hook = seq)";
-    }
-    // A text search, because parsing the JSON would fail the query for one corrupt row.
-    let contains = "(SELECT replace(request, ?, '') <> request FROM hooks WHERE seq = h.seq)";
-    let member = query.event_type.as_deref().map(request::event_type_member);
-    let event_type = and(&mut values, contains, member);
-    let sql = format!(
-        "SELECT seq FROM (
-             SELECT seq, kept_at, source, tenant FROM hooks
-             WHERE seq < $1 ORDER BY seq DESC LIMIT {MAX_EXAMINED}) h
-         WHERE kept_at BETWEEN $2 AND $3{source}{tenant}{delivery}{event_type}
-         ORDER BY seq DESC LIMIT $4"
-    );
-    let rows = db.read(Statement::new(sql, values)).await?;
-    rows.iter().map(|row| row.get("seq")).collect()
-}
-
-/// Where a short page stopped examining hooks, unless no older hook can match.
-async fn last_examined(db: &impl Database, query: &HookQuery) -> Result<Option<i64>> {
-    let sql = "SELECT seq FROM (
-                   SELECT seq, kept_at FROM hooks WHERE seq < $1 ORDER BY seq DESC LIMIT 1 OFFSET $2) h
-               WHERE kept_at >= $3";
-    let before = query.cursor.unwrap_or(i64::MAX);
-    let values = values![before, MAX_EXAMINED - 1, query.filter.since.unwrap_or(0)];
-    first(&db.read(Statement::new(sql, values)).await?, "seq")
-}
-
 /// These hooks with their deliveries, newest first.
 async fn load(db: &impl Database, hooks: Vec<i64>) -> Result<Vec<HookRecord>> {
+    if hooks.is_empty() {
+        return Ok(Vec::new());
+    }
     let hooks = list(hooks);
     let sql = format!(
         "SELECT d.*, (
@@ -164,10 +129,13 @@ async fn load(db: &impl Database, hooks: Vec<i64>) -> Result<Vec<HookRecord>> {
     let rows = db.read(Statement::new(sql, Vec::new())).await?;
     let hooks = rows.iter().map(|row| {
         let deliveries = deliveries.remove(&row.get("seq")?).unwrap_or_default();
+        let mut hook = decode_hook(row)?;
+        hook.skipped_sinks
+            .retain(|sink| deliveries.iter().all(|delivery| delivery.sink != *sink));
         Ok(HookRecord {
             filtered: deliveries.is_empty(),
             deliveries,
-            ..decode_hook(row)?
+            ..hook
         })
     });
     hooks.collect()
@@ -185,14 +153,16 @@ pub(super) fn decode_hook(row: &Row) -> Result<HookRecord> {
             size: row.get("size")?,
             content_type: request.content_type,
             event_type: request.event_type,
+            dedupe_key: request.dedupe_key,
         },
         verification: request.verification.map(|(status, _)| status),
-        dedupe_key: request.dedupe_key,
+        skipped_sinks: request.skipped_sinks,
+        earlier_failures: Vec::new(),
         deliveries: Vec::new(),
         filtered: false,
         request: Some(RequestRecord {
             method: request.method,
-            path: request.path,
+            path: request.path.as_deref().map(request::without_credentials),
             headers: request.headers,
             traceparent: request.traceparent,
         }),
@@ -227,5 +197,7 @@ fn decode_failure(row: &Row) -> Result<FailureRecord> {
         outcome: row.get("outcome")?,
         code: row.get("code")?,
         reason: row.get("reason")?,
+        status: row.get("status")?,
+        response: row.get::<Option<_>>("response")?.map(ResponseText),
     })
 }

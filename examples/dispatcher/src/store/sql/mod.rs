@@ -1,5 +1,6 @@
 //! The operations that both databases share, in SQL that both accept.
 
+pub(super) mod activity;
 mod bodies;
 mod config;
 mod dead_letters;
@@ -9,18 +10,23 @@ mod filter;
 mod hooks;
 pub(super) mod quarantine;
 mod queues;
+mod replayable;
 mod replays;
 mod routes;
 mod row;
+mod search;
 
 use std::borrow::Cow;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 
+pub(super) use self::activity::Recorder;
+pub(super) use self::activity::series::Events;
 pub(super) use self::erase::erase_tenant;
 pub(super) use self::queues::oldest_failing;
 pub(super) use self::row::{Row, Value};
+pub(super) use self::search::SearchState;
 use super::lanes::Lanes;
 use super::model::DeliveryState::{self, Pending};
 use super::model::{Feature, Result};
@@ -45,6 +51,23 @@ const LAST_REASON: &str = "coalesce((
 pub(super) trait Database: Send + Sync {
     /// The clause with which a `SELECT` locks its rows, if transactions can overlap.
     const FOR_UPDATE: &str;
+    /// The function that returns the larger of two values.
+    const GREATEST: &str;
+    /// Selects the counts that have not reached the table `activity` yet, if the database has any.
+    const RECENT_ACTIVITY: Option<&str>;
+
+    /// The condition that a text or binary column contains the parameter `?`.
+    fn contains(column: &str) -> String;
+
+    fn recorder(&self) -> &Recorder;
+
+    fn search_state(&self) -> &SearchState;
+
+    /// False while hooks are rejected. Optional writes then wait.
+    fn is_writable(&self) -> bool;
+
+    /// A sequence number up to which no hook can still appear before a visible one, if one is known now.
+    async fn sequence_horizon(&self) -> Result<Option<i64>>;
 
     fn secrets_keys(&self) -> &SecretsKeys;
 

@@ -2,11 +2,12 @@
 
 use async_trait::async_trait;
 
-use super::{Database, Row, Statement, Update, Value, list, quarantine, values};
+use super::{Database, Row, Statement, Update, Value, list, quarantine, replayable, values};
 use crate::store::backend::{DeadLetters as _, Replays};
-use crate::store::model::DeliveryState::{Dead, Pending};
+use crate::store::model::DeliveryState::{self, Dead, Delivered, Pending};
 use crate::store::model::{
-    Filter, NewReplay, Replay, ReplayChange, ReplayKind, ReplayStart, ReplayState, Result,
+    Filter, NewReplay, Page, Replay, ReplayChange, ReplayKind, ReplayStart, ReplayState,
+    Replayable, Result,
 };
 
 const MAX_UNFINISHED: i64 = 16;
@@ -14,8 +15,12 @@ const MAX_UNFINISHED: i64 = 16;
 const MAX_FINISHED: i64 = 100;
 /// The limit of [`Replay::total`].
 const MAX_COUNTED: usize = 1_000_000;
-/// Precedes the stored filter of a quarantine replay. Older nodes cannot parse that, and so ignore it.
-const QUARANTINE: &str = "quarantine:";
+/// The stored filter of these starts with `KIND:`. Older nodes cannot parse that, and so ignore it.
+const PREFIXED_KINDS: [ReplayKind; 3] = [
+    ReplayKind::Quarantine,
+    ReplayKind::Delivered,
+    ReplayKind::Filtered,
+];
 
 #[async_trait]
 impl<D: Database> Replays for D {
@@ -33,13 +38,10 @@ impl<D: Database> Replays for D {
 
     async fn start_replay(&self, new: &NewReplay) -> Result<ReplayStart> {
         let mut filter = serde_json::to_string(&new.filter).expect("text and numbers are JSON");
-        let total = match new.kind {
-            ReplayKind::Dlq => self.count_dead_letters(&new.filter, MAX_COUNTED).await?,
-            ReplayKind::Quarantine => {
-                filter.insert_str(0, QUARANTINE);
-                quarantine::count(self, &new.filter).await?
-            }
-        };
+        if PREFIXED_KINDS.contains(&new.kind) {
+            filter = format!("{}:{filter}", new.kind.as_str());
+        }
+        let total = self.count_replayable(new.kind, &new.filter).await?;
         let insert = format!(
             "INSERT INTO replays(id, state, filter, rate, max_lag_ms, created_at, updated_at, total)
              SELECT $1, 'running', $2, $3, $4, $5, $5, $6
@@ -92,21 +94,52 @@ impl<D: Database> Replays for D {
     }
 
     async fn requeue(&self, replay: &str, sink: &str, hooks: &[i64]) -> Result<usize> {
-        let selected = format!("sink = $3 AND hook IN ({})", list(hooks.iter().copied()));
-        let condition = format!(
-            "{selected} AND EXISTS(SELECT 1 FROM replays WHERE id = $2 AND state = 'running')"
-        );
-        let progress = format!(
-            "UPDATE replays SET moved = moved + (
+        requeue(self, Dead, replay, sink, hooks).await
+    }
+
+    async fn requeue_delivered(&self, replay: &str, sink: &str, hooks: &[i64]) -> Result<usize> {
+        requeue(self, Delivered, replay, sink, hooks).await
+    }
+
+    async fn count_replayable(&self, kind: ReplayKind, filter: &Filter) -> Result<i64> {
+        match kind {
+            ReplayKind::Dlq => self.count_dead_letters(filter, MAX_COUNTED).await,
+            ReplayKind::Quarantine => quarantine::count(self, filter).await,
+            ReplayKind::Delivered | ReplayKind::Filtered => {
+                replayable::total(self, kind, filter, MAX_COUNTED).await
+            }
+        }
+    }
+
+    async fn scan_replayable(
+        &self,
+        replay: &Replay,
+        after: Option<i64>,
+    ) -> Result<Page<Replayable, i64>> {
+        replayable::next_page(self, replay, after).await
+    }
+}
+
+async fn requeue(
+    db: &impl Database,
+    from: DeliveryState,
+    replay: &str,
+    sink: &str,
+    hooks: &[i64],
+) -> Result<usize> {
+    let selected = format!("sink = $3 AND hook IN ({})", list(hooks.iter().copied()));
+    let condition =
+        format!("{selected} AND EXISTS(SELECT 1 FROM replays WHERE id = $2 AND state = 'running')");
+    let progress = format!(
+        "UPDATE replays SET moved = moved + (
                  SELECT count(*) FROM deliveries
                  WHERE state = {Pending} AND due = $1 AND replay = $2 AND {selected})
              WHERE id = $2"
-        );
-        let values = values![self.now(), replay, sink];
-        let mut update = Update::requeue(Dead, &condition, values.clone());
-        update.then.push(Statement::new(progress, values));
-        self.update(update).await
-    }
+    );
+    let values = values![db.now(), replay, sink];
+    let mut update = Update::requeue(from, &condition, values.clone());
+    update.then.push(Statement::new(progress, values));
+    db.update(update).await
 }
 
 async fn select(db: &impl Database, condition: &str, values: Vec<Value>) -> Result<Vec<Replay>> {
@@ -118,10 +151,10 @@ async fn select(db: &impl Database, condition: &str, values: Vec<Value>) -> Resu
 fn decode(row: &Row) -> Result<Replay> {
     let state = serde_json::from_value(row.get::<String>("state")?.into()).ok();
     let filter: String = row.get("filter")?;
-    let (kind, filter) = match filter.strip_prefix(QUARANTINE) {
-        Some(filter) => (ReplayKind::Quarantine, filter),
-        None => (ReplayKind::Dlq, &*filter),
-    };
+    let prefixed = PREFIXED_KINDS
+        .into_iter()
+        .find_map(|kind| Some((kind, filter.strip_prefix(kind.as_str())?.strip_prefix(':')?)));
+    let (kind, filter) = prefixed.unwrap_or((ReplayKind::Dlq, &filter));
     let filter = serde_json::from_str(filter).ok();
     // A filter that this version does not understand must not become a replay of everything.
     let unreadable = (ReplayState::Cancelled, Filter::default());
@@ -144,7 +177,7 @@ fn decode(row: &Row) -> Result<Replay> {
         created_at: row.get("created_at")?,
         updated_at: row.get("updated_at")?,
         finished_at: row.get("finished_at")?,
-        total,
+        total: total.max(moved),
         moved,
         scanned: moved + skipped,
         skipped,

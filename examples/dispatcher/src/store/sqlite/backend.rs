@@ -1,5 +1,6 @@
 //! The store interface, implemented for SQLite.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::store::model::{
     StoreError,
 };
 use crate::store::secrets::SecretsKeys;
-use crate::store::sql::{self, Database, Row, Statement, Update};
+use crate::store::sql::{self, Database, Recorder, Row, SearchState, Statement, Update};
 
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -79,6 +80,10 @@ impl Backend for Sqlite {
         self.shared.backlog.get(tenant)
     }
 
+    fn backlog_sizes(&self) -> HashMap<String, u64> {
+        self.shared.backlog.all()
+    }
+
     async fn prune(&self) -> Result<()> {
         let step = |writer: &mut Writer| {
             let now = writer.now();
@@ -91,6 +96,7 @@ impl Backend for Sqlite {
     }
 
     async fn close(&self) -> Result<()> {
+        sql::activity::close(self).await;
         self.ask(Command::Close).await?
     }
 
@@ -116,6 +122,29 @@ impl Backend for Sqlite {
 #[async_trait]
 impl Database for Sqlite {
     const FOR_UPDATE: &str = "";
+    const GREATEST: &str = "max";
+    const RECENT_ACTIVITY: Option<&str> = None;
+
+    fn contains(column: &str) -> String {
+        format!("instr({column}, ?) > 0")
+    }
+
+    fn recorder(&self) -> &Recorder {
+        &self.shared.recorder
+    }
+
+    fn search_state(&self) -> &SearchState {
+        &self.shared.search
+    }
+
+    fn is_writable(&self) -> bool {
+        self.fault().is_none()
+    }
+
+    /// Hooks commit in the order of their numbers.
+    async fn sequence_horizon(&self) -> Result<Option<i64>> {
+        Ok(Some(i64::MAX))
+    }
 
     fn secrets_keys(&self) -> &SecretsKeys {
         &self.shared.secrets_keys

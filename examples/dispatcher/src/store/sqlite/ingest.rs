@@ -122,6 +122,13 @@ impl Writer {
             added +=
                 usize::from(self.add_deliveries(sink, &tenant, place, Some(replay), effects)?);
         }
+        if added > 0 {
+            execute(
+                &self.db,
+                "UPDATE replays SET moved = moved + 1 WHERE id = ?1",
+                [replay],
+            )?;
+        }
         Ok(added)
     }
 

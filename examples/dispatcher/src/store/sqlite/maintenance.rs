@@ -1,6 +1,7 @@
 //! Periodic work of the writer thread, done between transactions.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -8,12 +9,12 @@ use dispatch_api::plugin::RateLimitedLog;
 use metrics::counter;
 use tokio::time::Instant;
 
-use super::backlog;
 use super::disk::DiskStatus;
 use super::open::VERSION;
 use super::retention::{delete_keys, delete_quarantined};
 use super::statements::run;
 use super::writer::Writer;
+use super::{Shared, backlog};
 use crate::store::StoreError;
 use crate::store::backlog::{BacklogSizes, REFRESH_INTERVAL};
 use crate::store::figures::measure;
@@ -26,15 +27,17 @@ pub(super) struct Maintenance {
     next_check: Instant,
     next_sweep: Instant,
     errors: RateLimitedLog,
+    shared: Arc<Shared>,
 }
 
 impl Maintenance {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
         Self {
             next_backlog: Instant::now(),
             next_check: Instant::now(),
             next_sweep: Instant::now(),
             errors: RateLimitedLog::new(),
+            shared,
         }
     }
 
@@ -106,10 +109,13 @@ impl Maintenance {
     fn report<T>(&self, step: &'static str, result: Result<T, impl Display>) -> Option<T> {
         let failures = counter!("ankusa_store_maintenance_failures_total", "step" => step);
         failures.increment(u64::from(result.is_err()));
-        if let Err(error) = &result
-            && let Some(count) = self.errors.due()
-        {
-            tracing::warn!(step, count, %error, "store maintenance failed; retrying");
+        if let Err(error) = &result {
+            self.shared
+                .recorder
+                .maintenance_failure(step, error, self.shared.clock.now());
+            if let Some(count) = self.errors.due() {
+                tracing::warn!(step, count, %error, "store maintenance failed; retrying");
+            }
         }
         result.ok()
     }

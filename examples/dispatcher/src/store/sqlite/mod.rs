@@ -40,7 +40,7 @@ use super::clock::Clock;
 use super::figures::Counts;
 use super::model::{DeliveryState, Transition};
 use super::secrets::SecretsKeys;
-use super::sql::{Database as _, Update, Value, values};
+use super::sql::{Database as _, Recorder, SearchState, Update, Value, values};
 use super::{Kept, Key, Location, NewHook, Settings, StoreError};
 
 /// What a hook takes on the disk beside its body, about.
@@ -93,6 +93,8 @@ struct Shared {
     /// The same for quarantined requests.
     quarantine_space: AtomicI64,
     backlog: BacklogSizes,
+    recorder: Recorder,
+    search: SearchState,
     secrets_keys: SecretsKeys,
     /// The last transaction failed.
     is_failing: AtomicBool,
@@ -168,10 +170,11 @@ impl Sqlite {
         });
         let writer = Writer::new(db, disk, settings, Arc::clone(&shared), last_hook, lock)?;
         maintenance::refresh_backlog(&writer).map_err(std::io::Error::other)?;
+        let maintenance = Maintenance::new(Arc::clone(&shared));
         let (commands, received) = mpsc::channel();
         std::thread::Builder::new()
             .name("store".to_owned())
-            .spawn(move || writer.run(&received, Maintenance::new()))?;
+            .spawn(move || writer.run(&received, maintenance))?;
         Ok(Self { commands, shared })
     }
 

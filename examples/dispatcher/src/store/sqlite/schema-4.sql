@@ -1,4 +1,4 @@
--- Version 4: stored tenants, encrypted secrets, backlog sizes and the quarantine.
+-- Version 4: stored tenants, encrypted secrets, backlog sizes, the quarantine, search and activity.
 -- No statement here scans a table.
 
 ---- Stored configuration
@@ -107,5 +107,84 @@ CREATE TRIGGER quarantine_deleted AFTER DELETE ON quarantine BEGIN
     UPDATE quarantine_usage SET entries = entries - 1, bytes = bytes - old.bytes WHERE source IN ('', old.source);
     DELETE FROM quarantine_usage WHERE source = old.source AND entries = 0;
 END;
+
+---- Responses
+
+ALTER TABLE failures ADD COLUMN status INTEGER;
+-- The first KiB.
+ALTER TABLE failures ADD COLUMN response TEXT;
+
+---- Search index
+
+-- The hooks with `after_hook < seq <= last_hook`.
+CREATE TABLE hook_blocks(
+    last_hook       INTEGER PRIMARY KEY,
+    after_hook      INTEGER NOT NULL,
+    min_received_at INTEGER NOT NULL,
+    max_received_at INTEGER NOT NULL
+);
+
+-- Four bytes for each dedupe key, event type, tenant and source in a block.
+CREATE TABLE hook_terms(
+    shard  INTEGER NOT NULL,
+    block  INTEGER NOT NULL, -- hook_blocks.last_hook
+    hashes BLOB NOT NULL,
+    PRIMARY KEY(shard, block)
+) WITHOUT ROWID;
+
+---- Activity. An empty name stands for none.
+
+CREATE TABLE activity(
+    kind      INTEGER NOT NULL, -- 0: all sinks, one minute; 1: one sink, one minute; 2: one sink, one hour
+    minute    INTEGER NOT NULL,
+    sink      TEXT NOT NULL,
+    accepted  INTEGER NOT NULL,
+    rejected  INTEGER NOT NULL,
+    delivered INTEGER NOT NULL,
+    failed    INTEGER NOT NULL,
+    dead      INTEGER NOT NULL,
+    PRIMARY KEY(kind, minute, sink)
+) WITHOUT ROWID;
+
+CREATE TABLE outages(
+    sink         TEXT NOT NULL,
+    tenant       TEXT NOT NULL,
+    started_at   INTEGER NOT NULL,
+    seen_at      INTEGER NOT NULL,
+    is_open      INTEGER NOT NULL, -- the circuit breaker, at `seen_at`
+    is_throttled INTEGER NOT NULL,
+    code         TEXT,
+    PRIMARY KEY(sink, tenant, started_at)
+) WITHOUT ROWID;
+CREATE INDEX outages_seen ON outages(seen_at);
+
+CREATE TABLE rejections(
+    minute         INTEGER NOT NULL,
+    source         TEXT NOT NULL,
+    tenant         TEXT NOT NULL,
+    reason         TEXT NOT NULL,
+    status         INTEGER NOT NULL,
+    is_quarantined INTEGER NOT NULL,
+    count          INTEGER NOT NULL,
+    first_at       INTEGER NOT NULL,
+    last_at        INTEGER NOT NULL,
+    PRIMARY KEY(minute, source, tenant, reason, status, is_quarantined)
+) WITHOUT ROWID;
+
+CREATE TABLE last_hooks(
+    source TEXT NOT NULL,
+    tenant TEXT NOT NULL,
+    at     INTEGER NOT NULL,
+    PRIMARY KEY(source, tenant)
+) WITHOUT ROWID;
+
+-- The latest run of failures of each step.
+CREATE TABLE maintenance_failures(
+    step     TEXT PRIMARY KEY,
+    error    TEXT NOT NULL,
+    count    INTEGER NOT NULL,
+    first_at INTEGER NOT NULL,
+    last_at  INTEGER NOT NULL
+) WITHOUT ROWID;
 
 PRAGMA user_version = 4;

@@ -123,6 +123,7 @@ impl Writer {
         };
         tally.delivered += u32::from(state == Delivered);
         tally.died += u32::from(state == Dead);
+        tally.failures += u32::from(change.failure.is_some());
         tally.failed = change.failure.or(tally.failed.take());
         Ok(())
     }
@@ -185,7 +186,8 @@ impl Writer {
         failure: &Failure,
         now: i64,
     ) -> rusqlite::Result<()> {
-        let insert = "INSERT OR REPLACE INTO failures VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9)";
+        let insert =
+            "INSERT OR REPLACE INTO failures VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)";
         let row = params![
             change.key.hook,
             change.sink,
@@ -196,6 +198,8 @@ impl Writer {
             failure.outcome.as_str(),
             failure.code,
             failure.reason,
+            failure.status,
+            failure.response.as_ref().map(|response| &response.0),
         ];
         execute(&self.db, insert, row)?;
         let trim = "DELETE FROM failures

@@ -16,10 +16,13 @@ use tokio::time::Instant;
 use super::disk::{BUSY_TIMEOUT, Disk, checkpoint};
 use super::maintenance::Maintenance;
 use super::retention::Retention;
+use super::statements::query;
 use super::{Shared, open};
 use crate::store::figures::{Counts, Tally};
 use crate::store::lanes::{Fresh, LaneKey, Lanes, Pauses, Place};
 use crate::store::model::DeliveryState::{Dead, Pending};
+use crate::store::sql::Events;
+use crate::store::sql::activity::series::last_hour;
 use crate::store::{Settings, StoreError};
 
 /// The most commands in one transaction, which bounds the latency of each.
@@ -122,18 +125,22 @@ impl Writer {
         lock: Option<File>,
     ) -> rusqlite::Result<Self> {
         let retention = Retention::new(&db, settings)?;
+        // The search index would hide a hook that reused the number of a deleted one.
+        let indexed_to = "SELECT coalesce(max(last_hook), 0) FROM hook_blocks";
+        let indexed_to = db.query_row(indexed_to, [], |row| row.get(0))?;
         let mut writer = Self {
             db,
             disk,
             shared,
             lanes: Lanes::default(),
             fresh: Fresh::default(),
-            last_hook: last_hook.max(retention.cursor()),
+            last_hook: last_hook.max(retention.cursor()).max(indexed_to),
             retention,
             troubled: RateLimitedLog::new(),
             commits: histogram!("ankusa_wal_commit_duration_seconds"),
             _lock: lock,
         };
+        writer.restore_last_hour()?;
         let known = writer.known()?;
         writer.committed(known);
         writer.lanes.set_pauses(Pauses {
@@ -141,6 +148,24 @@ impl Writer {
             tenants: writer.read_pauses("SELECT tenant, at FROM tenant_pauses")?,
         });
         Ok(writer)
+    }
+
+    fn restore_last_hour(&mut self) -> rusqlite::Result<()> {
+        let rows = query(&self.db, &last_hour(self.now()), |row| {
+            let at = row.get("at")?;
+            if let Some(sink) = row.get("sink")? {
+                let tally = Tally {
+                    delivered: row.get("delivered")?,
+                    ..Tally::default()
+                };
+                self.lanes.count(&sink, tally, at);
+            } else {
+                self.lanes.accepted.add(at, row.get("accepted")?);
+                self.lanes.died.add(at, row.get("dead")?);
+            }
+            Ok(())
+        });
+        rows.map(drop)
     }
 
     /// What an earlier process left.
@@ -287,11 +312,23 @@ impl Writer {
             }
         }
         self.lanes.accepted.add(now, effects.fresh.len() as u32);
+        let accepted = Events {
+            accepted: effects.fresh.len() as i64,
+            ..Events::default()
+        };
+        self.shared.recorder.count(None, accepted, now);
         for (hook, envelope) in effects.fresh {
             self.fresh.insert(hook, envelope);
         }
         for (sink, tally) in effects.sinks {
             *self.shared.counts() += tally.counts;
+            let events = Events {
+                delivered: tally.delivered.into(),
+                failed: tally.failures.into(),
+                dead: tally.died.into(),
+                ..Events::default()
+            };
+            self.shared.recorder.count(Some(&sink), events, now);
             self.lanes.count(&sink, tally, now);
         }
         self.shared.ended.notify_waiters();

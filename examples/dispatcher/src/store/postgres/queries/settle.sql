@@ -8,7 +8,8 @@ WITH locked_first AS (
 ended AS MATERIALIZED (
     SELECT e.* FROM nodes, json_to_recordset($1::text::json) AS e(
         hook bigint, node bigint, sink text, state smallint, backoff_ms bigint, was_tried boolean, attempts integer,
-        first_at bigint, maybe_stored boolean, class text, outcome text, code text, reason text, took_ms bigint, receipt text)
+        first_at bigint, maybe_stored boolean, class text, outcome text, code text, reason text, took_ms bigint, receipt text,
+        status bigint, response text)
     WHERE nodes.id = abs(e.node) FOR KEY SHARE OF nodes),
 settled AS (
     UPDATE deliveries d SET
@@ -23,9 +24,10 @@ settled AS (
         took = CASE WHEN e.was_tried THEN e.took_ms ELSE d.took END,
         receipt = e.receipt
     FROM ended e WHERE d.hook = e.hook AND d.sink = e.sink AND d.node = e.node
-    RETURNING d.hook, d.sink, d.tenant, d.state, d.due, d.attempts, d.replay, d.took, d.class, e.outcome, d.code, e.reason),
+    RETURNING d.hook, d.sink, d.tenant, d.state, d.due, d.attempts, d.replay, d.took, d.class, e.outcome, d.code, e.reason,
+        e.status, e.response),
 failed AS (
-    INSERT INTO failures SELECT hook, sink, now_ms(), attempts, took, class, outcome, code, reason
+    INSERT INTO failures SELECT hook, sink, now_ms(), attempts, took, class, outcome, code, reason, status, response
     FROM settled WHERE reason IS NOT NULL ON CONFLICT DO NOTHING),
 excess AS MATERIALIZED (
     -- This statement does not see the failure that it adds.

@@ -95,15 +95,16 @@ async fn enqueued_hooks_are_erased_counted_and_given_an_event_type() {
     .await;
     assert_eq!(db.bodies().await, ["2"]);
 
-    db.run("SELECT set_event_type(seq, 'paid') FROM hooks, generate_series(1, 2)")
-        .await;
+    db.run(
+        r#"SELECT annotate_hook(seq, '"event_type":"paid",') FROM hooks, generate_series(1, 2)"#,
+    )
+    .await;
     let query = HookQuery {
-        event_type: Some("paid".to_owned()),
         limit: 1,
         ..HookQuery::default()
     };
     let hooks = node.list_hooks(&query).await.unwrap().entries;
-    assert_eq!(hooks[0].summary.event_type, query.event_type);
+    assert_eq!(hooks[0].summary.event_type.as_deref(), Some("paid"));
     let is_measured = "SELECT measure_hooks() = (SELECT sum(hook_size(request, body)) FROM hooks)";
     assert!(db.get::<bool>(is_measured).await);
 }

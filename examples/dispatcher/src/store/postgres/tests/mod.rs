@@ -7,6 +7,7 @@
 mod cluster;
 mod enqueue;
 mod failover;
+mod history;
 mod locks;
 mod retention;
 mod schema;

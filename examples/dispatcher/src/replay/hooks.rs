@@ -1,0 +1,231 @@
+//! Runs the replays of delivered and of filtered hooks.
+
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch_api::dispatch::UNROUTED;
+use dispatch_api::message::EnvelopeId;
+use dispatch_api::plugin::RateLimitedLog;
+use dispatch_api::routes::{Reroute, TenantRoutes};
+use metrics::counter;
+use tokio::time::{Instant, sleep};
+
+use super::{Lane, MAX_BATCH, Pace, RESCAN_DELAY, STEP, pause_if_failing, report_lag, running};
+use crate::store::model::{Replay, ReplayKind, ReplayState, Replayable};
+use crate::store::{Backend, StoreError};
+
+const IDLE_DELAY: Duration = Duration::from_millis(500);
+
+/// Advances these replays while this node is the leader. Never returns.
+pub(crate) async fn run(store: &dyn Backend, routes: &TenantRoutes) {
+    let mut runs: HashMap<String, Run> = HashMap::new();
+    let errors = RateLimitedLog::new();
+    loop {
+        let Ok(replays) = running(store, &[ReplayKind::Delivered, ReplayKind::Filtered]).await
+        else {
+            sleep(RESCAN_DELAY).await;
+            continue;
+        };
+        runs.retain(|id, _| replays.iter().any(|replay| replay.id == *id));
+        for replay in &replays {
+            let run = runs.entry(replay.id.clone()).or_insert_with(Run::new);
+            if let Err(error) = run
+                .step(Job {
+                    store,
+                    routes,
+                    replay,
+                })
+                .await
+            {
+                // The next step scans from the start.
+                runs.remove(&replay.id);
+                if let Some(count) = errors.due() {
+                    tracing::warn!(count, %error, "a replay step failed; retrying");
+                }
+                sleep(RESCAN_DELAY).await;
+            }
+        }
+        sleep(if replays.is_empty() { IDLE_DELAY } else { STEP }).await;
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Job<'a> {
+    store: &'a dyn Backend,
+    routes: &'a TenantRoutes,
+    replay: &'a Replay,
+}
+
+impl Job<'_> {
+    /// The sinks that select a filtered hook now. There are none if its tenant has been removed.
+    async fn route(self, id: EnvelopeId) -> Result<Vec<Arc<str>>, StoreError> {
+        let Some(envelope) = self.store.envelope(id).await? else {
+            return Ok(Vec::new());
+        };
+        let mut sinks = match self.routes.snapshot().reroute(&envelope, UNROUTED) {
+            Reroute::Replace(sinks) => sinks,
+            // The dispatcher routes it once that is possible.
+            Reroute::Suspended | Reroute::Stay => vec![UNROUTED.into()],
+            _ => Vec::new(),
+        };
+        if let Some(only) = &self.replay.filter.sink {
+            sinks.retain(|sink| **sink == **only);
+        }
+        Ok(sinks)
+    }
+}
+
+/// The in-memory state of a running replay. After a restart it scans for the remaining entries.
+struct Run {
+    pace: Pace,
+    progressed_at: Instant,
+    entries: VecDeque<Replayable>,
+    /// The hook after which the scan continues. Absent once it has reached the end.
+    cursor: Option<i64>,
+    /// The cursor of the next scan, if this one has skipped entries.
+    rescan: Option<i64>,
+    /// These stay skipped until the next scan, so that their hooks keep their order.
+    skipped: HashSet<Lane>,
+    /// These were found not to lag during the current step.
+    ready: HashSet<Lane>,
+}
+
+impl Run {
+    fn new() -> Self {
+        let now = Instant::now();
+        Self {
+            pace: Pace::new(now),
+            progressed_at: now,
+            entries: VecDeque::new(),
+            cursor: Some(0),
+            rescan: None,
+            skipped: HashSet::new(),
+            ready: HashSet::new(),
+        }
+    }
+
+    async fn step(&mut self, job: Job<'_>) -> Result<(), StoreError> {
+        let allowed = self.pace.available(job.replay.rate, Instant::now());
+        if pause_if_failing(job.store, job.replay).await? || allowed == 0 {
+            return Ok(());
+        }
+        if self.entries.is_empty() {
+            self.read_ahead(job).await?;
+        }
+        self.ready.clear();
+        let moved = self.replay(job, allowed).await?;
+        self.pace.spend(moved);
+        if moved > 0 {
+            self.progressed_at = Instant::now();
+        }
+        counter!("ankusa_replay_moved_total", "kind" => job.replay.kind.as_str())
+            .increment(moved as u64);
+        Ok(())
+    }
+
+    /// Reads the next entries, starts another scan, or completes the replay.
+    async fn read_ahead(&mut self, Job { store, replay, .. }: Job<'_>) -> Result<(), StoreError> {
+        if self.cursor.is_some() {
+            let page = store.scan_replayable(replay, self.cursor).await?;
+            self.entries = page.entries.into();
+            self.cursor = page.next;
+        } else if self.rescan.is_some() {
+            self.cursor = self.rescan.take();
+            self.skipped.clear();
+            self.pace.updated_at += RESCAN_DELAY;
+        } else {
+            store
+                .stop_replay(&replay.id, ReplayState::Done, None)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Replays up to `allowed` entries. Returns how many.
+    async fn replay(&mut self, job: Job<'_>, allowed: usize) -> Result<usize, StoreError> {
+        let Job { store, replay, .. } = job;
+        let corrupt = |_| StoreError::Unavailable("a replay has a corrupt id".into());
+        let replay_id = replay.id.parse().map_err(corrupt)?;
+        let mut deliveries: BTreeMap<Arc<str>, Vec<i64>> = BTreeMap::new();
+        let (mut examined, mut moved) = (0, 0);
+        while examined < MAX_BATCH
+            && moved < allowed
+            && let Some(entry) = self.entries.pop_front()
+        {
+            examined += 1;
+            match entry {
+                Replayable::Delivered { hook, tenant, sink } => {
+                    if self
+                        .admit(job, hook, &tenant, std::slice::from_ref(&sink))
+                        .await?
+                    {
+                        deliveries.entry(sink).or_default().push(hook);
+                        moved += 1;
+                    }
+                }
+                Replayable::Filtered { hook, tenant, id } => {
+                    let sinks = job.route(id).await?;
+                    if !sinks.is_empty() && self.admit(job, hook, &tenant, &sinks).await? {
+                        store.add_deliveries(id, &sinks, replay_id).await?;
+                        moved += 1;
+                    }
+                }
+            }
+        }
+        for (sink, hooks) in deliveries {
+            let missed = hooks.len() - store.requeue_delivered(&replay.id, &sink, &hooks).await?;
+            if missed > 0 {
+                // The replay may have been paused for a moment.
+                self.rescan_from(hooks[0]);
+                moved -= missed;
+            }
+        }
+        Ok(moved)
+    }
+
+    /// Whether all these sinks can take the hook now. If not, it is left to the next scan.
+    async fn admit(
+        &mut self,
+        job: Job<'_>,
+        hook: i64,
+        tenant: &Arc<str>,
+        sinks: &[Arc<str>],
+    ) -> Result<bool, StoreError> {
+        let lane = |sink: &Arc<str>| Lane {
+            sink: Arc::clone(sink),
+            tenant: Arc::clone(tenant),
+        };
+        for sink in sinks {
+            if !self.is_ready(job, lane(sink)).await? {
+                self.skipped.extend(sinks.iter().map(lane));
+                self.rescan_from(hook);
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    async fn is_ready(
+        &mut self,
+        Job { store, replay, .. }: Job<'_>,
+        lane: Lane,
+    ) -> Result<bool, StoreError> {
+        if self.skipped.contains(&lane) {
+            return Ok(false);
+        }
+        if !self.ready.contains(&lane) {
+            let lag = store.lag(&lane.sink, &lane.tenant).await?;
+            if lag.is_none_or(|lag| lag > replay.max_lag_ms) {
+                report_lag(store, replay, &lane.sink, self.progressed_at).await?;
+                return Ok(false);
+            }
+            self.ready.insert(lane);
+        }
+        Ok(true)
+    }
+
+    fn rescan_from(&mut self, hook: i64) {
+        self.rescan = Some(self.rescan.unwrap_or(i64::MAX).min(hook - 1));
+    }
+}

@@ -1,0 +1,107 @@
+//! What the service has been doing: time series, outages, rejections and maintenance failures.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The time that a chart covers, up to now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) enum Period {
+    #[serde(rename = "1h")]
+    Hour,
+    #[serde(rename = "24h")]
+    Day,
+    #[serde(rename = "3d")]
+    ThreeDays,
+}
+
+/// Counts in consecutive intervals, oldest first. The last interval is still in progress.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Series {
+    /// The start of the first interval.
+    pub(crate) start: i64,
+    pub(crate) step_ms: i64,
+    /// New hooks. Zero in the series of a sink.
+    pub(crate) accepted: Vec<i64>,
+    /// Rejected and quarantined requests. Zero in the series of a sink.
+    pub(crate) rejected: Vec<i64>,
+    pub(crate) delivered: Vec<i64>,
+    /// Failed attempts.
+    pub(crate) failed: Vec<i64>,
+    /// New dead letters.
+    pub(crate) dead: Vec<i64>,
+}
+
+/// Identifies a circuit breaker.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct BreakerId {
+    pub(crate) sink: Arc<str>,
+    /// Absent for the breaker of the whole sink.
+    pub(crate) tenant: Option<String>,
+}
+
+/// A time during which a circuit breaker was open.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Outage {
+    pub(crate) sink: String,
+    /// Absent if the whole sink was affected.
+    pub(crate) tenant_id: Option<String>,
+    pub(crate) started_at: i64,
+    /// Absent while it lasts.
+    pub(crate) ended_at: Option<i64>,
+    /// The destination asked for a delay.
+    pub(crate) throttled: bool,
+    /// The sink's last error code.
+    pub(crate) code: Option<String>,
+}
+
+/// A request that did not become a hook.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Rejection {
+    /// Empty if the request named no source.
+    pub(crate) source: String,
+    /// Empty if the source was not resolved.
+    pub(crate) tenant: String,
+    pub(crate) reason: &'static str,
+    pub(crate) status: u16,
+    pub(crate) is_quarantined: bool,
+}
+
+/// The rejected requests with one source, tenant and reason.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Rejections {
+    /// For `unknown_source`, the requested name. Absent if there was none, or there were too many.
+    pub(crate) source_id: Option<String>,
+    pub(crate) tenant_id: Option<String>,
+    /// Why verification failed, or else the error code of the response.
+    pub(crate) reason: String,
+    /// The HTTP status of the response.
+    pub(crate) status: i64,
+    /// The requests were stored in the quarantine.
+    pub(crate) quarantined: bool,
+    pub(crate) count: i64,
+    pub(crate) first_at: i64,
+    pub(crate) last_at: i64,
+    /// When this source last accepted a hook of this tenant.
+    pub(crate) last_hook_at: Option<i64>,
+}
+
+/// A background task of the store that has failed recently.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct MaintenanceFailure {
+    pub(crate) step: String,
+    /// The last error.
+    pub(crate) error: String,
+    pub(crate) count: i64,
+    pub(crate) first_at: i64,
+    pub(crate) last_at: i64,
+}
+
+/// A tenant whose new hooks are rejected because of its backlog.
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct OverQuota {
+    pub(crate) tenant_id: String,
+    pub(crate) backlog_bytes: u64,
+    pub(crate) max_backlog_bytes: u64,
+}

@@ -1,0 +1,195 @@
+//! Records what the service does, for its charts and its status.
+//!
+//! Each node accumulates rows in memory and merges them into tables that all nodes share. No hook
+//! or delivery waits for these writes, and a crash loses the rows that were not flushed.
+
+mod buffer;
+mod maintenance;
+mod outages;
+pub(in crate::store) mod series;
+mod sources;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Mutex;
+
+use async_trait::async_trait;
+
+use self::buffer::{Buffer, Flush};
+use self::series::Kind;
+use super::row::first;
+use super::{BULK_BATCH, Database, Statement, Value, values};
+use crate::store::backend::Activity;
+use crate::store::model::{
+    BreakerId, MaintenanceFailure, Outage, Period, Rejection, Rejections, Result, Series,
+};
+
+const MINUTE_MS: i64 = 60_000;
+const DAY_MS: i64 = 24 * 60 * MINUTE_MS;
+const KEEP_MS: i64 = 3 * DAY_MS;
+const KEEP_LAST_HOOKS_MS: i64 = 90 * DAY_MS;
+const MAX_STORED_OUTAGES: usize = 100_000;
+const MAX_LISTED: usize = 1_000;
+
+/// The activity that this node has not stored yet.
+#[derive(Default)]
+pub(in crate::store) struct Recorder {
+    /// Separate, so that thousands of sinks do not delay them.
+    totals: Buffer<series::Events>,
+    sinks: Buffer<series::Events>,
+    rejections: Buffer<sources::Rejected>,
+    rejection_keys: Mutex<sources::KeyBudget>,
+    last_hooks: Buffer<sources::LastHook>,
+    outages: Buffer<outages::Observation>,
+    breakers: Mutex<outages::Tracker>,
+    maintenance: Buffer<maintenance::Failures>,
+}
+
+impl fmt::Debug for Recorder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Recorder").finish_non_exhaustive()
+    }
+}
+
+#[async_trait]
+impl<D: Database> Activity for D {
+    fn record_hook(&self, source: &str, tenant: &str) {
+        self.recorder()
+            .hook(source.to_owned(), tenant.to_owned(), self.now());
+    }
+
+    fn record_rejection(&self, rejection: Rejection) {
+        self.recorder().rejection(rejection, self.now());
+    }
+
+    fn record_maintenance_failure(&self, step: &'static str, error: &dyn fmt::Display) {
+        self.recorder().maintenance_failure(step, error, self.now());
+    }
+
+    async fn record_open_breakers(&self, open: BTreeSet<BreakerId>) -> Result<()> {
+        outages::record(self, open).await
+    }
+
+    async fn flush_activity(&self) -> Result<()> {
+        flush(self, Flush::IfDue).await
+    }
+
+    async fn expire_activity(&self) -> Result<()> {
+        let now = self.now();
+        for kind in [Kind::Total, Kind::SinkByMinute, Kind::SinkByHour] {
+            let expired = format!("kind = {} AND minute < $1", kind as i64);
+            let oldest = (now - kind.keep_ms()) / MINUTE_MS;
+            ACTIVITY.delete(self, &expired, oldest.into()).await?;
+        }
+        let oldest = now - KEEP_MS;
+        REJECTIONS
+            .delete(self, "minute < $1", (oldest / MINUTE_MS).into())
+            .await?;
+        let sql = format!(
+            "SELECT seen_at FROM outages ORDER BY seen_at DESC LIMIT 1 OFFSET {MAX_STORED_OUTAGES}"
+        );
+        let excess: Option<i64> = first(
+            &self.read(Statement::new(sql, Vec::new())).await?,
+            "seen_at",
+        )?;
+        OUTAGES
+            .delete(self, "seen_at < $1", excess.max(Some(oldest)).into())
+            .await?;
+        LAST_HOOKS
+            .delete(self, "at < $1", (now - KEEP_LAST_HOOKS_MS).into())
+            .await
+    }
+
+    async fn series(&self, period: Period, sink: Option<&str>) -> Result<Series> {
+        series::read(self, period, sink).await
+    }
+
+    async fn outages(&self, since: i64, sink: Option<&str>) -> Result<Vec<Outage>> {
+        outages::read(self, since, sink).await
+    }
+
+    async fn rejections(&self, since: i64, tenant: Option<&str>) -> Result<Vec<Rejections>> {
+        sources::rejections(self, since, tenant).await
+    }
+
+    async fn last_hooks(
+        &self,
+        sources: &[&str],
+        tenant: Option<&str>,
+    ) -> Result<BTreeMap<String, i64>> {
+        sources::last_hooks(self, sources, tenant).await
+    }
+
+    async fn maintenance_failures(&self) -> Result<Vec<MaintenanceFailure>> {
+        maintenance::read(self).await
+    }
+}
+
+async fn flush(db: &impl Database, flush: Flush) -> Result<()> {
+    let recorder = db.recorder();
+    // One failure does not stop the others.
+    let results = [
+        recorder.maintenance.flush(db, flush).await,
+        recorder.totals.flush(db, flush).await,
+        recorder.last_hooks.flush(db, flush).await,
+        recorder.rejections.flush(db, flush).await,
+        recorder.outages.flush(db, flush).await,
+        recorder.sinks.flush(db, flush).await,
+    ];
+    results.into_iter().collect()
+}
+
+/// Stores everything that is buffered, before the store closes.
+pub(in crate::store) async fn close(db: &impl Database) {
+    if let Err(error) = flush(db, Flush::All).await {
+        tracing::warn!(%error, "cannot store the latest statistics");
+    }
+}
+
+pub(super) async fn erase_tenant(db: &impl Database, tenant: &str) -> Result<()> {
+    flush(db, Flush::All).await?;
+    for table in [REJECTIONS, OUTAGES, LAST_HOOKS] {
+        table.delete(db, "tenant = $1", tenant.into()).await?;
+    }
+    Ok(())
+}
+
+struct Table {
+    name: &'static str,
+    key: &'static str,
+}
+
+const ACTIVITY: Table = Table {
+    name: "activity",
+    key: "kind, minute, sink",
+};
+const REJECTIONS: Table = Table {
+    name: "rejections",
+    key: "minute, source, tenant, reason, status, is_quarantined",
+};
+const OUTAGES: Table = Table {
+    name: "outages",
+    key: "sink, tenant, started_at",
+};
+const LAST_HOOKS: Table = Table {
+    name: "last_hooks",
+    key: "source, tenant",
+};
+
+impl Table {
+    /// Deletes the matching rows in short transactions.
+    async fn delete(&self, db: &impl Database, condition: &str, value: Value) -> Result<()> {
+        let Self { name, key } = self;
+        let select =
+            format!("SELECT {key} FROM {name} WHERE {condition} ORDER BY {key} LIMIT {BULK_BATCH}");
+        let select = Statement::new(select, values![value]);
+        while let Some(last) = db.read(select.clone()).await?.pop() {
+            let values = [select.values.clone(), last.values].concat();
+            let last =
+                Vec::from_iter((2..=values.len()).map(|number| format!("${number}"))).join(", ");
+            let delete = format!("DELETE FROM {name} WHERE {condition} AND ({key}) <= ({last})");
+            db.write(Statement::new(delete, values)).await?;
+        }
+        Ok(())
+    }
+}
