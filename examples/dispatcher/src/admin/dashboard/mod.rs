@@ -19,15 +19,27 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 const FILES: &[(&str, &str, &str)] = &[
     ("/", HTML, include_str!("index.html")),
     file!("style.css", CSS),
+    file!("access.js", SCRIPT),
+    file!("activity.js", SCRIPT),
     file!("api.js", SCRIPT),
     file!("blocked-keys.js", SCRIPT),
+    file!("body.js", SCRIPT),
+    file!("chart.js", SCRIPT),
     file!("dead-letters.js", SCRIPT),
+    file!("filters.js", SCRIPT),
+    file!("hook.js", SCRIPT),
     file!("hooks.js", SCRIPT),
     file!("main.js", SCRIPT),
     file!("parts.js", SCRIPT),
+    file!("quarantine.js", SCRIPT),
     file!("replays.js", SCRIPT),
+    file!("schema-form.js", SCRIPT),
+    file!("sink-editor.js", SCRIPT),
     file!("sinks.js", SCRIPT),
+    file!("source-editor.js", SCRIPT),
+    file!("sources.js", SCRIPT),
     file!("status.js", SCRIPT),
+    file!("tenants.js", SCRIPT),
 ];
 
 /// Scripts, styles and data of this host alone.
