@@ -14,6 +14,7 @@ from . import (
     isolation,
     ordering,
     retention,
+    search,
     swap,
     sweep,
     tenants,
@@ -32,6 +33,7 @@ SCENARIOS = {
     "drain": drain,
     "swap": swap,
     "tenants": tenants,
+    "search": search,
 }
 
 

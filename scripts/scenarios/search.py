@@ -28,7 +28,7 @@ CONNECTIONS = 64
 HOUR_MS = 3_600_000
 BODY = json.dumps({"type": "order.created", "note": "x" * 1000}).encode()
 # Everything that the dashboard's views poll, requested here once a second.
-DASHBOARD_PATHS = ["/v1/sinks", "/v1/hooks?limit=50"]
+DASHBOARD_PATHS = ["/v1/sinks?limit=100", "/v1/series?period=1h", "/v1/hooks?limit=50"]
 
 
 @dataclass(frozen=True)
@@ -89,7 +89,7 @@ async def look_up(subject: Subject) -> dict[str, float]:
     """Finds a random hook. Returns the seconds that each kind of lookup took."""
     key = f"order-{random.randrange(subject.hooks)}"
     started_at = time.monotonic()
-    found = (await search(subject.node, dedupe_key=key))["entries"]
+    found = (await search(subject.node, key=key))["entries"]
     found_at = time.monotonic()
     require([hook["dedupe_key"] for hook in found] == [key], f"{key} was not found")
     await subject.node.request("GET", f"/v1/hooks/{found[0]['id']}")

@@ -14,7 +14,7 @@ from .harness.checks import poll, require
 from .harness.node import Node, configuration
 from .harness.options import add_size, add_store
 from .harness.report import MIB, Table, ratio
-from .harness.store import Store, StoreKind, create_store
+from .harness.store import Store, StoreKind, create_store, wait_until_indexed
 from .harness.testbed import testbed
 
 SECOND_MS = 1000
@@ -103,6 +103,7 @@ async def measure(args: Namespace, case: Case) -> Reads:
         async for _ in poll("the first sweep", FIRST_PASS_TIMEOUT, interval=1):
             if await node.status(f"/v1/hooks/{marker}") == 404:
                 break
+        await wait_until_indexed(store)
         await asyncio.sleep(STATISTICS_DELAY)
         first_pass = await store.bytes_read(node)
         await asyncio.sleep(args.seconds)

@@ -6,6 +6,7 @@ from contextlib import closing
 from enum import StrEnum
 from pathlib import Path
 
+from .checks import poll
 from .node import Node
 from .postgres import NODE_ROLE, Server, connection_url
 from .testbed import Testbed
@@ -105,3 +106,14 @@ async def create_store(bed: Testbed, kind: StoreKind, dispatcher: Path) -> Store
     if kind == StoreKind.SQLITE:
         return SqliteStore(bed.directory / "hooks.db")
     return PostgresStore(await Server.primary(bed, dispatcher))
+
+
+async def wait_until_indexed(store: Store) -> None:
+    """Waits until less than one block of 1,000 hooks is missing from the search index."""
+    full_block = """(
+        SELECT seq FROM hooks
+        WHERE seq > (SELECT coalesce(max(last_hook), 0) FROM hook_blocks)
+        ORDER BY seq LIMIT 1 OFFSET 999) unindexed"""
+    async for _ in poll("the search index", timeout=900, interval=1):
+        if await store.count(full_block) == 0:
+            return

@@ -5,6 +5,8 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::quota::{Quota, Quotas};
 use super::source::{Source, is_tenant};
+use crate::store::Store;
+use crate::store::model::OverQuota;
 
 /// The tenant of hooks that name none.
 pub(super) const DEFAULT_TENANT: &str = "default";
@@ -81,6 +83,25 @@ impl Sources {
 
     pub(crate) fn set_quotas(&self, quotas: Quotas) {
         self.write().quotas = quotas;
+    }
+
+    /// The tenants whose backlog, across all nodes, has reached their limit. Ordered by name.
+    pub(crate) fn over_quota(&self, store: &Store) -> Vec<OverQuota> {
+        let table = self.read();
+        let mut tenants = Vec::new();
+        for (tenant_id, backlog_bytes) in store.backend().backlog_sizes() {
+            if let Some(max_backlog_bytes) = table.quotas.of(&tenant_id).max_backlog_bytes
+                && backlog_bytes >= max_backlog_bytes
+            {
+                tenants.push(OverQuota {
+                    tenant_id,
+                    backlog_bytes,
+                    max_backlog_bytes,
+                });
+            }
+        }
+        tenants.sort_by(|a, b| a.tenant_id.cmp(&b.tenant_id));
+        tenants
     }
 
     /// Resolves the segments of a URL. A tenant's own source takes precedence over a shared one.

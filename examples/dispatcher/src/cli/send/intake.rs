@@ -171,10 +171,7 @@ impl Intake {
 }
 
 fn new_hook(hook: Hook, routed: Routed) -> NewHook {
-    let envelope = match routed.event_type {
-        Some(event_type) => hook.envelope.with_event_type(event_type),
-        None => hook.envelope,
-    };
+    let envelope = routed.annotate(hook.envelope);
     let mut new = NewHook::new(envelope, routed.sinks);
     // A dead letter has the dedupe key of its own first attempt.
     new.repeats_for = hook.only_sink.is_none().then_some(DEDUPE_WINDOW);

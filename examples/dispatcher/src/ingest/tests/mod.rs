@@ -2,6 +2,7 @@
 
 mod providers;
 mod quarantine;
+mod rejections;
 mod requests;
 
 use std::sync::Arc;

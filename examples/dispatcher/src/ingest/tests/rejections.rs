@@ -28,7 +28,10 @@ async fn every_kind_of_rejection_is_recorded_with_its_source() {
     intake.sources.load().insert_unavailable("acme.broken");
     host.post("open", "{}").await;
     assert_eq!(host.pending().await[0].skipped_sinks(), ["audit".into()]);
-    assert_eq!(intake.sources.load().over_quota(&intake.store)[0].tenant_id, "default");
+    assert_eq!(
+        intake.sources.load().over_quota(&intake.store)[0].tenant_id,
+        "default"
+    );
 
     let mut settings = intake.settings.clone();
     settings.address = "127.0.0.1:0".parse().unwrap();
@@ -49,23 +52,45 @@ async fn every_kind_of_rejection_is_recorded_with_its_source() {
         ("shop?token=wrong", "", Some("shop"), "no_match", 401),
         ("held", "", Some("held"), "missing_signature", 202),
         ("shpo?token=right", "", Some("shpo"), "unknown_source", 404),
-        ("shop", "content-length: 2000\r\n", Some("shop"), "payload_too_large", 413),
+        (
+            "shop",
+            "content-length: 2000\r\n",
+            Some("shop"),
+            "payload_too_large",
+            413,
+        ),
         ("open", "", Some("open"), "tenant_overload", 429),
-        ("acme/broken", "", Some("acme.broken"), "source_unavailable", 503),
+        (
+            "acme/broken",
+            "",
+            Some("acme.broken"),
+            "source_unavailable",
+            503,
+        ),
         ("shop", &many_headers, None, "headers_too_large", 431),
         ("shop", "no colon\r\n", None, "malformed_request", 400),
     ] {
-        let request = format!("POST /webhooks/{target} HTTP/1.1\r\nconnection: close\r\n{headers}\r\n");
+        let request =
+            format!("POST /webhooks/{target} HTTP/1.1\r\nconnection: close\r\n{headers}\r\n");
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(request.as_bytes()).await.unwrap();
         stream.shutdown().await.unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
-        assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")),
+            "{response}"
+        );
 
         let all = intake.store.backend().rejections(0, None).await.unwrap();
-        let found = all.iter().find(|group| group.reason == reason).expect(reason);
-        assert_eq!((found.source_id.as_deref(), found.status, found.count), (source, status, 1));
+        let found = all
+            .iter()
+            .find(|group| group.reason == reason)
+            .expect(reason);
+        assert_eq!(
+            (found.source_id.as_deref(), found.status, found.count),
+            (source, status, 1)
+        );
         assert_eq!(found.quarantined, status == 202);
         assert_eq!(found.last_hook_at.is_some(), target == "open");
     }
