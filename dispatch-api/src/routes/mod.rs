@@ -120,22 +120,17 @@ impl TenantRoutes {
     }
 
     /// Like [`TenantRoutes::route`], and reads the first of these fields that holds a key in the same
-    /// pass over the body. A compressed body is unreadable beyond `inflate_limit` bytes.
+    /// pass over the body.
     #[must_use]
-    pub fn route_with_key(
-        &self,
-        hook: &Envelope,
-        key: &[Field],
-        inflate_limit: usize,
-    ) -> Option<Routed> {
-        let routed = self.table.load().route(hook, key, Some(inflate_limit));
+    pub fn route_with_key(&self, hook: &Envelope, key: &[Field]) -> Option<Routed> {
+        let routed = self.table.load().route(hook, key);
         routed.inspect(telemetry::routed)
     }
 
     /// Like [`TenantRoutes::route`], but records no metrics.
     #[must_use]
     pub fn explain(&self, hook: &Envelope) -> Option<Routed> {
-        self.table.load().route(hook, &[], None)
+        self.table.load().route(hook, &[])
     }
 
     /// Counts a dead letter that an outbox made while it moved a backlog, as a dispatcher would.

@@ -66,18 +66,10 @@ pub enum Reroute {
 }
 
 impl RouteSnapshot {
-    pub(super) fn route(
-        &self,
-        hook: &Envelope,
-        key: &[Field],
-        inflate_limit: Option<usize>,
-    ) -> Option<Routed> {
+    pub(super) fn route(&self, hook: &Envelope, key: &[Field]) -> Option<Routed> {
         let route = self.find_route(hook.source_id(), hook.tenant_id());
         let route = route.filter(|route| route.is_suspended || !route.sinks.is_empty())?;
-        let mut fields = Fields::of(hook, route.fields().chain(key));
-        if let Some(limit) = inflate_limit {
-            fields = fields.with_inflate_limit(limit);
-        }
+        let fields = Fields::of(hook, route.fields().chain(key));
         let mut routed = route.evaluate(hook, &fields, |_| true);
         routed.key = key.iter().find_map(|field| fields.key(field));
         if route.is_suspended {
@@ -88,7 +80,7 @@ impl RouteSnapshot {
 
     /// Adds the event type and the skipped sinks to a hook that was stored before it was routed.
     pub(crate) fn annotate(&self, hook: Envelope) -> Envelope {
-        match self.route(&hook, &[], None) {
+        match self.route(&hook, &[]) {
             Some(routed) => routed.annotate(hook),
             None => hook,
         }

@@ -35,7 +35,7 @@ impl Intake {
         let key_fields = dedupe.map_or(&[][..], |dedupe| &dedupe.body_fields);
         let routed = self
             .routes
-            .route_with_key(&envelope, key_fields, self.settings.max_body_bytes)
+            .route_with_key(&envelope, key_fields)
             .ok_or_else(|| StoreError::Unavailable("the source's route is changing".into()))?;
         let mut hook = NewHook::new(routed.annotate(envelope), routed.sinks);
         if let Some(dedupe) = dedupe {

@@ -80,6 +80,19 @@ async fn a_hook_that_no_sink_selects_is_stored_as_filtered() {
 }
 
 #[tokio::test]
+async fn filters_do_not_depend_on_the_body_limit_of_the_listener() {
+    let host = Host::new(
+        "http.max_body_bytes = 500
+        sources.shop.sinks = [{ name = 'main', filter.'json.type' = 'paid' }]",
+    );
+    let body = format!(r#"{{"type":"void","data":"{}"}}"#, "x".repeat(1_000));
+    let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+    gzip.write_all(body.as_bytes()).unwrap();
+    let response = host.post("shop", gzip.finish().unwrap()).await;
+    assert_response(&response, 201, r#""filtered":true"#);
+}
+
+#[tokio::test]
 async fn a_rate_limit_counts_each_tenants_verified_hooks_across_reloads() {
     let text = format!(
         "rate_limits.default = {{ rate = 0.001, burst = 2 }}
