@@ -40,6 +40,14 @@ pub(super) trait Parameters: Sized {
 
     fn read_strictly(fields: &Object) -> Result<Self, ApiError> {
         let names = Self::names();
+        let mut fields = fields.clone();
+        // Responses call it `tenant_id`.
+        if !fields.contains_key("tenant")
+            && names.iter().any(|name| name == "tenant")
+            && let Some(tenant) = fields.remove("tenant_id")
+        {
+            fields.insert("tenant".to_owned(), tenant);
+        }
         if let Some(unknown) = fields.keys().find(|name| !names.contains(name)) {
             let message = format!("no such field; expected {}", names.join(", "));
             return Err(ApiError::field(unknown, &message));
@@ -49,7 +57,7 @@ pub(super) trait Parameters: Sized {
         if let Some((name, _)) = fields.iter().find(|(_, value)| has_nul(value)) {
             return Err(ApiError::field(name, "contains a NUL character"));
         }
-        Self::read(fields)
+        Self::read(&fields)
     }
 }
 
@@ -102,7 +110,9 @@ impl<S: Sync, T: Parameters> FromRequestParts<S> for LenientQuery<T> {
     type Rejection = ApiError;
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
-        T::read(&query_fields(&parts.uri)).map(Self)
+        let (mut fields, names) = (query_fields(&parts.uri), T::names());
+        fields.retain(|name, _| names.contains(name) || name == "tenant_id");
+        T::read_strictly(&fields).map(Self)
     }
 }
 

@@ -24,6 +24,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use crate::health::Health;
 use crate::http::auth::{self, Access};
 use crate::http::error::{ApiError, json_text_response};
+use crate::http::grant::{Rule, Scope};
 use crate::reload::Live;
 use crate::store::Store;
 
@@ -65,7 +66,8 @@ pub(crate) async fn serve(
         Some((status, text)) => json_text_response(status, text).into_response(),
         None => ApiError::not_found("not_found").into_response(),
     };
-    let mut router = Router::new().route("/metrics", get(scraped));
+    let may_scrape = from_fn_with_state(Rule::Global(&[Scope::MetricsRead]), auth::authorize);
+    let mut router = Router::new().route("/metrics", get(scraped).route_layer(may_scrape));
     if let Some(operator) = operator {
         router = router.merge(routes::api(operator));
     }

@@ -1,10 +1,12 @@
 //! The parts of the OpenAPI document that belong to no single route.
 
 use utoipa::OpenApi as _;
-use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+use utoipa::openapi::path::{Operation, Paths};
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{Content, OpenApi, Ref, ResponseBuilder};
 
-use super::types::{ErrorBody, HookState, PendingDeliveries};
+use super::types::{ErrorBody, HookState, PendingDeliveries, Period, Time};
+use crate::http::grant::Rule;
 
 #[derive(utoipa::OpenApi)]
 #[openapi(
@@ -13,7 +15,7 @@ use super::types::{ErrorBody, HookState, PendingDeliveries};
         description = "Inspects and controls a running dispatcher. Times in responses are unix milliseconds."
     ),
     // Schemas that occur only in parameters are not collected automatically.
-    components(schemas(ErrorBody, HookState, PendingDeliveries)),
+    components(schemas(ErrorBody, HookState, PendingDeliveries, Period, Time)),
     security((), ("bearer" = []), ("basic" = []))
 )]
 struct Base;
@@ -22,7 +24,7 @@ struct Base;
 const COMMON_ERRORS: [(&str, &str); 5] = [
     ("400", "The request is invalid; see `field` and `message`."),
     ("401", "`unauthenticated`: the token is missing or wrong."),
-    ("403", "`cross_origin` or `unknown_host`."),
+    ("403", "`forbidden`, `cross_origin` or `unknown_host`."),
     ("413", "`payload_too_large`."),
     ("503", "`store_unavailable`: retry later."),
 ];
@@ -37,16 +39,7 @@ pub(super) fn document(routes: OpenApi) -> OpenApi {
     ] {
         components.add_security_scheme(name, SecurityScheme::Http(Http::new(scheme)));
     }
-    let operations = document.paths.paths.values_mut().flat_map(|path| {
-        [
-            &mut path.get,
-            &mut path.post,
-            &mut path.put,
-            &mut path.patch,
-            &mut path.delete,
-        ]
-    });
-    for operation in operations.flatten() {
+    for operation in operations(&mut document.paths) {
         for (status, description) in COMMON_ERRORS {
             let body = Content::new(Some(Ref::from_schema_name("ErrorBody")));
             let response = ResponseBuilder::new()
@@ -59,4 +52,33 @@ pub(super) fn document(routes: OpenApi) -> OpenApi {
         }
     }
     document
+}
+
+/// Records the scopes that the operations require.
+pub(super) fn describe_rule(paths: &mut Paths, rule: Rule) {
+    let mut scopes: Vec<&str> = rule.scopes().iter().map(|scope| scope.name()).collect();
+    if matches!(rule, Rule::Global(_)) {
+        scopes.push("tenant:*");
+    }
+    for operation in operations(paths) {
+        operation.security = Some(vec![
+            // A listener without tokens requires none.
+            SecurityRequirement::default(),
+            SecurityRequirement::new("bearer", scopes.clone()),
+            SecurityRequirement::new("basic", scopes.clone()),
+        ]);
+    }
+}
+
+fn operations(paths: &mut Paths) -> impl Iterator<Item = &mut Operation> {
+    let methods = paths.paths.values_mut().flat_map(|path| {
+        [
+            &mut path.get,
+            &mut path.post,
+            &mut path.put,
+            &mut path.patch,
+            &mut path.delete,
+        ]
+    });
+    methods.flatten()
 }

@@ -16,8 +16,9 @@ use host_common::listen;
 use metrics::counter;
 
 use super::{ClaimSettings, gc};
-use crate::http::auth::{Access, guard};
+use crate::http::auth::{Access, Caller, guard};
 use crate::http::error::{ApiError, json_text_response};
+use crate::http::grant::{Rule, Scope};
 use crate::store::Store;
 
 #[derive(Debug)]
@@ -58,10 +59,16 @@ pub(crate) async fn serve(
 
 async fn answer(
     State(gateway): State<Arc<Gateway>>,
+    caller: Caller,
     method: Method,
     Path((tenant, claim_id)): Path<(String, String)>,
 ) -> Response {
-    let answer = gateway.body(&tenant, &claim_id).await.into_response();
+    let body = async {
+        caller.check(Rule::PerTenant(&[Scope::ClaimsRead]))?;
+        caller.check_tenant(&tenant)?;
+        gateway.body(&tenant, &claim_id).await
+    };
+    let answer = body.await.into_response();
     let labels = [
         ("method", method.to_string()),
         ("status", answer.status().as_u16().to_string()),

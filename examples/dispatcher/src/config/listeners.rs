@@ -13,6 +13,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::claim_check::ClaimSettings;
 use crate::http::auth::Access;
+use crate::http::grant::Grant;
 
 const MIN_TOKEN_LENGTH: usize = 16;
 
@@ -27,7 +28,7 @@ pub(super) struct RawAdmin {
     /// Allows a non-loopback address without tokens. Use it only behind an authenticating proxy.
     /// Default false.
     allow_insecure: bool,
-    /// Authentication of operators. Every token grants full access.
+    /// Authentication of operators.
     auth: RawAuth,
 }
 
@@ -48,7 +49,8 @@ pub(super) struct RawClaimCheck {
     /// How long a body is retained beyond `store.keep`, in milliseconds. Default 86400000
     /// (24 hours).
     redeem_grace_ms: Option<u64>,
-    /// Authentication of consumers. The tokens of `admin.auth` are also accepted.
+    /// Authentication of consumers. The tokens of `admin.auth` are also accepted, unless their
+    /// `scopes` lack `claims:read`.
     auth: RawAuth,
 }
 
@@ -72,6 +74,10 @@ struct RawToken {
     /// The SHA-256 digest of the token, in hex.
     #[schemars(extend("writeOnly" = true))]
     sha256: Option<String>,
+    /// The token's rights: `metrics:read`, `config:read`, `hooks:read`, `claims:read`, and `dlq`,
+    /// `quarantine`, `replays`, `routes` and `sources` with `:read` or `:write`. `tenant:NAME`
+    /// limits a read-only token to that tenant. Default: all rights.
+    scopes: Option<Vec<String>>,
 }
 
 impl RawToken {
@@ -90,14 +96,27 @@ impl RawToken {
 impl RawAuth {
     fn validate(&self, section: &str, allow_insecure: bool, problems: &mut Problems) -> Access {
         let mut access = Access {
-            tokens: Vec::new(),
             is_behind_proxy: allow_insecure,
+            ..Access::default()
         };
         for (index, token) in self.tokens.iter().enumerate() {
+            let path = format!("{section}.auth.tokens[{index}]");
+            let grant = match token.scopes.as_deref().map(Grant::parse) {
+                None => Grant::full(),
+                Some(Ok(grant)) => grant,
+                Some(Err(error)) => {
+                    problems.add(format!("{path}.scopes"), error.to_string());
+                    continue;
+                }
+            };
             match token.digest() {
-                Some(digest) => access.tokens.push(digest),
+                Some(digest) => {
+                    if !access.add(digest, Arc::new(grant)) {
+                        problems.add(path, "repeats an earlier token with different scopes");
+                    }
+                }
                 None => problems.add(
-                    format!("{section}.auth.tokens[{index}]"),
+                    path,
                     format!(
                         "{}: expected `token` with {MIN_TOKEN_LENGTH} characters or more, or its \
                          `sha256` in hex",
@@ -159,7 +178,10 @@ impl RawClaimCheck {
     ) -> Option<ClaimSettings> {
         let section = "claim_check";
         let mut access = self.auth.validate(section, self.allow_insecure, problems);
-        access.tokens.extend(&admin.tokens);
+        for digest in &admin.tokens {
+            // If both sections list a token, the gateway's entry applies.
+            access.add(*digest, admin.grant(digest));
+        }
         let ip = listen_ip(section, self.ip.as_deref(), &access, problems);
         let bodies = ObjectClaimCheck::at_url(self.url.as_deref().unwrap_or_default());
         Some(ClaimSettings {

@@ -1,11 +1,11 @@
-//! Who may ask: tokens where there are some, else whoever reaches the listener, but no page of
-//! another site through the operator's browser.
+//! Authenticates and authorizes requests, and rejects those that other sites cause in a browser.
 
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -14,15 +14,22 @@ use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest as _, Sha256};
 
 use crate::http::error::ApiError;
+use crate::http::grant::{Grant, Rule};
+
+/// The rights of the request's token. Without [`guard`], extracting it fails.
+pub(crate) type Caller = Extension<Arc<Grant>>;
 
 /// The access rules of a listener.
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct Access {
-    /// SHA-256 digests of the tokens, each of which has all rights. If empty, none is required.
+    /// SHA-256 digests of the tokens. If empty, none is required. A token has all rights unless
+    /// the configuration gives it `scopes`.
     pub tokens: Vec<[u8; 32]>,
     /// A proxy authenticates callers and checks the host name.
     pub is_behind_proxy: bool,
+    /// The rights of the configured tokens, by digest.
+    pub(crate) grants: HashMap<[u8; 32], Arc<Grant>>,
 }
 
 impl std::fmt::Debug for Access {
@@ -34,7 +41,27 @@ impl std::fmt::Debug for Access {
 }
 
 impl Access {
-    fn check(&self, method: &Method, headers: &HeaderMap) -> Result<(), ApiError> {
+    /// Adds a token. Returns false, and changes nothing, if it is already present with other rights.
+    pub(crate) fn add(&mut self, digest: [u8; 32], grant: Arc<Grant>) -> bool {
+        if self.tokens.contains(&digest) {
+            return self.grant(&digest) == grant;
+        }
+        self.tokens.push(digest);
+        self.grants.insert(digest, grant);
+        true
+    }
+
+    pub(crate) fn grant(&self, digest: &[u8; 32]) -> Arc<Grant> {
+        self.grants
+            .get(digest)
+            .map_or_else(|| Arc::new(Grant::full()), Arc::clone)
+    }
+
+    pub(crate) fn check(
+        &self,
+        method: &Method,
+        headers: &HeaderMap,
+    ) -> Result<Arc<Grant>, ApiError> {
         let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
         let host = text(header::HOST).unwrap_or_default();
         if !method.is_safe()
@@ -46,16 +73,16 @@ impl Access {
         if self.tokens.is_empty() {
             // Else a site could give its own name this address, and read everything.
             return match self.is_behind_proxy || is_address(host) {
-                true => Ok(()),
+                true => Ok(Arc::new(Grant::full())),
                 false => Err(ApiError::new(StatusCode::FORBIDDEN, "unknown_host")),
             };
         }
         let shown = text(header::AUTHORIZATION).and_then(token);
         let shown: Option<[u8; 32]> = shown.map(|token| Sha256::digest(token).into());
         // Digests tell nothing of a token, however long they take to compare.
-        match shown.is_some_and(|shown| self.tokens.contains(&shown)) {
-            true => Ok(()),
-            false => Err(ApiError::new(StatusCode::UNAUTHORIZED, "unauthenticated")),
+        match shown.filter(|shown| self.tokens.contains(shown)) {
+            Some(digest) => Ok(self.grant(&digest)),
+            None => Err(ApiError::new(StatusCode::UNAUTHORIZED, "unauthenticated")),
         }
     }
 }
@@ -82,15 +109,29 @@ fn is_address(host: &str) -> bool {
     name == "localhost" || name.parse::<IpAddr>().is_ok()
 }
 
-/// Lets through who may ask.
+/// Rejects a caller that does not satisfy the route's rule.
+pub(crate) async fn authorize(
+    State(rule): State<Rule>,
+    caller: Caller,
+    request: Request,
+    next: Next,
+) -> Result<Response, ApiError> {
+    caller.check(rule)?;
+    Ok(next.run(request).await)
+}
+
+/// Authenticates a request, and attaches its [`Caller`].
 pub(crate) async fn guard(
     State(access): State<Arc<ArcSwap<Access>>>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Response {
     let checked = access.load().check(request.method(), request.headers());
     match checked {
-        Ok(()) => next.run(request).await,
+        Ok(grant) => {
+            request.extensions_mut().insert(grant);
+            next.run(request).await
+        }
         Err(refusal) if refusal.status() == StatusCode::UNAUTHORIZED => {
             let asks = [(header::WWW_AUTHENTICATE, "Bearer realm=\"ankusa\"")];
             (asks, refusal).into_response()
@@ -109,7 +150,7 @@ mod tests {
         let headers = headers.iter();
         let headers = headers.map(|(name, value)| (name.clone(), value.parse().unwrap()));
         match access.check(&method, &headers.collect()) {
-            Ok(()) => 200,
+            Ok(_) => 200,
             Err(error) => error.status().as_u16(),
         }
     }

@@ -26,6 +26,9 @@ pub(crate) struct ErrorBody {
     /// The maximum size of a body, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<usize>,
+    /// The scope that the token lacks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) scope: Option<String>,
     /// The Ankusa role that the request needs.
     #[serde(skip_serializing_if = "Option::is_none")]
     role: Option<String>,
@@ -86,6 +89,12 @@ impl ApiError {
         Self::bad_request("invalid_filter")
             .with_field(name)
             .with_message(message)
+    }
+
+    pub(crate) fn forbidden(scope: &str) -> Self {
+        let mut error = Self::new(StatusCode::FORBIDDEN, "forbidden");
+        error.body.scope = Some(scope.to_owned());
+        error
     }
 
     pub(crate) fn role_not_enabled(role: &str) -> Self {

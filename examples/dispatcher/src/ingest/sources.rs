@@ -137,6 +137,20 @@ impl Sources {
     }
 }
 
+impl Source {
+    /// Its only tenant. `None`: it is shared.
+    pub(crate) fn tenant(&self) -> Option<&str> {
+        self.tenant.as_deref()
+    }
+
+    /// The name of its provider or mechanism, or `none`.
+    pub(crate) fn verification(&self) -> &'static str {
+        self.verifier
+            .as_ref()
+            .map_or("none", |verifier| verifier.provider)
+    }
+}
+
 impl Table {
     fn endpoint(&self, tenant: Option<&str>, id: &str) -> Result<Endpoint, NoEndpoint> {
         let source = self.sources.get(id).ok_or(NoEndpoint::Unknown)?;

@@ -5,6 +5,7 @@
 
 mod catalog;
 mod checks;
+mod directory;
 mod explain;
 mod feed;
 mod file;
@@ -32,6 +33,7 @@ use tokio::task::JoinHandle;
 
 use self::catalog::Catalog;
 pub(crate) use self::checks::check_sinks;
+pub(crate) use self::directory::SourceSummary;
 pub(crate) use self::explain::{Explanation, Sample, explain};
 use self::file::Listener;
 pub(crate) use self::removal::Removal;
@@ -55,6 +57,7 @@ struct Shared {
     store: Store,
     bodies: Option<Arc<ObjectClaimCheck>>,
     ingest_prefix: String,
+    public_url: Option<String>,
     ingest_address: OnceLock<SocketAddr>,
     admin: Listener,
     gateway: Option<Listener>,
@@ -117,6 +120,7 @@ impl Live {
             store,
             bodies: claims.map(|claims| Arc::clone(&claims.bodies)),
             ingest_prefix: config.http.prefix.clone(),
+            public_url: config.http.public_url.clone(),
             ingest_address: OnceLock::new(),
             admin: Listener::new(config.admin, &config.access),
             gateway: claims.map(|claims| Listener::new(claims.address, &claims.access)),

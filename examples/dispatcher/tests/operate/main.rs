@@ -4,6 +4,10 @@
 mod client;
 mod quarantine;
 mod requests;
+mod scopes;
+mod search;
+mod shop;
+mod status;
 #[path = "../support/mod.rs"]
 mod support;
 mod tenants;
@@ -58,15 +62,25 @@ impl Api<'_> {
 
     /// Asks until this is so.
     async fn until(&self, path: &str, pointer: &str, expected: Value) -> Value {
+        self.until_matches(path, pointer, |value| *value == expected)
+            .await
+    }
+
+    async fn until_matches(
+        &self,
+        path: &str,
+        pointer: &str,
+        matches: impl Fn(&Value) -> bool,
+    ) -> Value {
         for _ in 0..1_000 {
             let answer = self.get(path).await;
-            if answer.pointer(pointer) == Some(&expected) {
+            if answer.pointer(pointer).is_some_and(&matches) {
                 return answer;
             }
             sleep(Duration::from_millis(20)).await;
         }
         unreachable!(
-            "{path}{pointer} is never {expected}: {}",
+            "{path}{pointer} never has the expected value: {}",
             self.get(path).await
         );
     }

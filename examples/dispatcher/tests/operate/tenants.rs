@@ -178,3 +178,23 @@ async fn broken_tenants_and_sources_are_listed_with_the_cause() {
         "spare",
     );
 }
+
+#[tokio::test]
+async fn only_an_unchanged_sink_keeps_its_secrets() {
+    let server = server_with(&["hooks", "other"]).await;
+    let (_workplace, service) = serve_with(&server, |config| config).await;
+    let api = Api(&service, support::client());
+    let put = async |sink: &Value, keep: bool| {
+        let body = json!({"sinks": [sink], "keep_unchanged": keep});
+        api.ask(Method::PUT, "/v1/tenants/acme/sinks", body).await
+    };
+    let sink = json!({
+        "name": "out", "kind": "sqs", "queue_url": server.queue_url("hooks"), "region": "us-east-1",
+        "access_key_id": "test", "secret_access_key": support::CANARY,
+    });
+    let mut redacted = put(&sink, false).await.1["sinks"][0].clone();
+    assert_eq!(put(&redacted, false).await.0, 400);
+    assert_eq!(put(&redacted, true).await.0, 200);
+    redacted["queue_url"] = json!(server.queue_url("other"));
+    assert_eq!(put(&redacted, true).await.0, 400);
+}

@@ -3,9 +3,9 @@
 use axum::Json;
 use serde_json::Value;
 
-use super::{ApiResult, Context};
+use super::{ApiResult, Caller, Context};
 use crate::admin::extract::JsonBody;
-use crate::admin::types::{ErrorBody, Explanation, Sample};
+use crate::admin::types::{ErrorBody, Explanation, Identity, List, Plugin, Sample};
 use crate::http::error::ApiError;
 use crate::reload::ChangeError;
 
@@ -15,6 +15,34 @@ use crate::reload::ChangeError;
 ))]
 pub(super) async fn get_config(operator: Context) -> Json<Value> {
     Json(operator.live.file())
+}
+
+/// Get the rights of the caller's token
+#[utoipa::path(get, path = "/v1/whoami", tag = "config", responses(
+    (status = 200, description = "The effective scopes and tenants.", body = Identity),
+))]
+pub(super) async fn whoami(operator: Context, caller: Caller) -> Json<Identity> {
+    let scopes = caller.scopes().iter();
+    Json(Identity {
+        scopes: scopes.map(|scope| scope.name().to_owned()).collect(),
+        tenants: caller.tenants().cloned().map(Vec::from_iter),
+        at: operator.now(),
+    })
+}
+
+/// List the linked sink plugins
+#[utoipa::path(get, path = "/v1/plugins", tag = "config", responses(
+    (status = 200, description = "Each plugin with the schema of its options.", body = List<Plugin>),
+))]
+pub(super) async fn list_plugins(operator: Context) -> Json<List<Plugin>> {
+    let plugins = operator.live.registry().plugins().map(|plugin| Plugin {
+        kind: plugin.kind.to_owned(),
+        summary: plugin.summary.to_owned(),
+        options: (plugin.schema)(),
+    });
+    Json(List {
+        entries: plugins.collect(),
+    })
 }
 
 /// Show which sinks a sample hook would reach

@@ -5,13 +5,14 @@ use std::time::Duration;
 use axum::Json;
 use tokio::time::sleep;
 
-use super::{ApiResult, Context};
+use super::{ApiResult, Caller, Context, restrict};
 use crate::admin::extract::{Query, QueryAndBody};
 use crate::admin::types::{
     AbandonOptions, DeadLetterGroups, DeadLetterPage, DeadLettered, DeliveryFilter, Discarded,
     Filtered, Paging, resolve_time,
 };
 use crate::http::error::ApiError;
+use crate::http::grant::Scope;
 use crate::store::model::DeadLetterCursor;
 
 /// The limit of `total` in a filtered list of dead letters.
@@ -25,9 +26,10 @@ const RECALL_DELAYS_MS: [u64; 4] = [20, 80, 200, 700];
 ))]
 pub(super) async fn list_dead_letters(
     operator: Context,
+    caller: Caller,
     Query(request): Query<Filtered<DeliveryFilter, Paging>>,
 ) -> ApiResult<Json<DeadLetterPage>> {
-    let filter = request.filter.resolve(operator.now())?;
+    let filter = restrict(&caller, request.filter.resolve(operator.now())?)?;
     let cursor = request.options.cursor(DeadLetterCursor::parse)?;
     let limit = request.options.limit();
     let store = operator.store.backend();
@@ -35,7 +37,13 @@ pub(super) async fn list_dead_letters(
         true => store.counts().dead,
         false => store.count_dead_letters(&filter, MAX_COUNTED).await?,
     };
-    let page = store.list_dead_letters(&filter, cursor, limit).await?;
+    let mut page = store.list_dead_letters(&filter, cursor, limit).await?;
+    // A destination's response may quote the payload.
+    if !caller.scopes().contains(&Scope::HooksRead) {
+        for entry in &mut page.entries {
+            entry.response = None;
+        }
+    }
     Ok(Json(DeadLetterPage {
         total,
         entries: page.entries,
@@ -49,9 +57,10 @@ pub(super) async fn list_dead_letters(
 ))]
 pub(super) async fn group_dead_letters(
     operator: Context,
+    caller: Caller,
     Query(filter): Query<DeliveryFilter>,
 ) -> ApiResult<Json<DeadLetterGroups>> {
-    let filter = filter.resolve(operator.now())?;
+    let filter = restrict(&caller, filter.resolve(operator.now())?)?;
     let groups = operator.store.backend().dead_letter_groups(&filter).await?;
     let total = groups.iter().map(|group| group.count).sum();
     Ok(Json(DeadLetterGroups { total, groups }))

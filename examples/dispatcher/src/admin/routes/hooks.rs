@@ -6,35 +6,48 @@ use axum::Json;
 use axum::response::Response;
 use dispatch_api::message::EnvelopeId;
 
-use super::{ApiResult, Context, download};
+use super::{ApiResult, Caller, Context, download, restrict};
 use crate::admin::Operator;
 use crate::admin::extract::{Path, Query, QueryAndBody};
 use crate::admin::types::{
-    ErrorBody, Filtered, HookFilter, HookRecord, HookState, Page, Paging, Resend,
+    ErrorBody, Filtered, FoundHooks, HookFilter, HookRecord, HookState, Paging, Resend,
 };
 use crate::http::error::ApiError;
 use crate::store::model::HookQuery;
 
-/// List hooks
+/// List or search hooks
 #[utoipa::path(get, path = "/v1/hooks", tag = "hooks", params(HookFilter, Paging), responses(
-    (status = 200, description = "The hooks, newest first.", body = Page<HookRecord>),
+    (status = 200, description = "The hooks, newest first.", body = FoundHooks),
 ))]
 pub(super) async fn list_hooks(
     operator: Context,
-    Query(request): Query<Filtered<HookFilter, Paging>>,
-) -> ApiResult<Json<Page<HookRecord>>> {
+    caller: Caller,
+    Query(mut request): Query<Filtered<HookFilter, Paging>>,
+) -> ApiResult<Json<FoundHooks>> {
     let state = request.filter.state;
-    let query = HookQuery {
-        key: None,
-        text: None,
-        filter: request.filter.resolve(operator.now())?,
+    let search = request.filter.search.take();
+    let mut query = HookQuery {
+        key: request.filter.key.take(),
+        text: request.filter.text.take(),
+        filter: restrict(&caller, request.filter.resolve(operator.now())?)?,
         state: state.and_then(HookState::of_delivery),
         filtered: state == Some(HookState::Filtered),
         cursor: request.options.sequence_cursor()?,
         limit: request.options.limit(),
     };
+    if let Some(search) = search.as_deref().map(str::trim) {
+        if query.key.is_some() {
+            return Err(ApiError::field("search", "cannot be combined with `key`"));
+        }
+        // Some senders' event ids are UUIDs too.
+        match find(&operator, &caller, search).await? {
+            Some(_) => query.filter.id = Some(parse_id(search)?),
+            None => query.key = Some(search.to_owned()),
+        }
+    }
     let page = operator.store.backend().list_hooks(&query).await?;
-    Ok(Json(Page {
+    Ok(Json(FoundHooks {
+        scan: page.scan,
         entries: page.entries,
         next_cursor: page.next.map(|cursor| cursor.to_string()),
     }))
@@ -47,9 +60,10 @@ pub(super) async fn list_hooks(
 ))]
 pub(super) async fn get_hook(
     operator: Context,
+    caller: Caller,
     Path(id): Path<String>,
 ) -> ApiResult<Json<HookRecord>> {
-    let hook = operator.store.backend().hook(parse_id(&id)?).await?;
+    let hook = find(&operator, &caller, &id).await?;
     hook.map(Json).ok_or_else(not_found)
 }
 
@@ -60,8 +74,10 @@ pub(super) async fn get_hook(
 ))]
 pub(super) async fn get_hook_body(
     operator: Context,
+    caller: Caller,
     Path(id): Path<String>,
 ) -> ApiResult<Response> {
+    find(&operator, &caller, &id).await?.ok_or_else(not_found)?;
     let body = operator.store.backend().body(parse_id(&id)?).await?;
     body.map(download).ok_or_else(not_found)
 }
@@ -120,6 +136,15 @@ async fn route_again(
         operator.live.tenant(tenant).await?;
     }
     Ok(sinks)
+}
+
+/// Another tenant's hook is indistinguishable from a missing one.
+async fn find(operator: &Operator, caller: &Caller, id: &str) -> ApiResult<Option<HookRecord>> {
+    let Ok(id) = id.parse() else {
+        return Ok(None);
+    };
+    let hook = operator.store.backend().hook(id).await?;
+    Ok(hook.filter(|hook| caller.sees(hook.summary.tenant_id.as_deref())))
 }
 
 fn parse_id(id: &str) -> ApiResult<EnvelopeId> {

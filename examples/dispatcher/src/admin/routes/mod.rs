@@ -1,5 +1,6 @@
 //! The routes of the admin API. A handler's doc comment is its description in the OpenAPI document.
 
+mod activity;
 mod config;
 mod dead_letters;
 mod hooks;
@@ -14,15 +15,19 @@ use std::sync::Arc;
 use axum::body::Bytes;
 use axum::extract::DefaultBodyLimit;
 use axum::http::header;
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouterExt as _};
+use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter, UtoipaMethodRouterExt as _};
 use utoipa_axum::routes;
 
 use super::{Operator, openapi};
+use crate::http::auth::{Caller, authorize};
 use crate::http::error::ApiError;
+use crate::http::grant::{Rule, Scope};
 use crate::store::StoreError;
+use crate::store::model::Filter;
 
 const MAX_BODY_BYTES: usize = 64 << 10;
 /// A sample contains the body of a hook.
@@ -31,50 +36,79 @@ const MAX_SAMPLE_BYTES: usize = 8 << 20;
 type Context = axum::extract::State<Arc<Operator>>;
 type ApiResult<T> = Result<T, ApiError>;
 
+/// Every operation, with what it requires of a token.
+#[rustfmt::skip]
+fn operations() -> Vec<(Rule, UtoipaMethodRouter<Arc<Operator>>)> {
+    use Rule::{Global, PerTenant};
+    use Scope::*;
+
+    let sample_limit = DefaultBodyLimit::max(MAX_SAMPLE_BYTES);
+    vec![
+        (PerTenant(&[]), routes!(config::whoami)),
+        (Global(&[ConfigRead]), routes!(config::get_config)),
+        (Global(&[RoutesRead]), routes!(config::explain).layer(sample_limit)),
+        (PerTenant(&[RoutesRead]), routes!(config::list_plugins)),
+        (PerTenant(&[MetricsRead]), routes!(activity::get_status)),
+        (PerTenant(&[MetricsRead]), routes!(activity::get_series)),
+        (PerTenant(&[MetricsRead]), routes!(activity::list_outages)),
+        (PerTenant(&[MetricsRead]), routes!(activity::list_rejections)),
+        (PerTenant(&[MetricsRead]), routes!(sinks::list_sinks)),
+        (PerTenant(&[MetricsRead]), routes!(sinks::get_sink)),
+        (Global(&[RoutesWrite]), routes!(sinks::pause_sink)),
+        (Global(&[RoutesWrite]), routes!(sinks::resume_sink)),
+        (Global(&[RoutesWrite]), routes!(sinks::probe_sink)),
+        (PerTenant(&[HooksRead]), routes!(sinks::list_blocked_keys)),
+        (PerTenant(&[HooksRead]), routes!(hooks::list_hooks)),
+        (PerTenant(&[HooksRead]), routes!(hooks::get_hook)),
+        (PerTenant(&[HooksRead]), routes!(hooks::get_hook_body)),
+        (Global(&[ReplaysWrite, HooksRead]), routes!(hooks::resend_hook)),
+        (PerTenant(&[DlqRead]), routes!(dead_letters::list_dead_letters)),
+        (PerTenant(&[DlqRead]), routes!(dead_letters::group_dead_letters)),
+        (Global(&[DlqWrite]), routes!(dead_letters::discard_dead_letters)),
+        (Global(&[DlqWrite]), routes!(dead_letters::abandon_deliveries)),
+        (PerTenant(&[QuarantineRead]), routes!(quarantine::list_quarantined)),
+        (PerTenant(&[QuarantineRead]), routes!(quarantine::get_quarantined)),
+        (PerTenant(&[QuarantineRead]), routes!(quarantine::get_quarantined_body)),
+        (Global(&[QuarantineWrite]), routes!(quarantine::discard_quarantined)),
+        (PerTenant(&[ReplaysRead]), routes!(replays::list_replays)),
+        (PerTenant(&[ReplaysRead]), routes!(replays::get_replay)),
+        (Global(&[ReplaysWrite]), routes!(replays::create_replay)),
+        (Global(&[ReplaysWrite]), routes!(replays::preview_replay)),
+        (Global(&[ReplaysWrite]), routes!(replays::update_replay)),
+        (PerTenant(&[RoutesRead]), routes!(tenants::list_tenants)),
+        (PerTenant(&[RoutesRead]), routes!(tenants::get_tenant_sinks)),
+        (Global(&[RoutesWrite]), routes!(tenants::put_tenant_sinks)),
+        (Global(&[RoutesWrite]), routes!(tenants::pause_tenant)),
+        (Global(&[RoutesWrite]), routes!(tenants::resume_tenant)),
+        (Global(&[RoutesWrite, SourcesWrite]), routes!(tenants::delete_tenant)),
+        (PerTenant(&[SourcesRead]), routes!(sources::list_all_sources)),
+        (PerTenant(&[SourcesRead]), routes!(sources::list_sources)),
+        (PerTenant(&[SourcesRead]), routes!(sources::get_source)),
+        (Global(&[SourcesWrite]), routes!(sources::create_source)),
+        (Global(&[SourcesWrite]), routes!(sources::replace_source)),
+        (Global(&[SourcesWrite]), routes!(sources::delete_source)),
+    ]
+}
+
 pub(super) fn api(operator: Arc<Operator>) -> Router {
-    // One entry per operation, so that each can have its own layers.
-    let (router, described) = OpenApiRouter::default()
-        .routes(routes!(config::get_config))
-        .routes(routes!(config::explain).layer(DefaultBodyLimit::max(MAX_SAMPLE_BYTES)))
-        .routes(routes!(sinks::list_sinks))
-        .routes(routes!(sinks::get_sink))
-        .routes(routes!(sinks::pause_sink))
-        .routes(routes!(sinks::resume_sink))
-        .routes(routes!(sinks::probe_sink))
-        .routes(routes!(sinks::list_blocked_keys))
-        .routes(routes!(hooks::list_hooks))
-        .routes(routes!(hooks::get_hook))
-        .routes(routes!(hooks::get_hook_body))
-        .routes(routes!(hooks::resend_hook))
-        .routes(routes!(dead_letters::list_dead_letters))
-        .routes(routes!(dead_letters::group_dead_letters))
-        .routes(routes!(dead_letters::discard_dead_letters))
-        .routes(routes!(dead_letters::abandon_deliveries))
-        .routes(routes!(quarantine::list_quarantined))
-        .routes(routes!(quarantine::get_quarantined))
-        .routes(routes!(quarantine::get_quarantined_body))
-        .routes(routes!(quarantine::discard_quarantined))
-        .routes(routes!(replays::list_replays))
-        .routes(routes!(replays::create_replay))
-        .routes(routes!(replays::get_replay))
-        .routes(routes!(replays::update_replay))
-        .routes(routes!(tenants::list_tenants))
-        .routes(routes!(tenants::get_tenant_sinks))
-        .routes(routes!(tenants::put_tenant_sinks))
-        .routes(routes!(tenants::pause_tenant))
-        .routes(routes!(tenants::resume_tenant))
-        .routes(routes!(tenants::delete_tenant))
-        .routes(routes!(sources::list_sources))
-        .routes(routes!(sources::create_source))
-        .routes(routes!(sources::get_source))
-        .routes(routes!(sources::replace_source))
-        .routes(routes!(sources::delete_source))
-        .split_for_parts();
+    let mut router = OpenApiRouter::default();
+    for (rule, (schemas, mut paths, handler)) in operations() {
+        openapi::describe_rule(&mut paths, rule);
+        let handler = handler.route_layer(from_fn_with_state(rule, authorize));
+        router = router.routes((schemas, paths, handler));
+    }
+    let (router, described) = router.split_for_parts();
     let document = Json(Arc::new(openapi::document(described)));
     router
         .route("/openapi.json", get(document))
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .with_state(operator)
+}
+
+/// Restricts a filter to the caller's tenant.
+fn restrict(caller: &Caller, mut filter: Filter) -> ApiResult<Filter> {
+    filter.tenant = caller.select_tenant(filter.tenant)?;
+    Ok(filter)
 }
 
 /// Returns a sender's bytes in a way that no browser executes.

@@ -4,7 +4,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::Response;
 
-use super::{ApiResult, Context, download};
+use super::{ApiResult, Caller, Context, download, restrict};
 use crate::admin::Operator;
 use crate::admin::extract::{Path, Query, QueryAndBody};
 use crate::admin::types::{
@@ -23,9 +23,10 @@ const MAX_DISCARD_LIMIT: usize = 10_000;
 ))]
 pub(super) async fn list_quarantined(
     operator: Context,
+    caller: Caller,
     Query(request): Query<Filtered<QuarantineFilter, Paging>>,
 ) -> ApiResult<Json<Page<QuarantineEntry>>> {
-    let filter = request.filter.resolve(operator.now())?;
+    let filter = restrict(&caller, request.filter.resolve(operator.now())?)?;
     let cursor = request.options.sequence_cursor()?;
     let store = operator.store.backend();
     let page = store
@@ -41,22 +42,24 @@ pub(super) async fn list_quarantined(
 ))]
 pub(super) async fn get_quarantined(
     operator: Context,
+    caller: Caller,
     Path(id): Path<String>,
 ) -> ApiResult<Json<QuarantineEntry>> {
-    Ok(Json(find(&operator, &id).await?.entry))
+    Ok(Json(find(&operator, &caller, &id).await?.entry))
 }
 
 /// Download the body of a quarantined request
 #[utoipa::path(get, path = "/v1/quarantine/{id}/body", tag = "quarantine", responses(
     (status = 200, description = "The unverified body.", content_type = "application/octet-stream"),
-    (status = 403, description = "`body_holds_credentials` or `unknown_host`.", body = ErrorBody),
+    (status = 403, description = "`forbidden`, `body_holds_credentials` or `unknown_host`.", body = ErrorBody),
     (status = 404, description = "`request_not_found`.", body = ErrorBody),
 ))]
 pub(super) async fn get_quarantined_body(
     operator: Context,
+    caller: Caller,
     Path(id): Path<String>,
 ) -> ApiResult<Response> {
-    let request = find(&operator, &id).await?;
+    let request = find(&operator, &caller, &id).await?;
     if body_holds_token(&request) {
         return Err(ApiError::new(
             StatusCode::FORBIDDEN,
@@ -86,9 +89,11 @@ pub(super) async fn discard_quarantined(
     Ok(Json(result))
 }
 
-async fn find(operator: &Operator, id: &str) -> ApiResult<QuarantinedRequest> {
+async fn find(operator: &Operator, caller: &Caller, id: &str) -> ApiResult<QuarantinedRequest> {
     let not_found = || ApiError::not_found("request_not_found");
     let id = id.parse().map_err(|_| not_found())?;
     let request = operator.store.backend().quarantined(id).await?;
-    request.ok_or_else(not_found)
+    request
+        .filter(|request| caller.sees(request.entry.tenant_id.as_deref()))
+        .ok_or_else(not_found)
 }

@@ -3,14 +3,15 @@
 use axum::Json;
 use axum::http::StatusCode;
 
-use super::{ApiResult, Context};
+use super::{ApiResult, Caller, Context};
 use crate::admin::extract::{Fields, JsonBody, Path};
 use crate::admin::types::{
-    DeliveryFilter, ErrorBody, Filtered, QuarantineFilter, Replay, ReplayOptions, ReplayPatch,
-    Replays,
+    DeliveryFilter, ErrorBody, Filtered, QuarantineFilter, RangeFilter, Replay, ReplayKind,
+    ReplayOptions, ReplayPatch, ReplayPreview, ReplayRequest, Replays,
 };
 use crate::http::error::ApiError;
-use crate::store::model::{NewReplay, ReplayChange, ReplayStart};
+use crate::http::grant::{Rule, Scope};
+use crate::store::model::{Filter, NewReplay, ReplayChange, ReplayStart};
 
 const DEFAULT_RATE: i64 = 1_000;
 const DEFAULT_MAX_LAG_MS: i64 = 2_000;
@@ -18,10 +19,12 @@ const DEFAULT_MAX_LAG_MS: i64 = 2_000;
 /// Start a replay
 ///
 /// The kind `dlq` requeues dead letters. The kind `quarantine` verifies quarantined requests with
-/// the current secrets and delivers those that pass; it takes no `sink`, `code` or `error_class`.
+/// the current secrets and delivers those that pass; it takes no `sink`, `code` or `error_class`,
+/// and also requires `quarantine:write`. The kind `delivered` repeats successful deliveries, and
+/// `filtered` routes the hooks that no sink selected with the current filters.
 #[utoipa::path(
     post, path = "/v1/replays", tag = "replays",
-    request_body = Filtered<DeliveryFilter, ReplayOptions>,
+    request_body = ReplayRequest,
     responses(
         (status = 200, description = "An unfinished replay has the same kind and filter.", body = Replay),
         (status = 202, description = "The new replay.", body = Replay),
@@ -30,20 +33,11 @@ const DEFAULT_MAX_LAG_MS: i64 = 2_000;
 )]
 pub(super) async fn create_replay(
     operator: Context,
+    caller: Caller,
     fields: Fields,
 ) -> ApiResult<(StatusCode, Json<Replay>)> {
-    let (filter, options) = match fields.text("kind") {
-        Some("dlq") => {
-            let request: Filtered<DeliveryFilter, ReplayOptions> = fields.parse()?;
-            (request.filter.resolve(operator.now())?, request.options)
-        }
-        Some("quarantine") => {
-            let request: Filtered<QuarantineFilter, ReplayOptions> = fields.parse()?;
-            (request.filter.resolve(operator.now())?, request.options)
-        }
-        Some("archive") => return Err(ApiError::role_not_enabled("storage")),
-        _ => return Err(ApiError::field("kind", "expected dlq or quarantine")),
-    };
+    let Filtered { filter, options } = parse_request(&fields, operator.now())?;
+    check_kind(&caller, options.kind)?;
     let new = NewReplay {
         id: operator.services.new_envelope_id(),
         kind: options.kind,
@@ -61,12 +55,69 @@ pub(super) async fn create_replay(
     }
 }
 
+/// Count what a replay would process, without starting it
+#[utoipa::path(post, path = "/v1/replays/preview", tag = "replays", request_body = ReplayRequest, responses(
+    (status = 200, description = "The number of matches.", body = ReplayPreview),
+    (status = 409, description = "`role_not_enabled`.", body = ErrorBody),
+))]
+pub(super) async fn preview_replay(
+    operator: Context,
+    caller: Caller,
+    fields: Fields,
+) -> ApiResult<Json<ReplayPreview>> {
+    let Filtered { filter, options } = parse_request(&fields, operator.now())?;
+    check_kind(&caller, options.kind)?;
+    let store = operator.store.backend();
+    let total = store.count_replayable(options.kind, &filter).await?;
+    Ok(Json(ReplayPreview { total }))
+}
+
+fn parse_request(fields: &Fields, now: i64) -> ApiResult<Filtered<Filter, ReplayOptions>> {
+    let (filter, options) = match fields.text("kind") {
+        Some("dlq") => {
+            let request: Filtered<DeliveryFilter, ReplayOptions> = fields.parse()?;
+            (request.filter.resolve(now)?, request.options)
+        }
+        Some("quarantine") => {
+            let request: Filtered<QuarantineFilter, ReplayOptions> = fields.parse()?;
+            (request.filter.resolve(now)?, request.options)
+        }
+        Some("delivered" | "filtered") => {
+            let request: Filtered<RangeFilter, ReplayOptions> = fields.parse()?;
+            (request.filter.resolve(now)?, request.options)
+        }
+        Some("archive") => return Err(ApiError::role_not_enabled("storage")),
+        _ => {
+            return Err(ApiError::field(
+                "kind",
+                "expected dlq, quarantine, delivered or filtered",
+            ));
+        }
+    };
+    Ok(Filtered { filter, options })
+}
+
+fn check_kind(caller: &Caller, kind: ReplayKind) -> ApiResult<()> {
+    match kind {
+        ReplayKind::Quarantine => caller.check(Rule::Global(&[Scope::QuarantineWrite])),
+        ReplayKind::Dlq | ReplayKind::Delivered | ReplayKind::Filtered => Ok(()),
+    }
+}
+
+fn is_visible(caller: &Caller, replay: &Replay) -> bool {
+    match replay.filter.tenant.as_deref() {
+        None => caller.tenants().is_none(),
+        tenant => caller.sees(tenant),
+    }
+}
+
 /// List replays
 #[utoipa::path(get, path = "/v1/replays", tag = "replays", responses(
     (status = 200, description = "Unfinished replays and the last 100 finished ones.", body = Replays),
 ))]
-pub(super) async fn list_replays(operator: Context) -> ApiResult<Json<Replays>> {
-    let replays = operator.store.backend().list_replays(None).await?;
+pub(super) async fn list_replays(operator: Context, caller: Caller) -> ApiResult<Json<Replays>> {
+    let mut replays = operator.store.backend().list_replays(None).await?;
+    replays.retain(|replay| is_visible(&caller, replay));
     Ok(Json(Replays { replays }))
 }
 
@@ -77,9 +128,11 @@ pub(super) async fn list_replays(operator: Context) -> ApiResult<Json<Replays>> 
 ))]
 pub(super) async fn get_replay(
     operator: Context,
+    caller: Caller,
     Path(id): Path<String>,
 ) -> ApiResult<Json<Replay>> {
     let replay = operator.store.backend().replay(&id).await?;
+    let replay = replay.filter(|replay| is_visible(&caller, replay));
     replay.map(Json).ok_or_else(not_found)
 }
 
@@ -91,11 +144,13 @@ pub(super) async fn get_replay(
 ))]
 pub(super) async fn update_replay(
     operator: Context,
+    caller: Caller,
     Path(id): Path<String>,
     JsonBody(patch): JsonBody<ReplayPatch>,
 ) -> ApiResult<Json<Replay>> {
     let store = operator.store.backend();
     let replay = store.replay(&id).await?.ok_or_else(not_found)?;
+    check_kind(&caller, replay.kind)?;
     if replay.state.is_finished() {
         return Err(ApiError::conflict("replay_finished"));
     }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, Method, header};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use tokio::time::{MissedTickBehavior, interval};
 
-use super::{ApiResult, Context};
+use super::{ApiResult, Caller, Context, restrict};
 use crate::admin::Operator;
 use crate::admin::extract::{LenientQuery, Path, Query};
 use crate::admin::types::{
@@ -29,22 +29,39 @@ const EVENT_INTERVAL: Duration = Duration::from_secs(1);
 ))]
 pub(super) async fn list_sinks(
     operator: Context,
+    caller: Caller,
     headers: HeaderMap,
-    LenientQuery(query): LenientQuery<StatusQuery>,
+    LenientQuery(mut query): LenientQuery<StatusQuery>,
 ) -> ApiResult<Response> {
+    query.tenant = caller.select_tenant(query.tenant)?;
     let accept = headers.get(header::ACCEPT);
     if accept.is_some_and(|accept| accept == "text/event-stream") {
-        return Ok(status_events(operator.0, query));
+        return Ok(status_events(operator.0, caller, headers, query));
     }
     Ok(Json(operator.status(&query).await?).into_response())
 }
 
-fn status_events(operator: Arc<Operator>, query: StatusQuery) -> Response {
+fn status_events(
+    operator: Arc<Operator>,
+    caller: Caller,
+    headers: HeaderMap,
+    query: StatusQuery,
+) -> Response {
     let mut ticks = interval(EVENT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let events = stream::unfold(ticks, move |mut ticks| {
         let (operator, query) = (Arc::clone(&operator), query.clone());
+        // A reload can revoke the token or change its scopes.
+        let current = operator
+            .live
+            .admin_access()
+            .load()
+            .check(&Method::GET, &headers);
+        let is_authorized = current.is_ok_and(|grant| grant == caller.0);
         async move {
+            if !is_authorized {
+                return None;
+            }
             ticks.tick().await;
             // An error ends the stream. Keep-alives would let a client trust an outdated status.
             let status = operator.status(&query).await.ok()?;
@@ -63,8 +80,16 @@ fn status_events(operator: Arc<Operator>, query: StatusQuery) -> Response {
 ))]
 pub(super) async fn get_sink(
     operator: Context,
+    caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<Json<SinkStatus>> {
+    let owns_it = |tenant: &String| operator.live.own_sinks(tenant).contains(&name);
+    if caller
+        .tenants()
+        .is_some_and(|tenants| !tenants.iter().any(owns_it))
+    {
+        return Err(ApiError::forbidden("tenant:*"));
+    }
     find(&operator, &name).await.map(Json)
 }
 
@@ -136,9 +161,10 @@ pub(super) async fn probe_sink(
 ))]
 pub(super) async fn list_blocked_keys(
     operator: Context,
+    caller: Caller,
     Query(request): Query<Filtered<DeliveryFilter, Limit>>,
 ) -> ApiResult<Json<BlockedKeys>> {
-    let filter = request.filter.resolve(operator.now())?;
+    let filter = restrict(&caller, request.filter.resolve(operator.now())?)?;
     let limit = page_size(request.options.limit);
     let store = operator.store.backend();
     let entries = store.blocked_keys(&filter, limit).await?;

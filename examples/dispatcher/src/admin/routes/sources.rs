@@ -1,14 +1,37 @@
-//! `/v1/tenants/{tenant}/sources`: API-managed sources.
+//! `/v1/sources` and `/v1/tenants/{tenant}/sources`.
 
 use axum::Json;
 use axum::http::StatusCode;
 use serde_json::Value;
 
-use super::{ApiResult, Context};
+use super::{ApiResult, Caller, Context};
 use crate::admin::extract::{JsonBody, Path, Query};
-use crate::admin::types::{DeleteSource, ErrorBody, SourceDefinition, SourceView, Sources};
+use crate::admin::types::{
+    DeleteSource, ErrorBody, Filtered, Page, Paging, SourceDefinition, SourceFilter, SourceSummary,
+    SourceView, Sources,
+};
 use crate::http::error::ApiError;
 use crate::reload::Removal;
+
+/// List the sources of the file and the API
+#[utoipa::path(get, path = "/v1/sources", tag = "sources", params(SourceFilter, Paging), responses(
+    (status = 200, description = "The sources by id.", body = Page<SourceSummary>),
+))]
+pub(super) async fn list_all_sources(
+    operator: Context,
+    caller: Caller,
+    Query(request): Query<Filtered<SourceFilter, Paging>>,
+) -> ApiResult<Json<Page<SourceSummary>>> {
+    let tenant = caller.select_tenant(request.filter.tenant)?;
+    let search = request.filter.search.unwrap_or_default().to_lowercase();
+    let after = request.options.cursor.as_deref().unwrap_or_default();
+    let matches = |id: &str| id > after && id.to_lowercase().contains(&search);
+    let page = operator
+        .live
+        .all_sources(tenant.as_deref(), matches, request.options.limit())
+        .await?;
+    Ok(Json(page.into()))
+}
 
 /// List a tenant's API-managed sources
 #[utoipa::path(get, path = "/v1/tenants/{tenant}/sources", tag = "sources", responses(
@@ -16,8 +39,10 @@ use crate::reload::Removal;
 ))]
 pub(super) async fn list_sources(
     operator: Context,
+    caller: Caller,
     Path(tenant): Path<String>,
 ) -> ApiResult<Json<Sources>> {
+    caller.check_tenant(&tenant)?;
     let entries = operator.live.sources_of(&tenant).await?;
     Ok(Json(Sources { tenant, entries }))
 }
@@ -50,8 +75,10 @@ pub(super) async fn create_source(
 ))]
 pub(super) async fn get_source(
     operator: Context,
+    caller: Caller,
     Path((tenant, name)): Path<(String, String)>,
 ) -> ApiResult<Json<SourceView>> {
+    caller.check_tenant(&tenant)?;
     Ok(Json(operator.live.source(&tenant, &name).await?))
 }
 

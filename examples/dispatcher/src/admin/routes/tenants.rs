@@ -2,14 +2,17 @@
 
 use axum::Json;
 
-use super::{ApiResult, Context};
+use super::{ApiResult, Caller, Context};
 use crate::admin::extract::{JsonBody, Path, Query, QueryAndBody};
 use crate::admin::types::{
     DeleteTenant, DryRun, ErrorBody, Page, Paging, PendingDeliveries, Removed, TenantChange,
     TenantDefinition, TenantPause, TenantSummary, TenantView,
 };
 use crate::http::error::ApiError;
+use crate::http::grant::{Rule, Scope};
 use crate::reload::{ChangeError, Removal};
+
+const UNPAGED: usize = i32::MAX as usize;
 
 /// List tenants
 #[utoipa::path(get, path = "/v1/tenants", tag = "tenants", params(Paging), responses(
@@ -17,9 +20,22 @@ use crate::reload::{ChangeError, Removal};
 ))]
 pub(super) async fn list_tenants(
     operator: Context,
+    caller: Caller,
     Query(paging): Query<Paging>,
 ) -> ApiResult<Json<Page<TenantSummary>>> {
     let after = paging.cursor.as_deref();
+    if let Some(tenants) = caller.tenants() {
+        // Filters before paging, because a cursor is the name of a tenant.
+        let mut entries = operator.live.tenants(after, UNPAGED).await?.entries;
+        entries.retain(|entry| tenants.contains(&entry.tenant));
+        let has_more = entries.len() > paging.limit();
+        entries.truncate(paging.limit());
+        let last = entries.last().filter(|_| has_more);
+        return Ok(Json(Page {
+            next_cursor: last.map(|last| last.tenant.clone()),
+            entries,
+        }));
+    }
     let page = operator.live.tenants(after, paging.limit()).await?;
     Ok(Json(Page {
         entries: page.entries,
@@ -34,8 +50,10 @@ pub(super) async fn list_tenants(
 ))]
 pub(super) async fn get_tenant_sinks(
     operator: Context,
+    caller: Caller,
     Path(tenant): Path<String>,
 ) -> ApiResult<Json<TenantView>> {
+    caller.check_tenant(&tenant)?;
     Ok(Json(operator.live.tenant(&tenant).await?))
 }
 
@@ -102,7 +120,7 @@ pub(super) async fn resume_tenant(
 /// Delete a tenant and its API-managed sources
 ///
 /// Erasing can take minutes on a large store. It continues if the client disconnects, and can be
-/// repeated.
+/// repeated. It also requires `dlq:write` and `quarantine:write`.
 #[utoipa::path(delete, path = "/v1/tenants/{tenant}", tag = "tenants", params(DeleteTenant), responses(
     (status = 200, description = "The tenant is deleted.", body = Removed),
     (status = 404, description = "`tenant_not_found`.", body = ErrorBody),
@@ -110,9 +128,13 @@ pub(super) async fn resume_tenant(
 ))]
 pub(super) async fn delete_tenant(
     operator: Context,
+    caller: Caller,
     Path(tenant): Path<String>,
     QueryAndBody(request): QueryAndBody<DeleteTenant>,
 ) -> ApiResult<Json<Removed>> {
+    if request.erase {
+        caller.check(Rule::Global(&[Scope::DlqWrite, Scope::QuarantineWrite]))?;
+    }
     let removal = match (request.erase, request.deliveries) {
         (true, _) => Removal::Erase,
         (false, Some(PendingDeliveries::DeadLetter)) => Removal::DeadLetter,

@@ -22,11 +22,13 @@ impl PartialSchema for TenantDefinition {
             .description(Some(
                 "With `null`, the tenant uses the sinks of each source.",
             ));
+        let keep = "Keeps the stored secrets of each sink that is sent exactly as it was read.";
         described(
             Type::Object,
             "The sinks that receive all hooks of a tenant.",
         )
         .property("sinks", sinks)
+        .property("keep_unchanged", described(Type::Boolean, keep))
         .required("sinks")
         .into()
     }

@@ -2,23 +2,29 @@
 //!
 //! Their doc comments are the descriptions in the OpenAPI document.
 
+mod activity;
 mod definitions;
+mod problems;
+mod replays;
 mod requests;
 mod responses;
 mod scalars;
 mod status;
 
+pub(crate) use self::activity::*;
 pub(crate) use self::definitions::*;
+pub(crate) use self::problems::*;
+pub(crate) use self::replays::*;
 pub(crate) use self::requests::*;
 pub(crate) use self::responses::*;
 pub(crate) use self::scalars::Time;
 pub(crate) use self::status::*;
 pub(crate) use crate::http::error::ErrorBody;
 pub(crate) use crate::reload::{
-    Broken, CheckStatus, Explanation, Removed, Sample, SourceView, TenantChange, TenantSummary,
-    TenantView,
+    Broken, CheckStatus, Explanation, Removed, Sample, SourceSummary, SourceView, TenantChange,
+    TenantSummary, TenantView,
 };
 pub(crate) use crate::store::model::{
-    BlockedKey, DeadLettered, HookRecord, QuarantineDeleted, QuarantineEntry, Replay, ReplayKind,
-    ReplayState,
+    BlockedKey, DeadLettered, HookRecord, Outage, Period, QuarantineDeleted, QuarantineEntry,
+    Rejections, Replay, ReplayKind, ReplayState, ScanProgress,
 };

@@ -6,7 +6,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::scalars::{self, Time};
 use crate::http::error::ApiError;
-use crate::store::model::{DeliveryState, Filter, ReplayKind, ReplayState};
+use crate::store::model::{DeliveryState, Filter};
 
 const DEFAULT_PAGE_SIZE: usize = 100;
 const MAX_PAGE_SIZE: usize = 1_000;
@@ -104,10 +104,16 @@ pub(crate) struct HookFilter {
     pub(crate) code: Option<String>,
     /// The state of that delivery.
     pub(crate) state: Option<HookState>,
-    /// The earliest time of acceptance, inclusive.
+    /// The earliest `received_at`, inclusive.
     pub(crate) since: Option<Time>,
-    /// The latest time of acceptance, inclusive.
+    /// The latest `received_at`, inclusive.
     pub(crate) until: Option<Time>,
+    /// The id of the hook, or else its key.
+    pub(crate) search: Option<String>,
+    /// The sender's id of the event, as in `dedupe_key`.
+    pub(crate) key: Option<String>,
+    /// A text in the body, ignoring ASCII case. Each page scans a bounded number of hooks.
+    pub(crate) text: Option<String>,
 }
 
 impl HookFilter {
@@ -222,6 +228,8 @@ pub(crate) struct Limit {
 #[derive(Clone, Debug, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct StatusQuery {
+    /// Restricts the status to this tenant and its API-managed sinks.
+    pub(crate) tenant: Option<String>,
     /// Lists only the sinks whose name or destination contains this text, ignoring case.
     pub(crate) search: Option<String>,
     /// The maximum length of each list. With a limit, the sinks that need attention come first.
@@ -242,53 +250,6 @@ pub(crate) struct AbandonOptions {
     pub(crate) all: bool,
     /// The `as_of` of the response that this request continues.
     pub(crate) as_of: Option<Time>,
-}
-
-#[derive(Debug, Serialize, Deserialize, IntoParams, ToSchema)]
-pub(crate) struct ReplayOptions {
-    pub(crate) kind: ReplayKind,
-    /// Hooks per second. The default is 1,000.
-    #[serde(default, deserialize_with = "scalars::rate")]
-    #[schema(minimum = 1, maximum = 100000)]
-    pub(crate) rate: Option<i64>,
-    /// The replay defers a tenant whose live deliveries lag by more than this. The default is 2,000.
-    #[serde(default, deserialize_with = "scalars::max_lag_ms")]
-    #[schema(minimum = 100, maximum = 600000)]
-    pub(crate) max_lag_ms: Option<i64>,
-}
-
-/// A change to a replay. Absent fields keep their values.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub(crate) struct ReplayPatch {
-    pub(crate) state: Option<RequestedState>,
-    /// Hooks per second.
-    #[serde(default, deserialize_with = "scalars::rate")]
-    #[schema(minimum = 1, maximum = 100000)]
-    pub(crate) rate: Option<i64>,
-    /// The replay defers a tenant whose live deliveries lag by more than this.
-    #[serde(default, deserialize_with = "scalars::max_lag_ms")]
-    #[schema(minimum = 100, maximum = 600000)]
-    pub(crate) max_lag_ms: Option<i64>,
-}
-
-/// The states of a replay that an operator can set.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum RequestedState {
-    Running,
-    Paused,
-    Cancelled,
-}
-
-impl From<RequestedState> for ReplayState {
-    fn from(state: RequestedState) -> Self {
-        match state {
-            RequestedState::Running => Self::Running,
-            RequestedState::Paused => Self::Paused,
-            RequestedState::Cancelled => Self::Cancelled,
-        }
-    }
 }
 
 #[derive(Debug, Serialize, Deserialize, IntoParams)]
@@ -321,4 +282,20 @@ pub(crate) struct DeleteTenant {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum PendingDeliveries {
     DeadLetter,
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct TenantQuery {
+    /// Restricts the response to this tenant.
+    pub(crate) tenant: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct SourceFilter {
+    /// Lists only the sources that accept this tenant's hooks.
+    pub(crate) tenant: Option<String>,
+    /// A text in the id, ignoring case.
+    pub(crate) search: Option<String>,
 }

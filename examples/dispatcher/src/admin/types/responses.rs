@@ -1,9 +1,10 @@
 //! Lists and results.
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use utoipa::ToSchema;
 
-use super::{BlockedKey, Replay, SourceView};
+use super::{BlockedKey, HookRecord, Replay, ScanProgress, SourceView};
 use crate::store::model::{self, DeadLetter, DeadLetterGroup};
 
 /// Part of a list.
@@ -39,7 +40,7 @@ pub(crate) struct DeadLetterGroups {
     pub(crate) groups: Vec<DeadLetterGroup>,
 }
 
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Discarded {
     /// The number of dead letters that this request discarded.
     pub(crate) deleted: usize,
@@ -50,7 +51,7 @@ pub(crate) struct BlockedKeys {
     pub(crate) entries: Vec<BlockedKey>,
 }
 
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Replays {
     pub(crate) replays: Vec<Replay>,
 }
@@ -65,4 +66,45 @@ pub(crate) struct Sources {
 pub(crate) struct TenantPause {
     pub(crate) tenant: String,
     pub(crate) paused: bool,
+}
+
+/// A list without pages.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct List<T> {
+    pub(crate) entries: Vec<T>,
+}
+
+/// Part of the result of a search.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub(crate) struct FoundHooks {
+    pub(crate) entries: Vec<HookRecord>,
+    /// The `cursor` of the next page, or null at the end. Even an empty page can have a successor.
+    pub(crate) next_cursor: Option<String>,
+    #[serde(default)]
+    pub(crate) scan: ScanProgress,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ReplayPreview {
+    /// The number of matches. A lower bound if there are very many.
+    pub(crate) total: i64,
+}
+
+/// The rights of the caller.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Identity {
+    pub(crate) scopes: Vec<String>,
+    /// The tenants that the token is limited to, or null for all.
+    pub(crate) tenants: Option<Vec<String>>,
+    /// The server's clock.
+    pub(crate) at: i64,
+}
+
+/// A linked sink plugin.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Plugin {
+    pub(crate) kind: String,
+    pub(crate) summary: String,
+    /// The JSON Schema of its options. Secrets are marked `writeOnly`.
+    pub(crate) options: Value,
 }

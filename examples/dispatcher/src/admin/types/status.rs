@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::Broken;
+use super::{Broken, Level, Problem};
 use crate::store::LastError;
 
 /// The state of the service. A series has 60 counts, one per minute, and ends with the current one.
@@ -11,15 +11,19 @@ use crate::store::LastError;
 pub(crate) struct Status {
     /// The store's clock.
     pub(crate) at: i64,
+    /// The highest level among the problems.
+    pub(crate) level: Level,
+    /// The most urgent first, regardless of `search` and `limit`.
+    pub(crate) problems: Vec<Problem>,
     /// The `status` of `/ready`: `ready`, `unavailable` or `draining`.
     pub(crate) ready: String,
     /// Why the store rejects hooks.
     pub(crate) reason: Option<String>,
-    /// The series of accepted hooks.
+    /// The series of accepted hooks. Empty for a tenant.
     pub(crate) accepted: Vec<u32>,
     /// The series of successful deliveries.
     pub(crate) delivered: Vec<u32>,
-    /// The series of new dead letters.
+    /// The series of new dead letters. Empty for a tenant.
     pub(crate) dead: Vec<u32>,
     /// The number of pending deliveries.
     pub(crate) waiting: i64,
@@ -46,7 +50,7 @@ pub(crate) struct SinkStatus {
     /// The destination, without secrets.
     pub(crate) to: Option<String>,
     pub(crate) state: SinkHealth,
-    /// The state is `healthy`, but a delivery has been due for more than a minute.
+    /// The state is `healthy` or `degraded`, but a delivery has been due for more than a minute.
     #[serde(default)]
     pub(crate) lagging: bool,
     /// The number of pending deliveries.
@@ -75,9 +79,26 @@ pub(crate) struct SinkStatus {
     pub(crate) last_error: Option<LastError>,
 }
 
+impl SinkStatus {
+    /// The name of its state, or `lagging`.
+    pub(crate) fn condition(&self) -> &'static str {
+        match self.state {
+            _ if self.lagging => "lagging",
+            SinkHealth::Broken => "broken",
+            SinkHealth::Down => "down",
+            SinkHealth::Blocked => "blocked",
+            SinkHealth::Failing => "failing",
+            SinkHealth::Throttled => "throttled",
+            SinkHealth::Paused => "paused",
+            SinkHealth::Degraded => "degraded",
+            SinkHealth::Healthy => "healthy",
+        }
+    }
+}
+
 /// `down`: a circuit breaker is open. `blocked`: a failing hook blocks an ordering key. `failing`:
 /// deliveries are still being retried after 3 seconds. `broken`: its tenant or source cannot be
-/// loaded completely.
+/// loaded completely. `throttled`: the destination asked for a delay. `degraded`: it has dead letters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum SinkHealth {
@@ -86,8 +107,17 @@ pub(crate) enum SinkHealth {
     Down,
     Blocked,
     Failing,
+    Throttled,
     Paused,
+    Degraded,
     Healthy,
+}
+
+impl SinkHealth {
+    /// Whether nothing holds back new deliveries.
+    pub(crate) fn is_delivering(self) -> bool {
+        matches!(self, Self::Degraded | Self::Healthy)
+    }
 }
 
 /// The totals of the sinks with the same `state` and `lagging`.

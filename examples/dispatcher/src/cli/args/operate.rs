@@ -18,14 +18,14 @@ pub enum Operate {
         #[command(flatten)]
         which: WhichArgs,
     },
-    /// Deliver dead letters again, and wait for the result
+    /// Replay dead letters, or delivered or filtered hooks, and wait for the result
     Replay {
         /// The admin API.
         #[command(flatten)]
         admin: AdminArgs,
         /// Which hooks.
         #[command(flatten)]
-        which: WhichArgs,
+        which: WhichArgs<ReplayArgs>,
         /// The maximum number of hooks per second
         #[arg(long, default_value_t = 1_000)]
         rate: u32,
@@ -46,21 +46,21 @@ pub enum Operate {
         /// The name of the sink
         sink: String,
     },
-    /// List recent hooks, or show one
+    /// List or search hooks, or show the history of one
     Hooks {
         /// The admin API.
         #[command(flatten)]
         admin: AdminArgs,
         /// Which hooks.
         #[command(flatten)]
-        which: WhichArgs,
+        which: WhichArgs<SearchArgs>,
         /// Only this state: waiting, delivered, dead, discarded or filtered
         #[arg(long)]
         state: Option<String>,
         /// The maximum number of hooks
         #[arg(long, default_value_t = 100)]
         limit: usize,
-        /// Show this hook and its last failure; --json includes up to 100 failures
+        /// A hook's id, or the sender's id of the event
         id: Option<String>,
     },
     /// List the ordering keys that a failing hook blocks
@@ -76,7 +76,7 @@ pub enum Operate {
     /// Dead-letter pending hooks, by id or filter; `replay` can deliver them later
     #[non_exhaustive]
     #[command(group = clap::ArgGroup::new("selection").required(true).multiple(true)
-        .args(["id", "source", "tenant", "sink", "code", "all"]))]
+        .args(["id", "source", "tenant", "sink", "code", "since", "until", "all"]))]
     Abandon {
         /// The admin API.
         #[command(flatten)]
@@ -84,11 +84,8 @@ pub enum Operate {
         /// Which hooks.
         #[command(flatten)]
         which: WhichArgs,
-        /// Only hooks whose last attempt failed with this error code
-        #[arg(long)]
-        code: Option<String>,
         /// Every pending hook
-        #[arg(long, conflicts_with_all = ["id", "source", "tenant", "sink", "code"])]
+        #[arg(long, conflicts_with_all = ["id", "source", "tenant", "sink", "code", "since", "until"])]
         all: bool,
         /// The id of one hook
         id: Option<String>,
@@ -136,6 +133,113 @@ pub enum Operate {
         #[command(subcommand)]
         command: QuarantineCommand,
     },
+    /// Show problems and the state of the sinks; exits with status 3 if someone has to act
+    #[non_exhaustive]
+    Status {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Only this tenant
+        #[arg(long, value_name = "ID")]
+        tenant: Option<String>,
+        /// The maximum number of sinks; those that need attention come first
+        #[arg(long, default_value_t = 20)]
+        limit: usize,
+    },
+    /// Count rejected requests by source and reason
+    #[non_exhaustive]
+    Rejections {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Only this tenant
+        #[arg(long, value_name = "ID")]
+        tenant: Option<String>,
+        /// The earliest time: RFC 3339, a date, or an age
+        #[arg(long, value_name = "TIME", default_value = "1h")]
+        since: String,
+    },
+    /// Show how many hooks were accepted, rejected and delivered over time
+    #[non_exhaustive]
+    Activity {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// The time to cover
+        #[arg(long, default_value = "24h", value_parser = ["1h", "24h", "3d"])]
+        period: String,
+        /// Only this sink
+        #[arg(long, value_name = "NAME")]
+        sink: Option<String>,
+        /// The tenant that owns the sink
+        #[arg(long, value_name = "ID", requires = "sink")]
+        tenant: Option<String>,
+    },
+    /// List the times during which a sink was down
+    #[non_exhaustive]
+    Outages {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Only this sink
+        #[arg(long, value_name = "NAME")]
+        sink: Option<String>,
+        /// Only this tenant
+        #[arg(long, value_name = "ID")]
+        tenant: Option<String>,
+        /// The earliest time: RFC 3339, a date, or an age
+        #[arg(long, value_name = "TIME", default_value = "3d")]
+        since: String,
+    },
+    /// List sources with their URL and last hook
+    #[non_exhaustive]
+    Sources {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Only this tenant
+        #[arg(long, value_name = "ID")]
+        tenant: Option<String>,
+        /// The maximum number of sources
+        #[arg(long, default_value_t = 100)]
+        limit: usize,
+        /// Only sources whose id contains this text
+        search: Option<String>,
+    },
+    /// List replays, or cancel one
+    #[non_exhaustive]
+    Replays {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Cancel this replay; deliveries that it has already requeued continue
+        #[arg(long, value_name = "ID")]
+        cancel: Option<String>,
+    },
+    /// Discard dead letters, by id or filter; their hooks then expire
+    #[non_exhaustive]
+    #[command(group = clap::ArgGroup::new("selection").required(true).multiple(true)
+        .args(["id", "source", "tenant", "sink", "code", "since", "until", "all"]))]
+    Discard {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+        /// Which dead letters.
+        #[command(flatten)]
+        which: WhichArgs,
+        /// Every dead letter
+        #[arg(long, conflicts_with_all = ["id", "source", "tenant", "sink", "code", "since", "until"])]
+        all: bool,
+        /// The id of one hook
+        id: Option<EnvelopeId>,
+    },
+    /// Show the scopes and tenants of the token
+    #[non_exhaustive]
+    Whoami {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
 }
 
 impl Operate {
@@ -151,6 +255,14 @@ impl Operate {
             | Self::Explain { admin, .. }
             | Self::Tenants { admin, .. }
             | Self::Quarantine { admin, .. }
+            | Self::Status { admin, .. }
+            | Self::Rejections { admin, .. }
+            | Self::Activity { admin, .. }
+            | Self::Outages { admin, .. }
+            | Self::Sources { admin, .. }
+            | Self::Replays { admin, .. }
+            | Self::Discard { admin, .. }
+            | Self::Whoami { admin, .. }
             | Self::Hooks { admin, .. } => admin,
         }
     }
@@ -174,7 +286,7 @@ pub struct AdminArgs {
 
 /// Selects the hooks that match all given flags.
 #[derive(Debug, Default, clap::Args)]
-pub struct WhichArgs {
+pub struct WhichArgs<More: clap::Args = ()> {
     /// Only this source
     #[arg(long, value_name = "ID")]
     pub source: Option<String>,
@@ -184,6 +296,49 @@ pub struct WhichArgs {
     /// Only this sink
     #[arg(long, value_name = "NAME")]
     pub sink: Option<String>,
+    /// Only deliveries whose last attempt failed with this error code
+    #[arg(long)]
+    pub(crate) code: Option<String>,
+    /// The earliest time of receipt, or of dead-lettering: RFC 3339, a date, or an age such as 2h
+    #[arg(long, value_name = "TIME")]
+    pub(crate) since: Option<String>,
+    /// The latest time
+    #[arg(long, value_name = "TIME")]
+    pub(crate) until: Option<String>,
+    /// The flags of one command. Its public variant of [`Operate`] cannot gain fields.
+    #[command(flatten)]
+    pub(crate) more: More,
+}
+
+/// The further flags of `hooks`.
+#[derive(Debug, Default, clap::Args)]
+pub struct SearchArgs {
+    /// Only this event type
+    #[arg(long, value_name = "TYPE")]
+    pub(crate) event_type: Option<String>,
+    /// Only hooks whose body contains this text, ignoring ASCII case; scans from the newest
+    #[arg(long)]
+    pub(crate) text: Option<String>,
+    /// Print only the hook's body, as text with control characters escaped
+    #[arg(long, requires = "id")]
+    pub(crate) body: bool,
+}
+
+/// The further flags of `replay`.
+#[derive(Debug, Default, clap::Args)]
+pub struct ReplayArgs {
+    /// Repeat successful deliveries instead of dead letters
+    #[arg(long, group = "kind", requires = "since", conflicts_with = "code")]
+    pub(crate) delivered: bool,
+    /// Route the hooks that no sink selected with the current filters
+    #[arg(long, group = "kind", requires = "since", conflicts_with = "code")]
+    pub(crate) filtered: bool,
+    /// Only this event type; requires --delivered or --filtered
+    #[arg(long, value_name = "TYPE", requires = "kind")]
+    pub(crate) event_type: Option<String>,
+    /// Count the matches, but deliver nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
 }
 
 /// Describes a sample hook.

@@ -10,7 +10,7 @@ use reqwest::{Client, Method, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::admin::types::{ErrorBody, Filtered, Page, Paging, Status, StatusQuery};
+use crate::admin::types::{ErrorBody, Filtered, Identity, Page, Paging, Status, StatusQuery};
 
 const TOKEN_VARIABLE: &str = "DISPATCHER_TOKEN";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,6 +33,9 @@ pub(super) struct Rejection {
 }
 
 fn describe(body: &ErrorBody) -> String {
+    if let Some(scope) = &body.scope {
+        return format!("the token lacks the scope {scope}");
+    }
     if let Some(pending) = body.pending {
         return format!("{pending} deliveries are pending; wait for them, or use --dead-letter");
     }
@@ -91,9 +94,14 @@ impl Api {
     pub(super) async fn status(&self, limit: usize) -> Result<Status> {
         let query = StatusQuery {
             search: None,
+            tenant: None,
             limit: Some(limit),
         };
         self.get(&["sinks"]).query(&query)?.send().await
+    }
+
+    pub(super) async fn identity(&self) -> Result<Identity> {
+        self.get(&["whoami"]).send().await
     }
 
     /// Reads pages until it has `limit` entries or the list ends.

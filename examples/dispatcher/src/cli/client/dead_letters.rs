@@ -1,17 +1,17 @@
-//! `dead-letters`, `replay` and `abandon`.
+//! `dead-letters`, `discard` and `abandon`.
 
 use std::time::Duration;
 
 use anyhow::Result;
 use host_common::terminal::{Exit, could_not_start, warn};
+use reqwest::Method;
 use tokio::time::{Instant, sleep};
 
 use super::api::Api;
-use super::output::{Output, optional, time, variant};
-use super::{names, replays};
+use super::names;
+use super::output::{Output, time};
 use crate::admin::types::{
-    AbandonOptions, DeadLetterGroups, DeadLettered, DeliveryFilter, Filtered, Replay, ReplayKind,
-    ReplayState, Time,
+    AbandonOptions, DeadLetterGroups, DeadLettered, DeliveryFilter, Discarded, Filtered, Time,
 };
 
 /// How long `abandon` waits for deliveries in flight.
@@ -36,31 +36,24 @@ pub(super) async fn list(api: &Api, filter: DeliveryFilter) -> Result<Output> {
     Ok(Output::list(&found, header, rows))
 }
 
-pub(super) async fn replay(api: &Api, filter: DeliveryFilter, rate: u32) -> Result<Output> {
-    let replay = replays::start(api, ReplayKind::Dlq, &filter, rate).await?;
-    if replay.total == 0 {
-        names::check_sink(api, filter.sink.as_deref()).await?;
-        names::check_source(api, filter.source_id.as_deref()).await?;
-        names::check_tenant(api, filter.tenant.as_deref()).await?;
+pub(super) async fn discard(api: &Api, mut filter: DeliveryFilter) -> Result<Output> {
+    if filter.until.is_none() {
+        // Spares the dead letters that arise meanwhile, which could also keep the loop going.
+        filter.until = Some(Time::UnixMs(api.identity().await?.at));
     }
-    Ok(report_replay(&replays::follow(api, replay).await?))
-}
-
-fn report_replay(replay: &Replay) -> Output {
-    let header = ["ID", "STATE", "MOVED", "DELIVERED", "DEAD", "ERROR"];
-    let row = [
-        replay.id.clone(),
-        variant(&replay.state),
-        replay.moved.to_string(),
-        replay.delivered.to_string(),
-        replay.dead.to_string(),
-        optional(replay.error.as_ref()),
-    ];
-    let mut output = Output::table(replay, header, [row]);
-    if replay.state != ReplayState::Done || replay.dead > 0 {
-        output.exit = Exit::SomeNotDelivered;
+    let mut total = Discarded { deleted: 0 };
+    loop {
+        let request = api.request(Method::DELETE, &["dlq"]).query(&filter)?;
+        match request.send::<Discarded>().await?.deleted {
+            0 => break,
+            deleted => total.deleted += deleted,
+        }
     }
-    output.with_notes((replay.total == 0).then_some("nothing matches"))
+    let mut output = Output::table(&total, ["DISCARDED"], [[total.deleted.to_string()]]);
+    if total.deleted == 0 {
+        output.exit = could_not_start(&"no dead letter matches");
+    }
+    Ok(output)
 }
 
 pub(super) async fn abandon(api: &Api, filter: DeliveryFilter, all: bool) -> Result<Output> {

@@ -2,12 +2,15 @@
 
 mod api;
 mod dead_letters;
+mod history;
 mod hooks;
 mod names;
 mod output;
 mod quarantine;
 mod replays;
+mod search;
 mod sinks;
+mod status;
 mod tenants;
 
 use std::path::Path;
@@ -18,7 +21,7 @@ use host_common::terminal::{Exit, could_not_start, escape};
 use self::api::Api;
 use self::output::Output;
 use super::args::operate::{Operate, WhichArgs};
-use crate::admin::types::DeliveryFilter;
+use crate::admin::types::{DeliveryFilter, OutageQuery, RejectionQuery, SourceFilter, Time};
 
 pub(crate) async fn run(command: Operate) -> Exit {
     let as_json = command.admin().json;
@@ -32,16 +35,9 @@ async fn execute(command: Operate) -> Result<Output> {
     let api = &Api::new(&command.admin().url)?;
     match command {
         Operate::DeadLetters { which, .. } => dead_letters::list(api, which.into()).await,
-        Operate::Replay { which, rate, .. } => dead_letters::replay(api, which.into(), rate).await,
-        Operate::Abandon {
-            which,
-            code,
-            all,
-            id,
-            ..
-        } => {
+        Operate::Replay { which, rate, .. } => replays::run(api, which, rate).await,
+        Operate::Abandon { which, all, id, .. } => {
             let filter = DeliveryFilter {
-                code,
                 id: id.map(|id| id.parse()).transpose().context("invalid id")?,
                 ..which.into()
             };
@@ -50,13 +46,51 @@ async fn execute(command: Operate) -> Result<Output> {
         Operate::Pause { sink, .. } => sinks::pause(api, &sink).await,
         Operate::Resume { sink, .. } => sinks::resume(api, &sink).await,
         Operate::Blocked { which, .. } => sinks::blocked_keys(api, which.into()).await,
-        Operate::Hooks { id: Some(id), .. } => hooks::show(api, &id).await,
         Operate::Hooks {
             which,
             state,
             limit,
+            id,
             ..
-        } => hooks::list(api, which, state, limit).await,
+        } => search::run(api, which, state, id, limit).await,
+        Operate::Status { tenant, limit, .. } => status::show(api, tenant, limit).await,
+        Operate::Rejections { tenant, since, .. } => {
+            let since = Some(Time::Text(since));
+            status::rejections(api, RejectionQuery { since, tenant }).await
+        }
+        Operate::Activity {
+            period,
+            sink,
+            tenant,
+            ..
+        } => status::activity(api, period, sink, tenant).await,
+        Operate::Outages {
+            sink,
+            tenant,
+            since,
+            ..
+        } => {
+            let query = OutageQuery {
+                since: Some(Time::Text(since)),
+                sink,
+                tenant,
+            };
+            status::outages(api, query).await
+        }
+        Operate::Sources {
+            tenant,
+            search,
+            limit,
+            ..
+        } => status::sources(api, SourceFilter { tenant, search }, limit).await,
+        Operate::Whoami { .. } => status::whoami(api).await,
+        Operate::Replays { cancel: None, .. } => replays::list(api).await,
+        Operate::Replays {
+            cancel: Some(id), ..
+        } => replays::cancel(api, &id).await,
+        Operate::Discard { which, id, .. } => {
+            dead_letters::discard(api, DeliveryFilter { id, ..which.into() }).await
+        }
         Operate::Resend { id, sink, .. } => hooks::resend(api, id, sink).await,
         Operate::Explain { sample, .. } => hooks::explain(api, sample).await,
         Operate::Tenants { command, .. } => tenants::run(api, command).await,
@@ -64,12 +98,15 @@ async fn execute(command: Operate) -> Result<Output> {
     }
 }
 
-impl From<WhichArgs> for DeliveryFilter {
-    fn from(which: WhichArgs) -> Self {
+impl<More: clap::Args> From<WhichArgs<More>> for DeliveryFilter {
+    fn from(which: WhichArgs<More>) -> Self {
         Self {
             source_id: which.source,
             tenant: which.tenant,
             sink: which.sink,
+            code: which.code,
+            since: which.since.map(Time::Text),
+            until: which.until.map(Time::Text),
             ..Self::default()
         }
     }

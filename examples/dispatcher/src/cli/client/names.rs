@@ -1,11 +1,16 @@
 //! Distinguishes a misspelled name from a filter that has no matches at the moment.
 
 use anyhow::{Result, ensure};
+use dispatch_api::message::EnvelopeId;
 use reqwest::StatusCode;
 use serde_json::Value;
 
 use super::api::{Api, Rejection};
 use crate::admin::types::{HookFilter, HookRecord, Page};
+
+pub(super) async fn is_hook(api: &Api, id: &str) -> Result<bool> {
+    Ok(id.parse::<EnvelopeId>().is_ok() && exists(api, &["hooks", id]).await?)
+}
 
 pub(super) async fn check_sink(api: &Api, sink: Option<&str>) -> Result<()> {
     if let Some(sink) = sink {
@@ -19,7 +24,9 @@ pub(super) async fn check_source(api: &Api, source: Option<&str>) -> Result<()> 
     let Some(source) = source else {
         return Ok(());
     };
-    let config: Value = api.get(&["config"]).send().await?;
+    let Some(config) = if_permitted(api.get(&["config"]).send::<Value>().await)? else {
+        return Ok(());
+    };
     let mut is_known = config["sources"].get(source).is_some();
     if !is_known && let Some((tenant, name)) = source.split_once('.') {
         is_known = exists(api, &["tenants", tenant, "sources", name]).await?;
@@ -40,16 +47,16 @@ pub(super) async fn check_tenant(api: &Api, tenant: Option<&str>) -> Result<()> 
         tenant: Some(tenant.to_owned()),
         ..HookFilter::default()
     };
-    let hooks: Page<HookRecord> = api.list("hooks", &filter, None, 1).await?;
+    let hooks: Option<Page<HookRecord>> = if_permitted(api.list("hooks", &filter, None, 1).await)?;
     ensure!(
-        !hooks.entries.is_empty(),
+        hooks.is_none_or(|hooks| !hooks.entries.is_empty()),
         "--tenant: there is no tenant named `{tenant}`"
     );
     Ok(())
 }
 
 async fn exists(api: &Api, segments: &[&str]) -> Result<bool> {
-    let Err(error) = api.get(segments).bytes().await else {
+    let Err(error) = if_permitted(api.get(segments).bytes().await) else {
         return Ok(true);
     };
     let rejection = error.downcast::<Rejection>()?;
@@ -58,5 +65,14 @@ async fn exists(api: &Api, segments: &[&str]) -> Result<bool> {
         StatusCode::NOT_FOUND => Ok(rejection.body.error == "not_found"),
         StatusCode::BAD_REQUEST => Ok(false),
         _ => Err(rejection.into()),
+    }
+}
+
+/// A name is assumed to be correct if the token may not look it up.
+fn if_permitted<T>(result: Result<T>) -> Result<Option<T>> {
+    let lacks_scope = |rejection: &Rejection| rejection.body.scope.is_some();
+    match result {
+        Err(error) if error.downcast_ref().is_some_and(lacks_scope) => Ok(None),
+        result => result.map(Some),
     }
 }

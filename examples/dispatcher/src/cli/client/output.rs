@@ -45,16 +45,7 @@ impl Output {
         header: [&str; N],
         rows: impl IntoIterator<Item = [String; N]>,
     ) -> Self {
-        let mut table = Table::new();
-        table.load_style(presets::NOTHING).set_header(header);
-        for row in rows {
-            // Senders and destinations control much of this text.
-            table.add_row(row.map(|cell| shown(&cell, MAX_CELL_CHARS)));
-        }
-        for column in table.column_iter_mut() {
-            column.set_padding((0, 2));
-        }
-        Self::lines(response, table.trim_fmt().lines())
+        Self::lines(response, table_lines(header, rows))
     }
 
     /// A table of search results.
@@ -67,6 +58,11 @@ impl Output {
         Self::table(response, header, rows).with_notes(note)
     }
 
+    pub(super) fn with_json(mut self, response: &impl Serialize) -> Self {
+        self.json = json!(response);
+        self
+    }
+
     pub(super) fn with_notes(mut self, notes: impl IntoIterator<Item: Into<String>>) -> Self {
         self.notes.extend(notes.into_iter().map(Into::into));
         self
@@ -74,7 +70,7 @@ impl Output {
 
     pub(super) fn print(self, as_json: bool) -> Exit {
         let printed = if as_json {
-            print(&format!("{}\n", self.json))
+            print(&json_line(&self.json))
         } else {
             let printed = print(&self.text);
             self.notes.iter().for_each(|note| tell(&escape(note)));
@@ -85,6 +81,34 @@ impl Output {
             failed => failed,
         }
     }
+}
+
+pub(super) fn table_lines<const N: usize>(
+    header: [&str; N],
+    rows: impl IntoIterator<Item = [String; N]>,
+) -> Vec<String> {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(header);
+    for row in rows {
+        // Senders and destinations control much of this text.
+        table.add_row(row.map(|cell| shown(&cell, MAX_CELL_CHARS)));
+    }
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.trim_fmt().lines().map(str::to_owned).collect()
+}
+
+/// JSON allows DEL and the C1 controls in strings, but terminals interpret them.
+fn json_line(value: &Value) -> String {
+    let mut line = String::new();
+    for character in value.to_string().chars() {
+        match character.is_control() {
+            true => line.push_str(&format!("\\u{:04x}", u32::from(character))),
+            false => line.push(character),
+        }
+    }
+    line + "\n"
 }
 
 pub(super) fn optional(value: Option<impl Display>) -> String {

@@ -79,7 +79,7 @@ async fn discard(api: &Api, mut filter: QuarantineFilter) -> Result<Output> {
     };
     if filter.until.is_none() {
         // Spares the requests that arrive meanwhile, which could also keep the loop going.
-        filter.until = Some(Time::UnixMs(api.status(0).await?.at));
+        filter.until = Some(Time::UnixMs(api.identity().await?.at));
     }
     loop {
         let request = api.request(Method::DELETE, &["quarantine"]);

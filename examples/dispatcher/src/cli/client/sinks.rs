@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::api::Api;
 use super::names;
 use super::output::{Output, optional, variant};
-use crate::admin::types::{BlockedKeys, DeliveryFilter, SinkHealth, SinkStatus};
+use crate::admin::types::{BlockedKeys, DeliveryFilter, SinkStatus};
 
 /// How long `resume` waits for the attempts that it triggers.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -38,8 +38,7 @@ pub(super) async fn resume(api: &Api, name: &str) -> Result<Output> {
             let note = format!("an attempt failed: {}: {}", error.code, error.reason);
             return Ok(table(&sink).with_notes([note]));
         }
-        let is_delivering =
-            sink.state == SinkHealth::Healthy && delivered(&sink) > delivered(&before);
+        let is_delivering = sink.state.is_delivering() && delivered(&sink) > delivered(&before);
         if is_delivering || sink.waiting == 0 {
             return Ok(table(&sink));
         }

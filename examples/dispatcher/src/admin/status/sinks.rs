@@ -1,71 +1,28 @@
-//! Combines the store's statistics, the circuit breakers and the configuration into one status.
+//! Derives the state of each sink from the store, the circuit breakers and the configuration.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use dispatch_api::dispatch::OpenBreaker;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use super::Operator;
-use super::types::{Broken, SinkGroup, SinkHealth, SinkStatus, Status, StatusQuery};
+use super::SERIES_MINUTES;
+use crate::admin::Operator;
+use crate::admin::types::{Broken, SinkGroup, SinkHealth, SinkStatus, StatusQuery};
 use crate::config::SinkInfo;
 use crate::store::{SinkState, StoreError};
 
-const SERIES_MINUTES: usize = 60;
 const MAX_DOWN_TENANTS: usize = 10;
 const MAX_EXAMPLES: usize = 3;
 /// Retries that succeed sooner are routine.
 const FAILING_AFTER_MS: i64 = 3_000;
-const LAGGING_AFTER_MS: i64 = 60_000;
-/// The status must stay available while the database is unreachable.
-const QUARANTINE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const LAGGING_AFTER_MS: i64 = 60_000;
 
 impl Operator {
-    pub(super) async fn status(&self, query: &StatusQuery) -> Result<Status, StoreError> {
-        let store = self.store.backend();
-        let quarantined = self.count_quarantined().await;
-        let paused_tenants = store.paused_tenants().await?;
-        let overview = store.overview().await?;
-        let mut delivered = vec![0; SERIES_MINUTES];
-        for sink in &overview.sinks {
-            for (sum, count) in delivered.iter_mut().zip(&sink.delivered) {
-                *sum += count;
-            }
-        }
-
-        let mut sinks = self.describe_all(self.live.sinks(), overview.sinks, overview.now);
-        let summary = summarize(&sinks);
-        let sinks_total = select(&mut sinks, query);
-        let limit = query.limit.unwrap_or(usize::MAX);
-        let broken = self.live.broken();
-        let counts = store.counts();
-        let (_, ready) = self.health.ready();
-        Ok(Status {
-            at: overview.now,
-            ready: ready["status"].as_str().unwrap_or_default().to_owned(),
-            reason: store.fault().map(str::to_owned),
-            accepted: overview.accepted,
-            delivered,
-            dead: overview.died,
-            waiting: counts.pending,
-            dead_letters: counts.dead,
-            quarantined,
-            sinks,
-            sinks_total,
-            summary,
-            broken_total: broken.len(),
-            broken: broken.into_iter().take(limit).collect(),
-            paused_tenants_total: paused_tenants.len(),
-            paused_tenants: paused_tenants
-                .keys()
-                .take(limit)
-                .map(Arc::to_string)
-                .collect(),
-        })
-    }
-
-    pub(super) async fn sink_status(&self, name: &str) -> Result<Option<SinkStatus>, StoreError> {
+    pub(in crate::admin) async fn sink_status(
+        &self,
+        name: &str,
+    ) -> Result<Option<SinkStatus>, StoreError> {
         let mut overview = self.store.backend().overview().await?;
         overview.sinks.retain(|sink| *sink.name == *name);
         let configured = Vec::from_iter(self.live.sink(name));
@@ -73,14 +30,8 @@ impl Operator {
         Ok(sinks.pop())
     }
 
-    async fn count_quarantined(&self) -> Option<i64> {
-        let usage = self.store.backend().quarantine_usage();
-        let usage = timeout(QUARANTINE_TIMEOUT, usage).await.ok()?.ok()?;
-        Some(usage.iter().map(|source| source.entries).sum())
-    }
-
     /// The configured sinks, and then the others that still have a backlog or dead letters.
-    fn describe_all(
+    pub(super) fn describe_all(
         &self,
         configured: Vec<SinkInfo>,
         stored: Vec<SinkState>,
@@ -132,7 +83,7 @@ fn mark_broken(sinks: &mut [SinkStatus], broken: &[Broken]) {
         let prefix = sink.name.trim_end_matches(|c| c != ':' && c != '.');
         let tenant = sink.oldest_tenant.as_deref();
         let is_missing = sink.kind.is_none() && tenant.is_some_and(|name| tenants.contains(name));
-        if sink.state == SinkHealth::Healthy && (prefixes.contains(prefix) || is_missing) {
+        if sink.state.is_delivering() && (prefixes.contains(prefix) || is_missing) {
             sink.state = SinkHealth::Broken;
             sink.lagging = false;
         }
@@ -147,16 +98,21 @@ fn describe(name: String, sink: SinkState, open: Vec<OpenBreaker>, now: i64) -> 
     let mut down_tenants = down_tenants.unwrap_or_default();
     down_tenants.truncate(MAX_DOWN_TENANTS);
 
+    let is_throttled = sink.is_throttled(now, next_try.is_some());
     let (age, oldest_tenant) = sink.oldest_due.unzip();
     let age = age.unwrap_or(0);
     let state = if sink.paused_at.is_some() {
         SinkHealth::Paused
-    } else if next_try.is_some() {
+    } else if next_try.is_some() && !is_throttled {
         SinkHealth::Down
     } else if sink.blocked_keys > 0 {
         SinkHealth::Blocked
+    } else if is_throttled {
+        SinkHealth::Throttled
     } else if sink.counts.scheduled > 0 && age >= FAILING_AFTER_MS {
         SinkHealth::Failing
+    } else if sink.counts.dead > 0 {
+        SinkHealth::Degraded
     } else {
         SinkHealth::Healthy
     };
@@ -167,7 +123,7 @@ fn describe(name: String, sink: SinkState, open: Vec<OpenBreaker>, now: i64) -> 
         kind: None,
         to: None,
         state,
-        lagging: state == SinkHealth::Healthy && age > LAGGING_AFTER_MS,
+        lagging: state.is_delivering() && age > LAGGING_AFTER_MS,
         waiting: sink.counts.pending,
         tenants_waiting: sink.tenants_waiting,
         retrying: sink.counts.scheduled,
@@ -189,7 +145,7 @@ fn urgency(sink: &SinkStatus) -> impl Ord {
 }
 
 /// Applies the query. Returns the number of matches before the limit.
-fn select(sinks: &mut Vec<SinkStatus>, query: &StatusQuery) -> usize {
+pub(super) fn select(sinks: &mut Vec<SinkStatus>, query: &StatusQuery) -> usize {
     if let Some(search) = query.search.as_deref().map(str::to_lowercase) {
         let matches = |text: &str| text.to_lowercase().contains(&search);
         sinks.retain(|sink| matches(&sink.name) || sink.to.as_deref().is_some_and(matches));
@@ -202,7 +158,7 @@ fn select(sinks: &mut Vec<SinkStatus>, query: &StatusQuery) -> usize {
     total
 }
 
-fn summarize(sinks: &[SinkStatus]) -> Vec<SinkGroup> {
+pub(super) fn summarize(sinks: &[SinkStatus]) -> Vec<SinkGroup> {
     let mut sorted: Vec<&SinkStatus> = sinks.iter().collect();
     sorted.sort_by_key(|&sink| urgency(sink));
     let last_minute = |sink: &&SinkStatus| sink.delivered[SERIES_MINUTES - 2];

@@ -1,0 +1,161 @@
+//! Computes the one status that the API, the dashboard and the command line show.
+
+mod problems;
+mod rejections;
+mod sinks;
+mod text;
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::Operator;
+use super::types::{Level, Problem, SinkStatus, Status, StatusQuery};
+use crate::store::StoreError;
+use crate::store::model::{Filter, ReplayKind};
+
+/// How long a rejected request is reported.
+pub(super) const REJECTION_WINDOW_MS: i64 = 3_600_000;
+const SERIES_MINUTES: usize = 60;
+/// The status must stay available while the database is unreachable.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_COUNTED_DEAD_LETTERS: usize = 10_000;
+
+impl Operator {
+    /// With `query.tenant`, the status contains no data of any other tenant.
+    pub(super) async fn status(&self, query: &StatusQuery) -> Result<Status, StoreError> {
+        let tenant = query.tenant.as_deref();
+        let mut status = self.cached_status().await?;
+        let mut found = match tenant {
+            Some(tenant) => self.narrow(&mut status, tenant).await?,
+            None => match timeout(QUERY_TIMEOUT, self.query_store(&mut status)).await {
+                Ok(Ok(found)) => found,
+                Ok(Err(_)) | Err(_) => vec![problems::incomplete()],
+            },
+        };
+        status.summary = sinks::summarize(&status.sinks);
+        let mut over_quota = self.live.sources().load().over_quota(&self.store);
+        over_quota.retain(|over| tenant.is_none_or(|tenant| over.tenant_id == tenant));
+        found.extend(problems::over_quota(&over_quota));
+        found.extend(problems::of_status(&status));
+        if tenant.is_none() && status.sinks.is_empty() {
+            found.push(problems::no_sinks());
+        }
+        found.sort_by_key(|problem| (Reverse(problem.level), problem.kind));
+        status.level = found.first().map_or(Level::Ok, |worst| worst.level);
+        status.problems = found;
+
+        let limit = query.limit.unwrap_or(usize::MAX);
+        status.sinks_total = sinks::select(&mut status.sinks, query);
+        status.broken_total = status.broken.len();
+        status.broken.truncate(limit);
+        status.paused_tenants_total = status.paused_tenants.len();
+        status.paused_tenants.truncate(limit);
+        Ok(status)
+    }
+
+    /// The part of the status that this node has in memory.
+    async fn cached_status(&self) -> Result<Status, StoreError> {
+        let store = self.store.backend();
+        let paused_tenants = store.paused_tenants().await?;
+        let overview = store.overview().await?;
+        let counts = store.counts();
+        let (_, ready) = self.health.ready();
+        Ok(Status {
+            at: overview.now,
+            level: Level::Ok,
+            problems: Vec::new(),
+            ready: ready["status"].as_str().unwrap_or_default().to_owned(),
+            reason: store.fault().map(str::to_owned),
+            accepted: overview.accepted,
+            delivered: sum_series(overview.sinks.iter().map(|sink| &sink.delivered)),
+            dead: overview.died,
+            waiting: counts.pending,
+            dead_letters: counts.dead,
+            quarantined: None,
+            sinks: self.describe_all(self.live.sinks(), overview.sinks, overview.now),
+            sinks_total: 0,
+            summary: Vec::new(),
+            broken: self.live.broken(),
+            broken_total: 0,
+            paused_tenants: paused_tenants.keys().map(ToString::to_string).collect(),
+            paused_tenants_total: 0,
+        })
+    }
+
+    /// Adds the size of the quarantine. Returns the problems that only the database knows of.
+    async fn query_store(&self, status: &mut Status) -> Result<Vec<Problem>, StoreError> {
+        let store = self.store.backend();
+        let usage = store.quarantine_usage().await?;
+        status.quarantined = Some(usage.iter().map(|source| source.entries).sum());
+        let rejected = store
+            .rejections(status.at - REJECTION_WINDOW_MS, None)
+            .await?;
+        let failures = store.maintenance_failures().await?;
+
+        let has_quarantined = |id: &str| {
+            usage
+                .iter()
+                .any(|source| source.source_id == id && source.entries > 0)
+        };
+        let mut found = rejections::problems(&rejected, has_quarantined, status.at);
+        found.extend(failures.iter().map(problems::maintenance));
+        Ok(found)
+    }
+
+    /// Reduces the status to one tenant. Returns the problems that its fields do not show.
+    async fn narrow(&self, status: &mut Status, tenant: &str) -> Result<Vec<Problem>, StoreError> {
+        let store = self.store.backend();
+        let filter = Filter {
+            tenant: Some(tenant.to_owned()),
+            ..Filter::default()
+        };
+        let quarantined = store
+            .count_replayable(ReplayKind::Quarantine, &filter)
+            .await?;
+        let dead_letters = store
+            .count_dead_letters(&filter, MAX_COUNTED_DEAD_LETTERS)
+            .await?;
+        let backlog = store.backlog_of_tenant(tenant).await?;
+        let rejected = store
+            .rejections(status.at - REJECTION_WINDOW_MS, Some(tenant))
+            .await?;
+
+        let names = self.live.own_sinks(tenant);
+        let (own, mut shared): (Vec<SinkStatus>, Vec<SinkStatus>) = status
+            .sinks
+            .drain(..)
+            .partition(|sink| names.contains(&sink.name));
+        // The store's count is capped, but those of the sinks are exact.
+        status.waiting = backlog
+            .pending
+            .max(own.iter().map(|sink| sink.waiting).sum());
+        status.dead_letters = dead_letters;
+        status.quarantined = Some(quarantined);
+        status.accepted.clear();
+        status.dead.clear();
+        status.delivered = sum_series(own.iter().map(|sink| &sink.delivered));
+        status.sinks = own;
+        status.broken.retain(|broken| broken.tenant == tenant);
+        status.paused_tenants.retain(|paused| paused == tenant);
+
+        let mut found = rejections::problems(&rejected, |_| quarantined > 0, status.at);
+        if status.waiting > 0 {
+            let reachable = self.live.reachable_sinks(tenant);
+            shared.retain(|sink| reachable.contains(&*sink.name));
+            found.extend(shared.iter().filter_map(problems::shared_sink));
+        }
+        Ok(found)
+    }
+}
+
+fn sum_series<'a>(all: impl Iterator<Item = &'a Vec<u32>>) -> Vec<u32> {
+    let mut sums = vec![0; SERIES_MINUTES];
+    for series in all {
+        for (sum, count) in sums.iter_mut().zip(series) {
+            *sum += count;
+        }
+    }
+    sums
+}

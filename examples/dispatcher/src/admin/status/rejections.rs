@@ -1,0 +1,230 @@
+//! Distinguishes rejected hooks from the stray requests that every public address receives.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::REJECTION_WINDOW_MS;
+use super::text::{counted, names};
+use crate::admin::types::{Level, Problem, ProblemKind, Rejections};
+
+const COMMAND: &str = "dispatcher rejections";
+const MAX_PROBLEMS: usize = 5;
+/// Fewer rejections may be probes or broken connections.
+const REPEATED: i64 = 5;
+/// One accepted hook does not prove a recovery: a source may reject only some of its hooks.
+const QUIET_MS: i64 = 5 * 60_000;
+
+/// One problem per source and reason. `has_quarantined` tells whether a source still has requests
+/// in the quarantine.
+pub(super) fn problems(
+    all: &[Rejections],
+    has_quarantined: impl Fn(&str) -> bool,
+    now: i64,
+) -> Vec<Problem> {
+    let mut groups: BTreeMap<_, Vec<&Rejections>> = BTreeMap::new();
+    let mut strays = Vec::new();
+    for rejected in all {
+        match rejected.source_id.as_deref() {
+            _ if is_stray(rejected, now) => strays.push(rejected),
+            source => {
+                let key = (source, &rejected.reason, rejected.quarantined);
+                groups.entry(key).or_default().push(rejected);
+            }
+        }
+    }
+    let mut found = Vec::new();
+    for ((source, _, quarantined), group) in groups {
+        let level = match quarantined {
+            true if source.is_some_and(&has_quarantined) => Level::Warning,
+            true => Level::Info,
+            false => group
+                .iter()
+                .map(|rejected| level(rejected, now))
+                .fold(Level::Info, Level::max),
+        };
+        found.push(describe(&group, level));
+    }
+    found.sort_by_key(|problem| Reverse((problem.level, problem.count)));
+    let rest = found.split_off(found.len().min(MAX_PROBLEMS));
+    found.extend(describe_rest(&rest));
+    found.extend(describe_strays(&strays));
+    found
+}
+
+fn is_stray(rejected: &Rejections, now: i64) -> bool {
+    match &*rejected.reason {
+        // A source that worked until recently may have been removed by mistake.
+        "unknown_source" => rejected
+            .last_hook_at
+            .is_none_or(|at| now - at > REJECTION_WINDOW_MS),
+        "method_not_allowed" => true,
+        "malformed_request" | "headers_too_large" => rejected.source_id.is_none(),
+        _ => false,
+    }
+}
+
+fn level(rejected: &Rejections, now: i64) -> Level {
+    let has_accepted_since = rejected
+        .last_hook_at
+        .is_some_and(|at| at >= rejected.last_at);
+    let is_repeated = rejected.count >= REPEATED;
+    let hit_a_limit = matches!(rejected.status, 413 | 429 | 503);
+    let is_recent = now - rejected.last_at < QUIET_MS;
+    match has_accepted_since {
+        false if is_repeated => Level::Critical,
+        false => Level::Warning,
+        true if is_recent && (is_repeated || hit_a_limit) => Level::Warning,
+        true => Level::Info,
+    }
+}
+
+fn describe(group: &[&Rejections], level: Level) -> Problem {
+    let first = group[0];
+    let count = group.iter().map(|rejected| rejected.count).sum();
+    let subject = match &first.source_id {
+        Some(source) => format!("Source {source}"),
+        None => "Other sources".to_owned(),
+    };
+    let verb = if first.quarantined {
+        "quarantined"
+    } else {
+        "rejected"
+    };
+    let (requests, reason) = (counted(count, "request"), &first.reason);
+    let (cause, remedy) = explain(reason);
+    let summary = format!("{subject} {verb} {requests} in the last hour: {cause} ({reason}).");
+    let advice = match (level, first.quarantined) {
+        (Level::Info, true) => "None of them is still in the quarantine.".to_owned(),
+        (Level::Info, false) => "It has accepted hooks since.".to_owned(),
+        (_, true) => format!("{remedy} Then release the requests."),
+        (_, false) => format!("{remedy} Then request a redelivery if the sender does not retry."),
+    };
+    Problem {
+        command: Some(COMMAND.to_owned()),
+        count,
+        source_id: first.source_id.clone(),
+        tenant_id: first.tenant_id.clone().filter(|_| group.len() == 1),
+        ..Problem::new(ProblemKind::Rejections, level, summary, advice)
+    }
+}
+
+fn describe_rest(rest: &[Problem]) -> Option<Problem> {
+    let level = rest.first()?.level;
+    let count = rest.iter().map(|problem| problem.count).sum();
+    let summary = format!(
+        "{} in the last hour.",
+        counted(count, "more rejected request")
+    );
+    let advice = "They have other sources or reasons.";
+    Some(Problem {
+        command: Some(COMMAND.to_owned()),
+        count,
+        ..Problem::new(ProblemKind::Rejections, level, summary, advice)
+    })
+}
+
+fn describe_strays(strays: &[&Rejections]) -> Option<Problem> {
+    let count = strays.iter().map(|rejected| rejected.count).sum();
+    let label = |rejected: &&Rejections| match &rejected.source_id {
+        Some(name) => format!("{name} ({})", rejected.reason),
+        None => rejected.reason.clone(),
+    };
+    let mut seen = BTreeSet::new();
+    let mut labels: Vec<String> = strays.iter().map(label).collect();
+    labels.retain(|label| seen.insert(label.clone()));
+    let summary = format!(
+        "{} in the last hour: {}.",
+        counted(count, "stray request"),
+        names(&labels, labels.len())
+    );
+    let advice = "Scanners cause these. If you are missing hooks, check the sender's URL.";
+    (count > 0).then(|| Problem {
+        command: Some(COMMAND.to_owned()),
+        count,
+        ..Problem::new(ProblemKind::UnknownSource, Level::Info, summary, advice)
+    })
+}
+
+/// The cause and the remedy.
+fn explain(reason: &str) -> (&'static str, &'static str) {
+    match reason {
+        "no_match" => ("the signature does not match", "Check the secret."),
+        "missing_signature" => ("the signature is missing", "Set the secret at the sender."),
+        "malformed_signature" => ("the signature is malformed", "Check the source's provider."),
+        "timestamp_out_of_tolerance" => ("the timestamp is out of range", "Check the clock."),
+        "invalid_handshake" => ("the handshake is invalid", "Check the source's provider."),
+        "unknown_source" => ("it no longer exists", "Restore it, or update the sender."),
+        "source_unavailable" => ("it cannot be loaded", "Repair its definition."),
+        "payload_too_large" => ("the body is too large", "Raise http.max_body_bytes."),
+        "rate_limited" => ("a tenant is over its rate limit", "Raise the limit."),
+        "tenant_overload" => ("a tenant is over quota", "Reduce its backlog."),
+        "quarantine_full" | "quarantine_rate_limited" => (
+            "verification failed and the quarantine is at its limit",
+            "Check the secret.",
+        ),
+        "overload" | "store_unavailable" => ("the store cannot take them", "Check the store."),
+        _ => (
+            "the request is unreadable",
+            "Check the sender and any proxy.",
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: i64 = 1_800_000_000_000;
+
+    /// The ages are in minutes.
+    fn rejected(
+        reason: &str,
+        status: i64,
+        count: i64,
+        age: i64,
+        hook_age: Option<i64>,
+    ) -> Rejections {
+        Rejections {
+            source_id: Some("shop".to_owned()),
+            tenant_id: None,
+            reason: reason.to_owned(),
+            status,
+            quarantined: false,
+            count,
+            first_at: NOW - age * 60_000,
+            last_at: NOW - age * 60_000,
+            last_hook_at: hook_age.map(|age| NOW - age * 60_000),
+        }
+    }
+
+    #[test]
+    fn only_probable_losses_need_action() {
+        for (reason, status, count, age, hook_age, expected) in [
+            ("no_match", 401, 137, 50, None, Level::Critical),
+            ("no_match", 401, 1, 1, Some(2), Level::Warning),
+            ("no_match", 401, 137, 1, Some(0), Level::Warning),
+            ("no_match", 401, 137, 6, Some(0), Level::Info),
+            ("no_match", 401, 1, 1, Some(0), Level::Info),
+            ("payload_too_large", 413, 1, 1, Some(0), Level::Warning),
+            ("method_not_allowed", 405, 999, 0, None, Level::Info),
+            ("unknown_source", 404, 999, 0, None, Level::Info),
+            ("unknown_source", 404, 999, 0, Some(9), Level::Critical),
+            ("unknown_source", 404, 999, 0, Some(90), Level::Info),
+        ] {
+            let all = [rejected(reason, status, count, age, hook_age)];
+            assert_eq!(problems(&all, |_| false, NOW)[0].level, expected, "{all:?}");
+        }
+    }
+
+    #[test]
+    fn many_sources_are_summarized() {
+        let of_source = |index: usize| Rejections {
+            source_id: Some(index.to_string()),
+            ..rejected("no_match", 401, 2, 0, None)
+        };
+        let all: Vec<_> = (0..MAX_PROBLEMS + 501).map(of_source).collect();
+        let found = problems(&all, |_| false, NOW);
+        assert_eq!(found.len(), MAX_PROBLEMS + 1);
+        assert!(found[MAX_PROBLEMS].summary.starts_with("1,002 more"));
+    }
+}

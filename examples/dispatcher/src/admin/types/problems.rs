@@ -1,0 +1,71 @@
+//! What needs an operator's attention.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The assessment of the service.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Assessment {
+    /// The store's clock.
+    pub(crate) at: i64,
+    /// The highest level among the problems.
+    pub(crate) level: Level,
+    /// The most urgent first.
+    pub(crate) problems: Vec<Problem>,
+}
+
+/// `ok`: there is no problem. `info`: nobody has to act. `warning` and `critical`: someone has to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Level {
+    Ok,
+    Info,
+    Warning,
+    Critical,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Problem {
+    pub(crate) kind: ProblemKind,
+    pub(crate) level: Level,
+    /// What is wrong. The wording may change.
+    pub(crate) summary: String,
+    /// The cause or the remedy.
+    pub(crate) advice: String,
+    /// The command for the next step.
+    pub(crate) command: Option<String>,
+    /// The number of affected requests, sinks, keys or tenants, as in the summary.
+    pub(crate) count: i64,
+    /// The affected sink, if there is exactly one. Likewise the source and the tenant.
+    pub(crate) sink: Option<String>,
+    pub(crate) source_id: Option<String>,
+    pub(crate) tenant_id: Option<String>,
+}
+
+/// Later versions may add kinds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum ProblemKind {
+    // In order of urgency within a level.
+    StoreUnavailable,
+    Draining,
+    Broken,
+    Rejections,
+    SinkDown,
+    OverQuota,
+    Maintenance,
+    BlockedKeys,
+    SinkFailing,
+    SinkThrottled,
+    SinkPaused,
+    SinkLagging,
+    SharedSink,
+    TenantPaused,
+    DeadLetters,
+    Quarantine,
+    StatusIncomplete,
+    NoSinks,
+    UnknownSource,
+    #[serde(other)]
+    Other,
+}

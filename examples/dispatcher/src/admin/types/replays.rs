@@ -1,0 +1,132 @@
+//! The requests that start and change replays.
+
+use dispatch_api::message::EnvelopeId;
+use serde::{Deserialize, Serialize};
+use utoipa::openapi::schema::AnyOfBuilder;
+use utoipa::openapi::{RefOr, Schema};
+use utoipa::{IntoParams, PartialSchema, ToSchema};
+
+use super::scalars::{self, Time};
+use super::{DeliveryFilter, resolve_time};
+use crate::http::error::ApiError;
+use crate::store::model::{Filter, ReplayKind, ReplayState};
+
+/// Selects the hooks of a replay of kind `delivered` or `filtered`.
+#[derive(Debug, Serialize, Deserialize, IntoParams, ToSchema)]
+pub(crate) struct RangeFilter {
+    /// The source of the hook.
+    pub(crate) source_id: Option<String>,
+    /// The id of the hook.
+    #[param(value_type = Option<String>, format = "uuid")]
+    #[schema(value_type = Option<String>, format = "uuid")]
+    pub(crate) id: Option<EnvelopeId>,
+    /// The tenant; `default` includes hooks without one.
+    pub(crate) tenant: Option<String>,
+    /// The only sink to deliver to.
+    pub(crate) sink: Option<String>,
+    /// The event type.
+    pub(crate) event_type: Option<String>,
+    /// The earliest `received_at`, inclusive. Required.
+    #[schema(required)]
+    pub(crate) since: Option<Time>,
+    /// The latest `received_at`, inclusive.
+    pub(crate) until: Option<Time>,
+}
+
+impl RangeFilter {
+    pub(crate) fn resolve(self, now: i64) -> Result<Filter, ApiError> {
+        let since = resolve_time("since", self.since, now)?;
+        let until = resolve_time("until", self.until, now)?;
+        if since.is_none() {
+            return Err(ApiError::field("since", "required for this kind of replay"));
+        }
+        if until.is_some() && until < since {
+            return Err(ApiError::field("until", "is earlier than `since`"));
+        }
+        Ok(Filter {
+            source_id: self.source_id,
+            id: self.id,
+            tenant: self.tenant,
+            sink: self.sink,
+            event_type: self.event_type,
+            since,
+            until,
+            ..Filter::default()
+        })
+    }
+}
+
+/// The filter of a replay. Its `kind` determines which one applies.
+#[derive(Debug, Serialize)]
+#[serde(untagged)]
+pub(crate) enum ReplayFilter {
+    DeadLetters(DeliveryFilter),
+    Hooks(RangeFilter),
+}
+
+impl ToSchema for ReplayFilter {}
+
+/// The derived schema would be `oneOf`, but the alternatives overlap.
+impl PartialSchema for ReplayFilter {
+    fn schema() -> RefOr<Schema> {
+        let filters = AnyOfBuilder::new()
+            .item(DeliveryFilter::schema())
+            .item(RangeFilter::schema());
+        Schema::AnyOf(filters.build()).into()
+    }
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct ReplayRequest {
+    #[serde(flatten)]
+    pub(crate) filter: ReplayFilter,
+    #[serde(flatten)]
+    pub(crate) options: ReplayOptions,
+}
+
+#[derive(Debug, Serialize, Deserialize, IntoParams, ToSchema)]
+pub(crate) struct ReplayOptions {
+    pub(crate) kind: ReplayKind,
+    /// Hooks per second. The default is 1,000.
+    #[serde(default, deserialize_with = "scalars::rate")]
+    #[schema(minimum = 1, maximum = 100000)]
+    pub(crate) rate: Option<i64>,
+    /// The replay defers a tenant whose live deliveries lag by more than this. The default is 2,000.
+    #[serde(default, deserialize_with = "scalars::max_lag_ms")]
+    #[schema(minimum = 100, maximum = 600000)]
+    pub(crate) max_lag_ms: Option<i64>,
+}
+
+/// A change to a replay. Absent fields keep their values.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReplayPatch {
+    pub(crate) state: Option<RequestedState>,
+    /// Hooks per second.
+    #[serde(default, deserialize_with = "scalars::rate")]
+    #[schema(minimum = 1, maximum = 100000)]
+    pub(crate) rate: Option<i64>,
+    /// The replay defers a tenant whose live deliveries lag by more than this.
+    #[serde(default, deserialize_with = "scalars::max_lag_ms")]
+    #[schema(minimum = 100, maximum = 600000)]
+    pub(crate) max_lag_ms: Option<i64>,
+}
+
+/// The states of a replay that an operator can set.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RequestedState {
+    Running,
+    Paused,
+    Cancelled,
+}
+
+impl From<RequestedState> for ReplayState {
+    fn from(state: RequestedState) -> Self {
+        match state {
+            RequestedState::Running => Self::Running,
+            RequestedState::Paused => Self::Paused,
+            RequestedState::Cancelled => Self::Cancelled,
+        }
+    }
+}

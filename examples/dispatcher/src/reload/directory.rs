@@ -1,0 +1,149 @@
+//! Lists all sources, and the sinks that a tenant uses.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use dispatch_api::plugin::Registry;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::{Live, ManagedBy};
+use crate::config::managed::source_id;
+use crate::store::StoreError;
+use crate::store::model::Page;
+
+/// A source of the configuration file or the API.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SourceSummary {
+    pub(crate) source_id: String,
+    pub(crate) managed_by: ManagedBy,
+    /// Its only tenant, or null if it is shared.
+    pub(crate) tenant: Option<String>,
+    /// The path at which it accepts hooks. For a shared source, it includes the requested tenant.
+    pub(crate) path: String,
+    /// The path below `http.public_url`, or else below the listener's address.
+    pub(crate) url: String,
+    /// The provider, the mechanism, or `none`. Null if the source cannot be built.
+    pub(crate) verification: Option<String>,
+    /// When it last accepted a hook.
+    pub(crate) last_hook_at: Option<i64>,
+    /// Why this node cannot build the source or one of its sinks.
+    pub(crate) error: Option<String>,
+}
+
+/// A source as the catalog records it.
+struct Listed {
+    id: String,
+    managed_by: ManagedBy,
+    owner: Option<String>,
+    error: Option<String>,
+}
+
+impl Live {
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.0.initial.registry
+    }
+
+    /// Lists, in order of id, the sources that serve `tenant` and whose id matches.
+    pub(crate) async fn all_sources(
+        &self,
+        tenant: Option<&str>,
+        matches: impl Fn(&str) -> bool,
+        limit: usize,
+    ) -> Result<Page<SourceSummary, String>, StoreError> {
+        self.refresh().await?;
+        let mut sources = self.sources_serving(tenant);
+        sources.retain(|source| matches(&source.id));
+        sources.sort_by(|a, b| a.id.cmp(&b.id));
+        let has_more = sources.len() > limit;
+        sources.truncate(limit);
+        let next = sources
+            .last()
+            .filter(|_| has_more)
+            .map(|last| last.id.clone());
+
+        let ids: Vec<&str> = sources.iter().map(|source| &*source.id).collect();
+        let last_hooks = self.0.store.backend().last_hooks(&ids, tenant).await?;
+        let (base, prefix) = (self.base_url(), &self.0.ingest_prefix);
+        let summarize = |source: Listed| {
+            let path = match tenant.filter(|_| source.owner.is_none()) {
+                Some(tenant) => format!("{prefix}/{tenant}/{}", source.id),
+                None => format!("{prefix}/{}", source.id),
+            };
+            let endpoint = self.sources().load().find(None, &source.id).ok();
+            SourceSummary {
+                url: format!("{base}{path}"),
+                path,
+                verification: endpoint.map(|endpoint| endpoint.source.verification().to_owned()),
+                last_hook_at: last_hooks.get(&source.id).copied(),
+                source_id: source.id,
+                managed_by: source.managed_by,
+                tenant: source.owner,
+                error: source.error,
+            }
+        };
+        let entries = sources.into_iter().map(summarize).collect();
+        Ok(Page { entries, next })
+    }
+
+    /// The tenant's API-managed sinks. Unlike those of the file, they never serve another tenant.
+    pub(crate) fn own_sinks(&self, tenant: &str) -> BTreeSet<String> {
+        let catalog = self.catalog();
+        let sinks = catalog
+            .entries_of(tenant)
+            .flat_map(|(_, entry)| &entry.own_sinks);
+        sinks.map(|sink| sink.name.clone()).collect()
+    }
+
+    /// Every sink that the tenant's hooks can reach.
+    pub(crate) fn reachable_sinks(&self, tenant: &str) -> BTreeSet<Arc<str>> {
+        self.sources_serving(Some(tenant))
+            .iter()
+            .filter_map(|source| self.routes().names(&source.id, Some(tenant)))
+            .flatten()
+            .collect()
+    }
+
+    fn sources_serving(&self, tenant: Option<&str>) -> Vec<Listed> {
+        let (catalog, table) = (self.catalog(), self.sources().load());
+        let mut sources = Vec::new();
+        for (id, routed) in &catalog.file.routes.sources {
+            // A tenant's own source hides a shared one with the same name.
+            if table
+                .find(tenant, id)
+                .is_ok_and(|found| found.source.id() == id)
+            {
+                sources.push(Listed {
+                    id: id.clone(),
+                    managed_by: ManagedBy::File,
+                    owner: routed.source.tenant().map(str::to_owned),
+                    error: None,
+                });
+            }
+        }
+        let stored: Vec<_> = match tenant {
+            Some(tenant) => catalog.entries_of(tenant).collect(),
+            None => catalog.entries().iter().collect(),
+        };
+        for (key, entry) in stored {
+            sources.extend(source_id(key).map(|id| Listed {
+                id,
+                managed_by: ManagedBy::Api,
+                owner: Some(key.tenant.clone()),
+                error: entry.error.clone(),
+            }));
+        }
+        sources
+    }
+
+    fn base_url(&self) -> String {
+        match (&self.0.public_url, self.0.ingest_address.get()) {
+            (Some(url), _) => url.clone(),
+            (None, Some(address)) if address.ip().is_unspecified() => {
+                format!("http://localhost:{}", address.port())
+            }
+            (None, Some(address)) => format!("http://{address}"),
+            (None, None) => String::new(),
+        }
+    }
+}
