@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Walks the page of `dispatcher serve` in a browser, from a queue that does not exist to the replay of
-# its dead letters. `--screenshots DIR` writes a picture of each view. Installs Chromium from Debian
-# where it is missing.
+# Tests the dashboard in Chromium, which it installs from Debian if necessary.
+#   --screenshots DIR  saves each view
+#   --assets DIR       serves the dashboard from DIR instead of the binary
 set -euo pipefail
 cd "$(dirname "$0")/.."
 command -v chromium >/dev/null || apt-get install -y -qq chromium

@@ -6,7 +6,7 @@ cd "$(dirname "$0")/../.."
 
 dashboard=examples/dispatcher/src/admin/dashboard
 exempt=(
-    "$dashboard"/{api,dead-letters,hooks,main,parts,replays,sinks}.js
+    "$dashboard"/{api,dead-letters,main,parts,replays,sinks}.js
     scripts/page/walk.mjs
 )
 files() {

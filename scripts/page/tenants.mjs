@@ -22,10 +22,10 @@ export async function walkTenants({ page, hooks, admin, picture, firstLine, conf
   const body = JSON.stringify({ type: 'order.paid' });
   const headers = { 'x-hub-signature-256': `sha256=${createHmac('sha256', 'right').update(body).digest('hex')}` };
   await fetch(`${hooks}/webhooks/acme.shop`, { method: 'POST', headers, body });
-  await firstLine('1 request failed verification');
+  await page.getByRole('link', { name: 'Show the quarantine' }).click();
   await picture('quarantine');
   await api('PUT', 'tenants/acme/sources/shop', source('right', 'order.payed'));
-  await page.getByRole('button', { name: 'Release' }).click();
+  await page.getByRole('button', { name: 'Release', exact: true }).click();
   await confirm();
   await page.getByRole('row', { name: /quarantine: all.*done/ }).waitFor();
 
@@ -39,6 +39,14 @@ export async function walkTenants({ page, hooks, admin, picture, firstLine, conf
   await confirm();
   await page.getByRole('cell', { name: 'delivered' }).waitFor();
 
+  // A replay routes filtered hooks with the corrected filter.
+  await api('PUT', 'tenants/acme/sources/shop', source('right', 'order.payed'));
+  await fetch(`${hooks}/webhooks/acme.shop`, { method: 'POST', headers, body });
+  await api('PUT', 'tenants/acme/sources/shop', source('right', 'order.paid'));
+  await page.goto(`${admin}/#hooks?state=filtered&since=1h`);
+  for (const name of ['Replay a time range', 'Count', 'Replay 1 hook']) await page.getByRole('button', { name }).click();
+  await page.getByRole('row', { name: /filtered hooks.*done 1 / }).waitFor();
+
   // The last sinks by name are beyond the first page.
   const sinks = Array.from({ length: 10 }, (_, index) => ({ name: `out${index}`, kind: 'log' }));
   for (let tenant = 10; tenant < 22; tenant++) await api('PUT', `tenants/t${tenant}/sinks`, { sinks });
@@ -50,6 +58,6 @@ export async function walkTenants({ page, hooks, admin, picture, firstLine, conf
   await page.getByRole('rowheader', { name: 't21:out9' }).waitFor();
   assert.equal(await page.locator('tbody tr').count(), 100);
   await picture('many-sinks');
-  await page.getByRole('searchbox').fill('T21:out8');
+  await page.getByRole('searchbox', { name: 'Sink' }).fill('T21:out8');
   await page.getByRole('rowheader', { name: 't21:out8' }).waitFor();
 }

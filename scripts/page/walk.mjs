@@ -2,33 +2,36 @@
 
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
-import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { chromium } from 'playwright-core';
+import { EDGE_CASES, QUESTIONS, session } from './questions.mjs';
+import { startShop } from './shop.mjs';
 import { walkTenants } from './tenants.mjs';
+import { keyboard, mouse } from './user.mjs';
 
-const { values: options } = parseArgs({ options: { screenshots: { type: 'string' } } });
+const { values: options } = parseArgs({ options: { screenshots: { type: 'string' }, assets: { type: 'string' } } });
 const folder = resolve('target/page');
 const pictures = resolve(options.screenshots ?? folder);
 const program = join(process.env.CARGO_TARGET_DIR ?? 'target', 'debug/dispatcher');
 const started = [];
 
-/** Starts the program, and returns the addresses that it says once it says `ready`. */
-function start(ready, ...args) {
+/** Starts the program and waits until it prints `ready`. Returns it with the URLs that it printed. */
+async function start(ready, ...args) {
   const child = spawn(program, args, { stdio: ['ignore', 'pipe', 'pipe'] });
   started.push(child);
-  return new Promise((done, failed) => {
-    let said = '';
-    const hear = (text) => {
-      said += text;
-      if (said.includes(ready)) done(said.match(/http:\/\/[\d.]+:\d+/g));
-    };
-    child.stdout.on('data', hear);
-    child.stderr.on('data', hear);
-    child.on('exit', () => failed(new Error(`dispatcher ${args[0]} ended: ${said}`)));
-  });
+  let printed = '';
+  for (const stream of [child.stdout, child.stderr]) stream.on('data', (text) => (printed += text));
+  async function output(text) {
+    while (!printed.includes(text)) {
+      assert.equal(child.exitCode, null, `dispatcher ${args[0]} ended: ${printed}`);
+      await sleep(20);
+    }
+  }
+  await output(ready);
+  return { child, output, urls: printed.match(/(?<=^(?:hooks|page|SQS) .*)http:\/\/[\d.]+:\d+/gm) };
 }
 
 /** A call of the SQS server, signed by curl. */
@@ -52,8 +55,8 @@ function received(endpoint, queue) {
   }
 }
 
-async function walk(page) {
-  const [endpoint] = await start('SQS at', 'sqs', '--addr', '127.0.0.1:0');
+async function walk({ page, picture }) {
+  const { urls: [endpoint] } = await start('SQS at', 'sqs', '--addr', '127.0.0.1:0');
   const queue = `${endpoint}/000000000000/hooks`;
   writeFileSync(
     join(folder, 'dispatcher.toml'),
@@ -79,7 +82,7 @@ access_key_id = "test"
 secret_access_key = "test"
 `,
   );
-  const [hooks, admin] = await start('store ', 'serve', '--config', join(folder, 'dispatcher.toml'));
+  const { urls: [hooks, admin] } = await start('store ', 'serve', '--config', join(folder, 'dispatcher.toml'));
 
   const sent = [];
   const send = async () => {
@@ -88,15 +91,6 @@ secret_access_key = "test"
       body: `{"number":${sent.length}}`,
     });
     sent.push((await answer.json()).id);
-  };
-  const picture = async (name) => {
-    if (!options.screenshots) return;
-    for (const [width, colorScheme] of [[1440, 'light'], [1440, 'dark'], [390, 'light'], [390, 'dark']]) {
-      await page.emulateMedia({ colorScheme });
-      await page.setViewportSize({ width, height: 800 });
-      await page.screenshot({ path: join(pictures, `${name}-${width}-${colorScheme}.png`) });
-    }
-    await page.setViewportSize({ width: 1440, height: 800 });
   };
   const firstLine = (text) => page.locator('.say', { hasText: text }).waitFor();
   const confirm = () => page.locator('dialog .primary').click();
@@ -109,7 +103,7 @@ secret_access_key = "test"
     await page.locator('nav b', { hasText: dead }).waitFor();
   }
   for (let waiting = 1; waiting <= 4; waiting++) await send();
-  await firstLine('1 of 1 sink is down: main. 4 hooks of 1 tenant are pending');
+  await firstLine('1 of 1 sink is down: main. 4 hooks');
   await page.locator('#first').getByText('Create the queue').waitFor();
   await picture('sinks');
 
@@ -118,11 +112,11 @@ secret_access_key = "test"
   await page.locator('#first').getByText('Retry now').click();
   await confirm();
   await firstLine('4 dead letters');
-  await page.getByRole('link', { name: 'Hooks' }).click();
+  await page.getByRole('link', { name: 'Hooks', exact: true }).click();
   await page.getByText('main delivered').nth(3).waitFor();
   await picture('hooks');
 
-  await page.getByText('replay or discard them').click();
+  await page.getByText('Show the dead letters').click();
   await page.getByText('Replay …').waitFor();
   await picture('dead-letters');
   await page.getByText('Replay …').click();
@@ -136,24 +130,60 @@ secret_access_key = "test"
   await walkTenants({ page, hooks, admin, picture, firstLine, confirm });
 }
 
+/** Runs a test in its own browser context. A script error or a violation of the CSP fails it. */
+async function inBrowser(name, width, test) {
+  const page = await browser.newPage({ viewport: { width, height: 800 }, timezoneId: 'Europe/Berlin' });
+  page.setDefaultTimeout(30_000);
+  const errors = [];
+  page.on('pageerror', (error) => errors.push(error));
+  page.on('console', (message) => message.text().includes('Content Security Policy') && errors.push(message.text()));
+  if (options.assets) {
+    await page.route(/:\d+\/(page\/.*)?$/, async (route) => {
+      const file = route.request().url().split('/').at(-1) || 'index.html';
+      await route.fulfill({ response: await route.fetch(), body: readFileSync(join(options.assets, file)) });
+    });
+  }
+
+  async function picture(view) {
+    const overflows = (nodes) => nodes.some((node) => node.scrollWidth > node.clientWidth);
+    assert.ok(!(await page.locator('html, dialog').evaluateAll(overflows)), `${view} scrolls sideways`);
+    assert.equal(await page.locator('img').count(), 0, `${view} renders markup`);
+    for (const colorScheme of options.screenshots ? ['dark', 'light'] : []) {
+      await page.emulateMedia({ colorScheme });
+      await page.screenshot({ path: join(pictures, `${name}-${view}-${colorScheme}.png`), caret: 'initial' });
+    }
+  }
+
+  try {
+    const timeout = sleep(240_000).then(() => assert.fail('timed out after four minutes'));
+    await Promise.race([test({ name, page, picture }), timeout]);
+    assert.deepEqual(errors, [], 'the page has errors');
+    console.log(`dashboard: ${name} passed`);
+  } catch (error) {
+    process.exitCode = 1;
+    const path = join(folder, `${name}-failed.png`);
+    console.error(`dashboard: ${name} failed (${path}): ${error.stack}`, ...errors);
+    await page.screenshot({ path });
+  }
+  await page.close();
+}
+
+const answer = (steps, input) => async ({ name, page, picture }) => {
+  const shop = await startShop(start, join(folder, name));
+  for (const step of steps) await step(session({ page, user: input(page), shop, picture }));
+};
+
 rmSync(folder, { recursive: true, force: true });
 mkdirSync(folder, { recursive: true });
 mkdirSync(pictures, { recursive: true });
 // Chromium has no sandbox for root.
 const browser = await chromium.launch({ executablePath: '/usr/bin/chromium', args: ['--no-sandbox'] });
-const page = await browser.newPage({ viewport: { width: 1440, height: 800 } });
-page.setDefaultTimeout(10_000);
-const errors = [];
-page.on('pageerror', (error) => errors.push(error));
 try {
-  await Promise.race([walk(page), sleep(120_000).then(() => assert.fail('timed out after two minutes'))]);
-  assert.deepEqual(errors, [], 'the page has errors');
-  console.log('dashboard: the walk passed');
-} catch (error) {
-  const picture = join(folder, 'failed.png');
-  await page.screenshot({ path: picture });
-  console.error(`${error.message}\nScreenshot: ${picture}`);
-  process.exitCode = 1;
+  await Promise.all([
+    inBrowser('queue', 1440, walk),
+    inBrowser('desktop', 1280, answer([...QUESTIONS, ...EDGE_CASES], mouse)),
+    inBrowser('phone', 375, answer(QUESTIONS, keyboard)),
+  ]);
 } finally {
   started.forEach((child) => child.kill('SIGKILL'));
   await browser.close();

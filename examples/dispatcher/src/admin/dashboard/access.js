@@ -1,1 +1,38 @@
 // @ts-check
+// What the token may do. The server enforces it; the dashboard only omits what would be refused.
+
+/** @type {{ scopes: string[] | null, tenants: string[] | null }} */
+export const caller = { scopes: null, tenants: null };
+
+/** @param {string[]} scopes */
+export const may = (...scopes) => scopes.every((scope) => caller.scopes?.includes(scope));
+
+/** The tenant that a tenant-limited token is viewing. */
+export function ownTenant() {
+  const chosen = sessionStorage.getItem('tenant');
+  return caller.tenants?.find((tenant) => tenant === chosen) ?? caller.tenants?.[0];
+}
+
+/**
+ * The scopes that open each view. One of them suffices.
+ * @type {Record<string, string[]>}
+ */
+const VIEW_SCOPES = {
+  sinks: ['metrics:read'],
+  activity: ['metrics:read'],
+  hooks: ['hooks:read'],
+  hook: ['hooks:read'],
+  blocked: ['hooks:read'],
+  dead: ['dlq:read'],
+  rejected: ['quarantine:read', 'metrics:read'],
+  replays: ['replays:read'],
+  sources: ['sources:read'],
+  tenants: ['routes:read'],
+  tenant: ['routes:read'],
+};
+
+/** @param {string} view */
+export const mayOpen = (view) => VIEW_SCOPES[view].some((scope) => may(scope));
+
+/** @param {string} view */
+export const scopeOf = (view) => VIEW_SCOPES[view][0];

@@ -1,5 +1,6 @@
 // The admin API: requests, with a token where the server asks for one, and the live state of the sinks.
 
+import { caller, may, ownTenant } from './access.js';
 import { ask, h, search } from './parts.js';
 
 const NO_CONNECTION = 'No connection to the server.';
@@ -17,6 +18,9 @@ const MEANINGS = {
   too_many_replays: 'Too many replays are unfinished. Cancel one, or wait.',
 };
 
+/** The lists for which a token with several tenants must name one. */
+const PER_TENANT = /^(blocked-keys|dlq\/groups|hooks|outages|quarantine|rejections|series|sinks|sources)$/;
+
 let asking = null;
 
 /** Asks for a token, once for all requests that need it. */
@@ -29,7 +33,12 @@ function askForToken() {
       text: known ? 'The server rejected the token.' : 'This server requires a token.',
       fields: h('label', null, 'Token', h('input', input)),
       go: 'Continue',
-      run: ({ token }) => sessionStorage.setItem('token', token.trim()),
+      run({ token }) {
+        if (/[^ -~]/.test(token.trim())) throw new Error('A token consists of ASCII characters.');
+        sessionStorage.setItem('token', token.trim());
+        // The new token may have other scopes.
+        if (caller.scopes) location.reload();
+      },
       close: null,
     }).addEventListener('close', resolve),
   ).finally(() => (asking = null));
@@ -43,6 +52,7 @@ function askForToken() {
  * @param {{ query?: object, body?: object, signal?: AbortSignal, accept?: string }} [options]
  */
 export async function request(method, path, { query, body, signal, accept = 'application/json' } = {}) {
+  if (method === 'GET' && PER_TENANT.test(path)) query = { ...query, tenant: query?.tenant ?? ownTenant() };
   for (;;) {
     const token = sessionStorage.getItem('token');
     const headers = { accept };
@@ -53,26 +63,32 @@ export async function request(method, path, { query, body, signal, accept = 'app
       throw new Error(NO_CONNECTION);
     });
     if (response.ok) return response;
-    if (response.status !== 401) throw new Error(await refusal(response));
+    if (response.status !== 401) throw await refusal(response);
     await askForToken();
   }
 }
 
+/** The error's `cause` is the API's error code. */
 async function refusal(response) {
-  const { error, field, message } = await response.json().catch(() => ({}));
-  const words = ['The server responded with', response.status, error, field, message].filter(Boolean).join(' ');
-  return MEANINGS[error] ?? `${words}.`;
+  const { error, field, message, scope } = await response.json().catch(() => ({}));
+  let text = `${['The server responded with', response.status, error].filter(Boolean).join(' ')}.`;
+  if (message) text = field && !message.includes(field) ? `${field}: ${message}` : message;
+  if (scope) text = `This token lacks the scope ${scope}.`;
+  return new Error(MEANINGS[error] ?? text, { cause: error });
 }
 
-/** The JSON that a GET request answers. */
-export const get = async (path, query) => (await request('GET', path, { query })).json();
+/** Sends a request and returns the JSON of its response. */
+export const send = async (method, path, options) => (await request(method, path, options)).json();
+
+export const get = (path, query) => send('GET', path, { query });
 
 /** What the server said last of its sinks; since when there is no connection, and why; whether updates are paused. */
 export const live = { state: null, lost: null, error: null, paused: false };
 
 /** The choices for a filter, or nothing if there are too many sinks to list. */
 export function sinkNames() {
-  const { sinks = [], sinks_total: total = 0 } = live.state ?? {};
+  if (!live.state) return undefined;
+  const { sinks, sinks_total: total } = live.state;
   return total > sinks.length ? undefined : sinks.map(({ name }) => name).sort();
 }
 
@@ -85,6 +101,7 @@ export const now = () => (live.state && (live.lost || live.paused) ? live.state.
 /** Follows the state of the sinks. Calls `changed` after each event, and when the connection is lost. */
 export async function follow(changed) {
   unfollow();
+  if (!may('metrics:read')) return;
   const { signal } = (connection = new AbortController());
   let heard = Date.now();
   const hear = (state) => {

@@ -3,13 +3,15 @@
 
 /** @import { BlockedKey } from './types.js' */
 
+import { may } from './access.js';
 import { get, request, sinkNames } from './api.js';
-import { ask, button, empty, filters, link, number, sentence, table, time } from './parts.js';
+import { filters } from './filters.js';
+import { ask, button, empty, link, number, sentence, table, time } from './parts.js';
 
 const COLUMNS = {
   Sink: 'name',
   Tenant: '',
-  Key: '',
+  Key: 'text',
   'Blocking hook': 'id',
   Since: '',
   Attempts: 'number',
@@ -59,10 +61,11 @@ export function abandon(id, sink) {
     title: `Abandon the delivery to ${sink}`,
     text: 'It becomes a dead letter, which you can replay. Later hooks with the same ordering key proceed without it.',
     go: 'Abandon 1 hook',
+    danger: true,
     async run() {
       const result = await (await request('POST', 'dlq', { body: { id, sink } })).json();
       if (result.in_flight) throw new Error('The hook is in flight. Try again when its attempt has finished.');
     },
   };
-  return button('Abandon', () => ask(dialog), dialog.title);
+  return may('dlq:write') && button('Abandon', () => ask(dialog), dialog.title);
 }

@@ -1,7 +1,10 @@
 // Dead letters: by sink and error, to replay or discard.
 
+import { may } from './access.js';
 import { get, request, sinkNames } from './api.js';
-import { ask, button, count, empty, errorCode, filters, h, link, number, sentence, table, time, url } from './parts.js';
+import { filters } from './filters.js';
+import { ask, button, count, empty, errorCode, link, number, sentence, table, time } from './parts.js';
+import { rateField, startReplay } from './replay-dialog.js';
 
 const COLUMNS = {
   Sink: 'name',
@@ -27,6 +30,7 @@ export function deadLetters(query) {
           tenant: ['Tenant'],
           sink: ['Sink', sinkNames()],
           since: ['Since'],
+          until: ['Until'],
         }),
         rows.length ? table('Dead letters by sink and error', COLUMNS, rows) : empty('No dead letters.'),
       ];
@@ -44,34 +48,28 @@ function row(group, query) {
     cells: [
       sink,
       errorCode(group),
-      link(number(group.count), 'hooks', { ...query, since: undefined, sink, code, state: 'dead' }),
+      link(number(group.count), 'hooks', { ...query, since: null, until: null, sink, code, state: 'dead' }),
       time(group.first_at),
       time(group.last_at),
       sentence(group.reason),
       [
-        button('Replay …', () => replay(filter, group, what), `Replay ${what}`),
-        button('Discard', () => discard(filter, group.count, what), `Discard ${what}`),
+        may('replays:write') && button('Replay …', () => replay(filter, group, what), `Replay ${what}`),
+        may('dlq:write') && button('Discard', () => discard(filter, group.count, what), `Discard ${what}`),
       ],
     ],
   };
 }
 
-/** The API takes numbers in a body, where the URL has texts. */
-function replay({ since, ...filter }, { count: total, maybe_stored: maybe }, what) {
-  const input = { name: 'rate', type: 'number', min: 1, max: 100_000, value: 500, required: true };
+function replay(filter, { count: total, maybe_stored: maybe }, what) {
   ask({
     title: `Replay ${what}`,
     text: [
       'Requeues them, giving priority to live hooks. Correct the cause first, or they will fail again.',
       maybe > 0 && `The destination may have ${number(maybe)} of them already.`,
     ],
-    fields: h('label', null, 'Hooks per second', h('input', input)),
+    fields: rateField(),
     go: `Send ${count(total, 'hook')}`,
-    async run({ rate }) {
-      const body = { kind: 'dlq', ...filter, since: since && +since, rate: +rate };
-      await request('POST', 'replays', { body });
-      location.hash = url('replays');
-    },
+    run: ({ rate }) => startReplay({ kind: 'dlq', ...filter, rate }),
   });
 }
 

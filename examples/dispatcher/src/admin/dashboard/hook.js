@@ -1,1 +1,174 @@
 // @ts-check
+// The history of one hook: its request, the sinks that were selected, and each failed attempt.
+
+/** @import { Delivery, Failure, Frame, Hook, Query } from './types.js' */
+
+import { may } from './access.js';
+import { get, now, request } from './api.js';
+import { abandon } from './blocked-keys.js';
+import { curl, readBody, readable } from './body.js';
+import { ask, button, duration, errorCode, h, link, number, showCommand, size, table, time } from './parts.js';
+
+const COLUMNS = { Sink: 'name', State: '', At: '', Attempt: 'number', Took: 'number', Result: 'rest', Actions: 'actions' };
+
+const STATES = {
+  delivered: { dot: 'ok delivered', label: 'delivered' },
+  waiting: { dot: 'lagging', label: 'waiting' },
+  dead: { dot: 'down', label: 'dead letter' },
+  discarded: { dot: 'paused', label: 'discarded' },
+  filtered: { dot: 'info', label: 'filtered out' },
+};
+
+/** @type {(state: keyof typeof STATES, prefix?: string) => unknown[]} */
+export const deliveryState = (state, prefix) => [
+  h('i', { class: `dot ${STATES[state].dot}` }),
+  prefix,
+  STATES[state].label,
+];
+
+/** @param {string} id */
+const pathOf = (id) => `hooks/${encodeURIComponent(id)}`;
+
+/**
+ * @param {Query} query
+ * @param {Frame} frame
+ */
+export function hook({ id = '' }, { redraw, signal }) {
+  /** @type {Hook} */
+  let record;
+  /** @type {string | null} */
+  let body = null;
+
+  async function toggleBody() {
+    body = body === null ? readable(await readBody(pathOf(id))) : null;
+    redraw();
+  }
+
+  async function download() {
+    const href = URL.createObjectURL(new Blob([await readBody(pathOf(id))]));
+    signal.addEventListener('abort', () => URL.revokeObjectURL(href));
+    h('a', { href, download: `${id}.body` }).click();
+  }
+
+  const copyAsCurl = async () => showCommand('Send this hook again', await curl(record, await readBody(pathOf(id))));
+
+  return {
+    lively: true,
+    async load() {
+      record = await get(pathOf(id));
+    },
+    draw() {
+      const headers = record.headers.map((cells) => ({ cells }));
+      const rows = [
+        ...(record.earlier_failures ?? []).map((failure) => failureRow(failure, `${failure.sink} (replaced)`)),
+        ...record.deliveries.flatMap((delivery) => deliveryRows(id, delivery)),
+        ...(record.skipped_sinks ?? []).map((sink) => ({ cells: [sink, deliveryState('filtered'), '', '', '', '', ''] })),
+      ];
+      return [
+        h('h2', null, 'Hook ', h('span', { class: 'id' }, record.id)),
+        facts(record),
+        h('h2', null, 'Deliveries'),
+        record.filtered && h('p', null, 'No sink selected this hook. ', routeAgain(id)),
+        rows.length > 0 && table('Deliveries and their failed attempts', COLUMNS, rows),
+        h(
+          'details',
+          { 'data-key': 'headers' },
+          h('summary', null, `Headers (${headers.length})`),
+          table('Headers', { Name: '', Value: 'id rest' }, headers),
+        ),
+        h('h2', null, 'Body'),
+        h(
+          'div',
+          { class: 'buttons', 'data-key': 'body' },
+          button(body === null ? 'Show' : 'Hide', toggleBody),
+          button('Download', download),
+          button('Copy as curl', copyAsCurl),
+        ),
+        body !== null && h('pre', { class: 'body', tabindex: 0 }, body),
+      ];
+    },
+  };
+}
+
+/** @param {Hook} record */
+function facts(record) {
+  const all = {
+    Received: time(record.received_at),
+    Path: record.path,
+    Source: record.source_id,
+    Tenant: record.tenant_id,
+    'Event type': record.event_type,
+    'Event id': record.dedupe_key,
+    Signature: record.verification,
+    Size: size(record.size),
+    'Content type': record.content_type,
+    Trace: record.traceparent?.split('-')[1],
+  };
+  const known = Object.entries(all).filter(([, value]) => value);
+  const items = known.map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value)));
+  return h('dl', null, items);
+}
+
+/**
+ * @param {string} id
+ * @param {Delivery} delivery
+ */
+function deliveryRows(id, delivery) {
+  const { sink, due_at: due, ended_at: ended, took_ms: took, blocked_by: head } = delivery;
+  const scheduled = due && due > now() ? `next attempt in ${duration(due - now())}` : 'due now';
+  const next = head ? link('blocked by an earlier hook', 'hook', { id: head }) : scheduled;
+  const cells = [
+    sink,
+    deliveryState(delivery.state),
+    ended ? time(ended) : next,
+    number(delivery.attempts),
+    took == null ? '–' : `${number(took)} ms`,
+    delivery.state === 'delivered' ? ['Acknowledged', delivery.provider_id && `: ${delivery.provider_id}`] : '–',
+    [!head && resend(id, delivery), delivery.state === 'waiting' && abandon(id, sink)],
+  ];
+  return [{ key: sink, cells }, ...delivery.failures.map((failure) => failureRow(failure, ''))];
+}
+
+/** @type {(failure: Failure, sink: string) => object} */
+const failureRow = (failure, sink) => ({
+  cells: [
+    sink,
+    'failed',
+    time(failure.at),
+    number(failure.attempt),
+    `${number(failure.took_ms)} ms`,
+    [
+      failure.status != null && h('b', null, `Status ${failure.status} `),
+      errorCode(failure),
+      failure.outcome === 'unknown' ? ', may have been stored' : ', not stored',
+      failure.response && h('pre', { class: 'response' }, failure.response),
+    ],
+    '',
+  ],
+});
+
+/**
+ * @param {string} id
+ * @param {Delivery} delivery
+ */
+function resend(id, { sink, state }) {
+  const label = state === 'waiting' ? 'Retry now' : 'Resend';
+  const dialog = {
+    title: `${label}: ${sink}`,
+    text: [`Sends this hook to ${sink} now.`, state === 'delivered' && 'The destination receives a duplicate.'],
+    go: 'Send 1 hook',
+    run: () => request('POST', `${pathOf(id)}/resend`, { body: { sink } }),
+  };
+  return may('replays:write') && button(label, () => ask(dialog), dialog.title);
+}
+
+/** @param {string} id */
+function routeAgain(id) {
+  const dialog = {
+    title: 'Route again',
+    text: 'Sends this hook to the sinks whose filters select it now.',
+    go: 'Send 1 hook',
+    run: () => request('POST', `${pathOf(id)}/resend`),
+  };
+  return may('replays:write') && button(dialog.title, () => ask(dialog));
+}

@@ -1,16 +1,44 @@
 // The frame: the view that the URL names, and the first line, which says whether everything is all right.
 
-import { follow, live, unfollow } from './api.js';
+import { caller, may, mayOpen, ownTenant, scopeOf } from './access.js';
+import { activity } from './activity.js';
+import { follow, get, live, unfollow } from './api.js';
 import { blockedKeys } from './blocked-keys.js';
 import { deadLetters } from './dead-letters.js';
-import { hook, hooks } from './hooks.js';
-import { ask, draw, duration, h, number, time, url } from './parts.js';
+import { hook } from './hook.js';
+import { hooks } from './hooks.js';
+import { ask, button, draw, duration, empty, h, number, time, url } from './parts.js';
+import { rejected } from './quarantine.js';
 import { replays } from './replays.js';
 import { sinks } from './sinks.js';
-import { noProblems, problems } from './status.js';
+import { sources } from './sources.js';
+import { notices } from './status.js';
+import { tenant, tenants } from './tenants.js';
 
-const VIEWS = { sinks, hooks, hook, dead: deadLetters, replays, blocked: blockedKeys };
-const NAMES = { sinks: 'Sinks', hooks: 'Hooks', dead: 'Dead letters', replays: 'Replays' };
+const VIEWS = {
+  sinks,
+  blocked: blockedKeys,
+  activity,
+  hooks,
+  hook,
+  dead: deadLetters,
+  rejected,
+  replays,
+  sources,
+  tenants,
+  tenant,
+};
+const NAMES = {
+  sinks: 'Sinks',
+  activity: 'Activity',
+  hooks: 'Hooks',
+  dead: 'Dead letters',
+  rejected: 'Rejected',
+  replays: 'Replays',
+  sources: 'Sources',
+  tenants: 'Tenants',
+};
+const PARENTS = { blocked: 'sinks', hook: 'hooks', tenant: 'tenants' };
 const REFRESH_MS = 5000;
 
 const $ = (selector) => document.querySelector(selector);
@@ -18,19 +46,34 @@ const main = $('main');
 let view = null;
 let opening = null;
 
+const tabs = () => Object.keys(NAMES).filter(mayOpen);
+const forbidden = (name) => ({ draw: () => empty(`This view requires a token with the scope ${scopeOf(name)}.`) });
+
+function route() {
+  const [named, query] = location.hash.slice(1).split('?');
+  const name = Object.hasOwn(VIEWS, named) ? named : (tabs()[0] ?? 'sinks');
+  return { name, query: Object.fromEntries(new URLSearchParams(query)) };
+}
+
 /** Opens the view of the URL. What stood there stays until the new one has its data. */
 async function open() {
   document.querySelectorAll('dialog').forEach((dialog) => dialog.close());
-  const [named, query] = location.hash.slice(1).split('?');
-  const name = VIEWS[named] ? named : 'sinks';
-  const next = VIEWS[name](Object.fromEntries(new URLSearchParams(query)), redraw);
+  const { name, query } = route();
+  if (caller.tenants?.includes(query.tenant) && query.tenant !== ownTenant()) return switchTenant(query.tenant);
+  opening?.abort();
+  const { signal } = (opening = new AbortController());
+  const next = mayOpen(name) ? VIEWS[name](query, { redraw, signal }) : forbidden(name);
   next.name = name;
-  opening = next;
+  $('#search input').value = query.q ?? '';
   main.ariaBusy = 'true';
   await load(next);
-  if (opening !== next) return;
+  if (signal.aborted) return;
   main.ariaBusy = 'false';
-  if (view && view.name !== name) scrollTo(0, 0);
+  if (view && view.name !== name) {
+    main.replaceChildren();
+    scrollTo(0, 0);
+    if (document.activeElement !== $('#search input')) main.focus({ preventScroll: true });
+  }
   view = next;
   redraw();
 }
@@ -61,15 +104,38 @@ function redraw() {
   if (!view) return;
   const error = view.error && !live.lost && h('p', { class: 'bad error', role: 'alert' }, view.error);
   draw(main, error, view.drawable && view.draw());
-  const dead = live.state?.dead_letters;
-  const tab = ([name, text]) =>
+  const badges = { dead: live.state?.dead_letters, rejected: live.state?.quarantined };
+  const tab = (name) =>
     h(
       'a',
-      { href: url(name), 'aria-current': view.name === name && 'page' },
-      text,
-      name === 'dead' && dead > 0 && [' ', h('b', null, number(dead))],
+      { href: url(name), 'aria-current': (PARENTS[view.name] ?? view.name) === name && 'page' },
+      NAMES[name],
+      badges[name] > 0 && [' ', h('b', null, number(badges[name]))],
     );
-  draw($('nav'), Object.entries(NAMES).map(tab));
+  draw($('nav'), tabs().map(tab));
+}
+
+function switchTenant(name) {
+  sessionStorage.setItem('tenant', name);
+  location.reload();
+}
+
+function drawAccount() {
+  const signOut = () => {
+    sessionStorage.clear();
+    location.reload();
+  };
+  const onchange = ({ target }) => {
+    const { name } = route();
+    history.replaceState(null, '', url(PARENTS[name] ?? name));
+    switchTenant(target.value);
+  };
+  const choices = caller.tenants?.map((name) => h('option', { selected: name === ownTenant() }, name));
+  draw(
+    $('#account'),
+    choices && h('select', { 'aria-label': 'Tenant', onchange }, choices),
+    sessionStorage.getItem('token') && button('Sign out', signOut),
+  );
 }
 
 function connection({ state, lost, error }) {
@@ -83,11 +149,11 @@ let spoken = '';
 function drawFirstLine() {
   const { state, lost, paused } = live;
   if (!state && !lost) return;
-  const found = state ? problems(state) : [];
+  const found = state ? notices(state).filter(({ level }) => !lost || level !== 'ok') : [];
   if (lost) found.unshift(connection(live));
-  const [first, ...others] = found.length ? found : [noProblems(state)];
+  const [first, ...others] = found;
   const dot = (level) => h('i', { class: `dot ${level}` });
-  const since = paused && ['At ', time(state.at), ': '];
+  const since = paused && state && ['At ', time(state.at), ': '];
   const more = others.map(({ level, say, todo }) => h('li', null, dot(level), say, ' ', todo));
   $('#first').className = first.level;
   draw(
@@ -112,7 +178,31 @@ $('#pause').onclick = () => {
   redraw();
 };
 
-addEventListener('hashchange', open);
+$('#search').onsubmit = (event) => {
+  event.preventDefault();
+  const { name, query } = route();
+  const q = $('#search input').value.trim();
+  const target = url('hooks', { ...(name === 'hooks' && query), q, cursor: null, within: null });
+  if (target === location.hash) open();
+  else location.hash = target;
+};
+
+async function start() {
+  try {
+    Object.assign(caller, await get('whoami'));
+  } catch (error) {
+    draw($('#first'), h('p', { class: 'say' }, error.message), h('p', null, 'Retrying every second.'));
+    setTimeout(start, 1000);
+    return;
+  }
+  if (!may('metrics:read')) draw($('#first'), empty('The status requires a token with the scope metrics:read.'));
+  $('#search').hidden = !mayOpen('hooks');
+  drawAccount();
+  addEventListener('hashchange', open);
+  follow(redraw);
+  open();
+}
+
 addEventListener('unhandledrejection', ({ reason }) => {
   ask({ title: 'Request failed', text: reason.message, close: 'Close' });
 });
@@ -126,5 +216,4 @@ setInterval(() => {
   if (live.lost) redraw();
   refresh();
 }, 1000);
-follow(redraw);
-open();
+start();

@@ -1,16 +1,27 @@
 // What the views share: elements, numbers and times as people write them, tables, charts, dialogs.
 
+import { mayOpen } from './access.js';
+
 const HANDLERS = ['onclick', 'onsubmit', 'onchange', 'oninput'];
 
-/** Makes an element. Strings among the children become text, never markup. */
+/** Spells out control characters and direction overrides, which could hide or reorder text. */
+export const visible = (text) =>
+  text.replace(
+    /(?![\t\n\r])[\p{Cc}\u202a-\u202e\u2066-\u2069]/gu,
+    (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`,
+  );
+
+/** Makes an element; SVG tags have the prefix `svg:`. Strings among the children become text, never markup. */
 export function h(tag, props, ...children) {
-  const svg = tag === 'svg' || tag === 'path';
-  const node = svg ? document.createElementNS('http://www.w3.org/2000/svg', tag) : document.createElement(tag);
+  const node = tag.startsWith('svg')
+    ? document.createElementNS('http://www.w3.org/2000/svg', tag.replace('svg:', ''))
+    : document.createElement(tag);
   for (const [name, value] of Object.entries(props ?? {})) {
     if (HANDLERS.includes(name)) node[name] = value;
     else if (value != null && value !== false) node.setAttribute(name, value);
   }
-  node.append(...children.flat(Infinity).filter((child) => child != null && child !== false));
+  const present = children.flat(Infinity).filter((child) => child != null && child !== false);
+  node.append(...present.map((child) => (typeof child === 'string' ? visible(child) : child)));
   return node;
 }
 
@@ -22,7 +33,7 @@ export function h(tag, props, ...children) {
 export function draw(parent, ...nodes) {
   const focused = document.activeElement;
   fill(parent, h('div', null, nodes));
-  if (focused !== document.activeElement && focused.isConnected) focused.focus({ preventScroll: true });
+  if (focused !== document.activeElement) (focused.isConnected ? focused : parent).focus({ preventScroll: true });
 }
 
 function fill(parent, fresh) {
@@ -52,6 +63,7 @@ function update(old, next) {
     if (old.data !== next.data) old.data = next.data;
     return;
   }
+  const hasNewValue = old.getAttribute('value') !== next.getAttribute('value');
   for (const { name } of [...old.attributes]) {
     // Whether <details> is open is the reader's choice.
     if (name !== 'open' && !next.hasAttribute(name)) old.removeAttribute(name);
@@ -61,7 +73,12 @@ function update(old, next) {
   }
   for (const name of HANDLERS) if (old[name] !== next[name]) old[name] = next[name];
   fill(old, next);
-  if (old.matches('input, select') && old !== document.activeElement) old.value = next.value;
+  // A search field applies as the user types, so its own value is the newest.
+  const isTyping = old === document.activeElement && old.type === 'search';
+  if (old.matches('input, select') && hasNewValue && !isTyping) {
+    old.value = next.value;
+    old.setCustomValidity('');
+  }
 }
 
 /** 3,210 */
@@ -112,7 +129,8 @@ export const search = (query = {}) => (given(query).length ? `?${new URLSearchPa
 /** `#hooks?sink=acme`: a view is a URL with its filters. */
 export const url = (view, query) => `#${view}${search(query)}`;
 
-export const link = (text, view, query) => h('a', { href: url(view, query) }, text);
+/** Plain text if the token cannot open the view. */
+export const link = (text, view, query) => (mayOpen(view) ? h('a', { href: url(view, query) }, text) : text);
 
 export const button = (text, onclick, label) => h('button', { onclick, 'aria-label': label }, text);
 
@@ -142,31 +160,6 @@ export function table(caption, columns, rows) {
   );
 }
 
-/** One control a filter, `{ name: [label, choices] }`. A change opens the view with it in the URL. */
-export function filters(view, query, fields) {
-  const apply = (event) => {
-    event.preventDefault();
-    const values = Object.fromEntries(new FormData(event.currentTarget));
-    if (values.since) values.since = new Date(values.since).getTime();
-    location.hash = url(view, values);
-  };
-  const control = ([name, [label, choices]]) => {
-    let value = query[name] ?? '';
-    if (name === 'since' && value) {
-      const local = value - new Date(+value).getTimezoneOffset() * 60_000;
-      value = new Date(local).toISOString().slice(0, 16);
-    }
-    const type = name === 'since' ? 'datetime-local' : 'search';
-    const option = (choice) => h('option', { value: choice, selected: choice === value }, choice || 'all');
-    const input = choices
-      ? h('select', { name }, [...new Set(['', value, ...choices])].map(option))
-      : h('input', { name, type, value, placeholder: 'all' });
-    return h('label', null, label, input);
-  };
-  const form = { class: 'filters', onchange: apply, onsubmit: apply };
-  return h('form', form, Object.entries(fields).map(control), h('button', { class: 'hidden', tabindex: -1 }, 'Filter'));
-}
-
 /** Bars of counts a minute, oldest first; the last minute still runs. Hovering shows the values. */
 export function spark(values, what) {
   const most = Math.max(...values, 1);
@@ -183,9 +176,9 @@ export function spark(values, what) {
       'data-values': values.join(' '),
       'data-what': what,
     },
-    h('path', { class: 'base', d: `M0 20h${values.length * 2}` }),
-    h('path', { d: bars.slice(0, -1).join('') }),
-    h('path', { class: 'running', d: bars.at(-1) }),
+    h('svg:path', { class: 'base', d: `M0 20h${values.length * 2}` }),
+    h('svg:path', { d: bars.slice(0, -1).join('') }),
+    h('svg:path', { class: 'running', d: bars.at(-1) }),
   );
 }
 
@@ -206,13 +199,13 @@ document.addEventListener('pointermove', ({ target, clientX }) => {
 
 const ARROWS = { ArrowUp: [0, -1], ArrowDown: [0, 1], ArrowLeft: [-1, 0], ArrowRight: [1, 0] };
 
-// `/` goes to the first filter, the arrow keys from link to link in a table.
+// `/` goes to the search box, the arrow keys from link to link in a table.
 document.addEventListener('keydown', (event) => {
   const { key, target } = event;
-  if (event.ctrlKey || event.metaKey || event.altKey || target.matches('input, select')) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || target.closest('input, select, dialog')) return;
   const row = target.closest('tbody tr');
   let next;
-  if (key === '/') next = document.querySelector('main input');
+  if (key === '/') next = document.querySelector('#search input');
   if (ARROWS[key] && row) {
     const [x, y] = ARROWS[key];
     const stops = (row) => [...(row?.querySelectorAll('a, button') ?? [])];
@@ -227,36 +220,53 @@ document.addEventListener('keydown', (event) => {
 /**
  * Opens a dialog with a paragraph for each text. `run(values, progress, signal)` does what the button
  * says: the dialog shows its progress and can stop it, closes when it has succeeded, and says why it
- * has not.
- * @param {{ title: string, text?: unknown, fields?: unknown, go?: string, run?: Function,
- *   close?: string | null, danger?: boolean }} options
+ * has not. With `preview`, the first submission only describes the action and a second one runs it.
+ * @typedef {(values: object, progress: (text: string) => void, signal: AbortSignal) => unknown} Run
+ * @typedef {{ text?: unknown, go?: string, run?: Run, danger?: boolean }} Step
+ * @param {Step & { title: string, fields?: unknown, close?: string | null,
+ *   preview?: (form: HTMLFormElement) => Promise<Step> }} options
  */
-export function ask({ title, text, fields, go, run, close = 'Cancel', danger }) {
+export function ask({ title, text, fields, go, run, preview, close = 'Cancel', danger }) {
   const stop = new AbortController();
-  const status = h('p', { role: 'status' });
-  const start = go && h('button', { class: danger ? 'danger' : 'primary', autofocus: !fields }, go);
-  const progress = (message) => (status.textContent = message);
+  const status = h('div', { role: 'status' });
+  const start = go && h('button', { autofocus: !fields && !danger });
+  const progress = (message) => draw(status, message);
+  let step;
+  const enter = (next) => {
+    step = next;
+    if (start) Object.assign(start, { textContent: step.go, className: step.danger ? 'danger' : 'primary' });
+    progress(step.text);
+  };
+  const reset = () => enter({ go, run, danger });
+  reset();
   const onsubmit = async (event) => {
     event.preventDefault();
     start.disabled = true;
+    progress('Working …');
+    const submitted = step;
     try {
-      await run(Object.fromEntries(new FormData(event.target)), progress, stop.signal);
-      dialog.close();
+      if (step.run) {
+        await step.run(Object.fromEntries(new FormData(form)), progress, stop.signal);
+        return dialog.close();
+      }
+      const next = await preview(form);
+      // An edit in the meantime has made the preview obsolete.
+      if (step === submitted) enter(next);
     } catch (error) {
-      progress(error.message);
-      start.disabled = false;
+      progress(h('p', { class: 'bad error' }, error.message));
     }
+    start.disabled = false;
+    (step.danger ? leave : start).focus();
   };
   const paragraphs = [text ?? []].flat().map((part) => part && h('p', null, part));
-  const leave = close && h('button', { type: 'button', onclick: () => dialog.close() }, close);
+  const leave = close && h('button', { type: 'button', autofocus: danger, onclick: () => dialog.close() }, close);
   const form = h(
     'form',
-    { onsubmit },
+    { onsubmit, oninput: reset },
     h('h2', null, title),
     paragraphs,
     fields,
-    status,
-    h('footer', null, start, leave),
+    h('footer', null, status, h('div', { class: 'buttons' }, start, leave)),
   );
   const dialog = h('dialog', { 'aria-label': title }, form);
   dialog.addEventListener('close', () => {
@@ -266,6 +276,12 @@ export function ask({ title, text, fields, go, run, close = 'Cancel', danger }) 
   document.body.append(dialog);
   dialog.showModal();
   return dialog;
+}
+
+/** Shows a shell command, and copies it where the browser allows that. */
+export async function showCommand(title, command) {
+  const copied = navigator.clipboard?.writeText(command).then(() => 'Copied to the clipboard.');
+  ask({ title, text: await copied?.catch(() => null), fields: h('pre', { tabindex: 0 }, command), close: 'Close' });
 }
 
 const CLASSES = {
@@ -281,7 +297,7 @@ const OUTCOMES = {
 };
 
 /** An error code, which opens its words: what to do, and whether the destination may have the hook. */
-export function errorCode({ code, reason, class: kind, outcome, since, at, hook }) {
+export function errorCode({ code, reason, class: kind, outcome, since = null, at, hook = null }) {
   const text = [
     sentence(reason),
     CLASSES[kind],

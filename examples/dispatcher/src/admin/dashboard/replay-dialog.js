@@ -1,1 +1,68 @@
 // @ts-check
+// Starts replays.
+
+/** @import { Query } from './types.js' */
+
+import { mayOpen } from './access.js';
+import { request, send } from './api.js';
+import { formValues, timeInput } from './filters.js';
+import { ask, count, duration, h, url } from './parts.js';
+
+export const rateField = () =>
+  h('label', null, 'Hooks per second', h('input', { name: 'rate', type: 'number', min: 1, max: 100_000, value: 500, required: true }));
+
+/**
+ * Converts the strings of a URL or a form to a request body.
+ * @param {Query} values
+ */
+function replayBody(values) {
+  const given = Object.entries(values).filter(([, value]) => value);
+  const numeric = ['since', 'until', 'rate'];
+  return Object.fromEntries(given.map(([name, value]) => [name, (numeric.includes(name) && Number(value)) || value]));
+}
+
+/** @type {(values: Query) => Promise<number>} */
+export const countReplay = async (values) => (await send('POST', 'replays/preview', { body: replayBody(values) })).total;
+
+/** @param {Query} values */
+export async function startReplay(values) {
+  await request('POST', 'replays', { body: replayBody(values) });
+  if (mayOpen('replays')) location.hash = url('replays');
+}
+
+/**
+ * Counts the delivered or filtered hooks of a time range, and replays them after confirmation.
+ * @param {Query} filter The initial values.
+ */
+export function replayHooks(filter) {
+  const kinds = ['delivered', 'filtered'].map((kind) => h('option', { selected: kind === filter.state }, kind));
+  const since = timeInput('since', filter.since);
+  since.required = true;
+  const labels = { source_id: 'Source', tenant: 'Tenant', sink: 'Sink', event_type: 'Event type' };
+  const fields = [
+    h('label', null, 'Hooks that were', h('select', { name: 'kind' }, kinds)),
+    rateField(),
+    h('label', null, 'Since', since),
+    h('label', null, 'Until', timeInput('until', filter.until)),
+    Object.entries(labels).map(([name, label]) =>
+      h('label', null, label, h('input', { name, value: filter[name], placeholder: 'all' })),
+    ),
+  ];
+  ask({
+    title: 'Replay a time range',
+    text: 'Delivered hooks are sent again as duplicates. Filtered hooks are routed with the current filters.',
+    fields: h('div', { class: 'pairs' }, fields),
+    go: 'Count',
+    async preview(form) {
+      const values = formValues(form);
+      const total = await countReplay(values);
+      if (!total) throw new Error(`No ${values.kind} hook matches.`);
+      const what = count(total, values.kind === 'delivered' ? 'message' : 'hook');
+      return {
+        text: `Replaying ${what} takes about ${duration((total / Number(values.rate)) * 1000)}.`,
+        go: `Replay ${what}`,
+        run: () => startReplay(values),
+      };
+    },
+  });
+}

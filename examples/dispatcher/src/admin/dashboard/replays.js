@@ -1,5 +1,6 @@
-// Replays: dead letters that were sent again, how far each is, and how to stop it.
+// Replays: their progress, and the actions that pause or cancel one.
 
+import { may } from './access.js';
 import { get, request } from './api.js';
 import { ask, button, count, empty, h, link, number, table, time } from './parts.js';
 
@@ -9,10 +10,18 @@ const COLUMNS = {
   State: '',
   Sent: 'number',
   Progress: '',
+  Skipped: 'number',
   Delivered: 'number',
   'Dead letters': 'number',
   Rate: 'number',
   Actions: 'actions',
+};
+
+const KINDS = { dlq: 'dead letters', quarantine: 'quarantine', delivered: 'delivered hooks', filtered: 'filtered hooks' };
+
+const SKIPPED = {
+  quarantine: 'Skipped requests were duplicates, or failed verification again and stay in quarantine.',
+  filtered: 'The current filters do not select the skipped hooks.',
 };
 
 export function replays() {
@@ -39,14 +48,20 @@ export function replays() {
       key: id,
       cells: [
         time(job.created_at),
-        [job.kind === 'quarantine' && 'quarantine: ', words(filter), error && h('div', { class: 'bad error' }, error)],
+        [
+          `${KINDS[job.kind]}: `,
+          words(filter),
+          job.skipped > 0 && h('div', { class: 'warn error' }, SKIPPED[job.kind]),
+          error && h('div', { class: 'bad error' }, error),
+        ],
         state,
         job.finished_at ? number(moved) : `${number(moved)} of ${number(total)}`,
         h('progress', bar),
+        number(job.skipped),
         number(job.delivered),
         job.dead ? link(number(job.dead), 'dead', { sink: filter.sink }) : '0',
         `${number(job.rate)}/s`,
-        [
+        may('replays:write') && [
           state === 'running' && button('Pause', () => change(id, 'paused')),
           state === 'paused' && button('Resume', resume),
           !job.finished_at && button('Cancel', () => change(id, 'cancelled')),
@@ -61,7 +76,7 @@ export function replays() {
     draw: () =>
       jobs.length
         ? table('Replays, newest first', COLUMNS, jobs.map(row))
-        : empty('No replays yet. Start one from the ', link('dead letters', 'dead'), '.'),
+        : empty('No replays yet. Start one from the ', link('dead letters', 'dead'), ' or the ', link('hooks', 'hooks'), '.'),
   };
 }
 

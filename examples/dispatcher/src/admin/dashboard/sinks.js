@@ -1,9 +1,13 @@
 // Sinks: those that need a person first, and what can be done about each.
 
+import { caller, may } from './access.js';
 import { LIVE_SINKS, get, live, now, request } from './api.js';
+import { charts } from './chart.js';
 import {
   ask, button, count, duration, empty, errorCode, h, link, number, sentence, spark, sum, table, url,
 } from './parts.js';
+
+const CHART_REFRESH_MS = 5000;
 
 const COLUMNS = {
   Sink: 'name',
@@ -23,6 +27,7 @@ function condition(sink) {
 
 /** A button that asks first, and then pauses, resumes, retries or probes the sink. */
 export function action(verb, { name, waiting }) {
+  if (!may('routes:write')) return null;
   const [title, text, go] = {
     probe: ['Probe', 'Sends 1 pending hook. The sink stays paused.', 'Send 1 hook'],
     retry: [
@@ -54,7 +59,7 @@ function row(sink) {
     key: name,
     is,
     cells: [
-      [h('i', { class: `dot ${is}` }), name],
+      [h('i', { class: `dot ${is}` }), link(name, 'activity', { sink: name })],
       sink.kind ? `${sink.kind} ${sink.to}` : 'not configured',
       state(sink),
       waiting ? link(number(waiting), 'hooks', { sink: name, state: 'waiting' }) : '0',
@@ -63,17 +68,18 @@ function row(sink) {
       dead ? link(number(dead), 'dead', { sink: name }) : '0',
       error ? [errorCode(error), ' ', sentence(error.reason)] : '–',
       [
-        is !== 'healthy' && is !== 'broken' && action(is === 'paused' ? 'probe' : 'retry', sink),
+        !['healthy', 'degraded', 'broken'].includes(is) && action(is === 'paused' ? 'probe' : 'retry', sink),
         action(is === 'paused' ? 'resume' : 'pause', sink),
       ],
     ],
   };
 }
 
-const chart = (what, values) =>
-  h('div', null, h('dt', null, `${what} in the last hour`), h('dd', null, spark(values, what), number(sum(values))));
+// Kept across views, because each keystroke in the filter opens a new one.
+let series;
+let chartedAt = 0;
 
-export function sinks({ find = '', limit }) {
+export function sinks({ find = '', limit }, { redraw }) {
   const oninput = ({ target }) => {
     history.replaceState(null, '', url('sinks', { find: target.value }));
     dispatchEvent(new Event('hashchange'));
@@ -90,23 +96,29 @@ export function sinks({ find = '', limit }) {
     });
   };
   let found;
+  async function loadCharts() {
+    chartedAt = Date.now();
+    series = await get('series', { period: '1h' }).catch(() => null);
+    redraw();
+  }
   return {
     lively: !limit,
     async load() {
+      // Not awaited: the sinks must appear even if the store does not respond.
+      if (!caller.tenants && Date.now() - chartedAt >= CHART_REFRESH_MS) loadCharts();
       if (find || limit) found = await get('sinks', { search: find, limit: limit ?? LIVE_SINKS });
     },
     draw() {
       if (!live.state) return null;
-      const { accepted, delivered, dead } = live.state;
       const { sinks: shown, sinks_total: total } = found ?? live.state;
       const more = Math.min(total, shown.length * 10);
       const input = h('input', { type: 'search', value: find, oninput, placeholder: 'all' });
       return [
-        h('dl', null, chart('accepted', accepted), chart('delivered', delivered), chart('dead letters', dead)),
+        !caller.tenants && h('section', { class: 'overview', 'aria-label': 'The last hour' }, series && charts(series)),
         h('form', { class: 'filters', onsubmit }, h('label', null, 'Sink', input)),
         total
           ? table('Sinks, the most urgent first', COLUMNS, changed(shown))
-          : empty(find ? 'No sink matches.' : 'The configuration has no sinks.'),
+          : empty(find ? 'No sink matches.' : 'There are no sinks.'),
         shown.length < total && link(`Show ${number(more)} of ${count(total, 'sink')}`, 'sinks', { find, limit: more }),
       ];
     },

@@ -1,48 +1,206 @@
 // The fields of the admin API that the type-checked modules use. /openapi.json describes them.
 
-export interface Failure {
-  code: string;
-  reason: string;
-  class: string;
-  outcome: string;
-  since: number;
-  at: number;
-  hook: string;
+/** The parameters in a view's URL. */
+export type Query = Record<string, string | undefined>;
+
+/** What a view gets from the frame. `signal` aborts when the user leaves the view. */
+export interface Frame {
+  redraw: () => void;
+  signal: AbortSignal;
+}
+
+export interface Page<Entry> {
+  entries: Entry[];
+  next_cursor?: string | null;
 }
 
 export interface Sink {
   name: string;
+  kind: string;
+  to: string;
+  state: string;
   waiting: number;
-  tenants_waiting: number;
-  oldest_tenant: string | null;
-  last_error: Failure | null;
 }
 
-export interface SinkGroup {
-  state: 'broken' | 'down' | 'blocked' | 'failing' | 'paused' | 'healthy';
-  lagging: boolean;
-  count: number;
-  waiting: number;
-  blocked_keys: number;
-  oldest_due_ms: number;
-  delivered_last_minute: number;
-  examples: Sink[];
+export type Level = 'ok' | 'info' | 'warning' | 'critical';
+
+export interface Problem {
+  kind: string;
+  level: Level;
+  summary: string;
+  advice: string;
+  command: string | null;
+  sink: string | null;
+  source_id: string | null;
+  tenant_id: string | null;
 }
 
 export interface Status {
-  ready: 'ready' | 'unavailable' | 'draining';
-  reason: string | null;
-  accepted: number[];
-  dead: number[];
+  level: Level;
+  problems: Problem[];
   waiting: number;
-  dead_letters: number;
-  quarantined: number | null;
+  sinks: Sink[];
   sinks_total: number;
-  summary: SinkGroup[];
-  broken: { tenant: string; source: string | null; error: string }[];
-  broken_total: number;
-  paused_tenants: string[];
-  paused_tenants_total: number;
+}
+
+export interface Failure {
+  sink: string;
+  at: number;
+  attempt: number;
+  took_ms: number;
+  code: string;
+  reason: string;
+  class: string;
+  outcome: string;
+  status: number | null;
+  response: string | null;
+}
+
+export interface Delivery {
+  sink: string;
+  state: 'waiting' | 'delivered' | 'dead' | 'discarded';
+  attempts: number;
+  code?: string;
+  due_at?: number;
+  ended_at?: number;
+  took_ms?: number;
+  blocked_by?: string;
+  provider_id?: string;
+  failures: Failure[];
+}
+
+export interface Hook {
+  id: string;
+  source_id: string;
+  tenant_id?: string;
+  received_at: number;
+  size: number;
+  path: string;
+  headers: [string, string][];
+  content_type?: string;
+  event_type?: string;
+  dedupe_key?: string;
+  verification?: string;
+  traceparent?: string;
+  filtered: boolean;
+  deliveries: Delivery[];
+  skipped_sinks?: string[];
+  earlier_failures?: Failure[];
+}
+
+export interface HookPage extends Page<Hook> {
+  scan: { examined: number; reached_at: number | null };
+}
+
+export interface Outage {
+  sink: string;
+  tenant_id: string | null;
+  started_at: number;
+  ended_at: number | null;
+  throttled: boolean;
+  code: string | null;
+}
+
+export type Measure = 'accepted' | 'rejected' | 'delivered' | 'failed' | 'dead';
+
+export interface Series extends Record<Measure, number[]> {
+  start: number;
+  step_ms: number;
+  outages: Outage[];
+}
+
+export interface Rejections {
+  source_id: string | null;
+  tenant_id: string | null;
+  reason: string;
+  status: number;
+  quarantined: boolean;
+  count: number;
+  first_at: number;
+  last_at: number;
+  last_hook_at: number | null;
+}
+
+export interface Quarantined {
+  id: string;
+  source_id: string;
+  tenant_id: string | null;
+  received_at: number;
+  reason: string;
+  size: number;
+}
+
+export interface Source {
+  source_id: string;
+  managed_by: 'file' | 'api';
+  tenant: string | null;
+  url: string;
+  verification: string | null;
+  last_hook_at: number | null;
+  error: string | null;
+}
+
+export interface SinkDefinition {
+  name?: string;
+  kind?: string;
+  type?: string;
+  [option: string]: unknown;
+}
+
+export type SinkEntry = string | SinkDefinition;
+
+export interface Tenant {
+  tenant: string;
+  managed_by: 'file' | 'api';
+  sinks: SinkEntry[] | null;
+  paused: boolean;
+  error: string | null;
+  /** Set by the dashboard for a tenant that does not exist yet. */
+  isNew?: boolean;
+}
+
+export interface TenantSummary extends Tenant {
+  sinks: string[];
+  sources: string[];
+}
+
+export interface BacklogMove {
+  from: string;
+  to: string[];
+  outcome: 'moved' | 'filtered' | 'dead_lettered';
+  pending: number;
+  truncated: boolean;
+}
+
+export interface TenantChange {
+  warnings: string[];
+  checks: { sink: string; status: 'ok' | 'skipped' | 'failed'; detail: string | null }[];
+  moves: BacklogMove[];
+}
+
+export interface Schema {
+  $ref?: string;
+  $defs?: Record<string, Schema>;
+  anyOf?: Schema[];
+  oneOf?: Schema[];
+  type?: string | string[];
+  const?: unknown;
+  enum?: unknown[];
+  items?: Schema;
+  properties?: Record<string, Schema>;
+  required?: string[];
+  minimum?: number;
+  maximum?: number;
+  description?: string;
+  examples?: unknown[];
+  writeOnly?: boolean;
+  'x-destination'?: string;
+}
+
+export interface Plugin {
+  kind: string;
+  summary: string;
+  options: Schema;
 }
 
 export interface BlockedKey {

@@ -1,0 +1,219 @@
+// The questions of an operator, answered in the dashboard. Each step builds on the previous ones.
+
+import assert from 'node:assert/strict';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { MARKUP, TOKENS } from './shop.mjs';
+import { hasFocus } from './user.mjs';
+
+export const QUESTIONS = [recoverFromWrongSecret, findOrder, readResponse, reviewLastNight, addDestination];
+export const EDGE_CASES = [clickOutage, showNestedBody, useScopedTokens];
+
+/** The vocabulary of the steps. */
+export function session({ page, user, shop, picture }) {
+  const button = (name) => page.getByRole('button', { name, exact: true });
+  const field = (label) => page.getByLabel(label, { exact: true }).last();
+  const link = (name) => page.getByRole('link', { name });
+  const see = (text) => page.locator('main, #first, dialog').getByText(text).first().waitFor();
+  const row = (name) => page.getByRole('row', { name });
+  const press = (name) => user.press(button(name));
+  async function enter(label, text) {
+    await user.type(field(label), text);
+    await page.keyboard.press('Enter');
+  }
+  async function openView(name) {
+    await user.press(page.locator('nav').getByRole('link', { name }));
+    await page.locator('nav [aria-current]', { hasText: name }).waitFor();
+  }
+  async function signIn(token) {
+    await enter('Token', token);
+    await page.locator('nav [aria-current]').waitFor();
+  }
+  async function received(expected, times = 1) {
+    while (shop.endpoint.received.filter((request) => request === expected).length < times) await sleep(50);
+  }
+  return { page, user, shop, picture, button, field, link, see, row, press, enter, openView, signIn, received };
+}
+
+async function recoverFromWrongSecret({ page, user, shop, picture, link, see, row, press, signIn, received }) {
+  for (const order of [4710, 4711, 4712]) await shop.order(order);
+  await page.goto(shop.urls()[1]);
+  await signIn(TOKENS.ops);
+  await see(/shop \w+ 3 requests.*no_match/);
+  await user.press(link('Show the quarantine'));
+  await row(/shop.*no_match quarantined/).waitFor();
+  await picture('wrong-secret');
+
+  await shop.correctSecret();
+  await press('Release all');
+  await press('Verify 3 requests');
+  await row(/quarantine: all done/).waitFor();
+  await received('/orders 4711');
+  await see(/^(Healthy|No action needed).*no hooks pending/);
+}
+
+async function findOrder({ page, picture, field, see, row, enter }) {
+  await page.keyboard.press('/');
+  assert.ok(await hasFocus(field('Search hooks')));
+  await enter('Search hooks', '4711');
+  await see('Found 1 hook with the id or event id “4711”');
+  const id = await row(/order\.paid 4711.*orders delivered/).getByRole('link').textContent();
+  await picture('search');
+
+  const searches = [
+    [id, `Found 1 hook with the id or event id “${id}”`],
+    ['BUYER-4712', /Found 1 hook with “BUYER-4712” in the body\. Examined 3 hooks/],
+    ['nobody', /Found no hook with “nobody”.*The search is complete/],
+  ];
+  for (const [text, result] of searches) {
+    await enter('Search hooks', text);
+    await see(result);
+  }
+}
+
+async function readResponse({ page, user, shop, picture, button, see, row, press, enter, openView }) {
+  await shop.post('4713', JSON.stringify({ type: MARKUP, note: '\u202egnp.exe' }));
+  await see(/^1 dead letter/);
+  await enter('Search hooks', '4713');
+  await user.press(row(MARKUP).getByRole('link'));
+  await see('Status 422');
+  assert.ok(await hasFocus(page.locator('main')), 'opening a hook moves the focus to it');
+  await see(`customer_id is missing ${MARKUP}\\u001b[31m`);
+  await see('/webhooks/shop?region=eu');
+  await row('refunds filtered out').waitFor();
+  await press('Show');
+  await see(`"type": "${MARKUP}", "note": "\\u202egnp.exe"`);
+  await button('Copy as curl').waitFor();
+  await picture('history');
+
+  await openView('Sinks');
+  await row(/orders.*degraded/).waitFor();
+  await openView('Dead letters');
+  await press('Discard 1 dead letter to orders');
+  assert.ok(await hasFocus(button('Cancel')), 'a second Enter does not discard');
+  await press('Discard 1 dead letter');
+  await see('No dead letters.');
+}
+
+async function reviewLastNight({ page, user, shop, picture, link, see, row, press, enter, openView, signIn, received }) {
+  shop.endpoint.isDown = true;
+  for (let order = 4720; order < 4726; order++) await shop.order(order);
+  await see('is down: orders');
+  await shop.outageRecorded();
+  shop.endpoint.isDown = false;
+  await shop.restart();
+  await shop.api('POST', 'sinks/orders/resume');
+  await page.goto(shop.urls()[1]);
+  await signIn(TOKENS.ops);
+  await see('no hooks pending');
+
+  await openView('Activity');
+  await user.press(link('3 days'));
+  await page.locator('main [aria-current]', { hasText: '3 days' }).waitFor();
+  await see(/^3 rejected/);
+  await see(/^1 dead-lettered/);
+  await picture('last-night');
+  await user.press(link('Affected hooks').first());
+  await row(/order\.paid 4725/).waitFor();
+  await picture('outage');
+
+  await enter('Since', '2020-01-01');
+  await enter('Until', '2020-01-02');
+  await see('Found no hook.');
+  await enter('Until', '2099-01-01 6:00');
+  await see('Found 10 hooks.');
+  await press('Replay a time range …');
+  await press('Count');
+  await see('Replaying 9 messages');
+  await picture('replay');
+  await press('Replay 9 messages');
+  await row(/delivered hooks/).waitFor();
+  await received('/orders 4711', 2);
+}
+
+async function addDestination({ page, user, shop, picture, button, field, see, row, press, enter, openView, received }) {
+  await openView('Tenants');
+  await enter('Tenant name', 'acme');
+  await press('Add a sink');
+  await user.type(field('name'), 'out');
+  await enter('url', `${shop.endpoint.url}/first`);
+  await see('sinks[0].allow_private');
+  await user.press(page.getByText('More options'));
+  await user.choose(field('allow_private'), 'true');
+  await press('Test');
+  await see('acme:out: the options are valid');
+  await picture('sink-form');
+  await press('Add the sink');
+  await button('Swap out').waitFor();
+
+  // Adding a second sink keeps the first one's URL, which the dashboard cannot read.
+  await press('Add a sink');
+  await user.choose(page.getByLabel('Plugin'), 'log');
+  await enter('name', 'audit');
+  await press('Add the sink');
+  await button('Swap audit').waitFor();
+  await shop.order(4730, 'acme/shop');
+  await received('/first 4730');
+  await see('no hooks pending');
+
+  await shop.api('POST', 'tenants/acme/pause');
+  await shop.order(4731, 'acme/shop');
+  await press('Swap out');
+  await enter('url', `${shop.endpoint.url}/second`);
+  await see(/pending hooks? of acme:out will go to acme:out/);
+  await press('Swap the sink');
+  await page.locator('dialog').waitFor({ state: 'detached' });
+  await press('Resume: acme');
+  await press('Resume');
+  await received('/second 4731');
+  await button('Pause: acme').waitFor();
+  await picture('tenant');
+
+  await openView('Sources');
+  await row(`${shop.urls()[0]}/webhooks/`).locator('time').waitFor();
+  await picture('sources');
+}
+
+async function clickOutage({ page, row, openView }) {
+  await openView('Activity');
+  await page.locator('.outage').last().click();
+  await row(/order\.paid 4725/).waitFor();
+}
+
+async function showNestedBody({ page, shop, press }) {
+  const body = '['.repeat(10_000) + ']'.repeat(10_000);
+  const { id } = await shop.post('nested', body);
+  await page.goto(`${shop.urls()[1]}/#hook?id=${id}`);
+  await press('Show');
+  const shown = await page.locator('pre.body').textContent();
+  assert.ok(shown.length < 2 * body.length, 'indentation is bounded');
+  assert.equal(shown.replace(/\s/g, ''), body);
+}
+
+async function useScopedTokens({ page, picture, field, link, see, row, press, openView, signIn }) {
+  const refused = [];
+  page.on('response', (response) => [400, 403].includes(response.status()) && refused.push(response.url()));
+  const changes = page.getByRole('button', { name: /^(Add|Discard|Pause:|Remove|Replay|Resend|Retry|Swap)/ });
+
+  await press('Sign out');
+  await signIn(TOKENS.desk);
+  await see('The status requires a token with the scope metrics:read');
+  assert.deepEqual(await page.locator('nav a').allTextContents(), ['Hooks']);
+  assert.equal(await changes.count(), 0);
+  await link('Hooks').click();
+
+  await press('Sign out');
+  await signIn(TOKENS.tenant);
+  await see('Found 2 hooks.');
+  for (const view of ['Sinks', 'Activity', 'Dead letters', 'Rejected', 'Sources', 'Tenants']) {
+    await openView(view);
+    assert.equal(await changes.count(), 0, view);
+  }
+  await row('acme').getByRole('link').click();
+  await see('Tenant acme');
+  assert.equal(await changes.count(), 0);
+  await picture('tenant-token');
+  await openView('Hooks');
+  await field('Tenant').selectOption('globex');
+  await see('Found no hook.');
+  assert.deepEqual(refused, []);
+}
