@@ -243,3 +243,16 @@ async fn delete_blocks(db: &impl Database, condition: &str) -> Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With another hash, a search would skip the blocks that an earlier version indexed.
+    #[test]
+    fn the_hash_is_part_of_the_stored_format() {
+        let hash = Term::Key("4711".to_owned()).hash();
+        assert_eq!(hash.shard, 2);
+        assert_eq!(hex::encode(hash.bytes), "cc2d9fc1");
+    }
+}
