@@ -16,6 +16,10 @@ export function session({ page, user, shop, picture }) {
   const see = (text) => page.locator('main, #first, dialog').getByText(text).first().waitFor();
   const row = (name) => page.getByRole('row', { name });
   const press = (name) => user.press(button(name));
+  async function confirm(name) {
+    await press(name);
+    await page.locator('dialog').waitFor({ state: 'detached' });
+  }
   async function enter(label, text) {
     await user.type(field(label), text);
     await page.keyboard.press('Enter');
@@ -31,7 +35,7 @@ export function session({ page, user, shop, picture }) {
   async function received(expected, times = 1) {
     while (shop.endpoint.received.filter((request) => request === expected).length < times) await sleep(50);
   }
-  return { page, user, shop, picture, button, field, link, see, row, press, enter, openView, signIn, received };
+  return { page, user, shop, picture, button, field, link, see, row, press, confirm, enter, openView, signIn, received };
 }
 
 async function recoverFromWrongSecret({ page, user, shop, picture, link, see, row, press, signIn, received }) {
@@ -70,7 +74,7 @@ async function findOrder({ page, picture, field, see, row, enter }) {
   }
 }
 
-async function readResponse({ page, user, shop, picture, button, see, row, press, enter, openView }) {
+async function readResponse({ page, user, shop, picture, button, see, row, press, confirm, enter, openView }) {
   await shop.post('4713', JSON.stringify({ type: MARKUP, note: '\u202egnp.exe' }));
   await see(/^1 dead letter/);
   await enter('Search hooks', '4713');
@@ -90,7 +94,7 @@ async function readResponse({ page, user, shop, picture, button, see, row, press
   await openView('Dead letters');
   await press('Discard 1 dead letter to orders');
   assert.ok(await hasFocus(button('Cancel')), 'a second Enter does not discard');
-  await press('Discard 1 dead letter');
+  await confirm('Discard 1 dead letter');
   await see('No dead letters.');
 }
 
@@ -130,7 +134,8 @@ async function reviewLastNight({ page, user, shop, picture, link, see, row, pres
   await received('/orders 4711', 2);
 }
 
-async function addDestination({ page, user, shop, picture, button, field, see, row, press, enter, openView, received }) {
+async function addDestination(tools) {
+  const { page, user, shop, picture, button, field, see, row, press, confirm, enter, openView, received } = tools;
   await openView('Tenants');
   await enter('Tenant name', 'acme');
   await press('Add a sink');
@@ -142,14 +147,14 @@ async function addDestination({ page, user, shop, picture, button, field, see, r
   await press('Test');
   await see('acme:out: the options are valid');
   await picture('sink-form');
-  await press('Add the sink');
+  await confirm('Add the sink');
   await button('Swap out').waitFor();
 
   // Adding a second sink keeps the first one's URL, which the dashboard cannot read.
   await press('Add a sink');
   await user.choose(page.getByLabel('Plugin'), 'log');
   await enter('name', 'audit');
-  await press('Add the sink');
+  await confirm('Add the sink');
   await button('Swap audit').waitFor();
   await shop.order(4730, 'acme/shop');
   await received('/first 4730');
@@ -160,10 +165,9 @@ async function addDestination({ page, user, shop, picture, button, field, see, r
   await press('Swap out');
   await enter('url', `${shop.endpoint.url}/second`);
   await see(/pending hooks? of acme:out will go to acme:out/);
-  await press('Swap the sink');
-  await page.locator('dialog').waitFor({ state: 'detached' });
+  await confirm('Swap the sink');
   await press('Resume: acme');
-  await press('Resume');
+  await confirm('Resume');
   await received('/second 4731');
   await button('Pause: acme').waitFor();
   await picture('tenant');

@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
-import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
@@ -140,7 +140,7 @@ async function inBrowser(name, width, test) {
   if (options.assets) {
     await page.route(/:\d+\/(page\/.*)?$/, async (route) => {
       const file = route.request().url().split('/').at(-1) || 'index.html';
-      await route.fulfill({ response: await route.fetch(), body: readFileSync(join(options.assets, file)) });
+      await route.fulfill({ response: await route.fetch(), status: 200, path: join(options.assets, file) });
     });
   }
 

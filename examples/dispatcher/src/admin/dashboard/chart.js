@@ -27,8 +27,8 @@ const BAR_AREA = 0.8;
 /** @param {number} share */
 const percent = (share) => `${(share * 100).toFixed(2)}%`;
 
-/** @param {object} query */
-const hooksUrl = (query) => mayOpen('hooks') && url('hooks', query);
+/** @type {(view: string, query: object) => string | false} */
+const target = (view, query) => mayOpen(view) && url(view, query);
 
 /** @param {Series} series */
 const spanOf = (series) => series.step_ms * series.delivered.length;
@@ -63,6 +63,7 @@ export const charts = (series, filter = {}) => [
 function chart(series, measures, filter, outages = []) {
   const totals = series.delivered.map((_, index) => sum(measures.map((measure) => series[measure][index])));
   const peak = Math.max(...totals);
+  const view = measures.includes('dead') ? 'dead' : 'hooks';
 
   /** @param {number} index */
   function bar(index) {
@@ -78,7 +79,7 @@ function chart(series, measures, filter, outages = []) {
     });
     return h(
       'svg:a',
-      { href: hooksUrl({ ...filter, since, until: since + series.step_ms - 1 }), tabindex: -1 },
+      { href: target(view, { ...filter, since, until: since + series.step_ms - 1 }), tabindex: -1 },
       h('svg:title', null, `${time(since).textContent}: ${values.join(', ')}`),
       h('svg:rect', { ...column, class: 'column', height: '100%' }),
       segments,
@@ -114,7 +115,7 @@ function marker(outage, series) {
   const when = `from ${time(outage.started_at).textContent} for ${duration(end - outage.started_at)}`;
   return h(
     'svg:a',
-    { class: `outage ${state}`, href: hooksUrl(outageFilter(outage)), tabindex: -1 },
+    { class: `outage ${state}`, href: target('hooks', outageFilter(outage)), tabindex: -1 },
     h('svg:title', null, `${outage.sink} ${state} ${when}`),
     h('svg:rect', { ...box, class: 'band', height: '100%' }),
     h('svg:rect', { ...box, height: 4 }),

@@ -92,6 +92,7 @@ export function hooks(query, { redraw, signal }) {
     draw() {
       const { entries, next_cursor: cursor } = found;
       const replay = !q && may('replays:write') && button('Replay a time range …', () => replayHooks(filter));
+      const widen = q && Object.keys(filter).length > 0 && link('Search without filters', 'hooks', { q });
       const older = { ...query, cursor, within: inBodies ? 'bodies' : null };
       return [
         filters('hooks', query, {
@@ -104,7 +105,7 @@ export function hooks(query, { redraw, signal }) {
           event_type: ['Event type'],
           code: ['Error'],
         }),
-        h('div', { class: 'toolbar' }, h('p', { role: 'status' }, progress()), replay),
+        h('div', { class: 'toolbar' }, h('p', { role: 'status' }, progress()), widen || replay),
         entries.length ? table('Hooks, newest first', COLUMNS, entries.map(row)) : !cursor && notListed(),
         cursor && !isScanning && link('Older hooks', 'hooks', older),
       ];

@@ -103,7 +103,7 @@ function redraw() {
   drawFirstLine();
   if (!view) return;
   const error = view.error && !live.lost && h('p', { class: 'bad error', role: 'alert' }, view.error);
-  draw(main, error, view.drawable && view.draw());
+  draw(main, error, view.drawable ? view.draw() : h('p', null, button('Back', () => history.back())));
   const badges = { dead: live.state?.dead_letters, rejected: live.state?.quarantined };
   const tab = (name) =>
     h(

@@ -229,7 +229,11 @@ document.addEventListener('keydown', (event) => {
 export function ask({ title, text, fields, go, run, preview, close = 'Cancel', danger }) {
   const stop = new AbortController();
   const status = h('div', { role: 'status' });
-  const start = go && h('button', { autofocus: !fields && !danger });
+  // The second half of a double click must not confirm a preview.
+  const onclick = (event) => {
+    if (event.detail > 1) event.preventDefault();
+  };
+  const start = go && h('button', { onclick, autofocus: !fields && !danger });
   const progress = (message) => draw(status, message);
   let step;
   const enter = (next) => {

@@ -8,8 +8,9 @@ import { request, send } from './api.js';
 import { formValues, timeInput } from './filters.js';
 import { ask, count, duration, h, url } from './parts.js';
 
-export const rateField = () =>
-  h('label', null, 'Hooks per second', h('input', { name: 'rate', type: 'number', min: 1, max: 100_000, value: 500, required: true }));
+const RATE = { name: 'rate', type: 'number', min: 1, max: 100_000, value: 500, required: true };
+
+export const rateField = () => h('label', null, 'Hooks per second', h('input', RATE));
 
 /**
  * Converts the strings of a URL or a form to a request body.
