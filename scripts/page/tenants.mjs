@@ -53,7 +53,8 @@ export async function walkTenants({ page, hooks, admin, picture, firstLine, conf
   await api('POST', 'sinks/t21:out9/pause');
   await api('POST', 'tenants/t10/pause');
   await openView('Sinks');
-  await firstLine('1 of 122 sinks is paused: t21:out9.');
+  await firstLine('No action needed');
+  await page.locator('#first').getByText('1 of 122 sinks is paused: t21:out9.').waitFor();
   await page.locator('#first').getByText('1 tenant is paused: t10.').waitFor();
   await page.getByRole('rowheader', { name: 't21:out9' }).waitFor();
   assert.equal(await page.locator('tbody tr').count(), 100);

@@ -49,6 +49,7 @@ function nextStep({ kind, sink, source_id, tenant_id: tenant }, status) {
     case 'sink_paused':
       return (only && action('resume', only)) || show('the sinks', 'sinks');
     case 'over_quota':
+    case 'shared_sink':
     case 'sink_failing':
     case 'sink_lagging':
     case 'sink_throttled':
