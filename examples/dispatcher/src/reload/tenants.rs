@@ -162,6 +162,9 @@ impl Live {
             return Err(ChangeError::DefinedInFile);
         }
         spec.retain(|field, _| !READ_ONLY.contains(&field.as_str()));
+        if spec.remove("keep_unchanged") == Some(Value::Bool(true)) {
+            self.restore_unchanged(key, &mut spec);
+        }
         let compiled = writer.validate(key, &spec).await?;
         let change = RouteChange::set(compiled.routes.clone());
         let moves = self.0.router.preview(&change).await?;
@@ -179,6 +182,25 @@ impl Live {
             compiled,
             report,
         })
+    }
+
+    /// Replaces each sink that equals the redacted form of exactly one stored sink with that sink.
+    /// An edited sink gets no stored secret, which could otherwise reach another destination.
+    fn restore_unchanged(&self, key: &ConfigKey, spec: &mut Spec) -> Option<()> {
+        let catalog = self.catalog();
+        let stored = catalog.entries().get(key)?.spec()?;
+        let redacted = self.redacted_sinks(stored)?;
+        let originals = stored.get("sinks")?.as_array()?;
+        for sink in spec.get_mut("sinks")?.as_array_mut()? {
+            let mut matches = redacted
+                .iter()
+                .zip(originals)
+                .filter(|(shown, _)| **shown == *sink);
+            if let (Some((_, original)), None) = (matches.next(), matches.next()) {
+                *sink = original.clone();
+            }
+        }
+        Some(())
     }
 
     fn redacted_sinks(&self, spec: &Spec) -> Option<Vec<Value>> {
