@@ -37,6 +37,17 @@ BEGIN
     WHERE d.hook = next.hook AND d.sink = next.sink AND d.due = 253402300799999;
     RETURN NULL;
 END $$;
+CREATE FUNCTION dispatch.annotate_hook(hook bigint, members text) RETURNS void
+    LANGUAGE plpgsql
+    AS $$
+BEGIN
+    UPDATE dispatch.hooks SET request = '{' || members || substr(request, 2)
+    WHERE seq = hook AND members IS NOT NULL AND request !~ '"(event_type|skipped_sinks)":';
+    IF FOUND THEN
+        INSERT INTO dispatch.hook_bytes SELECT dispatch.day_of(hook), octet_length(members)
+        FROM dispatch.retention WHERE is_only_row AND hook > unmeasured_to;
+    END IF;
+END $$;
 CREATE FUNCTION dispatch.body_expiry(seq bigint, keep_ms bigint) RETURNS bigint
     LANGUAGE sql
     AS $$SELECT greatest(dispatch.now_ms(), max(due) + keep_ms) FROM dispatch.deliveries WHERE hook = seq$$;
@@ -629,19 +640,6 @@ BEGIN
         WHERE tenant = of_tenant AND source = of_source AND key = digest AND expires <= at;
     END LOOP;
 END $$;
-CREATE FUNCTION dispatch.set_event_type(hook bigint, event_type text) RETURNS void
-    LANGUAGE plpgsql
-    AS $$
-DECLARE
-    member text := '"event_type":' || to_json(event_type) || ',';
-BEGIN
-    UPDATE dispatch.hooks SET request = '{' || member || substr(request, 2)
-    WHERE seq = hook AND member IS NOT NULL AND strpos(request, '"event_type":') = 0;
-    IF FOUND THEN
-        INSERT INTO dispatch.hook_bytes SELECT dispatch.day_of(hook), octet_length(member)
-        FROM dispatch.retention WHERE is_only_row AND hook > unmeasured_to;
-    END IF;
-END $$;
 CREATE FUNCTION dispatch.storable_headers(headers jsonb) RETURNS json
     LANGUAGE plpgsql
     AS $$
@@ -699,6 +697,16 @@ BEGIN
     END IF;
     RETURN NULL;
 END $$;
+CREATE TABLE dispatch.activity (
+    kind bigint NOT NULL,
+    minute bigint NOT NULL,
+    sink text NOT NULL COLLATE pg_catalog."C",
+    accepted bigint NOT NULL,
+    rejected bigint NOT NULL,
+    delivered bigint NOT NULL,
+    failed bigint NOT NULL,
+    dead bigint NOT NULL
+);
 CREATE TABLE dispatch.backlog_bytes (
     tenant text NOT NULL COLLATE pg_catalog."C",
     bytes bigint NOT NULL
@@ -857,7 +865,9 @@ CREATE TABLE dispatch.failures (
     class text NOT NULL,
     outcome text NOT NULL,
     code text NOT NULL,
-    reason text NOT NULL
+    reason text NOT NULL,
+    status bigint,
+    response text
 )
 PARTITION BY RANGE (hook);
 CREATE TABLE dispatch.failures_20089 (
@@ -869,7 +879,9 @@ CREATE TABLE dispatch.failures_20089 (
     class text NOT NULL,
     outcome text NOT NULL,
     code text NOT NULL,
-    reason text NOT NULL
+    reason text NOT NULL,
+    status bigint,
+    response text
 )
 WITH (fillfactor='100', autovacuum_vacuum_scale_factor='0.02');
 CREATE TABLE dispatch.failures_20090 (
@@ -881,7 +893,9 @@ CREATE TABLE dispatch.failures_20090 (
     class text NOT NULL,
     outcome text NOT NULL,
     code text NOT NULL,
-    reason text NOT NULL
+    reason text NOT NULL,
+    status bigint,
+    response text
 )
 WITH (fillfactor='100', autovacuum_vacuum_scale_factor='0.02');
 CREATE TABLE dispatch.failures_20091 (
@@ -893,7 +907,9 @@ CREATE TABLE dispatch.failures_20091 (
     class text NOT NULL,
     outcome text NOT NULL,
     code text NOT NULL,
-    reason text NOT NULL
+    reason text NOT NULL,
+    status bigint,
+    response text
 )
 WITH (fillfactor='100', autovacuum_vacuum_scale_factor='0.02');
 CREATE TABLE dispatch.failures_20092 (
@@ -905,7 +921,9 @@ CREATE TABLE dispatch.failures_20092 (
     class text NOT NULL,
     outcome text NOT NULL,
     code text NOT NULL,
-    reason text NOT NULL
+    reason text NOT NULL,
+    status bigint,
+    response text
 )
 WITH (fillfactor='100', autovacuum_vacuum_scale_factor='0.02');
 CREATE TABLE dispatch.failures_other (
@@ -917,11 +935,19 @@ CREATE TABLE dispatch.failures_other (
     class text NOT NULL,
     outcome text NOT NULL,
     code text NOT NULL,
-    reason text NOT NULL
+    reason text NOT NULL,
+    status bigint,
+    response text
 );
 CREATE TABLE dispatch.features (
     name text NOT NULL,
     min_version bigint NOT NULL
+);
+CREATE TABLE dispatch.hook_blocks (
+    last_hook bigint NOT NULL,
+    after_hook bigint NOT NULL,
+    min_received_at bigint NOT NULL,
+    max_received_at bigint NOT NULL
 );
 CREATE TABLE dispatch.hook_bytes (
     day bigint NOT NULL,
@@ -934,6 +960,11 @@ CREATE SEQUENCE dispatch.hook_count
     NO MINVALUE
     NO MAXVALUE
     CACHE 1;
+CREATE TABLE dispatch.hook_terms (
+    shard bigint NOT NULL,
+    block bigint NOT NULL,
+    hashes bytea NOT NULL
+);
 CREATE TABLE dispatch.hooks (
     seq bigint NOT NULL,
     id bytea NOT NULL,
@@ -1028,6 +1059,18 @@ CREATE TABLE dispatch.last_errors (
     at bigint NOT NULL,
     error text NOT NULL
 );
+CREATE TABLE dispatch.last_hooks (
+    source text NOT NULL COLLATE pg_catalog."C",
+    tenant text NOT NULL COLLATE pg_catalog."C",
+    at bigint NOT NULL
+);
+CREATE TABLE dispatch.maintenance_failures (
+    step text NOT NULL COLLATE pg_catalog."C",
+    error text NOT NULL,
+    count bigint NOT NULL,
+    first_at bigint NOT NULL,
+    last_at bigint NOT NULL
+);
 ALTER TABLE dispatch.nodes ALTER COLUMN id ADD GENERATED ALWAYS AS IDENTITY (
     SEQUENCE NAME dispatch.nodes_id_seq
     START WITH 1
@@ -1042,6 +1085,15 @@ CREATE SEQUENCE dispatch.notified_at
     NO MINVALUE
     NO MAXVALUE
     CACHE 1;
+CREATE TABLE dispatch.outages (
+    sink text NOT NULL COLLATE pg_catalog."C",
+    tenant text NOT NULL COLLATE pg_catalog."C",
+    started_at bigint NOT NULL,
+    seen_at bigint NOT NULL,
+    is_open bigint NOT NULL,
+    is_throttled bigint NOT NULL,
+    code text
+);
 CREATE TABLE dispatch.owners (
     sink text NOT NULL COLLATE pg_catalog."C",
     tenant text NOT NULL COLLATE pg_catalog."C",
@@ -1076,6 +1128,17 @@ CREATE TABLE dispatch.quarantine_usage (
     source text NOT NULL COLLATE pg_catalog."C",
     entries bigint NOT NULL,
     bytes bigint NOT NULL
+);
+CREATE TABLE dispatch.rejections (
+    minute bigint NOT NULL,
+    source text NOT NULL COLLATE pg_catalog."C",
+    tenant text NOT NULL COLLATE pg_catalog."C",
+    reason text NOT NULL COLLATE pg_catalog."C",
+    status bigint NOT NULL,
+    is_quarantined bigint NOT NULL,
+    count bigint NOT NULL,
+    first_at bigint NOT NULL,
+    last_at bigint NOT NULL
 );
 CREATE TABLE dispatch.repeats (
     tenant text NOT NULL COLLATE pg_catalog."C",
@@ -1197,74 +1260,86 @@ ALTER TABLE ONLY dispatch.hooks ATTACH PARTITION dispatch.hooks_20090 FOR VALUES
 ALTER TABLE ONLY dispatch.hooks ATTACH PARTITION dispatch.hooks_20091 FOR VALUES FROM ('1820183651942400000') TO ('1820274248908800000');
 ALTER TABLE ONLY dispatch.hooks ATTACH PARTITION dispatch.hooks_20092 FOR VALUES FROM ('1820274248908800000') TO ('1820364845875200000');
 ALTER TABLE ONLY dispatch.hooks ATTACH PARTITION dispatch.hooks_other DEFAULT;
+INSERT INTO dispatch.activity VALUES (1, 28928160, 'down', 0, 0, 0, 1, 0);
+INSERT INTO dispatch.activity VALUES (2, 28928160, 'down', 0, 0, 0, 1, 0);
+INSERT INTO dispatch.activity VALUES (0, 28928160, '', 0, 1, 0, 4, 0);
+INSERT INTO dispatch.activity VALUES (1, 28928160, 'missing', 0, 0, 0, 3, 0);
+INSERT INTO dispatch.activity VALUES (2, 28928160, 'missing', 0, 0, 0, 3, 0);
 INSERT INTO dispatch.backlog_bytes VALUES ('paused', 512);
 INSERT INTO dispatch.backlog_bytes VALUES ('down', 1024);
 INSERT INTO dispatch.backlog_bytes VALUES ('missing', 512);
 INSERT INTO dispatch.backlog_scan VALUES (true, 0);
-INSERT INTO dispatch.claims VALUES ('main/01JGFJKAB1TY6DRMDGQXTXR000', '\x01941f29a96175ee9e5274c4c47189c8', '86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de', NULL);
-INSERT INTO dispatch.config_log VALUES (1, 9034768674158849301, '', NULL);
-INSERT INTO dispatch.config_log VALUES (2, 3773777934697222017, 'stored', NULL);
-INSERT INTO dispatch.config_log VALUES (3, 5886914159089862259, 'stored', NULL);
-INSERT INTO dispatch.config_log VALUES (4, 6407087445027659073, 'acme', 'managed');
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002469799788547, 'missing', 'missing', 3, 0, 1, 1735689611398, NULL, 1735689611353, 4, 'config', 'QueueDoesNotExist', NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002470168887300, 'main', 'main', 1, 0, 1, 1735689611688, NULL, 1735689611653, 15, NULL, NULL, '0227ed8c-7150-4749-88a7-7c33a79c272c', NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002470248579079, 'down', 'down', 0, 0, 1, 1735689851794, NULL, 1735689611764, 6, 'transient', 'ConnectFailed', NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002470194053125, 'main', 'main', 1, 0, 1, 1735689611794, NULL, 1735689611749, 30, NULL, NULL, '17803fc4-18cc-4fa0-a1d7-2cb71e1bbeca', NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002470275842056, 'acme.managed.log-e3b0c442', 'acme', 1, 0, 1, 1735689611815, NULL, 1735689611780, 5, NULL, NULL, NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002470275842056, 'main', 'acme', 1, 0, 1, 1735689611837, NULL, 1735689611803, 9, NULL, NULL, '54a284b9-08b3-4bfa-9473-34acc65eb704', NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002470592512009, 'down', 'down', 0, 0, 0, 253402300799999, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002470621872138, 'paused', 'paused', 0, 0, 0, 1735689612028, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002470215024646, 'missing', 'missing', 2, 0, 1, 1735689612333, NULL, 1735689612324, 4, 'config', 'QueueDoesNotExist', NULL, '01941f29-ab05-7b39-bccd-f8b675f7f652');
+INSERT INTO dispatch.claims VALUES ('main/01JGFJK4YSRGXK4AM8SRNEP000', '\x01941f2993d97fabb78e3230ee2ee0d8', '86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de', NULL);
+INSERT INTO dispatch.config_log VALUES (1, 5789673238823887535, '', NULL);
+INSERT INTO dispatch.config_log VALUES (2, 4727197054434583455, 'stored', NULL);
+INSERT INTO dispatch.config_log VALUES (3, 3526531360781352718, 'stored', NULL);
+INSERT INTO dispatch.config_log VALUES (4, 2573831625087695764, 'acme', 'managed');
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002464190955523, 'missing', 'missing', 3, 0, 1, 1735689606027, NULL, 1735689605979, 27, 'config', 'QueueDoesNotExist', NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002464389136388, 'main', 'main', 1, 0, 1, 1735689606282, NULL, 1735689606187, 21, NULL, NULL, '200905bb-2fb0-42dc-afcb-1a951fb572bb', NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002464424787973, 'main', 'main', 1, 0, 1, 1735689606282, NULL, 1735689606219, 12, NULL, NULL, '2cffd629-46fc-41c7-a40a-d964d89a9831', NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002464505528328, 'acme.managed.log-e3b0c442', 'acme', 1, 0, 1, 1735689606282, NULL, 1735689606268, 1, NULL, NULL, NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002464484556807, 'down', 'down', 0, 0, 1, 1735689846312, NULL, 1735689606290, 7, 'transient', 'ConnectFailed', NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002464505528328, 'main', 'acme', 1, 0, 1, 1735689606332, NULL, 1735689606293, 12, NULL, NULL, '157e2eee-7bc0-4f24-8808-4482cda03a18', NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002464744603658, 'paused', 'paused', 0, 0, 0, 1735689606423, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002464732020745, 'down', 'down', 0, 0, 0, 253402300799999, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002464455196678, 'missing', 'missing', 2, 0, 1, 1735689606674, NULL, 1735689606653, 9, 'config', 'QueueDoesNotExist', NULL, '01941f29-9523-73f2-a14d-a1108924907f');
 INSERT INTO dispatch.encryption VALUES (true, 'e1adbd71c348', NULL, 0);
-INSERT INTO dispatch.failures_20089 VALUES (1820002469799788547, 'missing', 1735689611398, 1, 4, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:35183/000000000000/missing); SQS message: the specified queue does not exist');
-INSERT INTO dispatch.failures_20089 VALUES (1820002470248579079, 'down', 1735689611794, 1, 6, 'transient', 'not_stored', 'ConnectFailed', 'cannot connect to http://127.0.0.1:59439: check endpoint, the queue''s URL, the network, http.proxy and http.root_certificates: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)');
-INSERT INTO dispatch.failures_20089 VALUES (1820002470215024646, 'missing', 1735689611815, 1, 28, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:35183/000000000000/missing); SQS message: the specified queue does not exist');
-INSERT INTO dispatch.failures_20089 VALUES (1820002470215024646, 'missing', 1735689612334, 1, 4, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:35183/000000000000/missing); SQS message: the specified queue does not exist');
+INSERT INTO dispatch.failures_20089 VALUES (1820002464190955523, 'missing', 1735689606027, 1, 27, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:45579/000000000000/missing); SQS message: the specified queue does not exist', 400, '{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
+INSERT INTO dispatch.failures_20089 VALUES (1820002464455196678, 'missing', 1735689606282, 1, 11, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:45579/000000000000/missing); SQS message: the specified queue does not exist', 400, '{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
+INSERT INTO dispatch.failures_20089 VALUES (1820002464484556807, 'down', 1735689606312, 1, 7, 'transient', 'not_stored', 'ConnectFailed', 'cannot connect to http://127.0.0.1:40387: check endpoint, the queue''s URL, the network, http.proxy and http.root_certificates: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)', NULL, NULL);
+INSERT INTO dispatch.failures_20089 VALUES (1820002464455196678, 'missing', 1735689606674, 1, 9, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:45579/000000000000/missing); SQS message: the specified queue does not exist', 400, '{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
 INSERT INTO dispatch.features VALUES ('encrypted secrets', 3);
 INSERT INTO dispatch.features VALUES ('strict order', 2);
 INSERT INTO dispatch.features VALUES ('filters', 3);
 INSERT INTO dispatch.features VALUES ('tenant sinks', 3);
 INSERT INTO dispatch.features VALUES ('tenant pause', 3);
-INSERT INTO dispatch.hook_bytes VALUES (20089, 5495);
-INSERT INTO dispatch.hooks_20089 VALUES (1820002469608947714, '\x01941f29a727774199fad05250178f38', 1735689611062, 'filtered', 'default', '{"received_at":1735689611047,"method":"POST","path":"/webhooks/filtered","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"]],"content_type":"application/json","event_type":"unwanted","idempotency_key":"01941f29-a727-7741-99fa-d05250178f38","verification":["skipped",false],"sha256":"8abea7027febe1734624bbf2827ba86706813ec42b22781a37e0bf2e068ab2ff"}', '\x7b2274797065223a22756e77616e746564227d');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002469799788547, '\x01941f29a7dc77028be544c5ee9c7b84', 1735689611244, 'shop', 'missing', '{"received_at":1735689611228,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","discarded"]],"content_type":"application/octet-stream","dedupe_key":"discarded","idempotency_key":"missing:shop:discarded","verification":["skipped",false],"sha256":"1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb"}', '\x646973636172646564');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002470168887300, '\x01941f29a9487c9c8322e9369f8183a5', 1735689611596, 'shop', 'main', '{"received_at":1735689611592,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","delivered"]],"content_type":"application/octet-stream","dedupe_key":"delivered","idempotency_key":"main:shop:delivered","verification":["skipped",false],"sha256":"373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20"}', '\x64656c697665726564');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002470194053125, '\x01941f29a96175ee9e5274c4c47189c8', 1735689611620, 'shop', 'main', '{"received_at":1735689611617,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","large"]],"content_type":"application/octet-stream","dedupe_key":"large","idempotency_key":"main:shop:large","verification":["skipped",false],"sha256":"86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de"}', '\x6c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c6172676520');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002470215024646, '\x01941f29a9757154a382a6914d312648', 1735689611640, 'shop', 'missing', '{"received_at":1735689611637,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","dead"]],"content_type":"application/octet-stream","dedupe_key":"dead","idempotency_key":"missing:shop:dead","verification":["skipped",false],"sha256":"6745480df8578c0112a2ac86e3de0953b58f5112052bfd6e9e406d75fd2ea6cd"}', '\x646561643a205ac3bc72696368');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002470248579079, '\x01941f29a9957bf79dd2d553dea94979', 1735689611672, 'shop', 'down', '{"received_at":1735689611669,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","retrying"]],"content_type":"application/octet-stream","dedupe_key":"retrying","idempotency_key":"down:shop:retrying","verification":["skipped",false],"sha256":"66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32"}', '\x7265747279696e67');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002470275842056, '\x01941f29a9af723db7c3395ad7e8f502', 1735689611698, 'acme.managed', 'acme', '{"received_at":1735689611695,"method":"POST","path":"/webhooks/acme.managed","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","api"]],"content_type":"application/octet-stream","dedupe_key":"api","idempotency_key":"acme:acme.managed:api","verification":["ok",false],"sha256":"14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479"}', '\x617069');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002470592512009, '\x01941f29aadc7f16a7d0de5ad56df590', 1735689612000, 'shop', 'down', '{"received_at":1735689611996,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","behind"]],"content_type":"application/octet-stream","dedupe_key":"behind","idempotency_key":"down:shop:behind","verification":["skipped",false],"sha256":"b1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1"}', '\x626568696e64');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002470621872138, '\x01941f29aaf57a598974760c0f948dce', 1735689612028, 'shop', 'paused', '{"received_at":1735689612021,"method":"POST","path":"/webhooks/paused/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","paused"]],"content_type":"application/octet-stream","dedupe_key":"paused","idempotency_key":"paused:shop:paused","verification":["skipped",false],"sha256":"899e49ab54024ffa4ade59a355ffcb7a3b50291e22d8e7a0d67d79d448d21b05"}', '\xff00706175736564');
-INSERT INTO dispatch.inbox OVERRIDING SYSTEM VALUE VALUES (1, 1735689617979, '\x01941f29c23b79098f2f72d450f8b8fa', 'shop', 'main', 'application/json', NULL, 'sql', NULL, '\x73716c');
-INSERT INTO dispatch.key_queue VALUES (1820002470248579079, 'down', 'down', 'down/shop', 1735689611672, 1);
-INSERT INTO dispatch.key_queue VALUES (1820002470592512009, 'down', 'down', 'down/shop', 1735689612000, 0);
-INSERT INTO dispatch.last_errors VALUES ('down', 1735689611805, '{"class":"transient","outcome":"not_stored","code":"ConnectFailed","reason":"cannot connect to http://127.0.0.1:59439: check endpoint, the queue''s URL, the network, http.proxy and http.root_certificates: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)","at":1735689611805,"since":1735689611805,"hook":"01941f29-a995-7bf7-9dd2-d553dea94979"}');
-INSERT INTO dispatch.last_errors VALUES ('missing', 1735689612341, '{"class":"config","outcome":"not_stored","code":"QueueDoesNotExist","reason":"create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:35183/000000000000/missing); SQS message: the specified queue does not exist","at":1735689612341,"since":1735689611430,"hook":"01941f29-a975-7154-a382-a6914d312648"}');
-INSERT INTO dispatch.pauses VALUES ('paused', 1735689611206);
-INSERT INTO dispatch.quarantine OVERRIDING SYSTEM VALUE VALUES (1, '\x01941f29a74b7ee6a0dd59e0e943dc6d', 'signed', 'default', 1735689611083, 7258118400000, 'no_match', 773, '\x7b22746172676574223a222f776562686f6f6b732f7369676e6564222c2268656164657273223a5b5b226163636570742d656e636f64696e67222c226964656e74697479225d2c5b22757365722d6167656e74222c22507974686f6e2d75726c6c69622f332e3131225d2c5b22636f6e74656e742d74797065222c226170706c69636174696f6e2f6a736f6e225d2c5b22782d6875622d7369676e61747572652d323536222c227368613235363d36663063343464656130666263383463353532656533383632386163376334333361613937393433366264623830653461316466663035313636353763333764225d5d7d', '\x7b2274797065223a22756e77616e746564227d');
+INSERT INTO dispatch.hook_bytes VALUES (20089, 5520);
+INSERT INTO dispatch.hooks_20089 VALUES (1820002464081903618, '\x01941f299290717d8ee2047ce8e4542d', 1735689605791, 'filtered', 'default', '{"received_at":1735689605776,"method":"POST","path":"/webhooks/filtered","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"]],"content_type":"application/json","event_type":"unwanted","skipped_sinks":["main"],"idempotency_key":"01941f29-9290-717d-8ee2-047ce8e4542d","verification":["skipped",false],"sha256":"8abea7027febe1734624bbf2827ba86706813ec42b22781a37e0bf2e068ab2ff"}', '\x7b2274797065223a22756e77616e746564227d');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002464190955523, '\x01941f2992fd7ecc9f3c8fcc18bc44bf', 1735689605895, 'shop', 'missing', '{"received_at":1735689605885,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","discarded"]],"content_type":"application/octet-stream","dedupe_key":"discarded","idempotency_key":"missing:shop:discarded","verification":["skipped",false],"sha256":"1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb"}', '\x646973636172646564');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002464389136388, '\x01941f2993bb765ba73c84fe66431d41', 1735689606084, 'shop', 'main', '{"received_at":1735689606075,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","delivered"]],"content_type":"application/octet-stream","dedupe_key":"delivered","idempotency_key":"main:shop:delivered","verification":["skipped",false],"sha256":"373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20"}', '\x64656c697665726564');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002464424787973, '\x01941f2993d97fabb78e3230ee2ee0d8', 1735689606118, 'shop', 'main', '{"received_at":1735689606105,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","large"]],"content_type":"application/octet-stream","dedupe_key":"large","idempotency_key":"main:shop:large","verification":["skipped",false],"sha256":"86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de"}', '\x6c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c6172676520');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002464455196678, '\x01941f2993f57c95ad4b2d4de22074a0', 1735689606147, 'shop', 'missing', '{"received_at":1735689606133,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","dead"]],"content_type":"application/octet-stream","dedupe_key":"dead","idempotency_key":"missing:shop:dead","verification":["skipped",false],"sha256":"6745480df8578c0112a2ac86e3de0953b58f5112052bfd6e9e406d75fd2ea6cd"}', '\x646561643a205ac3bc72696368');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002464484556807, '\x01941f29941a73babb7bdd082fa77a4a', 1735689606175, 'shop', 'down', '{"received_at":1735689606170,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","retrying"]],"content_type":"application/octet-stream","dedupe_key":"retrying","idempotency_key":"down:shop:retrying","verification":["skipped",false],"sha256":"66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32"}', '\x7265747279696e67');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002464505528328, '\x01941f29942f7cbfbcba4f28da5dc6e0', 1735689606195, 'acme.managed', 'acme', '{"received_at":1735689606191,"method":"POST","path":"/webhooks/acme.managed","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","api"]],"content_type":"application/octet-stream","dedupe_key":"api","idempotency_key":"acme:acme.managed:api","verification":["ok",false],"sha256":"14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479"}', '\x617069');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002464732020745, '\x01941f29950778829560ff97498db820', 1735689606411, 'shop', 'down', '{"received_at":1735689606407,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","behind"]],"content_type":"application/octet-stream","dedupe_key":"behind","idempotency_key":"down:shop:behind","verification":["skipped",false],"sha256":"b1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1"}', '\x626568696e64');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002464744603658, '\x01941f299515791282ad2a01e93ae18f', 1735689606423, 'shop', 'paused', '{"received_at":1735689606421,"method":"POST","path":"/webhooks/paused/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","paused"]],"content_type":"application/octet-stream","dedupe_key":"paused","idempotency_key":"paused:shop:paused","verification":["skipped",false],"sha256":"899e49ab54024ffa4ade59a355ffcb7a3b50291e22d8e7a0d67d79d448d21b05"}', '\xff00706175736564');
+INSERT INTO dispatch.inbox OVERRIDING SYSTEM VALUE VALUES (1, 1735689612678, '\x01941f29ad867c3eb0837e58e1f156d5', 'shop', 'main', 'application/json', NULL, 'sql', NULL, '\x73716c');
+INSERT INTO dispatch.key_queue VALUES (1820002464484556807, 'down', 'down', 'down/shop', 1735689606175, 1);
+INSERT INTO dispatch.key_queue VALUES (1820002464732020745, 'down', 'down', 'down/shop', 1735689606411, 0);
+INSERT INTO dispatch.last_errors VALUES ('down', 1735689606322, '{"class":"transient","outcome":"not_stored","code":"ConnectFailed","reason":"cannot connect to http://127.0.0.1:40387: check endpoint, the queue''s URL, the network, http.proxy and http.root_certificates: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)","at":1735689606322,"since":1735689606322,"hook":"01941f29-941a-73ba-bb7b-dd082fa77a4a"}');
+INSERT INTO dispatch.last_errors VALUES ('missing', 1735689606687, '{"class":"config","outcome":"not_stored","code":"QueueDoesNotExist","reason":"create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:45579/000000000000/missing); SQS message: the specified queue does not exist","at":1735689606687,"since":1735689606042,"hook":"01941f29-93f5-7c95-ad4b-2d4de22074a0"}');
+INSERT INTO dispatch.last_hooks VALUES ('acme.managed', 'acme', 1735689606201);
+INSERT INTO dispatch.last_hooks VALUES ('filtered', 'default', 1735689605798);
+INSERT INTO dispatch.last_hooks VALUES ('shop', 'down', 1735689606418);
+INSERT INTO dispatch.last_hooks VALUES ('shop', 'main', 1735689606127);
+INSERT INTO dispatch.last_hooks VALUES ('shop', 'missing', 1735689606162);
+INSERT INTO dispatch.last_hooks VALUES ('shop', 'paused', 1735689606430);
+INSERT INTO dispatch.pauses VALUES ('paused', 1735689605875);
+INSERT INTO dispatch.quarantine OVERRIDING SYSTEM VALUE VALUES (1, '\x01941f2992aa75839b8c408daf73c72b', 'signed', 'default', 1735689605802, 7258118400000, 'no_match', 773, '\x7b22746172676574223a222f776562686f6f6b732f7369676e6564222c2268656164657273223a5b5b226163636570742d656e636f64696e67222c226964656e74697479225d2c5b22757365722d6167656e74222c22507974686f6e2d75726c6c69622f332e3131225d2c5b22636f6e74656e742d74797065222c226170706c69636174696f6e2f6a736f6e225d2c5b22782d6875622d7369676e61747572652d323536222c227368613235363d36663063343464656130666263383463353532656533383632386163376334333361613937393433366264623830653461316466663035313636353763333764225d5d7d', '\x7b2274797065223a22756e77616e746564227d');
 INSERT INTO dispatch.quarantine_usage VALUES ('', 1, 773);
 INSERT INTO dispatch.quarantine_usage VALUES ('signed', 1, 773);
-INSERT INTO dispatch.repeats VALUES ('missing', 'shop', '\x1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb', '\x01941f29a7dc77028be544c5ee9c7b84', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\x373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20', '\x01941f29a9487c9c8322e9369f8183a5', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\xd35c416a85b807e9b5384915d6ebb4a9f7352713efd89857b45a242f473728a9', '\x01941f29a96175ee9e5274c4c47189c8', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('missing', 'shop', '\x28a3a5e81d1e89f0efc70b63bf717b921373fc7fac70bc1b7e4d466799c0c6b0', '\x01941f29a9757154a382a6914d312648', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('down', 'shop', '\x66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32', '\x01941f29a9957bf79dd2d553dea94979', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('acme', 'acme.managed', '\x14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479', '\x01941f29a9af723db7c3395ad7e8f502', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('down', 'shop', '\xb1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1', '\x01941f29aadc7f16a7d0de5ad56df590', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('paused', 'shop', '\xa7a9dc5bcf71adb2edc202814060a5ab6fca515382e9f1133dcc47d52d9090a2', '\x01941f29aaf57a598974760c0f948dce', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\x4ec7c53222c8a758c722e2111541035ce700d5ae7bd0898c5f1b1a743e6450fd', '\x01941f29c23b79098f2f72d450f8b8fa', 7258118400000);
-INSERT INTO dispatch.replays VALUES ('01941f29-ab05-7b39-bccd-f8b675f7f652', 'done', '{}', 1000, 2000, 1735689612043, 1735689612352, 1735689612352, 1, 1, 0, 1, 0, 0, NULL);
-INSERT INTO dispatch.retention VALUES (true, 0, 0, 2089, 1735689615466);
-INSERT INTO dispatch.route_history VALUES ('source', 'filtered', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:b29f9077d32b08b94978992c16c3fc52e0ccf474a49969d544cf02aec2384553","name":"main"}],"tenant":null}');
-INSERT INTO dispatch.route_history VALUES ('source', 'shop', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:b29f9077d32b08b94978992c16c3fc52e0ccf474a49969d544cf02aec2384553","name":"main"}],"tenant":null}');
-INSERT INTO dispatch.route_history VALUES ('source', 'signed', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:b29f9077d32b08b94978992c16c3fc52e0ccf474a49969d544cf02aec2384553","name":"main"}],"tenant":null}');
-INSERT INTO dispatch.route_history VALUES ('tenant', 'down', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:3261b0d9fae80311dbafebfa0cb568ab342d937bc836128e7f07c2e5179bc970","name":"down"}],"tenant":"down"}');
-INSERT INTO dispatch.route_history VALUES ('tenant', 'main', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:b29f9077d32b08b94978992c16c3fc52e0ccf474a49969d544cf02aec2384553","name":"main"}],"tenant":"main"}');
-INSERT INTO dispatch.route_history VALUES ('tenant', 'missing', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:a9b53794127f3ce1669d408e31dd57fe5482e315344dc8082b352c652da1ce96","name":"missing"}],"tenant":"missing"}');
-INSERT INTO dispatch.route_history VALUES ('tenant', 'paused', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:2d87415bb45cfdf09f6c8dda4919a1a3df481cf7b0375342ae29061de2b05ddd","name":"paused"}],"tenant":"paused"}');
+INSERT INTO dispatch.rejections VALUES (28928160, 'signed', 'default', 'no_match', 202, 1, 1, 1735689605818, 1735689605818);
+INSERT INTO dispatch.repeats VALUES ('missing', 'shop', '\x1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb', '\x01941f2992fd7ecc9f3c8fcc18bc44bf', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\x373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20', '\x01941f2993bb765ba73c84fe66431d41', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\xd35c416a85b807e9b5384915d6ebb4a9f7352713efd89857b45a242f473728a9', '\x01941f2993d97fabb78e3230ee2ee0d8', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('missing', 'shop', '\x28a3a5e81d1e89f0efc70b63bf717b921373fc7fac70bc1b7e4d466799c0c6b0', '\x01941f2993f57c95ad4b2d4de22074a0', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('down', 'shop', '\x66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32', '\x01941f29941a73babb7bdd082fa77a4a', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('acme', 'acme.managed', '\x14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479', '\x01941f29942f7cbfbcba4f28da5dc6e0', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('down', 'shop', '\xb1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1', '\x01941f29950778829560ff97498db820', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('paused', 'shop', '\xa7a9dc5bcf71adb2edc202814060a5ab6fca515382e9f1133dcc47d52d9090a2', '\x01941f299515791282ad2a01e93ae18f', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\x4ec7c53222c8a758c722e2111541035ce700d5ae7bd0898c5f1b1a743e6450fd', '\x01941f29ad867c3eb0837e58e1f156d5', 7258118400000);
+INSERT INTO dispatch.replays VALUES ('01941f29-9523-73f2-a14d-a1108924907f', 'done', '{}', 1000, 2000, 1735689606440, 1735689606687, 1735689606687, 1, 1, 0, 1, 0, 0, NULL);
+INSERT INTO dispatch.retention VALUES (true, 0, 0, 2089, 1735689609413);
+INSERT INTO dispatch.route_history VALUES ('source', 'filtered', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:be96661ca612d4279914bedb37d45c095b526ff7f73875db8cf6d3c780060075","name":"main"}],"tenant":null}');
+INSERT INTO dispatch.route_history VALUES ('source', 'shop', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:be96661ca612d4279914bedb37d45c095b526ff7f73875db8cf6d3c780060075","name":"main"}],"tenant":null}');
+INSERT INTO dispatch.route_history VALUES ('source', 'signed', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:be96661ca612d4279914bedb37d45c095b526ff7f73875db8cf6d3c780060075","name":"main"}],"tenant":null}');
+INSERT INTO dispatch.route_history VALUES ('tenant', 'down', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:169d05f98e5457321cdf3b84f14154a46ab8e70e1b4ade8b9858bca1c82c8c1f","name":"down"}],"tenant":"down"}');
+INSERT INTO dispatch.route_history VALUES ('tenant', 'main', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:be96661ca612d4279914bedb37d45c095b526ff7f73875db8cf6d3c780060075","name":"main"}],"tenant":"main"}');
+INSERT INTO dispatch.route_history VALUES ('tenant', 'missing', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:a68d808cbc0b5450be5cf124e41c84331fadd0cf962e0741a813f2f4949f7712","name":"missing"}],"tenant":"missing"}');
+INSERT INTO dispatch.route_history VALUES ('tenant', 'paused', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:292edbe7cb8716842f551fc89ca5111a99c9844cf14d1c6a12aadf463c988add","name":"paused"}],"tenant":"paused"}');
 INSERT INTO dispatch.route_history VALUES ('tenant', 'stored', 3, '{"former":[{"name":"stored:replaced","successors":["stored:out"]}],"is_active":true,"sinks":[{"destination":"log:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","name":"stored:out"}],"tenant":"stored"}');
-INSERT INTO dispatch.route_history VALUES ('source', 'acme.managed', 4, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:b29f9077d32b08b94978992c16c3fc52e0ccf474a49969d544cf02aec2384553","name":"main"},{"destination":"log:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","name":"acme.managed.log-e3b0c442"}],"tenant":"acme"}');
-INSERT INTO dispatch.sources VALUES ('acme', 'managed', 'aes256gcm:e1adbd71c348:TB2m1u5uYqRQtaYXWFzmIKbHvxDE9ngDhCv9pxOZw0vtcJZ4XTiBjZfnpLJa07+cwcSGWfWXJVkPSWCTG9a3riGjZfWYOYPH1Fw9VUg5CReblJuZQRzLUNnb77RVeaowRuTDSKYNvh+8XpvHkFMASYj2L34dfWfr/F7wqTaO1KylsERlRUoj/EQ48G62L8JRWlL+a18KtccIB/ulvDz2EP90PjabRIpf3EMoxAOJeP+idH2Or5iLR54ldCmW2oDDN7A');
+INSERT INTO dispatch.route_history VALUES ('source', 'acme.managed', 4, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:be96661ca612d4279914bedb37d45c095b526ff7f73875db8cf6d3c780060075","name":"main"},{"destination":"log:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","name":"acme.managed.log-e3b0c442"}],"tenant":"acme"}');
+INSERT INTO dispatch.sources VALUES ('acme', 'managed', 'aes256gcm:e1adbd71c348:iNeN3/fL7h5bNDiDdwqSUqI7eqf+ZYBQBBwzn85t8YT9oM7tGxu4EgMicAsQfRGkU4k+QvmcUNwoAJeDSTGaUuIFKNWPDxidTbldmhQJi+j/by5RyIiQdbNM2e6X47ILH1lKU7yOLbqk5GUUeWgDUYdaauhRLJg3vDfagaJgDZ80goI3aUWz+XeIsMPAFdnQHRFjb/Did7/Aidgv+YnCKHUYz92NrzUjZsqpBmyub92M02orphQGFOH2k+CRCYf2eec');
 INSERT INTO dispatch.strict_lanes VALUES ('down', 'down');
 INSERT INTO dispatch.tallies VALUES ('main', 28928160, 0, 0, 0, 3, 0, 0);
 INSERT INTO dispatch.tallies VALUES ('missing', 28928160, 0, 0, 1, 0, 3, 0);
@@ -1272,25 +1347,27 @@ INSERT INTO dispatch.tallies VALUES ('down', 28928160, 2, 1, 0, 0, 0, 0);
 INSERT INTO dispatch.tallies VALUES ('', 28928160, 0, 0, 0, 0, 0, 9);
 INSERT INTO dispatch.tallies VALUES ('acme.managed.log-e3b0c442', 28928160, 0, 0, 0, 1, 0, 0);
 INSERT INTO dispatch.tallies VALUES ('paused', 28928160, 1, 0, 0, 0, 0, 0);
-INSERT INTO dispatch.tenant_pauses VALUES ('stored', 1735689611022);
+INSERT INTO dispatch.tenant_pauses VALUES ('stored', 1735689605758);
 INSERT INTO dispatch.tenant_sinks VALUES ('down', 'down');
 INSERT INTO dispatch.tenant_sinks VALUES ('main', 'main');
 INSERT INTO dispatch.tenant_sinks VALUES ('missing', 'missing');
 INSERT INTO dispatch.tenant_sinks VALUES ('paused', 'paused');
 INSERT INTO dispatch.tenant_sinks VALUES ('stored', 'stored:replaced');
 INSERT INTO dispatch.tenant_sinks VALUES ('stored', 'stored:out');
-INSERT INTO dispatch.tenants VALUES ('stored', 'aes256gcm:e1adbd71c348:fXMwwflOVeQHrs6IZ3AtQ5nHs4ptI0dvN0csukeTUeiJX5+xcMfykyncqOcRbe6CTvURJPd8Iqa5qcgAwm8NQUxb8A');
+INSERT INTO dispatch.tenants VALUES ('stored', 'aes256gcm:e1adbd71c348:WMyrjdRQRBVftDOCSNq4zgPptCDKPuth8hEouhiUtUBYiNRrvJj3ao82I7WnviJ3Tfv4Ge3UYjF9Nea72NbIKVFnGQ');
 INSERT INTO dispatch.version VALUES (1);
 INSERT INTO dispatch.version VALUES (2);
 INSERT INTO dispatch.version VALUES (3);
-SELECT pg_catalog.setval('dispatch.claim_log_id_seq', 7, true);
+SELECT pg_catalog.setval('dispatch.claim_log_id_seq', 6, true);
 SELECT pg_catalog.setval('dispatch.hook_count', 10, true);
 SELECT pg_catalog.setval('dispatch.inbox_position_seq', 1, true);
 SELECT pg_catalog.setval('dispatch.nodes_id_seq', 1, false);
-SELECT pg_catalog.setval('dispatch.notified_at', 1735689617991, true);
+SELECT pg_catalog.setval('dispatch.notified_at', 1735689612685, true);
 SELECT pg_catalog.setval('dispatch.quarantine_seq_seq', 1, true);
 SELECT pg_catalog.setval('dispatch.sweep_queue_id_seq', 1, false);
 SELECT pg_catalog.setval('dispatch.transfers_id_seq', 2, true);
+ALTER TABLE ONLY dispatch.activity
+    ADD CONSTRAINT activity_pkey PRIMARY KEY (kind, minute, sink);
 ALTER TABLE ONLY dispatch.backlog_scan
     ADD CONSTRAINT backlog_scan_pkey PRIMARY KEY (is_only_row);
 ALTER TABLE ONLY dispatch.breakers
@@ -1329,6 +1406,10 @@ ALTER TABLE ONLY dispatch.failures_other
     ADD CONSTRAINT failures_other_pkey PRIMARY KEY (hook, sink, at, attempt);
 ALTER TABLE ONLY dispatch.features
     ADD CONSTRAINT features_pkey PRIMARY KEY (name);
+ALTER TABLE ONLY dispatch.hook_blocks
+    ADD CONSTRAINT hook_blocks_pkey PRIMARY KEY (last_hook);
+ALTER TABLE ONLY dispatch.hook_terms
+    ADD CONSTRAINT hook_terms_pkey PRIMARY KEY (shard, block);
 ALTER TABLE ONLY dispatch.hooks
     ADD CONSTRAINT hooks_pkey PRIMARY KEY (seq);
 ALTER TABLE ONLY dispatch.hooks_20089
@@ -1347,8 +1428,14 @@ ALTER TABLE ONLY dispatch.key_queue
     ADD CONSTRAINT key_queue_pkey PRIMARY KEY (hook, sink);
 ALTER TABLE ONLY dispatch.last_errors
     ADD CONSTRAINT last_errors_pkey PRIMARY KEY (sink);
+ALTER TABLE ONLY dispatch.last_hooks
+    ADD CONSTRAINT last_hooks_pkey PRIMARY KEY (source, tenant);
+ALTER TABLE ONLY dispatch.maintenance_failures
+    ADD CONSTRAINT maintenance_failures_pkey PRIMARY KEY (step);
 ALTER TABLE ONLY dispatch.nodes
     ADD CONSTRAINT nodes_pkey PRIMARY KEY (id);
+ALTER TABLE ONLY dispatch.outages
+    ADD CONSTRAINT outages_pkey PRIMARY KEY (sink, tenant, started_at);
 ALTER TABLE ONLY dispatch.owners
     ADD CONSTRAINT owners_pkey PRIMARY KEY (sink, tenant);
 ALTER TABLE ONLY dispatch.pauses
@@ -1359,6 +1446,8 @@ ALTER TABLE ONLY dispatch.quarantine
     ADD CONSTRAINT quarantine_pkey PRIMARY KEY (seq);
 ALTER TABLE ONLY dispatch.quarantine_usage
     ADD CONSTRAINT quarantine_usage_pkey PRIMARY KEY (source);
+ALTER TABLE ONLY dispatch.rejections
+    ADD CONSTRAINT rejections_pkey PRIMARY KEY (minute, source, tenant, reason, status, is_quarantined);
 ALTER TABLE ONLY dispatch.repeats
     ADD CONSTRAINT repeats_pkey PRIMARY KEY (tenant, source, key);
 ALTER TABLE ONLY dispatch.replays
@@ -1418,6 +1507,7 @@ CREATE INDEX hooks_other_id_idx ON dispatch.hooks_other USING btree (id);
 CREATE UNIQUE INDEX key_heads ON dispatch.key_queue USING btree (sink, tenant, key) WHERE (is_head = 1);
 CREATE INDEX key_order ON dispatch.key_queue USING btree (key, sink, tenant, is_head DESC, hook);
 CREATE UNIQUE INDEX one_replay ON dispatch.replays USING btree (filter) WHERE (finished_at IS NULL);
+CREATE INDEX outages_seen ON dispatch.outages USING btree (seen_at);
 CREATE INDEX quarantine_expiry ON dispatch.quarantine USING btree (expires);
 CREATE INDEX quarantine_source ON dispatch.quarantine USING btree (source, seq);
 CREATE INDEX repeated ON dispatch.repeats USING btree (hook);
@@ -1486,6 +1576,7 @@ CREATE TRIGGER removed AFTER DELETE ON dispatch.deliveries REFERENCING OLD TABLE
 ALTER TABLE ONLY dispatch.claim_log
     ADD CONSTRAINT claim_log_node_fkey FOREIGN KEY (node) REFERENCES dispatch.nodes(id) ON DELETE CASCADE;
 REVOKE ALL ON FUNCTION dispatch.advance_keys() FROM PUBLIC;
+REVOKE ALL ON FUNCTION dispatch.annotate_hook(hook bigint, members text) FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.body_expiry(seq bigint, keep_ms bigint) FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.count_backlog() FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.count_bytes() FROM PUBLIC;
@@ -1527,7 +1618,6 @@ REVOKE ALL ON FUNCTION dispatch.queue_filtered_for_sweep() FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.queue_for_sweep() FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.reject_outdated_node() FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.reserve_dedupe_key(of_tenant text, of_source text, digest bytea, id bytea, at bigint) FROM PUBLIC;
-REVOKE ALL ON FUNCTION dispatch.set_event_type(hook bigint, event_type text) FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.storable_headers(headers jsonb) FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.sweep(before bigint, now boolean) FROM PUBLIC;
 REVOKE ALL ON FUNCTION dispatch.tally() FROM PUBLIC;

@@ -1,8 +1,26 @@
 BEGIN TRANSACTION;
+CREATE TABLE activity(
+    kind      INTEGER NOT NULL, -- 0: all sinks, one minute; 1: one sink, one minute; 2: one sink, one hour
+    minute    INTEGER NOT NULL,
+    sink      TEXT NOT NULL,
+    accepted  INTEGER NOT NULL,
+    rejected  INTEGER NOT NULL,
+    delivered INTEGER NOT NULL,
+    failed    INTEGER NOT NULL,
+    dead      INTEGER NOT NULL,
+    PRIMARY KEY(kind, minute, sink)
+) WITHOUT ROWID;
+INSERT INTO "activity" VALUES(0,28928160,'',9,1,4,4,3);
+INSERT INTO "activity" VALUES(1,28928160,'acme.managed.log-e3b0c442',0,0,1,0,0);
+INSERT INTO "activity" VALUES(1,28928160,'down',0,0,0,1,0);
+INSERT INTO "activity" VALUES(1,28928160,'main',0,0,3,0,0);
+INSERT INTO "activity" VALUES(1,28928160,'missing',0,0,0,3,3);
+INSERT INTO "activity" VALUES(2,28928160,'acme.managed.log-e3b0c442',0,0,1,0,0);
+INSERT INTO "activity" VALUES(2,28928160,'down',0,0,0,1,0);
+INSERT INTO "activity" VALUES(2,28928160,'main',0,0,3,0,0);
+INSERT INTO "activity" VALUES(2,28928160,'missing',0,0,0,3,3);
 CREATE TABLE backlog_bytes(tenant TEXT PRIMARY KEY, bytes INTEGER NOT NULL) WITHOUT ROWID;
-INSERT INTO "backlog_bytes" VALUES('acme',0);
 INSERT INTO "backlog_bytes" VALUES('down',1024);
-INSERT INTO "backlog_bytes" VALUES('main',0);
 INSERT INTO "backlog_bytes" VALUES('missing',512);
 INSERT INTO "backlog_bytes" VALUES('paused',512);
 CREATE TABLE backlog_scan(unmeasured_to INTEGER);
@@ -13,17 +31,17 @@ CREATE TABLE claims(
     sha256  TEXT NOT NULL,
     gone_at INTEGER                    -- when its hook was deleted here
 ) WITHOUT ROWID;
-INSERT INTO "claims" VALUES('main/01JGFJK2NSJFNGDBKDBA7YA000',X'01941F298AB977B7BD8C8380FAC592C8','86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de',NULL);
+INSERT INTO "claims" VALUES('main/01JGFJK19DGC8SWZSTS2CY2000',X'01941F29852D7EE4AAE3E39ED9719D4E','86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de',NULL);
 CREATE TABLE config_log(
     revision INTEGER PRIMARY KEY,
     nonce    INTEGER NOT NULL DEFAULT (random()),
     tenant   TEXT NOT NULL,
     name     TEXT                      -- of the source; NULL for the tenant itself
 );
-INSERT INTO "config_log" VALUES(1,4082569324411351315,'',NULL);
-INSERT INTO "config_log" VALUES(2,-2112060647271855396,'stored',NULL);
-INSERT INTO "config_log" VALUES(3,-3692025113508357877,'stored',NULL);
-INSERT INTO "config_log" VALUES(4,4947307770398809619,'acme','managed');
+INSERT INTO "config_log" VALUES(1,-3371935198738361889,'',NULL);
+INSERT INTO "config_log" VALUES(2,1837049331913462041,'stored',NULL);
+INSERT INTO "config_log" VALUES(3,-5015668682831344141,'stored',NULL);
+INSERT INTO "config_log" VALUES(4,236247316511558531,'acme','managed');
 CREATE TABLE deliveries(
     hook         INTEGER NOT NULL,  -- hooks.seq
     sink         TEXT NOT NULL,
@@ -36,15 +54,15 @@ CREATE TABLE deliveries(
     class TEXT, code TEXT, took INTEGER, receipt TEXT, replay TEXT,              -- of the last attempt: class: code: text
     PRIMARY KEY(hook, sink)
 ) WITHOUT ROWID;
-INSERT INTO "deliveries" VALUES(2,'missing','missing',3,1735689603559,1,1735689603505,0,'config','QueueDoesNotExist',51,NULL,NULL);
-INSERT INTO "deliveries" VALUES(3,'main','main',1,1735689603860,1,1735689603779,0,NULL,NULL,80,'06004a55-762d-4fd6-9945-203f76468313',NULL);
-INSERT INTO "deliveries" VALUES(4,'main','main',1,1735689603971,1,1735689603913,0,NULL,NULL,47,'be212b37-5f9e-4e8c-a42a-20051b4691e4',NULL);
-INSERT INTO "deliveries" VALUES(5,'missing','missing',2,1735689604440,1,1735689604407,0,'config','QueueDoesNotExist',33,NULL,'01941f29-8cb1-7372-9d4f-3c1876e92840');
-INSERT INTO "deliveries" VALUES(6,'down','down',0,1735689843971,1,1735689603936,0,'transient','ConnectFailed',24,NULL,NULL);
-INSERT INTO "deliveries" VALUES(7,'acme.managed.log-e3b0c442','acme',1,1735689604032,1,1735689604002,0,NULL,NULL,10,NULL,NULL);
-INSERT INTO "deliveries" VALUES(7,'main','acme',1,1735689604033,1,1735689604023,0,NULL,NULL,9,'1ba7b2bf-5cf8-42d0-8402-d8bd8d54de04',NULL);
+INSERT INTO "deliveries" VALUES(2,'missing','missing',3,1735689602215,1,1735689602208,0,'config','QueueDoesNotExist',7,NULL,NULL);
+INSERT INTO "deliveries" VALUES(3,'main','main',1,1735689602405,1,1735689602370,0,NULL,NULL,34,'d30df3da-5a3c-410f-9391-2a8467e2ef1c',NULL);
+INSERT INTO "deliveries" VALUES(4,'main','main',1,1735689602405,1,1735689602370,0,NULL,NULL,34,'b96c3d2d-099a-4d15-a1c2-43e89caa6549',NULL);
+INSERT INTO "deliveries" VALUES(5,'missing','missing',2,1735689602724,1,1735689602719,0,'config','QueueDoesNotExist',4,NULL,'01941f29-865e-7b33-bee6-fb94e5c7260d');
+INSERT INTO "deliveries" VALUES(6,'down','down',0,1735689842405,1,1735689602396,0,'transient','ConnectFailed',8,NULL,NULL);
+INSERT INTO "deliveries" VALUES(7,'acme.managed.log-e3b0c442','acme',1,1735689602391,1,1735689602388,0,NULL,NULL,1,NULL,NULL);
+INSERT INTO "deliveries" VALUES(7,'main','acme',1,1735689602424,1,1735689602416,0,NULL,NULL,8,'c2f25130-a1ac-4b8f-993f-d51673e267fd',NULL);
 INSERT INTO "deliveries" VALUES(8,'down','down',0,253402300799999,0,NULL,0,NULL,NULL,NULL,NULL,NULL);
-INSERT INTO "deliveries" VALUES(9,'paused','paused',0,1735689604253,0,NULL,0,NULL,NULL,NULL,NULL,NULL);
+INSERT INTO "deliveries" VALUES(9,'paused','paused',0,1735689602647,0,NULL,0,NULL,NULL,NULL,NULL,NULL);
 CREATE TABLE encryption(
     key_id          TEXT NOT NULL,     -- specs are written with this key
     previous_key_id TEXT,              -- some specs may still have this key
@@ -60,13 +78,25 @@ CREATE TABLE failures(
     class   TEXT NOT NULL,
     outcome TEXT NOT NULL,
     code    TEXT NOT NULL,
-    reason  TEXT NOT NULL,
+    reason  TEXT NOT NULL, status INTEGER, response TEXT,
     PRIMARY KEY(hook, sink, at, attempt)
 ) WITHOUT ROWID;
-INSERT INTO "failures" VALUES(2,'missing',1735689603559,1,51,'config','not_stored','QueueDoesNotExist','create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:35383/000000000000/missing); SQS message: the specified queue does not exist');
-INSERT INTO "failures" VALUES(5,'missing',1735689603890,1,19,'config','not_stored','QueueDoesNotExist','create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:35383/000000000000/missing); SQS message: the specified queue does not exist');
-INSERT INTO "failures" VALUES(5,'missing',1735689604440,1,33,'config','not_stored','QueueDoesNotExist','create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:35383/000000000000/missing); SQS message: the specified queue does not exist');
-INSERT INTO "failures" VALUES(6,'down',1735689603971,1,24,'transient','not_stored','ConnectFailed','cannot connect to http://127.0.0.1:33503: check endpoint, the queue''s URL, the network, http.proxy and http.root_certificates: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)');
+INSERT INTO "failures" VALUES(2,'missing',1735689602215,1,7,'config','not_stored','QueueDoesNotExist','create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:41239/000000000000/missing); SQS message: the specified queue does not exist',400,'{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
+INSERT INTO "failures" VALUES(5,'missing',1735689602424,1,38,'config','not_stored','QueueDoesNotExist','create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:41239/000000000000/missing); SQS message: the specified queue does not exist',400,'{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
+INSERT INTO "failures" VALUES(5,'missing',1735689602724,1,4,'config','not_stored','QueueDoesNotExist','create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:41239/000000000000/missing); SQS message: the specified queue does not exist',400,'{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
+INSERT INTO "failures" VALUES(6,'down',1735689602405,1,8,'transient','not_stored','ConnectFailed','cannot connect to http://127.0.0.1:42329: check endpoint, the queue''s URL, the network, http.proxy and http.root_certificates: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)',NULL,NULL);
+CREATE TABLE hook_blocks(
+    last_hook       INTEGER PRIMARY KEY,
+    after_hook      INTEGER NOT NULL,
+    min_received_at INTEGER NOT NULL,
+    max_received_at INTEGER NOT NULL
+);
+CREATE TABLE hook_terms(
+    shard  INTEGER NOT NULL,
+    block  INTEGER NOT NULL, -- hook_blocks.last_hook
+    hashes BLOB NOT NULL,
+    PRIMARY KEY(shard, block)
+) WITHOUT ROWID;
 CREATE TABLE hooks(
     seq      INTEGER PRIMARY KEY,   -- the order in which hooks were accepted
     id       BLOB NOT NULL UNIQUE,
@@ -76,15 +106,15 @@ CREATE TABLE hooks(
     request  TEXT NOT NULL,         -- JSON: method, path, headers, …
     body     BLOB NOT NULL
 );
-INSERT INTO "hooks" VALUES(1,X'01941F2988737322B3A2B016A8555CA5',1735689603187,'filtered','default','{"received_at":1735689603187,"method":"POST","path":"/webhooks/filtered","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"]],"content_type":"application/json","event_type":"unwanted","idempotency_key":"01941f29-8873-7322-b3a2-b016a8555ca5","verification":["skipped",false],"sha256":"8abea7027febe1734624bbf2827ba86706813ec42b22781a37e0bf2e068ab2ff"}',X'7B2274797065223A22756E77616E746564227D');
-INSERT INTO "hooks" VALUES(2,X'01941F29897F7000AFFD8896551BB272',1735689603455,'shop','missing','{"received_at":1735689603455,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","discarded"]],"content_type":"application/octet-stream","dedupe_key":"discarded","idempotency_key":"missing:shop:discarded","verification":["skipped",false],"sha256":"1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb"}',X'646973636172646564');
-INSERT INTO "hooks" VALUES(3,X'01941F298AA1740FB22C90B1D705F943',1735689603744,'shop','main','{"received_at":1735689603745,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","delivered"]],"content_type":"application/octet-stream","dedupe_key":"delivered","idempotency_key":"main:shop:delivered","verification":["skipped",false],"sha256":"373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20"}',X'64656C697665726564');
-INSERT INTO "hooks" VALUES(4,X'01941F298AB977B7BD8C8380FAC592C8',1735689603768,'shop','main','{"received_at":1735689603769,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","large"]],"content_type":"application/octet-stream","dedupe_key":"large","idempotency_key":"main:shop:large","verification":["skipped",false],"sha256":"86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de"}',X'6C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C6172676520');
-INSERT INTO "hooks" VALUES(5,X'01941F298AE07DC589B5E32119FBF9F4',1735689603829,'shop','missing','{"received_at":1735689603808,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","dead"]],"content_type":"application/octet-stream","dedupe_key":"dead","idempotency_key":"missing:shop:dead","verification":["skipped",false],"sha256":"6745480df8578c0112a2ac86e3de0953b58f5112052bfd6e9e406d75fd2ea6cd"}',X'646561643A205AC3BC72696368');
-INSERT INTO "hooks" VALUES(6,X'01941F298B207D1195115A8B6B65383F',1735689603872,'shop','down','{"received_at":1735689603872,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","retrying"]],"content_type":"application/octet-stream","dedupe_key":"retrying","idempotency_key":"down:shop:retrying","verification":["skipped",false],"sha256":"66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32"}',X'7265747279696E67');
-INSERT INTO "hooks" VALUES(7,X'01941F298B587FE5B6B10B3731B6721C',1735689603959,'acme.managed','acme','{"received_at":1735689603928,"method":"POST","path":"/webhooks/acme.managed","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","api"]],"content_type":"application/octet-stream","dedupe_key":"api","idempotency_key":"acme:acme.managed:api","verification":["ok",false],"sha256":"14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479"}',X'617069');
-INSERT INTO "hooks" VALUES(8,X'01941F298C7C73CFACA994CBB72D73B5',1735689604220,'shop','down','{"received_at":1735689604220,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","behind"]],"content_type":"application/octet-stream","dedupe_key":"behind","idempotency_key":"down:shop:behind","verification":["skipped",false],"sha256":"b1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1"}',X'626568696E64');
-INSERT INTO "hooks" VALUES(9,X'01941F298C9D78FF9C01E98B6ADFDE07',1735689604253,'shop','paused','{"received_at":1735689604253,"method":"POST","path":"/webhooks/paused/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","paused"]],"content_type":"application/octet-stream","dedupe_key":"paused","idempotency_key":"paused:shop:paused","verification":["skipped",false],"sha256":"899e49ab54024ffa4ade59a355ffcb7a3b50291e22d8e7a0d67d79d448d21b05"}',X'FF00706175736564');
+INSERT INTO "hooks" VALUES(1,X'01941F298441751C9B49D623C14DBE18',1735689602112,'filtered','default','{"received_at":1735689602113,"method":"POST","path":"/webhooks/filtered","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"]],"content_type":"application/json","event_type":"unwanted","skipped_sinks":["main"],"idempotency_key":"01941f29-8441-751c-9b49-d623c14dbe18","verification":["skipped",false],"sha256":"8abea7027febe1734624bbf2827ba86706813ec42b22781a37e0bf2e068ab2ff"}',X'7B2274797065223A22756E77616E746564227D');
+INSERT INTO "hooks" VALUES(2,X'01941F298484740783F125CE48EC33C0',1735689602180,'shop','missing','{"received_at":1735689602180,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","discarded"]],"content_type":"application/octet-stream","dedupe_key":"discarded","idempotency_key":"missing:shop:discarded","verification":["skipped",false],"sha256":"1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb"}',X'646973636172646564');
+INSERT INTO "hooks" VALUES(3,X'01941F2985277D1BBF6391BF1D8B05B8',1735689602342,'shop','main','{"received_at":1735689602343,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","delivered"]],"content_type":"application/octet-stream","dedupe_key":"delivered","idempotency_key":"main:shop:delivered","verification":["skipped",false],"sha256":"373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20"}',X'64656C697665726564');
+INSERT INTO "hooks" VALUES(4,X'01941F29852D7EE4AAE3E39ED9719D4E',1735689602348,'shop','main','{"received_at":1735689602349,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","large"]],"content_type":"application/octet-stream","dedupe_key":"large","idempotency_key":"main:shop:large","verification":["skipped",false],"sha256":"86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de"}',X'6C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C6172676520');
+INSERT INTO "hooks" VALUES(5,X'01941F2985367A60B1ED534085AC19E6',1735689602359,'shop','missing','{"received_at":1735689602358,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","dead"]],"content_type":"application/octet-stream","dedupe_key":"dead","idempotency_key":"missing:shop:dead","verification":["skipped",false],"sha256":"6745480df8578c0112a2ac86e3de0953b58f5112052bfd6e9e406d75fd2ea6cd"}',X'646561643A205AC3BC72696368');
+INSERT INTO "hooks" VALUES(6,X'01941F29853D7BC69F06F8CC1613A331',1735689602364,'shop','down','{"received_at":1735689602365,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","retrying"]],"content_type":"application/octet-stream","dedupe_key":"retrying","idempotency_key":"down:shop:retrying","verification":["skipped",false],"sha256":"66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32"}',X'7265747279696E67');
+INSERT INTO "hooks" VALUES(7,X'01941F29854375DE9666755E763D978F',1735689602373,'acme.managed','acme','{"received_at":1735689602370,"method":"POST","path":"/webhooks/acme.managed","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","api"]],"content_type":"application/octet-stream","dedupe_key":"api","idempotency_key":"acme:acme.managed:api","verification":["ok",false],"sha256":"14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479"}',X'617069');
+INSERT INTO "hooks" VALUES(8,X'01941F2986487323A696FAA634B70CA8',1735689602632,'shop','down','{"received_at":1735689602632,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","behind"]],"content_type":"application/octet-stream","dedupe_key":"behind","idempotency_key":"down:shop:behind","verification":["skipped",false],"sha256":"b1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1"}',X'626568696E64');
+INSERT INTO "hooks" VALUES(9,X'01941F2986527FE99582AF8DE41F7085',1735689602647,'shop','paused','{"received_at":1735689602642,"method":"POST","path":"/webhooks/paused/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","paused"]],"content_type":"application/octet-stream","dedupe_key":"paused","idempotency_key":"paused:shop:paused","verification":["skipped",false],"sha256":"899e49ab54024ffa4ade59a355ffcb7a3b50291e22d8e7a0d67d79d448d21b05"}',X'FF00706175736564');
 CREATE TABLE inputs(
     input TEXT PRIMARY KEY,
     line  INTEGER NOT NULL,
@@ -100,10 +130,39 @@ CREATE TABLE key_queue(
     is_head INTEGER NOT NULL,
     PRIMARY KEY(hook, sink)
 ) WITHOUT ROWID;
-INSERT INTO "key_queue" VALUES(6,'down','down','down/shop',1735689603872,1);
-INSERT INTO "key_queue" VALUES(8,'down','down','down/shop',1735689604220,0);
+INSERT INTO "key_queue" VALUES(6,'down','down','down/shop',1735689602364,1);
+INSERT INTO "key_queue" VALUES(8,'down','down','down/shop',1735689602632,0);
+CREATE TABLE last_hooks(
+    source TEXT NOT NULL,
+    tenant TEXT NOT NULL,
+    at     INTEGER NOT NULL,
+    PRIMARY KEY(source, tenant)
+) WITHOUT ROWID;
+INSERT INTO "last_hooks" VALUES('acme.managed','acme',1735689602377);
+INSERT INTO "last_hooks" VALUES('filtered','default',1735689602115);
+INSERT INTO "last_hooks" VALUES('shop','down',1735689602637);
+INSERT INTO "last_hooks" VALUES('shop','main',1735689602352);
+INSERT INTO "last_hooks" VALUES('shop','missing',1735689602360);
+INSERT INTO "last_hooks" VALUES('shop','paused',1735689602650);
+CREATE TABLE maintenance_failures(
+    step     TEXT PRIMARY KEY,
+    error    TEXT NOT NULL,
+    count    INTEGER NOT NULL,
+    first_at INTEGER NOT NULL,
+    last_at  INTEGER NOT NULL
+) WITHOUT ROWID;
+CREATE TABLE outages(
+    sink         TEXT NOT NULL,
+    tenant       TEXT NOT NULL,
+    started_at   INTEGER NOT NULL,
+    seen_at      INTEGER NOT NULL,
+    is_open      INTEGER NOT NULL, -- the circuit breaker, at `seen_at`
+    is_throttled INTEGER NOT NULL,
+    code         TEXT,
+    PRIMARY KEY(sink, tenant, started_at)
+) WITHOUT ROWID;
 CREATE TABLE pauses(sink TEXT PRIMARY KEY, at INTEGER NOT NULL) WITHOUT ROWID;
-INSERT INTO "pauses" VALUES('paused',1735689603439);
+INSERT INTO "pauses" VALUES('paused',1735689602171);
 CREATE TABLE quarantine(
     seq         INTEGER PRIMARY KEY AUTOINCREMENT,
     id          BLOB NOT NULL UNIQUE,
@@ -116,10 +175,23 @@ CREATE TABLE quarantine(
     head        BLOB NOT NULL,
     body        BLOB NOT NULL
 );
-INSERT INTO "quarantine" VALUES(1,X'01941F298884740DAB0DDF48B8AAD156','signed','default',1735689603204,7258118400000,'no_match',773,X'7B22746172676574223A222F776562686F6F6B732F7369676E6564222C2268656164657273223A5B5B226163636570742D656E636F64696E67222C226964656E74697479225D2C5B22757365722D6167656E74222C22507974686F6E2D75726C6C69622F332E3131225D2C5B22636F6E74656E742D74797065222C226170706C69636174696F6E2F6A736F6E225D2C5B22782D6875622D7369676E61747572652D323536222C227368613235363D36663063343464656130666263383463353532656533383632386163376334333361613937393433366264623830653461316466663035313636353763333764225D5D7D',X'7B2274797065223A22756E77616E746564227D');
+INSERT INTO "quarantine" VALUES(1,X'01941F29844C77A988AF4F8ED04EAEBC','signed','default',1735689602124,7258118400000,'no_match',773,X'7B22746172676574223A222F776562686F6F6B732F7369676E6564222C2268656164657273223A5B5B226163636570742D656E636F64696E67222C226964656E74697479225D2C5B22757365722D6167656E74222C22507974686F6E2D75726C6C69622F332E3131225D2C5B22636F6E74656E742D74797065222C226170706C69636174696F6E2F6A736F6E225D2C5B22782D6875622D7369676E61747572652D323536222C227368613235363D36663063343464656130666263383463353532656533383632386163376334333361613937393433366264623830653461316466663035313636353763333764225D5D7D',X'7B2274797065223A22756E77616E746564227D');
 CREATE TABLE quarantine_usage(source TEXT PRIMARY KEY, entries INTEGER NOT NULL, bytes INTEGER NOT NULL) WITHOUT ROWID;
 INSERT INTO "quarantine_usage" VALUES('',1,773);
 INSERT INTO "quarantine_usage" VALUES('signed',1,773);
+CREATE TABLE rejections(
+    minute         INTEGER NOT NULL,
+    source         TEXT NOT NULL,
+    tenant         TEXT NOT NULL,
+    reason         TEXT NOT NULL,
+    status         INTEGER NOT NULL,
+    is_quarantined INTEGER NOT NULL,
+    count          INTEGER NOT NULL,
+    first_at       INTEGER NOT NULL,
+    last_at        INTEGER NOT NULL,
+    PRIMARY KEY(minute, source, tenant, reason, status, is_quarantined)
+) WITHOUT ROWID;
+INSERT INTO "rejections" VALUES(28928160,'signed','default','no_match',202,1,1,1735689602130,1735689602130);
 CREATE TABLE repeats(
     tenant  TEXT NOT NULL,
     source  TEXT NOT NULL,
@@ -128,14 +200,14 @@ CREATE TABLE repeats(
     expires INTEGER NOT NULL,
     PRIMARY KEY(tenant, source, key)
 ) WITHOUT ROWID;
-INSERT INTO "repeats" VALUES('acme','acme.managed','api',X'01941F298B587FE5B6B10B3731B6721C',7258118400000);
-INSERT INTO "repeats" VALUES('down','shop','behind',X'01941F298C7C73CFACA994CBB72D73B5',7258118400000);
-INSERT INTO "repeats" VALUES('down','shop','retrying',X'01941F298B207D1195115A8B6B65383F',7258118400000);
-INSERT INTO "repeats" VALUES('main','shop','delivered',X'01941F298AA1740FB22C90B1D705F943',7258118400000);
-INSERT INTO "repeats" VALUES('main','shop','large',X'01941F298AB977B7BD8C8380FAC592C8',7258118400000);
-INSERT INTO "repeats" VALUES('missing','shop','dead',X'01941F298AE07DC589B5E32119FBF9F4',7258118400000);
-INSERT INTO "repeats" VALUES('missing','shop','discarded',X'01941F29897F7000AFFD8896551BB272',7258118400000);
-INSERT INTO "repeats" VALUES('paused','shop','paused',X'01941F298C9D78FF9C01E98B6ADFDE07',7258118400000);
+INSERT INTO "repeats" VALUES('acme','acme.managed','api',X'01941F29854375DE9666755E763D978F',7258118400000);
+INSERT INTO "repeats" VALUES('down','shop','behind',X'01941F2986487323A696FAA634B70CA8',7258118400000);
+INSERT INTO "repeats" VALUES('down','shop','retrying',X'01941F29853D7BC69F06F8CC1613A331',7258118400000);
+INSERT INTO "repeats" VALUES('main','shop','delivered',X'01941F2985277D1BBF6391BF1D8B05B8',7258118400000);
+INSERT INTO "repeats" VALUES('main','shop','large',X'01941F29852D7EE4AAE3E39ED9719D4E',7258118400000);
+INSERT INTO "repeats" VALUES('missing','shop','dead',X'01941F2985367A60B1ED534085AC19E6',7258118400000);
+INSERT INTO "repeats" VALUES('missing','shop','discarded',X'01941F298484740783F125CE48EC33C0',7258118400000);
+INSERT INTO "repeats" VALUES('paused','shop','paused',X'01941F2986527FE99582AF8DE41F7085',7258118400000);
 CREATE TABLE replays(
     id          TEXT PRIMARY KEY,
     state       TEXT NOT NULL,         -- running, paused, done, cancelled or failed
@@ -154,7 +226,7 @@ CREATE TABLE replays(
     dead_before INTEGER NOT NULL DEFAULT 0,
     error       TEXT
 ) WITHOUT ROWID;
-INSERT INTO "replays" VALUES('01941f29-8cb1-7372-9d4f-3c1876e92840','done','{}',1000,2000,1735689604299,1735689604451,1735689604451,1,1,0,1,0,0,NULL);
+INSERT INTO "replays" VALUES('01941f29-865e-7b33-bee6-fb94e5c7260d','done','{}',1000,2000,1735689602658,1735689602751,1735689602751,1,1,0,1,0,0,NULL);
 CREATE TABLE retention(swept INTEGER NOT NULL);
 INSERT INTO "retention" VALUES(0);
 CREATE TABLE revisits(hook INTEGER PRIMARY KEY);
@@ -165,24 +237,24 @@ CREATE TABLE route_history(
     history  TEXT NOT NULL, -- JSON
     PRIMARY KEY(kind, id)
 );
-INSERT INTO "route_history" VALUES('source','filtered',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:15c982d6102d49541a98cf6c628637121ed77b809abdaa33b1a3e00c3a242461","name":"main"}],"tenant":null}');
-INSERT INTO "route_history" VALUES('source','shop',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:15c982d6102d49541a98cf6c628637121ed77b809abdaa33b1a3e00c3a242461","name":"main"}],"tenant":null}');
-INSERT INTO "route_history" VALUES('source','signed',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:15c982d6102d49541a98cf6c628637121ed77b809abdaa33b1a3e00c3a242461","name":"main"}],"tenant":null}');
-INSERT INTO "route_history" VALUES('tenant','down',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:4ad54b2e02d266e1524ef9cc43ab88f419a40370f81e299151cd4298fbd6f715","name":"down"}],"tenant":"down"}');
-INSERT INTO "route_history" VALUES('tenant','main',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:15c982d6102d49541a98cf6c628637121ed77b809abdaa33b1a3e00c3a242461","name":"main"}],"tenant":"main"}');
-INSERT INTO "route_history" VALUES('tenant','missing',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:6fb0841d07bd8384a6affb3c08da584d97ce928250a292c1d67673071ac20ede","name":"missing"}],"tenant":"missing"}');
-INSERT INTO "route_history" VALUES('tenant','paused',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:ffea3c61e5c98252712fee62a1d4602556fa9e009da6d3598bacde2354c19008","name":"paused"}],"tenant":"paused"}');
+INSERT INTO "route_history" VALUES('source','filtered',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:f7ca6578ca628877fa2ce3023296680da3ce518bf043975779e9aa32b0bc78e0","name":"main"}],"tenant":null}');
+INSERT INTO "route_history" VALUES('source','shop',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:f7ca6578ca628877fa2ce3023296680da3ce518bf043975779e9aa32b0bc78e0","name":"main"}],"tenant":null}');
+INSERT INTO "route_history" VALUES('source','signed',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:f7ca6578ca628877fa2ce3023296680da3ce518bf043975779e9aa32b0bc78e0","name":"main"}],"tenant":null}');
+INSERT INTO "route_history" VALUES('tenant','down',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:d151261e859bbf5d62f59f5648a485e74fd4454f533a95d7c20d1882d33e9cca","name":"down"}],"tenant":"down"}');
+INSERT INTO "route_history" VALUES('tenant','main',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:f7ca6578ca628877fa2ce3023296680da3ce518bf043975779e9aa32b0bc78e0","name":"main"}],"tenant":"main"}');
+INSERT INTO "route_history" VALUES('tenant','missing',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:900060d52a8707df8af923b33bcc04ff1919cb46156137dd11d5033726784cb6","name":"missing"}],"tenant":"missing"}');
+INSERT INTO "route_history" VALUES('tenant','paused',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:c2c7504f3a0475560f89ee4830892c3ad57665f174fe75bfb8d7ff39d160b379","name":"paused"}],"tenant":"paused"}');
 INSERT INTO "route_history" VALUES('tenant','stored',3,'{"former":[{"name":"stored:replaced","successors":["stored:out"]}],"is_active":true,"sinks":[{"destination":"log:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","name":"stored:out"}],"tenant":"stored"}');
-INSERT INTO "route_history" VALUES('source','acme.managed',4,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:15c982d6102d49541a98cf6c628637121ed77b809abdaa33b1a3e00c3a242461","name":"main"},{"destination":"log:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","name":"acme.managed.log-e3b0c442"}],"tenant":"acme"}');
+INSERT INTO "route_history" VALUES('source','acme.managed',4,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:f7ca6578ca628877fa2ce3023296680da3ce518bf043975779e9aa32b0bc78e0","name":"main"},{"destination":"log:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","name":"acme.managed.log-e3b0c442"}],"tenant":"acme"}');
 CREATE TABLE sources(
     tenant TEXT NOT NULL,
     name   TEXT NOT NULL,
     spec   TEXT NOT NULL,              -- JSON
     PRIMARY KEY(tenant, name)
 ) WITHOUT ROWID;
-INSERT INTO "sources" VALUES('acme','managed','aes256gcm:e1adbd71c348:prEiuv5tcMrT60VDULZ3ynbedEfEUaIh5xJ9BklwKIukVuBIvSiX/k5cYGM4evm+mYIL6xDZ0BrJTDExK7i3qr9IujEBemO7T1elEn5HwJKiUABeSSY1GeRgkWJl3HZsGElZK53Z5Qm7oRMIHSSz4tUH6zeIs9TfN+oaiYNpt39bSww5wGCh6IFk2nbCMH+XeMdRuNJu4SoAHUuyNeJ5YbAV6YbL0vK3/bxby++0ZJ8kFtRN2wmwy5YBKtgu47SaNls');
+INSERT INTO "sources" VALUES('acme','managed','aes256gcm:e1adbd71c348:ZIwP+ZK+YPuY5ZZmmSqoKaARkGsqTRgI01fTYFXqDqfSImk3IDgeepYh7lC9Rpjt1uVAVvkRwhTi3nm8izbqR4xEMjW7HJaO4QIpr9N8ncDI4IyRtuWF9KIS3gOKz86PER2LLFhCD/onb+WzWXJ9mo50E9lcdILhG4JbXLerGJVDIwLSgKt9dfL2zbRbmLWGUuSsoDTgf4TdLduLRsXuqNpio50Uisb1sDaijZhrZSs5193T31My/7XeMMMZ1sKw4L0');
 CREATE TABLE tenant_pauses(tenant TEXT PRIMARY KEY, at INTEGER NOT NULL);
-INSERT INTO "tenant_pauses" VALUES('stored',1735689603172);
+INSERT INTO "tenant_pauses" VALUES('stored',1735689602098);
 CREATE TABLE tenant_sinks(tenant TEXT NOT NULL, sink TEXT NOT NULL, PRIMARY KEY(tenant, sink)) WITHOUT ROWID;
 INSERT INTO "tenant_sinks" VALUES('down','down');
 INSERT INTO "tenant_sinks" VALUES('main','main');
@@ -194,7 +266,7 @@ CREATE TABLE tenants(
     tenant TEXT PRIMARY KEY,
     spec   TEXT NOT NULL               -- JSON or ciphertext, as `sources.spec` is from now on
 ) WITHOUT ROWID;
-INSERT INTO "tenants" VALUES('stored','aes256gcm:e1adbd71c348:rK92ifHRCH6jzrBuayhAwXjU4zF74cnmL+ky4Y4oJXndJBzskRuMM1DvyofJFqVPXUk/F0V98Ols7AZxC0upOsIUcA');
+INSERT INTO "tenants" VALUES('stored','aes256gcm:e1adbd71c348:YQIVxZTyLBT/LPT2MtPmpNGxs90DZZImJqc5f5ViZjg9u3DTWIKoYiFGOVinFqbz0A7pCXqZGcuwH69Q9reIM5SK+Q');
 CREATE TABLE transfers(
     id         INTEGER PRIMARY KEY AUTOINCREMENT,
     sink       TEXT NOT NULL,
@@ -215,6 +287,7 @@ CREATE UNIQUE INDEX key_heads ON key_queue(sink, tenant, key) WHERE is_head = 1;
 CREATE INDEX key_followers ON key_queue(sink, tenant, key, hook) WHERE is_head = 0;
 CREATE INDEX quarantine_expiry ON quarantine(expires);
 CREATE INDEX quarantine_source ON quarantine(source, seq);
+CREATE INDEX outages_seen ON outages(seen_at);
 CREATE TRIGGER trim_config_log AFTER INSERT ON config_log BEGIN
     DELETE FROM config_log WHERE revision <= new.revision - 10000;
 END;
