@@ -36,6 +36,13 @@ impl Intake {
         let routed = self
             .routes
             .route_with_key(&envelope, key_fields)
+            // The tenant may have been removed during verification, which leaves the shared route.
+            .filter(|_| {
+                self.sources
+                    .load()
+                    .get(Some(&endpoint.tenant), &source.id)
+                    .is_ok()
+            })
             .ok_or_else(|| StoreError::Unavailable("the source's route is changing".into()))?;
         let mut hook = NewHook::new(routed.annotate(envelope), routed.sinks);
         if let Some(dedupe) = dedupe {

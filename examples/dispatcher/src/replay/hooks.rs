@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::Envelope;
 use dispatch_api::dispatch::UNROUTED;
 use dispatch_api::message::EnvelopeId;
 use dispatch_api::plugin::RateLimitedLog;
@@ -58,6 +59,22 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
+    /// Whether a delivery would be dead-lettered or misdirected because its sink or tenant is gone.
+    async fn is_orphaned(self, entry: &Replayable, sink: &str) -> Result<bool, StoreError> {
+        let routes = self.routes.snapshot();
+        let mut hook = Envelope::new(entry.id, &entry.source, 0, "");
+        if !entry.tenant.is_empty() {
+            hook = hook.with_tenant(&*entry.tenant);
+        }
+        if routes.needs_request(&entry.source, hook.tenant_id(), sink) {
+            hook = self.store.envelope(entry.id).await?.unwrap_or(hook);
+        }
+        Ok(matches!(
+            routes.reroute(&hook, sink),
+            Reroute::Orphaned(..) | Reroute::Filtered
+        ))
+    }
+
     /// The sinks that select a filtered hook now. There are none if its tenant has been removed.
     async fn route(self, id: EnvelopeId) -> Result<Vec<Arc<str>>, StoreError> {
         let Some(envelope) = self.store.envelope(id).await? else {
@@ -154,22 +171,21 @@ impl Run {
             && let Some(entry) = self.entries.pop_front()
         {
             examined += 1;
-            match entry {
-                Replayable::Delivered { hook, tenant, sink } => {
-                    if self
-                        .admit(job, hook, &tenant, std::slice::from_ref(&sink))
-                        .await?
-                    {
-                        deliveries.entry(sink).or_default().push(hook);
-                        moved += 1;
-                    }
+            if let Some(sink) = &entry.sink {
+                if !job.is_orphaned(&entry, sink).await?
+                    && self.admit(job, &entry, std::slice::from_ref(sink)).await?
+                {
+                    deliveries
+                        .entry(Arc::clone(sink))
+                        .or_default()
+                        .push(entry.hook);
+                    moved += 1;
                 }
-                Replayable::Filtered { hook, tenant, id } => {
-                    let sinks = job.route(id).await?;
-                    if !sinks.is_empty() && self.admit(job, hook, &tenant, &sinks).await? {
-                        store.add_deliveries(id, &sinks, replay_id).await?;
-                        moved += 1;
-                    }
+            } else {
+                let sinks = job.route(entry.id).await?;
+                if !sinks.is_empty() && self.admit(job, &entry, &sinks).await? {
+                    store.add_deliveries(entry.id, &sinks, replay_id).await?;
+                    moved += 1;
                 }
             }
         }
@@ -188,18 +204,17 @@ impl Run {
     async fn admit(
         &mut self,
         job: Job<'_>,
-        hook: i64,
-        tenant: &Arc<str>,
+        entry: &Replayable,
         sinks: &[Arc<str>],
     ) -> Result<bool, StoreError> {
         let lane = |sink: &Arc<str>| Lane {
             sink: Arc::clone(sink),
-            tenant: Arc::clone(tenant),
+            tenant: Arc::clone(&entry.tenant),
         };
         for sink in sinks {
             if !self.is_ready(job, lane(sink)).await? {
                 self.skipped.extend(sinks.iter().map(lane));
-                self.rescan_from(hook);
+                self.rescan_from(entry.hook);
                 return Ok(false);
             }
         }

@@ -118,6 +118,8 @@ pub(super) fn without_credentials(target: &str) -> String {
 /// The fields that a search compares.
 #[derive(Default, Deserialize)]
 pub(super) struct SearchFields {
+    #[serde(default)]
+    pub(super) skipped_sinks: Vec<String>,
     pub(super) received_at: Option<i64>,
     pub(super) event_type: Option<String>,
     pub(super) dedupe_key: Option<String>,

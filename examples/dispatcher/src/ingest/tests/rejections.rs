@@ -1,12 +1,14 @@
 use std::sync::Arc;
 
 use dispatch_api::dispatch::Stop;
+use dispatch_api::message::Verification;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::Host;
 use crate::health::Health;
 use crate::ingest::Capture;
+use crate::ingest::request::Request;
 
 const CONFIG: &str = "
     http.max_body_bytes = 1024
@@ -94,4 +96,28 @@ async fn every_kind_of_rejection_is_recorded_with_its_source() {
         assert_eq!(found.quarantined, status == 202);
         assert_eq!(found.last_hook_at.is_some(), target == "open");
     }
+}
+
+#[tokio::test]
+async fn a_hook_is_not_admitted_if_its_tenant_was_removed_during_verification() {
+    let host = Host::new(CONFIG);
+    let intake = &host.ingest.0;
+    let sources = intake.sources.load();
+    sources.insert_tenant("acme");
+    let endpoint = sources.find(Some("acme"), "open").unwrap();
+    let (head, ()) = hyper::Request::new(()).into_parts();
+    let request = Request::new(&head, b"{}", 1, &intake.settings, &[]);
+    let id = intake.services.new_envelope_id();
+    let admit = || {
+        intake.admit(
+            &endpoint,
+            &request,
+            "{}".into(),
+            id,
+            Verification::new("ok", false),
+        )
+    };
+    admit().unwrap();
+    sources.remove_tenant("acme");
+    admit().unwrap_err();
 }

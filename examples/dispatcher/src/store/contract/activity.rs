@@ -13,6 +13,7 @@ on_both_stores!(
     an_outage_continues_across_a_restart_ends_and_expires,
     the_facts_of_all_processes_add_up,
     activity_that_cannot_be_written_is_written_later,
+    a_removed_source_keeps_its_last_hook_under_its_path,
 );
 
 fn wrong_secret(tenant: &str) -> Rejection {
@@ -173,4 +174,19 @@ async fn activity_that_cannot_be_written_is_written_later(store: Fixture) {
     store.flush_activity().await.unwrap_err();
     store.rows("ALTER TABLE missing RENAME TO rejections").await;
     assert_eq!(store.rejections(0, None).await.unwrap()[0].count, 1);
+}
+
+async fn a_removed_source_keeps_its_last_hook_under_its_path(store: Fixture) {
+    store.record_hook("acme.own", "acme");
+    store.record_hook("shared", "acme");
+    for path in ["acme/own", "acme/shared", "globex/shared"] {
+        store.record_rejection(Rejection {
+            source: path.to_owned(),
+            status: 404,
+            ..wrong_secret("")
+        });
+    }
+    let groups = store.rejections(0, None).await.unwrap();
+    let had_hooks = Vec::from_iter(groups.iter().map(|group| group.last_hook_at.is_some()));
+    assert_eq!(had_hooks, [true, true, false]);
 }

@@ -57,8 +57,12 @@ async fn a_replay_repeats_each_delivery_in_its_range_once_despite_a_pause_and_a_
     let at = |time| {
         NewHook::new(
             Envelope::new(new_id(), "github", time, "{}"),
-            vec!["a".into(), "b".into()],
+            vec!["a".into(), "b".into(), "removed".into()],
         )
+    };
+    let routes = || {
+        let sinks = ["a", "b"].map(|name| Endpoint::default().named(name, name));
+        RouteTable::new().with_source("github", sinks, HeaderForwarding::Default)
     };
     let mut hooks = Vec::new();
     for time in 1..=4 {
@@ -72,21 +76,21 @@ async fn a_replay_repeats_each_delivery_in_its_range_once_despite_a_pause_and_a_
         json!({"since": 2, "until": 3}),
     )
     .await;
-    assert_eq!(replay.total, 4);
+    assert_eq!(replay.total, 6);
     let stored: String = store.rows("SELECT filter FROM replays").await[0]
         .get("filter")
         .unwrap();
     serde_json::from_str::<Filter>(&stored).expect_err("an older node would replay dead letters");
 
-    run_until(&store, RouteTable::new(), |replay| replay.moved == 2).await;
+    run_until(&store, routes(), |replay| replay.moved == 2).await;
     store.settle(store.claim(2).await, delivered()).await;
     store.restart(|_| {}).await;
     let resume = async {
         sleep(Duration::from_millis(200)).await;
         store.set_paused("b", false).await.unwrap();
     };
-    let (replay, ()) = tokio::join!(run_until(&store, RouteTable::new(), is_done), resume);
-    assert_eq!((replay.moved, replay.delivered, replay.skipped), (4, 2, 0));
+    let (replay, ()) = tokio::join!(run_until(&store, routes(), is_done), resume);
+    assert_eq!((replay.moved, replay.delivered, replay.skipped), (4, 2, 2));
     let due = store.claim(2).await;
     assert_eq!(ids(&due), hooks[1..3]);
     assert!(
@@ -103,14 +107,27 @@ async fn a_replay_routes_filtered_hooks_with_the_current_filters(store: Fixture)
     store
         .add_ended(hook_of("acme", "github", paid, &["audit"]), delivered())
         .await;
+    let mut skipped = hook_of("acme", "github", paid, &["audit"]);
+    skipped.envelope = skipped.envelope.with_skipped_sinks(vec!["main".into()]);
+    let skipped = store.add_ended(skipped, delivered()).await;
     start(&store, ReplayKind::Filtered, json!({"tenant": "acme"})).await;
 
     let only_paid = dispatch_api::filter::Filter::parse(&json!({"json.type": "paid"})).unwrap();
     let sink = Endpoint::default()
         .named("main", "1")
         .with_filter(only_paid);
-    let routes = RouteTable::new().with_source("github", vec![sink], HeaderForwarding::Default);
-    let replay = run_until(&store, routes, is_done).await;
+    let routes =
+        || RouteTable::new().with_source("github", [sink.clone()], HeaderForwarding::Default);
+    let replay = run_until(&store, routes(), is_done).await;
     assert_eq!((replay.total, replay.moved, replay.skipped), (2, 1, 1));
     assert_eq!(ids(&store.claim(1).await), [wanted]);
+
+    start(
+        &store,
+        ReplayKind::Filtered,
+        json!({"tenant": "acme", "sink": "main"}),
+    )
+    .await;
+    run_until(&store, routes(), is_done).await;
+    assert_eq!(ids(&store.claim(1).await), [skipped]);
 }

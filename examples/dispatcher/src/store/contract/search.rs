@@ -135,7 +135,7 @@ async fn the_index_survives_corrupt_and_deleted_hooks(mut store: Fixture) {
     add_others(&store, 20).await;
     store.rows("UPDATE hooks SET request = '{'").await;
     index(&store, 1).await;
-    store.erase_tenant("other").await.unwrap();
+    store.rows("DELETE FROM hooks").await;
     store.restart(|_| {}).await;
     let id = store.add(event("acme", "4711", 1, "paid")).await;
     assert_eq!(

@@ -57,7 +57,7 @@ pub(crate) struct HookQuery {
     pub(crate) filter: Filter,
     /// Only hooks with a delivery in this state.
     pub(crate) state: Option<DeliveryState>,
-    /// Only hooks without a delivery.
+    /// Only hooks without a delivery, and those that the filter of `filter.sink` rejected.
     pub(crate) filtered: bool,
     /// The dedupe key, in any source and tenant.
     pub(crate) key: Option<String>,

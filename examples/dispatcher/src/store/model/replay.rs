@@ -71,19 +71,16 @@ impl ReplayKind {
     }
 }
 
-/// An entry of a replay of hooks. The tenant is empty if the hook has none.
+/// An entry of a replay of hooks.
 #[derive(Clone, Debug)]
-pub(crate) enum Replayable {
-    Delivered {
-        hook: i64,
-        tenant: Arc<str>,
-        sink: Arc<str>,
-    },
-    Filtered {
-        hook: i64,
-        tenant: Arc<str>,
-        id: EnvelopeId,
-    },
+pub(crate) struct Replayable {
+    pub(crate) hook: i64,
+    pub(crate) id: EnvelopeId,
+    pub(crate) source: String,
+    /// Empty if the hook has no tenant.
+    pub(crate) tenant: Arc<str>,
+    /// The delivery to repeat. Absent for a filtered hook.
+    pub(crate) sink: Option<Arc<str>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

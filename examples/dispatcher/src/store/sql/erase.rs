@@ -28,6 +28,7 @@ pub(in crate::store) async fn erase_tenant(db: &impl Database, tenant: &str) -> 
     expire_bodies(db, tenant).await?;
     clear_last_errors(db).await?;
     activity::erase_tenant(db, tenant).await?;
+    super::search::index::expire(db).await?;
     db.scrub().await?;
     Ok(Erased { hooks, quarantined })
 }

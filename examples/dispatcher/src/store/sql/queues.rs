@@ -49,7 +49,12 @@ impl<D: Database> Queues for D {
              FROM s"
         );
         for statement in with_rows(&sql, &names, |name| values![&**name]) {
-            for row in self.read(statement).await? {
+            let rows = match self.read(statement).await {
+                // The status must still be able to report that the store is down.
+                Err(_) if !self.is_writable() => break,
+                rows => rows?,
+            };
+            for row in rows {
                 let Some(sink) = failing.get_mut(&*row.get::<String>("name")?) else {
                     continue;
                 };
@@ -88,6 +93,7 @@ impl<D: Database> Queues for D {
     async fn backlog_of_tenant(&self, tenant: &str) -> Result<Backlog> {
         let claimed = self.lanes(|lanes| list(lanes.claimed.keys().map(|(hook, _)| *hook)));
         let in_flight = format!("hooks WHERE tenant = $1 AND seq IN ({})", claimed.await?);
+        let names = if tenant == "default" { "'', $1" } else { "$1" };
         // One index lookup for each sink that has a backlog.
         let pending = format!(
             "(WITH RECURSIVE sinks(name) AS (
@@ -96,7 +102,7 @@ impl<D: Database> Queues for D {
                   SELECT (SELECT min(sink) FROM deliveries WHERE state = {Pending} AND sink > name)
                   FROM sinks WHERE name IS NOT NULL)
               SELECT name FROM sinks) s
-             CROSS JOIN deliveries d WHERE d.state = {Pending} AND d.sink = s.name AND d.tenant = $1"
+             CROSS JOIN deliveries d WHERE d.state = {Pending} AND d.sink = s.name AND d.tenant IN ({names})"
         );
         Ok(Backlog {
             in_flight: count(self, &in_flight, values![tenant], MAX_COUNTED).await?,

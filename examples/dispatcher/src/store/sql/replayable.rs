@@ -32,14 +32,14 @@ pub(super) async fn next_page(
     let mut values = values![replay.created_at];
     let sql = if replay.kind == ReplayKind::Filtered {
         format!(
-            "SELECT seq AS hook, id, coalesce(tenant, '') AS tenant FROM hooks
+            "SELECT seq AS hook, id, source, NULL AS sink, coalesce(tenant, '') AS tenant FROM hooks
              WHERE seq IN ({hooks}) AND kept_at <= $1 ORDER BY seq"
         )
     } else {
         let sink = and(&mut values, "sink = ?", replay.filter.sink.as_deref());
         let is_new = and(&mut values, "coalesce(replay, '') <> ?", Some(&*replay.id));
         format!(
-            "SELECT hook, sink, tenant FROM deliveries
+            "SELECT hook, id, source, sink, d.tenant FROM deliveries d JOIN hooks ON seq = hook
              WHERE hook IN ({hooks}) AND state = {Delivered} AND due <= $1{sink}{is_new} ORDER BY hook, sink"
         )
     };
@@ -48,10 +48,7 @@ pub(super) async fn next_page(
     let later = "hooks WHERE seq = $1 AND kept_at > $2";
     let is_past_end = count(db, later, values![found.next, replay.created_at], 1).await? > 0;
     Ok(Page {
-        entries: rows
-            .iter()
-            .map(|row| decode(row, replay.kind))
-            .collect::<Result<_>>()?,
+        entries: rows.iter().map(decode).collect::<Result<_>>()?,
         next: found.next.filter(|_| !is_past_end),
     })
 }
@@ -98,26 +95,18 @@ async fn find(
     };
     if kind == ReplayKind::Filtered {
         query.filtered = true;
-        // It restricts where the hooks go.
-        query.filter.sink = None;
     } else {
         query.state = Some(Delivered);
     }
     scan(db, &query, Order::OldestFirst, pacing).await
 }
 
-fn decode(row: &Row, kind: ReplayKind) -> Result<Replayable> {
-    let (hook, tenant) = (row.get("hook")?, row.get("tenant")?);
-    Ok(match kind {
-        ReplayKind::Filtered => Replayable::Filtered {
-            hook,
-            tenant,
-            id: row.get("id")?,
-        },
-        _ => Replayable::Delivered {
-            hook,
-            tenant,
-            sink: row.get("sink")?,
-        },
+fn decode(row: &Row) -> Result<Replayable> {
+    Ok(Replayable {
+        hook: row.get("hook")?,
+        id: row.get("id")?,
+        source: row.get("source")?,
+        tenant: row.get("tenant")?,
+        sink: row.get("sink")?,
     })
 }

@@ -174,10 +174,15 @@ pub(super) async fn rejections(
     db.recorder().rejections.flush_for_query(db).await;
     let mut values = values![since / MINUTE_MS];
     let tenant = and(&mut values, "tenant = nullif(?, '')", tenant);
+    // An unknown source is recorded as its path, which may be `TENANT/NAME`.
+    let prefix = "rtrim(r.source, replace(r.source, '/', ''))";
     let sql = format!(
         "SELECT nullif(source, '') AS source_id, nullif(tenant, '') AS tenant_id, reason, status, is_quarantined,
              CAST(sum(count) AS bigint) AS total, min(first_at) AS first_at, max(last_at) AS last_at,
-             CASE WHEN tenant = '' THEN (SELECT max(at) FROM last_hooks l WHERE l.source = r.source)
+             CASE WHEN tenant = '' THEN coalesce(
+                     (SELECT max(at) FROM last_hooks l WHERE l.source = replace(r.source, '/', '.')),
+                     (SELECT at FROM last_hooks l
+                      WHERE l.source = substr(r.source, length({prefix}) + 1) AND l.tenant = rtrim({prefix}, '/')))
                  ELSE (SELECT at FROM last_hooks l WHERE l.source = r.source AND l.tenant = r.tenant) END AS last_hook_at
          FROM rejections r WHERE minute >= $1{tenant}
          GROUP BY source, tenant, reason, status, is_quarantined

@@ -22,7 +22,7 @@ const MAX_BODY_BYTES: i64 = 64 << 20;
 const MAX_TIME: Duration = Duration::from_secs(2);
 
 /// From this many new hooks per second on, scans leave time to ingest.
-const BUSY_RATE: i64 = 200;
+const BUSY_RATE: i64 = 50;
 /// They then sleep this many times as long as they work.
 const SLEEP_FACTOR: u32 = 19;
 

@@ -81,6 +81,10 @@ fn select<D: Database>(query: &HookQuery, range: Range, order: Order, size: usiz
         conditions += &and(&mut values, &D::contains("request"), literal);
     }
     conditions += &of_deliveries(query, &mut values);
+    let other_sink = match query.filtered {
+        true => "(SELECT min(sink) FROM deliveries WHERE hook = seq)",
+        false => "NULL",
+    };
     let direction = match order {
         Order::NewestFirst => "DESC",
         Order::OldestFirst => "ASC",
@@ -88,7 +92,7 @@ fn select<D: Database>(query: &HookQuery, range: Range, order: Order, size: usiz
     // With parameters as bounds, PostgreSQL would plan for a small range and sort all of it.
     let Range { after, last } = range;
     let sql = format!(
-        "SELECT seq, kept_at, length(body) AS size,
+        "SELECT seq, kept_at, length(body) AS size, {other_sink} AS other_sink,
              CASE WHEN true{tenant} THEN 1 ELSE 0 END AS is_of_tenant,
              CASE WHEN true{tenant}{conditions} THEN CAST(request AS text) END AS request
          FROM hooks WHERE seq > {after} AND seq <= {last}
@@ -105,20 +109,19 @@ fn json_literal(text: &str) -> Option<String> {
 
 /// Both `state + 0` and the scalar subqueries keep the planner to one lookup per hook.
 fn of_deliveries(query: &HookQuery, values: &mut Vec<Value>) -> String {
+    if query.filtered {
+        let sink = and(values, "sink = ?", query.filter.sink.as_deref());
+        return format!(" AND (SELECT 1 FROM deliveries WHERE hook = seq{sink} LIMIT 1) IS NULL");
+    }
     let mut delivery = and(values, "sink = ?", query.filter.sink.as_deref());
     delivery += &and(values, "code = ?", query.filter.code.as_deref());
     if let Some(state) = query.state {
         delivery += &format!(" AND state + 0 = {state}");
     }
-    let mut conditions = String::new();
-    if !delivery.is_empty() {
-        conditions +=
-            &format!(" AND (SELECT 1 FROM deliveries WHERE hook = seq{delivery} LIMIT 1) = 1");
+    match delivery.is_empty() {
+        true => delivery,
+        false => format!(" AND (SELECT 1 FROM deliveries WHERE hook = seq{delivery} LIMIT 1) = 1"),
     }
-    if query.filtered {
-        conditions += " AND (SELECT 1 FROM deliveries WHERE hook = seq LIMIT 1) IS NULL";
-    }
-    conditions
 }
 
 fn examine(row: &Row, query: &HookQuery) -> Result<Examined> {
@@ -131,7 +134,14 @@ fn examine(row: &Row, query: &HookQuery) -> Result<Examined> {
     if let Some(request) = row.get::<Option<String>>("request")? {
         let (fields, filter) = (SearchFields::parse(&request), &query.filter);
         hook.received_at = fields.received_at.unwrap_or(hook.received_at);
-        hook.is_match = filter.since.is_none_or(|since| hook.received_at >= since)
+        // A hook that went elsewhere counts as filtered only at the sinks that rejected it.
+        let is_excluded = row.get::<Option<String>>("other_sink")?.is_some()
+            && filter
+                .sink
+                .as_ref()
+                .is_none_or(|sink| !fields.skipped_sinks.contains(sink));
+        hook.is_match = !is_excluded
+            && filter.since.is_none_or(|since| hook.received_at >= since)
             && filter.until.is_none_or(|until| hook.received_at <= until)
             && (query.key.is_none() || query.key == fields.dedupe_key)
             && (filter.event_type.is_none() || filter.event_type == fields.event_type);
