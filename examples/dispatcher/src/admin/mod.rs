@@ -21,6 +21,7 @@ use dispatch_api::plugin::HostServices;
 use host_common::listen;
 use metrics_exporter_prometheus::PrometheusHandle;
 
+pub(crate) use self::status::UnresolvedRejections;
 use crate::health::Health;
 use crate::http::auth::{self, Access};
 use crate::http::error::{ApiError, json_text_response};
@@ -36,6 +37,7 @@ pub(crate) struct Operator {
     pub(crate) services: HostServices,
     pub(crate) health: Health,
     pub(crate) live: Live,
+    pub(crate) unresolved: UnresolvedRejections,
 }
 
 impl Operator {

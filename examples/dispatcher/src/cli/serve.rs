@@ -113,6 +113,7 @@ impl Service {
         );
         let access = live.admin_access();
         let operator = Arc::new(Operator {
+            unresolved: admin::UnresolvedRejections::default(),
             store: store.clone(),
             dispatcher: Arc::new(dispatcher),
             services: config.services,

@@ -395,7 +395,7 @@ async fn a_destructive_request_never_misreads_its_filter() {
         (
             Method::POST,
             "/v1/dlq",
-            json!({"all": true, "tenant_id": "acme"}),
+            json!({"all": true, "tennant": "acme"}),
             "no such field",
         ),
     ] {

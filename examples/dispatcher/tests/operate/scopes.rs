@@ -99,7 +99,10 @@ fn tokens(section: &str, all: &[impl AsRef<str>]) -> String {
 fn api<'a>(shop: &'a Shop, scopes: &str) -> Api<'a> {
     let bearer = format!("Bearer {}", token(scopes)).parse().unwrap();
     let headers = HeaderMap::from_iter([(AUTHORIZATION, bearer)]);
-    let client = Client::builder().no_proxy().default_headers(headers);
+    let client = Client::builder()
+        .no_proxy()
+        .tls_certs_only([])
+        .default_headers(headers);
     Api(&shop.service, client.build().unwrap())
 }
 
@@ -137,8 +140,7 @@ async fn every_route_requires_exactly_its_scopes() {
             scopes,
         } in routes()
         {
-            let path = path.replace(['{', '}'], "");
-            let (status, body) = api.ask(method.parse().unwrap(), &path, Value::Null).await;
+            let (status, body) = api.ask(method.parse().unwrap(), path, Value::Null).await;
             let is_missing =
                 |scope: &&str| *scope != "tenant:*" && !grant.is_empty() && !grant.contains(scope);
             let missing = scopes.into_iter().find(is_missing);
@@ -249,6 +251,7 @@ async fn a_tenant_limited_token_reads_only_its_tenants() {
                 "?search=4711",
                 "?text=order",
             ] {
+                let query = query.replace('?', if own.contains('?') { "&" } else { "?" });
                 let (status, body) = ask(api, &format!("{own}{query}")).await;
                 assert!(
                     status == 403 || !body.to_string().contains("globex"),
@@ -289,6 +292,21 @@ async fn a_tenant_limited_token_reads_only_its_tenants() {
     }
     assert_eq!(several.get("/v1/dlq").await["field"], "tenant");
     assert_eq!(several.get("/v1/dlq?tenant=acme").await["total"], 1);
+
+    let request = limited.1.get(format!("{}/v1/sinks", shop.service.admin));
+    let mut stream = request
+        .header("accept", "text/event-stream")
+        .send()
+        .await
+        .unwrap();
+    let mut event = String::new();
+    while !event.ends_with("\n\n") {
+        event += &String::from_utf8_lossy(&stream.chunk().await.unwrap().unwrap());
+    }
+    assert!(
+        event.contains("acme") && !event.contains("globex"),
+        "{event}"
+    );
 
     // The destination's response quotes the body.
     has(&limited.get("/v1/dlq").await.to_string(), "Order of");

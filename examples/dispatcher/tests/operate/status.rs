@@ -1,11 +1,12 @@
 //! The status, and the records behind it.
 
+use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::Api;
 use crate::shop::Shop;
-use crate::support::service::post;
-use crate::support::{self, has};
+use crate::support::service::{Service, post};
+use crate::support::{self, Workplace, has};
 
 #[tokio::test]
 async fn rejected_hooks_need_action_but_stray_requests_do_not() {
@@ -74,6 +75,13 @@ async fn throttles_blocked_keys_and_quotas_are_reported() {
     )
     .await;
     has(&api.command("outages", 0).await.stdout, "ongoing");
+    let own = json!({"sinks": [{"name": "out", "kind": "log"}]});
+    api.ask(Method::PUT, "/v1/tenants/unaffected/sinks", own)
+        .await;
+    assert_eq!(
+        api.get("/v1/outages?tenant=unaffected").await["entries"],
+        json!([])
+    );
 
     shop.send("globex/shop", "blocked", "1").await;
     shop.send("globex/shop", "blocked", "2").await;
@@ -125,4 +133,35 @@ async fn sources_are_listed_with_their_url_and_last_hook() {
         api.get("/v1/plugins").await["entries"],
         serde_json::from_str::<Value>(&linked).unwrap()
     );
+}
+
+#[tokio::test]
+async fn last_nights_rejections_are_reported_if_nothing_was_accepted_since() {
+    let workplace = Workplace::new(
+        "http = { ip = '127.0.0.1', port = 0 }
+         admin.port = 0
+         store.url = 'sqlite:hooks.db'
+         sources.github = { provider = 'github', secret = 'mistyped', sinks = ['main'] }
+         sinks.main.kind = 'log'",
+    );
+    let mut service = Service::start(&workplace, &[]).await;
+    let api = Api(&service, support::client());
+    for event in 0..5 {
+        post(&api.1, &service.url, event).await;
+    }
+    api.until("/v1/rejections", "/entries/0/count", json!(5))
+        .await;
+    service.child.kill().await.unwrap();
+    let age = "UPDATE rejections SET minute = minute - 600, last_at = last_at - 600 * 60000";
+    rusqlite::Connection::open(workplace.path("hooks.db"))
+        .and_then(|db| db.execute(age, []))
+        .unwrap();
+
+    let service = Service::start(&workplace, &[]).await;
+    let api = Api(&service, support::client());
+    has(
+        &api.command("status", 3).await.stdout,
+        "5 requests in the last 24 hours",
+    );
+    assert_eq!(api.get("/v1/status?tenant=acme").await["level"], "ok");
 }

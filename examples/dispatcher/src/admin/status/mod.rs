@@ -4,18 +4,20 @@ mod problems;
 mod rejections;
 mod sinks;
 mod text;
+mod unresolved;
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
+pub(crate) use self::unresolved::UnresolvedRejections;
 use super::Operator;
 use super::types::{Level, Problem, SinkStatus, Status, StatusQuery};
 use crate::store::StoreError;
 use crate::store::model::{Filter, ReplayKind};
 
-/// How long a rejected request is reported.
+/// How long a rejected request is reported, unless its cause is unresolved.
 pub(super) const REJECTION_WINDOW_MS: i64 = 3_600_000;
 const SERIES_MINUTES: usize = 60;
 /// The status must stay available while the database is unreachable.
@@ -89,9 +91,7 @@ impl Operator {
         let store = self.store.backend();
         let usage = store.quarantine_usage().await?;
         status.quarantined = Some(usage.iter().map(|source| source.entries).sum());
-        let rejected = store
-            .rejections(status.at - REJECTION_WINDOW_MS, None)
-            .await?;
+        let rejected = self.rejections(status.at, None).await?;
         let failures = store.maintenance_failures().await?;
 
         let has_quarantined = |id: &str| {
@@ -118,9 +118,7 @@ impl Operator {
             .count_dead_letters(&filter, MAX_COUNTED_DEAD_LETTERS)
             .await?;
         let backlog = store.backlog_of_tenant(tenant).await?;
-        let rejected = store
-            .rejections(status.at - REJECTION_WINDOW_MS, Some(tenant))
-            .await?;
+        let rejected = self.rejections(status.at, Some(tenant)).await?;
 
         let names = self.live.own_sinks(tenant);
         let (own, mut shared): (Vec<SinkStatus>, Vec<SinkStatus>) = status

@@ -36,7 +36,7 @@ pub(super) fn of_status(status: &Status) -> impl Iterator<Item = Problem> {
     let general = [
         readiness(status),
         broken(&status.broken),
-        paused_tenants(&status.paused_tenants),
+        paused_tenants(&status.paused_tenants, status.waiting),
         dead_letters(status),
         quarantine(status.quarantined.unwrap_or(0)),
     ];
@@ -220,7 +220,7 @@ pub(super) fn shared_sink(sink: &SinkStatus) -> Option<Problem> {
     })
 }
 
-fn paused_tenants(tenants: &[String]) -> Option<Problem> {
+fn paused_tenants(tenants: &[String], waiting: i64) -> Option<Problem> {
     let (first, count) = (tenants.first()?, tenants.len() as i64);
     let summary = format!(
         "{} {} paused: {}.",
@@ -229,11 +229,17 @@ fn paused_tenants(tenants: &[String]) -> Option<Problem> {
         names(tenants, tenants.len())
     );
     let advice = "Hooks stay pending until the tenant is resumed.";
+    // The pending hooks may be those of other tenants, but a forgotten pause must not go unnoticed.
+    let level = if waiting > 0 {
+        Level::Warning
+    } else {
+        Level::Info
+    };
     Some(Problem {
         command: Some(format!("dispatcher tenants resume {}", argument(first))),
         count,
         tenant_id: (count == 1).then(|| first.clone()),
-        ..Problem::new(Kind::TenantPaused, Level::Info, summary, advice)
+        ..Problem::new(Kind::TenantPaused, level, summary, advice)
     })
 }
 

@@ -7,7 +7,8 @@ use super::REJECTION_WINDOW_MS;
 use super::text::{counted, names};
 use crate::admin::types::{Level, Problem, ProblemKind, Rejections};
 
-const COMMAND: &str = "dispatcher rejections";
+pub(super) const DAY_MS: i64 = 24 * 3_600_000;
+const COMMAND: &str = "dispatcher rejections --since 24h";
 const MAX_PROBLEMS: usize = 5;
 /// Fewer rejections may be probes or broken connections.
 const REPEATED: i64 = 5;
@@ -42,7 +43,7 @@ pub(super) fn problems(
                 .map(|rejected| level(rejected, now))
                 .fold(Level::Info, Level::max),
         };
-        found.push(describe(&group, level));
+        found.push(describe(&group, level, now));
     }
     found.sort_by_key(|problem| Reverse((problem.level, problem.count)));
     let rest = found.split_off(found.len().min(MAX_PROBLEMS));
@@ -51,12 +52,15 @@ pub(super) fn problems(
     found
 }
 
+/// Whether a source rejected hooks repeatedly, and has accepted none since.
+pub(super) fn is_unresolved(rejected: &Rejections, now: i64) -> bool {
+    !rejected.quarantined && !is_stray(rejected, now) && level(rejected, now) == Level::Critical
+}
+
 fn is_stray(rejected: &Rejections, now: i64) -> bool {
     match &*rejected.reason {
         // A source that worked until recently may have been removed by mistake.
-        "unknown_source" => rejected
-            .last_hook_at
-            .is_none_or(|at| now - at > REJECTION_WINDOW_MS),
+        "unknown_source" => rejected.last_hook_at.is_none_or(|at| now - at > DAY_MS),
         "method_not_allowed" => true,
         "malformed_request" | "headers_too_large" => rejected.source_id.is_none(),
         _ => false,
@@ -78,7 +82,7 @@ fn level(rejected: &Rejections, now: i64) -> Level {
     }
 }
 
-fn describe(group: &[&Rejections], level: Level) -> Problem {
+fn describe(group: &[&Rejections], level: Level, now: i64) -> Problem {
     let first = group[0];
     let count = group.iter().map(|rejected| rejected.count).sum();
     let subject = match &first.source_id {
@@ -92,7 +96,11 @@ fn describe(group: &[&Rejections], level: Level) -> Problem {
     };
     let (requests, reason) = (counted(count, "request"), &first.reason);
     let (cause, remedy) = explain(reason);
-    let summary = format!("{subject} {verb} {requests} in the last hour: {cause} ({reason}).");
+    let is_recent = group
+        .iter()
+        .all(|rejected| now - rejected.last_at < REJECTION_WINDOW_MS);
+    let period = if is_recent { "hour" } else { "24 hours" };
+    let summary = format!("{subject} {verb} {requests} in the last {period}: {cause} ({reason}).");
     let advice = match (level, first.quarantined) {
         (Level::Info, true) => "None of them is still in the quarantine.".to_owned(),
         (Level::Info, false) => "It has accepted hooks since.".to_owned(),
@@ -111,10 +119,7 @@ fn describe(group: &[&Rejections], level: Level) -> Problem {
 fn describe_rest(rest: &[Problem]) -> Option<Problem> {
     let level = rest.first()?.level;
     let count = rest.iter().map(|problem| problem.count).sum();
-    let summary = format!(
-        "{} in the last hour.",
-        counted(count, "more rejected request")
-    );
+    let summary = format!("{}.", counted(count, "more rejected request"));
     let advice = "They have other sources or reasons.";
     Some(Problem {
         command: Some(COMMAND.to_owned()),
@@ -209,7 +214,7 @@ mod tests {
             ("method_not_allowed", 405, 999, 0, None, Level::Info),
             ("unknown_source", 404, 999, 0, None, Level::Info),
             ("unknown_source", 404, 999, 0, Some(9), Level::Critical),
-            ("unknown_source", 404, 999, 0, Some(90), Level::Info),
+            ("unknown_source", 404, 999, 0, Some(2_000), Level::Info),
         ] {
             let all = [rejected(reason, status, count, age, hook_age)];
             assert_eq!(problems(&all, |_| false, NOW)[0].level, expected, "{all:?}");
