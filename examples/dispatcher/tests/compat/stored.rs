@@ -14,6 +14,14 @@ async fn every_sqlite_format_opens_whole() {
         let mut node = Node::on_sqlite(&format!("sqlite-{version}")).await;
         verify(&node).await;
 
+        // `send` rejects a store with a paused tenant.
+        if node
+            .expected
+            .responses
+            .contains_key("/v1/tenants/stored/sinks")
+        {
+            node.post("/v1/tenants/stored/resume", "").await;
+        }
         // `send` uses a table that `serve` does not: the positions in its input files.
         node.service.child.kill().await.unwrap();
         node.workplace
