@@ -6,7 +6,7 @@ import { MARKUP, TOKENS } from './shop.mjs';
 import { hasFocus } from './user.mjs';
 
 export const QUESTIONS = [recoverFromWrongSecret, findOrder, readResponse, reviewLastNight, addDestination];
-export const EDGE_CASES = [clickOutage, showNestedBody, useScopedTokens];
+export const EDGE_CASES = [clickOutage, showNestedBody, deleteForgery, useScopedTokens];
 
 /** The vocabulary of the steps. */
 export function session({ page, user, shop, picture }) {
@@ -117,7 +117,7 @@ async function reviewLastNight({ page, user, shop, picture, link, see, row, pres
   await see(/^1 dead-lettered/);
   await picture('last-night');
   await user.press(link('Affected hooks').first());
-  await row(/order\.paid 4725/).waitFor();
+  await row(/order\.paid 4720/).waitFor();
   await picture('outage');
 
   await enter('Since', '2020-01-01');
@@ -180,7 +180,7 @@ async function addDestination(tools) {
 async function clickOutage({ page, row, openView }) {
   await openView('Activity');
   await page.locator('.outage').last().click();
-  await row(/order\.paid 4725/).waitFor();
+  await row(/order\.paid 4720/).waitFor();
 }
 
 async function showNestedBody({ page, shop, press }) {
@@ -191,6 +191,19 @@ async function showNestedBody({ page, shop, press }) {
   const shown = await page.locator('pre.body').textContent();
   assert.ok(shown.length < 2 * body.length, 'indentation is bounded');
   assert.equal(shown.replace(/\s/g, ''), body);
+}
+
+async function deleteForgery({ shop, picture, see, press, confirm, openView }) {
+  await fetch(`${shop.urls()[0]}/webhooks/shop`, { method: 'POST', body: MARKUP });
+  await see('1 request failed verification');
+  await openView('Rejected');
+  await press('Show body');
+  await see(MARKUP);
+  await picture('forgery');
+  await confirm('Close');
+  await press('Delete');
+  await confirm('Delete 1 request');
+  await see('No quarantined requests.');
 }
 
 async function useScopedTokens({ page, picture, field, link, see, row, press, openView, signIn }) {

@@ -12,18 +12,20 @@ export const mouse = () => ({
 
 export const hasFocus = (target) => target.evaluate((node) => node === node.ownerDocument.activeElement);
 
-/** The key that moves the focus toward the node, or null if the node has it. Runs in the browser. */
+/** The key that moves the focus toward the node, or null if the node has it or is gone. Runs in the browser. */
 function keyToward(node) {
   const position = node.ownerDocument.activeElement.compareDocumentPosition(node);
-  if (!position) return null;
+  if (!position || !node.isConnected) return null;
   return position & node.DOCUMENT_POSITION_FOLLOWING ? 'Tab' : 'Shift+Tab';
 }
 
 export function keyboard({ keyboard: keys }) {
   async function reach(target) {
+    // Resolving the locator at every stop would be slow.
+    const node = await target.elementHandle();
     for (let stops = 0; stops < MAX_TAB_STOPS; stops++) {
-      const key = await target.evaluate(keyToward);
-      if (!key) return;
+      const key = await node.evaluate(keyToward);
+      if (!key) return (await hasFocus(target)) || reach(target);
       await keys.press(key);
     }
     assert.fail(`the keyboard cannot reach ${target}`);

@@ -108,8 +108,8 @@ secret_access_key = "test"
   await picture('sinks');
 
   // One of those that wait is tried: it is delivered, and the others follow.
-  sqs(endpoint, 'CreateQueue', { QueueName: 'hooks' });
   await page.locator('#first').getByText('Retry now').click();
+  sqs(endpoint, 'CreateQueue', { QueueName: 'hooks' });
   await confirm();
   await firstLine('4 dead letters');
   await page.getByRole('link', { name: 'Hooks', exact: true }).click();

@@ -149,7 +149,7 @@ let spoken = '';
 function drawFirstLine() {
   const { state, lost, paused } = live;
   if (!state && !lost) return;
-  const found = state ? notices(state).filter(({ level }) => !lost || level !== 'ok') : [];
+  const found = state ? notices(state).filter(({ level }) => !lost || level === 'warn' || level === 'bad') : [];
   if (lost) found.unshift(connection(live));
   const [first, ...others] = found;
   const dot = (level) => h('i', { class: `dot ${level}` });
