@@ -1,5 +1,6 @@
 //! Finding hooks, reading their history and replaying them.
 
+use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::Api;
@@ -128,4 +129,22 @@ async fn delivered_and_filtered_hooks_are_replayed_by_time_range() {
     api.until_matches("/v1/series", "/accepted", has_hooks)
         .await;
     has(&api.command("activity --period 1h", 0).await.stdout, "GMT");
+}
+
+#[tokio::test]
+async fn a_replay_ends_although_the_new_sink_filters_its_hook() {
+    let shop = Shop::start("").await;
+    let api = Api(&shop.service, support::client());
+    let set = async |sink: Value| {
+        let body = json!({"sinks": [sink]});
+        assert_eq!(
+            api.ask(Method::PUT, "/v1/tenants/acme/sinks", body).await.0,
+            200
+        );
+    };
+    set(json!({"kind": "configured", "name": "rejecting"})).await;
+    shop.send("acme/shop", "paid", "1").await;
+    api.until("/v1/dlq", "/total", json!(1)).await;
+    set(json!({"kind": "log", "name": "out", "filter": {"event_type": "other"}})).await;
+    has(&api.command("replay", 3).await.stderr, "filtered");
 }

@@ -67,6 +67,7 @@ async fn a_tenant_is_created_swapped_and_erased_by_commands() {
     let erased = api.command("tenants delete acme --erase --json", 0).await;
     assert_eq!(erased.json_lines()[0]["erased"], 1);
     api.command("tenants show acme", 1).await;
+    api.command("tenants delete acmee --erase", 1).await;
 }
 
 #[tokio::test]

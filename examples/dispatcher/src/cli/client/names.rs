@@ -55,7 +55,7 @@ pub(super) async fn check_tenant(api: &Api, tenant: Option<&str>) -> Result<()> 
     Ok(())
 }
 
-async fn exists(api: &Api, segments: &[&str]) -> Result<bool> {
+pub(super) async fn exists(api: &Api, segments: &[&str]) -> Result<bool> {
     let Err(error) = if_permitted(api.get(segments).bytes().await) else {
         return Ok(true);
     };
@@ -68,8 +68,8 @@ async fn exists(api: &Api, segments: &[&str]) -> Result<bool> {
     }
 }
 
-/// A name is assumed to be correct if the token may not look it up.
-fn if_permitted<T>(result: Result<T>) -> Result<Option<T>> {
+/// `None` if the token lacks the scope for an optional lookup.
+pub(super) fn if_permitted<T>(result: Result<T>) -> Result<Option<T>> {
     let lacks_scope = |rejection: &Rejection| rejection.body.scope.is_some();
     match result {
         Err(error) if error.downcast_ref().is_some_and(lacks_scope) => Ok(None),

@@ -12,12 +12,15 @@ use super::api::Api;
 use super::names;
 use super::output::{Output, optional, time, variant};
 use crate::admin::types::{
-    Filtered, RangeFilter, Replay, ReplayFilter, ReplayKind, ReplayOptions, ReplayPatch,
-    ReplayPreview, ReplayRequest, ReplayState, Replays, RequestedState, Time,
+    Filtered, HookFilter, HookRecord, HookState, RangeFilter, Replay, ReplayFilter, ReplayKind,
+    ReplayOptions, ReplayPatch, ReplayPreview, ReplayRequest, ReplayState, Replays, RequestedState,
+    Time,
 };
 use crate::cli::args::operate::{ReplayArgs, WhichArgs};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const IDLE_POLLS: u32 = 8;
+const MAX_INSPECTED_HOOKS: usize = 1_000;
 
 pub(super) async fn run(api: &Api, which: WhichArgs<ReplayArgs>, rate: u32) -> Result<Output> {
     let (sink, source, tenant) = (
@@ -95,6 +98,13 @@ fn report(replay: &Replay) -> Output {
     let mut output = Output::table(replay, header, [row]);
     if replay.state != ReplayState::Done || replay.dead > 0 {
         output.exit = Exit::SomeNotDelivered;
+    }
+    if is_active(replay) {
+        output.exit = Exit::SomeNotDelivered;
+        output = output.with_notes([format!(
+            "filtered, merged or erased meanwhile: {}",
+            unsettled(replay)
+        )]);
     }
     if replay.kind == ReplayKind::Filtered && replay.skipped > 0 {
         output = output.with_notes([format!("still filtered: {}", replay.skipped)]);
@@ -175,11 +185,45 @@ pub(super) async fn follow(api: &Api, mut replay: Replay) -> Result<Replay> {
         "replay {}: waiting for it to finish, including retries; it continues if this command is stopped",
         escape(&replay.id)
     ));
+    let mut idle_polls: u32 = 0;
     while is_active(&replay) {
+        // A route change can filter or merge requeued deliveries, so the counts may never add up.
+        let is_stalled = idle_polls >= IDLE_POLLS && idle_polls.is_power_of_two();
+        let is_settled = is_stalled && has_nothing_pending(api, &replay).await?;
         sleep(POLL_INTERVAL).await;
-        replay = api.get(&["replays", &replay.id]).send().await?;
+        let newer: Replay = api.get(&["replays", &replay.id]).send().await?;
+        if is_settled {
+            return Ok(newer);
+        }
+        let is_idle = newer.state == ReplayState::Done && unsettled(&newer) == unsettled(&replay);
+        idle_polls = if is_idle { idle_polls + 1 } else { 0 };
+        replay = newer;
     }
     Ok(replay)
+}
+
+/// False if in doubt.
+async fn has_nothing_pending(api: &Api, replay: &Replay) -> Result<bool> {
+    let filter = HookFilter {
+        source_id: replay.filter.source_id.clone(),
+        tenant: replay.filter.tenant.clone(),
+        state: Some(HookState::Waiting),
+        ..HookFilter::default()
+    };
+    let pending = api.list::<HookRecord>("hooks", &filter, None, MAX_INSPECTED_HOOKS);
+    let Some(page) = names::if_permitted(pending.await)? else {
+        return Ok(false);
+    };
+    let mut deliveries = page.entries.iter().flat_map(|hook| &hook.deliveries);
+    let is_pending = deliveries.any(|delivery| {
+        Some(delivery.state) == HookState::Waiting.of_delivery()
+            && delivery.replay_id.as_ref() == Some(&replay.id)
+    });
+    Ok(!is_pending && page.next_cursor.is_none())
+}
+
+fn unsettled(replay: &Replay) -> i64 {
+    replay.moved - replay.delivered - replay.dead
 }
 
 fn is_active(replay: &Replay) -> bool {
@@ -191,7 +235,7 @@ fn is_active(replay: &Replay) -> bool {
         {
             false
         }
-        ReplayState::Done => replay.delivered + replay.dead < replay.moved,
+        ReplayState::Done => unsettled(replay) > 0,
         ReplayState::Paused | ReplayState::Cancelled => false,
     }
 }

@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use host_common::terminal::Exit;
 use reqwest::Method;
 use serde_json::Value;
 
 use super::api::Api;
 use super::output::{Output, joined, optional, variant};
-use super::read_input;
+use super::{names, read_input};
 use crate::admin::types::{
     CheckStatus, DeleteTenant, DryRun, Page, PendingDeliveries, Removed, Sources, TenantChange,
     TenantDefinition, TenantPause, TenantSummary, TenantView,
@@ -160,9 +160,15 @@ async fn pause_or_resume(api: &Api, tenant: &str, action: &str) -> Result<Output
 }
 
 async fn delete(api: &Api, tenant: &str, options: DeleteTenant) -> Result<Output> {
+    // The API erases any name, so that an interrupted erasure can be repeated.
+    let is_known = !options.erase || names::exists(api, &["tenants", tenant, "sinks"]).await?;
     let request = api.request(Method::DELETE, &["tenants", tenant]);
     // The time that this takes grows with the tenant's data.
     let removed: Removed = request.query(&options)?.without_timeout().send().await?;
+    ensure!(
+        is_known || removed.erased > 0,
+        "there is no tenant named `{tenant}`, and no hook was erased"
+    );
     let header = ["TENANT", "DEAD_LETTERED", "ERASED"];
     let row = [
         removed.tenant.clone(),
