@@ -30,7 +30,7 @@ export function session({ page, user, shop, picture }) {
   }
   async function signIn(token) {
     await enter('Token', token);
-    await page.locator('nav [aria-current]').waitFor();
+    await page.locator('nav a').first().waitFor();
   }
   async function received(expected, times = 1) {
     while (shop.endpoint.received.filter((request) => request === expected).length < times) await sleep(50);
@@ -206,7 +206,7 @@ async function deleteForgery({ shop, picture, see, press, confirm, openView }) {
   await see('No quarantined requests.');
 }
 
-async function useScopedTokens({ page, picture, field, link, see, row, press, openView, signIn }) {
+async function useScopedTokens({ page, picture, field, see, row, press, openView, signIn }) {
   const refused = [];
   page.on('response', (response) => [400, 403].includes(response.status()) && refused.push(response.url()));
   const changes = page.getByRole('button', { name: /^(Add|Discard|Pause:|Remove|Replay|Resend|Retry|Swap)/ });
@@ -215,8 +215,9 @@ async function useScopedTokens({ page, picture, field, link, see, row, press, op
   await signIn(TOKENS.desk);
   await see('The status requires a token with the scope metrics:read');
   assert.deepEqual(await page.locator('nav a').allTextContents(), ['Hooks']);
+  await see('This view requires a token with the scope quarantine:read');
+  await openView('Hooks');
   assert.equal(await changes.count(), 0);
-  await link('Hooks').click();
 
   await press('Sign out');
   await signIn(TOKENS.tenant);

@@ -71,6 +71,9 @@ function chart(series, measures, filter, outages = []) {
     const column = { x: percent(index / totals.length), width: percent(0.8 / totals.length) };
     const present = measures.filter((measure) => series[measure][index] > 0);
     const values = present.map((measure) => `${number(series[measure][index])} ${LABELS[measure]}`);
+    const range = { ...filter, since, until: since + series.step_ms - 1 };
+    const isRejected = present.every((measure) => measure === 'rejected');
+    const note = measures.includes('delivered') && '. Lists the hooks received then.';
     let top = 1;
     const segments = present.map((measure) => {
       const height = Math.max(0.02, (series[measure][index] / peak) * BAR_AREA);
@@ -79,8 +82,8 @@ function chart(series, measures, filter, outages = []) {
     });
     return h(
       'svg:a',
-      { href: target(view, { ...filter, since, until: since + series.step_ms - 1 }), tabindex: -1 },
-      h('svg:title', null, `${time(since).textContent}: ${values.join(', ')}`),
+      { href: isRejected ? target('rejected', { since }) : target(view, range), tabindex: -1 },
+      h('svg:title', null, `${time(since).textContent}: ${values.join(', ')}`, note),
       h('svg:rect', { ...column, class: 'column', height: '100%' }),
       segments,
     );

@@ -8,6 +8,8 @@ import { request, send } from './api.js';
 import { formValues, timeInput } from './filters.js';
 import { ask, count, duration, h, url } from './parts.js';
 
+/** The server stops counting after a few seconds, so a larger total may be a lower bound. */
+const MAX_EXACT_TOTAL = 10_000;
 const RATE = { name: 'rate', type: 'number', min: 1, max: 100_000, value: 500, required: true };
 
 export const rateField = () => h('label', null, 'Hooks per second', h('input', RATE));
@@ -58,7 +60,8 @@ export function replayHooks(filter) {
       const values = formValues(form);
       const total = await countReplay(values);
       if (!total) throw new Error(`No ${values.kind} hook matches.`);
-      const what = count(total, values.kind === 'delivered' ? 'message' : 'hook');
+      const bound = total < MAX_EXACT_TOTAL ? '' : 'at least ';
+      const what = bound + count(total, values.kind === 'delivered' ? 'message' : 'hook');
       return {
         text: `Replaying ${what} takes about ${duration((total / Number(values.rate)) * 1000)}.`,
         go: `Replay ${what}`,
