@@ -114,8 +114,8 @@ async fn a_hook_that_a_failing_disk_did_not_take_is_refused_and_what_was_accepte
     let server = server_with(&["hooks.fifo"]).await;
     let queue = sqs_sink(&server.queue_url("hooks.fifo"));
     let workplace = Workplace::new(&config(&queue, free_port()));
-    // Files of this process end at 400 blocks of 512 bytes.
-    let full = "trap '' XFSZ; ulimit -f 400; exec \"$@\"";
+    // Files of this process end at 1,000 blocks of 512 bytes.
+    let full = "trap '' XFSZ; ulimit -f 1000; exec \"$@\"";
     let strace = std::env::var("UNDER").unwrap_or_default();
     let under: Vec<&str> = match &*strace {
         "" => vec!["sh", "-c", full, "sh"],
