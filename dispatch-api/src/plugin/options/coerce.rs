@@ -136,7 +136,14 @@ impl Coercion<'_> {
     fn treat_line_ends(&mut self, text: &mut String, path: &str, line_ends: LineEnds) {
         let length = value::secret(text).len();
         // The last line end of a multi-line value, such as a PEM key, is part of its format.
-        if length == text.len() || text[..length].contains('\n') {
+        if text[..length].contains('\n') {
+            return;
+        }
+        if !matches!(line_ends, LineEnds::Keep) && text.trim().len() < length {
+            let warning = "begins or ends with a space: remove it unless it is part of the secret";
+            self.problems.warn(path, warning);
+        }
+        if length == text.len() {
             return;
         }
         match line_ends {

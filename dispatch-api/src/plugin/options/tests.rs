@@ -211,7 +211,7 @@ fn ordinary_spellings_are_read_like_canonical_ones() {
             json!({"a": {"port": "1"}}),
             json!({"a": {"port": 1}}),
         ),
-        ("secrets", json!([" a \r\n"]), json!([" a "])),
+        ("secrets", json!(["a b\r\n"]), json!(["a b"])),
         ("label", json!("80\n"), json!("80\n")),
         ("any", json!({"wait_ms": "5"}), json!({"wait_ms": "5"})),
     ] {
@@ -222,6 +222,19 @@ fn ordinary_spellings_are_read_like_canonical_ones() {
             read,
             serde_json::from_value(json!({key: canonical})).unwrap()
         );
+    }
+}
+
+#[test]
+fn spaces_around_a_secret_are_kept_with_a_warning() {
+    for (written, kept) in [("a ", "a "), (" a", " a"), ("a \n", "a ")] {
+        let mut problems = Problems::new();
+        let read: Spelled = read_options(&json!({"secrets": [written]}), &mut problems);
+        assert_eq!(
+            read,
+            serde_json::from_value(json!({"secrets": [kept]})).unwrap()
+        );
+        assert_eq!(problems.warnings().count(), 1, "{written:?}");
     }
 }
 

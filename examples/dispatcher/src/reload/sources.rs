@@ -106,13 +106,21 @@ impl Live {
         ] {
             spec.entry(field).or_insert(default);
         }
+        let name = key.source.clone()?;
+        let mut warnings = entry.warnings.clone();
+        if self.sources().load().has(&name) {
+            warnings.push(format!(
+                "name: this source replaces the file's source `{name}`, including its verification, at {}/{}/{name}",
+                self.0.ingest_prefix, key.tenant
+            ));
+        }
         Some(SourceView {
             tenant: key.tenant.clone(),
-            name: key.source.clone()?,
+            name,
             ingest_path: format!("{}/{id}", self.0.ingest_prefix),
             source_id: id,
             error: entry.error.clone(),
-            warnings: entry.warnings.clone(),
+            warnings,
             spec,
         })
     }

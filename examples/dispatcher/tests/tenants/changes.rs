@@ -221,3 +221,13 @@ async fn a_change_reaches_another_node() {
     timeout(Duration::from_secs(60), accepted).await.unwrap();
     host.expect("new", &["hook"]).await;
 }
+
+#[tokio::test]
+async fn a_source_that_shadows_one_of_the_file_gets_a_warning() {
+    let host = Host::start("").await;
+    let source = host
+        .create_source(json!({"name": "shop", "sinks": ["main"]}))
+        .await;
+    let warning = source["warnings"][0].as_str().unwrap();
+    assert!(warning.contains("/webhooks/acme/shop"), "{warning}");
+}
