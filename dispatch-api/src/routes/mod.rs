@@ -252,7 +252,7 @@ impl TenantRoutes {
     /// again.
     ///
     /// Deliveries in flight finish on the sink they hold, later ones use the new. Those
-    /// that wait for others in a batch wait no longer ([`Sink::flush`]).
+    /// that wait for others in a batch wait no longer ([`crate::Sink::flush`]).
     /// A sink whose key is in the new routes is kept as it is; one that no route
     /// leads to any more is drained, until the deadline at the latest. A drained sink
     /// takes nothing any more: routed to again, it answers every delivery `SinkClosed` until
