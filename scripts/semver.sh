@@ -31,6 +31,7 @@ chmod +x "$RUSTDOC"
 document=(doc --quiet --workspace --no-deps --lib --document-private-items)
 CARGO_BUILD_BUILD_DIR=$target CARGO_TARGET_DIR=$target/semver cargo "${document[@]}" --locked
 baseline_cargo "${document[@]}"
+python3 scripts/semver_prepare.py "$target/baseline/doc" "$target/semver/doc"
 
 status=0
 for baseline in "$target"/baseline/doc/*.json; do

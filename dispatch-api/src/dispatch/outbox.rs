@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::error::Error;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -89,6 +90,10 @@ pub struct Claim<K> {
     pub(super) has_peers: bool,
     due: Vec<DueDelivery<K>>,
 }
+
+// Part of the public API. A claim only reads the routes that it refers to, and calls no sink.
+impl<K: UnwindSafe> UnwindSafe for Claim<K> {}
+impl<K: RefUnwindSafe> RefUnwindSafe for Claim<K> {}
 
 /// See [`Claim::recall`].
 #[derive(Debug)]

@@ -17,6 +17,7 @@ mod settle;
 mod statements;
 mod writer;
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
@@ -75,6 +76,10 @@ pub struct Sqlite {
     commands: mpsc::Sender<Command>,
     shared: Arc<Shared>,
 }
+
+// Part of the public API. Writes run on the writer thread, so a caller's panic interrupts none.
+impl UnwindSafe for Sqlite {}
+impl RefUnwindSafe for Sqlite {}
 
 #[derive(Debug, Default)]
 struct Shared {
