@@ -201,7 +201,7 @@ fn consuming_hint(meaning: &CodeMeaning) -> &'static str {
             "grant sqs:ReceiveMessage and the other permissions in the sink-sqs README, or \
              correct queue: a missing queue can also cause this error"
         }
-        "QueueDoesNotExist" => "create the queue or correct queue; a source never creates one",
+        "QueueDoesNotExist" => "create the queue, or correct its name or URL",
         "InvalidParameterValue" => "SQS rejected a request parameter",
         "MissingRequiredParameter" => "a required request parameter is missing",
         "OverLimit" => "the queue has too many messages in flight",

@@ -68,7 +68,7 @@ export function hooks(query, { redraw, signal }) {
     }
     if (!q && !hasMore) return `${matches}.`;
     if (!q && entries.length >= PAGE) return `Showing ${PAGE} hooks, newest first.`;
-    const rest = hasMore ? 'Older hooks were not searched.' : 'The search is complete.';
+    const rest = hasMore ? 'Older hooks were not searched.' : 'The search is complete. Quarantined requests are not searched.';
     return [
       q ? `${matches} with “${q}” in the body. ` : `${matches}. `,
       `Examined ${count(scan.examined, 'hook')}`,

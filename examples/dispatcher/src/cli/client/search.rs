@@ -122,7 +122,10 @@ fn progress(found: &FoundHooks) -> String {
 
 fn result(found: &FoundHooks) -> String {
     match found.scan.complete {
-        true => format!("{}; the search is complete", progress(found)),
+        true => format!(
+            "{}; the search is complete (quarantined requests are not searched)",
+            progress(found)
+        ),
         false => format!("{}; raise --limit to search further", progress(found)),
     }
 }
