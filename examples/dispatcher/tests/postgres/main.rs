@@ -119,7 +119,8 @@ async fn a_breaker_opens_on_all_nodes_until_one_reaches_the_sink() {
     assert_eq!(post(&client, &second.url, 0).await, Some(201));
     let resumed = run(&["resume", "main", "--url", &second.admin]).await;
     assert_eq!(resumed.status, 0, "{}", resumed.stderr);
-    becomes(&first, "healthy").await;
+    // The breaker is closed, but the hooks that opened it are dead letters.
+    becomes(&first, "degraded").await;
     let arrived = || !queues.messages("hooks").unwrap().is_empty();
     until("what waited arrives", arrived).await;
 }
