@@ -15,6 +15,9 @@ mkdir "$work/repository" "$work/packages"
 git ls-files -z --cached --others --exclude-standard |
     tar --create --null --ignore-failed-read --files-from - | tar --extract -C "$work/repository"
 cd "$work/repository"
+# With an equal version, cargo would take the workspace's artifacts instead of compiling this copy.
+sed -i 's/^version = "\(.*\)"/version = "\1+snapshot"/' Cargo.toml
+cargo update --workspace --offline --quiet
 git init --quiet
 git add --all
 git -c user.name=install -c user.email=install@localhost -c commit.gpgsign=false commit --quiet --message Snapshot
@@ -23,7 +26,8 @@ step "packages"
 cargo package --workspace --no-verify --exclude-lockfile --quiet
 cd "$work"
 # The packages replace the registry for each other. The profiles are those of the shared artifacts.
-sed -n '/^\[profile\./,$p' repository/Cargo.toml >packages.toml
+export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-line-tables-only}
+sed -n '/^\[profile\.dev\.package/,$p' repository/Cargo.toml >packages.toml
 echo '[patch.crates-io]' >>packages.toml
 for package in target/package/*.crate; do
     name=$(basename "${package%-*}")
