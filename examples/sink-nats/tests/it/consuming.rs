@@ -238,7 +238,11 @@ async fn a_message_that_cannot_be_moved_stays() {
     let mut dead = create_dead_stream(&server).await;
     soon(async {
         while dead.info().await.unwrap().state.messages == 0 {
-            assert!(subscription.receive(at_most(5)).await.unwrap().is_empty());
+            match subscription.receive(at_most(5)).await {
+                Ok(deliveries) => assert!(deliveries.is_empty()),
+                // A pull occasionally gets no response, and a consumer then retries.
+                Err(error) => assert_eq!(error.code(), "Timeout"),
+            }
         }
     })
     .await;
