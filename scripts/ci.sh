@@ -4,6 +4,10 @@
 # The release that the current tree has to stay compatible with.
 BASELINE=1e6cff7
 
+# The features that the tests enable. With any other set, cargo builds librdkafka again.
+# shellcheck disable=SC2034 # Used by the scripts that source this file.
+RDKAFKA_FEATURES=rdkafka/libz,rdkafka/ssl,rdkafka/zstd
+
 # Starts a step, after printing the elapsed time of the previous one.
 step() {
     end_step

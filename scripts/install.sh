@@ -1,50 +1,69 @@
 #!/usr/bin/env bash
 # Installs the dispatcher outside the checkout, from a git URL and from the built packages, and runs
 # the demo of each installation. Compiled dependencies are shared with the workspace.
+# The argument `build` or `run` selects that half alone.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/ci.sh
 
 CARGO_BUILD_BUILD_DIR=$(target_dir)
+installed=$(target_dir)/installed
 work=$(mktemp -d)
 trap 'end_step; rm -rf "$work"' EXIT
 export CARGO_BUILD_BUILD_DIR CARGO_TARGET_DIR=$work/target
 
-# A repository of its own includes uncommitted changes, and works in a shallow clone.
-mkdir "$work/repository" "$work/packages"
-git ls-files -z --cached --others --exclude-standard |
-    tar --create --null --ignore-failed-read --files-from - | tar --extract -C "$work/repository"
-cd "$work/repository"
-# With an equal version, cargo would take the workspace's artifacts instead of compiling this copy.
-sed -i 's/^version = "\(.*\)"/version = "\1+snapshot"/' Cargo.toml
-cargo update --workspace --offline --quiet
-git init --quiet
-git add --all
-git -c user.name=install -c user.email=install@localhost -c commit.gpgsign=false commit --quiet --message Snapshot
+build() {
+    rm -rf "$installed"
+    # A repository of its own includes uncommitted changes, and works in a shallow clone.
+    mkdir "$work/repository" "$work/packages"
+    git ls-files -z --cached --others --exclude-standard |
+        tar --create --null --ignore-failed-read --files-from - | tar --extract -C "$work/repository"
+    cd "$work/repository"
+    # With an equal version, cargo would take the workspace's artifacts instead of compiling this copy.
+    sed -i 's/^version = "\(.*\)"/version = "\1+snapshot"/' Cargo.toml
+    cargo update --workspace --offline --quiet
+    git init --quiet
+    git add --all
+    git -c user.name=install -c user.email=install@localhost -c commit.gpgsign=false commit --quiet --message Snapshot
 
-step "packages"
-cargo package --workspace --no-verify --exclude-lockfile --quiet
-cd "$work"
-# The packages replace the registry for each other. The profiles are those of the shared artifacts.
-export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-line-tables-only}
-sed -n '/^\[profile\.dev\.package/,$p' repository/Cargo.toml >packages.toml
-echo '[patch.crates-io]' >>packages.toml
-for package in target/package/*.crate; do
-    name=$(basename "${package%-*}")
-    mkdir "packages/$name"
-    tar --extract --strip-components 1 --file "$package" -C "packages/$name"
-    for licence in LICENSE-APACHE LICENSE-MIT; do
-        cmp "repository/$licence" "packages/$name/$licence"
+    step "packages"
+    cargo package --workspace --no-verify --exclude-lockfile --quiet
+    cd "$work"
+    # The packages replace the registry for each other. The profiles are those of the shared artifacts.
+    export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-line-tables-only}
+    sed -n '/^\[profile\.dev\.package/,$p' repository/Cargo.toml >packages.toml
+    echo '[patch.crates-io]' >>packages.toml
+    for package in target/package/*.crate; do
+        name=$(basename "${package%-*}")
+        mkdir "packages/$name"
+        tar --extract --strip-components 1 --file "$package" -C "packages/$name"
+        for licence in LICENSE-APACHE LICENSE-MIT; do
+            cmp "repository/$licence" "packages/$name/$licence"
+        done
+        echo "$name.path = '$work/packages/$name'" >>packages.toml
     done
-    echo "$name.path = '$work/packages/$name'" >>packages.toml
-done
 
-step "installation from git"
-cargo install --quiet --debug --locked --root from-git --git "file://$work/repository" dispatcher
-from-git/bin/dispatcher demo
+    step "installation from git"
+    cargo install --quiet --debug --locked --root from-git --git "file://$work/repository" dispatcher
 
-step "installation from the packages"
-cp repository/Cargo.lock packages/dispatcher
-rm -rf repository
-cargo install --quiet --debug --locked --root from-packages --config "$work/packages.toml" --path packages/dispatcher
-from-packages/bin/dispatcher demo
+    step "installation from the packages"
+    cp repository/Cargo.lock packages/dispatcher
+    rm -rf repository
+    cargo install --quiet --debug --locked --root from-packages --config "$work/packages.toml" --path packages/dispatcher
+
+    mkdir "$installed"
+    mv from-git from-packages "$installed"
+}
+
+run() {
+    cd "$work"
+    "$installed/from-git/bin/dispatcher" demo
+    "$installed/from-packages/bin/dispatcher" demo
+}
+
+case "${1-}" in
+    build) build ;;
+    run) run ;;
+    "") build; run ;;
+    *) echo "unknown argument: expected build, run or none" >&2; exit 1 ;;
+esac

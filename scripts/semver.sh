@@ -13,7 +13,6 @@ if [ ! -x "$tools/bin/cargo-semver-checks" ]; then
     cargo install --quiet --locked --debug --root "$tools" "cargo-semver-checks@$version" \
         --config 'profile.dev.package."*".opt-level=0' --config profile.dev.debug=false
 fi
-[ "${1-}" != --install-only ] || exit 0
 
 # Left to itself, the tool compiles all dependencies again for each crate and revision. Generating
 # the JSON here reuses those of `cargo doc`. Only rustdoc sees RUSTC_BOOTSTRAP, which would
@@ -28,7 +27,7 @@ RUSTC_BOOTSTRAP=1 exec rustdoc "$@" -Z unstable-options --output-format json \
     --document-hidden-items --cap-lints allow
 SH
 chmod +x "$RUSTDOC"
-document=(doc --quiet --workspace --no-deps --lib --document-private-items)
+document=(doc --quiet --workspace --no-deps --lib --document-private-items --features "$RDKAFKA_FEATURES")
 CARGO_BUILD_BUILD_DIR=$target CARGO_TARGET_DIR=$target/semver cargo "${document[@]}" --locked
 baseline_cargo "${document[@]}"
 python3 scripts/semver_prepare.py "$target/baseline/doc" "$target/semver/doc"
