@@ -15,6 +15,7 @@ from . import (
     ordering,
     retention,
     search,
+    soak,
     swap,
     sweep,
     tenants,
@@ -34,6 +35,7 @@ SCENARIOS = {
     "swap": swap,
     "tenants": tenants,
     "search": search,
+    "soak": soak,
 }
 
 
@@ -82,7 +84,7 @@ def main() -> None:
     try:
         asyncio.run(run(args))
     except* ScenarioError as errors:
-        sys.exit(f"{args.name} failed: {errors.exceptions[0]}")
+        sys.exit(f"{args.name} on {args.store} failed: {errors.exceptions[0]}")
     except* (asyncio.CancelledError, KeyboardInterrupt):
         sys.exit(f"{args.name} was interrupted")
     print(f"passed; load average {os.getloadavg()[0]:.1f} on {os.cpu_count()} CPUs")

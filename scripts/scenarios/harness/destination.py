@@ -81,19 +81,11 @@ class Destination:
 
     def sink(self, kind: SinkKind, **options: object) -> Config:
         if kind == SinkKind.HTTP:
-            url = f"{self._url}/hooks"
-            return {"kind": "http", "url": url, "allow_private": True, **options}
-        return {
-            "kind": "sqs",
-            "queue_url": f"{self._url}/000000000000/{QUEUE_NAMES[kind]}",
-            "region": "us-east-1",
-            "access_key_id": "test",
-            "secret_access_key": "test",
-            **options,
-        }
+            return http_sink(f"{self._url}/hooks") | options
+        return sqs_sink(self._url, QUEUE_NAMES[kind]) | options
 
     async def _handle_http(self, request: web.Request) -> web.Response:
-        body = await _read_body(request)
+        body = await read_body(request)
         tenant = request.headers["x-ankusa-tenant"]
         behavior = self.overrides.get(tenant, self.default)
         await self._delay(behavior)
@@ -105,14 +97,14 @@ class Destination:
         return web.Response()
 
     async def _handle_sqs(self, request: web.Request) -> web.Response:
-        call = json.loads(await _read_body(request))
+        call = json.loads(await read_body(request))
         queue = call["QueueUrl"].rpartition("/")[2]
         behavior = self.overrides.get(queue, self.default)
         await self._delay(behavior)
         if not behavior.exists:
-            return _sqs_error(400, "QueueDoesNotExist")
+            return sqs_error(400, "QueueDoesNotExist")
         if self._fails(behavior.request_failure_rate):
-            return _sqs_error(500, "InternalFailure")
+            return sqs_error(500, "InternalFailure")
         if "Entries" not in call:
             return web.json_response(self._store_message(call["MessageBody"]))
         successful, failed = [], []
@@ -125,9 +117,7 @@ class Destination:
         return web.json_response({"Successful": successful, "Failed": failed})
 
     def _store_message(self, text: str) -> dict[str, str]:
-        message_id = record_message(self._ledger, text)
-        digest = hashlib.md5(text.encode(), usedforsecurity=False).hexdigest()
-        return {"MessageId": message_id, "MD5OfMessageBody": digest}
+        return sqs_receipt(record_message(self._ledger, text), text)
 
     async def _delay(self, behavior: Behavior) -> None:
         started_at = time.monotonic()
@@ -144,7 +134,26 @@ class Destination:
         return fails
 
 
-async def _read_body(request: web.Request) -> bytes:
+def http_sink(url: str) -> Config:
+    return {"kind": "http", "url": url, "allow_private": True}
+
+
+def sqs_sink(endpoint: str, queue: str) -> Config:
+    return {
+        "kind": "sqs",
+        "queue_url": f"{endpoint}/000000000000/{queue}",
+        "region": "us-east-1",
+        "access_key_id": "test",
+        "secret_access_key": "test",
+    }
+
+
+def sqs_receipt(message_id: str, text: str) -> dict[str, str]:
+    digest = hashlib.md5(text.encode(), usedforsecurity=False).hexdigest()
+    return {"MessageId": message_id, "MD5OfMessageBody": digest}
+
+
+async def read_body(request: web.Request) -> bytes:
     try:
         return await request.read()
     except ConnectionError as error:
@@ -152,6 +161,6 @@ async def _read_body(request: web.Request) -> bytes:
         raise web.HTTPBadRequest from error
 
 
-def _sqs_error(status: int, code: str) -> web.Response:
+def sqs_error(status: int, code: str) -> web.Response:
     error = {"__type": f"com.amazonaws.sqs#{code}", "message": "injected fault"}
     return web.json_response(error, status=status)

@@ -37,16 +37,17 @@ class Node:
         ingest_port, admin_port = bed.reserve_port(), bed.reserve_port()
         self.name = name
         self.ingest_url = f"http://{HOST}:{ingest_port}/webhooks"
-        self._admin_url = f"http://{HOST}:{admin_port}"
+        self.admin_url = f"http://{HOST}:{admin_port}"
         self._http = bed.http
         self._binary = binary
         self._environment = bed.node_environment
         self._config = bed.directory / f"{name}.toml"
-        listeners = {
+        self.log = bed.directory / f"{name}.log"
+        self._listeners = {
             "http": {"ip": HOST, "port": ingest_port},
             "admin": {"ip": HOST, "port": admin_port},
         }
-        self._config.write_text(tomli_w.dumps(config | listeners))
+        self.configure(config)
 
     @classmethod
     async def start(
@@ -57,6 +58,14 @@ class Node:
         bed.cleanup.push_async_callback(node.kill)
         await node.wait_until_ready()
         return node
+
+    @property
+    def exit_status(self) -> int | None:
+        return self._process.returncode
+
+    def configure(self, config: Config) -> None:
+        """Writes the file that the next reload or restart reads."""
+        self._config.write_text(tomli_w.dumps(config | self._listeners))
 
     async def kill(self) -> None:
         with suppress(ProcessLookupError):
@@ -84,11 +93,11 @@ class Node:
                     return
 
     async def status(self, path: str) -> int:
-        async with self._http.get(self._admin_url + path) as response:
+        async with self._http.get(self.admin_url + path) as response:
             return response.status
 
     async def request(self, method: str, path: str, body: object = None) -> str:
-        url = self._admin_url + path
+        url = self.admin_url + path
         async with self._http.request(method, url, json=body) as response:
             text = await response.text()
         require(response.ok, f"{method} {path} returned {response.status}: {text}")
@@ -101,11 +110,10 @@ class Node:
         await self.request("PUT", f"/v1/tenants/{tenant}/sinks", {"sinks": sinks})
 
     async def reload(self) -> None:
-        log = self._config.with_suffix(".log")
-        start = log.stat().st_size
+        start = self.log.stat().st_size
         self._process.send_signal(signal.SIGHUP)
         async for _ in poll(f"{self.name} to reload its configuration"):
-            if b"configuration reloaded" in log.read_bytes()[start:]:
+            if b"configuration reloaded" in self.log.read_bytes()[start:]:
                 return
 
     async def pause(self, sink: str) -> None:
@@ -118,7 +126,7 @@ class Node:
 
     async def metric(self, name: str) -> int:
         """The sum of a metric over all its labels."""
-        async with self._http.get(f"{self._admin_url}/metrics") as response:
+        async with self._http.get(f"{self.admin_url}/metrics") as response:
             lines = (await response.text()).splitlines()
         prefixes = (name + "{", name + " ")
         samples = (line for line in lines if line.startswith(prefixes))
@@ -134,13 +142,16 @@ class Node:
         fields = dict(line.split(":", 1) for line in lines)
         return int(fields[name].split()[0])
 
+    def descriptors(self) -> int:
+        return len(os.listdir(f"/proc/{self._process.pid}/fd"))
+
     def cpu_seconds(self) -> float:
         stat = Path(f"/proc/{self._process.pid}/stat").read_text()
         user, system = stat.rpartition(")")[2].split()[11:13]
         return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
     async def _spawn(self) -> None:
-        with self._config.with_suffix(".log").open("ab") as log:
+        with self.log.open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
                 self._binary,
                 "serve",

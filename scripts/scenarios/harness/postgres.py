@@ -17,7 +17,7 @@ APPLICATION_ROLE = "shop"
 SYSTEM_USER = "postgres" if os.geteuid() == 0 else None
 
 
-def _program_directory() -> Path:
+def program_directory() -> Path:
     if configured := os.environ.get("POSTGRES_BIN"):
         return Path(configured)
     if initdb := shutil.which("initdb"):
@@ -61,16 +61,24 @@ class Server:
     async def standby(cls, bed: Testbed, primary: Self) -> Self:
         """Starts an asynchronous streaming replica."""
         server = cls(bed, "standby")
-        await server._run(
+        await server.follow(primary)
+        return server
+
+    async def follow(self, primary: Self) -> None:
+        await self._run(
             "pg_basebackup",
             f"--dbname={connection_url(OWNER_ROLE, primary)}",
             "--write-recovery-conf",
             "--checkpoint=fast",
             "--no-sync",
         )
-        (server._data / "primary.log").unlink()
-        await server._start()
-        return server
+        (self._data / "primary.log").unlink()
+        await self._start()
+
+    async def configure(self, **settings: str) -> None:
+        for name, value in settings.items():
+            await self.query(f"ALTER SYSTEM SET {name} = '{value}'")
+        await self.query("SELECT pg_reload_conf()")
 
     async def migrate(self, dispatcher: Path) -> None:
         await run_command(
@@ -81,10 +89,10 @@ class Server:
             f"--enqueue={APPLICATION_ROLE}",
         )
 
-    async def query(self, sql: str) -> list[Any]:
+    async def query(self, sql: str, database: str = "postgres") -> list[Any]:
         """Runs `sql` as the owner and returns the first column."""
         async with await psycopg.AsyncConnection.connect(
-            connection_url(OWNER_ROLE, self),
+            connection_url(OWNER_ROLE, self, database=database),
             autocommit=True,
             options="-c search_path=dispatch",
         ) as connection:
@@ -116,12 +124,12 @@ class Server:
         )
 
     async def _run(self, program: str, *arguments: str) -> None:
-        path = _program_directory() / program
+        path = program_directory() / program
         await run_command(path, f"--pgdata={self._data}", *arguments, user=SYSTEM_USER)
 
 
-def connection_url(role: str, *servers: Server) -> str:
+def connection_url(role: str, *servers: Server, database: str = "postgres") -> str:
     """A URL for one server, or for the first writable one of several."""
     hosts = ",".join(f"{HOST}:{server.port}" for server in servers)
-    url = f"postgres://{role}@{hosts}/postgres?sslmode=disable"
+    url = f"postgres://{role}@{hosts}/{database}?sslmode=disable"
     return url if len(servers) == 1 else f"{url}&target_session_attrs=read-write"

@@ -88,8 +88,7 @@ class PostgresStore:
         return f"decode('{value.hex()}', 'hex')"
 
     async def set_autovacuum_interval(self, seconds: int) -> None:
-        await self._server.query(f"ALTER SYSTEM SET autovacuum_naptime = {seconds}")
-        await self._server.query("SELECT pg_reload_conf()")
+        await self._server.configure(autovacuum_naptime=f"{seconds}s")
 
     async def _sum_over_tables(self, expression: str) -> int:
         [total] = await self._server.query(f"""

@@ -1,0 +1,124 @@
+"""What an operator does to each store: measuring, backing up and failing over."""
+
+import asyncio
+import sqlite3
+import tempfile
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing, suppress
+from pathlib import Path
+from typing import Self
+
+from ..harness.checks import require
+from ..harness.postgres import (
+    NODE_ROLE,
+    OWNER_ROLE,
+    Server,
+    connection_url,
+    program_directory,
+)
+from ..harness.store import PostgresStore
+from ..harness.testbed import Testbed, run_command
+from .plan import Plan
+
+# A node on a restored copy must not deliver to the tenants' live destinations.
+DETACH_TENANTS = "DELETE FROM tenants"
+
+
+class Sqlite:
+    NODES = 1
+
+    def __init__(self, bed: Testbed, binary: Path) -> None:
+        self._path = bed.directory / "hooks.db"
+        self._binary = binary
+        self.url = f"sqlite:{self._path}"
+
+    async def size(self) -> int:
+        """Bytes in all files of the store, which a rewrite may be renaming."""
+        total = 0
+        for file in self._path.parent.glob(f"{self._path.name}*"):
+            with suppress(FileNotFoundError):
+                total += file.stat().st_size
+        return total
+
+    @asynccontextmanager
+    async def restored_backup(self) -> AsyncIterator[str]:
+        """Takes a backup, restores it elsewhere and yields the URL of the copy."""
+        with tempfile.TemporaryDirectory(dir=self._path.parent) as directory:
+            backup, copy = Path(directory, "backup.db"), Path(directory, "copy.db")
+            await run_command(self._binary, "backup", "--store", self._path, backup)
+            await run_command(self._binary, "restore", "--store", copy, backup)
+            await asyncio.to_thread(self._prepare, copy)
+            yield f"sqlite:{copy}"
+
+    @staticmethod
+    def _prepare(copy: Path) -> None:
+        with closing(sqlite3.connect(copy)) as connection:
+            findings = connection.execute("PRAGMA integrity_check").fetchall()
+            require(findings == [("ok",)], f"the backup is corrupt: {findings}")
+            connection.executescript(DETACH_TENANTS)
+
+
+class Postgres:
+    NODES = 3
+
+    def __init__(self, bed: Testbed, primary: Server) -> None:
+        self._dump = bed.directory / "backup.dump"
+        self._primary = primary
+        self._standby = Server(bed, "standby")
+        self.url = connection_url(NODE_ROLE, primary, self._standby)
+
+    @classmethod
+    async def start(cls, bed: Testbed, binary: Path, plan: Plan) -> Self:
+        primary = await Server.primary(bed, binary)
+        await primary.configure(
+            # With a real retention period, autovacuum runs many times in each.
+            autovacuum_naptime=f"{max(plan.keep // 4, 5)}s",
+            # Only processes crash here, and a busy disk must not end a node's lease.
+            fsync="off",
+            max_wal_size="128MB",
+            wal_keep_size="64MB",
+        )
+        return cls(bed, primary)
+
+    async def size(self) -> int:
+        return await PostgresStore(self._primary).size()
+
+    @asynccontextmanager
+    async def restored_backup(self) -> AsyncIterator[str]:
+        """Takes a backup, restores it elsewhere and yields the URL of the copy."""
+        await run_command(
+            program_directory() / "pg_dump",
+            "--schema=dispatch",
+            "--format=custom",
+            "--compress=0",
+            f"--file={self._dump}",
+            connection_url(OWNER_ROLE, self._primary),
+        )
+        await self._primary.query("CREATE DATABASE restored")
+        try:
+            url = connection_url(OWNER_ROLE, self._primary, database="restored")
+            restore = program_directory() / "pg_restore"
+            await run_command(restore, f"--dbname={url}", self._dump)
+            await self._primary.query(DETACH_TENANTS, database="restored")
+            yield url
+        finally:
+            await self._primary.query("DROP DATABASE restored WITH (FORCE)")
+
+    async def add_standby(self) -> None:
+        """The standby is synchronous, so the failover excuses no loss."""
+        await self._standby.follow(self._primary)
+        await self._primary.configure(synchronous_standby_names="*")
+        await self._primary.wait_until(
+            "sync_state = 'sync' FROM pg_stat_replication", "synchronous replication"
+        )
+        # Commits wait only once the checkpointer has loaded the setting too.
+        await self._primary.query("CHECKPOINT")
+        await self._primary.query("INSERT INTO public.orders VALUES ('replicated')")
+
+    async def fail_over(self) -> None:
+        await self._primary.crash()
+        await self._standby.promote()
+        self._primary = self._standby
+
+
+Database = Sqlite | Postgres

@@ -1,0 +1,36 @@
+"""The time scales of a run, in seconds. They shrink with its duration."""
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Plan:
+    duration: int
+
+    @property
+    def crash_phase(self) -> float:
+        """Nodes are killed for this long at the start, and again at the end."""
+        return 0.15 * self.duration
+
+    @property
+    def keep(self) -> int:
+        return min(max(self.duration // 30, 10), 120)
+
+    @property
+    def dedupe_ttl(self) -> int:
+        """Keys outlive their hooks."""
+        return max(2 * self.keep, 30)
+
+    @property
+    def fault(self) -> float:
+        """The longest planned fault of a destination."""
+        return min(self.duration / 40, 20)
+
+    @property
+    def pause(self) -> float:
+        """The mean time between two faults, operations or kills."""
+        return min(self.duration / 40, 30)
+
+    @property
+    def sample_interval(self) -> float:
+        return min(self.duration / 60, 5)
