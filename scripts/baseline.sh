@@ -1,4 +1,6 @@
 #!/usr/bin/env bash
+# Usage: baseline.sh [--release]
+#
 # Builds the dispatcher of the baseline release from git history, and prints the binary's path.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -8,5 +10,22 @@ if ! has_baseline; then
     echo "this clone lacks commit $BASELINE (git fetch --unshallow)" >&2
     exit 1
 fi
-baseline_cargo build --quiet --package dispatcher >&2
-echo "$(target_dir)/baseline/debug/dispatcher"
+target=$(target_dir)/baseline
+case ${1:-} in
+"")
+    baseline_cargo build --quiet --package dispatcher >&2
+    echo "$target/debug/dispatcher"
+    ;;
+--release)
+    # This tree's profiles make the two builds comparable, and let them share dependencies. As the
+    # configuration of a parent directory, they still yield to CARGO_PROFILE_* variables.
+    mkdir -p "$target/.cargo"
+    awk '/^\[/ { copy = /^\[profile\.release/ } copy' Cargo.toml >"$target/.cargo/config.toml"
+    baseline_cargo build --release --package dispatcher >&2
+    echo "$target/release/dispatcher"
+    ;;
+*)
+    echo "usage: baseline.sh [--release]" >&2
+    exit 2
+    ;;
+esac

@@ -1,4 +1,6 @@
-//! sink-sqs measured against other clients of the same service.
+//! Benchmarks of the dispatcher and of sink-sqs.
+//!
+//! `benchmark service` puts a dispatcher under load and compares it with a baseline.
 //!
 //! `benchmark run` starts a server and, one after the other, the clients, each in a
 //! process of its own, and compares the CPU that they use for one message.
@@ -8,9 +10,11 @@ mod host;
 mod latency;
 mod machine;
 mod meter;
+mod process;
 mod report;
 mod run;
 mod server;
+mod service;
 mod stored;
 mod tls;
 mod workload;
@@ -24,7 +28,7 @@ use clap::{Parser, Subcommand};
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Debug, Parser)]
-#[command(about = "Measures sink-sqs against other clients of SQS")]
+#[command(about = "Measures the dispatcher, and sink-sqs against other clients of SQS")]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -32,9 +36,11 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Measures everything and writes BENCHMARKS.md
+    /// Measures `dispatcher serve` under webhook traffic, alone or against a baseline
+    Service(service::Options),
+    /// Compares SQS clients and writes their tables in docs/performance.md
     Run(run::Options),
-    /// Measures the dispatcher as a whole, and writes its part of BENCHMARKS.md. Needs wrk
+    /// Compares `serve` and `send` with aws-sdk-sqs and writes a table in docs/performance.md
     Host(host::Options),
     /// Runs the queue server on a free port until its standard input ends
     Server {
@@ -77,6 +83,7 @@ fn main() -> Result<(), Failure> {
         .enable_all()
         .build()?;
     match arguments.command {
+        Command::Service(options) => service::run(&options),
         Command::Run(options) => run::run(&options),
         Command::Host(options) => host::run(&options),
         Command::Server { tls } => runtime.block_on(server::serve(tls.as_deref())),

@@ -1,4 +1,4 @@
-//! Writes the tables of BENCHMARKS.md.
+//! Writes the tables of docs/performance.md.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -11,6 +11,11 @@ use crate::machine::Machine;
 use crate::meter::Measured;
 use crate::stored::HOOK_BYTES;
 
+/// The page that holds the figures.
+pub(crate) const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/performance.md");
+
+/// The part of the file that `benchmark service` writes.
+pub(crate) const SERVICE: &str = "measured service";
 /// The part of the file about clients that send.
 pub(crate) const SENDING: &str = "measured";
 /// The part of the file about clients that receive.

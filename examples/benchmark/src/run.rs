@@ -13,7 +13,7 @@ use crate::client::Kind;
 use crate::latency::Latency;
 use crate::machine::Machine;
 use crate::meter::Measured;
-use crate::report::{CONSUMING, ConsumingReport, Report, SENDING, Series, write_measured};
+use crate::report::{CONSUMING, ConsumingReport, PAGE, Report, SENDING, Series, write_measured};
 use crate::stored::HOOK_BYTES;
 use crate::tls::Certificate;
 
@@ -39,7 +39,7 @@ pub(crate) struct Options {
     #[arg(long)]
     consume: bool,
     /// The file whose measured part is replaced
-    #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/BENCHMARKS.md"))]
+    #[arg(long, default_value = PAGE)]
     output: PathBuf,
 }
 

@@ -5,13 +5,15 @@
 //! It checks neither signatures nor limits. That is the testkit's server's part.
 
 use std::borrow::Cow;
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::io::Write as _;
+use std::net::SocketAddr;
 use std::path::Path;
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
@@ -25,16 +27,72 @@ use md5::{Digest as _, Md5};
 use serde::Deserialize;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
+use tokio::sync::oneshot;
+use tokio_rustls::TlsAcceptor;
 
 use crate::Failure;
 use crate::stored::{AttributesDigest, Stored};
 use crate::tls::acceptor;
 
+struct State {
+    stored: Stored,
+    /// The delay of every response.
+    latency: Duration,
+    /// The number of messages that clients have sent.
+    received: AtomicU64,
+}
+
+impl State {
+    fn new(latency: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            stored: Stored::new(),
+            latency,
+            received: AtomicU64::new(0),
+        })
+    }
+}
+
+/// The server on a thread of this process. It stops when dropped.
+pub(crate) struct Queue {
+    pub(crate) addr: SocketAddr,
+    state: Arc<State>,
+    _stop: oneshot::Sender<()>,
+}
+
+impl Queue {
+    pub(crate) fn start(latency: Duration) -> Result<Self, Failure> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let listener = runtime.block_on(TcpListener::bind(("127.0.0.1", 0)))?;
+        let addr = listener.local_addr()?;
+        let state = State::new(latency);
+        let (stop, stopped) = oneshot::channel();
+        let serving = accept(listener, None, Arc::clone(&state));
+        std::thread::spawn(move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    Err(error) = serving => eprintln!("the queue server failed: {error}"),
+                    _ = stopped => {}
+                }
+            });
+        });
+        Ok(Self {
+            addr,
+            state,
+            _stop: stop,
+        })
+    }
+
+    pub(crate) fn received(&self) -> u64 {
+        self.state.received.load(Ordering::Relaxed)
+    }
+}
+
 /// Serves on a free port, whose address is the first line printed, until the standard
 /// input ends: the parent is gone then.
 pub(crate) async fn serve(tls: Option<&Path>) -> Result<(), Failure> {
     let acceptor = tls.map(acceptor).transpose()?;
-    let stored = Rc::new(Stored::new());
     let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
     let mut output = std::io::stdout();
     writeln!(output, "{}", listener.local_addr()?)?;
@@ -43,31 +101,35 @@ pub(crate) async fn serve(tls: Option<&Path>) -> Result<(), Failure> {
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         std::process::exit(0);
     });
-    tokio::task::LocalSet::new()
-        .run_until(async {
-            loop {
-                let (stream, _) = listener.accept().await?;
-                stream.set_nodelay(true)?;
-                let (acceptor, stored) = (acceptor.clone(), Rc::clone(&stored));
-                tokio::task::spawn_local(async move {
-                    match acceptor {
-                        None => connection(stream, &stored).await,
-                        Some(acceptor) => match acceptor.accept(stream).await {
-                            Ok(stream) => connection(stream, &stored).await,
-                            Err(error) => eprintln!("server: no TLS: {error}"),
-                        },
-                    }
-                });
-            }
-        })
-        .await
+    accept(listener, acceptor, State::new(Duration::ZERO)).await
 }
 
-async fn connection(stream: impl AsyncRead + AsyncWrite + Unpin, stored: &Stored) {
+async fn accept(
+    listener: TcpListener,
+    acceptor: Option<TlsAcceptor>,
+    state: Arc<State>,
+) -> Result<(), Failure> {
+    loop {
+        let (stream, _) = listener.accept().await?;
+        stream.set_nodelay(true)?;
+        let (acceptor, state) = (acceptor.clone(), Arc::clone(&state));
+        tokio::spawn(async move {
+            match acceptor {
+                None => connection(stream, &state).await,
+                Some(acceptor) => match acceptor.accept(stream).await {
+                    Ok(stream) => connection(stream, &state).await,
+                    Err(error) => eprintln!("server: no TLS: {error}"),
+                },
+            }
+        });
+    }
+}
+
+async fn connection(stream: impl AsyncRead + AsyncWrite + Unpin, state: &State) {
     let served = http1::Builder::new()
         .serve_connection(
             TokioIo::new(stream),
-            service_fn(|request| answer(stored, request)),
+            service_fn(|request| answer(state, request)),
         )
         .await;
     // A client that goes away is no fault.
@@ -75,7 +137,7 @@ async fn connection(stream: impl AsyncRead + AsyncWrite + Unpin, stored: &Stored
 }
 
 async fn answer(
-    stored: &Stored,
+    state: &State,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let (head, body) = request.into_parts();
@@ -84,9 +146,12 @@ async fn answer(
         .and_then(|target| target.to_str().ok()?.strip_prefix("AmazonSQS."))
         .unwrap_or_default();
     let reply = match body.collect().await {
-        Ok(body) => reply(stored, operation, &body.to_bytes()),
+        Ok(body) => reply(state, operation, &body.to_bytes()),
         Err(_) => None,
     };
+    if !state.latency.is_zero() {
+        tokio::time::sleep(state.latency).await;
+    }
     let (status, reply) = match reply {
         Some(reply) => (StatusCode::OK, reply),
         None => (
@@ -155,11 +220,11 @@ struct Attribute<'a> {
     value: Cow<'a, str>,
 }
 
-fn reply(stored: &Stored, operation: &str, body: &[u8]) -> Option<Bytes> {
+fn reply(state: &State, operation: &str, body: &[u8]) -> Option<Bytes> {
     match operation {
-        "SendMessage" => sent(body),
-        "SendMessageBatch" => batch_sent(body),
-        "ReceiveMessage" => stored.answer(body),
+        "SendMessage" => sent(state, body),
+        "SendMessageBatch" => batch_sent(state, body),
+        "ReceiveMessage" => state.stored.answer(body),
         "DeleteMessage" | "ChangeMessageVisibility" => Some(Bytes::from_static(b"{}")),
         "DeleteMessageBatch" | "ChangeMessageVisibilityBatch" => batch_changed(body),
         "GetQueueAttributes" => Some(Bytes::from_static(
@@ -170,16 +235,16 @@ fn reply(stored: &Stored, operation: &str, body: &[u8]) -> Option<Bytes> {
     }
 }
 
-fn sent(body: &[u8]) -> Option<Bytes> {
+fn sent(state: &State, body: &[u8]) -> Option<Bytes> {
     let request: SingleRequest<'_> = serde_json::from_slice(body).ok()?;
     let mut out = String::with_capacity(256);
     out.push('{');
-    push_stored(&mut out, &request.body, &request.attributes);
+    push_stored(state, &mut out, &request.body, &request.attributes);
     out.push('}');
     Some(out.into())
 }
 
-fn batch_sent(body: &[u8]) -> Option<Bytes> {
+fn batch_sent(state: &State, body: &[u8]) -> Option<Bytes> {
     let request: BatchRequest<'_> = serde_json::from_slice(body).ok()?;
     let mut out = String::with_capacity(2_048);
     out.push_str("{\"Successful\":[");
@@ -188,7 +253,7 @@ fn batch_sent(body: &[u8]) -> Option<Bytes> {
             out.push(',');
         }
         let _ = write!(out, "{{\"Id\":\"{}\",", entry.id);
-        push_stored(&mut out, &entry.body, &entry.attributes);
+        push_stored(state, &mut out, &entry.body, &entry.attributes);
         out.push('}');
     }
     out.push_str("]}");
@@ -210,11 +275,8 @@ fn batch_changed(body: &[u8]) -> Option<Bytes> {
     Some(out.into())
 }
 
-fn push_stored(out: &mut String, body: &str, attributes: &Attributes<'_>) {
-    thread_local! {
-        static STORED: Cell<u64> = const { Cell::new(0) };
-    }
-    let number = STORED.replace(STORED.get() + 1);
+fn push_stored(state: &State, out: &mut String, body: &str, attributes: &Attributes<'_>) {
+    let number = state.received.fetch_add(1, Ordering::Relaxed);
     let _ = write!(
         out,
         "\"MessageId\":\"b81f4f5c-0000-4000-8000-{number:012x}\",\"MD5OfMessageBody\":\"{}\"",

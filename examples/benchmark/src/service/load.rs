@@ -1,0 +1,129 @@
+//! A closed-loop load generator. It shares its cores with the node, so it uses plain sockets.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::traffic::Traffic;
+use crate::Failure;
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct Load {
+    /// The response time of each accepted hook.
+    latencies: Vec<Duration>,
+    /// The total size of the accepted bodies.
+    pub(super) body_bytes: u64,
+    /// Requests that the node shed with a 429 or 503.
+    pub(super) rejected: u64,
+}
+
+impl Load {
+    pub(super) fn accepted(&self) -> u64 {
+        self.latencies.len() as u64
+    }
+
+    pub(super) fn p99(&mut self) -> Option<Duration> {
+        self.latencies.sort_unstable();
+        self.latencies.get(self.latencies.len() * 99 / 100).copied()
+    }
+}
+
+/// Keeps one request in flight on each connection for `duration`, then awaits the last responses.
+pub(super) fn generate(
+    addr: SocketAddr,
+    traffic: &Arc<Traffic>,
+    connections: usize,
+    duration: Duration,
+) -> Result<Load, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        let until = Instant::now() + duration;
+        let senders: JoinSet<_> = (0..connections)
+            .map(|_| send(addr, Arc::clone(traffic), until))
+            .collect();
+        let loads = timeout(duration + RESPONSE_TIMEOUT, senders.join_all())
+            .await
+            .map_err(|_| "the node stopped responding")?;
+        let mut total = Load::default();
+        for load in loads {
+            let load = load?;
+            total.latencies.extend(load.latencies);
+            total.body_bytes += load.body_bytes;
+            total.rejected += load.rejected;
+        }
+        Ok(total)
+    })
+}
+
+async fn send(addr: SocketAddr, traffic: Arc<Traffic>, until: Instant) -> Result<Load, Failure> {
+    let mut stream = TcpStream::connect(addr).await?;
+    stream.set_nodelay(true)?;
+    let mut random = fastrand::Rng::new();
+    let mut buffer = Vec::new();
+    let mut load = Load::default();
+    while Instant::now() < until {
+        buffer.clear();
+        let body_bytes = traffic.write(&mut random, &mut buffer)?;
+        let start = Instant::now();
+        stream.write_all(&buffer).await?;
+        match read_response(&mut stream, &mut buffer).await? {
+            200..300 => {
+                load.latencies.push(start.elapsed());
+                load.body_bytes += body_bytes;
+            }
+            429 | 503 => load.rejected += 1,
+            status => return Err(format!("the node responded with status {status}").into()),
+        }
+    }
+    Ok(load)
+}
+
+/// Reads a whole response and returns its status.
+async fn read_response(
+    stream: &mut (impl AsyncRead + Unpin),
+    buffer: &mut Vec<u8>,
+) -> Result<u16, Failure> {
+    buffer.clear();
+    while stream.read_buf(buffer).await? > 0 {
+        let mut headers = [httparse::EMPTY_HEADER; 16];
+        let mut response = httparse::Response::new(&mut headers);
+        let httparse::Status::Complete(head_bytes) = response.parse(buffer)? else {
+            continue;
+        };
+        let length = response
+            .headers
+            .iter()
+            .find(|header| header.name.eq_ignore_ascii_case("content-length"))
+            .ok_or("a response has no Content-Length")?;
+        if buffer.len() >= head_bytes + str::from_utf8(length.value)?.parse::<usize>()? {
+            return Ok(response.code.ok_or("a response has no status")?);
+        }
+    }
+    Err("the node closed a connection".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_response_counts_only_when_it_is_complete() {
+        let response = b"HTTP/1.1 202 Accepted\r\ncontent-length: 2\r\n\r\n{}";
+        let buffer = &mut Vec::new();
+        for cut in 0..response.len() {
+            let (mut head, tail) = response.split_at(cut);
+            let status = read_response(&mut head.chain(tail), buffer).await;
+            assert_eq!(status.unwrap(), 202);
+            assert!(read_response(&mut head, buffer).await.is_err());
+        }
+    }
+}
