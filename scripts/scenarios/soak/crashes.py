@@ -39,6 +39,7 @@ async def rotate_store_key(rig: Rig) -> None:
     def confirmations() -> int:
         return sum(node.log.read_text().count(KEY_RETIRABLE) for node in cluster.nodes)
 
+    await wait_until(confirmations, "the first key to be in use")
     earlier = confirmations()
     cluster.store_keys.insert(0, new_secret())
     for _ in range(len(cluster.nodes)):
