@@ -201,6 +201,7 @@ impl Intake {
 
         let id = self.services.new_envelope_id();
         let mut hook = self.admit(endpoint, &request, body.clone(), id, verification)?;
+        hook.has_new_id = true;
         let filtered = hook.sinks.is_empty();
         let (span, envelope) =
             traces::ingest(hook.envelope, self.services.now() - started.elapsed());

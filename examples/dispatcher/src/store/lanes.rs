@@ -184,7 +184,7 @@ impl Lanes {
         std::mem::replace(&mut self.holds, holds) != self.holds
     }
 
-    fn is_held(&self, sink: &Arc<str>, tenant: Option<&Arc<str>>) -> bool {
+    pub(super) fn is_held(&self, sink: &Arc<str>, tenant: Option<&Arc<str>>) -> bool {
         !self.holds.is_empty()
             && self.holds.contains(&Scope {
                 sink: Arc::clone(sink),

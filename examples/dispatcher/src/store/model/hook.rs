@@ -20,6 +20,12 @@ pub struct NewHook {
     /// A duplicate still gets a delivery for each sink that the stored hook has none for, and is
     /// then new. For `send`, whose dead-letter file has one line per hook and sink; SQLite only.
     pub(crate) adds_sinks: bool,
+    /// Its id was just generated, so the store need not look for a hook with the same id.
+    #[cfg_attr(
+        not(feature = "postgres"),
+        allow(dead_code, reason = "SQLite always looks")
+    )]
+    pub(crate) has_new_id: bool,
 }
 
 impl NewHook {
@@ -31,6 +37,7 @@ impl NewHook {
             sinks,
             repeats_for: None,
             adds_sinks: false,
+            has_new_id: false,
         }
     }
 

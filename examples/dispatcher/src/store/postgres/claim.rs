@@ -1,6 +1,7 @@
 //! Claims due deliveries, round-robin over the lanes.
 
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use dispatch_api::Envelope;
 use dispatch_api::dispatch::{Claim, DueDelivery, End, Ended, OutboxError, Tries, UNROUTED};
 use dispatch_api::message::EnvelopeId;
 use serde::Serialize;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tokio_postgres::Row;
 
 use super::Postgres;
@@ -28,6 +29,11 @@ const ROWS_PER_CLAIM: usize = 512;
 const READ_AHEAD: [usize; 2] = [32, 256];
 /// How long a lane is left alone after `claim.sql` has withheld it.
 const FENCE_BACKOFF: Duration = Duration::from_millis(250);
+/// Each round of the dispatcher commits a settlement. A busy node without a backlog leaves this much
+/// time between rounds, so that more deliveries share a commit.
+const ROUND_INTERVAL: Duration = Duration::from_millis(20);
+/// A smaller claim means that the node is not busy, and a larger one would gain nothing.
+const PACED_CLAIMS: Range<usize> = 16..256;
 
 /// Keeps the node from being declared dead, or reconciled, until the transaction ends.
 pub(super) const HOLD_NODE: &str =
@@ -67,16 +73,44 @@ impl Postgres {
         &self,
         claim: &mut Claim<Key>,
     ) -> std::result::Result<(), OutboxError> {
-        let node = self.state().node;
-        if self.state().reconciliation != Reconciliation::Done {
-            self.reconcile(node).await?;
+        let next_round = self.state().next_round.take();
+        if let Some(at) = next_round.filter(|at| Instant::now() < *at) {
+            sleep_until(at).await;
         }
-        let reads = self.plan(node, claim);
-        let claimed = self.claim_lanes(node, reads, claim).await;
+        let node = self.state().node;
+        self.reconcile_if_due(node).await?;
+        if self.state().preclaims.forget_changed_sinks(claim) {
+            // Waits for running inserts, so that their preclaims are revoked too.
+            drop(self.0.claiming.write().await);
+        }
+        let _claiming = self.0.claiming.read().await;
+        let claimed = self.claim_all(node, claim).await;
         if claimed.is_err() {
             self.state().reconciliation = Reconciliation::Required;
         }
         Ok(claimed?)
+    }
+
+    /// Reads the lanes before it collects the preclaims, which must not take a backlog's capacity.
+    async fn claim_all(&self, node: i64, claim: &mut Claim<Key>) -> Result<()> {
+        let revoked = self.state().revoke_preclaims(claim);
+        if !revoked.is_empty() {
+            self.apply(&revoked).await?;
+        }
+        let reads = self.plan(node, claim);
+        let has_reads = !reads.is_empty();
+        let mut unused = self.claim_lanes(node, reads, claim).await?;
+        unused.extend(self.state().collect_preclaims(claim));
+        if !has_reads && unused.is_empty() && PACED_CLAIMS.contains(&claim.deliveries().len()) {
+            let mut state = self.state();
+            // The rate of an ordered lane depends on short rounds.
+            state.next_round = state
+                .owned
+                .is_empty()
+                .then(|| Instant::now() + ROUND_INTERVAL);
+        }
+        // Also releases the lanes in which nothing was due.
+        self.apply(&unused).await
     }
 
     /// Chooses the lanes to read, and divides each sink's capacity among them.
@@ -131,6 +165,9 @@ impl Postgres {
                 (false, true) => Ordering::FirstAttempts,
                 (false, false) => Ordering::None,
             };
+            if ordering == Ordering::None {
+                state.preclaims.allow(sink);
+            }
             LaneRead {
                 is_acquiring: ordering != Ordering::None && !state.owned.contains_key(&first.lane),
                 is_unknown: **sink != *UNROUTED && !claim.is_routed(sink),
@@ -145,13 +182,13 @@ impl Postgres {
         reads.collect()
     }
 
+    /// Returns transitions for corrupt deliveries, and for heads that were read beyond the quota.
     async fn claim_lanes(
         &self,
         node: i64,
         mut reads: Vec<LaneRead>,
         claim: &mut Claim<Key>,
-    ) -> Result<()> {
-        // Corrupt deliveries, and heads that were read beyond the quota.
+    ) -> Result<Vec<Transition>> {
         let mut unused = Vec::new();
         let mut read_ahead = READ_AHEAD.into_iter();
         while !reads.is_empty() {
@@ -166,7 +203,7 @@ impl Postgres {
             if !state.has_lease(node) {
                 // Should the lease turn out to be renewed in time, these claims must be released.
                 state.reconciliation = Reconciliation::Required;
-                return Ok(());
+                return Ok(Vec::new());
             }
             for read in &mut reads {
                 hand_out(&mut state, read, claim, &mut unused);
@@ -180,8 +217,7 @@ impl Postgres {
                 read.max_rows = read.quota.max(rows / lanes);
             }
         }
-        // Also releases the lanes in which nothing was due.
-        self.apply(&unused).await
+        Ok(unused)
     }
 
     /// Claims rows in the database, and advances the cursors of the lanes.

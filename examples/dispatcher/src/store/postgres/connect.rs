@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use deadpool_postgres::{
-    Connect, Manager, ManagerConfig, Pool, RecyclingMethod, Runtime, Timeouts,
+    Connect, Manager, ManagerConfig, Pool, QueueMode, RecyclingMethod, Runtime, Timeouts,
 };
 use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
@@ -33,7 +33,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Applied after connecting, because poolers reject or drop startup options.
 ///
 /// The queries rely on read committed. The timeouts release the locks of a node that has stopped.
-/// Every query finds a few rows by an index, however many the planner expects.
+/// Every query finds a few rows by an index, however many the planner expects. Unless the operator
+/// has chosen a compression method, bodies get LZ4, which is several times as fast as the default.
 const NODE_SETTINGS: &str = "
     SET search_path = dispatch;
     SET default_transaction_isolation = 'read committed';
@@ -46,7 +47,9 @@ const NODE_SETTINGS: &str = "
     SET plan_cache_mode = force_generic_plan;
     SET enable_hashjoin = off;
     SET enable_mergejoin = off;
-    SET enable_seqscan = off";
+    SET enable_seqscan = off;
+    SELECT set_config(name, 'lz4', false) FROM pg_settings
+    WHERE name = 'default_toast_compression' AND source = 'default' AND 'lz4' = ANY(enumvals)";
 
 /// Tries the hosts one by one. Unlike the driver's own loop, it bounds the whole handshake, so that
 /// a frozen server cannot hide the others.
@@ -140,6 +143,8 @@ pub(super) async fn pool(server: &Config) -> Result<Pool, ConnectError> {
     };
     let pool = Pool::builder(Manager::from_connect(server.clone(), connector, recycling))
         .max_size(MAX_CONNECTIONS)
+        // A backend that has just run a statement runs the next with less CPU.
+        .queue_mode(QueueMode::Lifo)
         .runtime(Runtime::Tokio1)
         .timeouts(timeouts)
         .build();

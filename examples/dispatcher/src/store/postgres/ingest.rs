@@ -9,21 +9,19 @@ use dispatch_api::message::EnvelopeId;
 use dispatch_api::plugin::RateLimitedLog;
 use futures_util::{StreamExt as _, stream};
 use metrics::histogram;
-use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use super::batches::{Batches, Queued};
+use super::insert::{Insert, Inserted, Outcome, stored_at};
 use super::lease::MAX_CLOCK_LEAD;
-use super::query::{Commit, Encoding, QUERY_TIMEOUT, Query, RETRY_DELAY, json};
+use super::query::{Commit, QUERY_TIMEOUT, Query, RETRY_DELAY};
 use super::state::{Cursor, Fault, Lane, MAX_COMMIT_DELAY_MS};
 use super::{Postgres, Shared};
 use crate::store::model::{Kept, NewHook, Result, StoreError};
-use crate::store::request;
 
-const MAX_BATCH_HOOKS: usize = 512;
-const MAX_BATCH_BYTES: usize = 4 << 20;
 /// How many hooks of a failed batch are retried concurrently.
 const MAX_CONCURRENT_RETRIES: usize = 8;
 /// How long hooks wait for a database that is restarting.
@@ -34,47 +32,13 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// that an application's transaction is neither delayed much nor aborted.
 const BATCH_LOCK_TIMEOUT: Duration = Duration::from_millis(50);
 
-#[derive(Debug)]
-pub(super) struct Queued {
-    hook: NewHook,
-    reply: oneshot::Sender<Result<(Inserted, Envelope)>>,
-}
-
-#[derive(Clone, Copy, Debug)]
-enum Inserted {
-    New,
-    DuplicateId,
-    DuplicateKey,
-}
-
-/// A hook as `insert.sql` takes it.
-#[derive(Serialize)]
-struct HookRow<'a> {
-    id: String,
-    source: &'a str,
-    tenant: Option<&'a str>,
-    request: String,
-    sinks: &'a [Arc<str>],
-    key: Option<String>,
-    ttl_ms: Option<i64>,
-}
-
-impl<'a> HookRow<'a> {
-    fn new(hook: &'a NewHook, encoding: Encoding) -> Self {
-        let envelope = &hook.envelope;
-        let key = envelope
-            .dedupe_key()
-            .filter(|key| !key.is_empty() && hook.repeats_for.is_some());
-        Self {
-            id: hex::encode(envelope.id().as_bytes()),
-            source: envelope.source_id(),
-            tenant: envelope.tenant_id(),
-            request: encoding.escape(&request::encode(envelope)),
-            sinks: &hook.sinks,
-            key: key.map(|key| hex::encode(Sha256::digest(key))),
-            ttl_ms: hook.repeats_for.map(|ttl| ttl.as_millis() as i64),
-        }
-    }
+#[derive(Clone, Copy)]
+enum Attempt {
+    First,
+    /// Of one hook, after its batch has failed.
+    Retry {
+        lock_timeout: Duration,
+    },
 }
 
 impl Postgres {
@@ -105,38 +69,23 @@ impl Postgres {
         replay: Option<&str>,
     ) -> Result<Option<Kept>> {
         let id = hook.envelope.id().as_bytes().to_vec();
-        let new = json(&[HookRow::new(&hook, self.0.encoding)]);
-        let bodies: Vec<&[u8]> = vec![hook.envelope.body()];
-        let lock_timeout = LOCK_TIMEOUT.as_millis().to_string();
+        let insert = Insert::new([&hook], self.0.encoding, LOCK_TIMEOUT);
         let released = self.with_client(QUERY_TIMEOUT, async |client| {
-            let insert = client
-                .prepare_cached(include_str!("queries/insert.sql"))
-                .await?;
             let transaction = client.transaction().await?;
             let delete = "DELETE FROM quarantine WHERE id = $1";
             if transaction.execute(delete, &[&id]).await? == 0 {
                 return Ok(None);
             }
-            let row = transaction
-                .query_opt(&insert, &[&new, &bodies, &lock_timeout])
-                .await?;
-            let released = match row {
-                None => (Inserted::DuplicateKey, Vec::new()),
-                Some(row) if row.try_get("was_known")? => (Inserted::DuplicateId, Vec::new()),
-                Some(row) => {
-                    let seq: i64 = row.try_get("seq")?;
-                    let mark =
-                        "WITH progress AS (UPDATE replays SET moved = moved + 1 WHERE id = $2)
-                                UPDATE deliveries SET replay = $2 WHERE hook = $1
-                                RETURNING sink, tenant, due, hook";
-                    (
-                        Inserted::New,
-                        transaction.query(mark, &[&seq, &replay]).await?,
-                    )
-                }
-            };
+            let inserted = insert.run(&transaction).await?.hooks[0];
+            let mut deliveries = Vec::new();
+            if let Inserted::New { seq } = inserted {
+                let mark = "WITH progress AS (UPDATE replays SET moved = moved + 1 WHERE id = $2)
+                            UPDATE deliveries SET replay = $2 WHERE hook = $1
+                            RETURNING sink, tenant, due, hook";
+                deliveries = transaction.query(mark, &[&seq, &replay]).await?;
+            }
             transaction.commit().await?;
-            Ok(Some(released))
+            Ok(Some((inserted, deliveries)))
         });
         let Some((inserted, deliveries)) = released.await? else {
             return Ok(None);
@@ -180,8 +129,8 @@ impl Postgres {
     /// Finds the original of a duplicate, and requeues its dead letters.
     async fn resolve(&self, inserted: Inserted, envelope: &Envelope) -> Result<Kept> {
         let original = match inserted {
-            Inserted::New => return Ok(Kept::New),
-            Inserted::DuplicateId => envelope.id(),
+            Inserted::New { .. } => return Ok(Kept::New),
+            Inserted::DuplicateId { .. } => envelope.id(),
             Inserted::DuplicateKey => self.holder_of_key(envelope).await?,
         };
         self.requeue_dead_letters(original).await?;
@@ -215,7 +164,7 @@ impl Postgres {
         let deadline = Instant::now() + LOCK_TIMEOUT;
         let mut unknown_since = None;
         match self
-            .insert_batch(hooks, BATCH_LOCK_TIMEOUT, &mut unknown_since)
+            .insert_batch(hooks, Attempt::First, &mut unknown_since)
             .await
         {
             Ok(inserted) => return inserted.into_iter().map(Ok).collect(),
@@ -227,8 +176,11 @@ impl Postgres {
             retries.push(async move {
                 let left = deadline.saturating_duration_since(Instant::now());
                 let lock_timeout = left.max(BATCH_LOCK_TIMEOUT);
-                let inserted =
-                    self.insert_batch(slice::from_ref(hook), lock_timeout, &mut unknown_since);
+                let inserted = self.insert_batch(
+                    slice::from_ref(hook),
+                    Attempt::Retry { lock_timeout },
+                    &mut unknown_since,
+                );
                 Ok(inserted.await?[0])
             });
         }
@@ -245,58 +197,88 @@ impl Postgres {
     async fn insert_batch(
         &self,
         hooks: &[Queued],
-        lock_timeout: Duration,
+        attempt: Attempt,
         unknown_since: &mut Option<i64>,
     ) -> Result<Vec<Inserted>> {
-        let (mut new, mut bodies) = (Vec::new(), Vec::<&[u8]>::new());
-        for Queued { hook, .. } in hooks {
-            new.push(HookRow::new(hook, self.0.encoding));
-            bodies.push(hook.envelope.body());
-        }
-        let (new, lock_timeout) = (json(&new), lock_timeout.as_millis().to_string());
+        let new = hooks.iter().map(|queued| &queued.hook);
+        let lock_timeout = match attempt {
+            Attempt::First => BATCH_LOCK_TIMEOUT,
+            Attempt::Retry { lock_timeout } => lock_timeout,
+        };
+        let mut insert = Insert::new(new, self.0.encoding, lock_timeout);
+        let mut claiming = match attempt {
+            Attempt::First => {
+                // Ingest does not wait for a reconciliation.
+                let claiming = self.0.claiming.try_read().ok();
+                claiming.filter(|_| insert.preclaim(&self.state()))
+            }
+            Attempt::Retry { .. } => {
+                insert.prepare_retry();
+                None
+            }
+        };
         let started = Instant::now();
         let started_at = self.state().clock.now() - MAX_CLOCK_LEAD.as_millis() as i64;
-        let rows = loop {
-            let sql = include_str!("queries/insert.sql");
-            match self.query(sql, &[&new, &bodies, &lock_timeout]).await {
-                Err(_) if started.elapsed() < RECONNECT_TIMEOUT && self.state().fault.is_some() => {
-                    unknown_since.get_or_insert(started_at);
-                    sleep(RETRY_DELAY).await;
-                }
-                rows => break rows?,
+        let mut outcome = loop {
+            let run = self.with_client(QUERY_TIMEOUT, async |client| insert.run(client).await);
+            let error = match run.await {
+                Ok(outcome) => break outcome,
+                Err(error) => error,
+            };
+            if let Some(_claiming) = claiming.take() {
+                self.state().doubt_preclaims();
             }
+            if started.elapsed() >= RECONNECT_TIMEOUT || self.state().fault.is_none() {
+                return Err(error);
+            }
+            unknown_since.get_or_insert(started_at);
+            insert.prepare_retry();
+            sleep(RETRY_DELAY).await;
         };
         histogram!("ankusa_wal_commit_duration_seconds").record(started.elapsed());
 
-        let mut inserted = vec![Inserted::DuplicateKey; hooks.len()];
-        let mut stored = Vec::new();
-        for row in &rows {
-            let index = row.try_get::<_, i64>("number")? as usize - 1;
-            let (seq, kept_at) = (row.try_get("seq")?, row.try_get("kept_at")?);
-            if row.try_get("was_known")? && unknown_since.is_none_or(|since| kept_at < since) {
-                inserted[index] = Inserted::DuplicateId;
-                continue;
+        for inserted in &mut outcome.hooks {
+            if let Inserted::DuplicateId { seq } = *inserted
+                && unknown_since.is_some_and(|since| since <= stored_at(seq))
+            {
+                *inserted = Inserted::New { seq };
             }
-            inserted[index] = Inserted::New;
-            stored.push(seq);
-            self.0.backlog.add(&hooks[index].hook);
-            self.schedule(&hooks[index].hook, kept_at, seq);
         }
+        let stored = self.schedule(hooks, &outcome, insert.wanted());
+        drop(claiming);
         if started.elapsed().as_millis() as i64 > MAX_COMMIT_DELAY_MS / 2 {
             self.move_to_present(&stored).await;
         }
-        Ok(inserted)
+        Ok(outcome.hooks)
     }
 
-    fn schedule(&self, new: &NewHook, due: i64, hook: i64) {
-        for sink in &new.sinks {
-            let lane = Lane {
-                sink: Arc::clone(sink),
-                tenant: new.envelope.tenant_id().unwrap_or_default().into(),
+    /// Announces the deliveries of the new hooks. Returns the hooks' sequence numbers.
+    fn schedule(&self, hooks: &[Queued], outcome: &Outcome, mut wanted: &[bool]) -> Vec<i64> {
+        let mut stored = Vec::new();
+        let mut state = self.state();
+        let has_claimed = outcome.claimed_by == Some(state.node);
+        for (Queued { hook: new, .. }, inserted) in hooks.iter().zip(&outcome.hooks) {
+            let (own, rest) = wanted.split_at(new.sinks.len());
+            wanted = rest;
+            let Inserted::New { seq: hook } = *inserted else {
+                continue;
             };
-            self.state().wake(Cursor { lane, due, hook });
+            stored.push(hook);
+            self.0.backlog.add(new);
+            let due = stored_at(hook);
+            for (sink, &is_wanted) in new.sinks.iter().zip(own) {
+                let lane = Lane {
+                    sink: Arc::clone(sink),
+                    tenant: new.envelope.tenant_id().unwrap_or_default().into(),
+                };
+                match has_claimed && is_wanted {
+                    true => state.add_preclaim(lane, hook, due, new.envelope.clone()),
+                    false => state.wake(Cursor { lane, due, hook }),
+                }
+            }
         }
         self.0.due.notify_one();
+        stored
     }
 
     /// After a slow commit, other nodes may have read past these hooks, and the senders' next hooks
@@ -311,10 +293,10 @@ impl Postgres {
 }
 
 /// Writes queued hooks until the store is dropped.
-pub(super) async fn write(shared: Weak<Shared>, queue: Arc<Mutex<mpsc::Receiver<Queued>>>) {
+pub(super) async fn write(shared: Weak<Shared>, batches: Arc<Batches>) {
     let log = RateLimitedLog::new();
     loop {
-        let batch = next_batch(&mut *queue.lock().await).await;
+        let (batch, _writing) = batches.next().await;
         let Some(store) = shared.upgrade().map(Postgres) else {
             return;
         };
@@ -334,18 +316,4 @@ pub(super) async fn write(shared: Weak<Shared>, queue: Arc<Mutex<mpsc::Receiver<
             let _ = reply.send(result.map(|inserted| (inserted, hook.envelope)));
         }
     }
-}
-
-async fn next_batch(queue: &mut mpsc::Receiver<Queued>) -> Vec<Queued> {
-    let (mut batch, mut bytes) = (Vec::new(), 0);
-    let mut next = queue.recv().await;
-    while let Some(queued) = next {
-        bytes += queued.hook.envelope.body().len();
-        batch.push(queued);
-        if batch.len() >= MAX_BATCH_HOOKS || bytes >= MAX_BATCH_BYTES {
-            break;
-        }
-        next = queue.try_recv().ok();
-    }
-    batch
 }

@@ -6,11 +6,12 @@ use std::time::Duration;
 use dispatch_api::plugin::RateLimitedLog;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use tokio::sync::{Mutex, Notify, mpsc};
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::Config;
 
+use super::batches::{Batches, Queued};
 use super::lease::RENEW_INTERVAL;
 use super::{Postgres, Shared, connect, inbox, ingest, retention};
 use crate::store::backend::Cluster as _;
@@ -33,7 +34,7 @@ struct Job {
     failure: &'static str,
 }
 
-const JOBS: [Job; 7] = [
+const JOBS: [Job; 8] = [
     Job {
         run: |store| store.renew_lease().boxed(),
         interval: RENEW_INTERVAL,
@@ -45,6 +46,12 @@ const JOBS: [Job; 7] = [
         interval: POLL_INTERVAL,
         is_throttled: false,
         failure: "cannot release the deliveries of dead nodes",
+    },
+    Job {
+        run: |store| store.release_abandoned_preclaims().boxed(),
+        interval: POLL_INTERVAL,
+        is_throttled: false,
+        failure: "cannot release the deliveries that this node is not sending",
     },
     Job {
         run: |store| store.refresh_pauses().boxed(),
@@ -96,13 +103,13 @@ async fn rotate_key(store: &Postgres) -> Result<()> {
 pub(super) fn start(
     store: &Postgres,
     server: &Config,
-    queue: mpsc::Receiver<ingest::Queued>,
+    queue: mpsc::Receiver<Queued>,
 ) -> std::result::Result<JoinSet<()>, String> {
     let shared = || Arc::downgrade(&store.0);
     let mut tasks = JoinSet::new();
-    let queue = Arc::new(Mutex::new(queue));
+    let batches = Arc::new(Batches::new(queue));
     for _ in 0..WRITERS {
-        tasks.spawn(ingest::write(shared(), Arc::clone(&queue)));
+        tasks.spawn(ingest::write(shared(), Arc::clone(&batches)));
     }
     for job in JOBS {
         tasks.spawn(repeat(shared(), job));

@@ -3,11 +3,13 @@
 //! Hooks arrive through `ingest` (from this process) and `inbox` (from `dispatch.enqueue`). A node
 //! takes deliveries in `claim`, holds them under the lease that `lease` renews, and returns them in
 //! `settle`. `recovery` releases the claims of dead nodes and those that a failover left behind.
+//! While a sink keeps up, `preclaim` takes its deliveries already when they are stored.
 //!
 //! A lane is the deliveries of one sink and tenant. If the sink is ordered, the lane has one owner
 //! at a time: the node that has some of its deliveries in flight.
 
 mod backend;
+mod batches;
 mod breakers;
 mod claim;
 mod connect;
@@ -15,8 +17,10 @@ mod features;
 mod horizon;
 mod inbox;
 mod ingest;
+mod insert;
 mod jobs;
 mod lease;
+mod preclaim;
 mod query;
 mod recovery;
 mod retention;
@@ -63,11 +67,14 @@ struct Shared {
     pool: Pool,
     encoding: Encoding,
     settings: Settings,
-    queue: mpsc::Sender<ingest::Queued>,
+    queue: mpsc::Sender<batches::Queued>,
     state: Mutex<NodeState>,
     /// Notified when a delivery may be due.
     due: Notify,
     polling: tokio::sync::Mutex<()>,
+    /// Shared from before a statement claims deliveries until `state` lists them as in flight.
+    /// A reconciliation would release them in between, so it takes the lock exclusively.
+    claiming: tokio::sync::RwLock<()>,
     /// Limits a flood of forged requests to one connection. They would wait for one row anyway.
     quarantining: tokio::sync::Mutex<()>,
     backlog: BacklogSizes,
@@ -95,6 +102,7 @@ impl Postgres {
             state: Mutex::default(),
             due: Notify::new(),
             polling: tokio::sync::Mutex::default(),
+            claiming: tokio::sync::RwLock::default(),
             quarantining: tokio::sync::Mutex::default(),
             backlog: BacklogSizes::default(),
             recorder: Recorder::default(),

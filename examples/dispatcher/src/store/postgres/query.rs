@@ -20,6 +20,8 @@ pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// For administration and maintenance. The server's `statement_timeout` is shorter.
 pub(super) const LONG_QUERY_TIMEOUT: Duration = Duration::from_secs(35);
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// A firewall may have dropped a connection that has been idle for longer.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) type Parameters<'a> = &'a [&'a (dyn ToSql + Sync)];
 
@@ -79,6 +81,9 @@ impl Postgres {
     }
 
     async fn checkout(&self) -> Result<Client> {
+        self.0
+            .pool
+            .retain(|_, metrics| metrics.last_used() < IDLE_TIMEOUT);
         let deadline = Instant::now() + QUERY_TIMEOUT;
         loop {
             match self.0.pool.get().await {
@@ -172,7 +177,7 @@ pub(super) fn no_response() -> StoreError {
     StoreError::Unavailable("the database does not respond".into())
 }
 
-/// Statements take their batches as one JSON parameter.
+/// Most statements take their batches as one JSON parameter.
 pub(super) fn json(value: &impl Serialize) -> String {
     serde_json::to_string(value).expect("strings and numbers serialize")
 }
@@ -199,6 +204,9 @@ impl Encoding {
     /// Replaces the characters that the database might reject with JSON escapes. JSON text keeps its
     /// meaning.
     pub(super) fn escape(self, text: &str) -> String {
+        if !text.contains('\0') && (matches!(self, Self::Unicode) || text.is_ascii()) {
+            return text.to_owned();
+        }
         let mut escaped = String::with_capacity(text.len());
         for character in text.chars() {
             if character != '\0' && (character.is_ascii() || matches!(self, Self::Unicode)) {

@@ -35,9 +35,29 @@ fn in_flight(state: &NodeState) -> Vec<InFlight<'_>> {
 }
 
 impl Postgres {
+    /// Reconciles if that is due. The routine check does not wait for an insert, whose connection
+    /// may hang: a later claim runs it.
+    pub(super) async fn reconcile_if_due(&self, node: i64) -> Result<()> {
+        let is_due = {
+            let mut state = self.state();
+            state.preclaims.is_suspended = state.reconciliation != Reconciliation::Done;
+            match state.reconciliation {
+                Reconciliation::Done => false,
+                Reconciliation::Scheduled => self.0.claiming.try_write().is_ok(),
+                Reconciliation::Required => true,
+            }
+        };
+        if is_due {
+            self.reconcile(node).await?;
+            self.state().preclaims.is_suspended = false;
+        }
+        Ok(())
+    }
+
     /// Releases the deliveries and lanes that the database assigns to this node, unless they are in
-    /// flight. Must not run concurrently with a claim.
+    /// flight.
     pub(super) async fn reconcile(&self, node: i64) -> Result<()> {
+        let _no_claims = self.0.claiming.write().await;
         let reason = std::mem::replace(&mut self.state().reconciliation, Reconciliation::Required);
         let in_flight = json(&in_flight(&self.state()));
         let [row, released] = self

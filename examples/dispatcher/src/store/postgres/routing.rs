@@ -40,6 +40,7 @@ impl Routing for Postgres {
         let mut state = self.state();
         state.routes = Some(version.clone());
         state.fenced.clear();
+        state.preclaims.back_off();
         self.0.due.notify_one();
     }
 

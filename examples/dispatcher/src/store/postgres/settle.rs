@@ -88,6 +88,43 @@ impl<'a> Settlement<'a> {
     }
 }
 
+/// The parameters of `settle_delivered.sql`.
+#[derive(Default)]
+struct DeliveredColumns<'a> {
+    hook: Vec<i64>,
+    sink: Vec<&'a str>,
+    attempts: Vec<i32>,
+    first_at: Vec<Option<i64>>,
+    maybe_stored: Vec<i16>,
+    took_ms: Vec<i64>,
+    receipt: Vec<Option<String>>,
+}
+
+impl<'a> DeliveredColumns<'a> {
+    fn can_hold(transition: &Transition, node: i64) -> bool {
+        transition.state == DeliveryState::Delivered
+            && transition.key.node == node
+            && transition.replay.is_none()
+            && transition.annotations.is_none()
+            && !transition.is_move()
+    }
+
+    fn new(transitions: &'a [Transition], encoding: Encoding) -> Self {
+        let mut columns = Self::default();
+        for transition in transitions {
+            let row = Settlement::new(transition, encoding);
+            columns.hook.push(row.hook);
+            columns.sink.push(row.sink);
+            columns.attempts.push(row.attempts as i32);
+            columns.first_at.push(row.first_at.map(|at| at as i64));
+            columns.maybe_stored.push(row.maybe_stored.into());
+            columns.took_ms.push(row.took_ms);
+            columns.receipt.push(row.receipt);
+        }
+        columns
+    }
+}
+
 /// What a settlement means for the lanes that this node owns.
 struct OwnedLanes {
     node: i64,
@@ -196,8 +233,15 @@ impl Postgres {
         if transitions.is_empty() && owned.released.is_empty() {
             return Ok(());
         }
+        // One statement settles all, because its trigger locks the strict lanes in a fixed order.
+        let is_plain = |transition| DeliveredColumns::can_hold(transition, owned.node);
+        let (plain, mixed) = match transitions.iter().all(is_plain) {
+            true => (transitions, &[][..]),
+            false => (&[][..], transitions),
+        };
+        let delivered = DeliveredColumns::new(plain, self.0.encoding);
         let settlement = |transition| Settlement::new(transition, self.0.encoding);
-        let settlements = json(&transitions.iter().map(settlement).collect::<Vec<_>>());
+        let settlements = json(&mixed.iter().map(settlement).collect::<Vec<_>>());
         let has_moves = transitions.iter().any(Transition::is_move);
         let has_annotations = transitions
             .iter()
@@ -206,11 +250,11 @@ impl Postgres {
             true => Commit::Asynchronous,
             false => Commit::Durable,
         };
-        let [_, moved, pending, _, _, next] = self
+        let [_, moved, pending, _, _, _, next] = self
             .transaction(
                 commit,
                 [
-                    // Otherwise settle.sql takes this lock.
+                    // Otherwise the settlement takes this lock.
                     Query::new(HOLD_NODE, &[&owned.node]).only_if(transitions.is_empty()),
                     Query::new(include_str!("queries/move.sql"), &[&settlements])
                         .only_if(has_moves),
@@ -218,7 +262,21 @@ impl Postgres {
                         include_str!("queries/settle.sql"),
                         &[&settlements, &MAX_FAILURES],
                     )
-                    .only_if(!transitions.is_empty()),
+                    .only_if(!mixed.is_empty()),
+                    Query::new(
+                        include_str!("queries/settle_delivered.sql"),
+                        &[
+                            &owned.node,
+                            &delivered.hook,
+                            &delivered.sink,
+                            &delivered.attempts,
+                            &delivered.first_at,
+                            &delivered.maybe_stored,
+                            &delivered.took_ms,
+                            &delivered.receipt,
+                        ],
+                    )
+                    .only_if(!plain.is_empty()),
                     Query::new(ANNOTATE_HOOKS, &[&settlements]).only_if(has_annotations),
                     Query::new(RELEASE_LANES, &[&json(&owned.released), &owned.node])
                         .only_if(!owned.released.is_empty()),

@@ -10,6 +10,7 @@ use tokio_postgres::Row;
 
 use super::Postgres;
 use super::breakers::Successes;
+use super::preclaim::Preclaims;
 use crate::store::clock::Clock;
 use crate::store::figures::Counts;
 use crate::store::lanes::{Claimed, Lanes};
@@ -102,6 +103,8 @@ pub(super) struct NodeState {
 
     pub(super) lanes: Lanes,
     pub(super) next_due: Option<Instant>,
+    /// The next claim waits until then, so that more deliveries share its round.
+    pub(super) next_round: Option<Instant>,
     /// `lanes` reflects everything that was committed before this time.
     pub(super) polled_at: i64,
     /// Deliveries announced while a claim runs, which its snapshot may not include.
@@ -109,8 +112,9 @@ pub(super) struct NodeState {
     /// Likewise for a poll.
     woken_during_poll: Option<Vec<Cursor>>,
 
-    /// The hooks of the deliveries that are handed out and not yet settled. No set is empty.
+    /// The hooks of the deliveries that are claimed and not yet settled. No set is empty.
     pub(super) in_flight: HashMap<Lane, HashSet<i64>>,
+    pub(super) preclaims: Preclaims,
     pub(super) owned: HashMap<Lane, Ordering>,
     pub(super) reconciliation: Reconciliation,
     /// Since breakers were last exchanged.

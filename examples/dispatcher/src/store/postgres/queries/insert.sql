@@ -1,36 +1,49 @@
--- Stores hooks with a delivery for each of their sinks. $1: the hooks as JSON; $2: their bodies;
--- $3: the lock timeout in milliseconds.
--- Returns a row for each hook that was inserted or whose id is known, and none for a hook whose
--- dedupe key belongs to another.
+-- Stores hooks with their deliveries, and claims the deliveries that the node asks for.
+-- $1 to $7: the columns of the hooks; $8 to $11: those of the deliveries; $12: the ids that are
+-- already stored; $13: the lock timeout in milliseconds; $14, $15: the node and its revision.
+-- Returns the sequence number of each hook, which is null for a duplicate, and the node if it claimed.
+--
+-- Requests and bodies are read by subscript, because every materialized row would copy them.
 WITH timeout AS MATERIALIZED (
-    SELECT set_config('lock_timeout', $3, true)),
+    SELECT set_config('lock_timeout', $13, true)),
 new AS MATERIALIZED (
-    SELECT next_hook() AS seq, n.* FROM timeout, (
-        SELECT * FROM ROWS FROM (
-            json_to_recordset($1::text::json) AS (id text, source text, tenant text, request text, sinks json, key text, ttl_ms bigint),
-            unnest($2::bytea[])
-        ) WITH ORDINALITY AS n(id, source, tenant, request, sinks, key, ttl_ms, body, number) ORDER BY number) n),
-known AS MATERIALIZED (
-    SELECT number, h.seq, h.kept_at FROM new
-    CROSS JOIN LATERAL (SELECT seq, kept_at FROM hooks WHERE id = decode(new.id, 'hex') LIMIT 1) h),
+    SELECT generate_subscripts($1::bytea[], 1) AS number, unnest($1) AS id, unnest($2::text[]) AS source,
+        unnest($3::text[]) AS tenant, unnest($4::bytea[]) AS key, unnest($5::bigint[]) AS ttl_ms
+    FROM timeout),
 reserved AS (
     -- Sorted, so that two nodes cannot deadlock.
     INSERT INTO repeats SELECT DISTINCT ON (1, 2, 3)
-        coalesce(tenant, 'default'), source, decode(key, 'hex'), decode(id, 'hex'), now_ms() + ttl_ms
+        coalesce(tenant, 'default'), source, key, id, (SELECT now_ms()) + ttl_ms
     FROM new WHERE key IS NOT NULL ORDER BY 1, 2, 3, number
     ON CONFLICT (tenant, source, key) DO UPDATE SET hook = excluded.hook, expires = excluded.expires
         WHERE repeats.expires <= now_ms()
     RETURNING hook),
-accepted AS MATERIALIZED (
-    SELECT number, seq, seq >> 20 AS kept_at, tenant, sinks FROM new
-    WHERE (key IS NULL OR decode(id, 'hex') IN (SELECT hook FROM reserved)) AND number NOT IN (SELECT number FROM known)),
+numbered AS MATERIALIZED (
+    SELECT number, id, source, tenant,
+        CASE WHEN (key IS NULL OR id IN (SELECT hook FROM reserved)) AND id <> ALL($12) THEN next_hook() END AS seq
+    FROM new),
 stored AS (
     INSERT INTO hooks(seq, id, kept_at, source, tenant, request, body)
-    SELECT seq, decode(id, 'hex'), seq >> 20, source, tenant, request, body FROM new
-    WHERE seq = ANY(ARRAY(SELECT seq FROM accepted))),
+    SELECT seq, id, seq >> 20, source, tenant, ($6::text[])[number], ($7::bytea[])[number]
+    FROM numbered WHERE seq IS NOT NULL),
+delivery AS MATERIALIZED (
+    SELECT (ARRAY(SELECT seq FROM numbered))[unnest($8::integer[])] AS hook, unnest($9::text[]) AS sink,
+        unnest($10::text[]) AS tenant, unnest($11::boolean[]) AS is_wanted),
+claimer AS MATERIALIZED (
+    -- If claim.sql might fence one of the lanes, all are left to it.
+    SELECT id FROM nodes
+    WHERE id = $14 AND may_claim(nodes)
+        AND NOT EXISTS(SELECT FROM config_log WHERE revision > $15)
+        AND NOT EXISTS(SELECT FROM transfers WHERE is_ordered = 1 AND (sink = ANY($9) OR successor = ANY($9)))
+        AND NOT EXISTS(
+            SELECT FROM tenant_pauses
+            WHERE tenant = ANY(ARRAY(SELECT coalesce(nullif(tenant, ''), 'default') FROM delivery WHERE is_wanted)))
+    FOR KEY SHARE SKIP LOCKED),
 added AS (
-    INSERT INTO deliveries(hook, sink, tenant, state, due)
-    SELECT seq, sink, coalesce(tenant, ''), 0, kept_at FROM accepted, json_array_elements_text(sinks) sink)
-SELECT number, seq, kept_at, false AS was_known FROM accepted
-UNION ALL
-SELECT number, seq, kept_at, true FROM known
+    INSERT INTO deliveries(hook, sink, tenant, state, due, node)
+    SELECT hook, sink, tenant, 0, hook >> 20, CASE WHEN is_wanted THEN (SELECT id FROM claimer) END
+    FROM delivery WHERE hook IS NOT NULL),
+logged AS (
+    INSERT INTO claim_log(node, hooks)
+    SELECT id, ARRAY(SELECT hook FROM delivery WHERE is_wanted AND hook IS NOT NULL) FROM claimer)
+SELECT ARRAY(SELECT seq FROM numbered) AS hooks, (SELECT id FROM claimer) AS claimed_by

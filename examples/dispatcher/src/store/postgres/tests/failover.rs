@@ -166,7 +166,8 @@ async fn a_hook_is_not_a_duplicate_of_its_own_attempt_whose_response_was_lost() 
     };
     let node = db.node().await;
     // Stands in for the first attempt: it stores the hook, while the node loses its connection.
-    let new = hook(envelope("1"));
+    let mut new = hook(envelope("1"));
+    new.has_new_id = true;
     let id = new.envelope.id();
     db.run(
         "CREATE SEQUENCE attempts;

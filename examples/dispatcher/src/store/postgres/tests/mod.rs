@@ -9,6 +9,7 @@ mod enqueue;
 mod failover;
 mod history;
 mod locks;
+mod preclaim;
 mod retention;
 mod schema;
 mod strict;
@@ -169,12 +170,12 @@ async fn open(url: &str, settings: &Settings) -> Postgres {
         .unwrap()
 }
 
-fn envelope(body: &str) -> Envelope {
+pub(super) fn envelope(body: &str) -> Envelope {
     let id = HostServices::new().new_envelope_id();
     Envelope::new(id, "orders", 1, body.to_owned()).with_tenant("acme")
 }
 
-fn hook(envelope: Envelope) -> NewHook {
+pub(super) fn hook(envelope: Envelope) -> NewHook {
     let mut hook = NewHook::new(envelope, vec!["main".into()]);
     hook.repeats_for = Some(Duration::from_secs(3_600));
     hook

@@ -114,6 +114,28 @@ async fn a_hook_that_finishes_while_the_sweep_passes_it_is_deleted_later() {
 }
 
 #[tokio::test]
+async fn a_hook_that_is_resent_while_the_sweep_examines_it_stays() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    db.add_old_hooks(2, "3").await;
+    db.run("INSERT INTO repeats SELECT '', '', id, id, now_ms() * 2 FROM hooks")
+        .await;
+    let resend = db
+        .begin("UPDATE deliveries SET state = 0 WHERE hook % 2 = 0")
+        .await;
+    let sweeper = Session::open(&db.url).await;
+    let passed = "SELECT sweep(now_ms(), true) OR (SELECT swept_to > 0 FROM retention)";
+    tokio::join!(sweeper.until(passed), async {
+        db.until_blocked("sweep").await;
+        resend.run("COMMIT").await;
+    });
+    for rows in ["hooks", "repeats", "deliveries WHERE state = 0"] {
+        assert_eq!(db.count(rows).await, 1, "{rows}");
+    }
+}
+
+#[tokio::test]
 async fn the_size_limit_deletes_only_the_excess() {
     let Some(db) = Database::create().await else {
         return;

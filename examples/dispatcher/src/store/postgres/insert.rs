@@ -1,0 +1,199 @@
+//! The statement that stores a batch of hooks.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use deadpool_postgres::GenericClient;
+use sha2::{Digest as _, Sha256};
+use tokio_postgres::Error;
+
+use super::query::Encoding;
+use super::state::NodeState;
+use crate::store::model::NewHook;
+use crate::store::request;
+
+/// The parameters of `insert.sql`. Unlike JSON, arrays need no parsing by the server.
+#[derive(Default)]
+pub(super) struct Insert<'a> {
+    hooks: HookColumns<'a>,
+    deliveries: DeliveryColumns<'a>,
+    /// The ids that may already be stored.
+    uncertain_ids: Vec<Vec<u8>>,
+    lock_timeout_ms: String,
+    /// The node that preclaims, if any.
+    node: Option<i64>,
+    revision: Option<i64>,
+}
+
+#[derive(Default)]
+struct HookColumns<'a> {
+    id: Vec<Vec<u8>>,
+    source: Vec<&'a str>,
+    tenant: Vec<Option<&'a str>>,
+    key: Vec<Option<Vec<u8>>>,
+    ttl_ms: Vec<Option<i64>>,
+    request: Vec<String>,
+    body: Vec<&'a [u8]>,
+}
+
+#[derive(Default)]
+struct DeliveryColumns<'a> {
+    /// The position of the hook in the batch, from 1.
+    number: Vec<i32>,
+    sink: Vec<&'a str>,
+    tenant: Vec<&'a str>,
+    is_wanted: Vec<bool>,
+}
+
+/// What became of a hook.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Inserted {
+    New { seq: i64 },
+    DuplicateId { seq: i64 },
+    DuplicateKey,
+}
+
+pub(super) struct Outcome {
+    pub(super) hooks: Vec<Inserted>,
+    /// The node that holds the [wanted](Insert::wanted) deliveries of the new hooks.
+    pub(super) claimed_by: Option<i64>,
+}
+
+/// When the hook with this sequence number was stored.
+pub(super) fn stored_at(seq: i64) -> i64 {
+    seq >> 20
+}
+
+impl<'a> Insert<'a> {
+    pub(super) fn new(
+        hooks: impl IntoIterator<Item = &'a NewHook>,
+        encoding: Encoding,
+        lock_timeout: Duration,
+    ) -> Self {
+        let mut insert = Self {
+            lock_timeout_ms: lock_timeout.as_millis().to_string(),
+            ..Self::default()
+        };
+        for hook in hooks {
+            insert.push(hook, encoding);
+        }
+        insert
+    }
+
+    fn push(&mut self, hook: &'a NewHook, encoding: Encoding) {
+        let Self {
+            hooks, deliveries, ..
+        } = self;
+        let envelope = &hook.envelope;
+        let id = envelope.id().as_bytes().to_vec();
+        if !hook.has_new_id {
+            self.uncertain_ids.push(id.clone());
+        }
+        hooks.id.push(id);
+        hooks.source.push(envelope.source_id());
+        hooks.tenant.push(envelope.tenant_id());
+        hooks
+            .key
+            .push(hook.dedupe_key().map(|key| Sha256::digest(key).to_vec()));
+        hooks
+            .ttl_ms
+            .push(hook.repeats_for.map(|ttl| ttl.as_millis() as i64));
+        hooks
+            .request
+            .push(encoding.escape(&request::encode(envelope)));
+        hooks.body.push(envelope.body());
+        for sink in &hook.sinks {
+            deliveries.number.push(hooks.id.len() as i32);
+            deliveries.sink.push(sink);
+            deliveries
+                .tenant
+                .push(envelope.tenant_id().unwrap_or_default());
+            deliveries.is_wanted.push(false);
+        }
+    }
+
+    /// Asks for the deliveries that the node can preclaim. Returns whether there are any.
+    pub(super) fn preclaim(&mut self, state: &NodeState) -> bool {
+        let (deliveries, is_wanted) = (&mut self.deliveries, state.preclaim_filter());
+        let lanes = deliveries.sink.iter().zip(&deliveries.tenant);
+        deliveries.is_wanted = lanes
+            .map(|(sink, tenant)| is_wanted(sink, tenant))
+            .collect();
+        self.node = deliveries.is_wanted.contains(&true).then_some(state.node);
+        self.revision = state.routes.as_ref().map(|routes| routes.revision.number);
+        self.node.is_some()
+    }
+
+    /// Whether the node asked for each delivery, in the order of the hooks and their sinks.
+    pub(super) fn wanted(&self) -> &[bool] {
+        &self.deliveries.is_wanted
+    }
+
+    /// Prepares to follow an attempt that may have committed.
+    pub(super) fn prepare_retry(&mut self) {
+        self.uncertain_ids.clone_from(&self.hooks.id);
+        self.node = None;
+    }
+
+    pub(super) async fn run(&self, client: &impl GenericClient) -> Result<Outcome, Error> {
+        let Self {
+            hooks, deliveries, ..
+        } = self;
+        let statement = client
+            .prepare_cached(include_str!("queries/insert.sql"))
+            .await?;
+        let known = self.find_known(client).await?;
+        let row = client
+            .query_one(
+                &statement,
+                &[
+                    &hooks.id,
+                    &hooks.source,
+                    &hooks.tenant,
+                    &hooks.key,
+                    &hooks.ttl_ms,
+                    &hooks.request,
+                    &hooks.body,
+                    &deliveries.number,
+                    &deliveries.sink,
+                    &deliveries.tenant,
+                    &deliveries.is_wanted,
+                    &Vec::from_iter(known.keys()),
+                    &self.lock_timeout_ms,
+                    &self.node,
+                    &self.revision,
+                ],
+            )
+            .await?;
+        let numbers: Vec<Option<i64>> = row.try_get("hooks")?;
+        let inserted = hooks
+            .id
+            .iter()
+            .zip(numbers)
+            .map(|(id, seq)| match (seq, known.get(id)) {
+                (Some(seq), _) => Inserted::New { seq },
+                (None, Some(&seq)) => Inserted::DuplicateId { seq },
+                (None, None) => Inserted::DuplicateKey,
+            });
+        Ok(Outcome {
+            hooks: inserted.collect(),
+            claimed_by: row.try_get("claimed_by")?,
+        })
+    }
+
+    /// The sequence numbers of the ids that are already stored. This searches every partition.
+    async fn find_known(
+        &self,
+        client: &impl GenericClient,
+    ) -> Result<HashMap<Vec<u8>, i64>, Error> {
+        let mut known = HashMap::new();
+        if !self.uncertain_ids.is_empty() {
+            let sql = "SELECT id, seq FROM hooks WHERE id = ANY($1)";
+            let statement = client.prepare_cached(sql).await?;
+            for row in client.query(&statement, &[&self.uncertain_ids]).await? {
+                known.insert(row.try_get("id")?, row.try_get("seq")?);
+            }
+        }
+        Ok(known)
+    }
+}
