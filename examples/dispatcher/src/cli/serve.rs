@@ -163,7 +163,7 @@ impl Service {
         ));
         background.spawn(reload_on_hangup(operator.live.clone(), hangups));
         tokio::select! {
-            () = ingest_and_deliver(self.capture, &operator.dispatcher, &self.stop) => {}
+            () = ingest_and_deliver(self.capture, Arc::clone(&operator.dispatcher), &self.stop) => {}
             () = replay::run(operator.store.backend()) => {}
             () = replay::run_quarantine(operator.store.backend(), release) => {}
             () = replay::run_hooks(operator.store.backend(), operator.live.routes()) => {}
@@ -193,7 +193,7 @@ async fn bind_ingest(
 }
 
 /// The dispatcher stops after the listener, so that it still delivers the last hooks.
-async fn ingest_and_deliver(capture: Capture, dispatcher: &Dispatcher<Store>, stop: &Stop) {
+async fn ingest_and_deliver(capture: Capture, dispatcher: Arc<Dispatcher<Store>>, stop: &Stop) {
     let stop_delivery = Stop::new();
     // In a task of its own, so that a busy dispatcher does not delay new connections.
     let listener = JoinSet::from_iter([capture.run(stop.clone())]);
@@ -213,11 +213,16 @@ async fn ingest_and_deliver(capture: Capture, dispatcher: &Dispatcher<Store>, st
         stop_delivery.by(Instant::now());
         std::future::pending().await
     };
-    let report = tokio::select! {
-        report = dispatcher.run(stop_delivery.clone()) => report,
+    // On a worker thread, where the attempts that it spawns need not wake another thread.
+    let stopped = stop_delivery.clone();
+    let delivery = JoinSet::from_iter([async move { dispatcher.run(stopped).await }]);
+    let reports = tokio::select! {
+        reports = delivery.join_all() => reports,
         never = ingest => never,
     };
-    if !report.is_complete() {
+    if let [report] = &*reports
+        && !report.is_complete()
+    {
         tracing::warn!(
             count = report.unanswered,
             "deliveries were still in flight at shutdown; they will be sent again"

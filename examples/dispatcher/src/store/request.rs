@@ -82,7 +82,10 @@ pub(super) fn encode(envelope: &Envelope) -> String {
         tracestate: envelope.tracestate().map(Cow::Borrowed),
         sha256: envelope.sha256().into(),
     };
-    serde_json::to_string(&request).expect("strings and numbers are JSON")
+    // Large enough for a typical request, so that it does not grow in steps.
+    let mut json = Vec::with_capacity(1_024);
+    serde_json::to_writer(&mut json, &request).expect("strings and numbers are JSON");
+    String::from_utf8(json).expect("JSON is UTF-8")
 }
 
 /// The members that routing adds to the request of an enqueued hook, each followed by a comma.
