@@ -14,6 +14,7 @@ on_both_stores!(
     the_index_changes_what_a_search_reads_but_not_what_it_finds,
     a_text_search_stops_says_how_far_it_got_and_continues,
     the_index_survives_corrupt_and_deleted_hooks,
+    a_restart_within_a_block_hides_no_hook,
 );
 
 /// Its key expires at once.
@@ -134,6 +135,7 @@ async fn a_text_search_stops_says_how_far_it_got_and_continues(store: Fixture) {
 async fn the_index_survives_corrupt_and_deleted_hooks(mut store: Fixture) {
     add_others(&store, 20).await;
     store.rows("UPDATE hooks SET request = '{'").await;
+    store.restart(|_| {}).await;
     index(&store, 1).await;
     store.rows("DELETE FROM hooks").await;
     store.restart(|_| {}).await;
@@ -152,4 +154,19 @@ async fn the_index_survives_corrupt_and_deleted_hooks(mut store: Fixture) {
         search(&store, query(json!({"key": "4711"}))).await.ids,
         [id]
     );
+}
+
+async fn a_restart_within_a_block_hides_no_hook(mut store: Fixture) {
+    let mut ids = Vec::new();
+    for key in 0..70 {
+        if key == 7 {
+            store.restart(|_| {}).await;
+        }
+        ids.push(store.add(event("acme", &key.to_string(), 1, "paid")).await);
+    }
+    index(&store, 3).await;
+    for (key, id) in ids.into_iter().enumerate() {
+        let results = search(&store, query(json!({"key": key.to_string()}))).await;
+        assert_eq!(results.ids, [id], "{key}");
+    }
 }

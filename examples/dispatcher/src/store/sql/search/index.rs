@@ -5,12 +5,11 @@
 //! it does not matter how or by which version a hook was stored. A scan confirms every match, and
 //! always reads the hooks after the last block.
 
-use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::Ordering;
 
 use dispatch_api::dispatch::UNROUTED;
-use sha2::{Digest as _, Sha256};
 
+use super::summary::{BLOCK_HOOKS, IndexedHook, Range, SHARDS, Summary, Term, TermHash};
 use crate::store::model::{HookQuery, Result};
 use crate::store::request::SearchFields;
 use crate::store::sql::filter::and;
@@ -18,56 +17,13 @@ use crate::store::sql::routes::with_rows;
 use crate::store::sql::row::first;
 use crate::store::sql::{Database, Statement, Value, list, values};
 
-pub(super) const BLOCK_HOOKS: usize = if cfg!(test) { 20 } else { 1_000 };
-/// A lookup reads one shard of each block. Part of the stored format, like [`Term::hash`].
-const SHARDS: i64 = 16;
 const BLOCKS_PER_DELETE: usize = 50;
 
-/// The hooks with `after < seq <= last`.
-#[derive(Clone, Copy)]
-pub(super) struct Range {
-    pub(super) after: i64,
-    pub(super) last: i64,
-}
-
-#[derive(PartialEq, Eq, Hash)]
-enum Term {
-    Key(String),
-    EventType(String),
-    Tenant(String),
-    Source(String),
-    /// An enqueued hook gets its event type when it is routed, so the block may have any.
-    Unrouted,
-}
-
-struct TermHash {
-    shard: i64,
-    bytes: Vec<u8>,
-}
-
-impl Term {
-    fn hash(&self) -> TermHash {
-        let (tag, text) = match self {
-            Self::Key(key) => ("k", &**key),
-            Self::EventType(name) => ("e", &**name),
-            Self::Tenant(name) => ("t", &**name),
-            Self::Source(name) => ("s", &**name),
-            Self::Unrouted => ("u", ""),
-        };
-        let digest = Sha256::new()
-            .chain_update(tag)
-            .chain_update(text)
-            .finalize();
-        TermHash {
-            shard: i64::from(digest[0]) % SHARDS,
-            bytes: digest[1..5].to_vec(),
-        }
-    }
-
+impl Term<'_> {
     /// Selects the blocks that may have this term. Appends its parameter.
-    fn blocks<D: Database>(&self, values: &mut Vec<Value>) -> String {
+    fn blocks<D: Database>(self, values: &mut Vec<Value>) -> String {
         let TermHash { shard, bytes } = self.hash();
-        let has_hash = and(values, &D::contains("hashes"), Some(bytes));
+        let has_hash = and(values, &D::contains("hashes"), Some(bytes.to_vec()));
         let blocks = format!("SELECT block FROM hook_terms WHERE shard = {shard}{has_hash}");
         match self {
             Self::EventType(_) => format!("{blocks} UNION {}", Self::Unrouted.blocks::<D>(values)),
@@ -80,10 +36,10 @@ impl Term {
 pub(super) async fn candidates<D: Database>(db: &D, query: &HookQuery) -> Result<Vec<Range>> {
     let filter = &query.filter;
     let terms = [
-        query.key.clone().map(Term::Key),
-        filter.event_type.clone().map(Term::EventType),
-        filter.tenant.clone().map(Term::Tenant),
-        filter.source_id.clone().map(Term::Source),
+        query.key.as_deref().map(Term::Key),
+        filter.event_type.as_deref().map(Term::EventType),
+        filter.tenant.as_deref().map(Term::Tenant),
+        filter.source_id.as_deref().map(Term::Source),
     ];
     let mut values = Vec::new();
     let mut conditions = and(&mut values, "max_received_at >= ?", filter.since);
@@ -133,12 +89,18 @@ pub(in crate::store::sql) async fn extend(db: &impl Database) -> Result<bool> {
         delete_blocks(db, &format!("last_hook > {horizon}")).await?;
         return Ok(false);
     }
+    if let Some(summary) = db.search_state().recent.take(after) {
+        return write_block(db, summary).await.map(|()| true);
+    }
     let incomplete_at = &db.search_state().incomplete_at;
     if incomplete_at.load(Ordering::Relaxed) == newest {
         return Ok(false);
     }
     match end_of_block(db, after).await? {
-        Some(last) if last <= horizon => add_block(db, Range { after, last }).await.map(|()| true),
+        Some(last) if last <= horizon => {
+            let summary = read_block(db, Range { after, last }).await?;
+            write_block(db, summary).await.map(|()| true)
+        }
         Some(_) => Ok(false),
         None => {
             incomplete_at.store(newest, Ordering::Relaxed);
@@ -173,8 +135,9 @@ async fn end_of_block(db: &impl Database, after: i64) -> Result<Option<i64>> {
     Ok((count == BLOCK_HOOKS as i64).then_some(last))
 }
 
-async fn add_block(db: &impl Database, Range { after, last }: Range) -> Result<()> {
-    let mut terms = HashSet::new();
+async fn read_block(db: &impl Database, range: Range) -> Result<Summary> {
+    let Range { after, last } = range;
+    let mut summary = Summary::new(range);
     // First, so that a hook that is routed in between has one term or the other.
     let sql = format!(
         "SELECT 1 FROM deliveries WHERE hook > {after} AND hook <= {last} AND sink = $1 LIMIT 1"
@@ -184,31 +147,37 @@ async fn add_block(db: &impl Database, Range { after, last }: Range) -> Result<(
         .await?
         .is_empty()
     {
-        terms.insert(Term::Unrouted);
+        summary.add_term(Term::Unrouted);
     }
     let sql = format!(
         "SELECT kept_at, source, coalesce(tenant, 'default') AS tenant, request FROM hooks
          WHERE seq > {after} AND seq <= {last}"
     );
-    let (mut earliest, mut latest) = (i64::MAX, i64::MIN);
     for row in db.read(Statement::new(sql, Vec::new())).await? {
         let fields = SearchFields::parse(&row.get::<String>("request").unwrap_or_default());
-        let received_at = fields.received_at.or(row.get("kept_at").ok()).unwrap_or(0);
-        earliest = earliest.min(received_at);
-        latest = latest.max(received_at);
-        terms.extend(fields.dedupe_key.map(Term::Key));
-        terms.extend(fields.event_type.map(Term::EventType));
-        terms.extend(row.get("tenant").map(Term::Tenant));
-        terms.extend(row.get("source").map(Term::Source));
+        summary.add_hook(&IndexedHook {
+            received_at: fields.received_at.or(row.get("kept_at").ok()).unwrap_or(0),
+            tenant: &row.get::<String>("tenant").unwrap_or_default(),
+            source: &row.get::<String>("source").unwrap_or_default(),
+            key: fields.dedupe_key.as_deref(),
+            event_type: fields.event_type.as_deref(),
+        });
     }
-    let mut shards: BTreeMap<i64, Vec<u8>> = BTreeMap::new();
-    for hash in terms.iter().map(Term::hash) {
-        shards.entry(hash.shard).or_default().extend(hash.bytes);
-    }
+    Ok(summary)
+}
+
+async fn write_block(db: &impl Database, summary: Summary) -> Result<()> {
+    let Summary {
+        range: Range { after, last },
+        earliest,
+        latest,
+        ..
+    } = summary;
+    let shards = summary.into_shards();
     // During a change of leader, two nodes may index the same block.
     let sql = "INSERT INTO hook_terms(shard, block, hashes) VALUES {rows} ON CONFLICT DO NOTHING";
     let mut statements = with_rows(sql, &Vec::from_iter(shards), |(shard, hashes)| {
-        values![*shard, last, hashes.clone()]
+        values![i64::from(*shard), last, hashes.clone()]
     });
     let sql = "INSERT INTO hook_blocks(last_hook, after_hook, min_received_at, max_received_at)
                VALUES($1, $2, $3, $4) ON CONFLICT DO NOTHING";
@@ -233,7 +202,7 @@ async fn delete_blocks(db: &impl Database, condition: &str) -> Result<()> {
         .map(|row| row.get("last_hook"))
         .collect::<Result<_>>()?;
     for batch in blocks.chunks(BLOCKS_PER_DELETE) {
-        let (shards, blocks) = (list(0..SHARDS), list(batch.iter().copied()));
+        let (shards, blocks) = (list(0..i64::from(SHARDS)), list(batch.iter().copied()));
         let statements = [
             format!("DELETE FROM hook_terms WHERE shard IN ({shards}) AND block IN ({blocks})"),
             format!("DELETE FROM hook_blocks WHERE last_hook IN ({blocks})"),
@@ -242,17 +211,4 @@ async fn delete_blocks(db: &impl Database, condition: &str) -> Result<()> {
         db.write_all(statements.into()).await?;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// With another hash, a search would skip the blocks that an earlier version indexed.
-    #[test]
-    fn the_hash_is_part_of_the_stored_format() {
-        let hash = Term::Key("4711".to_owned()).hash();
-        assert_eq!(hash.shard, 2);
-        assert_eq!(hex::encode(hash.bytes), "cc2d9fc1");
-    }
 }

@@ -1,6 +1,7 @@
 //! Finds hooks with a bounded scan of the ranges that the index cannot rule out.
 
 pub(super) mod index;
+mod summary;
 mod text;
 mod window;
 
@@ -10,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use self::index::{BLOCK_HOOKS, Range};
+use self::summary::{BLOCK_HOOKS, Range, RecentBlocks};
 use super::hooks::sequence_number;
 use super::row::first;
 use super::{Database, Statement, values};
@@ -35,6 +36,7 @@ pub(in crate::store) struct SearchState {
     recorded_to: AtomicI64,
     /// The newest hook when the next block was last found not to be full.
     incomplete_at: AtomicI64,
+    pub(in crate::store) recent: RecentBlocks,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! One step of a scan: reads consecutive hooks, and decides which of them match.
 
-use super::index::Range;
+use super::summary::Range;
 use super::text;
 use crate::store::model::{HookQuery, Order, Result};
 use crate::store::request::SearchFields;
