@@ -242,9 +242,9 @@ def enqueue(url: str) -> Hook:
 def dump_sqlite(database: Path, expiring: list[str], output: Path) -> str:
     """Dump the store, and return the name of its format."""
     with closing(sqlite3.connect(database)) as db:
-        for table in expiring:
-            db.execute(EXTEND_EXPIRY.format(table=table))
         (version,) = db.execute("PRAGMA user_version").fetchone()
+        for table in [*expiring, "dedupe_keys"] if version >= 5 else expiring:
+            db.execute(EXTEND_EXPIRY.format(table=table))
         statements = [*db.iterdump(), f"PRAGMA user_version = {version};\n"]
     output.write_text("\n".join(statements))
     return f"sqlite-{version}"

@@ -138,7 +138,7 @@ async fn erase_dedupe_keys(db: &impl Database, tenant: &str) -> Result<()> {
         let step = [&has_more, &delete].map(|sql| Statement::new(sql.clone(), values.clone()));
         while !db.write_all(step.to_vec()).await?[0].is_empty() {}
     }
-    Ok(())
+    db.erase_own_keys(tenant).await
 }
 
 /// Hands the tenant's claim-check bodies to garbage collection, which retries until they are gone.

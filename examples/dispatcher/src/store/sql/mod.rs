@@ -103,6 +103,11 @@ pub(super) trait Database: Send + Sync {
     /// Commits a statement, which ends with its `WHERE` clause, if `$1` is every node's newest key.
     async fn change_key(&self, change: Statement) -> Result<()>;
 
+    /// Deletes the tenant's dedupe keys that the database has outside the table `repeats`.
+    async fn erase_own_keys(&self, _tenant: &str) -> Result<()> {
+        Ok(())
+    }
+
     /// Removes deleted data from the files, where the store manages them itself.
     async fn scrub(&self) -> Result<()>;
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::disk::DiskFault;
 use super::statements::{execute, run};
 use super::writer::{Command, Writer};
-use super::{MOST_QUEUED, Sqlite, open, retention};
+use super::{MOST_QUEUED, Sqlite, dedupe, open, retention};
 use crate::store::backend::{Backend, Cluster};
 use crate::store::figures::Counts;
 use crate::store::lanes::Lanes;
@@ -62,7 +62,7 @@ impl Backend for Sqlite {
             if execute(&writer.db, delete, [hook.envelope.id().as_bytes()])? == 0 {
                 return Ok(None);
             }
-            let kept = writer.insert(hook, replay.as_deref(), effects)?;
+            let kept = writer.insert(hook.into(), replay.as_deref(), effects)?;
             if kept == Kept::New {
                 let progress = "UPDATE replays SET moved = moved + 1 WHERE id = ?1";
                 execute(&writer.db, progress, [replay])?;
@@ -210,6 +210,17 @@ impl Database for Sqlite {
 
     async fn change_key(&self, change: Statement) -> Result<()> {
         self.write(change).await.map(drop)
+    }
+
+    async fn erase_own_keys(&self, tenant: &str) -> Result<()> {
+        let mut rest = Some(i64::MAX);
+        while let Some(last) = rest {
+            let tenant = tenant.to_owned();
+            rest = self
+                .commit(move |writer, _| dedupe::erase(&writer.db, &tenant, last))
+                .await?;
+        }
+        Ok(())
     }
 
     async fn scrub(&self) -> Result<()> {

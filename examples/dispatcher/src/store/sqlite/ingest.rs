@@ -5,12 +5,26 @@ use std::sync::Arc;
 use dispatch_api::message::EnvelopeId;
 use rusqlite::{OptionalExtension as _, params};
 
+use super::dedupe::{self, DedupeKey, Holder};
 use super::statements::execute;
 use super::writer::{Effects, Writer};
 use crate::store::lanes::Place;
 use crate::store::model::DeliveryState::{Dead, Discarded, Pending};
 use crate::store::sql::{Update, Value, values};
 use crate::store::{Kept, NewHook, request};
+
+/// A hook with its request as it is stored. The caller encodes it, which relieves the writer thread.
+pub(super) struct EncodedHook {
+    hook: NewHook,
+    request: String,
+}
+
+impl From<NewHook> for EncodedHook {
+    fn from(hook: NewHook) -> Self {
+        let request = request::encode(&hook.envelope);
+        Self { hook, request }
+    }
+}
 
 struct StoredHook {
     seq: i64,
@@ -21,15 +35,17 @@ struct StoredHook {
 impl Writer {
     pub(super) fn insert(
         &mut self,
-        hook: NewHook,
+        EncodedHook { hook, request }: EncodedHook,
         replay: Option<&str>,
         effects: &mut Effects,
     ) -> rusqlite::Result<Kept> {
         let (envelope, now) = (&hook.envelope, self.now());
         let (id, seq) = (envelope.id(), self.last_hook + 1);
-        if let Some(original) = self.register_key(&hook, now)? {
+        if let Some(original) = self.register_key(&hook, seq, now)? {
             return self.duplicate(&hook, original, effects);
         }
+        // The key has used the number, even if the id turns out to be a duplicate.
+        self.last_hook = seq;
         let sql = "INSERT INTO hooks(seq, id, kept_at, source, tenant, request, body)
                    VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7)
                    ON CONFLICT(id) DO NOTHING";
@@ -39,13 +55,12 @@ impl Writer {
             now,
             envelope.source_id(),
             envelope.tenant_id(),
-            request::encode(envelope),
+            request,
             &**envelope.body(),
         ];
         if execute(&self.db, sql, row)? == 0 {
             return self.duplicate(&hook, id, effects);
         }
-        self.last_hook = seq;
         let tenant = envelope.tenant_id().unwrap_or_default();
         self.add_deliveries(&hook.sinks, tenant, (now, seq), replay, effects)?;
         self.shared.backlog.add(&hook);
@@ -54,25 +69,27 @@ impl Writer {
     }
 
     /// Returns the hook that already has this one's dedupe key. Otherwise this one takes the key.
-    fn register_key(&self, hook: &NewHook, now: i64) -> rusqlite::Result<Option<EnvelopeId>> {
+    fn register_key(
+        &mut self,
+        hook: &NewHook,
+        seq: i64,
+        now: i64,
+    ) -> rusqlite::Result<Option<EnvelopeId>> {
         let (Some(key), Some(ttl)) = (hook.dedupe_key(), hook.repeats_for) else {
             return Ok(None);
         };
         let envelope = &hook.envelope;
-        let (id, source) = (envelope.id(), envelope.source_id());
-        let tenant = envelope.tenant_id().unwrap_or("default");
-        let mut select = self.db.prepare_cached(
-            "SELECT hook FROM repeats WHERE tenant = ?1 AND source = ?2 AND key = ?3 AND expires > ?4",
-        )?;
-        let original = select.query_row(params![tenant, source, key, now], |row| row.get("hook"));
-        let original = original.optional()?;
-        if original.is_none() {
-            let expires = now.saturating_add(i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX));
-            let sql = "INSERT OR REPLACE INTO repeats VALUES(?1, ?2, ?3, ?4, ?5)";
-            let row = params![tenant, source, key, id.as_bytes(), expires];
-            execute(&self.db, sql, row)?;
-        }
-        Ok(original.map(EnvelopeId::from_bytes))
+        let key = DedupeKey {
+            tenant: envelope.tenant_id().unwrap_or("default"),
+            source: envelope.source_id(),
+            key,
+        };
+        let holder = Holder {
+            seq,
+            id: envelope.id(),
+            expires: now.saturating_add(i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX)),
+        };
+        dedupe::register(&self.db, &mut self.keys, key, holder, now)
     }
 
     /// Requeues the dead letters of the original, including discarded ones.

@@ -51,6 +51,13 @@ impl Maintenance {
             record_gauges(writer);
             self.report("quarantine", record_quarantine(writer));
         }
+        let merged = writer
+            .keys
+            .merge(&writer.db, writer.last_hook, writer.now());
+        let has_more_keys = merged.is_ok() && writer.keys.is_over_limit();
+        if merged.is_err() {
+            self.report("dedupe_keys", merged);
+        }
         let counts_backlog = writer.shared.backlog.is_used();
         if start >= self.next_sweep {
             let now = writer.now();
@@ -73,7 +80,10 @@ impl Maintenance {
             }
             next = next.min(self.next_backlog);
         }
-        next.saturating_duration_since(Instant::now())
+        match has_more_keys {
+            true => Duration::ZERO,
+            false => next.saturating_duration_since(Instant::now()),
+        }
     }
 
     fn check_disk(&self, writer: &mut Writer) {

@@ -4,6 +4,7 @@ mod backend;
 mod backlog;
 pub(crate) mod backup;
 mod claim;
+mod dedupe;
 mod disk;
 mod ingest;
 mod key_queue;
@@ -30,6 +31,7 @@ use tokio::sync::{Notify, RwLock, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use self::disk::{Disk, DiskFault};
+use self::ingest::EncodedHook;
 use self::maintenance::Maintenance;
 use self::open::FileError;
 pub(super) use self::path::parse_path;
@@ -201,6 +203,7 @@ impl Sqlite {
             return Err(StoreError::Unavailable("the disk is nearly full".into()));
         }
         let queued = Queued::add(&self.shared, hooks.len())?;
+        let hooks: Vec<_> = hooks.into_iter().map(EncodedHook::from).collect();
         self.commit(move |writer, effects| {
             drop(queued);
             let kept = hooks

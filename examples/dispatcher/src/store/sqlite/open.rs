@@ -5,6 +5,7 @@ use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use super::backlog;
@@ -12,11 +13,12 @@ use super::disk::WAL_LIMIT;
 use super::path::sibling;
 
 /// Each migrates the previous version to its own.
-const MIGRATIONS: [&str; 4] = [
+const MIGRATIONS: [&str; 5] = [
     include_str!("schema-1.sql"),
     include_str!("schema-2.sql"),
     include_str!("schema-3.sql"),
     include_str!("schema-4.sql"),
+    include_str!("schema-5.sql"),
 ];
 pub(super) const VERSION: i64 = MIGRATIONS.len() as i64;
 
@@ -75,17 +77,21 @@ pub(super) fn read_write(path: Option<&Path>) -> Result<Connection, FileError> {
             let mut options = OpenOptions::new();
             options.create(true).truncate(false).write(true).mode(0o600);
             options.open(path)?;
-            "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;"
+            // A small cache, because SQLite scans all of it after a commit that reordered pages.
+            "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; PRAGMA cache_size = -2048;"
         }
         // Larger pages save a seventh of the CPU time per hook.
-        None => "PRAGMA page_size = 16384; PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF;",
+        None => {
+            "PRAGMA page_size = 16384; PRAGMA journal_mode = MEMORY; PRAGMA synchronous = OFF; PRAGMA cache_size = -32768;"
+        }
     };
     let db = Connection::open(path.unwrap_or(Path::new("")))?;
     db.set_prepared_statement_cache_capacity(64);
     db.execute_batch(pragmas)?;
-    // The page cache has 32 MiB.
+    // Otherwise SQLite plans some statements again whenever their parameters change.
+    db.set_db_config(SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
     db.execute_batch(&format!(
-        "PRAGMA cache_size = -32768; PRAGMA temp_store = FILE; PRAGMA journal_size_limit = {WAL_LIMIT};"
+        "PRAGMA temp_store = FILE; PRAGMA journal_size_limit = {WAL_LIMIT};"
     ))?;
     for migration in MIGRATIONS.iter().skip(version(&db)? as usize) {
         db.execute_batch(&format!("BEGIN IMMEDIATE; {migration} COMMIT;"))?;

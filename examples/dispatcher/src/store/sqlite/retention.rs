@@ -8,17 +8,21 @@ use std::time::Duration;
 
 use dispatch_api::plugin::RateLimitedLog;
 use metrics::counter;
-use rusqlite::{Connection, OptionalExtension as _, params};
+use rusqlite::{Connection, params};
 use tokio::time::Instant;
 
+use super::dedupe;
 use super::open::used_bytes;
 use super::statements::{execute, run};
 use crate::store::Settings;
-use crate::store::model::DeliveryState::{Dead, Discarded, Pending};
+use crate::store::model::DeliveryState::{Delivered, Discarded};
 use crate::store::sql::quarantine;
 
 /// How long one transaction deletes. Ingest waits meanwhile.
-const STEP_TIME: Duration = Duration::from_millis(5);
+const STEP_TIME: Duration = Duration::from_millis(3);
+/// The most hooks that one statement deletes, and the size that ends a batch sooner.
+const BATCH_HOOKS: u64 = 128;
+const BATCH_BYTES: u64 = 1 << 20;
 
 pub(super) struct Retention {
     keep_ms: i64,
@@ -30,10 +34,19 @@ pub(super) struct Retention {
     early_deletions: RateLimitedLog,
 }
 
-/// A hook to examine.
-struct Candidate {
-    seq: i64,
-    kept_at: i64,
+/// The hooks with `after < seq <= last`.
+#[derive(Clone, Copy)]
+struct Batch {
+    after: i64,
+    last: i64,
+    /// Why they go before their time, if they do.
+    pressure: Option<Pressure>,
+}
+
+#[derive(Clone, Copy)]
+struct Pressure {
+    cause: &'static str,
+    excess_bytes: u64,
 }
 
 impl Retention {
@@ -68,21 +81,17 @@ impl Retention {
         let mut swept = self.swept;
         let (mut deleted_early, mut cause) = (0, "");
         let is_more = loop {
-            let Some(hook) = next_candidate(db, swept)? else {
+            let Some(batch) = self.next_batch(db, swept, expired_until)? else {
                 break false;
             };
-            let is_early = hook.kept_at > expired_until;
-            if is_early {
-                match self.pressure(db)? {
-                    Some(pressure) => cause = pressure,
-                    None => break false,
-                }
+            let deleted = self.delete_finished(db, batch, now)?;
+            if let Some(pressure) = batch.pressure {
+                deleted_early += deleted;
+                cause = pressure.cause;
             }
-            let is_deleted = self.delete_if_finished(db, &hook, now)?;
-            deleted_early += u64::from(is_deleted && is_early);
-            match hook.seq <= swept {
-                true => _ = execute(db, "DELETE FROM revisits WHERE hook = ?1", [hook.seq])?,
-                false => swept = hook.seq,
+            match batch.last <= swept {
+                true => _ = execute(db, "DELETE FROM revisits WHERE hook = ?1", [batch.last])?,
+                false => swept = batch.last,
             }
             if Instant::now() >= deadline {
                 break true;
@@ -100,84 +109,129 @@ impl Retention {
         Ok(is_more)
     }
 
+    /// The oldest hooks to examine: one from `revisits`, or some that follow the cursor.
+    fn next_batch(
+        &self,
+        db: &Connection,
+        swept: i64,
+        expired_until: i64,
+    ) -> rusqlite::Result<Option<Batch>> {
+        let mut revisits = db.prepare_cached("SELECT min(hook) FROM revisits")?;
+        let revisit: Option<i64> = revisits.query_row([], |row| row.get(0))?;
+        let after = revisit.map_or(swept, |hook| hook - 1);
+        let mut batch = Batch {
+            after,
+            last: revisit.unwrap_or(after),
+            pressure: None,
+        };
+        let mut hooks = db.prepare_cached(
+            "SELECT seq, kept_at, octet_length(request) + octet_length(body) FROM hooks
+             WHERE seq > ?1 AND seq <= ?2 ORDER BY seq",
+        )?;
+        let mut rows = hooks.query([after, revisit.unwrap_or(i64::MAX)])?;
+        let (mut count, mut bytes, mut max_bytes) = (0, 0, BATCH_BYTES);
+        while count < BATCH_HOOKS
+            && bytes < max_bytes
+            && let Some(row) = rows.next()?
+        {
+            let (seq, kept_at, size): (i64, i64, u32) = row.try_into()?;
+            if kept_at > expired_until && batch.pressure.is_none() {
+                if count > 0 {
+                    break;
+                }
+                let Some(pressure) = self.pressure(db)? else {
+                    return Ok(None);
+                };
+                batch.pressure = Some(pressure);
+                // With its deliveries and indexes, a hook frees up to about twice its size.
+                max_bytes = max_bytes.min(pressure.excess_bytes / 2);
+            }
+            batch.last = seq;
+            count += 1;
+            bytes += u64::from(size);
+        }
+        Ok((batch.last > after).then_some(batch))
+    }
+
     /// Why hooks must be deleted early, if they must.
-    fn pressure(&self, db: &Connection) -> rusqlite::Result<Option<&'static str>> {
+    fn pressure(&self, db: &Connection) -> rusqlite::Result<Option<Pressure>> {
         if self.is_disk_low {
-            return Ok(Some("the disk is nearly full"));
+            return Ok(Some(Pressure {
+                cause: "the disk is nearly full",
+                excess_bytes: u64::MAX,
+            }));
         }
         // Forged requests must not shorten the retention of hooks.
         let mut usage =
             db.prepare_cached("SELECT bytes FROM quarantine_usage WHERE source = ''")?;
         let quarantined: i64 = usage.query_row([], |row| row.get("bytes"))?;
         let used = used_bytes(db)?.saturating_sub(quarantined as u64);
-        Ok((used > self.keep_bytes).then_some("the store exceeds store.keep_bytes"))
+        Ok((used > self.keep_bytes).then(|| Pressure {
+            cause: "the store exceeds store.keep_bytes",
+            excess_bytes: used - self.keep_bytes,
+        }))
     }
 
-    /// Returns whether the hook was deleted.
-    fn delete_if_finished(
+    /// Deletes the hooks that have no pending delivery and no dead letter. Returns how many.
+    fn delete_finished(&self, db: &Connection, batch: Batch, now: i64) -> rusqlite::Result<u64> {
+        let mut select = db.prepare_cached(
+            "SELECT hook, min(state = ?4) AS is_finished FROM deliveries
+             WHERE hook > ?1 AND hook <= ?2 AND state <> ?3
+             GROUP BY hook ORDER BY hook",
+        )?;
+        let values = [batch.after, batch.last, Delivered as i64, Discarded as i64];
+        let undelivered = select.query_map(values, |row| <(i64, bool)>::try_from(row))?;
+        let (mut after, mut deleted) = (batch.after, 0);
+        for (hook, is_finished) in undelivered.collect::<rusqlite::Result<Vec<_>>>()? {
+            if is_finished {
+                // The event was discarded, so its sender may send it again.
+                dedupe::release(db, hook)?;
+            } else {
+                deleted += self.delete_range(db, after, hook - 1, now)?;
+                after = hook;
+            }
+        }
+        Ok(deleted + self.delete_range(db, after, batch.last, now)?)
+    }
+
+    fn delete_range(
         &self,
         db: &Connection,
-        hook: &Candidate,
+        after: i64,
+        last: i64,
         now: i64,
-    ) -> rusqlite::Result<bool> {
-        let (mut finished_at, mut was_discarded) = (hook.kept_at, false);
-        let mut deliveries =
-            db.prepare_cached("SELECT state, due FROM deliveries WHERE hook = ?1")?;
-        let mut rows = deliveries.query([hook.seq])?;
-        while let Some(row) = rows.next()? {
-            let state: i64 = row.get("state")?;
-            if state == Pending as i64 || state == Dead as i64 {
-                return Ok(false);
-            }
-            was_discarded |= state == Discarded as i64;
-            finished_at = finished_at.max(row.get("due")?);
+    ) -> rusqlite::Result<u64> {
+        if after == last {
+            return Ok(0);
         }
         // A message in a queue may still refer to the body, however early or late the hook goes.
-        let body_expires = finished_at.saturating_add(self.keep_ms).max(now);
-        let sql =
-            "UPDATE claims SET gone_at = ?2 WHERE hook = (SELECT id FROM hooks WHERE seq = ?1)";
-        execute(db, sql, params![hook.seq, body_expires])?;
-        if was_discarded {
-            // The event was never delivered, so its sender may send it again.
-            let sql = "DELETE FROM repeats WHERE (tenant, source, key, hook) = (
-                           SELECT coalesce(tenant, 'default'), source,
-                               iif(json_valid(request), request ->> 'dedupe_key', NULL), id
-                           FROM hooks WHERE seq = ?1)";
-            execute(db, sql, [hook.seq])?;
-        }
-        execute(db, "DELETE FROM deliveries WHERE hook = ?1", [hook.seq])?;
-        execute(db, "DELETE FROM failures WHERE hook = ?1", [hook.seq])?;
-        execute(db, "DELETE FROM hooks WHERE seq = ?1", [hook.seq])?;
-        Ok(true)
+        // The cast saturates.
+        let sql = "UPDATE claims SET gone_at = max(?3, CAST(?4 + (
+                       SELECT max(h.kept_at, coalesce(max(due), 0)) FROM deliveries d WHERE d.hook = h.seq
+                   ) AS INTEGER))
+                   FROM hooks h WHERE h.seq > ?1 AND h.seq <= ?2 AND claims.hook = +h.id";
+        execute(db, sql, params![after, last, now, self.keep_ms])?;
+        let range = [after, last];
+        execute(
+            db,
+            "DELETE FROM deliveries WHERE hook > ?1 AND hook <= ?2",
+            range,
+        )?;
+        execute(
+            db,
+            "DELETE FROM failures WHERE hook > ?1 AND hook <= ?2",
+            range,
+        )?;
+        execute(db, "DELETE FROM hooks WHERE seq > ?1 AND seq <= ?2", range).map(i64::cast_unsigned)
     }
-}
-
-/// The oldest hook that needs to be examined.
-fn next_candidate(db: &Connection, swept: i64) -> rusqlite::Result<Option<Candidate>> {
-    let sql =
-        "SELECT next.seq, coalesce((SELECT kept_at FROM hooks WHERE seq = next.seq), 0) AS kept_at
-               FROM (SELECT coalesce(
-                   (SELECT min(hook) FROM revisits),
-                   (SELECT min(seq) FROM hooks WHERE seq > ?1)) AS seq) next
-               WHERE next.seq IS NOT NULL";
-    let candidate = db.prepare_cached(sql)?.query_row([swept], |row| {
-        Ok(Candidate {
-            seq: row.get("seq")?,
-            kept_at: row.get("kept_at")?,
-        })
-    });
-    candidate.optional()
 }
 
 /// Deletes dedupe keys for one step. Returns whether more may have expired.
 pub(super) fn delete_keys(db: &Connection, now: i64) -> rusqlite::Result<bool> {
     let deadline = Instant::now() + STEP_TIME;
-    // One key at a time: for `(…) IN (SELECT …)`, SQLite scans the whole table.
-    let sql = "DELETE FROM repeats WHERE (tenant, source, key) = (
-                   SELECT tenant, source, key FROM repeats WHERE expires <= ?1 LIMIT 1)";
     let transaction = db.unchecked_transaction()?;
     loop {
-        let is_more = execute(db, sql, [now])? > 0;
+        let is_more = dedupe::expire(db, now)?;
         if !is_more || Instant::now() >= deadline {
             transaction.commit()?;
             return Ok(is_more);
@@ -209,6 +263,8 @@ mod tests {
             "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i <= 2 * {count})
              INSERT INTO hooks SELECT i, randomblob(16), i, 'github', NULL, '', x'' FROM n;
              INSERT INTO repeats SELECT 'default', source, seq, id, kept_at FROM hooks;
+             INSERT INTO dedupe_keys SELECT seq, 'default', source, -seq, id, kept_at FROM hooks;
+             INSERT INTO claims SELECT seq, id, '', NULL FROM hooks;
              INSERT INTO deliveries(hook, sink, tenant, state, due)
              SELECT seq, 'main', '', iif(seq <= {count}, 2, 1), seq FROM hooks"
         ))

@@ -5,6 +5,7 @@ use std::fs::File;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::time::Duration;
 
 use dispatch_api::Envelope;
 use dispatch_api::plugin::RateLimitedLog;
@@ -13,10 +14,11 @@ use rusqlite::Connection;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::dedupe::{self, KeyIndex};
 use super::disk::{BUSY_TIMEOUT, Disk, checkpoint};
 use super::maintenance::Maintenance;
 use super::retention::Retention;
-use super::statements::query;
+use super::statements::{execute, query};
 use super::{Shared, open};
 use crate::store::figures::{Counts, Tally};
 use crate::store::lanes::{Fresh, LaneKey, Lanes, Pauses, Place};
@@ -27,6 +29,10 @@ use crate::store::{Settings, StoreError};
 
 /// The most commands in one transaction, which bounds the latency of each.
 const MAX_BATCH: usize = 1_024;
+/// After a transaction with this many writes, the next one waits [`COMMIT_DELAY`] for more. That saves
+/// a tenth of the bytes written under load, and costs light traffic nothing.
+const BUSY_WRITES: usize = 8;
+const COMMIT_DELAY: Duration = Duration::from_micros(400);
 
 /// Receives the result of closing the database.
 type Closed = oneshot::Sender<Result<(), StoreError>>;
@@ -85,7 +91,9 @@ pub(super) struct Writer {
     pub(super) fresh: Fresh,
     /// The number of the last hook.
     pub(super) last_hook: i64,
+    pub(super) keys: KeyIndex,
     pub(super) retention: Retention,
+    is_busy: bool,
     troubled: RateLimitedLog,
     commits: Histogram,
     /// Last, so that it is released after the connection is closed.
@@ -128,6 +136,8 @@ impl Writer {
         // The search index would hide a hook that reused the number of a deleted one.
         let indexed_to = "SELECT coalesce(max(last_hook), 0) FROM hook_blocks";
         let indexed_to = db.query_row(indexed_to, [], |row| row.get(0))?;
+        let last_hook = last_hook.max(dedupe::last_seq(&db)?);
+        let keys = KeyIndex::open(&db, shared.clock.now())?;
         let mut writer = Self {
             db,
             disk,
@@ -135,7 +145,9 @@ impl Writer {
             lanes: Lanes::default(),
             fresh: Fresh::default(),
             last_hook: last_hook.max(retention.cursor()).max(indexed_to),
+            keys,
             retention,
+            is_busy: false,
             troubled: RateLimitedLog::new(),
             commits: histogram!("ankusa_wal_commit_duration_seconds"),
             _lock: lock,
@@ -211,7 +223,15 @@ impl Writer {
         loop {
             match commands.recv_timeout(maintenance.run(&mut self)) {
                 Ok(first) => {
-                    let more = commands.try_iter().take(MAX_BATCH - 1);
+                    let late = self
+                        .is_busy
+                        .then_some(COMMIT_DELAY)
+                        .into_iter()
+                        .flat_map(|delay| {
+                            std::thread::sleep(delay);
+                            commands.try_iter()
+                        });
+                    let more = commands.try_iter().chain(late).take(MAX_BATCH - 1);
                     if let Some(closed) = self.handle(std::iter::once(first).chain(more)) {
                         // The caller may have gone away.
                         let _ = closed.send(self.close());
@@ -244,20 +264,33 @@ impl Writer {
 
     /// Commits all writes in one transaction, then runs the calls. Returns any request to close.
     fn handle(&mut self, batch: impl Iterator<Item = Command>) -> Option<Closed> {
-        let (mut writes, mut calls, mut close) = (Vec::new(), Vec::new(), None);
-        for command in batch {
+        let (mut calls, mut close) = (Vec::new(), None);
+        let mut arriving = batch.filter_map(|command| {
             match command {
-                Command::Write(write) => writes.push(write),
+                Command::Write(write) => return Some(write),
                 Command::Call(call) => calls.push(call),
                 Command::Close(closed) => close = Some(closed),
             }
-        }
-        if !writes.is_empty() {
+            None
+        });
+        if let Some(first) = arriving.next() {
+            let mut writes = vec![first];
+            // Writes that arrive while earlier ones are applied share their commit.
             let committed = self.transact(|writer, effects| {
-                let mut writes = writes.iter_mut();
-                writes.try_for_each(|write| write.apply(writer, effects))
+                let mut applied = 0;
+                while let Some(write) = writes.get_mut(applied) {
+                    write.apply(writer, effects)?;
+                    applied += 1;
+                    writes.extend(arriving.next());
+                }
+                Ok(())
             });
+            if committed.is_err() {
+                // Otherwise each would wait for a failure of its own, which can take seconds.
+                writes.extend(arriving);
+            }
             let committed = committed.map_err(|error| StoreError::from(&error));
+            self.is_busy = writes.len() >= BUSY_WRITES;
             for write in writes {
                 write.answer(committed.clone());
             }
@@ -275,10 +308,10 @@ impl Writer {
     ) -> rusqlite::Result<()> {
         let mut effects = Effects::default();
         let last_hook = self.last_hook;
-        let begun = self.db.execute_batch("BEGIN IMMEDIATE");
+        let begun = execute(&self.db, "BEGIN IMMEDIATE", []).map(drop);
         let written = begun.and_then(|()| write(self, &mut effects));
         let start = Instant::now();
-        let written = written.and_then(|()| self.db.execute_batch("COMMIT"));
+        let written = written.and_then(|()| execute(&self.db, "COMMIT", []).map(drop));
         self.commits.record(start.elapsed());
         let is_failing = &self.shared.is_failing;
         is_failing.store(written.is_err(), Ordering::Relaxed);
@@ -318,6 +351,7 @@ impl Writer {
         };
         self.shared.recorder.count(None, accepted, now);
         for (hook, envelope) in effects.fresh {
+            self.shared.search.recent.add(hook, &envelope);
             self.fresh.insert(hook, envelope);
         }
         for (sink, tally) in effects.sinks {
