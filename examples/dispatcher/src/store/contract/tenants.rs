@@ -11,7 +11,7 @@ use super::fixture::{
     Fixture, HOUR, NO_LIMITS, ORDERED, dead, delivered, eventually, hook_of, new_id, request_of,
     retry, with_key,
 };
-use crate::store::model::{Erased, Filter};
+use crate::store::model::{Erased, Filter, Kept};
 
 on_both_stores!(
     an_erased_tenant_leaves_nothing_behind,
@@ -50,7 +50,8 @@ async fn an_erased_tenant_leaves_nothing_behind(mut store: Fixture) {
     store.add(marked(1, ORDERED)).await;
     store.claim(0).await;
     join_all((0..300).map(|_| store.add(marked(1, "main")))).await;
-    let other = hook_of("acme2", "s", "", &["main"]);
+    let of_other = || with_key(hook_of("acme2", "s", "", &["main"]), "kept", HOUR);
+    let other = of_other();
     for hook in [&marked(1, "main"), &other] {
         let path = format!("{}/1", hook.envelope.tenant_id().unwrap());
         store.add_body(&path, &hook.envelope).await.unwrap();
@@ -72,7 +73,9 @@ async fn an_erased_tenant_leaves_nothing_behind(mut store: Fixture) {
     );
     assert!(!store.contains(MARKER).await);
     assert!(!format!("{:?}", store.overview().await.unwrap()).contains(MARKER));
-    assert!(store.rows("SELECT 1 FROM repeats").await.is_empty());
+    let keys = "SELECT 1 FROM repeats WHERE tenant = 'acme'";
+    assert!(store.rows(keys).await.is_empty());
+    assert_eq!(store.insert(of_other()).await.unwrap(), Kept::Repeat(other));
     assert_eq!(store.bodies_to_delete(HOUR).await.unwrap(), ["acme/1"]);
     store.expect_counts(1, 0, 0).await;
     assert_eq!(store.claim(1).await[0].envelope.id(), other);

@@ -44,8 +44,6 @@ impl Writer {
         if let Some(original) = self.register_key(&hook, seq, now)? {
             return self.duplicate(&hook, original, effects);
         }
-        // The key has used the number, even if the id turns out to be a duplicate.
-        self.last_hook = seq;
         let sql = "INSERT INTO hooks(seq, id, kept_at, source, tenant, request, body)
                    VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7)
                    ON CONFLICT(id) DO NOTHING";
@@ -59,8 +57,10 @@ impl Writer {
             &**envelope.body(),
         ];
         if execute(&self.db, sql, row)? == 0 {
+            dedupe::detach(&self.db, seq)?;
             return self.duplicate(&hook, id, effects);
         }
+        self.last_hook = seq;
         let tenant = envelope.tenant_id().unwrap_or_default();
         self.add_deliveries(&hook.sinks, tenant, (now, seq), replay, effects)?;
         self.shared.backlog.add(&hook);

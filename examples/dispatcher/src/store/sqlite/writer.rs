@@ -324,6 +324,7 @@ impl Writer {
                 // Fails if SQLite has rolled back already.
                 let _ = self.db.execute_batch("ROLLBACK");
                 self.last_hook = last_hook;
+                self.keys.roll_back(last_hook);
             }
         }
         written

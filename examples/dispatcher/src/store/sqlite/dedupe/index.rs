@@ -25,8 +25,8 @@ pub(in crate::store::sqlite) struct KeyIndex {
     salt: [u8; 16],
     recent: BTreeSet<Entry>,
     limit: usize,
-    /// How many entries were added since the last call of `merge`.
-    added: usize,
+    /// The entries that were added since the last call of `merge`.
+    added: Vec<Entry>,
     progress: Progress,
 }
 
@@ -45,7 +45,7 @@ impl KeyIndex {
                 salt: row.get("salt")?,
                 recent: BTreeSet::new(),
                 limit: recent_limit(db)?,
-                added: 0,
+                added: Vec::new(),
                 progress: Progress {
                     merged_to: row.get("merged_to")?,
                     pass_to: row.get("pass_to")?,
@@ -103,10 +103,16 @@ impl KeyIndex {
         Ok(entries)
     }
 
-    /// A rollback need not undo this, because every candidate is compared with its row.
     pub(super) fn add(&mut self, entry: Entry) {
         self.recent.insert(entry);
-        self.added += 1;
+        self.added.push(entry);
+    }
+
+    /// Removes the entries after this hook, which would fill the memory while the disk is failing.
+    pub(in crate::store::sqlite) fn roll_back(&mut self, last_hook: i64) {
+        for entry in self.added.extract_if(.., |entry| entry.seq > last_hook) {
+            self.recent.remove(&entry);
+        }
     }
 
     /// Moves some entries out of memory if it holds too many. Call it after each transaction.
@@ -116,7 +122,8 @@ impl KeyIndex {
         last_hook: i64,
         now: i64,
     ) -> rusqlite::Result<()> {
-        let count = MERGE_STEP.max(2 * std::mem::take(&mut self.added));
+        let count = MERGE_STEP.max(2 * self.added.len());
+        self.added.clear();
         if self.is_over_limit() {
             self.merge_entries(db, count, last_hook, now)?;
             self.limit = recent_limit(db)?;

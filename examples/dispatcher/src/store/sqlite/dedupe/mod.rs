@@ -93,6 +93,13 @@ pub(super) fn last_seq(db: &Connection) -> rusqlite::Result<i64> {
     db.query_row(sql, [], |row| row.get(0))
 }
 
+/// Keeps a new key whose hook turned out to be stored already, and frees its sequence number.
+pub(super) fn detach(db: &Connection, seq: i64) -> rusqlite::Result<()> {
+    let sql = "INSERT OR REPLACE INTO repeats SELECT tenant, source, key, hook, expires FROM dedupe_keys WHERE seq = ?1";
+    execute(db, sql, [seq])?;
+    execute(db, "DELETE FROM dedupe_keys WHERE seq = ?1", [seq]).map(drop)
+}
+
 /// Deletes the key of a hook that is still stored.
 pub(super) fn release(db: &Connection, hook: i64) -> rusqlite::Result<()> {
     execute(db, "DELETE FROM dedupe_keys WHERE seq = ?1", [hook])?;

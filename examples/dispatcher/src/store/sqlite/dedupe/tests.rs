@@ -91,6 +91,7 @@ fn duplicates_match_a_model_across_restarts_failures_and_expiry() {
                     keys.register(&text, ttl);
                     keys.sql("ROLLBACK");
                     keys.last_hook = last_hook;
+                    keys.index.roll_back(last_hook);
                 }
                 50..70 => {
                     keys.db.commit_hook(Some(|| true)).unwrap();
@@ -111,7 +112,7 @@ fn duplicates_match_a_model_across_restarts_failures_and_expiry() {
                 model.insert(text, (id(keys.last_hook), keys.now + ttl));
             }
         }
-        assert!(keys.count("SELECT count(*) FROM dedupe_buckets") > 50);
+        assert!(keys.count("SELECT count(*) FROM dedupe_buckets") > 1);
     }
 }
 
@@ -158,4 +159,26 @@ fn the_index_and_the_work_at_startup_are_bounded_by_the_live_keys() {
     assert_eq!(keys.count("SELECT count(*) FROM dedupe_keys"), 100);
     assert!(keys.count("SELECT sum(length(entries)) / 16 FROM dedupe_buckets") < 400);
     assert!(keys.count("SELECT merged_to FROM dedupe_merge") > 4_940);
+}
+
+#[test]
+fn keys_that_are_rolled_back_take_no_memory() {
+    let mut keys = Keys::new();
+    keys.sql("BEGIN");
+    for number in 0..100 {
+        keys.register(&number.to_string(), MINUTE);
+    }
+    keys.sql("ROLLBACK");
+    keys.index.roll_back(0);
+    assert!(!keys.index.is_over_limit());
+}
+
+#[test]
+fn a_detached_key_stays_valid_and_its_number_is_reused() {
+    let mut keys = Keys::new();
+    keys.register("detached", MINUTE);
+    detach(&keys.db, 1).unwrap();
+    keys.last_hook = 0;
+    assert_eq!(keys.register("next", MINUTE), None);
+    assert_eq!(keys.register("detached", MINUTE), Some(id(1)));
 }
