@@ -27,8 +27,14 @@ from typing import Any
 STORES = Path(__file__).parent.parent / "examples/dispatcher/tests/compat/stores"
 TOKEN = "fixture-token"
 SECRETS_KEY = "01" * 32
-# Moving the expiry of dedupe keys and quarantined requests to 2200 is the only edit.
+# Moving the expiry of dedupe keys and quarantined requests to 2200 is the only edit
+# that remains in a fixture.
 EXTEND_EXPIRY = "UPDATE {table} SET expires = 7258118400000"
+# Twice as many as the dedupe index holds in memory.
+ADD_EXPIRED_KEYS = """
+WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 4096)
+INSERT INTO dedupe_keys SELECT 1000 + i, '', '', i, zeroblob(16), 0 FROM n
+"""
 HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 CONFIG = """\
@@ -239,12 +245,24 @@ def enqueue(url: str) -> Hook:
     return Hook(hook_id.strip(), "/webhooks/main/shop", "sql", body, "main", "waiting")
 
 
+def merge_keys(serve: list[str], database: Path) -> None:
+    """Make the dispatcher write SQLite's dedupe index to disk."""
+    with closing(sqlite3.connect(database, isolation_level=None)) as db:
+        if db.execute("PRAGMA user_version").fetchone()[0] < 5:
+            return
+        db.execute(EXTEND_EXPIRY.format(table="dedupe_keys"))
+        db.execute(ADD_EXPIRED_KEYS)
+        with start(serve, "store "):
+            while db.execute("SELECT 1 FROM dedupe_keys WHERE expires = 0").fetchall():
+                select.select([], [], [], 0.1)
+
+
 def dump_sqlite(database: Path, expiring: list[str], output: Path) -> str:
     """Dump the store, and return the name of its format."""
     with closing(sqlite3.connect(database)) as db:
-        (version,) = db.execute("PRAGMA user_version").fetchone()
-        for table in [*expiring, "dedupe_keys"] if version >= 5 else expiring:
+        for table in expiring:
             db.execute(EXTEND_EXPIRY.format(table=table))
+        (version,) = db.execute("PRAGMA user_version").fetchone()
         statements = [*db.iterdump(), f"PRAGMA user_version = {version};\n"]
     output.write_text("\n".join(statements))
     return f"sqlite-{version}"
@@ -293,6 +311,8 @@ def write_fixture(binary: str, fixture: Path, database: Path) -> str:
 
     if server:
         hooks.append(enqueue(store_url))
+    else:
+        merge_keys(serve, database)
     expected = {"hooks": [asdict(hook) for hook in hooks], "responses": responses}
     (fixture / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
     expiring = ["repeats", "quarantine"] if stores_tenants else ["repeats"]

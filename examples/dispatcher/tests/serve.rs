@@ -95,6 +95,11 @@ async fn hooks_that_come_in_while_it_is_killed_again_and_again_arrive_once() {
         .await;
         service.child.kill().await.unwrap();
         service = Service::start(&workplace, &[]).await;
+        // Recent and old duplicates, on a new connection. One that is missed arrives twice.
+        let (client, sent) = (support::client(), accepted.load(Ordering::Relaxed));
+        for event in (0..sent).rev().step_by(sent.div_ceil(30)) {
+            assert_eq!(post(&client, &url, event).await, Some(201));
+        }
     }
     for sender in senders {
         sender.await.unwrap();

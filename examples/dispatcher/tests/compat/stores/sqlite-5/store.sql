@@ -31,18 +31,19 @@ CREATE TABLE claims(
     sha256  TEXT NOT NULL,
     gone_at INTEGER                    -- when its hook was deleted here
 ) WITHOUT ROWID;
-INSERT INTO "claims" VALUES('main/01JGFJJZQ3T2FH0HH2GG39E000',X'01941F297EE3748BA04DB10BF38EFDD0','86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de',NULL);
+INSERT INTO "claims" VALUES('main/01JGFJK088PKS018KZ6QVWE000',X'01941F298108702D9EA4C3064DFA4A76','86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de',NULL);
 CREATE TABLE config_log(
     revision INTEGER PRIMARY KEY,
     nonce    INTEGER NOT NULL DEFAULT (random()),
     tenant   TEXT NOT NULL,
     name     TEXT                      -- of the source; NULL for the tenant itself
 );
-INSERT INTO "config_log" VALUES(1,-9101190381839295511,'',NULL);
-INSERT INTO "config_log" VALUES(2,-6655307951757632240,'stored',NULL);
-INSERT INTO "config_log" VALUES(3,-6000505910461348201,'stored',NULL);
-INSERT INTO "config_log" VALUES(4,7006120171457623606,'acme','managed');
+INSERT INTO "config_log" VALUES(1,646809846041751027,'',NULL);
+INSERT INTO "config_log" VALUES(2,8084827625779351570,'stored',NULL);
+INSERT INTO "config_log" VALUES(3,-7856993870128559243,'stored',NULL);
+INSERT INTO "config_log" VALUES(4,1291270302757380069,'acme','managed');
 CREATE TABLE dedupe_buckets(last_hash INTEGER PRIMARY KEY, entries BLOB NOT NULL);
+INSERT INTO "dedupe_buckets" VALUES(4294967295,X'21D230F100000000000000060735D5C02542BF6D00000000000000080735D5C070E32AC600000000000000040735D5C07532787000000000000000090735D5C08F0E06D600000000000000030735D5C0958932F500000000000000070735D5C0CCD0E1CB00000000000000020735D5C0EBFB4FAD00000000000000050735D5C0');
 CREATE TABLE dedupe_keys(
     seq     INTEGER PRIMARY KEY,   -- hooks.seq; the key may outlive its hook
     tenant  TEXT NOT NULL,
@@ -51,21 +52,21 @@ CREATE TABLE dedupe_keys(
     hook    BLOB NOT NULL,         -- hooks.id
     expires INTEGER NOT NULL
 );
-INSERT INTO "dedupe_keys" VALUES(2,'missing','shop','discarded',X'01941F297E6D7821B6F6B0D8FEB54181',7258118400000);
-INSERT INTO "dedupe_keys" VALUES(3,'main','shop','delivered',X'01941F297EE1799BAE1AA5FDDE305088',7258118400000);
-INSERT INTO "dedupe_keys" VALUES(4,'main','shop','large',X'01941F297EE3748BA04DB10BF38EFDD0',7258118400000);
-INSERT INTO "dedupe_keys" VALUES(5,'missing','shop','dead',X'01941F297EE47FA58D0E624471C8213A',7258118400000);
-INSERT INTO "dedupe_keys" VALUES(6,'down','shop','retrying',X'01941F297EE67494B312D6E5D53F2517',7258118400000);
-INSERT INTO "dedupe_keys" VALUES(7,'acme','acme.managed','api',X'01941F297EE87CD0AB9CF9A7374F662C',7258118400000);
-INSERT INTO "dedupe_keys" VALUES(8,'down','shop','behind',X'01941F297F637BC594F5620C46993A8A',7258118400000);
-INSERT INTO "dedupe_keys" VALUES(9,'paused','shop','paused',X'01941F297F6474A1861F2CF86300F08A',7258118400000);
+INSERT INTO "dedupe_keys" VALUES(2,'missing','shop','discarded',X'01941F29808D792A82536AE147DE3940',7258118400000);
+INSERT INTO "dedupe_keys" VALUES(3,'main','shop','delivered',X'01941F29810573418036A2531C9170A4',7258118400000);
+INSERT INTO "dedupe_keys" VALUES(4,'main','shop','large',X'01941F298108702D9EA4C3064DFA4A76',7258118400000);
+INSERT INTO "dedupe_keys" VALUES(5,'missing','shop','dead',X'01941F29810D730AAA9B981F880D63A1',7258118400000);
+INSERT INTO "dedupe_keys" VALUES(6,'down','shop','retrying',X'01941F2981117F60A780FC356CE12371',7258118400000);
+INSERT INTO "dedupe_keys" VALUES(7,'acme','acme.managed','api',X'01941F2981147388B424AD0B2972A567',7258118400000);
+INSERT INTO "dedupe_keys" VALUES(8,'down','shop','behind',X'01941F29819979F5AD74E8EC75E8F51D',7258118400000);
+INSERT INTO "dedupe_keys" VALUES(9,'paused','shop','paused',X'01941F29819D79D48B2D9F8E83E76769',7258118400000);
 CREATE TABLE dedupe_merge(
     salt      BLOB NOT NULL,
     merged_to INTEGER NOT NULL,    -- all keys up to this `seq`
     pass_to   INTEGER NOT NULL,    -- the keys up to this `seq` whose hash is below `next_hash`
     next_hash INTEGER NOT NULL
 );
-INSERT INTO "dedupe_merge" VALUES(X'6242F362AB77F00C3B6971D4644DD95D',0,0,0);
+INSERT INTO "dedupe_merge" VALUES(X'6D2BE1A5259A6BBB7D23979DA90A2B2C',5096,5096,0);
 CREATE TABLE deliveries(
     hook         INTEGER NOT NULL,  -- hooks.seq
     sink         TEXT NOT NULL,
@@ -78,15 +79,15 @@ CREATE TABLE deliveries(
     class TEXT, code TEXT, took INTEGER, receipt TEXT, replay TEXT,              -- of the last attempt: class: code: text
     PRIMARY KEY(hook, sink)
 ) WITHOUT ROWID;
-INSERT INTO "deliveries" VALUES(2,'missing','missing',3,1735689600648,1,1735689600644,0,'config','QueueDoesNotExist',3,NULL,NULL);
-INSERT INTO "deliveries" VALUES(3,'main','main',1,1735689600760,1,1735689600760,0,NULL,NULL,0,'280cf894-d5c7-477d-a626-3990c4055079',NULL);
-INSERT INTO "deliveries" VALUES(4,'main','main',1,1735689600764,1,1735689600760,0,NULL,NULL,0,'04f60058-4275-4c31-be85-803e94561b8e',NULL);
-INSERT INTO "deliveries" VALUES(5,'missing','missing',2,1735689601053,1,1735689601052,0,'config','QueueDoesNotExist',0,NULL,'01941f29-7f68-7b57-a6fe-b026ac2ba33c');
-INSERT INTO "deliveries" VALUES(6,'down','down',0,1735689840766,1,1735689600765,0,'transient','ConnectFailed',0,NULL,NULL);
-INSERT INTO "deliveries" VALUES(7,'acme.managed.log-e3b0c442','acme',1,1735689600748,1,1735689600747,0,NULL,NULL,0,NULL,NULL);
-INSERT INTO "deliveries" VALUES(7,'main','acme',1,1735689600764,1,1735689600760,0,NULL,NULL,0,'5b0d5d8a-5d00-431c-a437-8f0f2ebccd63',NULL);
+INSERT INTO "deliveries" VALUES(2,'missing','missing',3,1735689601202,1,1735689601191,0,'config','QueueDoesNotExist',11,NULL,NULL);
+INSERT INTO "deliveries" VALUES(3,'main','main',1,1735689601316,1,1735689601309,0,NULL,NULL,1,'f4859ccf-840a-4826-a566-e0983d75d9cd',NULL);
+INSERT INTO "deliveries" VALUES(4,'main','main',1,1735689601310,1,1735689601309,0,NULL,NULL,1,'fed72958-298e-4f29-b314-4d9f72c1ab77',NULL);
+INSERT INTO "deliveries" VALUES(5,'missing','missing',2,1735689601546,1,1735689601546,0,'config','QueueDoesNotExist',0,NULL,'01941f29-81a1-7e28-a7d7-fd857985e880');
+INSERT INTO "deliveries" VALUES(6,'down','down',0,1735689841322,1,1735689601322,0,'transient','ConnectFailed',0,NULL,NULL);
+INSERT INTO "deliveries" VALUES(7,'acme.managed.log-e3b0c442','acme',1,1735689601305,1,1735689601304,0,NULL,NULL,0,NULL,NULL);
+INSERT INTO "deliveries" VALUES(7,'main','acme',1,1735689601316,1,1735689601309,0,NULL,NULL,1,'cfd2e42b-f51c-49a5-8069-75c54132475f',NULL);
 INSERT INTO "deliveries" VALUES(8,'down','down',0,253402300799999,0,NULL,0,NULL,NULL,NULL,NULL,NULL);
-INSERT INTO "deliveries" VALUES(9,'paused','paused',0,1735689600869,0,NULL,0,NULL,NULL,NULL,NULL,NULL);
+INSERT INTO "deliveries" VALUES(9,'paused','paused',0,1735689601436,0,NULL,0,NULL,NULL,NULL,NULL,NULL);
 CREATE TABLE encryption(
     key_id          TEXT NOT NULL,     -- specs are written with this key
     previous_key_id TEXT,              -- some specs may still have this key
@@ -105,10 +106,10 @@ CREATE TABLE failures(
     reason  TEXT NOT NULL, status INTEGER, response TEXT,
     PRIMARY KEY(hook, sink, at, attempt)
 ) WITHOUT ROWID;
-INSERT INTO "failures" VALUES(2,'missing',1735689600648,1,3,'config','not_stored','QueueDoesNotExist','create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:43313/000000000000/missing); SQS message: the specified queue does not exist',400,'{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
-INSERT INTO "failures" VALUES(5,'missing',1735689600764,1,0,'config','not_stored','QueueDoesNotExist','create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:43313/000000000000/missing); SQS message: the specified queue does not exist',400,'{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
-INSERT INTO "failures" VALUES(5,'missing',1735689601053,1,0,'config','not_stored','QueueDoesNotExist','create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:43313/000000000000/missing); SQS message: the specified queue does not exist',400,'{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
-INSERT INTO "failures" VALUES(6,'down',1735689600766,1,0,'transient','not_stored','ConnectFailed','cannot connect to http://127.0.0.1:56433: check endpoint, the queue''s URL, the network, http.proxy and http.root_certificates: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)',NULL,NULL);
+INSERT INTO "failures" VALUES(2,'missing',1735689601202,1,11,'config','not_stored','QueueDoesNotExist','create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:40717/000000000000/missing); SQS message: the specified queue does not exist',400,'{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
+INSERT INTO "failures" VALUES(5,'missing',1735689601319,1,0,'config','not_stored','QueueDoesNotExist','create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:40717/000000000000/missing); SQS message: the specified queue does not exist',400,'{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
+INSERT INTO "failures" VALUES(5,'missing',1735689601546,1,0,'config','not_stored','QueueDoesNotExist','create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:40717/000000000000/missing); SQS message: the specified queue does not exist',400,'{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
+INSERT INTO "failures" VALUES(6,'down',1735689601322,1,0,'transient','not_stored','ConnectFailed','cannot connect to http://127.0.0.1:42367: check endpoint, the queue''s URL, the network, http.proxy and http.root_certificates: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)',NULL,NULL);
 CREATE TABLE hook_blocks(
     last_hook       INTEGER PRIMARY KEY,
     after_hook      INTEGER NOT NULL,
@@ -130,15 +131,15 @@ CREATE TABLE hooks(
     request  TEXT NOT NULL,         -- JSON: method, path, headers, …
     body     BLOB NOT NULL
 );
-INSERT INTO "hooks" VALUES(1,X'01941F297E5C70B081025449CA00BD90',1735689600604,'filtered','default','{"received_at":1735689600604,"method":"POST","path":"/webhooks/filtered","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"]],"content_type":"application/json","event_type":"unwanted","skipped_sinks":["main"],"idempotency_key":"01941f29-7e5c-70b0-8102-5449ca00bd90","verification":["skipped",false],"sha256":"8abea7027febe1734624bbf2827ba86706813ec42b22781a37e0bf2e068ab2ff"}',X'7B2274797065223A22756E77616E746564227D');
-INSERT INTO "hooks" VALUES(2,X'01941F297E6D7821B6F6B0D8FEB54181',1735689600621,'shop','missing','{"received_at":1735689600621,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","discarded"]],"content_type":"application/octet-stream","dedupe_key":"discarded","idempotency_key":"missing:shop:discarded","verification":["skipped",false],"sha256":"1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb"}',X'646973636172646564');
-INSERT INTO "hooks" VALUES(3,X'01941F297EE1799BAE1AA5FDDE305088',1735689600737,'shop','main','{"received_at":1735689600737,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","delivered"]],"content_type":"application/octet-stream","dedupe_key":"delivered","idempotency_key":"main:shop:delivered","verification":["skipped",false],"sha256":"373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20"}',X'64656C697665726564');
-INSERT INTO "hooks" VALUES(4,X'01941F297EE3748BA04DB10BF38EFDD0',1735689600739,'shop','main','{"received_at":1735689600739,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","large"]],"content_type":"application/octet-stream","dedupe_key":"large","idempotency_key":"main:shop:large","verification":["skipped",false],"sha256":"86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de"}',X'6C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C6172676520');
-INSERT INTO "hooks" VALUES(5,X'01941F297EE47FA58D0E624471C8213A',1735689600741,'shop','missing','{"received_at":1735689600740,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","dead"]],"content_type":"application/octet-stream","dedupe_key":"dead","idempotency_key":"missing:shop:dead","verification":["skipped",false],"sha256":"6745480df8578c0112a2ac86e3de0953b58f5112052bfd6e9e406d75fd2ea6cd"}',X'646561643A205AC3BC72696368');
-INSERT INTO "hooks" VALUES(6,X'01941F297EE67494B312D6E5D53F2517',1735689600742,'shop','down','{"received_at":1735689600742,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","retrying"]],"content_type":"application/octet-stream","dedupe_key":"retrying","idempotency_key":"down:shop:retrying","verification":["skipped",false],"sha256":"66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32"}',X'7265747279696E67');
-INSERT INTO "hooks" VALUES(7,X'01941F297EE87CD0AB9CF9A7374F662C',1735689600745,'acme.managed','acme','{"received_at":1735689600744,"method":"POST","path":"/webhooks/acme.managed","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","api"]],"content_type":"application/octet-stream","dedupe_key":"api","idempotency_key":"acme:acme.managed:api","verification":["ok",false],"sha256":"14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479"}',X'617069');
-INSERT INTO "hooks" VALUES(8,X'01941F297F637BC594F5620C46993A8A',1735689600867,'shop','down','{"received_at":1735689600867,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","behind"]],"content_type":"application/octet-stream","dedupe_key":"behind","idempotency_key":"down:shop:behind","verification":["skipped",false],"sha256":"b1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1"}',X'626568696E64');
-INSERT INTO "hooks" VALUES(9,X'01941F297F6474A1861F2CF86300F08A',1735689600869,'shop','paused','{"received_at":1735689600868,"method":"POST","path":"/webhooks/paused/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","paused"]],"content_type":"application/octet-stream","dedupe_key":"paused","idempotency_key":"paused:shop:paused","verification":["skipped",false],"sha256":"899e49ab54024ffa4ade59a355ffcb7a3b50291e22d8e7a0d67d79d448d21b05"}',X'FF00706175736564');
+INSERT INTO "hooks" VALUES(1,X'01941F2980697093B87BED071FF7C1D4',1735689601129,'filtered','default','{"received_at":1735689601129,"method":"POST","path":"/webhooks/filtered","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"]],"content_type":"application/json","event_type":"unwanted","skipped_sinks":["main"],"idempotency_key":"01941f29-8069-7093-b87b-ed071ff7c1d4","verification":["skipped",false],"sha256":"8abea7027febe1734624bbf2827ba86706813ec42b22781a37e0bf2e068ab2ff"}',X'7B2274797065223A22756E77616E746564227D');
+INSERT INTO "hooks" VALUES(2,X'01941F29808D792A82536AE147DE3940',1735689601165,'shop','missing','{"received_at":1735689601165,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","discarded"]],"content_type":"application/octet-stream","dedupe_key":"discarded","idempotency_key":"missing:shop:discarded","verification":["skipped",false],"sha256":"1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb"}',X'646973636172646564');
+INSERT INTO "hooks" VALUES(3,X'01941F29810573418036A2531C9170A4',1735689601285,'shop','main','{"received_at":1735689601285,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","delivered"]],"content_type":"application/octet-stream","dedupe_key":"delivered","idempotency_key":"main:shop:delivered","verification":["skipped",false],"sha256":"373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20"}',X'64656C697665726564');
+INSERT INTO "hooks" VALUES(4,X'01941F298108702D9EA4C3064DFA4A76',1735689601287,'shop','main','{"received_at":1735689601288,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","large"]],"content_type":"application/octet-stream","dedupe_key":"large","idempotency_key":"main:shop:large","verification":["skipped",false],"sha256":"86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de"}',X'6C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C61726765206C6172676520');
+INSERT INTO "hooks" VALUES(5,X'01941F29810D730AAA9B981F880D63A1',1735689601293,'shop','missing','{"received_at":1735689601293,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","dead"]],"content_type":"application/octet-stream","dedupe_key":"dead","idempotency_key":"missing:shop:dead","verification":["skipped",false],"sha256":"6745480df8578c0112a2ac86e3de0953b58f5112052bfd6e9e406d75fd2ea6cd"}',X'646561643A205AC3BC72696368');
+INSERT INTO "hooks" VALUES(6,X'01941F2981117F60A780FC356CE12371',1735689601297,'shop','down','{"received_at":1735689601297,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","retrying"]],"content_type":"application/octet-stream","dedupe_key":"retrying","idempotency_key":"down:shop:retrying","verification":["skipped",false],"sha256":"66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32"}',X'7265747279696E67');
+INSERT INTO "hooks" VALUES(7,X'01941F2981147388B424AD0B2972A567',1735689601300,'acme.managed','acme','{"received_at":1735689601300,"method":"POST","path":"/webhooks/acme.managed","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","api"]],"content_type":"application/octet-stream","dedupe_key":"api","idempotency_key":"acme:acme.managed:api","verification":["ok",false],"sha256":"14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479"}',X'617069');
+INSERT INTO "hooks" VALUES(8,X'01941F29819979F5AD74E8EC75E8F51D',1735689601433,'shop','down','{"received_at":1735689601433,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","behind"]],"content_type":"application/octet-stream","dedupe_key":"behind","idempotency_key":"down:shop:behind","verification":["skipped",false],"sha256":"b1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1"}',X'626568696E64');
+INSERT INTO "hooks" VALUES(9,X'01941F29819D79D48B2D9F8E83E76769',1735689601436,'shop','paused','{"received_at":1735689601437,"method":"POST","path":"/webhooks/paused/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","paused"]],"content_type":"application/octet-stream","dedupe_key":"paused","idempotency_key":"paused:shop:paused","verification":["skipped",false],"sha256":"899e49ab54024ffa4ade59a355ffcb7a3b50291e22d8e7a0d67d79d448d21b05"}',X'FF00706175736564');
 CREATE TABLE inputs(
     input TEXT PRIMARY KEY,
     line  INTEGER NOT NULL,
@@ -154,20 +155,20 @@ CREATE TABLE key_queue(
     is_head INTEGER NOT NULL,
     PRIMARY KEY(hook, sink)
 ) WITHOUT ROWID;
-INSERT INTO "key_queue" VALUES(6,'down','down','down/shop',1735689600742,1);
-INSERT INTO "key_queue" VALUES(8,'down','down','down/shop',1735689600867,0);
+INSERT INTO "key_queue" VALUES(6,'down','down','down/shop',1735689601297,1);
+INSERT INTO "key_queue" VALUES(8,'down','down','down/shop',1735689601433,0);
 CREATE TABLE last_hooks(
     source TEXT NOT NULL,
     tenant TEXT NOT NULL,
     at     INTEGER NOT NULL,
     PRIMARY KEY(source, tenant)
 ) WITHOUT ROWID;
-INSERT INTO "last_hooks" VALUES('acme.managed','acme',1735689600748);
-INSERT INTO "last_hooks" VALUES('filtered','default',1735689600605);
-INSERT INTO "last_hooks" VALUES('shop','down',1735689600868);
-INSERT INTO "last_hooks" VALUES('shop','main',1735689600740);
-INSERT INTO "last_hooks" VALUES('shop','missing',1735689600741);
-INSERT INTO "last_hooks" VALUES('shop','paused',1735689600872);
+INSERT INTO "last_hooks" VALUES('acme.managed','acme',1735689601303);
+INSERT INTO "last_hooks" VALUES('filtered','default',1735689601131);
+INSERT INTO "last_hooks" VALUES('shop','down',1735689601435);
+INSERT INTO "last_hooks" VALUES('shop','main',1735689601291);
+INSERT INTO "last_hooks" VALUES('shop','missing',1735689601295);
+INSERT INTO "last_hooks" VALUES('shop','paused',1735689601439);
 CREATE TABLE maintenance_failures(
     step     TEXT PRIMARY KEY,
     error    TEXT NOT NULL,
@@ -186,7 +187,7 @@ CREATE TABLE outages(
     PRIMARY KEY(sink, tenant, started_at)
 ) WITHOUT ROWID;
 CREATE TABLE pauses(sink TEXT PRIMARY KEY, at INTEGER NOT NULL) WITHOUT ROWID;
-INSERT INTO "pauses" VALUES('paused',1735689600619);
+INSERT INTO "pauses" VALUES('paused',1735689601157);
 CREATE TABLE quarantine(
     seq         INTEGER PRIMARY KEY AUTOINCREMENT,
     id          BLOB NOT NULL UNIQUE,
@@ -199,7 +200,7 @@ CREATE TABLE quarantine(
     head        BLOB NOT NULL,
     body        BLOB NOT NULL
 );
-INSERT INTO "quarantine" VALUES(1,X'01941F297E5E73DEB340A6B525AF0A33','signed','default',1735689600606,7258118400000,'no_match',773,X'7B22746172676574223A222F776562686F6F6B732F7369676E6564222C2268656164657273223A5B5B226163636570742D656E636F64696E67222C226964656E74697479225D2C5B22757365722D6167656E74222C22507974686F6E2D75726C6C69622F332E3131225D2C5B22636F6E74656E742D74797065222C226170706C69636174696F6E2F6A736F6E225D2C5B22782D6875622D7369676E61747572652D323536222C227368613235363D36663063343464656130666263383463353532656533383632386163376334333361613937393433366264623830653461316466663035313636353763333764225D5D7D',X'7B2274797065223A22756E77616E746564227D');
+INSERT INTO "quarantine" VALUES(1,X'01941F29806D7734A8FFA463EBD16260','signed','default',1735689601133,7258118400000,'no_match',773,X'7B22746172676574223A222F776562686F6F6B732F7369676E6564222C2268656164657273223A5B5B226163636570742D656E636F64696E67222C226964656E74697479225D2C5B22757365722D6167656E74222C22507974686F6E2D75726C6C69622F332E3131225D2C5B22636F6E74656E742D74797065222C226170706C69636174696F6E2F6A736F6E225D2C5B22782D6875622D7369676E61747572652D323536222C227368613235363D36663063343464656130666263383463353532656533383632386163376334333361613937393433366264623830653461316466663035313636353763333764225D5D7D',X'7B2274797065223A22756E77616E746564227D');
 CREATE TABLE quarantine_usage(source TEXT PRIMARY KEY, entries INTEGER NOT NULL, bytes INTEGER NOT NULL) WITHOUT ROWID;
 INSERT INTO "quarantine_usage" VALUES('',1,773);
 INSERT INTO "quarantine_usage" VALUES('signed',1,773);
@@ -215,7 +216,7 @@ CREATE TABLE rejections(
     last_at        INTEGER NOT NULL,
     PRIMARY KEY(minute, source, tenant, reason, status, is_quarantined)
 ) WITHOUT ROWID;
-INSERT INTO "rejections" VALUES(28928160,'signed','default','no_match',202,1,1,1735689600608,1735689600608);
+INSERT INTO "rejections" VALUES(28928160,'signed','default','no_match',202,1,1,1735689601139,1735689601139);
 CREATE TABLE repeats(
     tenant  TEXT NOT NULL,
     source  TEXT NOT NULL,
@@ -242,7 +243,7 @@ CREATE TABLE replays(
     dead_before INTEGER NOT NULL DEFAULT 0,
     error       TEXT
 ) WITHOUT ROWID;
-INSERT INTO "replays" VALUES('01941f29-7f68-7b57-a6fe-b026ac2ba33c','done','{}',1000,2000,1735689600873,1735689601084,1735689601084,1,1,0,1,0,0,NULL);
+INSERT INTO "replays" VALUES('01941f29-81a1-7e28-a7d7-fd857985e880','done','{}',1000,2000,1735689601442,1735689601576,1735689601576,1,1,0,1,0,0,NULL);
 CREATE TABLE retention(swept INTEGER NOT NULL);
 INSERT INTO "retention" VALUES(0);
 CREATE TABLE revisits(hook INTEGER PRIMARY KEY);
@@ -253,24 +254,24 @@ CREATE TABLE route_history(
     history  TEXT NOT NULL, -- JSON
     PRIMARY KEY(kind, id)
 );
-INSERT INTO "route_history" VALUES('source','filtered',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:77d4da088476f8649d63b86bd6e706c33942c94e297722cdaa18fe38d9f97cff","name":"main"}],"tenant":null}');
-INSERT INTO "route_history" VALUES('source','shop',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:77d4da088476f8649d63b86bd6e706c33942c94e297722cdaa18fe38d9f97cff","name":"main"}],"tenant":null}');
-INSERT INTO "route_history" VALUES('source','signed',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:77d4da088476f8649d63b86bd6e706c33942c94e297722cdaa18fe38d9f97cff","name":"main"}],"tenant":null}');
-INSERT INTO "route_history" VALUES('tenant','down',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:d991beac673b6e55af1bd5dc01bebd3c50db603b55bbd2b1e725939d199f1a4c","name":"down"}],"tenant":"down"}');
-INSERT INTO "route_history" VALUES('tenant','main',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:77d4da088476f8649d63b86bd6e706c33942c94e297722cdaa18fe38d9f97cff","name":"main"}],"tenant":"main"}');
-INSERT INTO "route_history" VALUES('tenant','missing',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:2c6f789907c84d23d711da4f459412ea73f56402afd552f4899e6db8a05dcac0","name":"missing"}],"tenant":"missing"}');
-INSERT INTO "route_history" VALUES('tenant','paused',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:49b37d50ef2630a67999ab1d72baec02360ddbad3ed520e985a9d91ba8b18d41","name":"paused"}],"tenant":"paused"}');
+INSERT INTO "route_history" VALUES('source','filtered',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:26dd9ad04fb895bd54460219eab6810f649d6f2b5f446a7822b3053498b30d6b","name":"main"}],"tenant":null}');
+INSERT INTO "route_history" VALUES('source','shop',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:26dd9ad04fb895bd54460219eab6810f649d6f2b5f446a7822b3053498b30d6b","name":"main"}],"tenant":null}');
+INSERT INTO "route_history" VALUES('source','signed',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:26dd9ad04fb895bd54460219eab6810f649d6f2b5f446a7822b3053498b30d6b","name":"main"}],"tenant":null}');
+INSERT INTO "route_history" VALUES('tenant','down',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:89ab80963640c227754a497b27d457490aa254eafb02b6848270e994c44626a5","name":"down"}],"tenant":"down"}');
+INSERT INTO "route_history" VALUES('tenant','main',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:26dd9ad04fb895bd54460219eab6810f649d6f2b5f446a7822b3053498b30d6b","name":"main"}],"tenant":"main"}');
+INSERT INTO "route_history" VALUES('tenant','missing',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:0cbee33cf6cc81e4b8cfe0f97a0b79052b5342c284d8ef8535d27f42bec067ed","name":"missing"}],"tenant":"missing"}');
+INSERT INTO "route_history" VALUES('tenant','paused',1,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:a4ac69818687bbce67a9a0a781ceb5d99a1d1d874e0834ff06792df42d2b2d01","name":"paused"}],"tenant":"paused"}');
 INSERT INTO "route_history" VALUES('tenant','stored',3,'{"former":[{"name":"stored:replaced","successors":["stored:out"]}],"is_active":true,"sinks":[{"destination":"log:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","name":"stored:out"}],"tenant":"stored"}');
-INSERT INTO "route_history" VALUES('source','acme.managed',4,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:77d4da088476f8649d63b86bd6e706c33942c94e297722cdaa18fe38d9f97cff","name":"main"},{"destination":"log:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","name":"acme.managed.log-e3b0c442"}],"tenant":"acme"}');
+INSERT INTO "route_history" VALUES('source','acme.managed',4,'{"former":[],"is_active":true,"sinks":[{"destination":"sqs:26dd9ad04fb895bd54460219eab6810f649d6f2b5f446a7822b3053498b30d6b","name":"main"},{"destination":"log:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","name":"acme.managed.log-e3b0c442"}],"tenant":"acme"}');
 CREATE TABLE sources(
     tenant TEXT NOT NULL,
     name   TEXT NOT NULL,
     spec   TEXT NOT NULL,              -- JSON
     PRIMARY KEY(tenant, name)
 ) WITHOUT ROWID;
-INSERT INTO "sources" VALUES('acme','managed','aes256gcm:e1adbd71c348:shMHUs65BDSzlQoOyNvQT4v745c7NWrecuTcgvHZoYte0n8kYarYYvX1rVUcCS2dzjrph3+WTaaTRej/2vXiLWSqYW/A35YylmWV55o3X9En6jFSRkMRzPg9JUOKUAZG+jDDl36w2o5UPFeuDsXbBL54QpOgJVqFGfmSOT2WuECwh+yejamOixlfJmuU39CU5SnmuW6Vhh/vTLzNr6blNNa6S6a0FhkjKTAaVBHSUbYqMIRT/ZYF5+4U73+TfzOvgAA');
+INSERT INTO "sources" VALUES('acme','managed','aes256gcm:e1adbd71c348:jbqaabh7hNYSgMqiisqebyMWhYlPHvSdfp8OMemb7GllTTMX55B0x7s9szy3wkDqLEDRiZLV/V8hoE4SGlHgVUonYcbH+r564MjzerNMWxikGFj8xzGTtB3nYHbMs8gNEAXD7RKafLBZssZ8a2DWSW7N6B8b45XbQ0keQT7qZ+i3vA7//72rOc1WYFFH/R7I4KatnwIulT8IK6twbYXBChdQJaiasx9Kohqq4lCRkEacOebDciIrkUI88NFxk9v/hAE');
 CREATE TABLE tenant_pauses(tenant TEXT PRIMARY KEY, at INTEGER NOT NULL);
-INSERT INTO "tenant_pauses" VALUES('stored',1735689600602);
+INSERT INTO "tenant_pauses" VALUES('stored',1735689601126);
 CREATE TABLE tenant_sinks(tenant TEXT NOT NULL, sink TEXT NOT NULL, PRIMARY KEY(tenant, sink)) WITHOUT ROWID;
 INSERT INTO "tenant_sinks" VALUES('down','down');
 INSERT INTO "tenant_sinks" VALUES('main','main');
@@ -282,7 +283,7 @@ CREATE TABLE tenants(
     tenant TEXT PRIMARY KEY,
     spec   TEXT NOT NULL               -- JSON or ciphertext, as `sources.spec` is from now on
 ) WITHOUT ROWID;
-INSERT INTO "tenants" VALUES('stored','aes256gcm:e1adbd71c348:evnY1eJrq5hqza8POYVLHlhjlT/fqrHn+Ovfr4VBdTb0uQzR3rzWJ7H59TGQCPVsM6oPyfzys4z1Zsg9aWq3I37SjA');
+INSERT INTO "tenants" VALUES('stored','aes256gcm:e1adbd71c348:WvY+TU1kPEnSaqz96DjJsNUgZGwQQcQRISvoG0/2aPa2VCDNIg2tssB8I5TTn6roggUqKEcLT057zbp+bpS2mcXbwQ');
 CREATE TABLE transfers(
     id         INTEGER PRIMARY KEY AUTOINCREMENT,
     sink       TEXT NOT NULL,
