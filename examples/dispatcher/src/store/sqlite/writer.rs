@@ -219,6 +219,7 @@ impl Writer {
     }
 
     /// Serves commands until the store is closed or dropped.
+    #[allow(clippy::disallowed_methods, reason = "this thread runs no async tasks")]
     pub(super) fn run(mut self, commands: &Receiver<Command>, mut maintenance: Maintenance) {
         loop {
             match commands.recv_timeout(maintenance.run(&mut self)) {
