@@ -1,7 +1,8 @@
 """An hour of traffic, faults, operations and crashes, audited from outside.
 
 Runs one node on SQLite and three on PostgreSQL. Fails if a delivery invariant is
-violated or, from 15 minutes, if memory, descriptors or disk use grow.
+violated or expired rows remain. From 15 minutes, it also fails if ingest is unavailable,
+traffic is far below the rate, or memory, descriptors or disk use grow.
 """
 
 import random

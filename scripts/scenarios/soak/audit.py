@@ -3,6 +3,7 @@
 import random
 import time
 import uuid
+from array import array
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -70,6 +71,8 @@ class Delivery:
     requested_at: float = NEVER
     arrivals: list[float] = field(default_factory=list)
     lost_responses: int = 0
+    # Of its sink, if an attempt can reach it.
+    timeout: float = NEVER
     is_dead: bool = False
 
 
@@ -98,6 +101,11 @@ class Event:
             f'{{"{PAYLOAD_MARKER}":"{self.id}","customer":"{self.ordering_key}",'
             f'"text":"é{PADDING[start : start + self.size]}"}}'
         ).encode()
+
+    @property
+    def last_seen_at(self) -> float:
+        arrivals = (at for each in self.deliveries.values() for at in each.arrivals)
+        return max([self.last_receipt_at, *arrivals])
 
     @property
     def pending_sinks(self) -> list[str]:
@@ -137,6 +145,7 @@ class Audit:
         self.events: dict[str, Event] = {}
         self.pending: list[Event] = []
         self.crashes: list[Crash] = []
+        self.acceptance_times = array("d")
         self._accepted: deque[Event] = deque()
         self._last_of_key: dict[tuple[str, str], Delivery] = {}
         self._expected_dead: dict[str, Event] = {}
@@ -162,6 +171,7 @@ class Audit:
             event.accepted_at = self._now()
             self.pending.append(event)
             self._accepted.append(event)
+            self.acceptance_times.append(event.accepted_at)
             self._journal.counts["hooks accepted"] += 1
         elif is_original:
             self._journal.counts["redeliveries deduplicated"] += 1
@@ -234,12 +244,16 @@ class Audit:
         return event.hook_id == hook_id
 
     def _judge_repetition(self, event: Event, delivery: Delivery) -> None:
-        """Each lost response and each nearby crash explains one repetition."""
+        """Each lost response, nearby crash and timeout explains one repetition."""
         crashes = sum(crash.may_repeat(delivery) for crash in self.crashes)
+        # A busy node can time out on a prompt response, so only elapsed time is certain.
+        timeouts = (self._now() - event.sent_at) // delivery.timeout
         if len(delivery.arrivals) <= delivery.lost_responses:
             self._journal.counts["repeated after a lost response"] += 1
         elif len(delivery.arrivals) <= delivery.lost_responses + crashes:
             self._journal.counts["repeated after a crash"] += 1
+        elif len(delivery.arrivals) <= delivery.lost_responses + crashes + timeouts:
+            self._journal.counts["repeated after a timeout"] += 1
         else:
             gap = self._now() - delivery.arrivals[-1]
             text = f"{event} arrived again at {delivery.address} after {gap:.1f} s"

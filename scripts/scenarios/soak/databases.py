@@ -5,10 +5,11 @@ import sqlite3
 import tempfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from ..harness.checks import require
+from ..harness.checks import STALL_TIMEOUT, require
 from ..harness.postgres import (
     NODE_ROLE,
     OWNER_ROLE,
@@ -22,6 +23,15 @@ from .plan import Plan
 
 # A node on a restored copy must not deliver to the tenants' live destinations.
 DETACH_TENANTS = "DELETE FROM tenants"
+INDEX_ENTRY_BYTES = 16
+
+
+@dataclass(frozen=True)
+class Rows:
+    hooks: int
+    keys: int
+    # Only SQLite has its own index of dedupe keys.
+    index_entries: int | None = None
 
 
 class Sqlite:
@@ -39,6 +49,19 @@ class Sqlite:
             with suppress(FileNotFoundError):
                 total += file.stat().st_size
         return total
+
+    async def count_rows(self) -> Rows:
+        def count() -> Rows:
+            uri = f"{self._path.as_uri()}?mode=ro"
+            with closing(sqlite3.connect(uri, STALL_TIMEOUT, uri=True)) as connection:
+                [(hooks, keys, index_bytes)] = connection.execute("""SELECT
+                    (SELECT count(*) FROM hooks),
+                    (SELECT count(*) FROM dedupe_keys) + (SELECT count(*) FROM repeats),
+                    (SELECT coalesce(sum(length(entries)), 0) FROM dedupe_buckets)
+                """)
+            return Rows(hooks, keys, index_bytes // INDEX_ENTRY_BYTES)
+
+        return await asyncio.to_thread(count)
 
     @asynccontextmanager
     async def restored_backup(self) -> AsyncIterator[str]:
@@ -82,6 +105,10 @@ class Postgres:
 
     async def size(self) -> int:
         return await PostgresStore(self._primary).size()
+
+    async def count_rows(self) -> Rows:
+        store = PostgresStore(self._primary)
+        return Rows(await store.count("hooks"), await store.count("repeats"))
 
     @asynccontextmanager
     async def restored_backup(self) -> AsyncIterator[str]:

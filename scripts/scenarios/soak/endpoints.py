@@ -4,10 +4,12 @@ import asyncio
 import base64
 import json
 import random
+import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from functools import partial
 
 from aiohttp import web
 
@@ -19,7 +21,7 @@ from ..harness.destination import (
     sqs_receipt,
     sqs_sink,
 )
-from ..harness.ledger import EVENT_HEADER
+from ..harness.ledger import EVENT_HEADER, NEVER
 from ..harness.node import Config
 from ..harness.testbed import HOST, Testbed
 from .audit import Address, Audit, Fate, Message
@@ -34,6 +36,10 @@ class Reply(Enum):
     STORE = auto()
     # Holds the request until the fault ends.
     HANG = auto()
+    # Holds the request for the fault's `delay`.
+    SLOW = auto()
+    # Stores the message, and withholds the response until the fault ends.
+    STORE_SILENTLY = auto()
     FAIL = auto()
     THROTTLE = auto()
     REJECT = auto()
@@ -43,8 +49,22 @@ class Reply(Enum):
 class Fault:
     reply: Reply
     affects: Callable[[Message], bool]
+    delay: float | None = None
     hits: int = 0
+    # The most HTTP requests that it held at once.
+    peak_held: int = 0
+    ended_at: float = NEVER
     ended: asyncio.Event = field(default_factory=asyncio.Event)
+    _held: list[web.Request] = field(default_factory=list)
+
+    async def hold(self, request: web.Request) -> None:
+        if request.match_info.get("address"):
+            # The requests of a killed node occupy no slots.
+            self._held = [each for each in (*self._held, request) if each.transport]
+            self.peak_held = max(self.peak_held, len(self._held))
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self.ended.wait(), self.delay)
+        self._held = [each for each in self._held if each is not request]
 
 
 class Endpoints:
@@ -66,7 +86,7 @@ class Endpoints:
 
     def sink(self, kind: SinkKind, address: Address) -> Config:
         url = f"http://{HOST}:{self._port}"
-        # A timeout on a busy machine would be an unknown outcome that the audit misses.
+        # A sink that can time out excuses duplicates, so only one tenant's does.
         options = {"timeout_ms": 300_000}
         if kind == SinkKind.HTTP:
             return http_sink(f"{url}/{address}") | options
@@ -80,6 +100,7 @@ class Endpoints:
             yield
         finally:
             self._faults.remove(fault)
+            fault.ended_at = time.monotonic()
             fault.ended.set()
 
     async def _handle_http(self, request: web.Request) -> web.Response:
@@ -133,9 +154,13 @@ class Endpoints:
         self, request: web.Request, messages: list[Message]
     ) -> list[Reply]:
         await asyncio.sleep(LATENCY)
-        replies = [await self._reply(message) for message in messages]
+        faults = [self._fault_of(message) for message in messages]
+        # The entries of a batch wait together.
+        replies = await asyncio.gather(
+            *map(partial(self._reply, request), messages, faults)
+        )
         if request.transport is None:
-            # The node was killed while it waited, possibly long ago.
+            # The node timed out or was killed while it waited, possibly long ago.
             return [Reply.FAIL] * len(messages)
         loses_response = (
             Reply.STORE in replies and self._rng.random() < LOST_RESPONSE_RATE
@@ -145,14 +170,24 @@ class Endpoints:
                 self._audit.record_arrival(message, loses_response)
         if loses_response:
             request.transport.abort()
+        for fault in faults:
+            if fault and fault.reply == Reply.STORE_SILENTLY:
+                await fault.ended.wait()
         return replies
 
-    async def _reply(self, message: Message) -> Reply:
-        if fault := next((f for f in self._faults if f.affects(message)), None):
+    def _fault_of(self, message: Message) -> Fault | None:
+        return next((fault for fault in self._faults if fault.affects(message)), None)
+
+    async def _reply(
+        self, request: web.Request, message: Message, fault: Fault | None
+    ) -> Reply:
+        if fault:
             fault.hits += 1
-            if fault.reply != Reply.HANG:
+            if fault.reply == Reply.STORE_SILENTLY:
+                return Reply.STORE
+            if fault.reply not in (Reply.HANG, Reply.SLOW):
                 return fault.reply
-            await fault.ended.wait()
+            await fault.hold(request)
         event = self._audit.events.get(message.event_id)
         if event and event.fate == Fate.POISON:
             return Reply.REJECT

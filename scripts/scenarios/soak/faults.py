@@ -1,17 +1,27 @@
 """Faults of destinations, with the checks of containment, backpressure and recovery.
 
 A fault lasts until hooks outside its scope have arrived, so containment is judged
-without a limit on latency.
+without a limit on latency. Only a slow destination needs one, in long runs.
 """
 
 import asyncio
+import statistics
 import time
 
-from .audit import Event, Fate, Message
-from .cluster import BILLING, ORDERED, QUEUES
+from ..harness.checks import poll
+from ..harness.ledger import NEVER
+from .audit import LOSS_TIMEOUT, Address, Event, Fate, Message
+from .cluster import BILLING, ORDERED, OWN, QUEUES
 from .endpoints import RETRY_AFTER, Fault, Reply
-from .journal import Rule
-from .provider import TENANTS, invoice_event, ordered_event, plain_event
+from .journal import Journal, Rule
+from .operations import set_sink
+from .provider import (
+    IMPATIENT_TENANT,
+    TENANTS,
+    invoice_event,
+    ordered_event,
+    plain_event,
+)
 from .rig import Rig, Step, wait_until, wait_until_finished
 
 BACKLOG = 30
@@ -30,13 +40,70 @@ async def tenant_hangs(rig: Rig) -> None:
     await _afflict_tenant(rig, Reply.HANG, QUEUES, BILLING)
 
 
+async def tenant_is_slow(rig: Rig) -> None:
+    started_at = time.monotonic()
+    tenant, fault = await _afflict_tenant(rig, Reply.SLOW, QUEUES, BILLING)
+    # A restarted node reserves no slot until it sees a second tenant, and a crash
+    # delays any hook.
+    if _crashes_since(rig, started_at):
+        return
+    judge_slots(rig.journal, fault.peak_held, len(rig.cluster.nodes))
+    others = [
+        event
+        for event in rig.audit.events.values()
+        if started_at <= event.accepted_at <= fault.ended_at and event.tenant != tenant
+    ]
+    judge_delays(rig.journal, others, rig.plan.slow_response, rig.plan.is_judged)
+
+
+def judge_slots(journal: Journal, held: int, nodes: int) -> None:
+    """Each node must keep a slot of a shared sink for the other tenants."""
+    text = f"the slow tenant held {held} of {nodes * SLOTS} slots"
+    journal.judge(Rule.CONTAINMENT, held <= nodes * (SLOTS - 1), text)
+
+
+def judge_delays(
+    journal: Journal, others: list[Event], slow_response: float, is_judged: bool
+) -> None:
+    """The median shows hooks that queue behind slow requests, but not a brief stall."""
+    for sink in (QUEUES, BILLING):
+        delay = statistics.median(
+            min(event.deliveries[sink].arrivals, default=NEVER) - event.accepted_at
+            for event in others
+            if sink in event.deliveries and event.fate == Fate.DELIVERED
+        )
+        text = f"other tenants waited a median of {delay:.2f} s at {sink}"
+        journal.judge(Rule.CONTAINMENT, delay < slow_response or not is_judged, text)
+
+
+async def attempts_time_out(rig: Rig) -> None:
+    """The destination stores each hook without responding, so it must be sent again."""
+    tenant, provider = IMPATIENT_TENANT, rig.provider
+    await set_sink(rig, Address(tenant, OWN, provider.generations[tenant] + 1))
+    victims = [provider.managed_event(tenant, key) for key in range(3)]
+    arrivals = {event.id: event.deliveries[OWN].arrivals for event in victims}
+    fault = Fault(Reply.STORE_SILENTLY, lambda m: arrivals.get(m.event_id) == [])
+    with rig.endpoints.inject(fault):
+        await provider.send_all(victims)
+        await require_retries(rig.journal, victims)
+
+
+async def require_retries(
+    journal: Journal, victims: list[Event], timeout: float = LOSS_TIMEOUT
+) -> None:
+    with journal.checking(Rule.RECOVERY, "without a response"):
+        async for _ in poll("the attempts to time out and be repeated", timeout):
+            if all(len(event.deliveries[OWN].arrivals) > 1 for event in victims):
+                return
+
+
 async def queue_throttles(rig: Rig) -> None:
     await _afflict_tenant(rig, Reply.THROTTLE, QUEUES)
 
 
 async def endpoint_throttles(rig: Rig) -> None:
     started_at, earlier_resets = time.monotonic(), rig.cluster.resets
-    fault = await _afflict_tenant(rig, Reply.THROTTLE, BILLING)
+    _, fault = await _afflict_tenant(rig, Reply.THROTTLE, BILLING)
     nodes = len(rig.cluster.nodes)
     bursts = nodes + rig.cluster.resets - earlier_resets
     periods = (time.monotonic() - started_at) / RETRY_AFTER + 1
@@ -77,6 +144,7 @@ async def hooks_are_poison(rig: Rig) -> None:
 FAULTS: list[Step] = [
     tenant_fails,
     tenant_hangs,
+    tenant_is_slow,
     queue_throttles,
     endpoint_throttles,
     sink_fails,
@@ -85,17 +153,18 @@ FAULTS: list[Step] = [
 ]
 
 
-async def _afflict_tenant(rig: Rig, reply: Reply, *sinks: str) -> Fault:
+async def _afflict_tenant(rig: Rig, reply: Reply, *sinks: str) -> tuple[str, Fault]:
     tenant, *neighbors = rig.rng.sample(TENANTS[:10], 4)
 
     def affects(message: Message) -> bool:
         return message.tenant == tenant and message.address.sink in sinks
 
-    fault = Fault(reply, affects)
+    delay = rig.plan.slow_response if reply == Reply.SLOW else None
+    fault = Fault(reply, affects, delay)
     victims = [invoice_event(tenant) for _ in range(BACKLOG)]
     bystanders = [ordered_event(tenant, 0), *map(invoice_event, neighbors)]
     await _endure(rig, fault, victims, bystanders, *sinks)
-    return fault
+    return tenant, fault
 
 
 async def _endure(
@@ -106,22 +175,25 @@ async def _endure(
     with rig.endpoints.inject(fault):
         await rig.provider.send_all(victims)
         await wait_until(lambda: fault.hits, "a request to meet the fault")
-        await asyncio.sleep(rig.plan.fault * rig.rng.uniform(0.3, 1))
+        duration = rig.plan.fault * rig.rng.uniform(0.3, 1)
+        # Nodes must see slow responses before the fault ends.
+        await asyncio.sleep(duration + (fault.delay or 0))
         await _check_containment(rig, bystanders)
-    ended_at = time.monotonic()
-    outage = ended_at - started_at
+    outage = fault.ended_at - started_at
 
     with rig.journal.checking(Rule.RECOVERY, f"after a fault of {outage:.1f} s"):
         await wait_until_finished(victims)
-        crashes = sum(
-            crash.ended_at > started_at - ALLOWANCE for crash in rig.audit.crashes
-        )
-        limit = max(2, outage) + ALLOWANCE * (1 + crashes)
+        limit = max(2, outage) + ALLOWANCE * (1 + _crashes_since(rig, started_at))
         for sink in sinks:
             resumed_at = min(event.deliveries[sink].arrivals[0] for event in victims)
-            delay = resumed_at - ended_at
+            delay = max(resumed_at - fault.ended_at, 0)
             text = f"{sink} resumed {delay:.1f} s after a fault of {outage:.1f} s"
             rig.journal.judge(Rule.RECOVERY, delay <= limit, text)
+
+
+def _crashes_since(rig: Rig, start: float) -> int:
+    """Includes the earlier ones whose leases may not have expired by `start`."""
+    return sum(crash.ended_at > start - ALLOWANCE for crash in rig.audit.crashes)
 
 
 async def _check_containment(rig: Rig, bystanders: list[Event]) -> None:

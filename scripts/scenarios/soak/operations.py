@@ -8,14 +8,20 @@ from ..harness.node import Node
 from .audit import CLOCK_MARGIN, Address, Event, Fate
 from .cluster import OWN, STRICT_ORDER, new_secret
 from .endpoints import Fault, Reply
-from .provider import KEYS_PER_TENANT, SWAPPED_TENANTS, plain_event
+from .provider import (
+    IMPATIENT_TENANT,
+    KEYS_PER_TENANT,
+    SHORT_TIMEOUT,
+    SWAPPED_TENANTS,
+    plain_event,
+)
 from .rig import Rig, Step, wait_until, wait_until_finished
 
 BACKLOG = 20
 
 
 async def add_tenant(rig: Rig, tenant: str) -> None:
-    await _set_sink(rig, Address(tenant, OWN))
+    await set_sink(rig, Address(tenant, OWN))
     # A node responds with 404 instead of 401 until it routes the tenant.
     probe = rig.provider.managed_event(tenant, 0)
     async with rig.cluster.processes:
@@ -97,11 +103,13 @@ async def collect_dead_letters(rig: Rig) -> None:
         await rig.cluster.call("DELETE", "/v1/dlq", {"id": entry["id"], "sink": name})
 
 
-async def _set_sink(rig: Rig, address: Address) -> None:
+async def set_sink(rig: Rig, address: Address) -> None:
     kind = rig.rng.choice([SinkKind.HTTP, SinkKind.SQS, SinkKind.SQS_FIFO])
     # Every second swap also renames the sink, which moves the stored backlog.
     name = f"out-{(address.generation + 1) // 2}"
     sink = rig.endpoints.sink(kind, address) | STRICT_ORDER | {"name": name}
+    if address.owner == IMPATIENT_TENANT:
+        sink["timeout_ms"] = SHORT_TIMEOUT * 1000
     await rig.cluster.call(
         "PUT", f"/v1/tenants/{address.owner}/sinks", {"sinks": [sink]}
     )
@@ -110,7 +118,7 @@ async def _set_sink(rig: Rig, address: Address) -> None:
 
 async def _swap(rig: Rig, tenant: str) -> None:
     before = await rig.provider.send_all(_backlog(rig, tenant))
-    await _set_sink(rig, Address(tenant, OWN, rig.provider.generations[tenant] + 1))
+    await set_sink(rig, Address(tenant, OWN, rig.provider.generations[tenant] + 1))
     after = await rig.provider.send_all(_backlog(rig, tenant))
     await wait_until_finished(before + after)
 

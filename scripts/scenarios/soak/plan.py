@@ -8,6 +8,14 @@ class Plan:
     duration: int
 
     @property
+    def is_judged(self) -> bool:
+        """Whether resources and the checks that depend on speed can fail the run.
+
+        A shorter run ends while caches are filling, and may be on a starved machine.
+        """
+        return self.duration >= 15 * 60
+
+    @property
     def crash_phase(self) -> float:
         """Nodes are killed for this long at the start, and again at the end."""
         return 0.15 * self.duration
@@ -25,6 +33,10 @@ class Plan:
     def fault(self) -> float:
         """The longest planned fault of a destination."""
         return min(self.duration / 40, 20)
+
+    @property
+    def slow_response(self) -> float:
+        return min(max(self.fault / 4, 2), 5)
 
     @property
     def pause(self) -> float:

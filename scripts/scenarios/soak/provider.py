@@ -7,7 +7,7 @@ import random
 import time
 from collections import Counter, defaultdict, deque
 from collections.abc import Iterable
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
 from dataclasses import dataclass
 
 import aiohttp
@@ -17,6 +17,7 @@ from ..harness.ledger import EVENT_HEADER
 from ..harness.node import Node
 from .audit import CLOCK_MARGIN, SHARED, Address, Audit, Delivery, Event, Fate
 from .cluster import BILLING, ORDERED, OWN, QUEUES, Cluster
+from .ingest import Ingest
 from .journal import Journal, Rule
 from .plan import Plan
 
@@ -26,6 +27,8 @@ TENANT_WEIGHTS = list(
     itertools.accumulate(1 / rank for rank in range(1, len(TENANTS) + 1))
 )
 SWAPPED_TENANTS = ["swapped-0", "swapped-1"]
+# The only tenant whose sink times out, and after how many seconds.
+IMPATIENT_TENANT, SHORT_TIMEOUT = "impatient", 2
 KEYS_PER_TENANT = 4
 BODY_SIZE_WEIGHTS = {1_000: 90, 11_000: 9.5, 60_000: 0.5}
 POISON_RATE = 0.003
@@ -57,6 +60,7 @@ def ordered_event(tenant: str, key: int) -> Event:
 class Receipt:
     status: int
     hook_id: str
+    error: str
 
 
 class Provider:
@@ -78,6 +82,9 @@ class Provider:
         # Events whose keys will be reused. A late redelivery could renew such a key.
         self._expiring: deque[Event] = deque()
         self._key_locks: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._ingest = Ingest(journal, audit.crashes, plan.is_judged)
+        # Excludes the hooks that faults and operations send.
+        self._accepted = 0
         self._http = http
         self._cluster = cluster
         self._audit = audit
@@ -86,12 +93,14 @@ class Provider:
         self._rng = rng
 
     def managed_event(self, tenant: str, key: int) -> Event:
-        deliveries = {OWN: Delivery(Address(tenant, OWN, self.generations[tenant]))}
-        return Event(tenant, "managed", deliveries, ordering_key=f"{tenant}-{key}")
+        delivery = Delivery(Address(tenant, OWN, self.generations[tenant]))
+        if tenant == IMPATIENT_TENANT:
+            delivery.timeout = SHORT_TIMEOUT
+        return Event(tenant, "managed", {OWN: delivery}, ordering_key=f"{tenant}-{key}")
 
     async def run(self, rate: int, stop: asyncio.Event) -> None:
         slots = asyncio.Semaphore(MAX_IN_FLIGHT)
-        due = time.monotonic()
+        started_at = due = time.monotonic()
         async with asyncio.TaskGroup() as tasks:
             while not stop.is_set():
                 due = max(due + BURST / rate, time.monotonic())
@@ -102,6 +111,7 @@ class Provider:
                     await slots.acquire()
                     task = tasks.create_task(self._send_next())
                     task.add_done_callback(lambda _: slots.release())
+        self._ingest.report(self._accepted, rate * (time.monotonic() - started_at))
 
     async def send(self, event: Event) -> None:
         key = event.ordering_key
@@ -139,18 +149,23 @@ class Provider:
                 fields = await response.json()
         finally:
             self.in_flight_by_secret[secret] -= 1
-        return Receipt(response.status, fields.get("id", ""))
+        return Receipt(response.status, fields.get("id", ""), fields.get("error", ""))
 
     async def _submit(self, event: Event) -> None:
         async for _ in poll(f"a node to accept {event}", interval=0.25):
-            with suppress(aiohttp.ClientError, TimeoutError):
-                node = self._rng.choice(self._cluster.nodes)
+            node, sent_at = self._rng.choice(self._cluster.nodes), time.monotonic()
+            try:
                 receipt = await self.post(node, event, self.secret)
+            except (aiohttp.ClientError, TimeoutError) as error:
+                failure = f"{type(error).__name__} {error}"
+            else:
                 if receipt.status != 503:
                     require(receipt.status == 201, f"{event} got {receipt.status}")
+                    self._ingest.record_success(sent_at)
                     self._audit.record_receipt(event, receipt.hook_id)
                     return
-            self._journal.counts["ingest retries"] += 1
+                failure = f"503 {receipt.error}"
+            self._ingest.record_failure(sent_at, f"{node.name}: {failure}")
 
     async def _send_next(self) -> None:
         with self._journal.checking(Rule.OPERATION, "ingest"):
@@ -159,6 +174,7 @@ class Provider:
                 await asyncio.gather(self.send(event), self._submit(event))
             else:
                 await self.send(event)
+            self._accepted += 1
             # A redelivery would requeue a dead letter.
             if event.fate == Fate.DELIVERED:
                 self._remember(event)

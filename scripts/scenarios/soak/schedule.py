@@ -8,20 +8,19 @@ from dataclasses import replace
 from ..harness.checks import poll
 from .crashes import fail_over, kill_node, rotate_store_key
 from .databases import Postgres
-from .faults import FAULTS
+from .faults import FAULTS, attempts_time_out
 from .journal import Rule
 from .operations import OPERATIONS, add_tenant, collect_dead_letters, erase_tenant
-from .provider import SWAPPED_TENANTS
+from .provider import IMPATIENT_TENANT, SWAPPED_TENANTS
 from .resources import Resources
+from .retention import check_retention
 from .rig import Rig, Step
 
-# In a shorter run, caches and pools are still filling when the steady phase ends.
-MIN_JUDGED_DURATION = 15 * 60
 PROGRESS_INTERVAL = 30
 
 
 async def soak(rig: Rig, resources: Resources, rate: int) -> None:
-    for tenant in SWAPPED_TENANTS:
+    for tenant in (*SWAPPED_TENANTS, IMPATIENT_TENANT):
         await add_tenant(rig, tenant)
     stop_steps, stop_traffic, stop_watching = (asyncio.Event() for _ in range(3))
     async with asyncio.TaskGroup() as tasks:
@@ -31,11 +30,13 @@ async def soak(rig: Rig, resources: Resources, rate: int) -> None:
         async with asyncio.TaskGroup() as steps:
             steps.create_task(_repeat(_fork(rig), FAULTS, stop_steps))
             steps.create_task(_repeat(_fork(rig), OPERATIONS, stop_steps))
+            steps.create_task(_repeat(_fork(rig), [attempts_time_out], stop_steps))
             await _run_phases(rig, resources)
             stop_steps.set()
         stop_traffic.set()
         await traffic
         await rig.perform(drain)
+        await rig.perform(check_retention)
         stop_watching.set()
         progress.cancel()
     await rig.perform(shut_down)
@@ -70,7 +71,7 @@ async def _run_phases(rig: Rig, resources: Resources) -> None:
     resources.is_steady = True
     await asyncio.sleep(end - rig.plan.crash_phase - time.monotonic())
     resources.is_steady = False
-    resources.report(rig.journal, rig.plan.duration >= MIN_JUDGED_DURATION)
+    resources.report(rig.journal, rig.plan.is_judged)
 
     # An erase compacts the SQLite file, so it would hide growth in the steady phase.
     steps: list[Step] = [erase_tenant, kill_node]

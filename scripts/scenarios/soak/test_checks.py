@@ -3,6 +3,7 @@
 PYTHONPATH=scripts .venv/bin/python -m unittest scenarios.soak.test_checks
 """
 
+import asyncio
 import io
 import unittest
 from dataclasses import replace
@@ -18,10 +19,16 @@ from .audit import (
     Fate,
     Message,
 )
-from .cluster import new_secret
+from .cluster import BILLING, OWN, QUEUES, new_secret
+from .databases import Rows
+from .faults import SLOTS, judge_delays, judge_slots, require_retries
+from .ingest import RECONNECT_TIME, Ingest
 from .journal import Journal, Rule
 from .logs import check_log
+from .plan import Plan
+from .provider import invoice_event
 from .resources import MEMORY, Resources
+from .retention import SWEEP_TIME, compare_rows
 
 TTL = 60
 ADDRESS = Address("acme", "out", generation=1)
@@ -110,6 +117,89 @@ class Checks(unittest.TestCase):
         self.audit.record_arrival(later)
         self.audit.record_arrival(later)
         self.expect(Rule.ONCE)
+
+    def test_a_timeout_explains_one_repetition_once_it_has_passed(self) -> None:
+        early, late, patient = self.accept(), self.accept(), self.accept()
+        for event in (early, late):
+            event.deliveries[ADDRESS.sink].timeout = 2
+        for event in (early, late, patient):
+            self.audit.record_arrival(message_of(event))
+        for self.now, event, rules in [
+            (1.9, early, [Rule.ONCE]),
+            (2.1, late, []),
+            (2.2, late, [Rule.ONCE]),
+            (60, patient, [Rule.ONCE]),
+        ]:
+            self.audit.record_arrival(message_of(event))
+            self.expect(*rules)
+
+    def test_an_attempt_without_a_response_must_be_repeated(self) -> None:
+        for arrivals, rules in [([0.0, 2.0], []), ([0.0], [Rule.RECOVERY])]:
+            event = Event("acme", "shop", {OWN: Delivery(ADDRESS, arrivals=arrivals)})
+            asyncio.run(require_retries(self.journal, [event], timeout=0.3))
+            self.expect(*rules)
+
+    def test_a_slow_tenant_must_leave_a_slot_on_each_node(self) -> None:
+        judge_slots(self.journal, 3 * SLOTS - 3, nodes=3)
+        self.expect()
+        judge_slots(self.journal, 3 * SLOTS - 2, nodes=3)
+        self.expect(Rule.CONTAINMENT)
+
+    def test_a_slow_tenant_must_not_delay_most_other_hooks(self) -> None:
+        cases: list[tuple[list[list[float]], bool, list[Rule]]] = [
+            ([[0.1], [0.1], [60]], True, []),
+            ([[0.1], [6], []], True, [Rule.CONTAINMENT]),
+            ([[0.1], [6], []], False, []),
+        ]
+        for arrivals, is_judged, rules in cases:
+            events = [invoice_event("acme") for _ in arrivals]
+            for event, times in zip(events, arrivals, strict=True):
+                event.accepted_at = 0
+                event.deliveries[QUEUES].arrivals = [0.1]
+                event.deliveries[BILLING].arrivals = times
+            judge_delays(self.journal, events, 5, is_judged)
+            self.expect(*rules)
+
+    def test_ingest_may_fail_only_around_a_crash_or_in_a_short_run(self) -> None:
+        crashes: list[Crash] = []
+        Ingest(self.journal, crashes, is_judged=False).record_failure(0, "503")
+        self.expect()
+        ingest = Ingest(self.journal, crashes, is_judged=True)
+        ingest.record_failure(0, "503")
+        self.expect(Rule.AVAILABILITY)
+        crashes.append(Crash(10))
+        ingest.record_failure(9, "reset")
+        crashes[0].ended_at = 12
+        ingest.record_failure(12 + RECONNECT_TIME, "503")
+        self.expect()
+        ingest.record_failure(13 + RECONNECT_TIME, "503")
+        self.expect(Rule.AVAILABILITY)
+
+    def test_a_long_run_must_accept_half_of_the_planned_hooks(self) -> None:
+        for accepted, is_judged, rules in [
+            (50, True, []),
+            (49, True, [Rule.TRAFFIC]),
+            (49, False, []),
+        ]:
+            Ingest(self.journal, [], is_judged).report(accepted, planned=100)
+            self.expect(*rules)
+
+    def test_expired_rows_must_be_deleted(self) -> None:
+        plan = Plan(3600)
+        # Never more than four keys are live.
+        for self.now in (0, 0, 0, 0, 1000, 1000, 1000, 1000):
+            self.accept()
+        no_hooks = self.now + plan.keep + SWEEP_TIME
+        no_keys = self.now + plan.dedupe_ttl + SWEEP_TIME
+        for now, rows, verdicts in [
+            (self.now, Rows(4, 4), [True, True]),
+            (self.now, Rows(5, 5), [False, False]),
+            (no_hooks, Rows(1, 4), [False, True]),
+            (no_keys, Rows(0, 1, 5), [True, False, True]),
+            (no_keys, Rows(0, 0, 8), [True, True, False]),
+        ]:
+            findings = compare_rows(rows, self.audit, plan, now)
+            self.assertEqual([is_met for is_met, _ in findings], verdicts)
 
     def test_a_redelivery_gets_the_first_id_within_the_ttl(self) -> None:
         event = self.accept()
