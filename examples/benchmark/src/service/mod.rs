@@ -195,7 +195,9 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 fn measure(options: &Options, backend: Backend, results: &mut Results) -> Result<(), Failure> {
     let steps = options.schedule(backend);
     if steps.is_empty() {
-        return Err("nothing is selected: the large store runs only the case `small`".into());
+        return Err(
+            "nothing is selected: `large` runs only `small`, and `backlog` needs `empty`".into(),
+        );
     }
     seed_stores(options, &steps)?;
     let mut failures = 0;

@@ -2,7 +2,8 @@
 
 use std::fmt;
 use std::fs::{self, File};
-use std::net::SocketAddr;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread::sleep;
@@ -17,6 +18,7 @@ use crate::process::Process;
 pub(super) const DEFAULT_KEEP: Duration = Duration::from_hours(72);
 /// Startup may include indexing the keys of a large store.
 const START_TIMEOUT: Duration = Duration::from_mins(30);
+const ADMIN_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A configuration file that the baseline also accepts.
 pub(super) struct Config<'a> {
@@ -60,6 +62,7 @@ pub(super) struct Node {
     process: Process,
     log: PathBuf,
     pub(super) addr: SocketAddr,
+    admin: SocketAddr,
 }
 
 impl Node {
@@ -86,8 +89,16 @@ impl Node {
         let start = Instant::now();
         while process.0.try_wait()?.is_none() && start.elapsed() < START_TIMEOUT {
             sleep(Duration::from_millis(20));
-            if let Some(addr) = ingest_address(&fs::read_to_string(&log)?) {
-                return Ok(Self { process, log, addr });
+            let banner = fs::read_to_string(&log)?;
+            if let Some(addr) = address_after(&banner, "hooks    POST http://")
+                && let Some(admin) = address_after(&banner, "page     http://")
+            {
+                return Ok(Self {
+                    process,
+                    log,
+                    addr,
+                    admin,
+                });
             }
         }
         Err(format!("the node did not start: {}", fs::read_to_string(log)?).into())
@@ -95,6 +106,23 @@ impl Node {
 
     pub(super) fn pid(&self) -> u32 {
         self.process.0.id()
+    }
+
+    /// Posts an action such as `pause` for the sink.
+    pub(super) fn control_sink(&self, action: &str) -> Result<(), Failure> {
+        let mut stream = TcpStream::connect(self.admin)?;
+        stream.set_read_timeout(Some(ADMIN_TIMEOUT))?;
+        write!(
+            stream,
+            "POST /v1/sinks/main/{action} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
+            self.admin
+        )?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        match response.starts_with("HTTP/1.1 2") {
+            true => Ok(()),
+            false => Err(format!("cannot {action} the sink: {response}").into()),
+        }
     }
 
     pub(super) fn check_running(&mut self) -> Result<(), Failure> {
@@ -120,7 +148,7 @@ impl Node {
     }
 }
 
-fn ingest_address(log: &str) -> Option<SocketAddr> {
-    let (_, url) = log.split_once("hooks    POST http://")?;
-    url.split_once('/')?.0.parse().ok()
+fn address_after(log: &str, prefix: &str) -> Option<SocketAddr> {
+    let (_, url) = log.split_once(prefix)?;
+    url.split_once(['/', '\n'])?.0.parse().ok()
 }

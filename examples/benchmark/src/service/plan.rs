@@ -40,8 +40,11 @@ pub(super) struct Setup {
 
 impl Setup {
     pub(super) fn is_supported(self) -> bool {
-        self.contents != Contents::Large
-            || (self.case == Case::Small && self.build == Build::Current)
+        match self.contents {
+            Contents::Empty => true,
+            Contents::Full => self.case != Case::Backlog,
+            Contents::Large => self.case == Case::Small && self.build == Build::Current,
+        }
     }
 
     pub(super) fn targets(self) -> Vec<Target> {
@@ -88,7 +91,7 @@ impl Setup {
             (Backend::Sqlite, _, Case::Github) => {
                 vec![target("Rate ÷ baseline", rate, baseline, AtLeast(1.3))]
             }
-            (Backend::Postgres, _, Case::Small) => {
+            (Backend::Postgres, _, Case::Small | Case::Backlog) => {
                 vec![target("Rate ÷ baseline", rate, baseline, AtLeast(2.0))]
             }
             _ => Vec::new(),

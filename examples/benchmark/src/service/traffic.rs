@@ -28,6 +28,8 @@ pub(crate) enum Case {
     Tenants,
     /// As `small`, with a queue that responds after 20 ms
     Latency,
+    /// As `small`, accepted while the sink is paused. Measures only the delivery; only on an empty store
+    Backlog,
 }
 
 impl Case {

@@ -95,12 +95,22 @@ impl Trial<'_> {
         let warm_up = load::generate(node.addr, &traffic, self.connections, WARM_UP)?;
         drain(&queue, warm_up.accepted())?;
 
+        let generate = || load::generate(node.addr, &traffic, self.connections, self.duration);
+        let mut paused_load = None;
+        if case == Case::Backlog {
+            node.control_sink("pause")?;
+            paused_load = Some(generate()?);
+        }
+
         let attached = self.attach.map(|line| attach(line, &node)).transpose()?;
         let rows_before = remaining()?;
         let written_before = store.written(node.pid())?;
         let before = Cpu::read(&node, server)?;
         let start = Instant::now();
-        let mut load = load::generate(node.addr, &traffic, self.connections, self.duration)?;
+        let mut load = match paused_load {
+            Some(load) => node.control_sink("resume").map(|()| load)?,
+            None => generate()?,
+        };
         let accepted = load.accepted();
         let total = warm_up.accepted() + accepted;
         let backlog = total.saturating_sub(queue.received());
