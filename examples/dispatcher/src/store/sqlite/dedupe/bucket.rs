@@ -32,6 +32,10 @@ impl Entry {
         Self::new(hash, i64::MIN, 0)
     }
 
+    pub(super) fn has_expired(&self, now: i64) -> bool {
+        self.last_minute < minute(now)
+    }
+
     fn encode(&self) -> [u8; ENTRY_BYTES] {
         let seq = u128::from(self.seq.cast_unsigned());
         (u128::from(self.hash) << 96 | seq << 32 | u128::from(self.last_minute)).to_be_bytes()
@@ -85,8 +89,7 @@ impl Bucket {
 
     /// Stores the entries that have not expired, in several buckets if necessary.
     pub(super) fn write(mut self, db: &Connection, now: i64) -> rusqlite::Result<()> {
-        self.entries
-            .retain(|entry| entry.last_minute >= minute(now));
+        self.entries.retain(|entry| !entry.has_expired(now));
         self.entries.sort();
         // After a restart, some keys are merged a second time.
         self.entries.dedup();

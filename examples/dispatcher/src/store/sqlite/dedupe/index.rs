@@ -96,10 +96,21 @@ impl KeyIndex {
         u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])
     }
 
-    pub(super) fn candidates(&self, db: &Connection, hash: u32) -> rusqlite::Result<Vec<Entry>> {
+    /// The entries with this hash that may not have expired, newest first. A key that recurs after
+    /// each TTL leaves an entry every time, so this also drops the expired ones from memory.
+    pub(super) fn candidates(
+        &mut self,
+        db: &Connection,
+        hash: u32,
+        now: i64,
+    ) -> rusqlite::Result<Vec<Entry>> {
         let mut entries = bucket::find(db, hash)?;
         let recent = self.recent.range(Entry::first(hash)..);
         entries.extend(recent.take_while(|entry| entry.hash == hash));
+        for expired in entries.extract_if(.., |entry| entry.has_expired(now)) {
+            self.recent.remove(&expired);
+        }
+        entries.reverse();
         Ok(entries)
     }
 

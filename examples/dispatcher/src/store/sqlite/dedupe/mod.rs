@@ -50,7 +50,7 @@ pub(super) fn register(
         source,
         key,
     } = key;
-    for candidate in index.candidates(db, hash)? {
+    for candidate in index.candidates(db, hash, now)? {
         let sql = "SELECT hook FROM dedupe_keys
                    WHERE tenant = ?1 AND source = ?2 AND key = ?3 AND expires > ?4 AND seq = ?5";
         if let Some(original) =
