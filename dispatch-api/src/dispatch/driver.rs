@@ -165,7 +165,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             {
                 claim.unordered.insert(sink);
             } else {
-                claim.unordered.remove(&sink);
+                claim.assume_ordered(&sink);
             }
         }
         if claim.has_peers && !self.environment.settings.route_patience.is_zero() {
@@ -189,7 +189,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
         } = self;
         if !Arc::ptr_eq(snapshot, claimed_with) {
             for sink in snapshot.changed_sinks(claimed_with) {
-                claim.unordered.remove(&sink);
+                claim.assume_ordered(&sink);
                 match snapshot.profile(&sink).filter(|sink| sink.options.ordered) {
                     Some(strict) => claim
                         .strict

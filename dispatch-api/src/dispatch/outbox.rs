@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::error::Error;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
+use std::sync::atomic::{self, AtomicU64};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -85,6 +86,7 @@ pub struct Claim<K> {
     pub(super) strict: HashMap<Arc<str>, DeliveryOptions>,
     /// The sinks that are known not to order.
     pub(super) unordered: BTreeSet<Arc<str>>,
+    order_revision: u64,
     pub(super) paused: BTreeSet<Arc<str>>,
     pub(super) recalls: Vec<Recall>,
     pub(super) has_peers: bool,
@@ -102,6 +104,12 @@ pub(super) struct Recall {
     pub(super) tenant: Option<Arc<str>>,
 }
 
+/// Unique in the process, because an outbox can outlive its dispatcher.
+fn new_order_revision() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_add(1, atomic::Ordering::Relaxed)
+}
+
 /// Nothing is left, for anybody.
 impl<K> Default for Claim<K> {
     fn default() -> Self {
@@ -109,6 +117,7 @@ impl<K> Default for Claim<K> {
             capacity: Capacity::default(),
             strict: HashMap::new(),
             unordered: BTreeSet::new(),
+            order_revision: new_order_revision(),
             paused: BTreeSet::new(),
             recalls: Vec::new(),
             has_peers: true,
@@ -146,6 +155,20 @@ impl<K> Claim<K> {
     #[must_use]
     pub fn is_ordered(&self, sink: &str) -> bool {
         self.is_strict(sink) || !self.unordered.contains(sink)
+    }
+
+    /// While this value stays the same, [`is_ordered`](Claim::is_ordered) turns true for no sink. An
+    /// outbox that remembers unordered sinks need only check them again when it differs.
+    #[must_use]
+    pub fn order_revision(&self) -> u64 {
+        self.order_revision
+    }
+
+    /// Treats the sink as ordered until a delivery shows that it is not.
+    pub(super) fn assume_ordered(&mut self, sink: &str) {
+        if self.unordered.remove(sink) {
+            self.order_revision = new_order_revision();
+        }
     }
 
     /// Whether this sink requires [strict order](Outbox::supports_strict_order).

@@ -33,6 +33,20 @@ struct State {
     claimed: BTreeMap<Key, Ended<Key>>,
     paused_until: Duration,
     flood_left: u64,
+    order_revision: Option<u64>,
+    unordered: Vec<&'static str>,
+}
+
+impl State {
+    fn check_order_revision(&mut self, claim: &Claim<Key>) {
+        let revision = Some(claim.order_revision());
+        if revision == self.order_revision {
+            assert!(!self.unordered.iter().any(|sink| claim.is_ordered(sink)));
+        }
+        self.order_revision = revision;
+        self.unordered = vec![SHARED, RENAMED, OWN];
+        self.unordered.retain(|sink| !claim.is_ordered(sink));
+    }
 }
 
 impl SimulatedOutbox {
@@ -105,6 +119,7 @@ impl Outbox for SimulatedOutbox {
     type Key = Key;
 
     async fn claim(&self, claim: &mut Claim<Key>) -> Result<(), OutboxError> {
+        self.state().check_order_revision(claim);
         self.travel(false).await;
         let is_paused = self.recorder.now() < self.state().paused_until;
         if is_paused {

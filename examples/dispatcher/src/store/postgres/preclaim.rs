@@ -31,6 +31,8 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 10 } else 
 pub(super) struct Preclaims {
     /// The unordered sinks that the dispatcher serves, and from when on each gets preclaims.
     sinks: HashMap<Arc<str>, Instant>,
+    /// The [`Claim::order_revision`] that `sinks` was last checked against.
+    checked_at: Option<u64>,
     /// A reconciliation needs the running inserts to end.
     pub(super) is_suspended: bool,
     /// They count as in flight.
@@ -62,6 +64,11 @@ impl Preclaims {
 
     /// Forgets the sinks that were removed or may now keep order. Returns whether there were any.
     pub(super) fn forget_changed_sinks(&mut self, claim: &Claim<Key>) -> bool {
+        // Each tenant may have a sink, which is too many to visit in every round.
+        let revision = claim.order_revision();
+        if self.checked_at.replace(revision) == Some(revision) {
+            return false;
+        }
         let before = self.sinks.len();
         self.sinks.retain(|sink, _| !claim.is_ordered(sink));
         self.sinks.len() < before

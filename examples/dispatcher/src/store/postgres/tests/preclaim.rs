@@ -183,6 +183,17 @@ async fn a_preclaim_is_not_overtaken_when_its_sink_becomes_ordered() {
 }
 
 #[tokio::test]
+async fn a_sink_that_becomes_ordered_gets_no_more_preclaims() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let node = preclaiming_node(&db).await;
+    claim(&node, ordered()).await;
+    insert(&node, &["1"]).await;
+    assert_eq!(db.count(CLAIMED).await, 0);
+}
+
+#[tokio::test]
 async fn nothing_is_preclaimed_in_a_lane_that_is_fenced_or_has_a_backlog() {
     let Some(db) = Database::create().await else {
         return;
