@@ -22,7 +22,7 @@ async fn the_migration_blocks_no_application_and_old_nodes_drain_the_inbox() {
             .run("SELECT enqueue('orders', 'acme', '3'); COMMIT")
             .await;
     });
-    assert_eq!(version, Ok(4));
+    assert_eq!(version, Ok(5));
     // What an idle node of version 1 runs.
     db.run("INSERT INTO last_errors SELECT '', 0, '' WHERE false")
         .await;
@@ -162,6 +162,25 @@ async fn the_migration_keeps_a_grant_to_public_and_waits_for_vacuum_without_bloc
             .await;
         vacuum.run("COMMIT").await;
     });
-    assert_eq!(version, Ok(4));
+    assert_eq!(version, Ok(5));
     assert_eq!(db.bodies().await, ["1"]);
+}
+
+/// A row version in another page would need an entry in every index.
+#[tokio::test]
+async fn claiming_a_backlog_keeps_its_rows_in_their_pages() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let node = db.node().await;
+    db.run(
+        "INSERT INTO deliveries(hook, sink, tenant, state, due)
+         SELECT next_hook(), 'main', 'acme', 0, now_ms() FROM generate_series(1, 1000)",
+    )
+    .await;
+    let pages = "SELECT array_agg((ctid::text::point)[0] ORDER BY hook) FROM deliveries";
+    let before: Vec<f64> = db.get(pages).await;
+    let id = node.state().node;
+    db.run(&format!("UPDATE deliveries SET node = {id}")).await;
+    assert_eq!(db.get::<Vec<f64>>(pages).await, before);
 }
