@@ -22,7 +22,7 @@ from . import (
     upgrade,
 )
 from .harness.checks import ScenarioError
-from .harness.options import REPOSITORY, existing_file
+from .harness.options import REPOSITORY, executable
 
 SCENARIOS = {
     "retention": retention,
@@ -52,7 +52,7 @@ def parse_arguments() -> argparse.Namespace:
         )
         command.add_argument(
             "--dispatcher",
-            type=existing_file,
+            type=executable,
             metavar="PATH",
             help="binary to test (default: build the release binary)",
         )

@@ -11,7 +11,7 @@ from .harness.checks import poll, require
 from .harness.destination import Destination, SinkKind
 from .harness.ledger import Hook, Ledger
 from .harness.node import Node, configuration
-from .harness.options import add_size, add_store, existing_file
+from .harness.options import add_size, add_store, executable
 from .harness.postgres import APPLICATION_ROLE, NODE_ROLE, Server, connection_url
 from .harness.report import Table, milliseconds, percentile, ratio
 from .harness.senders import HttpSender, Sender, SqlSender, send_at_rate, send_until
@@ -29,7 +29,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     add_size(parser, "--rate", 300, "maximum hooks per second")
     parser.add_argument(
         "--baseline",
-        type=existing_file,
+        type=executable,
         required=True,
         metavar="PATH",
         help="binary of the previous release, as printed by scripts/baseline.sh",

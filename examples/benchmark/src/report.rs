@@ -229,6 +229,19 @@ impl fmt::Display for Number {
     }
 }
 
+/// Fails unless the file is writable, and either has the marks of this part or is new or empty.
+pub(crate) fn check_writable(path: &Path, part: &str) -> Result<(), Failure> {
+    std::fs::File::options()
+        .create(true)
+        .append(true)
+        .open(path)?;
+    let text = std::fs::read_to_string(path)?;
+    match text.is_empty() || text.contains(&begin(part)) {
+        true => replace_measured(&text, part, "").map(drop),
+        false => Err(format!("it lacks the line {}", begin(part)).into()),
+    }
+}
+
 /// Puts `text` between the two marks of a part of a file, and leaves the rest as it is.
 pub(crate) fn write_measured(path: &Path, part: &str, text: &str) -> Result<(), Failure> {
     let before = match std::fs::read_to_string(path) {

@@ -1,5 +1,6 @@
 """Command-line options common to several scenarios."""
 
+import os
 from argparse import ArgumentParser, ArgumentTypeError
 from pathlib import Path
 
@@ -13,6 +14,13 @@ def existing_file(text: str) -> Path:
     path = Path(text).resolve()
     if not path.is_file():
         raise ArgumentTypeError(f"no such file: {text}")
+    return path
+
+
+def executable(text: str) -> Path:
+    path = existing_file(text)
+    if not os.access(path, os.X_OK):
+        raise ArgumentTypeError(f"not executable: {text}")
     return path
 
 

@@ -13,6 +13,7 @@ mod trial;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum as _, value_parser};
@@ -25,7 +26,7 @@ pub(crate) use self::traffic::Case;
 pub(crate) use self::trial::{Sample, Trial};
 use crate::Failure;
 use crate::machine::Machine;
-use crate::report::{SERVICE, write_measured};
+use crate::report::{SERVICE, check_writable, write_measured};
 
 const LARGE_FACTOR: u64 = 10;
 /// Long enough to include a round of retention on PostgreSQL.
@@ -79,6 +80,26 @@ struct Step {
 }
 
 impl Options {
+    /// Creates the directory, and finds bad arguments before the first trial rather than after the last.
+    fn prepare(&self) -> Result<(), Failure> {
+        if self.stores.contains(&Backend::Postgres) {
+            postgres_server()?;
+        }
+        for binary in std::iter::once(&self.dispatcher).chain(&self.baseline) {
+            Command::new(binary)
+                .arg("--help")
+                .output()
+                .map_err(|error| format!("cannot run {}: {error}", binary.display()))?;
+        }
+        fs::create_dir_all(&self.directory)
+            .map_err(|error| format!("--directory {}: {error}", self.directory.display()))?;
+        if let Some(path) = &self.output {
+            check_writable(path, SERVICE)
+                .map_err(|error| format!("--output {}: {error}", path.display()))?;
+        }
+        Ok(())
+    }
+
     /// The selected setups. Those that a target compares are close together.
     fn setups(&self, backend: Backend) -> Vec<Setup> {
         let mut setups = Vec::new();
@@ -160,10 +181,7 @@ fn postgres_server() -> Result<String, Failure> {
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
-    if options.stores.contains(&Backend::Postgres) {
-        postgres_server()?;
-    }
-    fs::create_dir_all(&options.directory)?;
+    options.prepare()?;
     let lock = File::create(options.directory.join("lock"))?;
     lock.try_lock()
         .map_err(|error| format!("cannot lock {}: {error}", options.directory.display()))?;
