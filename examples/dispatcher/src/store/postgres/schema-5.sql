@@ -1,4 +1,18 @@
--- Version 5: cheaper claims of a backlog. It replaces one function, and locks no table.
+-- Version 5: cheaper claims of a backlog. It blocks neither reads nor writes, and rewrites no row.
+
+-- The partitions that will still get rows.
+DO $$
+DECLARE
+    name text;
+BEGIN
+    FOR name IN
+        SELECT 'deliveries_' || day FROM generate_series(now_ms() / 86400000, now_ms() / 86400000 + 3) day
+        WHERE to_regclass('deliveries_' || day) IS NOT NULL
+    LOOP
+        PERFORM exclude_vacuum(name);
+        EXECUTE format('ALTER TABLE %I SET (fillfactor = 45)', name);
+    END LOOP;
+END $$;
 
 -- Creates the partitions of today and the next three days. The hooks of a day without partitions
 -- go to the default partitions, where `delete_hooks` finds them.

@@ -789,7 +789,7 @@ CREATE TABLE dispatch.deliveries_20089 (
     receipt text,
     replay text
 )
-WITH (fillfactor='70', autovacuum_vacuum_scale_factor='0.02');
+WITH (autovacuum_vacuum_scale_factor='0.02', fillfactor='45');
 CREATE TABLE dispatch.deliveries_20090 (
     hook bigint NOT NULL,
     sink text NOT NULL COLLATE pg_catalog."C",
@@ -806,7 +806,7 @@ CREATE TABLE dispatch.deliveries_20090 (
     receipt text,
     replay text
 )
-WITH (fillfactor='70', autovacuum_vacuum_scale_factor='0.02');
+WITH (autovacuum_vacuum_scale_factor='0.02', fillfactor='45');
 CREATE TABLE dispatch.deliveries_20091 (
     hook bigint NOT NULL,
     sink text NOT NULL COLLATE pg_catalog."C",
@@ -823,7 +823,7 @@ CREATE TABLE dispatch.deliveries_20091 (
     receipt text,
     replay text
 )
-WITH (fillfactor='70', autovacuum_vacuum_scale_factor='0.02');
+WITH (autovacuum_vacuum_scale_factor='0.02', fillfactor='45');
 CREATE TABLE dispatch.deliveries_20092 (
     hook bigint NOT NULL,
     sink text NOT NULL COLLATE pg_catalog."C",
@@ -840,7 +840,7 @@ CREATE TABLE dispatch.deliveries_20092 (
     receipt text,
     replay text
 )
-WITH (fillfactor='70', autovacuum_vacuum_scale_factor='0.02');
+WITH (autovacuum_vacuum_scale_factor='0.02', fillfactor='45');
 CREATE TABLE dispatch.deliveries_other (
     hook bigint NOT NULL,
     sink text NOT NULL COLLATE pg_catalog."C",
@@ -1277,77 +1277,77 @@ INSERT INTO dispatch.backlog_bytes VALUES ('paused', 512);
 INSERT INTO dispatch.backlog_bytes VALUES ('down', 1024);
 INSERT INTO dispatch.backlog_bytes VALUES ('missing', 512);
 INSERT INTO dispatch.backlog_scan VALUES (true, 0);
-INSERT INTO dispatch.claims VALUES ('main/01JGFJK0XKX0CPBFM4HVKQT000', '\x01941f2983b3778393d0647ac74332b3', '86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de', NULL);
-INSERT INTO dispatch.config_log VALUES (1, -8895402516024523782, '', NULL);
-INSERT INTO dispatch.config_log VALUES (2, 3754883359085551213, 'stored', NULL);
-INSERT INTO dispatch.config_log VALUES (3, -6003174694999901105, 'stored', NULL);
-INSERT INTO dispatch.config_log VALUES (4, -3797499867835819558, 'acme', 'managed');
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002459948417027, 'missing', 'missing', 3, 0, 1, 1735689601890, NULL, 1735689601883, 1, 'config', 'QueueDoesNotExist', NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002460098363400, 'acme.managed.log-e3b0c442', 'acme', 1, 0, 1, 1735689602000, NULL, 1735689601998, 0, NULL, NULL, NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002460083683333, 'main', 'main', 1, 0, 1, 1735689602002, NULL, 1735689602000, 0, NULL, NULL, '65cf6671-723a-47c5-98d3-b7f95805b9b9', NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002460074246148, 'main', 'main', 1, 0, 1, 1735689602003, NULL, 1735689602000, 0, NULL, NULL, '8a670a68-bc0a-4df2-83f1-231107b2e6d3', NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002460098363400, 'main', 'acme', 1, 0, 1, 1735689602003, NULL, 1735689602000, 0, NULL, NULL, 'eff5514c-e94d-41ec-ba00-99b46aea1cd9', NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002460093120519, 'down', 'down', 0, 0, 1, 1735689842022, NULL, 1735689602018, 0, 'transient', 'ConnectFailed', NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002460227338249, 'down', 'down', 0, 0, 0, 253402300799999, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002460231532554, 'paused', 'paused', 0, 0, 0, 1735689602119, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
-INSERT INTO dispatch.deliveries_20089 VALUES (1820002460089974790, 'missing', 'missing', 2, 0, 1, 1735689602290, NULL, 1735689602288, 0, 'config', 'QueueDoesNotExist', NULL, '01941f29-8448-704f-8948-57d1a0e2b709');
+INSERT INTO dispatch.claims VALUES ('main/01JGFJK0ZFE7RFPTT1JMT5Y000', '\x01941f2983ef7402a5e5d645c3973180', '86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de', NULL);
+INSERT INTO dispatch.config_log VALUES (1, -5539068500767704824, '', NULL);
+INSERT INTO dispatch.config_log VALUES (2, 3726579231707526856, 'stored', NULL);
+INSERT INTO dispatch.config_log VALUES (3, 2710962510802511855, 'stored', NULL);
+INSERT INTO dispatch.config_log VALUES (4, 8853765719772608967, 'acme', 'managed');
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002460000845827, 'missing', 'missing', 3, 0, 1, 1735689601945, NULL, 1735689601939, 1, 'config', 'QueueDoesNotExist', NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002460137160708, 'main', 'main', 1, 0, 1, 1735689602059, NULL, 1735689602055, 0, NULL, NULL, '69dd16e9-3916-4d34-bfe6-1481e416888d', NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002460177006600, 'acme.managed.log-e3b0c442', 'acme', 1, 0, 1, 1735689602076, NULL, 1735689602074, 0, NULL, NULL, NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002460177006600, 'main', 'acme', 1, 0, 1, 1735689602092, NULL, 1735689602089, 0, NULL, NULL, 'fc641663-6077-45c8-ba22-3e25ace60ba7', NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002460149743621, 'main', 'main', 1, 0, 1, 1735689602092, NULL, 1735689602089, 0, NULL, NULL, '1147b43d-dbf2-46a1-8575-fd4ed4c42ae5', NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002460170715143, 'down', 'down', 0, 0, 1, 1735689842094, NULL, 1735689602091, 0, 'transient', 'ConnectFailed', NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002460316467210, 'paused', 'paused', 0, 0, 0, 1735689602200, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002460312272905, 'down', 'down', 0, 0, 0, 253402300799999, NULL, NULL, NULL, NULL, NULL, NULL, NULL);
+INSERT INTO dispatch.deliveries_20089 VALUES (1820002460161277958, 'missing', 'missing', 2, 0, 1, 1735689602319, NULL, 1735689602317, 0, 'config', 'QueueDoesNotExist', NULL, '01941f29-849f-729c-ba65-35f4e50dfd3b');
 INSERT INTO dispatch.encryption VALUES (true, 'e1adbd71c348', NULL, 0);
-INSERT INTO dispatch.failures_20089 VALUES (1820002459948417027, 'missing', 1735689601891, 1, 1, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:37073/000000000000/missing); SQS message: the specified queue does not exist', 400, '{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
-INSERT INTO dispatch.failures_20089 VALUES (1820002460093120519, 'down', 1735689602022, 1, 0, 'transient', 'not_stored', 'ConnectFailed', 'cannot connect to http://127.0.0.1:33775: check endpoint, the queue''s URL, the network, http.proxy and http.root_certificates: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)', NULL, NULL);
-INSERT INTO dispatch.failures_20089 VALUES (1820002460089974790, 'missing', 1735689602024, 1, 0, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:37073/000000000000/missing); SQS message: the specified queue does not exist', 400, '{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
-INSERT INTO dispatch.failures_20089 VALUES (1820002460089974790, 'missing', 1735689602290, 1, 0, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:37073/000000000000/missing); SQS message: the specified queue does not exist', 400, '{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
+INSERT INTO dispatch.failures_20089 VALUES (1820002460000845827, 'missing', 1735689601945, 1, 1, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:42919/000000000000/missing); SQS message: the specified queue does not exist', 400, '{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
+INSERT INTO dispatch.failures_20089 VALUES (1820002460161277958, 'missing', 1735689602086, 1, 0, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:42919/000000000000/missing); SQS message: the specified queue does not exist', 400, '{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
+INSERT INTO dispatch.failures_20089 VALUES (1820002460170715143, 'down', 1735689602094, 1, 0, 'transient', 'not_stored', 'ConnectFailed', 'cannot connect to http://127.0.0.1:46893: check endpoint, the queue''s URL, the network, http.proxy and http.root_certificates: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)', NULL, NULL);
+INSERT INTO dispatch.failures_20089 VALUES (1820002460161277958, 'missing', 1735689602319, 1, 0, 'config', 'not_stored', 'QueueDoesNotExist', 'create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:42919/000000000000/missing); SQS message: the specified queue does not exist', 400, '{"__type":"com.amazonaws.sqs#QueueDoesNotExist","message":"the specified queue does not exist"}');
 INSERT INTO dispatch.features VALUES ('encrypted secrets', 3);
 INSERT INTO dispatch.features VALUES ('strict order', 2);
 INSERT INTO dispatch.features VALUES ('filters', 3);
 INSERT INTO dispatch.features VALUES ('tenant sinks', 3);
 INSERT INTO dispatch.features VALUES ('tenant pause', 3);
 INSERT INTO dispatch.hook_bytes VALUES (20089, 5520);
-INSERT INTO dispatch.hooks_20089 VALUES (1820002459928494082, '\x01941f2983207661af20b6a74d8cf034', 1735689601830, 'filtered', 'default', '{"received_at":1735689601824,"method":"POST","path":"/webhooks/filtered","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"]],"content_type":"application/json","event_type":"unwanted","skipped_sinks":["main"],"idempotency_key":"01941f29-8320-7661-af20-b6a74d8cf034","verification":["skipped",false],"sha256":"8abea7027febe1734624bbf2827ba86706813ec42b22781a37e0bf2e068ab2ff"}', '\x7b2274797065223a22756e77616e746564227d');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002459948417027, '\x01941f2983377f0f9c00355d176b2adc', 1735689601849, 'shop', 'missing', '{"received_at":1735689601847,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","discarded"]],"content_type":"application/octet-stream","dedupe_key":"discarded","idempotency_key":"missing:shop:discarded","verification":["skipped",false],"sha256":"1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb"}', '\x646973636172646564');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002460074246148, '\x01941f2983ac7fada50a99cce7cf91da', 1735689601969, 'shop', 'main', '{"received_at":1735689601964,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","delivered"]],"content_type":"application/octet-stream","dedupe_key":"delivered","idempotency_key":"main:shop:delivered","verification":["skipped",false],"sha256":"373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20"}', '\x64656c697665726564');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002460083683333, '\x01941f2983b3778393d0647ac74332b3', 1735689601978, 'shop', 'main', '{"received_at":1735689601971,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","large"]],"content_type":"application/octet-stream","dedupe_key":"large","idempotency_key":"main:shop:large","verification":["skipped",false],"sha256":"86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de"}', '\x6c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c6172676520');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002460089974790, '\x01941f2983be700d986cae4039ffd981', 1735689601984, 'shop', 'missing', '{"received_at":1735689601982,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","dead"]],"content_type":"application/octet-stream","dedupe_key":"dead","idempotency_key":"missing:shop:dead","verification":["skipped",false],"sha256":"6745480df8578c0112a2ac86e3de0953b58f5112052bfd6e9e406d75fd2ea6cd"}', '\x646561643a205ac3bc72696368');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002460093120519, '\x01941f2983c17d1b9bb3e59354e54d4c', 1735689601987, 'shop', 'down', '{"received_at":1735689601985,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","retrying"]],"content_type":"application/octet-stream","dedupe_key":"retrying","idempotency_key":"down:shop:retrying","verification":["skipped",false],"sha256":"66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32"}', '\x7265747279696e67');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002460098363400, '\x01941f2983c5700d9ebd844f3f283a66', 1735689601992, 'acme.managed', 'acme', '{"received_at":1735689601989,"method":"POST","path":"/webhooks/acme.managed","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","api"]],"content_type":"application/octet-stream","dedupe_key":"api","idempotency_key":"acme:acme.managed:api","verification":["ok",false],"sha256":"14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479"}', '\x617069');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002460227338249, '\x01941f29844078c9a1f0c255cad87d07', 1735689602115, 'shop', 'down', '{"received_at":1735689602112,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","behind"]],"content_type":"application/octet-stream","dedupe_key":"behind","idempotency_key":"down:shop:behind","verification":["skipped",false],"sha256":"b1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1"}', '\x626568696e64');
-INSERT INTO dispatch.hooks_20089 VALUES (1820002460231532554, '\x01941f29844474108abb1b9d15f83239', 1735689602119, 'shop', 'paused', '{"received_at":1735689602116,"method":"POST","path":"/webhooks/paused/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","paused"]],"content_type":"application/octet-stream","dedupe_key":"paused","idempotency_key":"paused:shop:paused","verification":["skipped",false],"sha256":"899e49ab54024ffa4ade59a355ffcb7a3b50291e22d8e7a0d67d79d448d21b05"}', '\xff00706175736564');
-INSERT INTO dispatch.inbox OVERRIDING SYSTEM VALUE VALUES (1, 1735689607738, '\x01941f299a3a7cb39fb76cc01b341806', 'shop', 'main', 'application/json', NULL, 'sql', NULL, '\x73716c');
-INSERT INTO dispatch.key_queue VALUES (1820002460093120519, 'down', 'down', 'down/shop', 1735689601987, 1);
-INSERT INTO dispatch.key_queue VALUES (1820002460227338249, 'down', 'down', 'down/shop', 1735689602115, 0);
-INSERT INTO dispatch.last_errors VALUES ('down', 1735689602023, '{"class":"transient","outcome":"not_stored","code":"ConnectFailed","reason":"cannot connect to http://127.0.0.1:33775: check endpoint, the queue''s URL, the network, http.proxy and http.root_certificates: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)","at":1735689602023,"since":1735689602023,"hook":"01941f29-83c1-7d1b-9bb3-e59354e54d4c"}');
-INSERT INTO dispatch.last_errors VALUES ('missing', 1735689602291, '{"class":"config","outcome":"not_stored","code":"QueueDoesNotExist","reason":"create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:37073/000000000000/missing); SQS message: the specified queue does not exist","at":1735689602291,"since":1735689601895,"hook":"01941f29-83be-700d-986c-ae4039ffd981"}');
-INSERT INTO dispatch.last_hooks VALUES ('acme.managed', 'acme', 1735689601993);
-INSERT INTO dispatch.last_hooks VALUES ('filtered', 'default', 1735689601833);
-INSERT INTO dispatch.last_hooks VALUES ('shop', 'down', 1735689602116);
-INSERT INTO dispatch.last_hooks VALUES ('shop', 'main', 1735689601981);
-INSERT INTO dispatch.last_hooks VALUES ('shop', 'missing', 1735689601985);
-INSERT INTO dispatch.last_hooks VALUES ('shop', 'paused', 1735689602120);
-INSERT INTO dispatch.pauses VALUES ('paused', 1735689601845);
-INSERT INTO dispatch.quarantine OVERRIDING SYSTEM VALUE VALUES (1, '\x01941f29832a73cb81a529877504ccf9', 'signed', 'default', 1735689601834, 7258118400000, 'no_match', 773, '\x7b22746172676574223a222f776562686f6f6b732f7369676e6564222c2268656164657273223a5b5b226163636570742d656e636f64696e67222c226964656e74697479225d2c5b22757365722d6167656e74222c22507974686f6e2d75726c6c69622f332e3131225d2c5b22636f6e74656e742d74797065222c226170706c69636174696f6e2f6a736f6e225d2c5b22782d6875622d7369676e61747572652d323536222c227368613235363d36663063343464656130666263383463353532656533383632386163376334333361613937393433366264623830653461316466663035313636353763333764225d5d7d', '\x7b2274797065223a22756e77616e746564227d');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002459976728578, '\x01941f29834f76b9969f89d37ddfe239', 1735689601876, 'filtered', 'default', '{"received_at":1735689601871,"method":"POST","path":"/webhooks/filtered","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"]],"content_type":"application/json","event_type":"unwanted","skipped_sinks":["main"],"idempotency_key":"01941f29-834f-76b9-969f-89d37ddfe239","verification":["skipped",false],"sha256":"8abea7027febe1734624bbf2827ba86706813ec42b22781a37e0bf2e068ab2ff"}', '\x7b2274797065223a22756e77616e746564227d');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002460000845827, '\x01941f2983687f41bc2c857e7d912263', 1735689601899, 'shop', 'missing', '{"received_at":1735689601896,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","discarded"]],"content_type":"application/octet-stream","dedupe_key":"discarded","idempotency_key":"missing:shop:discarded","verification":["skipped",false],"sha256":"1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb"}', '\x646973636172646564');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002460137160708, '\x01941f2983ea7cfba9dc8af1462d2bfb', 1735689602029, 'shop', 'main', '{"received_at":1735689602026,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","delivered"]],"content_type":"application/octet-stream","dedupe_key":"delivered","idempotency_key":"main:shop:delivered","verification":["skipped",false],"sha256":"373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20"}', '\x64656c697665726564');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002460149743621, '\x01941f2983ef7402a5e5d645c3973180', 1735689602041, 'shop', 'main', '{"received_at":1735689602031,"method":"POST","path":"/webhooks/main/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","large"]],"content_type":"application/octet-stream","dedupe_key":"large","idempotency_key":"main:shop:large","verification":["skipped",false],"sha256":"86224ec4bcb50b7018a6992401e147fdeeb829eeed9a7454edd3b484679b93de"}', '\x6c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c61726765206c6172676520');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002460161277958, '\x01941f2983fe787a8517f8a634e08eaf', 1735689602052, 'shop', 'missing', '{"received_at":1735689602046,"method":"POST","path":"/webhooks/missing/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","dead"]],"content_type":"application/octet-stream","dedupe_key":"dead","idempotency_key":"missing:shop:dead","verification":["skipped",false],"sha256":"6745480df8578c0112a2ac86e3de0953b58f5112052bfd6e9e406d75fd2ea6cd"}', '\x646561643a205ac3bc72696368');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002460170715143, '\x01941f29840a7486ade5c51f85e2fcc6', 1735689602061, 'shop', 'down', '{"received_at":1735689602058,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","retrying"]],"content_type":"application/octet-stream","dedupe_key":"retrying","idempotency_key":"down:shop:retrying","verification":["skipped",false],"sha256":"66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32"}', '\x7265747279696e67');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002460177006600, '\x01941f298410766d98d47c9d9908ba2b', 1735689602067, 'acme.managed', 'acme', '{"received_at":1735689602064,"method":"POST","path":"/webhooks/acme.managed","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","api"]],"content_type":"application/octet-stream","dedupe_key":"api","idempotency_key":"acme:acme.managed:api","verification":["ok",false],"sha256":"14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479"}', '\x617069');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002460312272905, '\x01941f2984917abeab31b0e2548d407c', 1735689602196, 'shop', 'down', '{"received_at":1735689602193,"method":"POST","path":"/webhooks/down/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","behind"]],"content_type":"application/octet-stream","dedupe_key":"behind","idempotency_key":"down:shop:behind","verification":["skipped",false],"sha256":"b1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1"}', '\x626568696e64');
+INSERT INTO dispatch.hooks_20089 VALUES (1820002460316467210, '\x01941f2984967947b5b42b8facfa9dd1', 1735689602200, 'shop', 'paused', '{"received_at":1735689602198,"method":"POST","path":"/webhooks/paused/shop","headers":[["accept-encoding","identity"],["user-agent","Python-urllib/3.11"],["x-event-id","paused"]],"content_type":"application/octet-stream","dedupe_key":"paused","idempotency_key":"paused:shop:paused","verification":["skipped",false],"sha256":"899e49ab54024ffa4ade59a355ffcb7a3b50291e22d8e7a0d67d79d448d21b05"}', '\xff00706175736564');
+INSERT INTO dispatch.inbox OVERRIDING SYSTEM VALUE VALUES (1, 1735689607631, '\x01941f2999cf7d849bfa62cf88cc1074', 'shop', 'main', 'application/json', NULL, 'sql', NULL, '\x73716c');
+INSERT INTO dispatch.key_queue VALUES (1820002460170715143, 'down', 'down', 'down/shop', 1735689602061, 1);
+INSERT INTO dispatch.key_queue VALUES (1820002460312272905, 'down', 'down', 'down/shop', 1735689602196, 0);
+INSERT INTO dispatch.last_errors VALUES ('down', 1735689602095, '{"class":"transient","outcome":"not_stored","code":"ConnectFailed","reason":"cannot connect to http://127.0.0.1:46893: check endpoint, the queue''s URL, the network, http.proxy and http.root_certificates: error sending request: client error (Connect): tcp connect error: Connection refused (os error 111)","at":1735689602095,"since":1735689602095,"hook":"01941f29-840a-7486-ade5-c51f85e2fcc6"}');
+INSERT INTO dispatch.last_errors VALUES ('missing', 1735689602320, '{"class":"config","outcome":"not_stored","code":"QueueDoesNotExist","reason":"create the queue or correct queue_url; the sink never creates one (queue http://127.0.0.1:42919/000000000000/missing); SQS message: the specified queue does not exist","at":1735689602320,"since":1735689601946,"hook":"01941f29-83fe-787a-8517-f8a634e08eaf"}');
+INSERT INTO dispatch.last_hooks VALUES ('acme.managed', 'acme', 1735689602068);
+INSERT INTO dispatch.last_hooks VALUES ('filtered', 'default', 1735689601879);
+INSERT INTO dispatch.last_hooks VALUES ('shop', 'down', 1735689602197);
+INSERT INTO dispatch.last_hooks VALUES ('shop', 'main', 1735689602045);
+INSERT INTO dispatch.last_hooks VALUES ('shop', 'missing', 1735689602057);
+INSERT INTO dispatch.last_hooks VALUES ('shop', 'paused', 1735689602201);
+INSERT INTO dispatch.pauses VALUES ('paused', 1735689601894);
+INSERT INTO dispatch.quarantine OVERRIDING SYSTEM VALUE VALUES (1, '\x01941f2983587e9eb80dabf090d57280', 'signed', 'default', 1735689601880, 7258118400000, 'no_match', 773, '\x7b22746172676574223a222f776562686f6f6b732f7369676e6564222c2268656164657273223a5b5b226163636570742d656e636f64696e67222c226964656e74697479225d2c5b22757365722d6167656e74222c22507974686f6e2d75726c6c69622f332e3131225d2c5b22636f6e74656e742d74797065222c226170706c69636174696f6e2f6a736f6e225d2c5b22782d6875622d7369676e61747572652d323536222c227368613235363d36663063343464656130666263383463353532656533383632386163376334333361613937393433366264623830653461316466663035313636353763333764225d5d7d', '\x7b2274797065223a22756e77616e746564227d');
 INSERT INTO dispatch.quarantine_usage VALUES ('', 1, 773);
 INSERT INTO dispatch.quarantine_usage VALUES ('signed', 1, 773);
-INSERT INTO dispatch.rejections VALUES (28928160, 'signed', 'default', 'no_match', 202, 1, 1, 1735689601837, 1735689601837);
-INSERT INTO dispatch.repeats VALUES ('missing', 'shop', '\x1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb', '\x01941f2983377f0f9c00355d176b2adc', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\x373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20', '\x01941f2983ac7fada50a99cce7cf91da', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\xd35c416a85b807e9b5384915d6ebb4a9f7352713efd89857b45a242f473728a9', '\x01941f2983b3778393d0647ac74332b3', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('missing', 'shop', '\x28a3a5e81d1e89f0efc70b63bf717b921373fc7fac70bc1b7e4d466799c0c6b0', '\x01941f2983be700d986cae4039ffd981', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('down', 'shop', '\x66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32', '\x01941f2983c17d1b9bb3e59354e54d4c', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('acme', 'acme.managed', '\x14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479', '\x01941f2983c5700d9ebd844f3f283a66', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('down', 'shop', '\xb1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1', '\x01941f29844078c9a1f0c255cad87d07', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('paused', 'shop', '\xa7a9dc5bcf71adb2edc202814060a5ab6fca515382e9f1133dcc47d52d9090a2', '\x01941f29844474108abb1b9d15f83239', 7258118400000);
-INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\x4ec7c53222c8a758c722e2111541035ce700d5ae7bd0898c5f1b1a743e6450fd', '\x01941f299a3a7cb39fb76cc01b341806', 7258118400000);
-INSERT INTO dispatch.replays VALUES ('01941f29-8448-704f-8948-57d1a0e2b709', 'done', '{}', 1000, 2000, 1735689602121, 1735689602319, 1735689602319, 1, 1, 0, 1, 0, 0, NULL);
-INSERT INTO dispatch.retention VALUES (true, 0, 0, 2089, 1735689607310);
-INSERT INTO dispatch.route_history VALUES ('source', 'filtered', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:5024acfab846c4a1577830ca5a6c80135ff06d004268c855aeef2e07c26bac3a","name":"main"}],"tenant":null}');
-INSERT INTO dispatch.route_history VALUES ('source', 'shop', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:5024acfab846c4a1577830ca5a6c80135ff06d004268c855aeef2e07c26bac3a","name":"main"}],"tenant":null}');
-INSERT INTO dispatch.route_history VALUES ('source', 'signed', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:5024acfab846c4a1577830ca5a6c80135ff06d004268c855aeef2e07c26bac3a","name":"main"}],"tenant":null}');
-INSERT INTO dispatch.route_history VALUES ('tenant', 'down', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:b6aa854a2d2044097f37cc0837feea706ac2321260d9f0f5422a4cd6f2f64dd3","name":"down"}],"tenant":"down"}');
-INSERT INTO dispatch.route_history VALUES ('tenant', 'main', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:5024acfab846c4a1577830ca5a6c80135ff06d004268c855aeef2e07c26bac3a","name":"main"}],"tenant":"main"}');
-INSERT INTO dispatch.route_history VALUES ('tenant', 'missing', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:fc4423171dc57afb9076a9ebdd7283c42598c191527d166c25a87a283443d37b","name":"missing"}],"tenant":"missing"}');
-INSERT INTO dispatch.route_history VALUES ('tenant', 'paused', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:4bf5e44a218e694ba040eb488b9cebf42de81115c6e18998e26ace4f7ea68860","name":"paused"}],"tenant":"paused"}');
+INSERT INTO dispatch.rejections VALUES (28928160, 'signed', 'default', 'no_match', 202, 1, 1, 1735689601884, 1735689601884);
+INSERT INTO dispatch.repeats VALUES ('missing', 'shop', '\x1fcc4b37141c12bdbd26dde9b38274d3722510565931d89e3e43526c2ea68feb', '\x01941f2983687f41bc2c857e7d912263', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\x373e0712c83cffe15ff427b60e788b549f82496fe5fd5391f7921832b04c6b20', '\x01941f2983ea7cfba9dc8af1462d2bfb', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\xd35c416a85b807e9b5384915d6ebb4a9f7352713efd89857b45a242f473728a9', '\x01941f2983ef7402a5e5d645c3973180', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('missing', 'shop', '\x28a3a5e81d1e89f0efc70b63bf717b921373fc7fac70bc1b7e4d466799c0c6b0', '\x01941f2983fe787a8517f8a634e08eaf', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('down', 'shop', '\x66e11022d98ccacefb7fd99f9eedc2e877da472ad46bad0f331ead6786f76a32', '\x01941f29840a7486ade5c51f85e2fcc6', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('acme', 'acme.managed', '\x14c2529eb4498c5d1ffd6915d05bf58a91bdda796af59f41d480d11c099d0479', '\x01941f298410766d98d47c9d9908ba2b', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('down', 'shop', '\xb1b886ce5f5750a00ae3dd003702a16e4916e6830987e03094cbbf699cb0fae1', '\x01941f2984917abeab31b0e2548d407c', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('paused', 'shop', '\xa7a9dc5bcf71adb2edc202814060a5ab6fca515382e9f1133dcc47d52d9090a2', '\x01941f2984967947b5b42b8facfa9dd1', 7258118400000);
+INSERT INTO dispatch.repeats VALUES ('main', 'shop', '\x4ec7c53222c8a758c722e2111541035ce700d5ae7bd0898c5f1b1a743e6450fd', '\x01941f2999cf7d849bfa62cf88cc1074', 7258118400000);
+INSERT INTO dispatch.replays VALUES ('01941f29-849f-729c-ba65-35f4e50dfd3b', 'done', '{}', 1000, 2000, 1735689602210, 1735689602348, 1735689602348, 1, 1, 0, 1, 0, 0, NULL);
+INSERT INTO dispatch.retention VALUES (true, 0, 0, 2089, 1735689606057);
+INSERT INTO dispatch.route_history VALUES ('source', 'filtered', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:fa25f43b6f3a9afc49cfaa6b6e093287d3aef46647c98ad107d110297fc45b1d","name":"main"}],"tenant":null}');
+INSERT INTO dispatch.route_history VALUES ('source', 'shop', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:fa25f43b6f3a9afc49cfaa6b6e093287d3aef46647c98ad107d110297fc45b1d","name":"main"}],"tenant":null}');
+INSERT INTO dispatch.route_history VALUES ('source', 'signed', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:fa25f43b6f3a9afc49cfaa6b6e093287d3aef46647c98ad107d110297fc45b1d","name":"main"}],"tenant":null}');
+INSERT INTO dispatch.route_history VALUES ('tenant', 'down', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:da6e79b574b01abe41196c89ed04fe334123d7a52be3401b1a604b32ea6871eb","name":"down"}],"tenant":"down"}');
+INSERT INTO dispatch.route_history VALUES ('tenant', 'main', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:fa25f43b6f3a9afc49cfaa6b6e093287d3aef46647c98ad107d110297fc45b1d","name":"main"}],"tenant":"main"}');
+INSERT INTO dispatch.route_history VALUES ('tenant', 'missing', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:371baf913f977e19fd356b6e802a6deb8995a500a4a50949bae10d1dc8f8fc76","name":"missing"}],"tenant":"missing"}');
+INSERT INTO dispatch.route_history VALUES ('tenant', 'paused', 1, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:681f5a05666a34214e4f35790354ea99aa81f24e785726422146a196780ce9ea","name":"paused"}],"tenant":"paused"}');
 INSERT INTO dispatch.route_history VALUES ('tenant', 'stored', 3, '{"former":[{"name":"stored:replaced","successors":["stored:out"]}],"is_active":true,"sinks":[{"destination":"log:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","name":"stored:out"}],"tenant":"stored"}');
-INSERT INTO dispatch.route_history VALUES ('source', 'acme.managed', 4, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:5024acfab846c4a1577830ca5a6c80135ff06d004268c855aeef2e07c26bac3a","name":"main"},{"destination":"log:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","name":"acme.managed.log-e3b0c442"}],"tenant":"acme"}');
-INSERT INTO dispatch.sources VALUES ('acme', 'managed', 'aes256gcm:e1adbd71c348:kaf7yowGlmvqTfSlzeGxCHSO9rsY/qdrePsWw+MZDZvvJ3urlK72uAfFPyc3U0PsQePUeEKD+Mamindg4Xl0PzBY/7GGiaA+Gu/kbhc30n6MMWK1EDoM84r7ra2R+ZjViPxD/yxIzRdOxwtIAOFbtuOZuNPB9cElR6iD8K6wSU95JaZ7xgo1p+Cj8zldPtWInjhAeX6KhfL4Pae4F6EsycUnbrn3w4wsI0KRT7SQK60aRpJ/S8bNp2oSemNcgLHh4Gc');
+INSERT INTO dispatch.route_history VALUES ('source', 'acme.managed', 4, '{"former":[],"is_active":true,"sinks":[{"destination":"sqs:fa25f43b6f3a9afc49cfaa6b6e093287d3aef46647c98ad107d110297fc45b1d","name":"main"},{"destination":"log:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855","name":"acme.managed.log-e3b0c442"}],"tenant":"acme"}');
+INSERT INTO dispatch.sources VALUES ('acme', 'managed', 'aes256gcm:e1adbd71c348:7RN1rY7SVL+BHpvpJFZv8FxinieStu28+lWlETp6TwFy/ZZUERHFQRp1tVC8HyQeJxlmrTGYToYMPCJtwyJlQG1aJL2H4NNC8d2b9uW+A1hGSHLDtwUmA4Hmhq9+oK9cGwblH5rGMhHgr7LVKbaFLBt6cd5GvBr5VVcex7qyG5JUjgOYNDmvOAyv0NgQKnz6pSDqVUpFFrl/dMWKLXRhOQio6QSBKcxzGq7YJSrLwjl92cpKVp0YhKVBoZavBcoNVuI');
 INSERT INTO dispatch.strict_lanes VALUES ('down', 'down');
 INSERT INTO dispatch.tallies VALUES ('main', 28928160, 0, 0, 0, 3, 0, 0);
 INSERT INTO dispatch.tallies VALUES ('missing', 28928160, 0, 0, 1, 0, 3, 0);
@@ -1355,24 +1355,24 @@ INSERT INTO dispatch.tallies VALUES ('down', 28928160, 2, 1, 0, 0, 0, 0);
 INSERT INTO dispatch.tallies VALUES ('', 28928160, 0, 0, 0, 0, 0, 9);
 INSERT INTO dispatch.tallies VALUES ('acme.managed.log-e3b0c442', 28928160, 0, 0, 0, 1, 0, 0);
 INSERT INTO dispatch.tallies VALUES ('paused', 28928160, 1, 0, 0, 0, 0, 0);
-INSERT INTO dispatch.tenant_pauses VALUES ('stored', 1735689601822);
+INSERT INTO dispatch.tenant_pauses VALUES ('stored', 1735689601868);
 INSERT INTO dispatch.tenant_sinks VALUES ('down', 'down');
 INSERT INTO dispatch.tenant_sinks VALUES ('main', 'main');
 INSERT INTO dispatch.tenant_sinks VALUES ('missing', 'missing');
 INSERT INTO dispatch.tenant_sinks VALUES ('paused', 'paused');
 INSERT INTO dispatch.tenant_sinks VALUES ('stored', 'stored:replaced');
 INSERT INTO dispatch.tenant_sinks VALUES ('stored', 'stored:out');
-INSERT INTO dispatch.tenants VALUES ('stored', 'aes256gcm:e1adbd71c348:wty4G8Pfja0CbPnEEO2PT1numjG66P7NDfgad6LCo1dchgXiiDX1NZCz1Qu6a9apjT9BrdAYvfF7sAlLJ8IDp34baw');
+INSERT INTO dispatch.tenants VALUES ('stored', 'aes256gcm:e1adbd71c348:5pf/zOr8V2RcryZA3Eorq/2A/b7TtTychj0Ez+EpNlmRYc3EbQAQ/l15bQYqVcKM40KhC32hHwK8yIlK54OMuJPTLw');
 INSERT INTO dispatch.version VALUES (1);
 INSERT INTO dispatch.version VALUES (2);
 INSERT INTO dispatch.version VALUES (3);
 INSERT INTO dispatch.version VALUES (4);
 INSERT INTO dispatch.version VALUES (5);
-SELECT pg_catalog.setval('dispatch.claim_log_id_seq', 8, true);
+SELECT pg_catalog.setval('dispatch.claim_log_id_seq', 9, true);
 SELECT pg_catalog.setval('dispatch.hook_count', 10, true);
 SELECT pg_catalog.setval('dispatch.inbox_position_seq', 1, true);
 SELECT pg_catalog.setval('dispatch.nodes_id_seq', 1, false);
-SELECT pg_catalog.setval('dispatch.notified_at', 1735689607740, true);
+SELECT pg_catalog.setval('dispatch.notified_at', 1735689607634, true);
 SELECT pg_catalog.setval('dispatch.quarantine_seq_seq', 1, true);
 SELECT pg_catalog.setval('dispatch.sweep_queue_id_seq', 1, false);
 SELECT pg_catalog.setval('dispatch.transfers_id_seq', 2, true);
