@@ -57,7 +57,7 @@ async def tenant_is_slow(rig: Rig) -> None:
 
 
 def judge_slots(journal: Journal, held: int, nodes: int) -> None:
-    """Each node must keep a slot of a shared sink for the other tenants."""
+    """Each node must keep a slot for the other tenants. The mock sees only their sum."""
     text = f"the slow tenant held {held} of {nodes * SLOTS} slots"
     journal.judge(Rule.CONTAINMENT, held <= nodes * (SLOTS - 1), text)
 

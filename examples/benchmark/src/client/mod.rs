@@ -162,6 +162,7 @@ pub(crate) async fn measure(
         Kind::SdkConsumeEach => sdk::consume(job, false).await?,
         #[cfg(feature = "peers")]
         Kind::SdkConsumeBatched => sdk::consume(job, true).await?,
+        #[cfg(not(feature = "peers"))]
         other => return Err(format!("{other} requires the cargo feature `peers`").into()),
     }
     let measured = meter.measured().ok_or("too few responses to measure")?;

@@ -13,6 +13,7 @@ use super::traffic::Traffic;
 use crate::Failure;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+const FILL_TIMEOUT: Duration = Duration::from_mins(30);
 
 #[derive(Default)]
 pub(super) struct Load {
@@ -35,20 +36,32 @@ impl Load {
     }
 }
 
-/// Keeps one request in flight on each connection for `duration`, then awaits the last responses.
+/// When the senders stop.
+#[derive(Clone, Copy)]
+pub(super) enum Extent {
+    Time(Duration),
+    /// Rounded up to a multiple of the number of connections.
+    Hooks(u64),
+}
+
+/// Keeps one request in flight on each connection, then awaits the last responses.
 pub(super) fn generate(
     addr: SocketAddr,
     traffic: &Arc<Traffic>,
     connections: usize,
-    duration: Duration,
+    extent: Extent,
 ) -> Result<Load, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
+        let (duration, hooks) = match extent {
+            Extent::Time(duration) => (duration, u64::MAX),
+            Extent::Hooks(hooks) => (FILL_TIMEOUT, hooks.div_ceil(connections as u64)),
+        };
         let until = Instant::now() + duration;
         let senders: JoinSet<_> = (0..connections)
-            .map(|_| send(addr, Arc::clone(traffic), until))
+            .map(|_| send(addr, Arc::clone(traffic), until, hooks))
             .collect();
         let loads = timeout(duration + RESPONSE_TIMEOUT, senders.join_all())
             .await
@@ -64,13 +77,18 @@ pub(super) fn generate(
     })
 }
 
-async fn send(addr: SocketAddr, traffic: Arc<Traffic>, until: Instant) -> Result<Load, Failure> {
+async fn send(
+    addr: SocketAddr,
+    traffic: Arc<Traffic>,
+    until: Instant,
+    hooks: u64,
+) -> Result<Load, Failure> {
     let mut stream = TcpStream::connect(addr).await?;
     stream.set_nodelay(true)?;
     let mut random = fastrand::Rng::new();
     let mut buffer = Vec::new();
     let mut load = Load::default();
-    while Instant::now() < until {
+    while Instant::now() < until && load.accepted() < hooks {
         buffer.clear();
         let body_bytes = traffic.write(&mut random, &mut buffer)?;
         let start = Instant::now();

@@ -8,7 +8,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::expiry::{Expiry, Rows};
-use super::load;
+use super::load::{self, Extent};
 use super::node::{Config, DEFAULT_KEEP, Node};
 use super::store::Store;
 use super::traffic::{Case, Traffic};
@@ -17,6 +17,8 @@ use crate::process::{self, Process};
 use crate::server::Queue;
 
 const WARM_UP: Duration = Duration::from_millis(300);
+/// The size of a backlog for each second of the trial's duration.
+const BACKLOG_PER_SECOND: u64 = 12_500;
 /// How long the queue may receive nothing while hooks are pending.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -92,14 +94,16 @@ impl Trial<'_> {
             queue: queue.addr,
         };
         let node = Node::start(self.dispatcher, self.directory, &config)?;
-        let warm_up = load::generate(node.addr, &traffic, self.connections, WARM_UP)?;
+        let generate = |extent| load::generate(node.addr, &traffic, self.connections, extent);
+        let warm_up = generate(Extent::Time(WARM_UP))?;
         drain(&queue, warm_up.accepted())?;
 
-        let generate = || load::generate(node.addr, &traffic, self.connections, self.duration);
         let mut paused_load = None;
         if case == Case::Backlog {
             node.control_sink("pause")?;
-            paused_load = Some(generate()?);
+            let hooks = BACKLOG_PER_SECOND * self.duration.as_secs();
+            paused_load = Some(generate(Extent::Hooks(hooks))?);
+            store.checkpoint()?;
         }
 
         let attached = self.attach.map(|line| attach(line, &node)).transpose()?;
@@ -109,7 +113,7 @@ impl Trial<'_> {
         let start = Instant::now();
         let mut load = match paused_load {
             Some(load) => node.control_sink("resume").map(|()| load)?,
-            None => generate()?,
+            None => generate(Extent::Time(self.duration))?,
         };
         let accepted = load.accepted();
         let total = warm_up.accepted() + accepted;
