@@ -108,6 +108,7 @@ impl Policy {
         let failing_since = (is_retry && !is_final_config).then_some(first_attempt);
         let verdict = match (request, class) {
             (Some(_), ErrorClass::RetryAfter(delay)) => Verdict::Throttled {
+                hook: delivery.envelope.id(),
                 delay: delay.min(RETRY_AFTER_CEILING),
                 backoff: backoff.unwrap_or_default(),
                 failing_since,

@@ -151,6 +151,30 @@ async fn a_hook_or_tenant_that_alone_is_throttled_stops_pausing_the_sink() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_retries_of_a_throttled_tenant_wait_while_other_tenants_succeed() {
+    let sink = Scripted::new(|call| match call.number {
+        ..100 => (MILLI, throttled()),
+        _ => (MILLI, stored()),
+    });
+    let running = start(
+        outbox(0..4, "acme", "main"),
+        settings(),
+        table([named("main", &sink)]),
+    );
+    for number in 100..700 {
+        sleep(SECOND / 2).await;
+        running.outbox.push(&hook(number, "globex"), ["main"]);
+    }
+    // The first attempts were in flight together, so every probe is a retry.
+    let calls = sink.calls();
+    let retries: Vec<_> = calls.iter().filter(|call| call.attempt > 1).collect();
+    assert!(retries.len() >= 4);
+    for pair in retries.windows(2) {
+        assert!(pair[1].at - pair[0].at >= 60 * SECOND, "{pair:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_breakers_only_the_retry_policy_applies() {
     for answer in [busy, throttled] {
         let sink = Scripted::new(move |_| (MILLI, answer()));

@@ -202,13 +202,22 @@ impl<T> Destination<T> {
                 lane.breaker.failed(evidence, now);
             }
             Verdict::Throttled {
+                hook,
                 delay,
                 backoff,
                 failing_since,
             } => {
                 // A throttle that keeps hitting the same hook or tenant is not the sink's.
-                let is_of_hook =
-                    failing_since.is_some_and(|since| self.breaker.has_succeeded_since(since));
+                let has_succeeded = |breaker: &Breaker| {
+                    failing_since.is_some_and(|since| breaker.has_succeeded_since(since))
+                };
+                let is_sink_working = has_succeeded(&self.breaker);
+                // The successes of other tenants do not explain throttles of distinct hooks.
+                let is_same_hook = lane
+                    .throttled_hook
+                    .replace(hook)
+                    .is_none_or(|last| last == hook);
+                let is_of_hook = has_succeeded(&lane.breaker) || (is_sink_working && is_same_hook);
                 let is_of_tenant =
                     lane.was_throttled(now) && self.breaker.blocked_until(now).is_none();
                 lane.throttled_until = lane.throttled_until.max(Some(now + delay));
@@ -219,7 +228,7 @@ impl<T> Destination<T> {
                 } else if !is_of_hook {
                     lane.breaker.throttled(delay, now);
                 }
-                if !is_of_hook && !is_of_tenant && permit.destination.tenant.is_none() {
+                if !is_sink_working && !is_of_tenant && permit.destination.tenant.is_none() {
                     self.breaker.throttled(delay, now);
                 }
             }

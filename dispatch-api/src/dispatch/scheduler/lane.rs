@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::breaker::{Admission, Breaker};
 use super::{Job, PREFETCH, Permit, Sequence};
 use crate::departure::Gate;
+use crate::envelope::EnvelopeId;
 
 /// How long an idle lane is remembered.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,6 +32,8 @@ pub(super) struct Lane<T> {
     running: VecDeque<Instant>,
     /// The end of the latest throttle.
     pub(super) throttled_until: Option<Instant>,
+    /// The hook that the latest throttle hit.
+    pub(super) throttled_hook: Option<EnvelopeId>,
     /// Whether the lane is in its destination's round-robin.
     pub(super) has_turn: bool,
     /// The sink's own queue is full until then.
@@ -52,6 +55,7 @@ impl<T> Lane<T> {
             progress_at: now,
             running: VecDeque::new(),
             throttled_until: None,
+            throttled_hook: None,
             has_turn: false,
             full_until: None,
             latency: None,

@@ -17,6 +17,7 @@ pub(super) use self::breaker::Evidence;
 use self::destination::Destination;
 use self::lane::Lane;
 use crate::departure::Gate;
+use crate::envelope::EnvelopeId;
 use crate::routes::{RateLimit, RouteSnapshot};
 
 /// How many deliveries a lane claims before its throughput is known.
@@ -115,6 +116,7 @@ pub(super) enum Verdict {
     },
     Failed(Evidence),
     Throttled {
+        hook: EnvelopeId,
         /// What the destination asked for.
         delay: Duration,
         /// The hook's own delay by the retry policy.
