@@ -76,13 +76,26 @@ async fn stop_with_a_silent_broker_is_bounded(context: &Context<'_>) -> Checked 
     let stop = Stop::new();
     let consumer = consume(&queue, 1, stop.clone(), |_| async { Settlement::Ack });
     let margin = context.profile.margin();
-    let stopping = async {
+    let timeouts = context.profile.timeout * 4;
+    let receiving = async {
         sleep(margin).await;
-        stop.by(Instant::now() + margin);
+        // A consumer may first have to join its group, which takes longer on a busy machine.
+        let deadline = Instant::now() + timeouts;
+        while context.check_faults().is_err() && Instant::now() < deadline {
+            sleep(margin).await;
+        }
     };
-    let limit = margin * 2 + context.profile.timeout * 4;
-    let ended = async { tokio::join!(consumer, stopping) };
-    context.within(limit, "stop", ended).await.map(drop)
+    tokio::pin!(consumer);
+    tokio::select! {
+        biased;
+        _ = &mut consumer => return Ok(()),
+        () = receiving => {}
+    }
+    stop.by(Instant::now() + margin);
+    context
+        .within(margin + timeouts, "stop", consumer)
+        .await
+        .map(drop)
 }
 
 async fn close_is_honest(context: &Context<'_>) -> Checked {
