@@ -164,12 +164,9 @@ fn the_index_and_the_work_at_startup_are_bounded_by_the_live_keys() {
 #[test]
 fn a_lookup_reads_no_key_that_expired_in_an_earlier_minute() {
     let mut keys = Keys::new();
-    for minute in 0..100 {
+    for _ in 0..100 {
         assert_eq!(keys.register("recurring", 1), None);
         keys.now += MINUTE;
-        if minute < 50 {
-            keys.merge().unwrap();
-        }
     }
     let hash = keys.index.hash(key("recurring"));
     let candidates = keys.index.candidates(&keys.db, hash, keys.now).unwrap();
