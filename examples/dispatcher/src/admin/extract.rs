@@ -28,6 +28,10 @@ pub(super) struct LenientQuery<T>(pub(super) T);
 /// request's filter is ignored.
 pub(super) struct QueryAndBody<T>(pub(super) T);
 
+/// Like [`Query`], for a route without a body. A `dry_run` in a body still counts, because ignoring
+/// it would apply the change.
+pub(super) struct QueryAndDryRun<T>(pub(super) T);
+
 /// A JSON object of any content type. An empty body is an empty object.
 pub(super) struct JsonBody<T>(pub(super) T);
 
@@ -124,6 +128,18 @@ impl<S: Sync, T: Parameters> FromRequest<S> for QueryAndBody<T> {
     }
 }
 
+impl<S: Sync, T: Parameters> FromRequest<S> for QueryAndDryRun<T> {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
+        let mut fields = Fields(query_fields(request.uri()));
+        let mut body = body_fields(request).await.unwrap_or_default();
+        body.retain(|name, _| name == "dry_run");
+        fields.add_body(body)?;
+        fields.parse().map(Self)
+    }
+}
+
 /// [`QueryAndBody`] before it is parsed, for a request whose type depends on one of its fields.
 pub(super) struct Fields(Object);
 
@@ -135,21 +151,26 @@ impl Fields {
     pub(super) fn parse<T: Parameters>(&self) -> Result<T, ApiError> {
         T::read_strictly(&self.0)
     }
+
+    fn add_body(&mut self, body: Object) -> Result<(), ApiError> {
+        for (name, value) in body {
+            if self.0.contains_key(&name) {
+                let message = "given in both the query and the body";
+                return Err(ApiError::field(&name, message));
+            }
+            self.0.insert(name, value);
+        }
+        Ok(())
+    }
 }
 
 impl<S: Sync> FromRequest<S> for Fields {
     type Rejection = ApiError;
 
     async fn from_request(request: Request, _: &S) -> Result<Self, ApiError> {
-        let mut fields = query_fields(request.uri());
-        for (name, value) in body_fields(request).await? {
-            if fields.contains_key(&name) {
-                let message = "given in both the query and the body";
-                return Err(ApiError::field(&name, message));
-            }
-            fields.insert(name, value);
-        }
-        Ok(Self(fields))
+        let mut fields = Self(query_fields(request.uri()));
+        fields.add_body(body_fields(request).await?)?;
+        Ok(fields)
     }
 }
 

@@ -70,7 +70,7 @@ pub(super) fn describe_rule(paths: &mut Paths, rule: Rule) {
     }
 }
 
-fn operations(paths: &mut Paths) -> impl Iterator<Item = &mut Operation> {
+pub(super) fn operations(paths: &mut Paths) -> impl Iterator<Item = &mut Operation> {
     let methods = paths.paths.values_mut().flat_map(|path| {
         [
             &mut path.get,

@@ -3,16 +3,21 @@
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::feed::POLL_INTERVAL;
 use super::{ChangeError, Live, Removed, check_tenant, detached};
 use crate::store::StoreError;
-use crate::store::model::{Backlog, ConfigKey, Filter};
+use crate::store::model::{Backlog, ConfigKey, Filter, HookQuery, Order};
 
 /// How long a deletion waits for deliveries in flight.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_COUNTED: usize = 1_000_000;
+/// The store counts a [`Backlog`] up to this number.
+const MAX_BACKLOG_COUNTED: i64 = 1_000;
+/// How long a preview counts the hooks that would be erased, and then the quarantined requests.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+const COUNT_PAGE: usize = 1_000;
 
 /// What a deletion does with pending deliveries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,14 +87,104 @@ impl Live {
         detached(self.clone().remove_source(key, removal)).await
     }
 
-    async fn remove_tenant(self, tenant: String, removal: Removal) -> Result<Removed, ChangeError> {
-        if self.definitions().routes.tenants.contains_key(&tenant) {
+    /// Reports what [`Live::delete_tenant`] would dead-letter or erase.
+    pub(crate) async fn preview_tenant_deletion(
+        &self,
+        tenant: &str,
+        removal: Removal,
+    ) -> Result<Removed, ChangeError> {
+        check_tenant(tenant)?;
+        let backlog = self.check_tenant_removal(tenant, removal).await?;
+        if removal == Removal::Erase {
+            return Ok(self.preview_erasure(tenant).await?);
+        }
+        self.refresh().await?;
+        let paused = self.0.store.backend().paused_tenants().await?;
+        let is_stored = self.catalog().entries_of(tenant).next().is_some();
+        if !(is_stored || backlog.pending > 0 || paused.contains_key(tenant)) {
+            return Err(ChangeError::TenantNotFound);
+        }
+        Ok(preview_dead_lettering(tenant, backlog))
+    }
+
+    /// Reports what [`Live::delete_source`] would dead-letter.
+    pub(crate) async fn preview_source_deletion(
+        &self,
+        tenant: &str,
+        name: &str,
+        removal: Removal,
+    ) -> Result<Removed, ChangeError> {
+        let key = ConfigKey::source(tenant, name);
+        let (_, backlog) = self.check_source_removal(&key, removal).await?;
+        Ok(preview_dead_lettering(tenant, backlog))
+    }
+
+    async fn preview_erasure(&self, tenant: &str) -> Result<Removed, StoreError> {
+        let backend = self.0.store.backend();
+        let mut query = HookQuery {
+            limit: COUNT_PAGE,
+            ..HookQuery::default()
+        };
+        query.filter.tenant = Some(tenant.to_owned());
+        let (mut hooks, deadline) = (0, Instant::now() + COUNT_TIMEOUT);
+        loop {
+            let page = backend.list_hooks(&query).await?;
+            hooks += page.entries.len() as u64;
+            query.cursor = page.next;
+            if query.cursor.is_none() || Instant::now() >= deadline {
+                break;
+            }
+        }
+        let (mut quarantined, mut after, deadline) = (0, None, Instant::now() + COUNT_TIMEOUT);
+        loop {
+            let page = backend
+                .list_quarantined(&query.filter, Order::OldestFirst, after, COUNT_PAGE)
+                .await?;
+            quarantined += page.entries.len() as u64;
+            after = page.next;
+            if after.is_none() || Instant::now() >= deadline {
+                break;
+            }
+        }
+        Ok(Removed {
+            tenant: tenant.to_owned(),
+            dead_lettered: 0,
+            erased: hooks,
+            dry_run: true,
+            truncated: query.cursor.is_some() || after.is_some(),
+            erased_quarantined: Some(quarantined),
+        })
+    }
+
+    async fn check_tenant_removal(
+        &self,
+        tenant: &str,
+        removal: Removal,
+    ) -> Result<Backlog, ChangeError> {
+        if self.definitions().routes.tenants.contains_key(tenant) {
             return Err(ChangeError::DefinedInFile);
         }
-        let backend = self.0.store.backend();
-        let backlog = backend.backlog_of_tenant(&tenant).await?;
-        let has_backlog = backlog.pending > 0;
+        let backlog = self.0.store.backend().backlog_of_tenant(tenant).await?;
         removal.check(backlog)?;
+        Ok(backlog)
+    }
+
+    /// Returns the source's id and backlog.
+    async fn check_source_removal(
+        &self,
+        key: &ConfigKey,
+        removal: Removal,
+    ) -> Result<(String, Backlog), ChangeError> {
+        self.refresh().await?;
+        let id = self.find_source(key)?.source_id;
+        let backlog = self.0.store.backend().backlog_of(&id).await?;
+        removal.check(backlog)?;
+        Ok((id, backlog))
+    }
+
+    async fn remove_tenant(self, tenant: String, removal: Removal) -> Result<Removed, ChangeError> {
+        let has_backlog = self.check_tenant_removal(&tenant, removal).await?.pending > 0;
+        let backend = self.0.store.backend();
         let is_paused = backend.paused_tenants().await?.contains_key(&*tenant);
         let filter = Filter {
             tenant: Some(tenant.clone()),
@@ -123,14 +218,13 @@ impl Live {
             tenant,
             dead_lettered,
             erased,
+            ..Removed::default()
         })
     }
 
     async fn remove_source(self, key: ConfigKey, removal: Removal) -> Result<(), ChangeError> {
-        self.refresh().await?;
-        let id = self.find_source(&key)?.source_id;
+        let (id, _) = self.check_source_removal(&key, removal).await?;
         let backend = self.0.store.backend();
-        removal.check(backend.backlog_of(&id).await?)?;
         let _in_progress = self.0.removals.begin(key.clone());
         backend.delete_config(&key).await?;
         self.propagate().await?;
@@ -166,6 +260,16 @@ impl Live {
             }
             as_of = Some(batch.as_of);
         }
+    }
+}
+
+fn preview_dead_lettering(tenant: &str, backlog: Backlog) -> Removed {
+    Removed {
+        tenant: tenant.to_owned(),
+        dead_lettered: u64::try_from(backlog.pending).unwrap_or(0),
+        dry_run: true,
+        truncated: backlog.pending >= MAX_BACKLOG_COUNTED,
+        ..Removed::default()
     }
 }
 

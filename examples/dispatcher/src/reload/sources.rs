@@ -1,11 +1,13 @@
 //! Lists and changes API-managed sources.
 
+use dispatch_api::routes::RouteChange;
 use dispatch_api::value;
 use serde_json::{Value, json};
 
 use super::catalog::Entry;
-use super::{ChangeError, Live, SourceView, check_tenant, detached};
-use crate::config::managed::{CONFIGURED, source_id};
+use super::feed::Writer;
+use super::{ChangeError, Live, SourceChange, SourceView, check_sinks, check_tenant, detached};
+use crate::config::managed::{CONFIGURED, Compiled, source_id};
 use crate::config::redact;
 use crate::store::model::{ConfigKey, Expect, Spec};
 
@@ -56,6 +58,34 @@ impl Live {
         detached(self.clone().put_source(key, spec, Expect::Present)).await
     }
 
+    /// Reports what creating ([`Expect::Absent`]) or replacing a source would do, and checks the
+    /// destinations.
+    pub(crate) async fn preview_source(
+        &self,
+        tenant: &str,
+        name: &str,
+        spec: Spec,
+        expect: Expect,
+    ) -> Result<SourceChange, ChangeError> {
+        let (live, key) = (self.clone(), source_key(tenant, name)?);
+        let plan = detached(async move {
+            let writer = live.writer().await?;
+            let (spec, compiled) = live.validate_source(&writer, &key, spec, expect).await?;
+            let source = live.view_of(&key, spec, compiled.warnings());
+            let source = source.ok_or(ChangeError::SourceNotFound)?;
+            let change = RouteChange::set(compiled.routes);
+            let moves = live.0.router.preview(&change).await?;
+            Ok::<_, ChangeError>((source, compiled.sinks, moves))
+        });
+        let (source, sinks, moves) = plan.await?;
+        Ok(SourceChange {
+            source,
+            dry_run: true,
+            checks: Some(check_sinks(sinks).await),
+            moves: Some(moves),
+        })
+    }
+
     async fn put_source(
         self,
         key: ConfigKey,
@@ -63,24 +93,35 @@ impl Live {
         expect: Expect,
     ) -> Result<SourceView, ChangeError> {
         let mut writer = self.writer().await?;
-        let id = source_id(&key).unwrap_or_default();
-        let is_new = matches!(expect, Expect::Absent);
-        let is_stored = self.catalog().entries().contains_key(&key);
+        let (spec, compiled) = self.validate_source(&writer, &key, spec, expect).await?;
+        if !writer.put(&key, &spec, compiled, expect).await? {
+            return Err(unmet(expect));
+        }
+        let (id, created) = (source_id(&key), expect == Expect::Absent);
+        tracing::info!(source = id, created, "stored a source");
+        self.find_source(&key)
+    }
+
+    /// Returns the specification as it would be stored.
+    async fn validate_source(
+        &self,
+        writer: &Writer<'_>,
+        key: &ConfigKey,
+        spec: Spec,
+        expect: Expect,
+    ) -> Result<(Spec, Compiled), ChangeError> {
+        let id = source_id(key).unwrap_or_default();
+        let is_stored = self.catalog().entries().contains_key(key);
         if !is_stored && self.sources().load().has(&id) {
             return Err(ChangeError::SourceExists);
         }
-        if is_stored != is_new {
-            let spec = for_storage(spec);
-            let compiled = writer.validate(&key, &spec).await?;
-            if writer.put(&key, &spec, compiled, expect).await? {
-                tracing::info!(source = id, created = is_new, "stored a source");
-                return self.find_source(&key);
-            }
+        if is_stored == (expect == Expect::Absent) {
+            return Err(unmet(expect));
         }
-        match is_new {
-            true => Err(ChangeError::SourceExists),
-            false => Err(ChangeError::SourceNotFound),
-        }
+        let spec = for_storage(spec);
+        let compiled = writer.validate(key, &spec).await?;
+        self.0.removals.check(key)?;
+        Ok((spec, compiled))
     }
 
     pub(super) fn find_source(&self, key: &ConfigKey) -> Result<SourceView, ChangeError> {
@@ -93,8 +134,20 @@ impl Live {
 
     /// `None` for the entry of a tenant.
     fn view(&self, key: &ConfigKey, entry: &Entry) -> Option<SourceView> {
-        let id = source_id(key)?;
         let spec = entry.spec().cloned().unwrap_or_default();
+        Some(SourceView {
+            error: entry.error.clone(),
+            ..self.view_of(key, spec, entry.warnings.clone())?
+        })
+    }
+
+    fn view_of(
+        &self,
+        key: &ConfigKey,
+        spec: Spec,
+        mut warnings: Vec<String>,
+    ) -> Option<SourceView> {
+        let id = source_id(key)?;
         let mut spec = redact::spec(spec, &self.0.initial.registry);
         // Clients require these fields.
         let verification = spec.get("provider").cloned().unwrap_or(json!("none"));
@@ -107,7 +160,6 @@ impl Live {
             spec.entry(field).or_insert(default);
         }
         let name = key.source.clone()?;
-        let mut warnings = entry.warnings.clone();
         if self.sources().load().has(&name) {
             warnings.push(format!(
                 "name: this source replaces the file's source `{name}`, including its verification, at {}/{}/{name}",
@@ -119,10 +171,17 @@ impl Live {
             name,
             ingest_path: format!("{}/{id}", self.0.ingest_prefix),
             source_id: id,
-            error: entry.error.clone(),
+            error: None,
             warnings,
             spec,
         })
+    }
+}
+
+fn unmet(expect: Expect) -> ChangeError {
+    match expect {
+        Expect::Absent => ChangeError::SourceExists,
+        Expect::Present | Expect::Any => ChangeError::SourceNotFound,
     }
 }
 

@@ -128,6 +128,11 @@ impl Live {
         .await
     }
 
+    /// Fails where [`Live::pause_tenant`] would, and changes nothing.
+    pub(crate) async fn preview_pause(&self, tenant: &str) -> Result<(), ChangeError> {
+        self.find_tenant(tenant).await.map(drop)
+    }
+
     /// Returns whether the tenant is paused. A tenant also exists without configuration, if a source
     /// accepts its hooks or some are pending.
     async fn find_tenant(&self, tenant: &str) -> Result<bool, ChangeError> {
@@ -166,6 +171,7 @@ impl Live {
             self.restore_unchanged(key, &mut spec);
         }
         let compiled = writer.validate(key, &spec).await?;
+        self.0.removals.check(key)?;
         let change = RouteChange::set(compiled.routes.clone());
         let moves = self.0.router.preview(&change).await?;
         let report = TenantChange {

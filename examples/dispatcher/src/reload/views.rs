@@ -97,14 +97,50 @@ impl fmt::Display for SinkCheck {
     }
 }
 
-/// The result of deleting a tenant.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+/// The result of deleting a tenant, or the preview of deleting a tenant or source.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Removed {
     pub(crate) tenant: String,
     /// The number of pending deliveries that were dead-lettered.
     pub(crate) dead_lettered: u64,
     /// The number of hooks that were erased.
     pub(crate) erased: u64,
+    /// Present in a dry run: nothing was changed, and the numbers are those expected.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dry_run: bool,
+    /// Present if a dry run stopped counting, so that its numbers are lower bounds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) truncated: bool,
+    /// In a dry run of an erasure, the number of quarantined requests that would be erased.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) erased_quarantined: Option<u64>,
+}
+
+/// A source after it was created or replaced, or the preview of that.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(crate) struct SourceChange {
+    #[serde(flatten)]
+    pub(crate) source: SourceView,
+    /// Present in a dry run: nothing was changed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dry_run: bool,
+    /// In a dry run, the health checks of the destinations.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) checks: Option<Vec<SinkCheck>>,
+    /// In a dry run, what would happen to the pending deliveries.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) moves: Option<Vec<BacklogMove>>,
+}
+
+impl From<SourceView> for SourceChange {
+    fn from(source: SourceView) -> Self {
+        Self {
+            source,
+            dry_run: false,
+            checks: None,
+            moves: None,
+        }
+    }
 }
 
 /// An API-managed source. Its other fields are the keys of `[sources.NAME]`, with secrets redacted.

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
 mod client;
+mod dry_runs;
 mod quarantine;
 mod requests;
 mod scopes;

@@ -4,6 +4,7 @@ mod activity;
 mod config;
 mod dead_letters;
 mod hooks;
+mod parameters;
 mod quarantine;
 mod replays;
 mod sinks;
@@ -94,7 +95,10 @@ pub(super) fn api(operator: Arc<Operator>) -> Router {
     let mut router = OpenApiRouter::default();
     for (rule, (schemas, mut paths, handler)) in operations() {
         openapi::describe_rule(&mut paths, rule);
-        let handler = handler.route_layer(from_fn_with_state(rule, authorize));
+        let known = parameters::Known::of(&mut paths);
+        let handler = handler
+            .route_layer(from_fn_with_state(known, parameters::reject_unknown))
+            .route_layer(from_fn_with_state(rule, authorize));
         router = router.routes((schemas, paths, handler));
     }
     let (router, described) = router.split_for_parts();

@@ -2,16 +2,18 @@
 
 use axum::Json;
 use axum::http::StatusCode;
+use axum::response::{IntoResponse as _, Response};
 use serde_json::Value;
 
 use super::{ApiResult, Caller, Context};
-use crate::admin::extract::{JsonBody, Path, Query};
+use crate::admin::extract::{JsonBody, Path, Query, QueryAndDryRun};
 use crate::admin::types::{
-    DeleteSource, ErrorBody, Filtered, Page, Paging, SourceDefinition, SourceFilter, SourceSummary,
-    SourceView, Sources,
+    DeleteSource, DryRun, ErrorBody, Filtered, Page, Paging, Removed, SourceChange,
+    SourceDefinition, SourceFilter, SourceSummary, SourceView, Sources,
 };
 use crate::http::error::ApiError;
 use crate::reload::Removal;
+use crate::store::model::Expect;
 
 /// List the sources of the file and the API
 #[utoipa::path(get, path = "/v1/sources", tag = "sources", params(SourceFilter, Paging), responses(
@@ -49,9 +51,10 @@ pub(super) async fn list_sources(
 
 /// Create a source
 #[utoipa::path(
-    post, path = "/v1/tenants/{tenant}/sources", tag = "sources",
+    post, path = "/v1/tenants/{tenant}/sources", tag = "sources", params(DryRun),
     request_body(content = SourceDefinition, example = json!({"name": "billing", "sinks": [{"kind": "log"}]})),
     responses(
+        (status = 200, description = "The preview of a dry run.", body = SourceChange),
         (status = 201, description = "The source accepts hooks.", body = SourceView),
         (status = 409, description = "`source_exists` or `store_conflict`.", body = ErrorBody),
     ),
@@ -59,13 +62,23 @@ pub(super) async fn list_sources(
 pub(super) async fn create_source(
     operator: Context,
     Path(tenant): Path<String>,
+    Query(query): Query<DryRun>,
     body: ApiResult<JsonBody<SourceDefinition>>,
-) -> ApiResult<(StatusCode, Json<SourceView>)> {
+) -> ApiResult<(StatusCode, Json<SourceChange>)> {
     let JsonBody(SourceDefinition(spec)) = body.map_err(source_error)?;
     let name = spec.get("name").and_then(Value::as_str);
     let name = name.unwrap_or_default().to_owned();
+    if query.dry_run {
+        let preview = operator
+            .live
+            .preview_source(&tenant, &name, spec, Expect::Absent);
+        return Ok((StatusCode::OK, Json(preview.await.map_err(source_error)?)));
+    }
     let source = operator.live.create_source(&tenant, &name, spec).await;
-    Ok((StatusCode::CREATED, Json(source.map_err(source_error)?)))
+    Ok((
+        StatusCode::CREATED,
+        Json(source.map_err(source_error)?.into()),
+    ))
 }
 
 /// Get a source
@@ -86,10 +99,10 @@ pub(super) async fn get_source(
 ///
 /// Omitted keys return to their defaults.
 #[utoipa::path(
-    put, path = "/v1/tenants/{tenant}/sources/{name}", tag = "sources",
+    put, path = "/v1/tenants/{tenant}/sources/{name}", tag = "sources", params(DryRun),
     request_body(content = SourceDefinition, example = json!({"sinks": [{"kind": "log"}]})),
     responses(
-        (status = 200, description = "The new definition is in effect.", body = SourceView),
+        (status = 200, description = "The new definition, which is in effect, or its preview.", body = SourceChange),
         (status = 404, description = "`source_not_found`.", body = ErrorBody),
         (status = 409, description = "`source_exists` (in the file) or `store_conflict`.", body = ErrorBody),
     ),
@@ -97,15 +110,27 @@ pub(super) async fn get_source(
 pub(super) async fn replace_source(
     operator: Context,
     Path((tenant, name)): Path<(String, String)>,
+    Query(query): Query<DryRun>,
     body: ApiResult<JsonBody<SourceDefinition>>,
-) -> ApiResult<Json<SourceView>> {
+) -> ApiResult<Json<SourceChange>> {
     let JsonBody(SourceDefinition(spec)) = body.map_err(source_error)?;
-    let source = operator.live.replace_source(&tenant, &name, spec).await;
-    source.map(Json).map_err(source_error)
+    let live = &operator.live;
+    let change = match query.dry_run {
+        true => {
+            live.preview_source(&tenant, &name, spec, Expect::Present)
+                .await
+        }
+        false => live
+            .replace_source(&tenant, &name, spec)
+            .await
+            .map(Into::into),
+    };
+    change.map(Json).map_err(source_error)
 }
 
 /// Delete a source
-#[utoipa::path(delete, path = "/v1/tenants/{tenant}/sources/{name}", tag = "sources", params(DeleteSource), responses(
+#[utoipa::path(delete, path = "/v1/tenants/{tenant}/sources/{name}", tag = "sources", params(DeleteSource, DryRun), responses(
+    (status = 200, description = "The preview of a dry run.", body = Removed),
     (status = 204, description = "The source is deleted."),
     (status = 404, description = "`source_not_found`.", body = ErrorBody),
     (status = 409, description = "`source_has_deliveries`.", body = ErrorBody),
@@ -113,14 +138,20 @@ pub(super) async fn replace_source(
 pub(super) async fn delete_source(
     operator: Context,
     Path((tenant, name)): Path<(String, String)>,
-    Query(query): Query<DeleteSource>,
-) -> ApiResult<StatusCode> {
-    let removal = match query.deliveries.as_deref() {
+    QueryAndDryRun(query): QueryAndDryRun<Filtered<DeleteSource, DryRun>>,
+) -> ApiResult<Response> {
+    let removal = match query.filter.deliveries.as_deref() {
         Some("dead_letter") => Removal::DeadLetter,
         _ => Removal::IfDrained,
     };
+    if query.options.dry_run {
+        let preview = operator
+            .live
+            .preview_source_deletion(&tenant, &name, removal);
+        return Ok(Json(preview.await?).into_response());
+    }
     operator.live.delete_source(&tenant, &name, removal).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 fn source_error(error: impl Into<ApiError>) -> ApiError {

@@ -3,10 +3,10 @@
 use axum::Json;
 
 use super::{ApiResult, Caller, Context};
-use crate::admin::extract::{JsonBody, Path, Query, QueryAndBody};
+use crate::admin::extract::{JsonBody, Path, Query, QueryAndBody, QueryAndDryRun};
 use crate::admin::types::{
-    DeleteTenant, DryRun, ErrorBody, Page, Paging, PendingDeliveries, Removed, TenantChange,
-    TenantDefinition, TenantPause, TenantSummary, TenantView,
+    DeleteTenant, DryRun, ErrorBody, Filtered, Page, Paging, PendingDeliveries, Removed,
+    TenantChange, TenantDefinition, TenantPause, TenantSummary, TenantView,
 };
 use crate::http::error::ApiError;
 use crate::http::grant::{Rule, Scope};
@@ -85,7 +85,7 @@ pub(super) async fn put_tenant_sinks(
 /// Pause a tenant
 ///
 /// Its hooks are still accepted, and stay pending at every sink.
-#[utoipa::path(post, path = "/v1/tenants/{tenant}/pause", tag = "tenants", responses(
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/pause", tag = "tenants", params(DryRun), responses(
     (status = 200, description = "The paused tenant.", body = TenantPause),
     (status = 404, description = "`tenant_not_found`.", body = ErrorBody),
     (status = 409, description = "`store_conflict`.", body = ErrorBody),
@@ -93,27 +93,38 @@ pub(super) async fn put_tenant_sinks(
 pub(super) async fn pause_tenant(
     operator: Context,
     Path(tenant): Path<String>,
+    QueryAndDryRun(query): QueryAndDryRun<DryRun>,
 ) -> ApiResult<Json<TenantPause>> {
-    operator.live.pause_tenant(&tenant, true).await?;
-    Ok(Json(TenantPause {
-        tenant,
-        paused: true,
-    }))
+    set_paused(operator, tenant, true, query).await
 }
 
 /// Resume a tenant
-#[utoipa::path(post, path = "/v1/tenants/{tenant}/resume", tag = "tenants", responses(
+#[utoipa::path(post, path = "/v1/tenants/{tenant}/resume", tag = "tenants", params(DryRun), responses(
     (status = 200, description = "The resumed tenant.", body = TenantPause),
     (status = 404, description = "`tenant_not_found`.", body = ErrorBody),
 ))]
 pub(super) async fn resume_tenant(
     operator: Context,
     Path(tenant): Path<String>,
+    QueryAndDryRun(query): QueryAndDryRun<DryRun>,
 ) -> ApiResult<Json<TenantPause>> {
-    operator.live.pause_tenant(&tenant, false).await?;
+    set_paused(operator, tenant, false, query).await
+}
+
+async fn set_paused(
+    operator: Context,
+    tenant: String,
+    paused: bool,
+    DryRun { dry_run }: DryRun,
+) -> ApiResult<Json<TenantPause>> {
+    match dry_run {
+        true => operator.live.preview_pause(&tenant).await?,
+        false => operator.live.pause_tenant(&tenant, paused).await?,
+    }
     Ok(Json(TenantPause {
         tenant,
-        paused: false,
+        paused,
+        dry_run,
     }))
 }
 
@@ -121,8 +132,8 @@ pub(super) async fn resume_tenant(
 ///
 /// Erasing can take minutes on a large store. It continues if the client disconnects, and can be
 /// repeated. It also requires `dlq:write` and `quarantine:write`.
-#[utoipa::path(delete, path = "/v1/tenants/{tenant}", tag = "tenants", params(DeleteTenant), responses(
-    (status = 200, description = "The tenant is deleted.", body = Removed),
+#[utoipa::path(delete, path = "/v1/tenants/{tenant}", tag = "tenants", params(DeleteTenant, DryRun), responses(
+    (status = 200, description = "The deletion, or its preview.", body = Removed),
     (status = 404, description = "`tenant_not_found`.", body = ErrorBody),
     (status = 409, description = "`tenant_has_deliveries`, `tenant_read_only` or `store_conflict`.", body = ErrorBody),
 ))]
@@ -130,8 +141,9 @@ pub(super) async fn delete_tenant(
     operator: Context,
     caller: Caller,
     Path(tenant): Path<String>,
-    QueryAndBody(request): QueryAndBody<DeleteTenant>,
+    QueryAndBody(request): QueryAndBody<Filtered<DeleteTenant, DryRun>>,
 ) -> ApiResult<Json<Removed>> {
+    let (dry_run, request) = (request.options.dry_run, request.filter);
     if request.erase {
         caller.check(Rule::Global(&[Scope::DlqWrite, Scope::QuarantineWrite]))?;
     }
@@ -140,7 +152,16 @@ pub(super) async fn delete_tenant(
         (false, Some(PendingDeliveries::DeadLetter)) => Removal::DeadLetter,
         (false, None) => Removal::IfDrained,
     };
-    match operator.live.delete_tenant(&tenant, removal).await {
+    let removed = match dry_run {
+        true => {
+            operator
+                .live
+                .preview_tenant_deletion(&tenant, removal)
+                .await
+        }
+        false => operator.live.delete_tenant(&tenant, removal).await,
+    };
+    match removed {
         Err(ChangeError::HasDeliveries(backlog)) => {
             Err(ApiError::conflict("tenant_has_deliveries")
                 .with_backlog(backlog.pending, backlog.in_flight))

@@ -21,8 +21,8 @@ pub(crate) use self::scalars::Time;
 pub(crate) use self::status::*;
 pub(crate) use crate::http::error::ErrorBody;
 pub(crate) use crate::reload::{
-    Broken, CheckStatus, Explanation, Removed, Sample, SourceSummary, SourceView, TenantChange,
-    TenantSummary, TenantView,
+    Broken, CheckStatus, Explanation, Removed, Sample, SourceChange, SourceSummary, SourceView,
+    TenantChange, TenantSummary, TenantView,
 };
 pub(crate) use crate::store::model::{
     BlockedKey, DeadLettered, HookRecord, Outage, Period, QuarantineDeleted, QuarantineEntry,

@@ -255,9 +255,10 @@ pub(crate) struct AbandonOptions {
 #[derive(Debug, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct DryRun {
-    /// Validates the sinks, checks their destinations and reports which backlog would move, but
-    /// changes nothing.
+    /// Validates the request and reports what it would do, but changes nothing.
     #[serde(default, deserialize_with = "scalars::flag")]
+    // Older releases reject the parameter on some routes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) dry_run: bool,
 }
 

@@ -66,6 +66,9 @@ pub(crate) struct Sources {
 pub(crate) struct TenantPause {
     pub(crate) tenant: String,
     pub(crate) paused: bool,
+    /// Present in a dry run: `paused` is the state that the request would set.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) dry_run: bool,
 }
 
 /// A list without pages.

@@ -401,11 +401,17 @@ pub enum TenantCommand {
     Pause {
         /// The name of the tenant
         tenant: String,
+        /// Check the request, but change nothing
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Resume delivery of a tenant's hooks
     Resume {
         /// The name of the tenant
         tenant: String,
+        /// Check the request, but change nothing
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Delete a tenant and its API-managed sources; by default, pending hooks prevent this
     Delete {
@@ -417,6 +423,9 @@ pub enum TenantCommand {
         /// Also delete all its hooks, bodies and quarantined requests, irreversibly
         #[arg(long)]
         erase: bool,
+        /// Show what would be dead-lettered or erased, but change nothing
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 

@@ -90,6 +90,15 @@ impl Api {
         self.request(Method::POST, segments)
     }
 
+    /// Starts a request for the OpenAPI document, which is not below `/v1`.
+    pub(super) fn openapi(&self) -> Request<'_> {
+        let mut request = self.get(&[]);
+        if let Ok(mut path) = request.url.path_segments_mut() {
+            path.pop().push("openapi.json");
+        }
+        request
+    }
+
     /// The status of the service, with at most `limit` entries in each list.
     pub(super) async fn status(&self, limit: usize) -> Result<Status> {
         let query = StatusQuery {
@@ -165,8 +174,8 @@ pub(super) struct Request<'a> {
 
 impl Request<'_> {
     pub(super) fn query(mut self, query: &impl Serialize) -> Result<Self> {
-        self.url
-            .set_query(Some(&serde_urlencoded::to_string(query)?));
+        let query = serde_urlencoded::to_string(query)?;
+        self.url.set_query((!query.is_empty()).then_some(&query));
         Ok(self)
     }
 

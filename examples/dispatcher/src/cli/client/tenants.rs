@@ -11,10 +11,12 @@ use super::api::Api;
 use super::output::{Output, joined, optional, variant};
 use super::{names, read_input};
 use crate::admin::types::{
-    CheckStatus, DeleteTenant, DryRun, Page, PendingDeliveries, Removed, Sources, TenantChange,
-    TenantDefinition, TenantPause, TenantSummary, TenantView,
+    CheckStatus, DeleteTenant, DryRun, Filtered, Page, PendingDeliveries, Removed, Sources,
+    TenantChange, TenantDefinition, TenantPause, TenantSummary, TenantView,
 };
 use crate::cli::args::operate::TenantCommand;
+
+const DRY_RUN: &str = "dry run, nothing was changed";
 
 pub(super) async fn run(api: &Api, command: TenantCommand) -> Result<Output> {
     match command {
@@ -27,15 +29,20 @@ pub(super) async fn run(api: &Api, command: TenantCommand) -> Result<Output> {
             file,
             dry_run,
         } => set(api, &tenant, &file, dry_run).await,
-        TenantCommand::Pause { tenant } => pause_or_resume(api, &tenant, "pause").await,
-        TenantCommand::Resume { tenant } => pause_or_resume(api, &tenant, "resume").await,
+        TenantCommand::Pause { tenant, dry_run } => {
+            pause_or_resume(api, &tenant, "pause", dry_run).await
+        }
+        TenantCommand::Resume { tenant, dry_run } => {
+            pause_or_resume(api, &tenant, "resume", dry_run).await
+        }
         TenantCommand::Delete {
             tenant,
             dead_letter,
             erase,
+            dry_run,
         } => {
             let deliveries = dead_letter.then_some(PendingDeliveries::DeadLetter);
-            delete(api, &tenant, DeleteTenant { deliveries, erase }).await
+            delete(api, &tenant, DeleteTenant { deliveries, erase }, dry_run).await
         }
     }
 }
@@ -106,7 +113,7 @@ async fn set(api: &Api, tenant: &str, file: &Path, dry_run: bool) -> Result<Outp
         .send()
         .await?;
     let result = match (change.dry_run, change.created) {
-        (true, _) => "dry run, nothing was changed",
+        (true, _) => DRY_RUN,
         (false, true) => "created",
         (false, false) => "updated",
     };
@@ -153,20 +160,41 @@ fn read_definition(file: &Path) -> Result<TenantDefinition> {
     }
 }
 
-async fn pause_or_resume(api: &Api, tenant: &str, action: &str) -> Result<Output> {
-    let state: TenantPause = api.post(&["tenants", tenant, action]).send().await?;
+async fn pause_or_resume(api: &Api, tenant: &str, action: &str, dry_run: bool) -> Result<Output> {
+    if dry_run {
+        ensure_dry_runs(api).await?;
+    }
+    let request = api.post(&["tenants", tenant, action]);
+    let state: TenantPause = request.query(&DryRun { dry_run })?.send().await?;
     let row = [state.tenant.clone(), state.paused.to_string()];
-    Ok(Output::table(&state, ["TENANT", "PAUSED"], [row]))
+    Ok(Output::table(&state, ["TENANT", "PAUSED"], [row])
+        .with_notes(state.dry_run.then_some(DRY_RUN)))
 }
 
-async fn delete(api: &Api, tenant: &str, options: DeleteTenant) -> Result<Output> {
+/// An older release ignores `dry_run` in a pause or resume, and would apply the request.
+async fn ensure_dry_runs(api: &Api) -> Result<()> {
+    let document: Value = api.openapi().send().await?;
+    let parameters = &document["paths"]["/v1/tenants/{tenant}/pause"]["post"]["parameters"];
+    let mut parameters = parameters.as_array().into_iter().flatten();
+    ensure!(
+        parameters.any(|parameter| parameter["name"] == "dry_run"),
+        "the service is of an older release, which has no dry run of this command"
+    );
+    Ok(())
+}
+
+async fn delete(api: &Api, tenant: &str, options: DeleteTenant, dry_run: bool) -> Result<Output> {
     // The API erases any name, so that an interrupted erasure can be repeated.
     let is_known = !options.erase || names::exists(api, &["tenants", tenant, "sinks"]).await?;
     let request = api.request(Method::DELETE, &["tenants", tenant]);
+    let query = Filtered {
+        filter: options,
+        options: DryRun { dry_run },
+    };
     // The time that this takes grows with the tenant's data.
-    let removed: Removed = request.query(&options)?.without_timeout().send().await?;
+    let removed: Removed = request.query(&query)?.without_timeout().send().await?;
     ensure!(
-        is_known || removed.erased > 0,
+        is_known || removed.erased > 0 || removed.truncated,
         "there is no tenant named `{tenant}`, and no hook was erased"
     );
     let header = ["TENANT", "DEAD_LETTERED", "ERASED"];
@@ -175,5 +203,15 @@ async fn delete(api: &Api, tenant: &str, options: DeleteTenant) -> Result<Output
         removed.dead_lettered.to_string(),
         removed.erased.to_string(),
     ];
-    Ok(Output::table(&removed, header, [row]))
+    let quarantined = removed.erased_quarantined.filter(|count| *count > 0);
+    Ok(Output::table(&removed, header, [row])
+        .with_notes(
+            quarantined.map(|count| format!("{count} quarantined requests would be erased")),
+        )
+        .with_notes(
+            removed
+                .truncated
+                .then_some("counting stopped early; there may be more"),
+        )
+        .with_notes(removed.dry_run.then_some(DRY_RUN)))
 }
