@@ -54,6 +54,7 @@ pub(super) struct Capacity {
     routes: Option<Arc<RouteSnapshot>>,
     windows: HashMap<Arc<str>, Windows>,
     has_filled_window: bool,
+    is_paused: bool,
 }
 
 #[derive(Debug, Default)]
@@ -77,7 +78,9 @@ impl Capacity {
         &mut self,
         routes: Arc<RouteSnapshot>,
         windows: HashMap<Arc<str>, Windows>,
+        is_paused: bool,
     ) {
+        self.is_paused = is_paused;
         self.routes = Some(routes);
         self.windows = windows;
         self.has_filled_window = false;
@@ -105,7 +108,7 @@ impl Capacity {
             .get(sink)
             .is_some_and(|windows| windows.default == 0);
         let profile = self.routes.as_ref().and_then(|routes| routes.profile(sink));
-        if profile.is_some_and(|profile| is_closed || !profile.is_available)
+        if profile.is_some_and(|profile| self.is_paused || is_closed || !profile.is_available)
             || held.bytes >= free.bytes
         {
             return 0;

@@ -58,12 +58,16 @@ impl<O: Outbox> Dispatcher<O> {
         services: HostServices,
         settings: DispatchSettings,
     ) -> Self {
+        let controls = Controls {
+            paused: watch::Sender::new(settings.paused),
+            ..Controls::default()
+        };
         Self {
             outbox,
             routes,
             services,
             settings,
-            controls: Controls::default(),
+            controls,
         }
     }
 
@@ -124,6 +128,22 @@ impl<O: Outbox> Dispatcher<O> {
         let (sink, holds) = (sink.into(), self.controls.holds.clone());
         holds.send_modify(|held| held.push(Arc::clone(&sink)));
         Hold { sink, holds }
+    }
+
+    /// Pauses or resumes delivery to all sinks, for this dispatcher only.
+    ///
+    /// Requests in flight finish, and unsent deliveries are released shortly after this call. The
+    /// dispatcher keeps calling [`Outbox::claim`], with capacity only for sinks that have no route.
+    pub fn set_paused(&self, paused: bool) {
+        self.controls
+            .paused
+            .send_if_modified(|current| std::mem::replace(current, paused) != paused);
+    }
+
+    /// Whether delivery is [paused](Dispatcher::set_paused).
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        *self.controls.paused.borrow()
     }
 
     /// Delivers until it is stopped, and reports what was in flight then. Dropping the future loses

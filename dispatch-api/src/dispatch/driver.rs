@@ -31,6 +31,7 @@ pub(super) struct Controls {
     pub(super) requests: watch::Sender<Vec<RetryAt>>,
     /// The sink of each live hold.
     pub(super) holds: watch::Sender<Vec<Arc<str>>>,
+    pub(super) paused: watch::Sender<bool>,
 }
 
 pub(super) struct RetryAt {
@@ -52,6 +53,7 @@ pub(super) struct Driver<'a, O: Outbox> {
     swaps: watch::Receiver<()>,
     requests: watch::Receiver<Vec<RetryAt>>,
     holds: watch::Receiver<Vec<Arc<str>>>,
+    paused: watch::Receiver<bool>,
     handover: Handover,
     /// The end of the lease when it was last read.
     leased_until: Option<Instant>,
@@ -80,6 +82,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             swaps: routes.swaps(),
             requests: controls.requests.subscribe(),
             holds: controls.holds.subscribe(),
+            paused: controls.paused.subscribe(),
             handover: Handover::default(),
             leased_until: None,
             needs_round: false,
@@ -212,7 +215,10 @@ impl<'a, O: Outbox> Driver<'a, O> {
                     .map(|sink| (Arc::clone(sink), Windows::uniform(0))),
             );
         }
-        claim.capacity.begin_claim(Arc::clone(snapshot), windows);
+        let is_paused = *self.paused.borrow();
+        claim
+            .capacity
+            .begin_claim(Arc::clone(snapshot), windows, is_paused);
     }
 
     /// Settles the deliveries that have ended, and frees their capacity.
@@ -297,6 +303,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             Ok(()) = self.swaps.changed() => self.load_routes(),
             Ok(()) = self.requests.changed() => self.apply_requests(),
             Ok(()) = self.holds.changed() => {}
+            Ok(()) = self.paused.changed() => {}
             () = self.executor.finish_attempts() => {}
             () = until(timer) => {}
         }
@@ -310,7 +317,9 @@ impl<'a, O: Outbox> Driver<'a, O> {
         for held in &*self.holds.borrow() {
             self.executor.scheduler.recall(Some(held), None);
         }
-        if !self.is_stopping() {
+        if *self.paused.borrow() {
+            self.executor.scheduler.recall(None, None);
+        } else if !self.is_stopping() {
             self.executor.start_attempts();
         }
     }

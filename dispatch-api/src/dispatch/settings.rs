@@ -35,6 +35,8 @@ pub struct DispatchSettings {
     pub route_patience: Duration,
     /// What every message says of its origin.
     pub origin: Option<Arc<Origin>>,
+    /// Whether the dispatcher starts [paused](super::Dispatcher::set_paused). Default `false`.
+    pub paused: bool,
 }
 
 impl DispatchSettings {
@@ -58,6 +60,7 @@ impl Default for DispatchSettings {
             breaker: true,
             route_patience: Duration::ZERO,
             origin: None,
+            paused: false,
         }
     }
 }

@@ -6,6 +6,7 @@ mod breakers;
 mod built;
 mod failing;
 mod order;
+mod pausing;
 mod routing;
 mod simulation;
 mod stopping;
