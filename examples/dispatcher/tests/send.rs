@@ -595,3 +595,13 @@ async fn output_that_is_closed_is_told_and_every_hook_is_delivered_all_the_same(
     has(&stderr, "writing to standard output failed");
     assert_eq!(server.messages("hooks").unwrap().len(), 300);
 }
+
+#[tokio::test]
+async fn a_paused_configuration_is_rejected() {
+    let workplace = Workplace::new(
+        "dispatch.paused = true\nsources.github.sinks = ['main']\nsinks.main.kind = 'log'",
+    );
+    let ran = workplace.send(&hooks("acme", 1), &[]).await;
+    assert_eq!(ran.status, 1, "{}", ran.stderr);
+    has(&ran.stderr, "`dispatch.paused = true`: remove that setting");
+}

@@ -31,6 +31,9 @@ pub(super) struct RawDispatch {
     /// Obsolete. It is ignored, with a warning.
     #[schemars(extend("deprecated" = true))]
     max_retrying_per_sink: Option<usize>,
+    /// The node accepts hooks and delivers none, until a reload or restart without this setting.
+    /// The pauses of sinks and tenants are not affected. Default false.
+    paused: bool,
     /// When failed deliveries are retried.
     retry: RawRetry,
     /// The name of this installation in messages and metrics. Default: none in messages, `default`
@@ -65,6 +68,7 @@ impl RawDispatch {
 
     pub(super) fn validate(&self, problems: &mut Problems) -> DispatchSettings {
         let mut settings = DispatchSettings::default();
+        settings.paused = self.paused;
         if let Some(count) = self.max_inflight.and_then(NonZeroUsize::new) {
             settings.max_inflight = count;
         }

@@ -21,7 +21,7 @@ use super::store::RawStore;
 use super::{Config, redact, under};
 use crate::ingest::{RawHttp, RawQuarantine, RawRateLimits, RawSource};
 
-/// The sections that SIGHUP does not apply, apart from their `auth` tables.
+/// The sections that SIGHUP does not apply, apart from their [`RELOADED_KEYS`].
 const STARTUP_SECTIONS: [&str; 6] = [
     "admin",
     "claim_check",
@@ -30,6 +30,8 @@ const STARTUP_SECTIONS: [&str; 6] = [
     "quarantine",
     "store",
 ];
+/// `admin.auth`, `claim_check.auth` and `dispatch.paused`.
+const RELOADED_KEYS: [&str; 2] = ["auth", "paused"];
 
 /// The configuration file of `dispatcher`.
 #[derive(Default, Deserialize, JsonSchema)]
@@ -215,7 +217,7 @@ impl RawConfig {
 fn fingerprint(section: &Value) -> Fingerprint {
     let members = section.as_object().into_iter().flatten();
     let mut lines: Vec<String> = members
-        .filter(|(key, _)| *key != "auth")
+        .filter(|(key, _)| !RELOADED_KEYS.contains(&key.as_str()))
         .map(|(key, value)| format!("{key}={value}"))
         .collect();
     lines.sort_unstable();
@@ -242,5 +244,19 @@ impl Definitions {
 impl fmt::Debug for Definitions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Definitions").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn pausing_requires_no_restart() {
+        let absent = fingerprint(&Value::Null);
+        assert!(fingerprint(&json!({"paused": true})) == absent);
+        assert!(fingerprint(&json!({"paused": true, "max_inflight": 1})) != absent);
     }
 }

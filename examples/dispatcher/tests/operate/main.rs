@@ -610,3 +610,25 @@ async fn a_replay_that_is_killed_goes_on_runs_once_and_leaves_live_hooks_on_time
         messages.len() - ids.len()
     );
 }
+
+#[tokio::test]
+async fn a_paused_node_accepts_hooks_and_delivers_them_after_a_restart_without_the_setting() {
+    let server = server_with(&["hooks"]).await;
+    let paused = "[dispatch]\npaused = true\n";
+    let (workplace, mut service) = serve_with(&server, |config| {
+        config.replace("[dispatch.retry]", &format!("{paused}[dispatch.retry]"))
+    })
+    .await;
+    let api = Api(&service, support::client());
+    assert_eq!(post(&api.1, &service.url, 0).await, Some(201));
+    let is_long_due = |due: &Value| due.as_i64() >= Some(500);
+    api.until_matches("/v1/sinks", "/sinks/0/oldest_due_ms", is_long_due)
+        .await;
+    assert!(ids(&server, "hooks").is_empty());
+    service.child.kill().await.unwrap();
+
+    let config = workplace.read("dispatcher.toml").replace(paused, "");
+    workplace.write("dispatcher.toml", &config);
+    let _service = Service::start(&workplace, &[]).await;
+    until("the hook arrives", || ids(&server, "hooks").len() == 1).await;
+}

@@ -105,6 +105,13 @@ async fn open_for_send(path: &Path, registry: &Registry) -> Result<(Config, Sqli
     let mut config = Config::load_for_routing(path, registry, HostServices::new())
         .map_err(|problems| problems_in(path, &problems))?;
     config.warn(path);
+    if config.settings.paused {
+        return Err(
+            "`send` would never finish with `dispatch.paused = true`: remove that setting, or use \
+             `serve` to accept hooks without delivering them"
+                .to_owned(),
+        );
+    }
     let settings = config.store.clone().unwrap_or_default();
     if settings.location.is_shared() {
         return Err(
