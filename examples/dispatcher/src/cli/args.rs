@@ -105,7 +105,7 @@ pub enum Command {
 #[derive(Debug, clap::Args)]
 #[group(required = true, multiple = false)]
 pub struct StoreArgs {
-    /// The configuration; only its store.url is read
+    /// The configuration; only its store.url is read, and store.secrets_key by `restore`
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// The store's file

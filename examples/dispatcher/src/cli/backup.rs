@@ -3,12 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use dispatch_api::plugin::HostServices;
-use host_common::terminal::{Exit, could_not_start, print, problems_in};
+use host_common::terminal::{Exit, could_not_start, escape, print, problems_in, tell, warn};
 
 use crate::cli::args::StoreArgs;
-use crate::config::{DEFAULT_STORE, store_url};
+use crate::config::{DEFAULT_STORE, store_keys, store_url};
 use crate::store::Location;
-use crate::store::backup::{self, BackupError, Contents};
+use crate::store::backup::{self, BackupError, Change, Contents};
+use crate::store::model::ConfigKey;
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -32,15 +33,55 @@ pub(crate) fn create(store: StoreArgs, output: &Path) -> Exit {
 
 pub(crate) fn restore(store: StoreArgs, input: &Path) -> Exit {
     let now = HostServices::new().unix_ms();
-    match store_file(store).and_then(|store| Ok(backup::restore(input, &store, now)?)) {
-        Ok(restored) => {
-            let mut text = format!("restored {}\n", describe(restored.contents));
-            if let Some(previous) = restored.previous {
-                text += &format!("the previous store is now {}\n", previous.display());
-            }
-            print(&text)
-        }
-        Err(error) => could_not_start(&error),
+    let keys = match &store.config {
+        Some(path) => store_keys(path).map_err(|problems| problems_in(path, &problems)),
+        None => Err("--store names no configuration".to_owned()),
+    };
+    let restored = store_file(store)
+        .and_then(|store| Ok(backup::restore(input, &store, keys.as_ref().ok(), now)?));
+    let restored = match restored {
+        Ok(restored) => restored,
+        Err(error) => return could_not_start(&error),
+    };
+    let mut text = format!("restored {}\n", describe(restored.contents));
+    for (key, change) in restored.undone.iter().flatten() {
+        text += &format!("{}\n", escape(&describe_change(key, *change)));
+    }
+    if let Some(previous) = restored.previous {
+        text += &format!("the previous store is now {}\n", previous.display());
+    }
+    let exit = print(&text);
+    if let Err(error) = restored.undone {
+        warn(&format!(
+            "could not compare the tenants and sources with the previous store: {error}"
+        ));
+    }
+    if let Err(cause) = keys
+        && !restored.key_ids.is_empty()
+    {
+        warn(&format!(
+            "could not check store.secrets_key, which must include the key with id {}: {cause}",
+            restored.key_ids.join(" and ")
+        ));
+    }
+    tell(
+        &"pending hooks go to the destinations in the backup as soon as the service starts: start it \
+          with `dispatch.paused = true`, check the tenants and sources, then remove the setting and \
+          send SIGHUP",
+    );
+    exit
+}
+
+fn describe_change(key: &ConfigKey, change: Change) -> String {
+    let effect = match change {
+        Change::Created => "created after the backup; it no longer exists",
+        Change::Changed => "changed after the backup; its earlier definition applies again",
+        Change::Deleted => "deleted after the backup; it exists again",
+        Change::Unknown => "possibly changed after the backup; its definition cannot be read",
+    };
+    match &key.source {
+        Some(name) => format!("source {}.{name}: {effect}", key.tenant),
+        None => format!("tenant {}: {effect}", key.tenant),
     }
 }
 

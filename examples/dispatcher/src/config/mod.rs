@@ -30,7 +30,7 @@ pub(crate) use self::file::{ConfigFile, Definitions};
 pub(crate) use self::listeners::is_exposed;
 pub(crate) use self::schema::{schema, sink_options_schema};
 pub(crate) use self::sinks::SinkFactory;
-pub(crate) use self::store::{DEFAULT_STORE, default_store, store_url};
+pub(crate) use self::store::{DEFAULT_STORE, default_store, store_keys, store_url};
 use crate::claim_check::ClaimSettings;
 use crate::http::auth::Access;
 use crate::ingest::{HttpSettings, Sources};

@@ -94,3 +94,23 @@ pub(crate) fn store_url(path: &Path) -> Result<Option<String>, Problems> {
     }
     problems.into_result(url.as_str().map(str::to_owned))
 }
+
+/// Reads `store.secrets_key` alone. The result has no keys if the file sets none.
+pub(crate) fn store_keys(path: &Path) -> Result<SecretsKeys, Problems> {
+    const FIELD: &str = "store.secrets_key";
+    let document = file::parse(&Document::read(path)?)?;
+    let mut problems = Problems::new();
+    let keys = document["store"]["secrets_key"].clone();
+    let keys = environment::fill(keys, FIELD, &HostServices::new(), &mut problems);
+    problems.into_result(())?;
+    let keys = match serde_json::from_value::<Option<RawKeys>>(keys) {
+        Ok(keys) => SecretsKeys::parse(keys.iter().flat_map(RawKeys::expose))
+            .map_err(|error| error.to_string()),
+        Err(_) => Err("expected a key, or a list of keys".to_owned()),
+    };
+    keys.map_err(|cause| {
+        let mut problems = Problems::new();
+        problems.add(FIELD, cause);
+        problems
+    })
+}

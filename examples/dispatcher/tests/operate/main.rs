@@ -5,6 +5,7 @@ mod client;
 mod dry_runs;
 mod quarantine;
 mod requests;
+mod restore;
 mod scopes;
 mod search;
 mod shop;

@@ -3,6 +3,8 @@
 //! Both write a temporary file, verify and sync it, and rename it last, so that an interrupted run
 //! leaves nothing that looks complete.
 
+mod definitions;
+
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, fchown};
@@ -10,8 +12,12 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
+pub(crate) use self::definitions::Change;
+use self::definitions::Definitions;
 use super::open::{self, FileError};
 use super::path::{resolve, sibling};
+use crate::store::SecretsKeys;
+use crate::store::model::ConfigKey;
 use crate::store::model::DeliveryState::{Dead, Pending};
 
 /// A failure, and the file that it concerns.
@@ -19,13 +25,21 @@ use crate::store::model::DeliveryState::{Dead, Pending};
 #[error("{}: {cause}", path.display())]
 pub(crate) struct BackupError {
     path: PathBuf,
-    cause: FileError,
+    cause: Cause,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Cause {
+    #[error(transparent)]
+    File(FileError),
+    #[error("{0}; nothing was restored")]
+    Key(String),
 }
 
 fn at<E: Into<FileError>>(path: &Path) -> impl FnOnce(E) -> BackupError {
     move |cause| BackupError {
         path: path.to_owned(),
-        cause: cause.into(),
+        cause: Cause::File(cause.into()),
     }
 }
 
@@ -42,6 +56,10 @@ pub(crate) struct Restored {
     pub(crate) contents: Contents,
     /// Where the previous store is now, if there was one.
     pub(crate) previous: Option<PathBuf>,
+    /// The ids of the keys that the restored store needs.
+    pub(crate) key_ids: Vec<String>,
+    /// The changes that the restore has undone, or why the previous store cannot be read.
+    pub(crate) undone: Result<Vec<(ConfigKey, Change)>, BackupError>,
 }
 
 /// Writes a consistent snapshot of `store` to the new file `output`. Writers are not blocked.
@@ -58,12 +76,35 @@ pub(crate) fn create(store: &Path, output: &Path) -> Result<Contents, BackupErro
 }
 
 /// Replaces `store` with the contents of `backup`. The previous store is renamed, not deleted.
-pub(crate) fn restore(backup: &Path, store: &Path, now_ms: u64) -> Result<Restored, BackupError> {
+///
+/// With `keys`, it replaces nothing unless they can read the backup.
+pub(crate) fn restore(
+    backup: &Path,
+    store: &Path,
+    keys: Option<&SecretsKeys>,
+    now_ms: u64,
+) -> Result<Restored, BackupError> {
     let target = resolve(store).map_err(at(store))?;
     let lock = open::lock(&target).map_err(at(store))?;
     adopt_owner(&lock, &target).map_err(at(store))?;
     let snapshot = Snapshot::take(backup, &target)?;
     adopt_owner(snapshot.file.as_file(), &target).map_err(at(store))?;
+    let restored = definitions_in(snapshot.file.path()).map_err(at(backup))?;
+    if let Some(keys) = keys {
+        for key_id in &restored.key_ids {
+            keys.check(key_id).map_err(|error| BackupError {
+                path: backup.to_owned(),
+                cause: Cause::Key(error.to_string()),
+            })?;
+        }
+    }
+    // A corrupt store is a common reason to restore, so this failure is only reported.
+    let undone = match target.exists() {
+        true => definitions_in(&target)
+            .map_err(at(store))
+            .map(|current| current.changes_since(&restored, &keys.cloned().unwrap_or_default())),
+        false => Ok(Vec::new()),
+    };
     let previous = sibling(&target, &format!(".replaced-{now_ms}"));
     // The log must go too: SQLite would apply it to the restored file, and corrupt that.
     for suffix in ["-shm", "-wal", ""] {
@@ -75,7 +116,13 @@ pub(crate) fn restore(backup: &Path, store: &Path, now_ms: u64) -> Result<Restor
     Ok(Restored {
         contents: snapshot.publish(&target).map_err(at(store))?,
         previous: previous.exists().then_some(previous),
+        key_ids: restored.key_ids,
+        undone,
     })
+}
+
+fn definitions_in(path: &Path) -> Result<Definitions, FileError> {
+    Ok(Definitions::read(&open_store(path)?)?)
 }
 
 /// A verified copy that does not have its final name yet. Only its owner can read it.
