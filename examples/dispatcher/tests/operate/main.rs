@@ -4,6 +4,7 @@
 mod client;
 mod dry_runs;
 mod quarantine;
+mod rendering;
 mod requests;
 mod restore;
 mod scopes;

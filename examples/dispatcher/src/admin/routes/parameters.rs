@@ -15,7 +15,9 @@ use utoipa::openapi::path::{ParameterIn, Paths};
 use super::ApiResult;
 use crate::admin::extract::Parameters as _;
 use crate::admin::openapi;
-use crate::admin::types::{AbandonOptions, DeliveryFilter, RangeFilter, ReplayOptions, Resend};
+use crate::admin::types::{
+    AbandonOptions, DeliveryFilter, RangeFilter, ReplayOptions, ReplayToOptions, Resend,
+};
 use crate::http::error::ApiError;
 
 /// The query parameters of one route.
@@ -69,6 +71,7 @@ fn body_fields_in_query(operation: Option<&str>) -> Vec<String> {
             DeliveryFilter::names(),
             RangeFilter::names(),
             ReplayOptions::names(),
+            ReplayToOptions::names(),
         ]
         .concat(),
         _ => Vec::new(),

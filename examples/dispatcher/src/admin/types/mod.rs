@@ -4,6 +4,7 @@
 
 mod activity;
 mod definitions;
+mod nodes;
 mod problems;
 mod replays;
 mod requests;
@@ -13,6 +14,7 @@ mod status;
 
 pub(crate) use self::activity::*;
 pub(crate) use self::definitions::*;
+pub(crate) use self::nodes::*;
 pub(crate) use self::problems::*;
 pub(crate) use self::replays::*;
 pub(crate) use self::requests::*;

@@ -11,7 +11,7 @@ use super::{DeliveryFilter, resolve_time};
 use crate::http::error::ApiError;
 use crate::store::model::{Filter, ReplayKind, ReplayState};
 
-/// Selects the hooks of a replay of kind `delivered` or `filtered`.
+/// Selects the hooks of a replay of kind `delivered` or `filtered`, or of one with `to`.
 #[derive(Debug, Serialize, Deserialize, IntoParams, ToSchema)]
 pub(crate) struct RangeFilter {
     /// The source of the hook.
@@ -81,7 +81,30 @@ pub(crate) struct ReplayRequest {
     #[serde(flatten)]
     pub(crate) filter: ReplayFilter,
     #[serde(flatten)]
-    pub(crate) options: ReplayOptions,
+    pub(crate) options: ReplayMode,
+}
+
+/// A replay has either a `kind` or a sink in `to`.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(untagged)]
+pub(crate) enum ReplayMode {
+    Kind(ReplayOptions),
+    To(ReplayToOptions),
+}
+
+/// The options of a replay that sends hooks to one sink, whatever became of them before.
+#[derive(Debug, Serialize, Deserialize, IntoParams, ToSchema)]
+pub(crate) struct ReplayToOptions {
+    /// The sink. Its filter applies, and a tenant's own sink takes only that tenant's hooks.
+    pub(crate) to: String,
+    /// Hooks per second. The default is 1,000.
+    #[serde(default, deserialize_with = "scalars::rate")]
+    #[schema(minimum = 1, maximum = 100000)]
+    pub(crate) rate: Option<i64>,
+    /// The replay defers a tenant whose live deliveries lag by more than this. The default is 2,000.
+    #[serde(default, deserialize_with = "scalars::max_lag_ms")]
+    #[schema(minimum = 100, maximum = 600000)]
+    pub(crate) max_lag_ms: Option<i64>,
 }
 
 #[derive(Debug, Serialize, Deserialize, IntoParams, ToSchema)]

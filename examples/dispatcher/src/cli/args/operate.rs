@@ -233,6 +233,13 @@ pub enum Operate {
         /// The id of one hook
         id: Option<EnvelopeId>,
     },
+    /// List the nodes that share the store, and whether their configuration is the active one
+    #[non_exhaustive]
+    Nodes {
+        /// The admin API.
+        #[command(flatten)]
+        admin: AdminArgs,
+    },
     /// Show the scopes and tenants of the token
     #[non_exhaustive]
     Whoami {
@@ -262,6 +269,7 @@ impl Operate {
             | Self::Sources { admin, .. }
             | Self::Replays { admin, .. }
             | Self::Discard { admin, .. }
+            | Self::Nodes { admin, .. }
             | Self::Whoami { admin, .. }
             | Self::Hooks { admin, .. } => admin,
         }
@@ -333,7 +341,13 @@ pub struct ReplayArgs {
     /// Route the hooks that no sink selected with the current filters
     #[arg(long, group = "kind", requires = "since", conflicts_with = "code")]
     pub(crate) filtered: bool,
-    /// Only this event type; requires --delivered or --filtered
+    /// Send the hooks to this sink, whatever became of them before; its filter applies
+    #[arg(long, value_name = "SINK", group = "kind", requires = "since", conflicts_with_all = ["code", "sink"])]
+    pub(crate) to: Option<String>,
+    /// Only the hook with this id
+    #[arg(long)]
+    pub(crate) id: Option<EnvelopeId>,
+    /// Only this event type; requires --delivered, --filtered or --to
     #[arg(long, value_name = "TYPE", requires = "kind")]
     pub(crate) event_type: Option<String>,
     /// Count the matches, but deliver nothing

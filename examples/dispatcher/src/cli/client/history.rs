@@ -3,7 +3,7 @@
 use anyhow::Result;
 
 use super::api::Api;
-use super::output::{Output, optional, table_lines, time, variant};
+use super::output::{Output, joined, optional, table_lines, time, variant};
 use crate::admin::types::HookRecord;
 
 const MAX_BODY_BYTES: usize = 2_048;
@@ -24,6 +24,7 @@ pub(super) async fn show(api: &Api, id: &str) -> Result<Output> {
     let mut sections = vec![
         summary(&hook),
         deliveries(&hook),
+        reroutes(&hook),
         failures(&hook),
         request(&hook),
         body,
@@ -69,6 +70,21 @@ pub(super) fn deliveries(hook: &HookRecord) -> Vec<String> {
         ["SINK", "STATE", "ATTEMPTS", "CODE", "FAILURES"],
         selected.chain(skipped),
     )
+}
+
+fn reroutes(hook: &HookRecord) -> Vec<String> {
+    if hook.reroutes.is_empty() {
+        return Vec::new();
+    }
+    let rows = hook.reroutes.iter().map(|reroute| {
+        [
+            time(reroute.at),
+            reroute.sink.clone(),
+            variant(&reroute.state),
+            joined(&reroute.successors),
+        ]
+    });
+    table_lines(["REROUTED_AT", "SINK", "STATE", "TO"], rows)
 }
 
 fn failures(hook: &HookRecord) -> Vec<String> {

@@ -5,6 +5,7 @@ mod dead_letters;
 mod history;
 mod hooks;
 mod names;
+mod nodes;
 mod output;
 mod quarantine;
 mod replays;
@@ -83,6 +84,7 @@ async fn execute(command: Operate) -> Result<Output> {
             limit,
             ..
         } => status::sources(api, SourceFilter { tenant, search }, limit).await,
+        Operate::Nodes { .. } => nodes::list(api).await,
         Operate::Whoami { .. } => status::whoami(api).await,
         Operate::Replays { cancel: None, .. } => replays::list(api).await,
         Operate::Replays {

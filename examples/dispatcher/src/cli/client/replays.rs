@@ -12,9 +12,9 @@ use super::api::Api;
 use super::names;
 use super::output::{Output, optional, time, variant};
 use crate::admin::types::{
-    Filtered, HookFilter, HookRecord, HookState, RangeFilter, Replay, ReplayFilter, ReplayKind,
-    ReplayOptions, ReplayPatch, ReplayPreview, ReplayRequest, ReplayState, Replays, RequestedState,
-    Time,
+    DeliveryFilter, Filtered, HookFilter, HookRecord, HookState, RangeFilter, Replay, ReplayFilter,
+    ReplayKind, ReplayMode, ReplayOptions, ReplayPatch, ReplayPreview, ReplayRequest, ReplayState,
+    ReplayToOptions, Replays, RequestedState, Time,
 };
 use crate::cli::args::operate::{ReplayArgs, WhichArgs};
 
@@ -34,7 +34,7 @@ pub(super) async fn run(api: &Api, which: WhichArgs<ReplayArgs>, rate: u32) -> R
         names::check_tenant(api, tenant.as_deref()).await
     };
     let dry_run = which.more.dry_run;
-    let request = ReplayRequest::from(which);
+    let request = request(which, (!dry_run).then_some(rate.into()));
     if dry_run {
         let preview: ReplayPreview = api
             .post(&["replays", "preview"])
@@ -50,39 +50,45 @@ pub(super) async fn run(api: &Api, which: WhichArgs<ReplayArgs>, rate: u32) -> R
             [[preview.total.to_string()]],
         ));
     }
-    let replay = start(api, request.options.kind, &request.filter, rate).await?;
+    let replay = submit(api, &request, rate).await?;
     if replay.total == 0 {
         check_names().await?;
     }
     Ok(report(&follow(api, replay).await?))
 }
 
-impl From<WhichArgs<ReplayArgs>> for ReplayRequest {
-    fn from(which: WhichArgs<ReplayArgs>) -> Self {
-        let kind = match (which.more.delivered, which.more.filtered) {
-            (true, _) => ReplayKind::Delivered,
-            (_, true) => ReplayKind::Filtered,
-            _ => ReplayKind::Dlq,
-        };
-        let filter = match kind {
-            ReplayKind::Dlq => ReplayFilter::DeadLetters(which.into()),
-            _ => ReplayFilter::Hooks(RangeFilter {
-                source_id: which.source,
-                id: None,
-                tenant: which.tenant,
-                sink: which.sink,
-                event_type: which.more.event_type,
-                since: which.since.map(Time::Text),
-                until: which.until.map(Time::Text),
-            }),
-        };
-        let options = ReplayOptions {
+fn request(mut which: WhichArgs<ReplayArgs>, rate: Option<i64>) -> ReplayRequest {
+    let kind = match (which.more.delivered, which.more.filtered) {
+        (true, _) => ReplayKind::Delivered,
+        (_, true) => ReplayKind::Filtered,
+        _ => ReplayKind::Dlq,
+    };
+    let (id, to, max_lag_ms) = (which.more.id, which.more.to.take(), None);
+    let filter = match (kind, &to) {
+        (ReplayKind::Dlq, None) => ReplayFilter::DeadLetters(DeliveryFilter { id, ..which.into() }),
+        _ => ReplayFilter::Hooks(RangeFilter {
+            source_id: which.source,
+            id,
+            tenant: which.tenant,
+            sink: which.sink,
+            event_type: which.more.event_type,
+            since: which.since.map(Time::Text),
+            until: which.until.map(Time::Text),
+        }),
+    };
+    let options = match to {
+        Some(to) => ReplayMode::To(ReplayToOptions {
+            to,
+            rate,
+            max_lag_ms,
+        }),
+        None => ReplayMode::Kind(ReplayOptions {
             kind,
-            rate: None,
-            max_lag_ms: None,
-        };
-        Self { filter, options }
-    }
+            rate,
+            max_lag_ms,
+        }),
+    };
+    ReplayRequest { filter, options }
 }
 
 fn report(replay: &Replay) -> Output {
@@ -106,10 +112,22 @@ fn report(replay: &Replay) -> Output {
             unsettled(replay)
         )]);
     }
-    if replay.kind == ReplayKind::Filtered && replay.skipped > 0 {
-        output = output.with_notes([format!("still filtered: {}", replay.skipped)]);
+    if replay.skipped > 0 {
+        output = output.with_notes([skipped(replay)]);
     }
     output.with_notes((replay.total == 0).then_some("nothing matches"))
+}
+
+fn skipped(replay: &Replay) -> String {
+    let count = replay.skipped;
+    let deleted = "including any hooks of deleted tenants, which only --to replays";
+    match (&replay.to, replay.kind) {
+        (Some(sink), _) => {
+            format!("not sent to {sink}, for example because of its filter: {count}")
+        }
+        (None, ReplayKind::Filtered) => format!("still filtered: {count}, {deleted}"),
+        (None, _) => format!("skipped: {count}, {deleted}"),
+    }
 }
 
 pub(super) async fn list(api: &Api) -> Result<Output> {
@@ -137,6 +155,7 @@ fn table(response: &impl Serialize, replays: &[Replay]) -> Output {
         "TOTAL",
         "MOVED",
         "DEAD",
+        "TO",
     ];
     let rows = replays.iter().map(|replay| {
         [
@@ -147,6 +166,7 @@ fn table(response: &impl Serialize, replays: &[Replay]) -> Output {
             replay.total.to_string(),
             replay.moved.to_string(),
             replay.dead.to_string(),
+            optional(replay.to.as_ref()),
         ]
     });
     Output::list(response, header, rows)
@@ -159,20 +179,22 @@ pub(super) async fn start(
     filter: &impl Serialize,
     rate: u32,
 ) -> Result<Replay> {
-    let rate = Some(rate.into());
     let options = ReplayOptions {
         kind,
-        rate,
+        rate: Some(rate.into()),
         max_lag_ms: None,
     };
-    let request = api.post(&["replays"]).json(&Filtered { filter, options })?;
-    let replay: Replay = request.send().await?;
+    submit(api, &Filtered { filter, options }, rate).await
+}
+
+async fn submit(api: &Api, request: &impl Serialize, rate: u32) -> Result<Replay> {
+    let replay: Replay = api.post(&["replays"]).json(request)?.send().await?;
     if replay.state != ReplayState::Paused {
         return Ok(replay);
     }
     let patch = ReplayPatch {
         state: Some(RequestedState::Running),
-        rate,
+        rate: Some(rate.into()),
         max_lag_ms: None,
     };
     let request = api.request(Method::PATCH, &["replays", &replay.id]);
@@ -181,9 +203,11 @@ pub(super) async fn start(
 
 /// Waits until the replay is stopped, or has finished with all the deliveries that it requeued.
 pub(super) async fn follow(api: &Api, mut replay: Replay) -> Result<Replay> {
+    let to = replay.to.as_ref().map(|sink| format!(" to {sink}"));
     tell(&format!(
-        "replay {}: waiting for it to finish, including retries; it continues if this command is stopped",
-        escape(&replay.id)
+        "replay {}{}: waiting for it to finish, including retries; it continues if this command is stopped",
+        escape(&replay.id),
+        escape(&to.unwrap_or_default())
     ));
     let mut idle_polls: u32 = 0;
     while is_active(&replay) {

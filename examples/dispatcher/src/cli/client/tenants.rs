@@ -132,7 +132,15 @@ async fn set(api: &Api, tenant: &str, file: &Path, dry_run: bool) -> Result<Outp
         };
         let (from, pending) = (&backlog.from, backlog.pending);
         let or_more = if backlog.truncated { " or more" } else { "" };
-        lines.push(format!("backlog of {from}: {pending}{or_more} -> {target}"));
+        let dead = backlog.dead_letters;
+        if pending > 0 || dead == 0 {
+            lines.push(format!("backlog of {from}: {pending}{or_more} -> {target}"));
+        }
+        if dead > 0 {
+            lines.push(format!(
+                "dead letters of {from}: {dead}{or_more} -> {target}"
+            ));
+        }
     }
     let mut output = Output::lines(&change, lines);
     if change

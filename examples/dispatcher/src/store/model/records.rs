@@ -41,6 +41,9 @@ pub(crate) struct HookRecord {
     /// The failed attempts at sinks that have since been replaced, oldest first. Absent in lists.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) earlier_failures: Vec<FailureRecord>,
+    /// The deliveries that a route change ended, oldest first.
+    #[serde(default)]
+    pub(crate) reroutes: Vec<RerouteRecord>,
     /// No sink's filter selected the hook, so it has no deliveries.
     #[serde(default)]
     pub(crate) filtered: bool,
@@ -48,6 +51,27 @@ pub(crate) struct HookRecord {
     #[serde(flatten)]
     #[schema(value_type = RequestRecord)]
     pub(crate) request: Option<RequestRecord>,
+}
+
+/// A delivery that a route change ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct RerouteRecord {
+    /// The sink for which it was pending.
+    pub(crate) sink: String,
+    pub(crate) state: RerouteState,
+    pub(crate) at: i64,
+    /// The sinks that took it over. Empty if it was filtered.
+    pub(crate) successors: Vec<String>,
+}
+
+/// How a route change ended a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum RerouteState {
+    /// It continues at its successors.
+    Moved,
+    /// No filter of the new sinks selected its hook.
+    Filtered,
 }
 
 /// Part of the result of a search.

@@ -14,6 +14,9 @@ pub(crate) struct Replay {
     /// The `replay_id` of the replayed messages.
     pub(crate) id: String,
     pub(crate) kind: ReplayKind,
+    /// The sink of a replay that was requested with `to`. Its kind is `delivered`.
+    #[serde(default)]
+    pub(crate) to: Option<String>,
     pub(crate) state: ReplayState,
     pub(crate) filter: Filter,
     /// Entries per second.
@@ -33,6 +36,7 @@ pub(crate) struct Replay {
     pub(crate) scanned: i64,
     /// How many were requeued or discarded by something else; for the quarantine, how many were
     /// duplicates or failed verification again; for filtered hooks, how many still match no filter.
+    /// It includes the hooks of deleted tenants, which only a replay with `to` sends.
     /// Zero until the replay is done.
     pub(crate) skipped: i64,
     pub(crate) delivered: i64,

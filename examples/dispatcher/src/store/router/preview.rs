@@ -22,8 +22,11 @@ pub(crate) struct BacklogMove {
     /// Their new sinks. This is the current sink if it keeps its name and gets other options.
     pub(crate) to: Vec<String>,
     pub(crate) outcome: MoveOutcome,
-    /// The number of deliveries.
+    /// The number of pending deliveries.
     pub(crate) pending: u64,
+    /// The number of dead letters that a replay would then treat in the same way.
+    #[serde(default)]
+    pub(crate) dead_letters: u64,
     /// Only 10,000 deliveries of the current sink were examined.
     pub(crate) truncated: bool,
 }
@@ -96,6 +99,7 @@ async fn moves_from(db: &dyn Routing, plan: &RoutePlan, scope: &Scope) -> Result
             to: to.iter().map(ToString::to_string).collect(),
             outcome,
             pending: pending as u64,
+            dead_letters: 0,
             truncated: examined >= MAX_EXAMINED,
         });
     Ok(moves.collect())

@@ -158,6 +158,7 @@ pub(super) fn decode_hook(row: &Row) -> Result<HookRecord> {
         verification: request.verification.map(|(status, _)| status),
         skipped_sinks: request.skipped_sinks,
         earlier_failures: Vec::new(),
+        reroutes: Vec::new(),
         deliveries: Vec::new(),
         filtered: false,
         request: Some(RequestRecord {

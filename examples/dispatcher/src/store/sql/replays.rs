@@ -170,6 +170,7 @@ fn decode(row: &Row) -> Result<Replay> {
     Ok(Replay {
         id: row.get("id")?,
         kind,
+        to: None,
         state,
         filter,
         rate: row.get("rate")?,
