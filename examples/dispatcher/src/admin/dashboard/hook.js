@@ -1,7 +1,7 @@
 // @ts-check
 // The history of one hook: its request, the sinks that were selected, and each failed attempt.
 
-/** @import { Delivery, Failure, Frame, Hook, Query } from './types.js' */
+/** @import { Delivery, Failure, Frame, Hook, Query, Reroute } from './types.js' */
 
 import { may } from './access.js';
 import { get, now, request } from './api.js';
@@ -16,6 +16,7 @@ const STATES = {
   waiting: { dot: 'lagging', label: 'waiting' },
   dead: { dot: 'down', label: 'dead letter' },
   discarded: { dot: 'paused', label: 'discarded' },
+  moved: { dot: 'info', label: 'moved' },
   filtered: { dot: 'info', label: 'filtered out' },
 };
 
@@ -61,6 +62,7 @@ export function hook({ id = '' }, { redraw, signal }) {
       const headers = record.headers.map((cells) => ({ cells }));
       const rows = [
         ...(record.earlier_failures ?? []).map((failure) => failureRow(failure, `${failure.sink} (replaced)`)),
+        ...(record.reroutes ?? []).map(rerouteRow),
         ...record.deliveries.flatMap((delivery) => deliveryRows(id, delivery)),
         ...(record.skipped_sinks ?? []).map((sink) => ({ cells: [sink, deliveryState('filtered'), '', '', '', '', ''] })),
       ];
@@ -127,6 +129,12 @@ function deliveryRows(id, delivery) {
     [!head && resend(id, delivery), delivery.state === 'waiting' && abandon(id, sink)],
   ];
   return [{ key: sink, cells }, ...delivery.failures.map((failure) => failureRow(failure, ''))];
+}
+
+/** @param {Reroute} reroute */
+function rerouteRow({ sink, state, at, successors }) {
+  const result = state === 'moved' ? `A route change moved it to ${successors.join(', ')}` : 'No filter selected it after a route change';
+  return { cells: [sink, deliveryState(state), time(at), '', '', result, ''] };
 }
 
 /** @type {(failure: Failure, sink: string) => object} */

@@ -30,6 +30,7 @@ const FILES: &[(&str, &str, &str)] = &[
     file!("hook.js", SCRIPT),
     file!("hooks.js", SCRIPT),
     file!("main.js", SCRIPT),
+    file!("nodes.js", SCRIPT),
     file!("parts.js", SCRIPT),
     file!("quarantine.js", SCRIPT),
     file!("replay-dialog.js", SCRIPT),

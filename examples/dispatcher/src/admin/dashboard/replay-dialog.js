@@ -34,7 +34,7 @@ export async function startReplay(values) {
 }
 
 /**
- * Counts the delivered or filtered hooks of a time range, and replays them after confirmation.
+ * Counts the hooks of a time range, and replays them after confirmation.
  * @param {Query} filter The initial values.
  */
 export function replayHooks(filter) {
@@ -42,28 +42,38 @@ export function replayHooks(filter) {
   const since = timeInput('since', filter.since);
   since.required = true;
   const labels = { source_id: 'Source', tenant: 'Tenant', sink: 'Sink', event_type: 'Event type' };
+  const kind = h('select', { name: 'kind' }, kinds);
+  const inputs = Object.entries(labels).map(([name, label]) =>
+    h('label', null, label, h('input', { name, value: filter[name], placeholder: 'all' })),
+  );
+  const to = h('input', { name: 'to', placeholder: 'as routed' });
+  // A target takes hooks of any history. The form omits disabled controls.
+  to.addEventListener('input', () => {
+    kind.disabled = to.form.elements.sink.disabled = to.value.trim() !== '';
+  });
   const fields = [
-    h('label', null, 'Hooks that were', h('select', { name: 'kind' }, kinds)),
+    h('label', null, 'Hooks that were', kind),
     rateField(),
     h('label', null, 'Since', since),
     h('label', null, 'Until', timeInput('until', filter.until)),
-    Object.entries(labels).map(([name, label]) =>
-      h('label', null, label, h('input', { name, value: filter[name], placeholder: 'all' })),
-    ),
+    inputs,
+    h('label', null, 'Target sink', to),
   ];
   ask({
     title: 'Replay a time range',
-    text: 'Delivered hooks are sent again as duplicates. Filtered hooks are routed with the current filters.',
+    text:
+      'Delivered hooks are sent again as duplicates. Filtered hooks are routed with the current filters. ' +
+      'A target sink receives all hooks that its filter selects, whatever became of them before.',
     fields: h('div', { class: 'pairs' }, fields),
     go: 'Count',
     async preview(form) {
       const values = formValues(form);
       const total = await countReplay(values);
-      if (!total) throw new Error(`No ${values.kind} hook matches.`);
+      if (!total) throw new Error(values.to ? 'No hook matches.' : `No ${values.kind} hook matches.`);
       const bound = total < MAX_EXACT_TOTAL ? '' : 'at least ';
       const what = bound + count(total, values.kind === 'delivered' ? 'message' : 'hook');
       return {
-        text: `Replaying ${what} takes about ${duration((total / Number(values.rate)) * 1000)}.`,
+        text: `Replaying ${what}${values.to ? ` to ${values.to}` : ''} takes about ${duration((total / Number(values.rate)) * 1000)}.`,
         go: `Replay ${what}`,
         run: () => startReplay(values),
       };

@@ -19,9 +19,14 @@ const COLUMNS = {
 
 const KINDS = { dlq: 'dead letters', quarantine: 'quarantine', delivered: 'delivered hooks', filtered: 'filtered hooks' };
 
+const DELETED = 'Hooks of deleted tenants are skipped; only a replay to a target sink sends them.';
+
 const SKIPPED = {
+  dlq: `Skipped dead letters may have been replayed or discarded meanwhile. ${DELETED}`,
+  delivered: `Skipped hooks may have been replayed meanwhile. ${DELETED}`,
+  to: 'The target sink did not take the skipped hooks, for example because of its filter.',
   quarantine: 'Skipped requests were duplicates, or failed verification again and stay in quarantine.',
-  filtered: 'The current filters do not select the skipped hooks.',
+  filtered: `The current filters do not select the skipped hooks. ${DELETED}`,
 };
 
 export function replays() {
@@ -49,9 +54,9 @@ export function replays() {
       cells: [
         time(job.created_at),
         [
-          `${KINDS[job.kind]}: `,
+          job.to ? `hooks to ${job.to}: ` : `${KINDS[job.kind]}: `,
           words(filter),
-          job.skipped > 0 && h('div', { class: 'warn error' }, SKIPPED[job.kind]),
+          job.skipped > 0 && h('div', { class: 'warn error' }, SKIPPED[job.to ? 'to' : job.kind]),
           error && h('div', { class: 'bad error' }, error),
         ],
         state,
@@ -59,7 +64,7 @@ export function replays() {
         h('progress', bar),
         number(job.skipped),
         number(job.delivered),
-        job.dead ? link(number(job.dead), 'dead', { sink: filter.sink }) : '0',
+        job.dead ? link(number(job.dead), 'dead', { sink: job.to ?? filter.sink }) : '0',
         `${number(job.rate)}/s`,
         may('replays:write') && [
           state === 'running' && button('Pause', () => change(id, 'paused')),

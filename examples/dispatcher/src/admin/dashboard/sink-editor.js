@@ -67,10 +67,15 @@ async function putSinks(tenant, sinks, query) {
 function report({ checks, warnings, moves }) {
   /** @type {(level: string, ...text: unknown[]) => unknown} */
   const line = (level, ...text) => h('p', null, h('i', { class: `dot ${level}` }), text);
-  const backlog = moves.map(({ from, to, outcome, pending, truncated }) => {
+  const backlog = moves.map(({ from, to, outcome, pending, dead_letters: dead, truncated }) => {
     const fate = { moved: `go to ${to.join(', ')}`, filtered: 'be filtered out', dead_lettered: 'be dead-lettered' };
-    const text = `${count(pending, 'pending hook')} of ${from} will ${fate[outcome]}.`;
-    return line(outcome === 'moved' ? 'info' : 'warn', truncated && 'At least ', text);
+    /** @param {string} text */
+    const effect = (text) => line(outcome === 'moved' ? 'info' : 'warn', truncated && 'At least ', text);
+    const replayed = outcome === 'dead_lettered' ? 'have no sink' : fate[outcome];
+    return [
+      (pending > 0 || !dead) && effect(`${count(pending, 'pending hook')} of ${from} will ${fate[outcome]}.`),
+      dead ? effect(`${count(dead, 'dead letter')} of ${from} will ${replayed} when replayed.`) : null,
+    ];
   });
   return [
     checks.map(({ sink, status, detail }) =>

@@ -3,6 +3,7 @@
 import { caller, may } from './access.js';
 import { LIVE_SINKS, get, live, now, request } from './api.js';
 import { charts } from './chart.js';
+import { nodeTable } from './nodes.js';
 import {
   ask, button, count, duration, empty, errorCode, h, link, number, sentence, spark, sum, table, url,
 } from './parts.js';
@@ -78,6 +79,7 @@ function row(sink) {
 // Kept across views, because each keystroke in the filter opens a new one.
 let series;
 let chartedAt = 0;
+let nodes = [];
 
 export function sinks({ find = '', limit }, { redraw }) {
   const oninput = ({ target }) => {
@@ -96,16 +98,17 @@ export function sinks({ find = '', limit }, { redraw }) {
     });
   };
   let found;
-  async function loadCharts() {
+  async function loadOverview() {
     chartedAt = Date.now();
-    series = await get('series', { period: '1h' }).catch(() => null);
+    const loading = [get('series', { period: '1h' }).catch(() => null), get('nodes').catch(() => ({ nodes: [] }))];
+    [series, { nodes }] = await Promise.all(loading);
     redraw();
   }
   return {
     lively: !limit,
     async load() {
       // Not awaited: the sinks must appear even if the store does not respond.
-      if (!caller.tenants && Date.now() - chartedAt >= CHART_REFRESH_MS) loadCharts();
+      if (!caller.tenants && Date.now() - chartedAt >= CHART_REFRESH_MS) loadOverview();
       if (find || limit) found = await get('sinks', { search: find, limit: limit ?? LIVE_SINKS });
     },
     draw() {
@@ -120,6 +123,7 @@ export function sinks({ find = '', limit }, { redraw }) {
           ? table('Sinks, the most urgent first', COLUMNS, changed(shown))
           : empty(find ? 'No sink matches.' : 'There are no sinks.'),
         shown.length < total && link(`Show ${number(more)} of ${count(total, 'sink')}`, 'sinks', { find, limit: more }),
+        nodeTable(nodes),
       ];
     },
   };

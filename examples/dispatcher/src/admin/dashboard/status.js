@@ -54,6 +54,12 @@ function nextStep({ kind, sink, source_id, tenant_id: tenant }, status) {
     case 'sink_lagging':
     case 'sink_throttled':
       return show('the pending hooks', 'hooks', { sink, tenant, state: 'waiting' });
+    case 'delivery_paused':
+      return show('the pending hooks', 'hooks', { state: 'waiting' });
+    case 'all_filtered':
+      return show('the filtered hooks', 'hooks', { source_id, tenant, state: 'filtered' });
+    case 'rollout':
+      return show('the nodes', 'sinks');
     case 'blocked_keys':
       return show('the blocking hooks', 'blocked', { sink });
     case 'dead_letters':

@@ -43,6 +43,17 @@ export interface Status {
   sinks_total: number;
 }
 
+export interface ClusterNode {
+  id: string;
+  version: string | null;
+  started_at: number;
+  seen_at: number;
+  is_active: boolean;
+  file: string | null;
+  has_vote: boolean;
+  failing_sinks: string[];
+}
+
 export interface Failure {
   sink: string;
   at: number;
@@ -69,6 +80,13 @@ export interface Delivery {
   failures: Failure[];
 }
 
+export interface Reroute {
+  sink: string;
+  state: 'moved' | 'filtered';
+  at: number;
+  successors: string[];
+}
+
 export interface Hook {
   id: string;
   source_id: string;
@@ -86,6 +104,7 @@ export interface Hook {
   deliveries: Delivery[];
   skipped_sinks?: string[];
   earlier_failures?: Failure[];
+  reroutes?: Reroute[];
 }
 
 export interface HookPage extends Page<Hook> {
@@ -169,6 +188,7 @@ export interface BacklogMove {
   to: string[];
   outcome: 'moved' | 'filtered' | 'dead_lettered';
   pending: number;
+  dead_letters?: number;
   truncated: boolean;
 }
 
