@@ -299,6 +299,9 @@ async fn demo_loses_no_hook_over_three_kills_and_a_swap() {
     for tenant in ["acme", "globex"] {
         assert_eq!(row(tenant)[..2], [1000, 1000]);
     }
+    let (swap, all) = (row("the swap of globex"), row("globex"));
+    assert!(swap[0] >= 1 && swap[1] >= 200, "{}", ran.stdout);
+    assert_eq!(swap[0] + swap[1], all[1] + all[2]);
     let why = "1 dead letter, for tenant hooli:\n  QueueDoesNotExist: ";
     has(&ran.stdout, why);
 }

@@ -72,6 +72,14 @@ impl Destinations {
         })
     }
 
+    /// How many requests the swapped tenant's second sink has received.
+    pub(super) fn posted(&self) -> usize {
+        self.posted
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .len()
+    }
+
     /// The bodies at a tenant's destinations, including duplicates.
     pub(super) fn received_by(&self, tenant: &Tenant) -> Vec<Bytes> {
         let mut bodies = Vec::new();

@@ -20,6 +20,8 @@ use self::service::Service;
 
 const SECRET: &str = "a secret that GitHub knows too";
 const HOOKS_PER_TENANT: usize = 1_000;
+/// The swapped tenant's last hooks start after the swap, so that its new sink always has traffic.
+const HOOKS_AFTER_SWAP: usize = 200;
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Tenant {
@@ -102,9 +104,14 @@ async fn send_hooks(
 ) -> Result<()> {
     let started = Instant::now();
     for tenant in TENANTS {
-        senders.spawn(tenant.name, HOOKS_PER_TENANT);
+        let later = if tenant.name == SWAPPED.name {
+            HOOKS_AFTER_SWAP
+        } else {
+            0
+        };
+        senders.spawn(tenant.name, 0..HOOKS_PER_TENANT - later);
     }
-    senders.spawn(MISCONFIGURED, 1);
+    senders.spawn(MISCONFIGURED, 0..1);
     for (number, step) in (1..).zip(STEPS) {
         let accepted = senders.wait_for(number * HOOKS / (STEPS.len() + 1)).await?;
         let done = match step {
@@ -114,9 +121,15 @@ async fn send_hooks(
             }
             Step::Swap => {
                 let tenant = SWAPPED.name;
+                let is_in_use = || async { Ok(!destinations.received_by(&SWAPPED).is_empty()) };
+                until("a delivery to the first sink", is_in_use).await?;
                 service
                     .put_sink(tenant, destinations.endpoint_sink())
                     .await?;
+                senders.spawn(
+                    tenant,
+                    HOOKS_PER_TENANT - HOOKS_AFTER_SWAP..HOOKS_PER_TENANT,
+                );
                 format!("swapped SQS for HTTP with PUT /v1/tenants/{tenant}/sinks")
             }
         };
@@ -145,6 +158,12 @@ fn report(destinations: &Destinations) -> Result<String> {
             "{name:<10}{sink:<16}{HOOKS_PER_TENANT:>10}{arrived:>10}{duplicates:>12}\n"
         ));
     }
+    let after = destinations.posted();
+    let before = destinations.received_by(&SWAPPED).len() - after;
+    table.push_str(&format!(
+        "\nthe swap of {}: {before} deliveries reached SQS, and {after} reached HTTP\n",
+        SWAPPED.name
+    ));
     Ok(table)
 }
 

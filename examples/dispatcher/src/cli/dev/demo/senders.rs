@@ -1,5 +1,6 @@
 //! Posts signed hooks as GitHub does, and retries each until it is accepted.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -39,11 +40,12 @@ impl Senders {
         }
     }
 
-    pub(super) fn spawn(&mut self, tenant: &'static str, hooks: usize) {
+    pub(super) fn spawn(&mut self, tenant: &'static str, numbers: Range<usize>) {
         for first in 0..SENDERS_PER_TENANT {
             let shared = Arc::clone(&self.shared);
+            let numbers = numbers.clone().skip(first).step_by(SENDERS_PER_TENANT);
             self.tasks.spawn(async move {
-                for number in (first..hooks).step_by(SENDERS_PER_TENANT) {
+                for number in numbers {
                     shared.post(tenant, number).await;
                 }
             });
