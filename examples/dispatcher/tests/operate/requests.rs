@@ -12,7 +12,7 @@ async fn ordinary_spellings_are_accepted_and_errors_name_the_field() {
     let server = server_with(&["hooks"]).await;
     let (_workplace, service) = serve_with(&server, |config| config).await;
     let api = Api(&service, support::client());
-    api.post("/v1/sinks/main/pause?_=1", Value::Null).await;
+    assert_eq!(api.post("/v1/sinks/main/pause", Value::Null).await.0, 200);
     assert_eq!(post(&api.1, &service.url, 0).await, Some(201));
 
     for (query, matches) in [
