@@ -86,6 +86,10 @@ impl Capacity {
         self.has_filled_window = false;
     }
 
+    pub(super) fn routes(&self) -> Option<&Arc<RouteSnapshot>> {
+        self.routes.as_ref()
+    }
+
     /// Whether the last claim stopped at a window, so that more may be due.
     pub(super) fn has_filled_window(&self) -> bool {
         self.has_filled_window

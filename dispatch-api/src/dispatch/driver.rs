@@ -163,16 +163,15 @@ impl<'a, O: Outbox> Driver<'a, O> {
             if !is_current && self.snapshot.profile(&sink) != self.claimed_with.profile(&sink) {
                 // It was claimed under options that no longer apply.
                 self.executor.release(due);
-            } else if self.executor.accept(due, &self.snapshot, claim.has_peers)
-                == Some(Ordering::None)
-            {
+            } else if self.executor.accept(due, &self.snapshot, &claim) == Some(Ordering::None) {
                 claim.unordered.insert(sink);
             } else {
                 claim.assume_ordered(&sink);
             }
         }
-        if claim.has_peers && !self.environment.settings.route_patience.is_zero() {
-            // The backlog moves minutes later, which is too long to wait.
+        // With peers the backlog moves minutes later, which is too long to wait.
+        let moves_late = claim.has_peers && !self.environment.settings.route_patience.is_zero();
+        if claim.moves_backlogs || moves_late {
             self.needs_round |= self.handover.cancel();
         }
         self.needs_round |= is_current && self.handover.claimed(&claim.capacity, result.is_err());
@@ -203,7 +202,9 @@ impl<'a, O: Outbox> Driver<'a, O> {
             *claimed_with = Arc::clone(snapshot);
         }
         let mut windows = self.executor.scheduler.windows(Instant::now());
-        self.handover.close_windows(&mut windows);
+        if !claim.moves_backlogs {
+            self.handover.close_windows(&mut windows);
+        }
         for sink in &*self.holds.borrow() {
             windows.insert(Arc::clone(sink), Windows::uniform(0));
         }

@@ -12,13 +12,12 @@ use tokio::time::Instant;
 
 use super::attempt::{Attempt, Attempted, Environment, Request, Turn};
 use super::log::FailureLog;
-use super::outbox::{DueDelivery, End, Ended};
+use super::outbox::{Claim, DueDelivery, End, Ended};
 use super::policy::Policy;
 use super::scheduler::{DestinationId, Job, Limits, Permit, Scheduler, Sequence, Started, Verdict};
 use crate::drain::DrainReport;
 use crate::error::{Outcome, SinkError};
-use crate::message::headers::HeaderForwarding;
-use crate::routes::{NamedSink, RouteSnapshot, SinkGuard, TenantRoutes, UNROUTED};
+use crate::routes::{NamedSink, RouteSnapshot, SinkGuard, Target, TenantRoutes, UNROUTED};
 use crate::sink::{ConcurrencyLimit, Guarantees, Ordering};
 
 /// The minimum delay of a lane whose sink's own queue is full.
@@ -95,11 +94,18 @@ impl<K: Send + Sync + 'static> Executor<K> {
         &mut self,
         delivery: DueDelivery<K>,
         snapshot: &RouteSnapshot,
-        has_peers: bool,
+        claim: &Claim<K>,
     ) -> Option<Ordering> {
-        let Some((sink, _)) = self.select(&delivery) else {
-            self.end_unroutable(delivery, snapshot, has_peers);
-            return None;
+        let sink = match self.routes.target(delivery.address()) {
+            Some(target) if is_for(&delivery, &target) => target.sink,
+            None if !claim.moves_backlogs => {
+                self.end_unroutable(delivery, snapshot, claim.has_peers);
+                return None;
+            }
+            _ => {
+                self.release(delivery);
+                return None;
+            }
         };
         let (options, guarantees) = (sink.options(), sink.guarantees());
         let key_of = || Arc::<str>::from(options.key_of(&delivery.envelope));
@@ -178,20 +184,6 @@ impl<K: Send + Sync + 'static> Executor<K> {
         }
     }
 
-    fn select(&self, delivery: &DueDelivery<K>) -> Option<(SinkGuard, Arc<HeaderForwarding>)> {
-        let hook = &delivery.envelope;
-        let selection =
-            self.routes
-                .select_one(hook.source_id(), hook.tenant_id(), &delivery.sink)?;
-        Some((
-            selection
-                .sinks
-                .into_iter()
-                .find(|sink| sink.named.is_available())?,
-            selection.forward_headers,
-        ))
-    }
-
     /// Spawns every attempt that the scheduler allows now.
     pub(super) fn start_attempts(&mut self) {
         let now = Instant::now();
@@ -205,7 +197,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
                 delivery,
                 ordering_key,
             } = payload;
-            let Some((sink, forward_headers)) = self.select(&delivery) else {
+            let target = self.routes.target(delivery.address());
+            let Some(target) = target.filter(|target| is_for(&delivery, target)) else {
                 // The route changed while it was queued. The next claim decides where it goes.
                 self.scheduler.finish(permit, Verdict::Released, now);
                 self.release(*delivery);
@@ -214,8 +207,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
             let turn = self.join_pipeline(&permit);
             let attempt = Attempt {
                 environment: Arc::clone(&self.environment),
-                sink,
-                forward_headers,
+                sink: target.sink,
+                forward_headers: target.forward_headers,
                 ordering_key,
                 gate,
             };
@@ -341,7 +334,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
             .meters()
             .attempted(&delivery.sink, delivery.envelope.tenant_id(), Some(&error));
         let failure = self.policy.failed(&mut delivery, request, error);
-        let end = if self.routes.has_replaced(sink, &delivery.envelope) {
+        let end = if self.routes.has_replaced(sink, delivery.address()) {
             // The failure says nothing about the sink that has this name now.
             self.scheduler.finish(permit, Verdict::Released, now);
             failure.end_after_swap()
@@ -369,4 +362,9 @@ impl<K: Send + Sync + 'static> Executor<K> {
         }
         std::mem::take(&mut self.ended)
     }
+}
+
+/// Whether the sink has the destination that the delivery was handed out for, if any.
+fn is_for<K>(delivery: &DueDelivery<K>, target: &Target) -> bool {
+    delivery.destination.is_none() || delivery.destination == target.sink.named.destination
 }

@@ -14,7 +14,7 @@ use super::capacity::Capacity;
 use super::settings::DispatchSettings;
 use crate::envelope::Envelope;
 use crate::error::SinkError;
-use crate::routes::{DeliveryOptions, OrderingKey};
+use crate::routes::{Address, DeliveryOptions, OrderingKey, RouteSnapshot};
 use crate::sink::Receipt;
 
 /// Whatever went wrong in a store. The dispatcher logs it and tries again after a pause.
@@ -90,6 +90,7 @@ pub struct Claim<K> {
     pub(super) paused: BTreeSet<Arc<str>>,
     pub(super) recalls: Vec<Recall>,
     pub(super) has_peers: bool,
+    pub(super) moves_backlogs: bool,
     due: Vec<DueDelivery<K>>,
 }
 
@@ -121,6 +122,7 @@ impl<K> Default for Claim<K> {
             paused: BTreeSet::new(),
             recalls: Vec::new(),
             has_peers: true,
+            moves_backlogs: false,
             due: Vec::new(),
         }
     }
@@ -226,6 +228,23 @@ impl<K> Claim<K> {
         self.has_peers = has_peers;
     }
 
+    /// The routes that this claim was prepared for. `None` outside a dispatcher.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn routes(&self) -> Option<&Arc<RouteSnapshot>> {
+        self.capacity.routes()
+    }
+
+    /// Reports that the outbox moves backlogs itself. Call it in every claim.
+    ///
+    /// From then on the dispatcher holds back no new sink, and a delivery whose sink is unavailable
+    /// or not on its route ends as [`End::NotTried`]. The next claim follows at once, so the outbox
+    /// must not hand that delivery out again for the same [routes](Claim::routes).
+    #[doc(hidden)]
+    pub fn set_moves_backlogs(&mut self) {
+        self.moves_backlogs = true;
+    }
+
     /// Hands out a delivery. It is delivered even if nothing was left.
     pub fn push(&mut self, due: DueDelivery<K>) {
         let (tenant, body) = (due.envelope.tenant_id(), due.envelope.body().len());
@@ -259,6 +278,8 @@ pub struct DueDelivery<K> {
     pub tries: Tries,
     /// The replay that it is part of.
     pub replay_id: Option<String>,
+    pub(super) destination: Option<Arc<str>>,
+    pub(super) is_directed: bool,
 }
 
 impl<K> DueDelivery<K> {
@@ -270,6 +291,8 @@ impl<K> DueDelivery<K> {
             sink: sink.into(),
             tries: Tries::default(),
             replay_id: None,
+            destination: None,
+            is_directed: false,
         }
     }
 
@@ -285,6 +308,32 @@ impl<K> DueDelivery<K> {
     pub fn with_replay_id(mut self, replay_id: Option<String>) -> Self {
         self.replay_id = replay_id;
         self
+    }
+
+    /// Sets the [destination](crate::routes::NamedSink::with_destination) that it is handed out
+    /// for. If its sink has another one before the attempt starts, it ends as [`End::NotTried`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_destination(mut self, destination: Arc<str>) -> Self {
+        self.destination = Some(destination);
+        self
+    }
+
+    /// Sends it to the sink of its name even if that is not on the hook's route, or the hook's
+    /// source no longer exists. The dispatcher never moves it to another sink.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn directed(mut self) -> Self {
+        self.is_directed = true;
+        self
+    }
+
+    pub(super) fn address(&self) -> Address<'_> {
+        Address {
+            hook: &self.envelope,
+            sink: &self.sink,
+            is_directed: self.is_directed,
+        }
     }
 }
 

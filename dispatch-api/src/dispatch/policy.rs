@@ -143,7 +143,10 @@ impl Policy {
         let is_young = age < settings.route_patience.as_millis() as i64;
         let is_unrouted = **sink == *UNROUTED;
         let routes = self.routes.snapshot();
-        let reroute = routes.reroute(envelope, sink);
+        let reroute = match delivery.is_directed {
+            true => routes.reroute_directed(delivery.address()),
+            false => routes.reroute(envelope, sink),
+        };
         let is_replaced = matches!(reroute, Reroute::Replace(_));
         let end = match reroute {
             // The routes were drained or swapped since the caller looked.

@@ -9,6 +9,7 @@ mod shards;
 mod sink;
 mod snapshot;
 mod table;
+mod target;
 pub(crate) mod telemetry;
 
 use std::collections::BTreeMap;
@@ -19,7 +20,6 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use self::history::find;
 pub use self::history::{RouteHistory, RouteId};
 pub use self::options::{DeliveryOptions, OrderingKey, RateLimit};
 pub use self::plan::{RoutePlan, RouteUpdate, Transfer};
@@ -29,6 +29,7 @@ pub use self::select::{Reroute, Routed};
 pub use self::sink::{NamedSink, SinkGuard};
 pub use self::snapshot::RouteSnapshot;
 pub use self::table::{RouteChange, RouteTable, TenantSink};
+pub(crate) use self::target::{Address, Target};
 use self::telemetry::Meters;
 use crate::drain::DrainReport;
 use crate::envelope::Envelope;
@@ -140,14 +141,6 @@ impl TenantRoutes {
 
     pub(crate) fn meters(&self) -> MutexGuard<'_, Meters> {
         self.meters.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether a swap has removed this instance from the hook's route, or renamed it.
-    pub(crate) fn has_replaced(&self, sink: &NamedSink, hook: &Envelope) -> bool {
-        let table = self.table.load();
-        let route = table.find_route(hook.source_id(), hook.tenant_id());
-        let current = route.and_then(|route| find(route.sinks, sink.name()));
-        !table.is_drained && current.is_none_or(|current| !Arc::ptr_eq(&current.slot, &sink.slot))
     }
 
     /// Changes with every swap.

@@ -21,7 +21,7 @@ pub struct NamedSink {
     pub(super) name: Arc<str>,
     pub(super) slot: Arc<Slot>,
     pub(super) filter: Option<Filter>,
-    pub(super) destination: Option<Arc<str>>,
+    pub(crate) destination: Option<Arc<str>>,
     options: Arc<DeliveryOptions>,
     is_available: bool,
 }

@@ -42,6 +42,8 @@ pub(crate) struct Profile {
 
 #[derive(Clone, Debug)]
 struct Name {
+    /// The sink that was last routed under this name.
+    sink: NamedSink,
     profile: Profile,
     /// The only tenant whose routes have used it.
     owner: Option<String>,
@@ -78,6 +80,16 @@ impl RouteSnapshot {
 
     pub(crate) fn profile(&self, sink: &str) -> Option<&Profile> {
         Some(&self.names.get(sink)?.profile)
+    }
+
+    /// The sink of this name, on any route.
+    pub(crate) fn named(&self, name: &str) -> Option<&NamedSink> {
+        let last = &self.names.get(name)?.sink;
+        match self.instances.get(&last.slot.key) {
+            Some(instance) if Arc::ptr_eq(&instance.sink.slot, &last.slot) => Some(last),
+            // It was retired, and another route uses the name for another sink.
+            _ => self.sinks().find(|sink| sink.name() == name),
+        }
     }
 
     pub(super) fn instance(&self, key: &SinkKey) -> Option<&NamedSink> {
@@ -263,6 +275,7 @@ impl RouteSnapshot {
         let known = self.names.get(sink.name());
         let owner = tenant.filter(|_| known.is_none_or(|known| known.owner.as_deref() == tenant));
         let name = Name {
+            sink: sink.clone(),
             profile: sink.profile(),
             owner: owner.map(str::to_owned),
             uses: known.map_or(0, |known| known.uses) + 1,

@@ -8,6 +8,7 @@ mod failing;
 mod order;
 mod pausing;
 mod routing;
+mod routing_outbox;
 mod simulation;
 mod stopping;
 mod support;

@@ -1,0 +1,74 @@
+//! Finds the sink of a claimed delivery.
+
+use std::sync::Arc;
+
+use super::history::find;
+use super::{NamedSink, Reroute, RouteSnapshot, SinkGuard, TenantRoutes, route_removed};
+use crate::envelope::Envelope;
+use crate::message::headers::HeaderForwarding;
+
+/// The hook and the sink of a delivery.
+#[derive(Clone, Copy)]
+pub(crate) struct Address<'a> {
+    pub(crate) hook: &'a Envelope,
+    pub(crate) sink: &'a str,
+    /// The sink need not be on the hook's route.
+    pub(crate) is_directed: bool,
+}
+
+/// The sink of a delivery, held for one attempt.
+pub(crate) struct Target {
+    pub(crate) sink: SinkGuard,
+    pub(crate) forward_headers: Arc<HeaderForwarding>,
+}
+
+impl TenantRoutes {
+    /// `None` if the sink is missing or unavailable.
+    pub(crate) fn target(&self, address: Address<'_>) -> Option<Target> {
+        loop {
+            let table = self.table.load();
+            let named = table.sink_at(address).filter(|sink| sink.is_available())?;
+            let sink = SinkGuard::take(named, address.hook.tenant_id());
+            // Otherwise the sink was swapped out after the table was loaded.
+            if sink.guard.is_some() || Arc::ptr_eq(&table, &self.table.load()) {
+                let source = table.sources.get(address.hook.source_id());
+                return Some(Target {
+                    sink,
+                    forward_headers: source
+                        .map_or_else(Arc::default, |source| Arc::clone(&source.forward_headers)),
+                });
+            }
+        }
+    }
+
+    /// Whether a swap has removed this instance from the address, or renamed it.
+    pub(crate) fn has_replaced(&self, sink: &NamedSink, address: Address<'_>) -> bool {
+        let table = self.table.load();
+        let current = table.sink_at(address);
+        !table.is_drained && current.is_none_or(|current| !Arc::ptr_eq(&current.slot, &sink.slot))
+    }
+}
+
+impl RouteSnapshot {
+    /// The hook's own route comes first, because routes may use one name for different sinks.
+    pub(crate) fn sink_at(&self, address: Address<'_>) -> Option<&NamedSink> {
+        match find(self.sinks_on_route(address.hook), address.sink) {
+            None if address.is_directed => self.named(address.sink),
+            on_route => on_route,
+        }
+    }
+
+    /// As [`RouteSnapshot::reroute`], for a delivery that no other sink may take.
+    pub(crate) fn reroute_directed(&self, address: Address<'_>) -> Reroute {
+        match self.sink_at(address) {
+            Some(sink) if !sink.is_available() => Reroute::Suspended,
+            None if !self.is_drained => Reroute::Orphaned(Vec::new(), route_removed(address.sink)),
+            _ => Reroute::Stay,
+        }
+    }
+
+    fn sinks_on_route(&self, hook: &Envelope) -> &[NamedSink] {
+        self.find_route(hook.source_id(), hook.tenant_id())
+            .map_or(&[], |route| route.sinks)
+    }
+}
