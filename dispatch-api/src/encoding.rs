@@ -1,4 +1,6 @@
-//! Base64 and hexadecimal SHA-256.
+//! Base64 and SHA-256 digests.
+
+use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::GeneralPurposeConfig;
@@ -25,4 +27,34 @@ pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
     std::str::from_utf8(&digits)
         .expect("hex digits are ASCII")
         .to_owned()
+}
+
+/// A digest that tells values apart, such as credentials, without holding them.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub struct Fingerprint(pub(crate) [u8; 32]);
+
+impl Fingerprint {
+    /// The fingerprint of these parts, in this order; where one part ends and the
+    /// next begins matters.
+    pub fn of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Self {
+        let mut digest = Sha256::new();
+        for part in parts {
+            digest.update((part.len() as u64).to_be_bytes());
+            digest.update(part);
+        }
+        Self(digest.finalize().into())
+    }
+
+    /// The fingerprint as hex digits, for the key of a
+    /// [`Pool`](crate::plugin::Pool).
+    #[must_use]
+    pub fn to_hex(self) -> String {
+        hex::encode(self.0)
+    }
+}
+
+impl fmt::Debug for Fingerprint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Fingerprint({}…)", hex::encode(&self.0[..4]))
+    }
 }

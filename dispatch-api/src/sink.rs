@@ -11,6 +11,7 @@ use futures_util::FutureExt as _;
 use tokio::time::Instant;
 
 use crate::drain::DrainReport;
+use crate::encoding::Fingerprint;
 use crate::envelope::Envelope;
 use crate::error::{Outcome, SinkError};
 use crate::message::context::DeliveryContext;
@@ -159,6 +160,10 @@ pub struct Guarantees {
     /// For how long the destination recognises a repeated delivery of the same
     /// envelope; `None`: never. Beyond it delivery is at least once.
     pub dedup_window: Option<Duration>,
+    /// Where the destination looks deduplication ids up, such as one queue. Sinks that could drop
+    /// each other's messages as duplicates must declare equal scopes, so that a dispatcher gives
+    /// each its own [id](DeliveryContext::deduplication_id). `None`: the id never gets that suffix.
+    pub dedup_scope: Option<Fingerprint>,
     /// The largest message in bytes, metadata included as the destination counts
     /// it; `None`: not bounded by the sink.
     pub max_message_bytes: Option<usize>,
@@ -181,6 +186,7 @@ impl Guarantees {
             durable,
             ordering: Ordering::None,
             dedup_window: None,
+            dedup_scope: None,
             max_message_bytes: None,
             max_attributes: None,
             timeout: None,
@@ -200,6 +206,14 @@ impl Guarantees {
     #[must_use]
     pub const fn with_dedup_window(mut self, window: Duration) -> Self {
         self.dedup_window = Some(window);
+        self
+    }
+
+    /// Sets the scope of deduplication ids. Derive it from the plugin's kind and the destination,
+    /// and from nothing that can differ between two sinks of that destination.
+    #[must_use]
+    pub const fn with_dedup_scope(mut self, scope: Fingerprint) -> Self {
+        self.dedup_scope = Some(scope);
         self
     }
 

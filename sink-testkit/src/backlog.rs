@@ -1,4 +1,4 @@
-//! Delivers one source's hooks to a sink through a [`Dispatcher`] with default settings.
+//! Delivers one source's hooks to its sinks through a [`Dispatcher`] with default settings.
 
 use std::fmt;
 use std::sync::Arc;
@@ -20,6 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 #[derive(Debug)]
 pub struct Backlog {
     outbox: Arc<MemoryOutbox>,
+    sinks: Vec<String>,
     dispatcher: JoinHandle<()>,
 }
 
@@ -27,7 +28,14 @@ impl Backlog {
     /// Starts a dispatcher that routes the hooks of `source` to `sink`.
     #[must_use]
     pub fn start(source: &str, sink: BuiltSink) -> Self {
-        let sinks = [NamedSink::new(SINK, sink)];
+        Self::fan_out(source, vec![NamedSink::new(SINK, sink)])
+    }
+
+    /// Starts a dispatcher that routes each hook of `source` to all of `sinks`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fan_out(source: &str, sinks: Vec<NamedSink>) -> Self {
+        let names = sinks.iter().map(|sink| sink.name().to_owned()).collect();
         let table = RouteTable::new().with_source(source, sinks, HeaderForwarding::Default);
         let outbox = Arc::new(MemoryOutbox::new());
         let dispatcher = Dispatcher::new(
@@ -39,13 +47,18 @@ impl Backlog {
         let dispatcher = tokio::spawn(async move {
             dispatcher.run(Stop::new()).await;
         });
-        Self { outbox, dispatcher }
+        Self {
+            outbox,
+            sinks: names,
+            dispatcher,
+        }
     }
 
     /// Accepts `hooks` in order.
     pub fn push(&self, hooks: &[Envelope]) {
         for hook in hooks {
-            self.outbox.push(hook, [SINK]);
+            self.outbox
+                .push(hook, self.sinks.iter().map(String::as_str));
         }
     }
 

@@ -13,6 +13,7 @@ use super::outbox::DueDelivery;
 use super::settings::DispatchSettings;
 use crate::claim::ClaimRef;
 use crate::departure::{Departure, Gate, Stage};
+use crate::encoding::Fingerprint;
 use crate::envelope::Envelope;
 use crate::error::{ErrorClass, Outcome, SinkError};
 use crate::message::context::DeliveryContext;
@@ -105,6 +106,7 @@ pub(super) struct Attempt {
     pub(super) sink: SinkGuard,
     pub(super) forward_headers: Arc<HeaderForwarding>,
     pub(super) ordering_key: Option<Arc<str>>,
+    pub(super) sink_mark: Option<Fingerprint>,
     pub(super) gate: Gate,
 }
 
@@ -214,6 +216,7 @@ impl Attempt {
         let number = NonZeroU32::MIN.saturating_add(delivery.tries.attempts);
         let mut ctx = DeliveryContext::attempt(number)
             .with_forward_headers(Arc::clone(&self.forward_headers));
+        ctx.sink_mark = self.sink_mark;
         if let Some(origin) = &self.environment.settings.origin {
             ctx = ctx.with_origin(Arc::clone(origin));
         }

@@ -228,6 +228,9 @@ impl<'a, O: Outbox> Driver<'a, O> {
         if ended.is_empty() {
             return;
         }
+        for ended in &ended {
+            self.executor.moves.ended(ended, &self.snapshot);
+        }
         self.publish_breakers();
         let is_stored = self.store(&ended).await;
         for Ended {
@@ -358,6 +361,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 .scheduler
                 .replaced(name, !new.has_sink(name), now);
             let Some(sink) = new.profile(name) else {
+                self.executor.moves.sink_removed(name, old);
                 continue;
             };
             self.routes.meters().configured(name, new.owner(name));

@@ -12,10 +12,12 @@ use tokio::time::Instant;
 
 use super::attempt::{Attempt, Attempted, Environment, Request, Turn};
 use super::log::FailureLog;
+use super::moves::Moves;
 use super::outbox::{Claim, DueDelivery, End, Ended};
 use super::policy::Policy;
 use super::scheduler::{DestinationId, Job, Limits, Permit, Scheduler, Sequence, Started, Verdict};
 use crate::drain::DrainReport;
+use crate::encoding::Fingerprint;
 use crate::error::{Outcome, SinkError};
 use crate::routes::{NamedSink, RouteSnapshot, SinkGuard, Target, TenantRoutes, UNROUTED};
 use crate::sink::{ConcurrencyLimit, Guarantees, Ordering};
@@ -32,6 +34,7 @@ pub(super) struct Executor<K> {
     ended: Vec<Ended<K>>,
     pub(super) scheduler: Scheduler<Claimed<K>>,
     pub(super) log: FailureLog,
+    pub(super) moves: Moves,
     /// The attempts that ended after the stop was requested.
     pub(super) report: DrainReport,
 }
@@ -85,6 +88,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
             ended: Vec::new(),
             scheduler: Scheduler::new(Instant::now()),
             log: FailureLog::default(),
+            moves: Moves::default(),
             report: DrainReport::default(),
         }
     }
@@ -207,6 +211,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
             let turn = self.join_pipeline(&permit);
             let attempt = Attempt {
                 environment: Arc::clone(&self.environment),
+                sink_mark: self.sink_mark(&delivery, &target.sink),
                 sink: target.sink,
                 forward_headers: target.forward_headers,
                 ordering_key,
@@ -223,6 +228,18 @@ impl<K: Send + Sync + 'static> Executor<K> {
                 }
             });
         }
+    }
+
+    /// The suffix of the deduplication id, if the hook may reach the sink's scope a second time.
+    fn sink_mark(&self, delivery: &DueDelivery<K>, sink: &SinkGuard) -> Option<Fingerprint> {
+        let scope = sink.guarantees().dedup_scope?;
+        let is_needed =
+            self.moves.has_moved(delivery) || self.routes.shares_scope(delivery.address(), scope);
+        is_needed.then(|| {
+            let identity = delivery.identity.as_ref().unwrap_or(&delivery.sink);
+            let destination = sink.named.destination.as_deref().unwrap_or_default();
+            Fingerprint::of([identity.as_bytes(), destination.as_bytes()])
+        })
     }
 
     fn join_pipeline(&mut self, permit: &Permit) -> Turn {

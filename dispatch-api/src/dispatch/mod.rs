@@ -8,6 +8,7 @@ mod executor;
 mod handover;
 mod log;
 mod memory;
+mod moves;
 mod outbox;
 mod policy;
 mod scheduler;

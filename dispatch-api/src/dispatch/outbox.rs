@@ -280,6 +280,8 @@ pub struct DueDelivery<K> {
     pub replay_id: Option<String>,
     pub(super) destination: Option<Arc<str>>,
     pub(super) is_directed: bool,
+    pub(super) identity: Option<Arc<str>>,
+    pub(super) has_moved: bool,
 }
 
 impl<K> DueDelivery<K> {
@@ -293,6 +295,8 @@ impl<K> DueDelivery<K> {
             replay_id: None,
             destination: None,
             is_directed: false,
+            identity: None,
+            has_moved: false,
         }
     }
 
@@ -307,6 +311,19 @@ impl<K> DueDelivery<K> {
     #[must_use]
     pub fn with_replay_id(mut self, replay_id: Option<String>) -> Self {
         self.replay_id = replay_id;
+        self
+    }
+
+    /// Sets the stored id of its sink, and whether it moved there from another destination. Both
+    /// determine its [deduplication id](crate::DeliveryContext::deduplication_id), so they must be
+    /// the same in every attempt, and the sinks of a route must have distinct ids.
+    ///
+    /// Without this call the id is the sink's name, and the dispatcher knows only of the
+    /// [moves](End::Moved) that it made itself since it started.
+    #[must_use]
+    pub fn with_identity(mut self, identity: Arc<str>, has_moved: bool) -> Self {
+        self.identity = Some(identity);
+        self.has_moved = has_moved;
         self
     }
 

@@ -8,11 +8,17 @@ use tokio::time::Instant;
 
 use crate::claim::ClaimRef;
 use crate::departure::Departure;
+use crate::encoding::Fingerprint;
 use crate::envelope::EnvelopeId;
 use crate::error::{Outcome, SinkError};
 use crate::message::Format;
 use crate::message::headers::HeaderForwarding;
 use crate::message::redelivery::Redelivery;
+
+/// The longest deduplication id that SQS accepts.
+const MAX_DEDUPLICATION_ID: usize = 128;
+/// The number of hex digits in the mark of a sink.
+const SINK_MARK_DIGITS: usize = 16;
 
 /// The publishing instance, as it appears in every message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +49,8 @@ pub struct DeliveryContext {
     forward_headers: Arc<HeaderForwarding>,
     origin: Option<Arc<Origin>>,
     redelivery: Option<Arc<Redelivery>>,
+    /// Distinguishes this sink's copy of the hook within a deduplication scope.
+    pub(crate) sink_mark: Option<Fingerprint>,
     deadline: Option<Instant>,
     direct: bool,
     ordering_key: Option<Arc<str>>,
@@ -62,6 +70,7 @@ impl DeliveryContext {
             forward_headers: Arc::default(),
             origin: None,
             redelivery: None,
+            sink_mark: None,
             deadline: None,
             direct: false,
             ordering_key: None,
@@ -205,10 +214,14 @@ impl DeliveryContext {
 
     /// What tells this delivery from the envelope's first to a destination that deduplicates:
     /// the envelope's id alone, or with the replay's or the copy's mark behind it.
+    ///
+    /// For a sink with a [scope](crate::plugin::Guarantees::dedup_scope), a dispatcher appends
+    /// `:sink:` and 16 hex digits if another sink of the hook's route has the same scope, or if the
+    /// delivery has moved from another destination. Such an id has at most 128 characters.
     #[must_use]
     pub fn deduplication_id(&self, id: EnvelopeId) -> String {
         let (replay_id, redelivery) = (self.replay_id(), self.redelivery());
-        deduplication_id(id.to_string(), replay_id, redelivery)
+        deduplication_id(id.to_string(), replay_id, redelivery, self.sink_mark)
     }
 
     /// The moment by which the sink has to answer.
@@ -243,12 +256,14 @@ impl DeliveryContext {
     }
 }
 
-/// An envelope's id with the marks of a replay and of a copy behind it.
+/// An envelope's id with the marks of a replay, of a copy and of a sink behind it.
 pub(super) fn deduplication_id(
     mut id: String,
     replay_id: Option<&str>,
     redelivery: Option<&Redelivery>,
+    sink_mark: Option<Fingerprint>,
 ) -> String {
+    let unmarked = id.len();
     if let Some(replay_id) = replay_id {
         id.push_str(":replay:");
         id.push_str(replay_id);
@@ -256,5 +271,46 @@ pub(super) fn deduplication_id(
     if let Some(redelivery) = redelivery {
         id.push_str(&redelivery.deduplication_mark());
     }
+    if let Some(mark) = sink_mark {
+        push_sink_mark(&mut id, mark);
+        if id.len() > MAX_DEDUPLICATION_ID {
+            // A replay id that fits without the sink's mark must also be deliverable with it.
+            let all_marks = Fingerprint::of([id.as_bytes()]);
+            id.truncate(unmarked);
+            push_sink_mark(&mut id, all_marks);
+        }
+    }
     id
+}
+
+fn push_sink_mark(id: &mut String, mark: Fingerprint) {
+    id.push_str(":sink:");
+    id.push_str(&mark.to_hex()[..SINK_MARK_DIGITS]);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn ids_with_a_sinks_mark_stay_distinct_and_within_128_characters() {
+        let mut ids = BTreeSet::new();
+        for replay_length in [36, 62, 63, 84, 200] {
+            for count in [None, Some(NonZeroU32::MIN), Some(NonZeroU32::MAX)] {
+                for sink in [b"a", b"b"] {
+                    let id = deduplication_id(
+                        EnvelopeId::v7(1, &[0; 10]).to_string(),
+                        Some(&"r".repeat(replay_length)),
+                        count.map(Redelivery::new).as_ref(),
+                        Some(Fingerprint::of([&sink[..]])),
+                    );
+                    assert!(id.len() <= 128, "{id}");
+                    ids.insert(id);
+                }
+            }
+        }
+        assert_eq!(ids.len(), 30);
+    }
 }

@@ -124,6 +124,7 @@ impl<'a> Message<'a> {
             instance: self.instance.map(own),
             region: self.region.map(own),
             redelivery: self.redelivery,
+            sink_mark: self.sink_mark,
             format: self.format,
         }
     }
@@ -225,6 +226,7 @@ impl<'a> Members<'a> {
             instance,
             region,
             redelivery: None,
+            sink_mark: None,
             format: super::Format::Message,
         })
     }

@@ -24,6 +24,7 @@ pub use self::headers::{
 };
 pub use self::redelivery::Redelivery;
 use crate::claim::ClaimRef;
+use crate::encoding::Fingerprint;
 use crate::envelope::Envelope;
 pub use crate::envelope::{
     EnvelopeId, HeaderField, InvalidEnvelopeId, Verification, idempotency_key,
@@ -89,6 +90,8 @@ pub struct Message<'a> {
     pub redelivery: Option<Arc<Redelivery>>,
     /// Selects what [`Message::payload`] returns.
     pub format: Format,
+    /// Part of the deduplication id only, so that a decoded message has none.
+    sink_mark: Option<Fingerprint>,
 }
 
 /// What a queue sink sends as the message body.
@@ -154,6 +157,7 @@ impl<'a> Message<'a> {
                 .map(Cow::Borrowed),
             redelivery: ctx.shared_redelivery().cloned(),
             format,
+            sink_mark: ctx.sink_mark,
         }
     }
 
@@ -219,7 +223,12 @@ impl<'a> Message<'a> {
     #[must_use]
     pub fn deduplication_id(&self) -> String {
         let id = self.id.clone().into_owned();
-        context::deduplication_id(id, self.replay_id.as_deref(), self.redelivery.as_deref())
+        context::deduplication_id(
+            id,
+            self.replay_id.as_deref(),
+            self.redelivery.as_deref(),
+            self.sink_mark,
+        )
     }
 
     /// Whether the hook is known to come from its sender. A message that says

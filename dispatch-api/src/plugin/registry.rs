@@ -5,9 +5,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 
 use super::options::normalize;
+pub use crate::encoding::Fingerprint;
 use crate::plugin::options::{Problems, unknown};
 use crate::plugin::schema::OptionsSchema;
 use crate::plugin::services::HostServices;
@@ -276,36 +276,6 @@ fn write_canonical(value: &Value, out: &mut String) {
             out.push(']');
         }
         scalar => out.push_str(&scalar.to_string()),
-    }
-}
-
-/// A digest that tells credentials apart without holding them.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub struct Fingerprint([u8; 32]);
-
-impl Fingerprint {
-    /// The fingerprint of these parts, in this order; where one part ends and the
-    /// next begins matters.
-    pub fn of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Self {
-        let mut digest = Sha256::new();
-        for part in parts {
-            digest.update((part.len() as u64).to_be_bytes());
-            digest.update(part);
-        }
-        Self(digest.finalize().into())
-    }
-
-    /// The fingerprint as hex digits, for the key of a
-    /// [`Pool`](crate::plugin::Pool).
-    #[must_use]
-    pub fn to_hex(self) -> String {
-        hex::encode(self.0)
-    }
-}
-
-impl fmt::Debug for Fingerprint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Fingerprint({}…)", hex::encode(&self.0[..4]))
     }
 }
 

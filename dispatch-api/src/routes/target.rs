@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::history::find;
 use super::{NamedSink, Reroute, RouteSnapshot, SinkGuard, TenantRoutes, route_removed};
+use crate::encoding::Fingerprint;
 use crate::envelope::Envelope;
 use crate::message::headers::HeaderForwarding;
 
@@ -39,6 +40,20 @@ impl TenantRoutes {
                 });
             }
         }
+    }
+
+    /// Whether another sink of the hook's route has this deduplication scope. Filters are ignored,
+    /// so that changing one changes no id.
+    pub(crate) fn shares_scope(&self, address: Address<'_>, scope: Fingerprint) -> bool {
+        let table = self.table.load();
+        let sinks = table.sinks_on_route(address.hook).iter();
+        sinks
+            .filter(|other| other.name() != address.sink)
+            .any(|other| {
+                // The scope of a template is that of the tenant's instance.
+                let other = SinkGuard::take(other, address.hook.tenant_id());
+                other.guarantees().dedup_scope == Some(scope)
+            })
     }
 
     /// Whether a swap has removed this instance from the address, or renamed it.

@@ -4,6 +4,7 @@
 mod breakers;
 #[path = "../common/built.rs"]
 mod built;
+mod deduplication;
 mod failing;
 mod order;
 mod pausing;

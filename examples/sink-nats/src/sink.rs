@@ -8,7 +8,8 @@ use async_nats::HeaderMap;
 use async_trait::async_trait;
 use dispatch_api::message::Message;
 use dispatch_api::plugin::{
-    Description, Guarantees, HostServices, ManagedSink, Ordering, Problems, Publish, inline_limit,
+    Description, Fingerprint, Guarantees, HostServices, ManagedSink, Ordering, Problems, Publish,
+    inline_limit,
 };
 use dispatch_api::{Receipt, SinkError};
 use tokio::time::Instant;
@@ -37,6 +38,8 @@ pub struct NatsPublisher {
     inline_max_bytes: NonZeroUsize,
     max_message_bytes: Option<usize>,
     duplicate_window: Option<Duration>,
+    /// The same for all sinks: the options do not show which subjects and servers share a stream.
+    dedup_scope: Fingerprint,
     timeout: Duration,
     /// Shared by every sink of the host with the same servers and credentials.
     link: Arc<Link>,
@@ -70,6 +73,7 @@ impl Publish for NatsPublisher {
             max_message_bytes: max_message_bytes
                 .map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX)),
             duplicate_window: options.duplicate_window_ms.map(Duration::from_millis),
+            dedup_scope: Fingerprint::of([b"nats".as_slice()]),
             timeout: options.timeout(),
             link: Link::shared(connection, services),
         })
@@ -137,6 +141,9 @@ impl Publish for NatsPublisher {
         let mut guarantees = Guarantees::new(true)
             .with_ordering(Ordering::PerKey)
             .with_default_concurrency(DEFAULT_CONCURRENCY);
+        if self.duplicate_window != Some(Duration::ZERO) {
+            guarantees = guarantees.with_dedup_scope(self.dedup_scope);
+        }
         // The stream's window is known only by the options, and promised only by them.
         if let Some(window) = self.duplicate_window.filter(|window| !window.is_zero()) {
             guarantees = guarantees.with_dedup_window(window);

@@ -13,8 +13,8 @@ use async_trait::async_trait;
 use dispatch_api::batch::BatchEntry;
 use dispatch_api::message::Format;
 use dispatch_api::plugin::{
-    ConcurrencyLimit, Description, DrainReport, Guarantees, HostServices, InFlight, Ordering,
-    Problems, WithFormat,
+    ConcurrencyLimit, Description, DrainReport, Fingerprint, Guarantees, HostServices, InFlight,
+    Ordering, Problems, WithFormat,
 };
 use dispatch_api::{DeliveryContext, Envelope, Outcome, Receipt, Sink, SinkError};
 use serde_json::{Value, json};
@@ -48,6 +48,7 @@ const METADATA_ALLOWANCE: usize = 64 * 1_024;
 /// alone.
 pub struct SqsSink {
     config: SinkConfig,
+    dedup_scope: Fingerprint,
     /// Kept for [`compat`] only.
     pub(crate) options: SinkOptions,
     sending: Arc<SendingSink>,
@@ -91,7 +92,10 @@ impl SqsSink {
         let batcher = config
             .batch
             .map(|settings| SharedBatcher::new(&config.queue, settings, &sending, services));
+        // Without the host, because several host names and an ARN can name the same queue.
+        let queue = ["sqs", &*config.connection.region, config.queue.url().path()];
         Ok(Self {
+            dedup_scope: Fingerprint::of(queue.map(str::as_bytes)),
             batcher,
             sending,
             telemetry: SinkTelemetry::new(config.queue.name(), services),
@@ -263,6 +267,7 @@ impl Sink for SqsSink {
             guarantees
                 .with_ordering(ordering)
                 .with_dedup_window(DEDUP_WINDOW)
+                .with_dedup_scope(self.dedup_scope)
         } else {
             guarantees
         }

@@ -16,6 +16,7 @@ mod consuming_telemetry;
 #[cfg(feature = "default-chain")]
 mod credentials;
 mod delivery;
+mod fan_out;
 mod queue_options;
 mod raw;
 mod receiving;

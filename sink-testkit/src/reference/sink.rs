@@ -9,8 +9,8 @@ use bytes::Bytes;
 use dispatch_api::batch::{Answer, BatchEntry, BatchReply, BatchSender, Batcher, Flush};
 use dispatch_api::message::Message;
 use dispatch_api::plugin::{
-    ConcurrencyLimit, Description, DrainReport, Guarantees, HostServices, InFlight, Ordering,
-    catch_recorder_panic,
+    ConcurrencyLimit, Description, DrainReport, Fingerprint, Guarantees, HostServices, InFlight,
+    Ordering, catch_recorder_panic,
 };
 use dispatch_api::retry::throttle_after;
 use dispatch_api::{DeliveryContext, Envelope, Outcome, Receipt, Sink, SinkError};
@@ -164,9 +164,12 @@ impl Sink for ReferenceSink {
             Some(_) => Ordering::PerKey,
             None => Ordering::PerKeyWhenAwaited,
         };
+        let config = &self.sender.config;
+        let scope = ["reference", &*config.host, &*config.destination];
         guarantees
             .with_ordering(ordering)
             .with_dedup_window(DEDUP_WINDOW)
+            .with_dedup_scope(Fingerprint::of(scope.map(str::as_bytes)))
     }
 
     fn concurrency_limit(&self) -> ConcurrencyLimit {

@@ -14,6 +14,7 @@ mod cluster;
 mod connection;
 mod consuming;
 mod fake;
+mod fan_out;
 mod pipelining;
 mod plugin;
 mod refusals;

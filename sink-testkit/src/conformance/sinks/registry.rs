@@ -114,9 +114,10 @@ async fn routes_keep_a_sink_of_equal_options(context: &Context<'_>) -> Checked {
 async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> Checked {
     let producer = context.producer().await?;
     let (sink, profile) = (&producer.sink, context.profile);
-    // Scheduling hints follow the options, so a profile does not declare them.
+    // Scheduling hints and the scope follow the options, so a profile does not declare them.
     let mut promised = sink.guarantees();
     promised.timeout = profile.guarantees.timeout;
+    promised.dedup_scope = profile.guarantees.dedup_scope;
     promised.batches = profile.guarantees.batches;
     promised.default_concurrency = profile.guarantees.default_concurrency;
     check_eq("guarantees", &profile.guarantees, &promised)?;

@@ -5,9 +5,11 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use dispatch_api::message::Redelivery;
+use dispatch_api::routes::NamedSink;
 use dispatch_api::{DeliveryContext, ErrorClass, Outcome};
 
 use super::helpers::check_error;
+use crate::backlog::Backlog;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::producer::succeeded;
@@ -20,6 +22,11 @@ pub(super) const CASES: &[Case] = &[
         repeats_are_recognised_as_declared,
         "with deduplication, each message, replay and retry copy is stored once across attempts \
          and instances; without it, once per attempt"
+    ),
+    case!(
+        each_sink_of_a_route_stores_its_copy,
+        "two sinks of one route with the same destination store a hook twice; a sink that \
+         deduplicates needs `Guarantees::dedup_scope` for that"
     ),
     case!(
         the_receipt_of_a_repeat_names_the_first,
@@ -91,6 +98,24 @@ async fn repeats_are_recognised_as_declared(context: &Context<'_>) -> Checked {
         expected,
         ids.to_string(),
     )
+}
+
+async fn each_sink_of_a_route_stores_its_copy(context: &Context<'_>) -> Checked {
+    let producer = context.producer().await?;
+    let first = context.built(&producer.options())?;
+    let second = context.built(&producer.options())?;
+    // Routes merge sinks with equal options, so the deliveries alone would not show this.
+    let [one, other] = [&first, &second].map(|built| built.sink.guarantees().dedup_scope);
+    check_eq("the deduplication scope of a second sink", &one, &other)?;
+
+    let envelope = context.envelope();
+    let sinks = vec![
+        NamedSink::new("first", first),
+        NamedSink::new("second", second),
+    ];
+    let backlog = Backlog::fan_out(envelope.source_id(), sinks);
+    backlog.push(&[envelope]);
+    producer.wait_for(2).await.map(drop)
 }
 
 async fn the_receipt_of_a_repeat_names_the_first(context: &Context<'_>) -> Checked {

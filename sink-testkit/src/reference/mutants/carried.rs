@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dispatch_api::batch::Answer;
 use dispatch_api::message::{HeaderField, HeaderForwarding, Message, Redelivery};
+use dispatch_api::plugin::Fingerprint;
 use dispatch_api::{Envelope, ErrorClass, Outcome, Receipt, Sink, SinkError};
 use tokio::time::timeout;
 
@@ -320,6 +321,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "repeats_are_recognised_as_declared",
         "read back: expected 5 messages; observed 1 messages",
         Seam::Entry(|entry| entry.dedup_id = entry.dedup_id.take().map(|id| id[..36].to_owned())),
+    ),
+    Mutant::new(
+        "deduplicates without declaring a scope",
+        "each_sink_of_a_route_stores_its_copy",
+        "read back: expected 2 messages; observed 1 messages",
+        Seam::Said(|_, said| said.guarantees.dedup_scope = None),
+    ),
+    Mutant::new(
+        "declares another scope in every instance",
+        "each_sink_of_a_route_stores_its_copy",
+        "the deduplication scope of a second sink",
+        Seam::Said(|parts, said| {
+            let instance = format!("{:?}", Arc::as_ptr(&parts.own));
+            said.guarantees.dedup_scope = Some(Fingerprint::of([instance.as_bytes()]));
+        }),
     ),
     Mutant::new(
         "invents an id for what was stored before",

@@ -1,0 +1,79 @@
+//! Remembers which deliveries moved to another destination at claim time, for outboxes that do not
+//! report it.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use super::outbox::{DueDelivery, End, Ended};
+use crate::envelope::EnvelopeId;
+use crate::routes::{Address, RouteSnapshot, UNROUTED};
+
+/// Beyond this many pending deliveries, those of the oldest hooks are forgotten.
+const MAX_MOVES: usize = 100_000;
+const MAX_REMOVED_SINKS: usize = 1_024;
+
+#[derive(Default)]
+pub(super) struct Moves {
+    /// By hook and new sink.
+    pending: BTreeSet<(EnvelopeId, Arc<str>)>,
+    /// The last destination of each removed sink, which tells a rename from a move.
+    removed: HashMap<Arc<str>, Arc<str>>,
+}
+
+impl Moves {
+    /// `routes` are the last that had the sink.
+    pub(super) fn sink_removed(&mut self, sink: &Arc<str>, routes: &RouteSnapshot) {
+        if self.removed.len() >= MAX_REMOVED_SINKS {
+            self.removed.clear();
+        }
+        if let Some(destination) = routes.named(sink).and_then(|sink| sink.destination.clone()) {
+            self.removed.insert(Arc::clone(sink), destination);
+        }
+    }
+
+    pub(super) fn has_moved<K>(&self, delivery: &DueDelivery<K>) -> bool {
+        match delivery.identity {
+            Some(_) => delivery.has_moved,
+            None => self.pending.contains(&key(delivery)),
+        }
+    }
+
+    pub(super) fn ended<K>(&mut self, ended: &Ended<K>, routes: &RouteSnapshot) {
+        let Ended { delivery, end, .. } = ended;
+        if delivery.identity.is_some() || matches!(end, End::Retry(..) | End::NotTried) {
+            return;
+        }
+        let had_moved = self.pending.remove(&key(delivery));
+        let End::Moved(successors, _) = end else {
+            return;
+        };
+        if *delivery.sink == *UNROUTED {
+            return;
+        }
+        let from = match routes.named(&delivery.sink) {
+            Some(sink) => sink.destination.as_ref(),
+            None => self.removed.get(&delivery.sink),
+        };
+        for sink in successors {
+            let address = Address {
+                sink,
+                ..delivery.address()
+            };
+            let to = routes
+                .sink_at(address)
+                .and_then(|to| to.destination.as_ref());
+            // An unknown origin counts as another destination: a duplicate is better than a loss.
+            if had_moved || from.is_none() || from != to {
+                self.pending
+                    .insert((delivery.envelope.id(), Arc::clone(sink)));
+            }
+        }
+        while self.pending.len() > MAX_MOVES {
+            self.pending.pop_first();
+        }
+    }
+}
+
+fn key<K>(delivery: &DueDelivery<K>) -> (EnvelopeId, Arc<str>) {
+    (delivery.envelope.id(), Arc::clone(&delivery.sink))
+}
