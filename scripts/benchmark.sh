@@ -5,7 +5,8 @@
 # the options; examples/benchmark/README.md describes the method.
 #
 # --dispatcher, --baseline and the variable BENCHMARK name prebuilt binaries. POSTGRES_URL selects a
-# local server instead of a temporary one. Relative paths start at the repository root.
+# local server instead of a temporary one. Relative paths start at the repository root. BASELINE
+# selects the release to build; the default is the newest.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/ci.sh

@@ -137,11 +137,13 @@ scripts/with_postgres.sh .venv/bin/python scripts/integration/enqueue.py "$dispa
 step "a standby promotion under load"
 scripts/scenarios.sh failover --dispatcher "$dispatcher" --hooks 100 --rate 80
 
-step "a rolling upgrade from $BASELINE"
-if baseline_or_skip "the rolling upgrade"; then
-    baseline=$(scripts/baseline.sh)
+# Only the older release shows the earlier migrations under load.
+for release in "${RELEASES[@]}"; do
+    step "a rolling upgrade from $release"
+    BASELINE=$release baseline_or_skip "the rolling upgrade" || continue
+    baseline=$(BASELINE=$release scripts/baseline.sh)
     scripts/scenarios.sh upgrade --dispatcher "$dispatcher" --baseline "$baseline" --hooks 80 --rate 80
-fi
+done
 
 step "Apache Kafka and ElasticMQ"
 scripts/brokers.sh

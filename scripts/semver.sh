@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Checks the public Rust API of every library against the baseline release with cargo-semver-checks.
+# The variable BASELINE selects the release; the default is the newest.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/ci.sh

@@ -56,6 +56,17 @@ def follow_reexports(baseline: Path, current: Path) -> None:
     (current / "host_common.json").write_text(json.dumps(common))
 
 
+def require_reexports(baseline: Path, current: Path) -> None:
+    """The tool ignores re-exports from other crates, and so would miss their removal."""
+    old = json.loads((baseline / "dispatcher.json").read_text())
+    new = json.loads((current / "dispatcher.json").read_text())
+    names = members(new, root(new))
+    for name, item in members(old, root(old)).items():
+        source = item["inner"].get("use", {}).get("source", "")
+        if source.startswith("host_common::") and name not in names:
+            sys.exit(f"dispatcher::{name} was removed")
+
+
 def remove_compat_names(path: Path) -> None:
     """The tool takes a trait for sealed if any of its paths is hidden."""
     crate = json.loads(path.read_text())
@@ -66,5 +77,14 @@ def remove_compat_names(path: Path) -> None:
     path.write_text(json.dumps(crate))
 
 
-follow_reexports(Path(sys.argv[1]), Path(sys.argv[2]))
-remove_compat_names(Path(sys.argv[2]) / "dispatch_api.json")
+def main(baseline: Path, current: Path) -> None:
+    # Release 1e6cff7 has no `host_common`.
+    if (baseline / "host_common.json").exists():
+        require_reexports(baseline, current)
+    else:
+        follow_reexports(baseline, current)
+    for folder in (baseline, current):
+        remove_compat_names(folder / "dispatch_api.json")
+
+
+main(Path(sys.argv[1]), Path(sys.argv[2]))

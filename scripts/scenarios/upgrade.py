@@ -1,4 +1,4 @@
-"""A rolling upgrade from the previous release under HTTP and enqueue load."""
+"""A rolling upgrade from an earlier release under HTTP and enqueue load."""
 
 import asyncio
 import time
@@ -32,7 +32,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         type=executable,
         required=True,
         metavar="PATH",
-        help="binary of the previous release, as printed by scripts/baseline.sh",
+        help="binary of an earlier release, as printed by scripts/baseline.sh",
     )
 
 

@@ -114,7 +114,7 @@ impl Seed<'_> {
             .replace("{body}", str::from_utf8(&body)?))
     }
 
-    /// Brings the search and dedupe indexes up to date. The baseline has neither.
+    /// Brings the search and dedupe indexes up to date. Release 1e6cff7 has neither.
     fn catch_up(&self) -> Result<(), Failure> {
         if !self.store.has_table("hook_blocks")? {
             return Ok(());

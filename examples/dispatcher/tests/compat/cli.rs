@@ -1,4 +1,4 @@
-//! The release's commands, flags and configuration files.
+//! The releases' commands, flags and configuration files.
 
 use std::process::Stdio;
 
@@ -52,6 +52,23 @@ fn flags_are_accepted_and_keep_their_defaults() {
     }
 }
 
+/// `-h` ends the program once it has parsed the line, before it can reject conflicting flags.
+#[tokio::test]
+async fn the_flags_of_a0f732a_are_accepted_and_keep_their_defaults() {
+    for line in read("a0f732a/flags.txt").lines() {
+        let (line, defaults) = line.split_once(" | ").unwrap_or((line, ""));
+        let words: Vec<_> = line.split(' ').chain(["-h"]).collect();
+        let ran = run(&words).await;
+        assert_eq!(ran.status, 0, "{line}: {}", ran.stderr);
+        for default in defaults.split_whitespace() {
+            let (flag, value) = default.split_once('=').unwrap();
+            let (_, help) = ran.stdout.rsplit_once(&format!("  {flag} <")).expect(line);
+            let (_, actual) = help.split_once("[default: ").expect(line);
+            assert_eq!(actual.split(']').next(), Some(value), "{line}: {flag}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn wrong_usage_is_status_2() {
     for arguments in [
@@ -66,8 +83,14 @@ async fn wrong_usage_is_status_2() {
 
 #[tokio::test]
 async fn configurations_stay_valid() {
-    for name in ["demo", "every-key", "manual", "postgres"] {
-        let workplace = Workplace::new(&read(&format!("1e6cff7/configs/{name}.toml")));
+    for name in [
+        "1e6cff7/configs/demo.toml",
+        "1e6cff7/configs/every-key.toml",
+        "1e6cff7/configs/manual.toml",
+        "1e6cff7/configs/postgres.toml",
+        "a0f732a/configs/every-key.toml",
+    ] {
+        let workplace = Workplace::new(&read(name));
         let mut check = workplace.command(&["check", "--config", "dispatcher.toml"]);
         check
             .env("GITHUB_SECRET", "secret")

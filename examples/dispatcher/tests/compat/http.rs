@@ -1,4 +1,4 @@
-//! The release's routes, JSON fields and metrics.
+//! The releases' routes, JSON fields and metrics.
 
 use std::collections::HashMap;
 
@@ -22,7 +22,8 @@ struct Exchange {
 
 #[tokio::test]
 async fn routes_keep_their_statuses_and_fields_on_sqlite() {
-    verify_routes(&Node::on_sqlite("sqlite-2").await).await;
+    verify_routes("1e6cff7", &Node::on_sqlite("sqlite-2").await).await;
+    verify_routes("a0f732a", &Node::on_sqlite("sqlite-5").await).await;
 }
 
 #[tokio::test]
@@ -30,10 +31,11 @@ async fn routes_keep_their_statuses_and_fields_on_postgres() {
     let Some(server) = postgres::server() else {
         return;
     };
-    verify_routes(&Node::on_postgres("postgres-1", &server).await).await;
+    verify_routes("1e6cff7", &Node::on_postgres("postgres-1", &server).await).await;
+    verify_routes("a0f732a", &Node::on_postgres("postgres-5", &server).await).await;
 }
 
-async fn verify_routes(node: &Node) {
+async fn verify_routes(release: &str, node: &Node) {
     let mut placeholders = HashMap::from([
         ("admin", node.admin_url("")),
         ("ingest", node.ingest_url("")),
@@ -42,7 +44,11 @@ async fn verify_routes(node: &Node) {
     for hook in &node.expected.hooks {
         placeholders.insert(&hook.dedupe_key, hook.id.clone());
     }
-    for line in read("1e6cff7/routes.ndjson").lines() {
+    if let Some(quarantine) = node.expected.responses.get("/v1/quarantine") {
+        let id = quarantine["entries"][0]["id"].as_str().unwrap();
+        placeholders.insert("quarantined", id.to_owned());
+    }
+    for line in read(&format!("{release}/routes.ndjson")).lines() {
         let mut exchange: Exchange = serde_json::from_str(line).unwrap();
         for (name, value) in &placeholders {
             exchange.request = exchange.request.replace(&format!("{{{name}}}"), value);
@@ -99,7 +105,16 @@ impl Exchange {
 
 #[tokio::test]
 async fn metrics_keep_their_names_types_and_labels() {
-    let node = Node::on_sqlite("sqlite-2").await;
+    verify_metrics("1e6cff7", &Node::on_sqlite("sqlite-2").await).await;
+
+    let node = Node::on_sqlite("sqlite-5").await;
+    for path in ["/webhooks/signed", "/webhooks/filtered"] {
+        send(node.client.post(node.ingest_url(path)).body("{}")).await;
+    }
+    verify_metrics("a0f732a", &node).await;
+}
+
+async fn verify_metrics(release: &str, node: &Node) {
     let post_hook = async |path| send(node.client.post(node.ingest_url(path)).body("{}")).await;
     let scrape =
         async || String::from_utf8(node.download(&node.admin_url("/metrics")).await).unwrap();
@@ -115,7 +130,7 @@ async fn metrics_keep_their_names_types_and_labels() {
     node.post("/v1/sinks/missing/resume", "").await;
     eventually(async || find_metric(&scrape().await, "ankusa_replay_moved_total counter")).await;
 
-    let recorded = read("1e6cff7/metrics.txt");
+    let recorded = read(&format!("{release}/metrics.txt"));
     eventually(async || {
         // These fail until the circuit breaker opens.
         post_hook("/webhooks/missing/shop").await;

@@ -1,4 +1,4 @@
-//! The interfaces of release 1e6cff7 keep working, and every stored format still opens.
+//! The interfaces of releases 1e6cff7 and a0f732a keep working, and every stored format still opens.
 //!
 //! The data files are frozen: when a test here fails, fix the program. See `docs/compatibility.md`.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]

@@ -1,5 +1,5 @@
-//! The worker's interface in release 1e6cff7, on messages and a claim folder that 0e7d60a wrote.
-//! See `docs/compatibility.md`.
+//! The worker's interface in releases 1e6cff7 and a0f732a, on messages and a claim folder that
+//! 0e7d60a wrote. See `docs/compatibility.md`.
 
 use std::path::Path;
 
@@ -92,4 +92,14 @@ async fn old_messages_are_consumed_with_the_released_configuration_and_flags() {
         sleep(SECOND / 50).await;
         scraped = get(&format!("http://{address}/metrics")).await.unwrap();
     }
+}
+
+#[cfg(feature = "nats")]
+#[tokio::test]
+async fn the_keys_and_flags_that_a0f732a_added_are_accepted() {
+    let place = Place::new().await;
+    place.write(include_str!("a0f732a.toml"));
+    let mut check = place.command(&["--check", "--until-empty", "--log", "json"]);
+    let ran = crate::support::Ran::from(check.output().await.unwrap());
+    assert_eq!(ran.status, 0, "{}", ran.stderr);
 }
