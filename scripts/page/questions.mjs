@@ -2,11 +2,12 @@
 
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { ROLLOUT } from './rollout.mjs';
 import { MARKUP, TOKENS } from './shop.mjs';
 import { hasFocus } from './user.mjs';
 
 export const QUESTIONS = [recoverFromWrongSecret, findOrder, readResponse, reviewLastNight, addDestination];
-export const EDGE_CASES = [clickOutage, showNestedBody, deleteForgery, useScopedTokens];
+export const EDGE_CASES = [...ROLLOUT, clickOutage, showNestedBody, deleteForgery, useScopedTokens];
 
 /** The vocabulary of the steps. */
 export function session({ page, user, shop, picture }) {
