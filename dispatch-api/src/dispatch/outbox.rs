@@ -91,6 +91,7 @@ pub struct Claim<K> {
     pub(super) recalls: Vec<Recall>,
     pub(super) has_peers: bool,
     pub(super) moves_backlogs: bool,
+    route_patience: Duration,
     due: Vec<DueDelivery<K>>,
 }
 
@@ -123,6 +124,7 @@ impl<K> Default for Claim<K> {
             recalls: Vec::new(),
             has_peers: true,
             moves_backlogs: false,
+            route_patience: Duration::ZERO,
             due: Vec::new(),
         }
     }
@@ -134,6 +136,7 @@ impl<K> Claim<K> {
     pub fn new(settings: &DispatchSettings) -> Self {
         Self {
             capacity: Capacity::new(settings),
+            route_patience: settings.route_patience,
             ..Self::default()
         }
     }
@@ -233,6 +236,13 @@ impl<K> Claim<K> {
     #[must_use]
     pub fn routes(&self) -> Option<&Arc<RouteSnapshot>> {
         self.capacity.routes()
+    }
+
+    /// The dispatcher's [`route_patience`](DispatchSettings::route_patience).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn route_patience(&self) -> Duration {
+        self.route_patience
     }
 
     /// Reports that the outbox moves backlogs itself. Call it in every claim.

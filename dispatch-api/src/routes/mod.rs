@@ -2,6 +2,7 @@
 
 mod history;
 mod options;
+mod outline;
 mod per_tenant;
 mod plan;
 mod select;
@@ -22,10 +23,13 @@ use tokio::time::Instant;
 
 pub use self::history::{RouteHistory, RouteId};
 pub use self::options::{DeliveryOptions, OrderingKey, RateLimit};
+#[doc(hidden)]
+pub use self::outline::{RouteOutline, SinkOutline};
 pub use self::plan::{RoutePlan, RouteUpdate, Transfer};
 pub use self::select::UNROUTED;
-pub(crate) use self::select::route_removed;
 pub use self::select::{Reroute, Routed};
+#[doc(hidden)]
+pub use self::select::{route_removed, tenant_removed};
 pub use self::sink::{NamedSink, SinkGuard};
 pub use self::snapshot::RouteSnapshot;
 pub use self::table::{RouteChange, RouteTable, TenantSink};
@@ -117,15 +121,14 @@ impl TenantRoutes {
     /// has no route.
     #[must_use]
     pub fn route(&self, hook: &Envelope) -> Option<Routed> {
-        self.explain(hook).inspect(telemetry::routed)
+        self.route_with_key(hook, &[])
     }
 
     /// Like [`TenantRoutes::route`], and reads the first of these fields that holds a key in the same
     /// pass over the body.
     #[must_use]
     pub fn route_with_key(&self, hook: &Envelope, key: &[Field]) -> Option<Routed> {
-        let routed = self.table.load().route(hook, key);
-        routed.inspect(telemetry::routed)
+        self.table.load().route(hook, key).inspect(Routed::count)
     }
 
     /// Like [`TenantRoutes::route`], but records no metrics.

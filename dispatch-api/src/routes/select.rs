@@ -9,7 +9,7 @@ use super::{NamedSink, no_route, telemetry};
 use crate::envelope::Envelope;
 use crate::error::SinkError;
 use crate::field::{Field, FieldValue, Fields};
-use crate::filter::Verdict;
+use crate::filter::{Filter, Verdict};
 use crate::plugin::shown;
 
 /// The sink of a delivery whose sinks are not selected yet. A dispatcher
@@ -37,6 +37,42 @@ pub struct Routed {
 }
 
 impl Routed {
+    /// Divides sinks by their filters. `event_type` lists where the hook has its event type.
+    #[doc(hidden)]
+    pub fn by_filters<'a>(
+        hook: &Envelope,
+        fields: &Fields<'_>,
+        event_type: &[Field],
+        sinks: impl IntoIterator<Item = (&'a Arc<str>, Option<&'a Filter>)>,
+    ) -> Self {
+        let event_type = first_value(fields, event_type);
+        let mut routed = Self {
+            event_type: event_type
+                .as_text()
+                .map(|text| shown(text, MAX_EVENT_TYPE_CHARS)),
+            ..Self::default()
+        };
+        for (sink, filter) in sinks {
+            let verdict = filter.map_or(Verdict::Match, |filter| {
+                filter.evaluate(fields, hook.tenant_id(), &event_type)
+            });
+            if matches!(verdict, Verdict::Undecided) {
+                routed.undecided.push(Arc::clone(sink));
+            }
+            match verdict.selects() {
+                true => routed.sinks.push(Arc::clone(sink)),
+                false => routed.skipped.push(Arc::clone(sink)),
+            }
+        }
+        routed
+    }
+
+    /// Counts the hook in the metrics if it was filtered out or unreadable.
+    #[doc(hidden)]
+    pub fn count(&self) {
+        telemetry::routed(self);
+    }
+
     /// Records the event type and the skipped sinks in the hook, so that they are stored with it.
     #[must_use]
     pub fn annotate(&self, hook: Envelope) -> Envelope {
@@ -66,7 +102,11 @@ pub enum Reroute {
 }
 
 impl RouteSnapshot {
-    pub(super) fn route(&self, hook: &Envelope, key: &[Field]) -> Option<Routed> {
+    /// Like [`TenantRoutes::route_with_key`](super::TenantRoutes::route_with_key), but records no
+    /// metrics.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn route(&self, hook: &Envelope, key: &[Field]) -> Option<Routed> {
         let route = self.find_route(hook.source_id(), hook.tenant_id());
         let route = route.filter(|route| route.is_suspended || !route.sinks.is_empty())?;
         let fields = Fields::of(hook, route.fields().chain(key));
@@ -112,8 +152,7 @@ impl RouteSnapshot {
             sink => self.is_of_removed_tenant(tenant, sink),
         });
         if is_tenant_removed {
-            let text = "the hook's tenant was removed: configure it again and replay";
-            return Reroute::Orphaned(Vec::new(), SinkError::config("TenantRemoved", text));
+            return Reroute::Orphaned(Vec::new(), tenant_removed());
         }
         match route.filter(|route| !route.sinks.is_empty()) {
             Some(route) => self.follow(&route, hook, sink),
@@ -195,43 +234,37 @@ impl Route<'_> {
         fields: &Fields<'_>,
         is_candidate: impl Fn(&NamedSink) -> bool,
     ) -> Routed {
-        let event_type = self.event_type(fields);
-        let mut routed = Routed {
-            event_type: event_type
-                .as_text()
-                .map(|text| shown(text, MAX_EVENT_TYPE_CHARS)),
-            ..Routed::default()
-        };
-        for sink in self.sinks.iter().filter(|sink| is_candidate(sink)) {
-            let verdict = sink.filter.as_ref().map_or(Verdict::Match, |filter| {
-                filter.evaluate(fields, hook.tenant_id(), &event_type)
-            });
-            if matches!(verdict, Verdict::Undecided) {
-                routed.undecided.push(Arc::clone(&sink.name));
-            }
-            match verdict.selects() {
-                true => routed.sinks.push(Arc::clone(&sink.name)),
-                false => routed.skipped.push(Arc::clone(&sink.name)),
-            }
-        }
-        routed
-    }
-
-    /// The first of the source's fields that has a value.
-    fn event_type<'a>(&self, fields: &'a Fields<'_>) -> FieldValue<'a> {
-        let mut absent = FieldValue::Missing;
-        for field in &self.source.event_type {
-            match fields.get(field) {
-                value if value.as_text().is_some() => return value,
-                value @ FieldValue::Unreadable(_) => absent = value,
-                _ => {}
-            }
-        }
-        absent
+        let candidates = self.sinks.iter().filter(|sink| is_candidate(sink));
+        let filters = candidates.map(|sink| (&sink.name, sink.filter.as_ref()));
+        Routed::by_filters(hook, fields, &self.source.event_type, filters)
     }
 }
 
-pub(crate) fn route_removed(sink: &str) -> SinkError {
+/// The first of the fields that has a value.
+fn first_value<'a>(fields: &'a Fields<'_>, candidates: &[Field]) -> FieldValue<'a> {
+    let mut absent = FieldValue::Missing;
+    for field in candidates {
+        match fields.get(field) {
+            value if value.as_text().is_some() => return value,
+            value @ FieldValue::Unreadable(_) => absent = value,
+            _ => {}
+        }
+    }
+    absent
+}
+
+/// The error of a delivery whose tenant no longer exists.
+#[doc(hidden)]
+#[must_use]
+pub fn tenant_removed() -> SinkError {
+    let text = "the hook's tenant was removed: configure it again and replay";
+    SinkError::config("TenantRemoved", text)
+}
+
+/// The error of a delivery whose sink has no successor.
+#[doc(hidden)]
+#[must_use]
+pub fn route_removed(sink: &str) -> SinkError {
     SinkError::config(
         "RouteRemoved",
         format!("the sink `{sink}` is no longer on the hook's route"),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::history::{RouteHistory, RouteId, find};
 use super::shards::ShardedMap;
@@ -24,6 +25,7 @@ pub struct RouteSnapshot {
     suspended_routes: usize,
     /// How often all routes were replaced.
     pub(crate) reloads: u64,
+    pub(super) serial: u64,
     pub(super) is_drained: bool,
     /// It is not in use, so it records no metrics.
     pub(super) is_planned: bool,
@@ -187,6 +189,8 @@ impl RouteSnapshot {
 
     /// Returns the sinks that no route uses any more.
     pub(super) fn apply(&mut self, change: &RouteChange) -> Vec<NamedSink> {
+        static NEXT_SERIAL: AtomicU64 = AtomicU64::new(1);
+        self.serial = NEXT_SERIAL.fetch_add(1, Ordering::Relaxed);
         self.reloads += u64::from(change.replaces_all());
         self.is_drained &= !change.replaces_all();
         let mut replaced = Vec::new();

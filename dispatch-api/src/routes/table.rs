@@ -47,6 +47,8 @@ pub(super) struct SourceRoute {
     pub(super) keeps_sinks: bool,
     pub(super) tenant: Option<String>,
     pub(super) is_suspended: bool,
+    pub(super) admits_any_tenant: bool,
+    pub(super) dead_letters_unreadable: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -89,6 +91,8 @@ impl RouteTable {
             tenant: None,
             event_type: Vec::new(),
             is_suspended: false,
+            admits_any_tenant: false,
+            dead_letters_unreadable: false,
         };
         self.sources.insert(source_id.into(), route);
         self
@@ -184,6 +188,8 @@ impl RouteTable {
             keeps_sinks: true,
             tenant: Some(tenant_id.into()),
             is_suspended: true,
+            admits_any_tenant: false,
+            dead_letters_unreadable: false,
         };
         self.sources.insert(source_id.into(), route);
         self

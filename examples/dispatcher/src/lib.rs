@@ -16,7 +16,9 @@ mod ingest;
 pub mod log_sink;
 mod reload;
 mod replay;
+mod routing;
 pub mod store;
+mod store_error;
 
 // Links the plugins: their registration is all that is used of them.
 use sink_http as _;

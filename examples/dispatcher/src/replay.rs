@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 pub(crate) use self::hooks::run as run_hooks;
 pub(crate) use self::quarantine::run as run_quarantine;
+use crate::routing::SinkId;
 use crate::store::model::{DeadLetterCursor, DeadLetterRef, Replay, ReplayKind, ReplayState};
 use crate::store::{Backend, StoreError};
 
@@ -88,11 +89,12 @@ async fn pause_if_failing(store: &dyn Backend, replay: &Replay) -> Result<bool, 
 async fn report_lag(
     store: &dyn Backend,
     replay: &Replay,
-    sink: &str,
+    sink: &SinkId,
     progressed_at: Instant,
 ) -> Result<(), StoreError> {
     counter!("ankusa_replay_throttled_total", "reason" => "late").increment(1);
     if progressed_at.elapsed() > STALL_TIMEOUT {
+        let sink = store.router().state.label(sink);
         let why = format!(
             "sink `{sink}` has been paused or lagging for ten minutes: resume the replay when it has recovered"
         );
@@ -118,7 +120,7 @@ struct Run {
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Lane {
-    sink: Arc<str>,
+    sink: SinkId,
     tenant: Arc<str>,
 }
 
@@ -172,10 +174,11 @@ impl Run {
             }
             return Ok(0);
         }
-        if !self.skipped.is_empty() {
-            self.letters
-                .retain(|letter| !self.skipped.contains(&Lane::of(letter)));
-        }
+        let routing = store.router().state;
+        self.letters.retain(|letter| {
+            !routing.has_ended(&letter.tenant, letter.cursor.hook)
+                && !self.skipped.contains(&Lane::of(letter))
+        });
         let count = allowed.min(self.letters.len());
         self.requeue(store, replay, count).await
     }

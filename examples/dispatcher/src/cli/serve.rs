@@ -29,8 +29,8 @@ use crate::store::{self, Settings, Store};
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The part of that time in which requests are still read.
 const INGEST_DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a new configuration file may take to reach all nodes.
-const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a hook that an application has enqueued waits for its route to be configured.
+const ENQUEUE_PATIENCE: Duration = Duration::from_secs(300);
 
 pub(crate) async fn run(path: &Path, registry: &Registry) -> Exit {
     match serve(path, registry).await {
@@ -91,7 +91,7 @@ impl Service {
         metrics: PrometheusHandle,
     ) -> Result<Self> {
         if store.backend().cluster().is_some() {
-            config.settings.route_patience = ROLLOUT_TIMEOUT;
+            config.settings.route_patience = ENQUEUE_PATIENCE;
         }
         let stop = Stop::new();
         let health = Health::new(instance, store.clone(), stop.clone());
@@ -124,6 +124,7 @@ impl Service {
         let admin = admin::serve(config.admin, access, metrics, health, api)
             .await
             .map_err(Error::msg)?;
+        operator.live.join().await?;
         Ok(Self {
             operator,
             capture,
@@ -161,12 +162,12 @@ impl Service {
             operator.store.clone(),
             Arc::clone(&operator.dispatcher),
         ));
-        background.spawn(reload_on_hangup(operator.live.clone(), hangups));
+        background.spawn(reload_on_hangup(Arc::clone(operator), hangups));
         tokio::select! {
             () = ingest_and_deliver(self.capture, Arc::clone(&operator.dispatcher), &self.stop) => {}
             () = replay::run(operator.store.backend()) => {}
             () = replay::run_quarantine(operator.store.backend(), release) => {}
-            () = replay::run_hooks(operator.store.backend(), operator.live.routes()) => {}
+            () = replay::run_hooks(operator.store.backend()) => {}
             () = share_breakers(operator) => {}
             // These tasks never end, but this propagates their panics.
             _ = background.join_all() => {}
@@ -237,8 +238,8 @@ async fn share_breakers(operator: &Operator) {
     }
 }
 
-async fn reload_on_hangup(live: Live, mut hangups: Signal) {
+async fn reload_on_hangup(operator: Arc<Operator>, mut hangups: Signal) {
     while hangups.recv().await.is_some() {
-        live.reload().await;
+        operator.live.reload(Arc::clone(&operator.dispatcher)).await;
     }
 }

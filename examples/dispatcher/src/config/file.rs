@@ -170,6 +170,7 @@ impl ConfigFile {
         let sources = routes.source_table();
         sources.set_quotas(raw.rate_limits.validate(problems));
 
+        routes.sinks = built.values().map(|built| built.sink.clone()).collect();
         let definitions = Definitions {
             registry: factory.registry.clone(),
             routes,

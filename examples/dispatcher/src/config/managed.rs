@@ -1,13 +1,15 @@
 //! Compiles the specifications of API-managed tenants and sources, one at a time.
 
+mod references;
 mod sink_list;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dispatch_api::plugin::{HostServices, Problems, read_options, unknown};
-use dispatch_api::routes::{NamedSink, RouteTable};
+use dispatch_api::routes::{NamedSink, RouteId, RouteTable};
 use serde_json::Value;
 
 pub(crate) use self::sink_list::CONFIGURED;
@@ -58,15 +60,36 @@ pub(crate) fn source_id(key: &ConfigKey) -> Option<String> {
     Some(format!("{}.{}", key.tenant, key.source.as_ref()?))
 }
 
+pub(crate) fn route_id(key: &ConfigKey) -> RouteId {
+    source_id(key).map_or_else(|| RouteId::Tenant(key.tenant.clone()), RouteId::Source)
+}
+
+impl Definitions {
+    /// Whether the file sets the sinks of this stored tenant itself.
+    pub(crate) fn overrides(&self, key: &ConfigKey) -> bool {
+        key.source.is_none() && self.routes.sinks_of(&key.tenant).is_some()
+    }
+}
+
 /// Compiles the specifications of one configuration change. It may block on files.
 pub(crate) struct Compiler {
     pub(crate) file: Arc<Definitions>,
     factory: SinkFactory,
+    /// The names that the file has for sinks which the store knows under another.
+    renames: BTreeMap<String, String>,
 }
 
 impl Compiler {
     pub(crate) fn new(file: Arc<Definitions>, factory: SinkFactory) -> Self {
-        Self { file, factory }
+        Self {
+            file,
+            factory,
+            renames: BTreeMap::new(),
+        }
+    }
+
+    pub(crate) fn with_renames(self, renames: BTreeMap<String, String>) -> Self {
+        Self { renames, ..self }
     }
 
     /// Compiles a specification from a request.

@@ -15,7 +15,8 @@ use serde_json::Value;
 use super::dispatch::RawRetry;
 use super::sinks::ConfiguredSink;
 use super::under;
-use crate::ingest::{HttpSettings, RawSource, Source, Sources};
+use crate::ingest::{HttpSettings, OnUnreadable, RawSource, Source, Sources};
+use crate::routing::File;
 
 pub(super) const NO_SINKS: &str = "name at least one sink";
 
@@ -66,6 +67,8 @@ pub(crate) struct FileRoutes {
     pub(crate) sources: BTreeMap<String, RoutedSource>,
     pub(crate) tenants: BTreeMap<String, FileTenant>,
     pub(super) table: RouteTable,
+    /// All sinks of the file, whether or not a route has them.
+    pub(crate) sinks: Vec<NamedSink>,
     /// Whether any source has an event type.
     pub(super) has_event_type: bool,
 }
@@ -132,6 +135,10 @@ impl FileRoutes {
         sources
     }
 
+    pub(crate) fn for_routing(&self) -> File {
+        File::new(&self.table, self.sinks.clone())
+    }
+
     pub(crate) fn declares(&self, tenant: &str) -> bool {
         self.tenants.get(tenant).is_some_and(|it| it.is_declared)
     }
@@ -159,6 +166,12 @@ pub(super) fn route_source(
         .with_event_type(id, source.event_type().iter().cloned());
     if let Some(tenant) = &raw.tenant {
         route = route.with_only_tenant(id, tenant);
+    }
+    if raw.trust_url_tenant {
+        route = route.with_any_tenant(id);
+    }
+    if raw.on_unreadable == Some(OnUnreadable::DeadLetter) {
+        route = route.with_unreadable_dead_lettered(id);
     }
     if let Some(retry) = &raw.retry {
         let retry = under("retry", problems, |problems| {

@@ -11,6 +11,7 @@ use super::request::{Request, Selector, header_text};
 use super::service::Intake;
 use super::source::Source;
 use super::sources::Endpoint;
+use crate::routing::Selection;
 use crate::store::{NewHook, StoreError};
 
 impl Intake {
@@ -33,9 +34,9 @@ impl Intake {
         let envelope = describe(envelope, request.head, source);
 
         let key_fields = dedupe.map_or(&[][..], |dedupe| &dedupe.body_fields);
-        let routed = self
-            .routes
-            .route_with_key(&envelope, key_fields)
+        let routes = self.routes.snapshot();
+        let routed = routes
+            .route(&envelope, key_fields)
             // The tenant may have been removed during verification, which leaves the shared route.
             .filter(|_| {
                 self.sources
@@ -44,7 +45,12 @@ impl Intake {
                     .is_ok()
             })
             .ok_or_else(|| StoreError::Unavailable("the source's route is changing".into()))?;
+        routed.count();
         let mut hook = NewHook::new(routed.annotate(envelope), routed.sinks);
+        hook.selection = Some(Selection {
+            routes,
+            undecided: routed.undecided,
+        });
         if let Some(dedupe) = dedupe {
             match dedupe.key(&request.head.headers, routed.key) {
                 Some(key) => {

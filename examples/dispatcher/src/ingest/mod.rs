@@ -36,6 +36,6 @@ pub use self::server::Capture;
 pub use self::service::Ingest;
 pub use self::settings::HttpSettings;
 pub(crate) use self::settings::{RawHttp, RawQuarantine};
-pub(crate) use self::source::{RawSource, Source};
+pub(crate) use self::source::{OnUnreadable, RawSource, Source};
 pub(crate) use self::sources::NoEndpoint;
 pub use self::sources::Sources;

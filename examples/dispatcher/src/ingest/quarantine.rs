@@ -171,6 +171,10 @@ impl Ingest {
             Err(NoEndpoint::Unknown) => return Ok(Release::Held("unknown_source")),
             Err(NoEndpoint::Unavailable) => return Ok(Release::Held("source_unavailable")),
         };
+        let ending = store.router().state.ending(&endpoint.tenant);
+        if ending.is_some_and(|ending| entry.received_at <= ending.at) {
+            return Ok(Release::Held("tenant_deleted"));
+        }
         let source = &*endpoint.source;
         // Turning verification off must not release the forgeries.
         let Some(verifier) = &source.verifier else {

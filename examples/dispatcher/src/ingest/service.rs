@@ -15,6 +15,7 @@ use super::limiter::Limiter;
 use super::meters::Meters;
 use super::settings::HttpSettings;
 use super::sources::Sources;
+use crate::routing::Role;
 use crate::store::Store;
 
 /// Verifies webhook requests and stores them. Clones share their state.
@@ -64,6 +65,7 @@ impl Ingest {
         store: Store,
         services: HostServices,
     ) -> Self {
+        store.router().state.attach(&routes, Role::Embedder);
         let meters = Meters::new(&sources.load());
         Self(Arc::new(Intake {
             settings,

@@ -34,7 +34,7 @@ pub(crate) struct RawSource {
     /// The only tenant of this source. Default: the source is shared, and the URL names the tenant.
     pub(crate) tenant: Option<String>,
     /// Whether a URL may name any tenant, not only a configured one. Default: false.
-    trust_url_tenant: bool,
+    pub(crate) trust_url_tenant: bool,
     /// A known sender, such as `github`. It sets the defaults of `verify`, `handshakes`,
     /// `responses`, `accepted_status`, `dedupe` and `event_type`. Default: none.
     provider: Option<String>,
@@ -59,6 +59,9 @@ pub(crate) struct RawSource {
     /// The event type that filters match: a table, a provider's name, or false. Default: the
     /// provider's, or none.
     event_type: Option<Inherited<RawEventType>>,
+    /// What happens to a hook whose body a sink's filter cannot read: `deliver` (the sink receives
+    /// it) or `dead_letter` (it becomes a dead letter at that sink). Default: `deliver`.
+    pub(crate) on_unreadable: Option<OnUnreadable>,
     /// Up to 8 kinds of request that get a response but are not stored. The first match applies.
     /// Default: the provider's, or none.
     #[schemars(length(max = 8))]
@@ -81,6 +84,13 @@ pub(super) enum OnFailure {
     Reject,
     Quarantine,
     AcceptFlag,
+}
+
+#[derive(Clone, Copy, PartialEq, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum OnUnreadable {
+    Deliver,
+    DeadLetter,
 }
 
 /// A validated webhook source.

@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use dispatch_api::routes::RouteId;
 use metrics::gauge;
 use serde_json::Value;
 
 use super::Broken;
+use crate::config::managed::route_id;
 use crate::config::{Config, Definitions, SinkInfo};
 use crate::store::model::{ConfigKey, Spec, Stored};
 
@@ -20,11 +22,15 @@ pub(super) struct Catalog {
     entries: BTreeMap<ConfigKey, Entry>,
     /// The keys of the entries that have an error.
     broken: BTreeSet<ConfigKey>,
+    /// The keys of the entries that refer to a sink by its former name.
+    outdated: BTreeSet<ConfigKey>,
 }
 
 /// A stored tenant or source.
 pub(super) struct Entry {
     pub(super) stored: Stored,
+    /// The specification in use, if the file has renamed sinks that the stored one refers to.
+    pub(super) followed: Option<Spec>,
     pub(super) sink_names: Vec<String>,
     pub(super) own_sinks: Vec<SinkInfo>,
     pub(super) warnings: Vec<String>,
@@ -34,7 +40,7 @@ pub(super) struct Entry {
 impl Entry {
     pub(super) fn spec(&self) -> Option<&Spec> {
         match &self.stored {
-            Stored::Present(spec) => Some(spec),
+            Stored::Present(spec) => self.followed.as_ref().or(Some(spec)),
             Stored::Deleted | Stored::Unreadable(_) => None,
         }
     }
@@ -49,6 +55,7 @@ impl Catalog {
             sinks: config.sinks.iter().map(by_name).collect(),
             entries: BTreeMap::new(),
             broken: BTreeSet::new(),
+            outdated: BTreeSet::new(),
         }
     }
 
@@ -70,6 +77,7 @@ impl Catalog {
     /// Adds, replaces or, with `None`, removes an entry.
     pub(super) fn set(&mut self, key: ConfigKey, entry: Option<Entry>) {
         self.broken.remove(&key);
+        self.outdated.remove(&key);
         for sink in self
             .entries
             .remove(&key)
@@ -85,7 +93,22 @@ impl Catalog {
         if entry.error.is_some() {
             self.broken.insert(key.clone());
         }
+        if entry.followed.is_some() {
+            self.outdated.insert(key.clone());
+        }
         self.entries.insert(key, entry);
+    }
+
+    pub(super) fn outdated_entries(&self) -> impl Iterator<Item = (&ConfigKey, &Entry)> {
+        self.outdated
+            .iter()
+            .filter_map(|key| self.entries.get_key_value(key))
+    }
+
+    /// The routes that the admin API defines.
+    pub(super) fn managed_routes(&self) -> BTreeSet<RouteId> {
+        let keys = self.entries.keys().filter(|key| !self.file.overrides(key));
+        keys.map(route_id).collect()
     }
 
     pub(super) fn broken_entries(&self) -> impl Iterator<Item = (&ConfigKey, &Entry)> {

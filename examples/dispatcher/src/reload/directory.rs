@@ -95,6 +95,16 @@ impl Live {
         sinks.map(|sink| sink.name.clone()).collect()
     }
 
+    /// The tenant that defines this sink through the API, if any.
+    pub(crate) async fn owner_of_sink(&self, name: &str) -> Result<Option<String>, StoreError> {
+        self.refresh().await?;
+        let tenant = name.split([':', '.']).next().unwrap_or_default();
+        Ok(self
+            .own_sinks(tenant)
+            .contains(name)
+            .then(|| tenant.to_owned()))
+    }
+
     /// Every sink that the tenant's hooks can reach.
     pub(crate) fn reachable_sinks(&self, tenant: &str) -> BTreeSet<Arc<str>> {
         self.sources_serving(Some(tenant))

@@ -5,27 +5,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::plugin::RateLimitedLog;
-use dispatch_api::routes::RouteChange;
+use dispatch_api::routes::{RouteChange, RouteTable};
 use tokio::sync::MutexGuard;
 use tokio::time::{Instant, sleep};
 
 use super::update::{Update, route_change};
-use super::{ChangeError, Live, blocking, detached};
-use crate::config::managed::{Compiled, Compiler};
+use super::{Applied, ChangeError, Live, blocking, detached};
+use crate::config::managed::{Compiled, Compiler, route_id};
+use crate::routing::Change;
+use crate::store::StoreError;
 use crate::store::model::{ConfigChanges, ConfigKey, Expect, Revision, Spec, Stored};
-use crate::store::{RoutesVersion, StoreError};
 
 /// How often a node looks for the changes of other nodes.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often broken tenants and sources are built again, in case a missing file has appeared.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
+/// How many specifications get the new names of their sinks at a time.
+const RENAME_BATCH: usize = 100;
 
 /// The exclusive right to change this node's configuration. Use it in a [`detached`] task.
 pub(super) struct Writer<'a> {
     live: &'a Live,
-    pub(super) version: MutexGuard<'a, RoutesVersion>,
+    pub(super) applied: MutexGuard<'a, Applied>,
     /// Remembers the sinks that validation built, until they are routed.
-    compiler: Arc<Compiler>,
+    pub(super) compiler: Arc<Compiler>,
 }
 
 impl Live {
@@ -37,17 +40,20 @@ impl Live {
         };
         let log = RateLimitedLog::new();
         let mut repaired_at = Instant::now();
+        let mut is_behind = false;
         loop {
-            sleep(interval).await;
+            sleep(if is_behind { POLL_INTERVAL } else { interval }).await;
             let round = async {
                 let mut writer = self.writer().await?;
                 if repaired_at.elapsed() >= REPAIR_INTERVAL {
                     repaired_at = Instant::now();
                     writer.repair().await?;
                 }
-                Ok::<_, StoreError>(())
+                writer.store_renames().await
             };
-            if let Err(error) = round.await
+            let result = round.await;
+            is_behind = matches!(result, Ok(RENAME_BATCH));
+            if let Err(error) = result
                 && let Some(count) = log.due()
             {
                 tracing::warn!(count, %error, "cannot apply stored tenants and sources; retrying");
@@ -57,10 +63,14 @@ impl Live {
 
     /// Waits for other changes on this node, and applies those in the store.
     pub(super) async fn writer(&self) -> Result<Writer<'_>, StoreError> {
-        let version = self.0.version.lock().await;
+        let mut applied = self.0.applied.lock().await;
+        if let Some(first) = &applied.first {
+            self.apply(first).await?;
+            applied.first = None;
+        }
         let mut writer = Writer {
             live: self,
-            version,
+            applied,
             compiler: self.compiler(),
         };
         writer.catch_up().await?;
@@ -84,6 +94,16 @@ impl Writer<'_> {
         Ok(blocking(move || compiler.validate(&key, &spec)).await?)
     }
 
+    /// What storing a specification with these routes would change.
+    pub(super) fn change(&self, key: &ConfigKey, routes: RouteTable) -> Change {
+        Change {
+            routes: RouteChange::set(routes),
+            managed: [route_id(key)].into(),
+            revision: self.applied.revision,
+            file: None,
+        }
+    }
+
     /// Stores and applies a validated specification. Returns whether `expect` was met.
     pub(super) async fn put(
         &mut self,
@@ -93,8 +113,7 @@ impl Writer<'_> {
         expect: Expect,
     ) -> Result<bool, StoreError> {
         self.live.0.removals.check(key)?;
-        let change = RouteChange::set(compiled.routes);
-        self.live.0.router.check(&change).await?;
+        self.live.check(&self.change(key, compiled.routes)).await?;
         let backend = self.live.0.store.backend();
         let is_stored = backend.put_config(key, spec, expect).await?;
         self.catch_up().await?;
@@ -103,10 +122,10 @@ impl Writer<'_> {
 
     pub(super) async fn catch_up(&mut self) -> Result<(), StoreError> {
         let backend = self.live.0.store.backend();
-        let changes = backend.config_changes(self.version.revision).await?;
+        let changes = backend.config_changes(self.applied.revision).await?;
         let revision = changes.revision;
         let rows = self.differences(changes);
-        if rows.is_empty() && revision == self.version.revision {
+        if rows.is_empty() && revision == self.applied.revision {
             return Ok(());
         }
         let updates = self.compile(rows).await;
@@ -148,7 +167,30 @@ impl Writer<'_> {
         if updates.is_empty() {
             return Ok(());
         }
-        self.apply(updates, self.version.revision).await
+        self.apply(updates, self.applied.revision).await
+    }
+
+    /// Stores the new names of renamed sinks in the specifications that refer to them, once no node
+    /// has the old names. Returns how many it stored.
+    pub(super) async fn store_renames(&mut self) -> Result<usize, StoreError> {
+        let outdated: Vec<_> = {
+            let catalog = self.live.catalog();
+            let entries = catalog.outdated_entries().take(RENAME_BATCH);
+            entries
+                .map(|(key, entry)| (key.clone(), entry.stored.clone(), entry.followed.clone()))
+                .collect()
+        };
+        if outdated.is_empty() || !self.live.router().state.is_unanimous() {
+            return Ok(0);
+        }
+        let (backend, mut stored) = (self.live.0.store.backend(), 0);
+        for (key, old, new) in outdated {
+            if let (Stored::Present(old), Some(new)) = (old, new) {
+                stored += usize::from(backend.replace_config(&key, &old, &new).await?);
+            }
+        }
+        self.catch_up().await?;
+        Ok(stored)
     }
 
     async fn compile(&self, rows: BTreeMap<ConfigKey, Stored>) -> Vec<Update> {
@@ -167,13 +209,18 @@ impl Writer<'_> {
         for update in updates.iter().filter(|update| update.is_removal()) {
             update.apply_to(&sources);
         }
-        let version = RoutesVersion {
+        let file = self.live.definitions();
+        let managed = updates
+            .iter()
+            .filter(|update| update.entry.is_some() && !file.overrides(&update.key));
+        let change = Change {
+            routes: route_change(&updates),
+            managed: managed.map(|update| route_id(&update.key)).collect(),
             revision,
-            ..self.version.clone()
+            file: None,
         };
-        let change = route_change(&updates);
-        self.live.0.router.apply(&change, version.clone()).await?;
-        *self.version = version;
+        self.live.apply(&change).await?;
+        self.applied.revision = revision;
         self.compiler = self.live.compiler();
 
         let mut catalog = self.live.catalog_mut();

@@ -4,16 +4,21 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use dispatch_api::dispatch::Dispatcher;
 use dispatch_api::plugin::Problems;
-use dispatch_api::routes::RouteChange;
 use host_common::terminal::{error, problems_in, tell, warn};
 use tokio::runtime::Handle;
 
 use super::catalog::Catalog;
-use super::{ChangeError, Live, blocking, update};
+use super::{ChangeError, Live, blocking, compiler, update};
+use crate::config::managed::Compiler;
 use crate::config::{Config, ConfigFile, SinkFactory, is_exposed};
 use crate::http::auth::Access;
-use crate::store::RoutesVersion;
+use crate::routing::reused_names;
+use crate::store::Store;
+
+/// One missing sink can break every tenant at once.
+const MAX_REPORTED: usize = 20;
 
 /// A listener whose tokens a reload replaces.
 pub(super) struct Listener {
@@ -47,15 +52,14 @@ impl Listener {
 struct Prepared {
     config: Config,
     catalog: Catalog,
-    fingerprint: String,
 }
 
 impl Live {
     /// Reads the file and its secret files again. An invalid file changes nothing.
-    pub(crate) async fn reload(&self) {
+    pub(crate) async fn reload(&self, dispatcher: Arc<Dispatcher<Store>>) {
         // Both building and applying take time in proportion to the number of tenants.
         let (live, runtime) = (self.clone(), Handle::current());
-        match blocking(move || runtime.block_on(live.replace_file())).await {
+        match blocking(move || runtime.block_on(live.replace_file(&dispatcher))).await {
             Ok(()) => return tell(&"configuration reloaded"),
             Err(ChangeError::Invalid(problems)) => error(&problems_in(&self.0.path, &problems)),
             Err(other) => error(&other),
@@ -63,41 +67,44 @@ impl Live {
         error(&"reload failed; the previous configuration stays in effect");
     }
 
-    async fn replace_file(&self) -> Result<(), ChangeError> {
+    async fn replace_file(&self, dispatcher: &Dispatcher<Store>) -> Result<(), ChangeError> {
         let mut writer = self.writer().await?;
         let Prepared {
-            config,
+            mut config,
             catalog,
-            fingerprint,
         } = self.prepare()?;
         config.warn(&self.0.path);
         for section in config.definitions.sections_needing_restart(&self.0.initial) {
             warn(&format!("the changes to [{section}] require a restart"));
         }
 
-        let change = RouteChange::replace_all(config.routes);
-        let version = RoutesVersion {
-            file: fingerprint,
-            revision: writer.version.revision,
-        };
-        self.0.router.check(&change).await?;
+        let change = update::full_change(&mut config, &catalog, writer.applied.revision);
+        self.check(&change).await?;
+        // Neither the old routes nor the new ones deliver unless their own file says so.
+        let was_paused = dispatcher.is_paused();
+        dispatcher.set_paused(was_paused || config.settings.paused);
         // A tenant's URLs close before its route goes, so that no hook takes the shared route.
         let (previous, sources) = (self.definitions(), self.sources().load_full());
         let tenants = previous.routes.tenants.keys();
         let removed: Vec<_> = tenants.filter(|name| !catalog.has_tenant(name)).collect();
         removed.iter().for_each(|name| sources.remove_tenant(name));
-        if let Err(error) = self.0.router.apply(&change, version.clone()).await {
+        if let Err(error) = self.apply(&change).await {
+            dispatcher.set_paused(was_paused);
             removed.iter().for_each(|name| sources.insert_tenant(name));
             return Err(error.into());
         }
         self.0.sources.store(Arc::new(config.sources));
-        *writer.version = version;
+        dispatcher.set_paused(config.settings.paused);
         self.0.admin.access.store(Arc::new(config.access));
         if let (Some(gateway), Some(claims)) = (&self.0.gateway, config.claim_check) {
             gateway.access.store(Arc::new(claims.access));
         }
         catalog.report(&self.broken());
         *self.catalog_mut() = catalog;
+        writer.compiler = self.compiler();
+        if let Err(error) = writer.store_renames().await {
+            tracing::warn!(%error, "cannot store the new names of sinks; retrying");
+        }
         Ok(())
     }
 
@@ -113,18 +120,72 @@ impl Live {
         }
         problems.into_result(())?;
 
-        if !config.definitions.allows_all_of(&running) {
+        let is_restricted = !config.definitions.allows_all_of(&running);
+        if is_restricted {
             // Plugins check their endpoints only when they build a sink.
             factory = SinkFactory::new(&running.registry);
         }
-        let fingerprint = config.routes.fingerprint();
+        let compiler = compiler(&config.definitions, factory, &self.0.store);
         let current = self.catalog();
         let entries = current.entries().iter();
         let rows = entries.map(|(key, entry)| (key.clone(), entry.stored.clone()));
-        Ok(Prepared {
-            catalog: update::extend(&mut config, factory, rows),
-            config,
-            fingerprint,
-        })
+        let catalog = update::extend(&mut config, &compiler, rows);
+        check_stored(&current, &catalog, &compiler, is_restricted)?;
+        Ok(Prepared { config, catalog })
     }
+}
+
+/// Rejects a file that would break or redirect a stored tenant or source. Stopping those that new
+/// restrictions forbid is the purpose of the restrictions.
+fn check_stored(
+    old: &Catalog,
+    new: &Catalog,
+    compiler: &Compiler,
+    is_restricted: bool,
+) -> Result<(), Problems> {
+    let sinks = &new.file.routes.sinks;
+    let reused = reused_names(&old.file.routes.sinks, sinks);
+    let is_missing = |name: &String| sinks.iter().all(|sink| sink.name() != name);
+    let mut causes = Vec::new();
+    for ((key, entry), before) in new.entries().iter().zip(old.entries().values()) {
+        let error = entry.error.as_ref().filter(|_| before.error.is_none());
+        if error.is_none() && reused.is_empty() || new.file.overrides(key) {
+            continue;
+        }
+        let label = match &key.source {
+            Some(source) => format!("the source `{}.{source}`", key.tenant),
+            None => format!("the tenant `{}`", key.tenant),
+        };
+        let references = entry
+            .spec()
+            .map(|spec| compiler.references(spec))
+            .unwrap_or_default();
+        if let Some(error) = error.filter(|_| !is_restricted || references.iter().any(is_missing)) {
+            causes.push(format!(
+                "would break {label}: {error}; change it through the admin API first"
+            ));
+        }
+        let references = before
+            .spec()
+            .map(|spec| compiler.references(spec))
+            .unwrap_or_default();
+        if let Some((name, renamed)) = references
+            .iter()
+            .find_map(|name| reused.get_key_value(name))
+        {
+            causes.push(format!(
+                "{label} uses `{name}`, which is renamed to `{renamed}` while another sink takes its name; \
+                 rename it in one reload and reuse the name in the next"
+            ));
+        }
+    }
+    let mut problems = Problems::new();
+    causes
+        .iter()
+        .take(MAX_REPORTED)
+        .for_each(|cause| problems.add("sinks", cause));
+    if causes.len() > MAX_REPORTED {
+        problems.add("sinks", format!("and {} more", causes.len() - MAX_REPORTED));
+    }
+    problems.into_result(())
 }

@@ -24,7 +24,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWrite
 use arc_swap::ArcSwap;
 use dispatch_api::claim::ClaimError;
 use dispatch_api::plugin::Problems;
-use dispatch_api::routes::TenantRoutes;
+use dispatch_api::routes::{RouteTable, TenantRoutes};
 use dispatch_api::value;
 use host_common::claim_check::ObjectClaimCheck;
 use serde_json::Value;
@@ -43,8 +43,9 @@ use crate::config::managed::Compiler;
 use crate::config::{Config, Definitions, SinkFactory, SinkInfo};
 use crate::http::auth::Access;
 use crate::ingest::Sources;
+use crate::routing::{Change, Router};
 use crate::store::model::{Backlog, Revision};
-use crate::store::{Router, RoutesVersion, Store, StoreError};
+use crate::store::{Store, StoreError};
 
 /// A handle to the configuration in use.
 #[derive(Clone)]
@@ -61,12 +62,18 @@ struct Shared {
     ingest_address: OnceLock<SocketAddr>,
     admin: Listener,
     gateway: Option<Listener>,
-    router: Router,
+    routes: Arc<TenantRoutes>,
     sources: Arc<ArcSwap<Sources>>,
     catalog: RwLock<Catalog>,
     removals: Removals,
-    /// What has been applied. Its lock serializes changes; ingest and delivery never take it.
-    version: Mutex<RoutesVersion>,
+    /// Its lock serializes changes; ingest and delivery never take it.
+    applied: Mutex<Applied>,
+}
+
+struct Applied {
+    revision: Revision,
+    /// The node's first routes, until it has joined the others.
+    first: Option<Change>,
 }
 
 /// Why a request about a tenant or source failed.
@@ -101,22 +108,21 @@ impl ChangeError {
 }
 
 impl Live {
-    /// Takes the sources and routes out of `config`, and adds those in the store.
+    /// Takes the sources and routes out of `config`, and adds those in the store. The routes take
+    /// effect with [`Live::join`].
     pub(crate) async fn start(
         path: &Path,
         config: &mut Config,
         store: Store,
     ) -> Result<Self, StoreError> {
-        let file = config.routes.fingerprint();
         let (catalog, revision) = load_stored(config, &store).await?;
-        let version = RoutesVersion { file, revision };
-        let routes = std::mem::take(&mut config.routes);
+        let first = Some(update::full_change(config, &catalog, revision));
         let claims = config.claim_check.as_ref();
         catalog.report(&[]);
         Ok(Self(Arc::new(Shared {
             path: path.to_owned(),
             initial: Arc::clone(&config.definitions),
-            router: Router::start(&store, routes, version.clone()).await?,
+            routes: Arc::new(TenantRoutes::new(RouteTable::new())),
             store,
             bodies: claims.map(|claims| Arc::clone(&claims.bodies)),
             ingest_prefix: config.http.prefix.clone(),
@@ -127,12 +133,33 @@ impl Live {
             sources: Arc::new(ArcSwap::from_pointee(std::mem::take(&mut config.sources))),
             catalog: RwLock::new(catalog),
             removals: Removals::default(),
-            version: Mutex::new(version),
+            applied: Mutex::new(Applied { revision, first }),
         })))
     }
 
+    /// Applies the routes, and gives the node its vote on the active ones. Call this once nothing can
+    /// keep the node from starting.
+    pub(crate) async fn join(&self) -> Result<(), StoreError> {
+        self.refresh().await
+    }
+
     pub(crate) fn routes(&self) -> &Arc<TenantRoutes> {
-        self.0.router.routes()
+        &self.0.routes
+    }
+
+    fn router(&self) -> Router<'_> {
+        self.0.store.router()
+    }
+
+    /// Fails if the change needs a feature that some live node lacks.
+    async fn check(&self, change: &Change) -> Result<(), StoreError> {
+        self.0.store.require_features(change.routes.table()).await?;
+        self.router().check(change).await
+    }
+
+    async fn apply(&self, change: &Change) -> Result<(), StoreError> {
+        self.0.store.require_features(change.routes.table()).await?;
+        self.router().apply(self.routes(), change).await
     }
 
     pub(crate) fn sources(&self) -> &Arc<ArcSwap<Sources>> {
@@ -202,7 +229,7 @@ impl Live {
     fn compiler(&self) -> Arc<Compiler> {
         let file = self.definitions();
         let factory = SinkFactory::new(&file.registry).reusing(self.routes());
-        Arc::new(Compiler::new(file, factory))
+        Arc::new(compiler(&file, factory, &self.0.store))
     }
 }
 
@@ -228,8 +255,15 @@ async fn load_stored(
 ) -> Result<(Catalog, Revision), StoreError> {
     let changes = store.backend().config_changes(Revision::default()).await?;
     let factory = SinkFactory::new(&config.definitions.registry);
-    let catalog = update::extend(config, factory, changes.entries);
+    store.router().refresh().await?;
+    let compiler = compiler(&config.definitions, factory, store);
+    let catalog = update::extend(config, &compiler, changes.entries);
     Ok((catalog, changes.revision))
+}
+
+fn compiler(file: &Arc<Definitions>, factory: SinkFactory, store: &Store) -> Compiler {
+    let renames = store.router().state.renames(&file.routes.sinks);
+    Compiler::new(Arc::clone(file), factory).with_renames(renames)
 }
 
 fn check_tenant(tenant: &str) -> Result<(), ChangeError> {

@@ -12,6 +12,7 @@ use crate::store::model::{Backlog, ConfigKey, Filter, HookQuery, Order};
 
 /// How long a deletion waits for deliveries in flight.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_COUNTED: usize = 1_000_000;
 /// The store counts a [`Backlog`] up to this number.
 const MAX_BACKLOG_COUNTED: i64 = 1_000;
@@ -98,12 +99,6 @@ impl Live {
         if removal == Removal::Erase {
             return Ok(self.preview_erasure(tenant).await?);
         }
-        self.refresh().await?;
-        let paused = self.0.store.backend().paused_tenants().await?;
-        let is_stored = self.catalog().entries_of(tenant).next().is_some();
-        if !(is_stored || backlog.pending > 0 || paused.contains_key(tenant)) {
-            return Err(ChangeError::TenantNotFound);
-        }
         Ok(preview_dead_lettering(tenant, backlog))
     }
 
@@ -161,12 +156,26 @@ impl Live {
         tenant: &str,
         removal: Removal,
     ) -> Result<Backlog, ChangeError> {
+        self.refresh().await?;
         if self.definitions().routes.tenants.contains_key(tenant) {
             return Err(ChangeError::DefinedInFile);
         }
-        let backlog = self.0.store.backend().backlog_of_tenant(tenant).await?;
+        let backend = self.0.store.backend();
+        let backlog = backend.backlog_of_tenant(tenant).await?;
         removal.check(backlog)?;
-        Ok(backlog)
+        let is_paused = backend.paused_tenants().await?.contains_key(tenant);
+        match removal == Removal::Erase
+            || is_paused
+            || backlog.pending > 0
+            || self.is_stored(tenant)
+        {
+            true => Ok(backlog),
+            false => Err(ChangeError::TenantNotFound),
+        }
+    }
+
+    fn is_stored(&self, tenant: &str) -> bool {
+        self.catalog().entries_of(tenant).next().is_some()
     }
 
     /// Returns the source's id and backlog.
@@ -183,9 +192,8 @@ impl Live {
     }
 
     async fn remove_tenant(self, tenant: String, removal: Removal) -> Result<Removed, ChangeError> {
-        let has_backlog = self.check_tenant_removal(&tenant, removal).await?.pending > 0;
-        let backend = self.0.store.backend();
-        let is_paused = backend.paused_tenants().await?.contains_key(&*tenant);
+        self.check_tenant_removal(&tenant, removal).await?;
+        let (backend, deadline) = (self.0.store.backend(), Instant::now() + SETTLE_TIMEOUT);
         let filter = Filter {
             tenant: Some(tenant.clone()),
             ..Filter::default()
@@ -193,11 +201,14 @@ impl Live {
         let dead_before = backend.count_dead_letters(&filter, MAX_COUNTED).await?;
 
         let _in_progress = self.0.removals.begin(ConfigKey::tenant(&tenant));
-        let was_stored = backend.delete_tenant(&tenant).await?;
-        if !(was_stored || has_backlog || is_paused || removal == Removal::Erase) {
-            return Err(ChangeError::TenantNotFound);
+        backend.delete_tenant(&tenant).await?;
+        self.propagate(deadline).await?;
+        // Unless another node has created it again, the hooks accepted meanwhile are its last.
+        self.refresh().await?;
+        if !self.is_stored(&tenant) {
+            backend.end_tenant(&tenant).await?;
+            self.router().refresh().await?;
         }
-        self.propagate().await?;
 
         let (mut erased, mut dead_lettered) = (0, 0);
         if removal == Removal::Erase {
@@ -205,12 +216,12 @@ impl Live {
             if let Some(bodies) = &self.0.bodies {
                 bodies.delete_tenant(&tenant).await?;
             }
-        } else if has_backlog || backend.backlog_of_tenant(&tenant).await?.pending > 0 {
-            self.dead_letter(&tenant, &filter).await?;
+        } else {
+            self.dead_letter(&tenant, &filter, deadline).await?;
             let dead = backend.count_dead_letters(&filter, MAX_COUNTED).await?;
             dead_lettered = u64::try_from(dead - dead_before).unwrap_or(0);
         }
-        if is_paused {
+        if backend.paused_tenants().await?.contains_key(&*tenant) {
             backend.set_tenant_paused(&tenant, false).await?;
         }
         tracing::info!(tenant, dead_lettered, erased, "deleted a tenant");
@@ -227,38 +238,53 @@ impl Live {
         let backend = self.0.store.backend();
         let _in_progress = self.0.removals.begin(key.clone());
         backend.delete_config(&key).await?;
-        self.propagate().await?;
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        self.propagate(deadline).await?;
         if backend.backlog_of(&id).await?.pending > 0 {
             let filter = Filter {
                 source_id: Some(id.clone()),
                 ..Filter::default()
             };
-            self.dead_letter(&key.tenant, &filter).await?;
+            self.dead_letter(&key.tenant, &filter, deadline).await?;
         }
         tracing::info!(source = id, "deleted a source");
         Ok(())
     }
 
-    /// Applies a deletion here, and gives the other nodes time to stop accepting its hooks.
-    async fn propagate(&self) -> Result<(), StoreError> {
+    /// Applies a deletion here, and waits until no node still stores a hook by the old route.
+    async fn propagate(&self, deadline: Instant) -> Result<(), StoreError> {
         self.refresh().await?;
         if self.0.store.backend().cluster().is_some() {
+            // The other nodes close its URLs when they read the feed.
             sleep(2 * POLL_INTERVAL).await;
         }
-        Ok(())
+        self.router().wait_for_writes(deadline).await
     }
 
-    /// The router dead-letters the deliveries that lost their route. Those to shared sinks still
-    /// have one, and are dead-lettered here.
-    async fn dead_letter(&self, tenant: &str, filter: &Filter) -> Result<(), StoreError> {
-        self.0.router.settled(tenant, SETTLE_TIMEOUT).await?;
+    /// Routing dead-letters the deliveries that lost their route. Those to shared sinks still have
+    /// one, and are dead-lettered here, once their attempts in flight have ended.
+    async fn dead_letter(
+        &self,
+        tenant: &str,
+        filter: &Filter,
+        deadline: Instant,
+    ) -> Result<(), StoreError> {
+        let backend = self.0.store.backend();
+        if backend.backlog_of_tenant(tenant).await?.pending == 0 {
+            return Ok(());
+        }
+        self.router().wait_for_transfers(tenant, deadline).await?;
         let mut as_of = None;
         loop {
-            let batch = self.0.store.backend().dead_letter(filter, as_of).await?;
-            if !batch.more || batch.dead_lettered == 0 {
+            let batch = backend.dead_letter(filter, as_of).await?;
+            as_of = Some(batch.as_of);
+            if batch.more && batch.dead_lettered > 0 {
+                continue;
+            }
+            if batch.in_flight == 0 || Instant::now() >= deadline {
                 return Ok(());
             }
-            as_of = Some(batch.as_of);
+            sleep(SETTLE_POLL_INTERVAL).await;
         }
     }
 }

@@ -1,6 +1,5 @@
 //! Lists and changes API-managed sources.
 
-use dispatch_api::routes::RouteChange;
 use dispatch_api::value;
 use serde_json::{Value, json};
 
@@ -73,8 +72,8 @@ impl Live {
             let (spec, compiled) = live.validate_source(&writer, &key, spec, expect).await?;
             let source = live.view_of(&key, spec, compiled.warnings());
             let source = source.ok_or(ChangeError::SourceNotFound)?;
-            let change = RouteChange::set(compiled.routes);
-            let moves = live.0.router.preview(&change).await?;
+            let change = writer.change(&key, compiled.routes);
+            let moves = live.router().preview(&change).await?;
             Ok::<_, ChangeError>((source, compiled.sinks, moves))
         });
         let (source, sinks, moves) = plan.await?;

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use dispatch_api::routes::RouteChange;
 use serde_json::Value;
 
 use super::catalog::Catalog;
@@ -172,8 +171,8 @@ impl Live {
         }
         let compiled = writer.validate(key, &spec).await?;
         self.0.removals.check(key)?;
-        let change = RouteChange::set(compiled.routes.clone());
-        let moves = self.0.router.preview(&change).await?;
+        let change = writer.change(key, compiled.routes.clone());
+        let moves = self.router().preview(&change).await?;
         let report = TenantChange {
             tenant: key.tenant.clone(),
             dry_run: false,

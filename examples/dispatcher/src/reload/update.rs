@@ -7,9 +7,10 @@ use dispatch_api::routes::{RouteChange, RouteTable};
 
 use super::catalog::{Catalog, Entry};
 use crate::config::managed::{Compiled, Compiler, source_id};
-use crate::config::{Config, Definitions, SinkFactory};
+use crate::config::{Config, Definitions};
 use crate::ingest::{Source, Sources};
-use crate::store::model::{ConfigKey, Stored};
+use crate::routing::Change;
+use crate::store::model::{ConfigKey, Revision, Stored};
 
 pub(super) struct Update {
     pub(super) key: ConfigKey,
@@ -23,18 +24,20 @@ pub(super) struct Update {
 impl Update {
     /// Builds the sinks that changed, and so may block.
     pub(super) fn compile(compiler: &Compiler, key: ConfigKey, stored: Stored) -> Self {
-        let is_overridden =
-            key.source.is_none() && compiler.file.routes.sinks_of(&key.tenant).is_some();
+        let mut followed = None;
         let compiled = match &stored {
             Stored::Deleted => return Self::deleted(&compiler.file, key),
-            _ if is_overridden => {
+            _ if compiler.file.overrides(&key) => {
                 tracing::warn!(
                     tenant = key.tenant,
                     "the configuration file overrides the sinks that were set through the API"
                 );
                 Compiled::default()
             }
-            Stored::Present(spec) => compiler.load(&key, spec),
+            Stored::Present(spec) => {
+                followed = compiler.follow_renames(spec);
+                compiler.load(&key, followed.as_ref().unwrap_or(spec))
+            }
             Stored::Unreadable(cause) => {
                 let mut problems = Problems::new();
                 problems.add("", cause);
@@ -45,6 +48,7 @@ impl Update {
         let sink_names = compiled.sinks.iter().map(|sink| sink.name().to_owned());
         let entry = Entry {
             stored,
+            followed,
             sink_names: sink_names.collect(),
             warnings: compiled.warnings(),
             own_sinks: compiled.own_sinks,
@@ -107,13 +111,12 @@ pub(super) fn route_change(updates: &[Update]) -> RouteChange {
 /// Adds stored rows to the routes and sources of a configuration that is not in use yet.
 pub(super) fn extend(
     config: &mut Config,
-    factory: SinkFactory,
+    compiler: &Compiler,
     rows: impl IntoIterator<Item = (ConfigKey, Stored)>,
 ) -> Catalog {
-    let compiler = Compiler::new(Arc::clone(&config.definitions), factory);
     let mut catalog = Catalog::new(config);
     for (key, stored) in rows {
-        let update = Update::compile(&compiler, key, stored);
+        let update = Update::compile(compiler, key, stored);
         update.apply_to(&config.sources);
         if let Some(routes) = update.routes {
             config.routes = std::mem::take(&mut config.routes).merge(routes);
@@ -121,4 +124,15 @@ pub(super) fn extend(
         catalog.set(update.key, update.entry);
     }
     catalog
+}
+
+/// The change that replaces all routes with those of `config`, once [`extend`] has completed them.
+pub(super) fn full_change(config: &mut Config, catalog: &Catalog, revision: Revision) -> Change {
+    let file = config.definitions.routes.for_routing();
+    Change {
+        routes: RouteChange::replace_all(file.complete(std::mem::take(&mut config.routes))),
+        managed: catalog.managed_routes(),
+        revision,
+        file: Some(file),
+    }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use utoipa::ToSchema;
 
-use crate::store::BacklogMove;
+use crate::routing::BacklogMove;
 
 /// A page of tenants, in order of name.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

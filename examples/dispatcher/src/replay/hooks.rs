@@ -1,25 +1,23 @@
-//! Runs the replays of delivered and of filtered hooks.
+//! Runs the replays of delivered hooks, of filtered hooks, and to a sink.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::Envelope;
-use dispatch_api::dispatch::UNROUTED;
-use dispatch_api::message::EnvelopeId;
 use dispatch_api::plugin::RateLimitedLog;
-use dispatch_api::routes::{Reroute, TenantRoutes};
 use metrics::counter;
 use tokio::time::{Instant, sleep};
 
 use super::{Lane, MAX_BATCH, Pace, RESCAN_DELAY, STEP, pause_if_failing, report_lag, running};
+use crate::routing::{Delivery, SinkId, Target};
 use crate::store::model::{Replay, ReplayKind, ReplayState, Replayable};
 use crate::store::{Backend, StoreError};
 
 const IDLE_DELAY: Duration = Duration::from_millis(500);
 
 /// Advances these replays while this node is the leader. Never returns.
-pub(crate) async fn run(store: &dyn Backend, routes: &TenantRoutes) {
+pub(crate) async fn run(store: &dyn Backend) {
     let mut runs: HashMap<String, Run> = HashMap::new();
     let errors = RateLimitedLog::new();
     loop {
@@ -31,14 +29,7 @@ pub(crate) async fn run(store: &dyn Backend, routes: &TenantRoutes) {
         runs.retain(|id, _| replays.iter().any(|replay| replay.id == *id));
         for replay in &replays {
             let run = runs.entry(replay.id.clone()).or_insert_with(Run::new);
-            if let Err(error) = run
-                .step(Job {
-                    store,
-                    routes,
-                    replay,
-                })
-                .await
-            {
+            if let Err(error) = run.step(Job { store, replay }).await {
                 // The next step scans from the start.
                 runs.remove(&replay.id);
                 if let Some(count) = errors.due() {
@@ -54,42 +45,29 @@ pub(crate) async fn run(store: &dyn Backend, routes: &TenantRoutes) {
 #[derive(Clone, Copy)]
 struct Job<'a> {
     store: &'a dyn Backend,
-    routes: &'a TenantRoutes,
     replay: &'a Replay,
 }
 
 impl Job<'_> {
-    /// Whether a delivery would be dead-lettered or misdirected because its sink or tenant is gone.
-    async fn is_orphaned(self, entry: &Replayable, sink: &str) -> Result<bool, StoreError> {
-        let routes = self.routes.snapshot();
-        let mut hook = Envelope::new(entry.id, &entry.source, 0, "");
-        if !entry.tenant.is_empty() {
-            hook = hook.with_tenant(&*entry.tenant);
-        }
-        if routes.needs_request(&entry.source, hook.tenant_id(), sink) {
-            hook = self.store.envelope(entry.id).await?.unwrap_or(hook);
-        }
-        Ok(matches!(
-            routes.reroute(&hook, sink),
-            Reroute::Orphaned(..) | Reroute::Filtered
-        ))
+    /// Whether a finished delivery would reach a sink again.
+    async fn is_deliverable(self, delivery: &Delivery) -> Result<bool, StoreError> {
+        self.store.router().would_deliver(delivery.clone()).await
     }
 
-    /// The sinks that select a filtered hook now. There are none if its tenant has been removed.
-    async fn route(self, id: EnvelopeId) -> Result<Vec<Arc<str>>, StoreError> {
-        let Some(envelope) = self.store.envelope(id).await? else {
-            return Ok(Vec::new());
-        };
-        let mut sinks = match self.routes.snapshot().reroute(&envelope, UNROUTED) {
-            Reroute::Replace(sinks) => sinks,
-            // The dispatcher routes it once that is possible.
-            Reroute::Suspended | Reroute::Stay => vec![UNROUTED.into()],
-            _ => Vec::new(),
-        };
-        if let Some(only) = &self.replay.filter.sink {
-            sinks.retain(|sink| **sink == **only);
+    /// The deliveries that the replay gives a hook.
+    async fn targets(
+        self,
+        number: i64,
+        hook: &Envelope,
+        filtered_at: &[SinkId],
+    ) -> Result<Vec<Target>, StoreError> {
+        let router = self.store.router();
+        if let Some(sink) = &self.replay.to {
+            return Ok(Vec::from_iter(router.direct(hook, sink)));
         }
-        Ok(sinks)
+        let only = self.replay.filter.sink.as_deref();
+        let targets = router.route_again(number, hook, only, filtered_at).await?;
+        Ok(targets.unwrap_or_default())
     }
 }
 
@@ -164,28 +142,38 @@ impl Run {
         let Job { store, replay, .. } = job;
         let corrupt = |_| StoreError::Unavailable("a replay has a corrupt id".into());
         let replay_id = replay.id.parse().map_err(corrupt)?;
-        let mut deliveries: BTreeMap<Arc<str>, Vec<i64>> = BTreeMap::new();
+        let mut deliveries: BTreeMap<SinkId, Vec<i64>> = BTreeMap::new();
         let (mut examined, mut moved) = (0, 0);
         while examined < MAX_BATCH
             && moved < allowed
             && let Some(entry) = self.entries.pop_front()
         {
             examined += 1;
-            if let Some(sink) = &entry.sink {
-                if !job.is_orphaned(&entry, sink).await?
-                    && self.admit(job, &entry, std::slice::from_ref(sink)).await?
-                {
-                    deliveries
-                        .entry(Arc::clone(sink))
-                        .or_default()
-                        .push(entry.hook);
-                    moved += 1;
+            match entry {
+                Replayable::Delivery(delivery) => {
+                    let (hook, sinks) = (delivery.key.hook, [delivery.sink.clone()]);
+                    if job.is_deliverable(&delivery).await?
+                        && self.admit(job, hook, &delivery.tenant, &sinks).await?
+                    {
+                        deliveries.entry(delivery.sink).or_default().push(hook);
+                        moved += 1;
+                    }
                 }
-            } else {
-                let sinks = job.route(entry.id).await?;
-                if !sinks.is_empty() && self.admit(job, &entry, &sinks).await? {
-                    store.add_deliveries(entry.id, &sinks, replay_id).await?;
-                    moved += 1;
+                Replayable::Hook {
+                    number,
+                    id,
+                    filtered_at,
+                } => {
+                    let Some(hook) = store.envelope(id).await? else {
+                        continue;
+                    };
+                    let targets = job.targets(number, &hook, &filtered_at).await?;
+                    let sinks = Vec::from_iter(targets.iter().map(|target| target.sink.clone()));
+                    let tenant = hook.tenant_id().unwrap_or_default().into();
+                    if !sinks.is_empty() && self.admit(job, number, &tenant, &sinks).await? {
+                        store.add_deliveries(id, &targets, replay_id).await?;
+                        moved += 1;
+                    }
                 }
             }
         }
@@ -204,17 +192,18 @@ impl Run {
     async fn admit(
         &mut self,
         job: Job<'_>,
-        entry: &Replayable,
-        sinks: &[Arc<str>],
+        hook: i64,
+        tenant: &Arc<str>,
+        sinks: &[SinkId],
     ) -> Result<bool, StoreError> {
         let lane = |sink: &Arc<str>| Lane {
             sink: Arc::clone(sink),
-            tenant: Arc::clone(&entry.tenant),
+            tenant: Arc::clone(tenant),
         };
         for sink in sinks {
             if !self.is_ready(job, lane(sink)).await? {
                 self.skipped.extend(sinks.iter().map(lane));
-                self.rescan_from(entry.hook);
+                self.rescan_from(hook);
                 return Ok(false);
             }
         }

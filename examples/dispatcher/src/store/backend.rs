@@ -1,5 +1,7 @@
 //! The store interface: every operation that the host needs besides those of `Outbox`.
 //!
+//! Sinks are named as operators know them, except where the type is [`SinkId`].
+//!
 //! Each database implements [`Backend`]. `sql` implements its supertraits once for both. A new
 //! operation gets a case in `contract`.
 
@@ -12,19 +14,19 @@ use async_trait::async_trait;
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::Dispatcher;
 use dispatch_api::message::EnvelopeId;
-use dispatch_api::routes::TenantSink;
 use tokio::time::Instant;
 
 use super::Store;
 use super::figures::{Counts, Overview};
 use super::model::{
     Backlog, BlockedKey, BreakerId, ConfigChanges, ConfigKey, DeadLetter, DeadLetterCursor,
-    DeadLetterGroup, DeadLetterRef, DeadLettered, Erased, Expect, Feature, Filter, HookPage,
-    HookQuery, HookRecord, Kept, MaintenanceFailure, NewHook, NewReplay, Order, Outage, Page,
-    Period, QuarantineDeleted, QuarantineEntry, QuarantineLimits, QuarantineUsage, Quarantined,
-    QuarantinedRequest, Rejection, Rejections, Replay, ReplayChange, ReplayKind, ReplayStart,
-    ReplayState, Replayable, Result, Revision, Series, Spec,
+    DeadLetterGroup, DeadLetterRef, DeadLettered, Erased, Eviction, Expect, Feature, Filter,
+    HookPage, HookQuery, HookRecord, Kept, MaintenanceFailure, NewHook, NewReplay, Order, Outage,
+    Page, Period, QuarantineDeleted, QuarantineEntry, QuarantineLimits, QuarantineUsage,
+    Quarantined, QuarantinedRequest, Rejection, Rejections, Replay, ReplayChange, ReplayKind,
+    ReplayStart, ReplayState, Replayable, Result, Revision, Series, Spec,
 };
+use crate::routing::{Router, SinkId, Target};
 
 /// A store.
 #[async_trait]
@@ -43,12 +45,13 @@ pub(crate) trait Backend:
     /// Stores a hook with its deliveries, and returns once they are durable.
     async fn insert(&self, hook: NewHook) -> Result<Kept>;
 
-    /// Adds a delivery, as part of `replay`, for each of these sinks that a stored hook has none for.
-    /// Returns how many it added. If it added any, the hook counts toward the replay.
+    /// Adds those of these deliveries that a stored hook lacks, as part of `replay`. A directed one
+    /// also requeues a finished delivery. Returns how many it added or requeued; if any, the hook
+    /// counts toward the replay.
     async fn add_deliveries(
         &self,
         id: EnvelopeId,
-        sinks: &[Arc<str>],
+        targets: &[Target],
         replay: EnvelopeId,
     ) -> Result<usize>;
 
@@ -90,6 +93,8 @@ pub(crate) trait Backend:
     /// Why hooks are rejected, as the code that `/ready` reports.
     fn fault(&self) -> Option<&'static str>;
 
+    fn router(&self) -> Router<'_>;
+
     /// Present if several nodes can share the store.
     fn cluster(&self) -> Option<&dyn Cluster>;
 }
@@ -128,7 +133,11 @@ pub(crate) trait Hooks {
     /// The hook as a sink would get it. Absent if it is unknown or corrupt.
     async fn envelope(&self, id: EnvelopeId) -> Result<Option<Envelope>>;
 
-    /// Delivers a hook again, to one sink or to all. Pending deliveries become due unless they are
+    /// The hook's position in the order of acceptance.
+    async fn sequence_number(&self, id: EnvelopeId) -> Result<Option<i64>>;
+
+    /// Delivers a hook again, to one sink or to all. Naming the sink overrides a filter that cannot
+    /// read the body. Pending deliveries become due unless they are
     /// blocked; finished ones are requeued as part of `replay`. Returns whether any matched.
     async fn resend(&self, id: EnvelopeId, sink: Option<&str>, replay: EnvelopeId) -> Result<bool>;
 }
@@ -140,7 +149,7 @@ pub(crate) trait Queues {
 
     /// For how many milliseconds the tenant's oldest delivery has been due. `None`: the sink is
     /// paused.
-    async fn lag(&self, sink: &Arc<str>, tenant: &Arc<str>) -> Result<Option<i64>>;
+    async fn lag(&self, sink: &SinkId, tenant: &Arc<str>) -> Result<Option<i64>>;
 
     async fn backlog_of(&self, source: &str) -> Result<Backlog>;
 
@@ -214,13 +223,16 @@ pub(crate) trait Replays {
 
     /// Requeues dead letters if the replay is still running, and saves its progress in the same
     /// transaction. Returns how many were requeued.
-    async fn requeue(&self, replay: &str, sink: &str, hooks: &[i64]) -> Result<usize>;
+    async fn requeue(&self, replay: &str, sink: &SinkId, hooks: &[i64]) -> Result<usize>;
 
     /// The same for successful deliveries.
-    async fn requeue_delivered(&self, replay: &str, sink: &str, hooks: &[i64]) -> Result<usize>;
+    async fn requeue_delivered(&self, replay: &str, sink: &SinkId, hooks: &[i64]) -> Result<usize>;
 
     /// How many entries a replay would have. A lower bound if there are very many.
     async fn count_replayable(&self, kind: ReplayKind, filter: &Filter) -> Result<i64>;
+
+    /// The same for a replay with `to`.
+    async fn count_hooks(&self, filter: &Filter) -> Result<i64>;
 
     /// The remaining entries of a replay of delivered or filtered hooks, oldest first.
     async fn scan_replayable(
@@ -243,13 +255,15 @@ pub(crate) trait Configuration {
     /// Returns whether it existed.
     async fn delete_config(&self, key: &ConfigKey) -> Result<bool>;
 
-    /// Deletes a tenant together with its sources. Returns whether any of them existed.
+    /// Deletes a tenant together with its sources, and ends it: its dedupe keys are deleted, and its
+    /// hooks so far belong to no later tenant with its name. Returns whether any of them existed.
     async fn delete_tenant(&self, tenant: &str) -> Result<bool>;
 
-    /// The sinks that were ever recorded as a tenant's own, for one tenant or for all.
-    async fn tenant_sinks(&self, tenant: Option<&str>) -> Result<BTreeSet<TenantSink>>;
+    /// Ends a tenant, or moves its end past the hooks that were accepted while it was deleted.
+    async fn end_tenant(&self, tenant: &str) -> Result<()>;
 
-    async fn record_tenant_sinks(&self, sinks: &BTreeSet<TenantSink>) -> Result<()>;
+    /// Replaces a specification unless it has changed. Returns whether it did.
+    async fn replace_config(&self, key: &ConfigKey, old: &Spec, new: &Spec) -> Result<bool>;
 
     /// Fails while a node without the feature is alive, and keeps such nodes from starting afterwards.
     async fn require(&self, feature: Feature) -> Result<()>;
@@ -325,6 +339,8 @@ pub(crate) trait Activity {
         sources: &[&str],
         tenant: Option<&str>,
     ) -> Result<BTreeMap<String, i64>>;
+
+    async fn evictions(&self) -> Result<Vec<Eviction>>;
 
     /// The steps that failed within the last 90 seconds.
     async fn maintenance_failures(&self) -> Result<Vec<MaintenanceFailure>>;

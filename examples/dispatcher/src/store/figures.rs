@@ -199,6 +199,20 @@ pub(crate) struct SinkState {
 }
 
 impl SinkState {
+    /// Adds a former sink with the same name.
+    pub(super) fn merge(&mut self, other: Self) {
+        self.counts += other.counts;
+        self.tenants_waiting = self.tenants_waiting.max(other.tenants_waiting);
+        self.oldest_due = self.oldest_due.take().max(other.oldest_due);
+        for (sum, count) in self.delivered.iter_mut().zip(other.delivered) {
+            *sum += count;
+        }
+        self.blocked_keys += other.blocked_keys;
+        self.paused_at = self.paused_at.or(other.paused_at);
+        let errors = self.last_error.take().into_iter().chain(other.last_error);
+        self.last_error = errors.max_by_key(|error| error.at);
+    }
+
     /// Whether deliveries are pending because the destination has asked some node to slow down.
     pub(crate) fn is_throttled(&self, now: i64, is_breaker_open: bool) -> bool {
         // A brief throttle is not reported as an open breaker.

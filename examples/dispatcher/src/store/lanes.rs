@@ -6,9 +6,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use dispatch_api::Envelope;
-use dispatch_api::dispatch::Claim;
 
 use super::figures::{Figures, LastError, LastHour, Overview, SinkState, Tally};
+use crate::routing::{Gate, Scope};
 
 /// The most deliveries that a lane hands out before the next lane's turn.
 pub(super) const LONGEST_TURN: usize = 64;
@@ -22,27 +22,6 @@ pub(super) type Place = (i64, i64);
 /// The tenant of a lane, as hooks have it.
 pub(super) fn optional(tenant: &str) -> Option<&str> {
     Some(tenant).filter(|tenant| !tenant.is_empty())
-}
-
-/// One lane, or all lanes of a sink.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Scope {
-    pub(super) sink: Arc<str>,
-    pub(super) tenant: Option<Arc<str>>,
-}
-
-impl Scope {
-    pub(super) fn sink(sink: &Arc<str>) -> Self {
-        Self {
-            sink: Arc::clone(sink),
-            tenant: None,
-        }
-    }
-
-    pub(super) fn overlaps(&self, other: &Self) -> bool {
-        self.sink == other.sink
-            && (self.tenant.is_none() || other.tenant.is_none() || self.tenant == other.tenant)
-    }
 }
 
 /// When each paused sink and tenant was paused.
@@ -154,9 +133,6 @@ impl Lanes {
         };
         self.pauses.tenants.entry(Arc::clone(tenant)).or_insert(at);
         self.recalls.insert(Recall::Tenant(Arc::clone(tenant)));
-        if &**tenant == "default" {
-            self.recalls.insert(Recall::Tenant(Arc::default()));
-        }
     }
 
     pub(super) fn pauses(&self) -> &Pauses {
@@ -193,11 +169,11 @@ impl Lanes {
     }
 
     /// Tells the dispatcher which lanes were paused or held since the last claim.
-    pub(super) fn report_recalls<K>(&mut self, claim: &mut Claim<K>) {
+    pub(super) fn report_recalls(&mut self, gate: &mut Gate) {
         for recall in self.recalls.drain() {
             match recall {
-                Recall::Lanes(Scope { sink, tenant }) => claim.recall(Some(sink), tenant),
-                Recall::Tenant(tenant) => claim.recall(None, Some(tenant)),
+                Recall::Lanes(lanes) => gate.recall(&lanes),
+                Recall::Tenant(tenant) => gate.recall_tenant(&tenant),
             }
         }
     }
@@ -252,6 +228,15 @@ impl Lanes {
         let sinks = self.sinks.iter();
         let failing = sinks.filter(|(_, sink)| sink.figures.counts.scheduled > 0);
         failing.map(|(name, _)| &**name)
+    }
+
+    /// The sinks that have dead letters.
+    pub(super) fn with_dead_letters(&self) -> impl Iterator<Item = &Arc<str>> {
+        let sinks = self
+            .sinks
+            .iter()
+            .filter(|(_, sink)| sink.figures.counts.dead > 0);
+        sinks.map(|(id, _)| id)
     }
 
     /// Forgets where deliveries are pending.
@@ -320,8 +305,8 @@ impl Lanes {
     pub(super) fn due(
         &mut self,
         now: i64,
-        left_at: impl Fn(&str) -> usize,
-        left: impl Fn(&str, &str) -> usize,
+        left_at: impl Fn(&Arc<str>) -> usize,
+        left: impl Fn(&Arc<str>, &str) -> usize,
     ) -> (Vec<(LaneKey, Place)>, Option<i64>) {
         while self.timers.first().is_some_and(|(due, _)| *due <= now)
             && let Some((_, (sink, tenant))) = self.timers.pop_first()
@@ -435,8 +420,8 @@ mod tests {
             lanes.due(10, |_| 1, |_, _| 1);
             lanes.served(&(sink.into(), "a".into()), 1, next);
         }
-        let only_main = |sink: &str| {
-            assert_eq!(sink, "main");
+        let only_main = |sink: &Arc<str>| {
+            assert_eq!(&**sink, "main");
             1
         };
         assert_eq!(lanes.due(10, only_main, |_, _| 1).0.len(), 1);

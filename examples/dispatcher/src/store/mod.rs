@@ -22,7 +22,6 @@ pub(crate) mod monitor;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod request;
-mod router;
 mod secrets;
 mod settings;
 mod sql;
@@ -30,22 +29,24 @@ mod sqlite;
 
 use dispatch_api::dispatch::{Claim, Ended, Outbox, OutboxError};
 use dispatch_api::plugin::HostServices;
+use dispatch_api::routes::RouteTable;
 use tokio::time::Instant;
 
 pub(crate) use self::backend::Backend;
 pub use self::figures::Counts;
 pub(crate) use self::figures::{LastError, SinkState, reason};
 pub use self::location::Location;
+use self::model::Feature;
 pub use self::model::{Kept, Key, NewHook, StoreError};
 #[cfg(feature = "postgres")]
 pub use self::postgres::Postgres;
 #[cfg(feature = "postgres")]
 pub(crate) use self::postgres::install;
-pub(crate) use self::router::{BacklogMove, Router, RoutesVersion};
 pub(crate) use self::secrets::SecretsKeys;
 pub use self::settings::Settings;
 pub use self::sqlite::{Position, Sqlite};
 pub(crate) use self::sqlite::{backup, warn_about_path};
+use crate::routing::Router;
 
 /// Where hooks are stored. A clone is the same store.
 #[derive(Clone, Debug)]
@@ -113,6 +114,24 @@ impl Store {
     /// The shutdown was not clean. No data is lost.
     pub async fn close(&self) -> Result<(), StoreError> {
         self.backend().close().await
+    }
+
+    pub(crate) fn router(&self) -> Router<'_> {
+        self.backend().router()
+    }
+
+    /// Turns on the features that these routes need. Fails while a node without them is alive.
+    pub(crate) async fn require_features(&self, routes: &RouteTable) -> Result<(), StoreError> {
+        for (feature, is_needed) in [
+            (Feature::StrictOrder, !routes.strict_sinks().is_empty()),
+            (Feature::Filters, routes.has_filters()),
+            (Feature::SinkIds, routes.dead_letters_unreadable()),
+        ] {
+            if is_needed {
+                self.backend().require(feature).await?;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn backend(&self) -> &(dyn Backend + 'static) {

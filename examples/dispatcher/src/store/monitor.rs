@@ -26,11 +26,10 @@ async fn record(store: &dyn Backend, dispatcher: &Dispatcher<Store>) {
     let step = Step::new("activity", store);
     loop {
         sleep(INTERVAL).await;
-        let open = dispatcher
-            .open_breakers()
-            .into_iter()
-            .map(identify)
-            .collect();
+        let open = dispatcher.open_breakers();
+        let failing = open.iter().map(|breaker| Arc::clone(&breaker.sink));
+        store.router().state.set_failing(failing.collect());
+        let open = open.into_iter().map(identify).collect();
         step.report(store.record_open_breakers(open).await);
         step.report(store.flush_activity().await);
     }

@@ -29,7 +29,7 @@ pub(super) async fn list_dead_letters(
     caller: Caller,
     Query(request): Query<Filtered<DeliveryFilter, Paging>>,
 ) -> ApiResult<Json<DeadLetterPage>> {
-    let filter = restrict(&caller, request.filter.resolve(operator.now())?)?;
+    let filter = restrict(&operator, &caller, request.filter.resolve(operator.now())?)?;
     let cursor = request.options.cursor(DeadLetterCursor::parse)?;
     let limit = request.options.limit();
     let store = operator.store.backend();
@@ -60,7 +60,7 @@ pub(super) async fn group_dead_letters(
     caller: Caller,
     Query(filter): Query<DeliveryFilter>,
 ) -> ApiResult<Json<DeadLetterGroups>> {
-    let filter = restrict(&caller, filter.resolve(operator.now())?)?;
+    let filter = restrict(&operator, &caller, filter.resolve(operator.now())?)?;
     let groups = operator.store.backend().dead_letter_groups(&filter).await?;
     let total = groups.iter().map(|group| group.count).sum();
     Ok(Json(DeadLetterGroups { total, groups }))

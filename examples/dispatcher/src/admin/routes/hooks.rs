@@ -1,18 +1,17 @@
 //! `/v1/hooks`.
 
-use std::sync::Arc;
-
 use axum::Json;
 use axum::response::Response;
 use dispatch_api::message::EnvelopeId;
 
-use super::{ApiResult, Caller, Context, download, restrict};
+use super::{ApiResult, Caller, Context, download, hidden, restrict};
 use crate::admin::Operator;
 use crate::admin::extract::{Path, Query, QueryAndBody};
 use crate::admin::types::{
     ErrorBody, Filtered, FoundHooks, HookFilter, HookRecord, HookState, Paging, Resend,
 };
 use crate::http::error::ApiError;
+use crate::routing::{Target, Unroutable};
 use crate::store::model::HookQuery;
 
 /// List or search hooks
@@ -29,7 +28,7 @@ pub(super) async fn list_hooks(
     let mut query = HookQuery {
         key: request.filter.key.take(),
         text: request.filter.text.take(),
-        filter: restrict(&caller, request.filter.resolve(operator.now())?)?,
+        filter: restrict(&operator, &caller, request.filter.resolve(operator.now())?)?,
         state: state.and_then(HookState::of_delivery),
         filtered: state == Some(HookState::Filtered),
         cursor: request.options.sequence_cursor()?,
@@ -89,7 +88,7 @@ pub(super) async fn get_hook_body(
 #[utoipa::path(post, path = "/v1/hooks/{id}/resend", tag = "hooks", request_body = Option<Resend>, responses(
     (status = 200, description = "The hook.", body = HookRecord),
     (status = 404, description = "The hook, or its sink, source or tenant, does not exist.", body = ErrorBody),
-    (status = 409, description = "`hook_filtered`: the filters still reject it.", body = ErrorBody),
+    (status = 409, description = "`hook_filtered`: the filters still reject it. `tenant_deleted`: only a replay with `to` sends it.", body = ErrorBody),
 ))]
 pub(super) async fn resend_hook(
     operator: Context,
@@ -100,9 +99,24 @@ pub(super) async fn resend_hook(
     let hook = parse_id(&id)?;
     let sink = request.sink.as_deref();
     let replay = operator.services.new_envelope_id();
+    let number = store.sequence_number(hook).await?.ok_or_else(not_found)?;
+    let tenant = store
+        .hook(hook)
+        .await?
+        .ok_or_else(not_found)?
+        .summary
+        .tenant_id;
+    store.router().refresh().await?;
+    if store
+        .router()
+        .state
+        .has_ended(&tenant.unwrap_or_default(), number)
+    {
+        return Err(unroutable(Unroutable::TenantDeleted));
+    }
     if !store.resend(hook, sink, replay).await? {
-        let sinks = route_again(&operator, hook, sink).await?;
-        store.add_deliveries(hook, &sinks, replay).await?;
+        let targets = route_again(&operator, hook, number, sink).await?;
+        store.add_deliveries(hook, &targets, replay).await?;
     }
     tracing::info!(%hook, %replay, "resending a hook");
     store.hook(hook).await?.map(Json).ok_or_else(not_found)
@@ -112,30 +126,29 @@ pub(super) async fn resend_hook(
 async fn route_again(
     operator: &Operator,
     id: EnvelopeId,
+    number: i64,
     only: Option<&str>,
-) -> ApiResult<Vec<Arc<str>>> {
+) -> ApiResult<Vec<Target>> {
     let store = operator.store.backend();
-    let envelope = store.envelope(id).await?.ok_or_else(not_found)?;
-    let Some(routed) = operator.live.routes().explain(&envelope) else {
-        let code = only.map_or("source_not_found", |_| "sink_not_found");
-        return Err(ApiError::not_found(code));
-    };
-    let is_wanted = |sink: &Arc<str>| only.is_none_or(|only| only == &**sink);
-    let sinks: Vec<_> = routed.sinks.into_iter().filter(is_wanted).collect();
-    if sinks.is_empty() {
-        return Err(match routed.skipped.iter().any(is_wanted) {
-            true => ApiError::conflict("hook_filtered")
-                .with_message("the current filters do not select this hook"),
-            false => ApiError::not_found("sink_not_found"),
-        });
+    let hook = store.envelope(id).await?.ok_or_else(not_found)?;
+    let targets = store.router().route_again(number, &hook, only, &[]).await?;
+    targets.map_err(|cause| match cause {
+        Unroutable::NoRoute if only.is_some() => unroutable(Unroutable::NoSink),
+        cause => unroutable(cause),
+    })
+}
+
+fn unroutable(cause: Unroutable) -> ApiError {
+    match cause {
+        Unroutable::TenantDeleted => ApiError::conflict("tenant_deleted").with_message(
+            "the hook's tenant was deleted; start a replay with `to` if it is still needed",
+        ),
+        Unroutable::TenantRemoved => ApiError::not_found("tenant_not_found"),
+        Unroutable::NoRoute => ApiError::not_found("source_not_found"),
+        Unroutable::NoSink => ApiError::not_found("sink_not_found"),
+        Unroutable::Filtered => ApiError::conflict("hook_filtered")
+            .with_message("the current filters do not select this hook"),
     }
-    // If a tenant with its own sinks was removed, its hooks must not reach a shared sink.
-    if let Some(tenant) = envelope.tenant_id()
-        && !store.tenant_sinks(Some(tenant)).await?.is_empty()
-    {
-        operator.live.tenant(tenant).await?;
-    }
-    Ok(sinks)
 }
 
 /// Another tenant's hook is indistinguishable from a missing one.
@@ -143,8 +156,16 @@ async fn find(operator: &Operator, caller: &Caller, id: &str) -> ApiResult<Optio
     let Ok(id) = id.parse() else {
         return Ok(None);
     };
-    let hook = operator.store.backend().hook(id).await?;
-    Ok(hook.filter(|hook| caller.sees(hook.summary.tenant_id.as_deref())))
+    let store = operator.store.backend();
+    let Some(hook) = store.hook(id).await? else {
+        return Ok(None);
+    };
+    let tenant = hook.summary.tenant_id.as_deref();
+    let is_hidden = match hidden(operator, caller, tenant) {
+        Some(ending) => store.sequence_number(id).await? <= Some(ending.last_hook),
+        None => false,
+    };
+    Ok((caller.sees(tenant) && !is_hidden).then_some(hook))
 }
 
 fn parse_id(id: &str) -> ApiResult<EnvelopeId> {

@@ -4,6 +4,7 @@ mod activity;
 mod config;
 mod dead_letters;
 mod hooks;
+mod nodes;
 mod parameters;
 mod quarantine;
 mod replays;
@@ -27,6 +28,7 @@ use super::{Operator, openapi};
 use crate::http::auth::{Caller, authorize};
 use crate::http::error::ApiError;
 use crate::http::grant::{Rule, Scope};
+use crate::routing::Ending;
 use crate::store::StoreError;
 use crate::store::model::Filter;
 
@@ -53,6 +55,7 @@ fn operations() -> Vec<(Rule, UtoipaMethodRouter<Arc<Operator>>)> {
         (PerTenant(&[MetricsRead]), routes!(activity::get_series)),
         (PerTenant(&[MetricsRead]), routes!(activity::list_outages)),
         (PerTenant(&[MetricsRead]), routes!(activity::list_rejections)),
+        (Global(&[MetricsRead]), routes!(nodes::list_nodes)),
         (PerTenant(&[MetricsRead]), routes!(sinks::list_sinks)),
         (PerTenant(&[MetricsRead]), routes!(sinks::get_sink)),
         (Global(&[RoutesWrite]), routes!(sinks::pause_sink)),
@@ -110,9 +113,21 @@ pub(super) fn api(operator: Arc<Operator>) -> Router {
 }
 
 /// Restricts a filter to the caller's tenant.
-fn restrict(caller: &Caller, mut filter: Filter) -> ApiResult<Filter> {
+fn restrict(operator: &Operator, caller: &Caller, mut filter: Filter) -> ApiResult<Filter> {
     filter.tenant = caller.select_tenant(filter.tenant)?;
+    let ending = hidden(operator, caller, filter.tenant.as_deref());
+    filter.after_hook = ending.map(|ending| ending.last_hook);
     Ok(filter)
+}
+
+/// The end of an earlier tenant with this name, whose data a tenant's token must not see.
+fn hidden(operator: &Operator, caller: &Caller, tenant: Option<&str>) -> Option<Ending> {
+    caller.tenants()?;
+    operator
+        .store
+        .router()
+        .state
+        .ending(tenant.unwrap_or_default())
 }
 
 /// Returns a sender's bytes in a way that no browser executes.

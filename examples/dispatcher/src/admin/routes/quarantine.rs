@@ -4,7 +4,7 @@ use axum::Json;
 use axum::http::StatusCode;
 use axum::response::Response;
 
-use super::{ApiResult, Caller, Context, download, restrict};
+use super::{ApiResult, Caller, Context, download, hidden, restrict};
 use crate::admin::Operator;
 use crate::admin::extract::{Path, Query, QueryAndBody};
 use crate::admin::types::{
@@ -26,7 +26,10 @@ pub(super) async fn list_quarantined(
     caller: Caller,
     Query(request): Query<Filtered<QuarantineFilter, Paging>>,
 ) -> ApiResult<Json<Page<QuarantineEntry>>> {
-    let filter = restrict(&caller, request.filter.resolve(operator.now())?)?;
+    let mut filter = restrict(&operator, &caller, request.filter.resolve(operator.now())?)?;
+    if let Some(ending) = hidden(&operator, &caller, filter.tenant.as_deref()) {
+        filter.since = filter.since.max(Some(ending.at + 1));
+    }
     let cursor = request.options.sequence_cursor()?;
     let store = operator.store.backend();
     let page = store
@@ -93,7 +96,10 @@ async fn find(operator: &Operator, caller: &Caller, id: &str) -> ApiResult<Quara
     let not_found = || ApiError::not_found("request_not_found");
     let id = id.parse().map_err(|_| not_found())?;
     let request = operator.store.backend().quarantined(id).await?;
-    request
-        .filter(|request| caller.sees(request.entry.tenant_id.as_deref()))
-        .ok_or_else(not_found)
+    let is_visible = |QuarantinedRequest { entry, .. }: &QuarantinedRequest| {
+        let tenant = entry.tenant_id.as_deref();
+        let ending = hidden(operator, caller, tenant);
+        caller.sees(tenant) && ending.is_none_or(|ending| entry.received_at > ending.at)
+    };
+    request.filter(is_visible).ok_or_else(not_found)
 }

@@ -4,10 +4,11 @@ use axum::Json;
 use axum::http::StatusCode;
 
 use super::{ApiResult, Caller, Context};
+use crate::admin::Operator;
 use crate::admin::extract::{Fields, JsonBody, Path};
 use crate::admin::types::{
     DeliveryFilter, ErrorBody, Filtered, QuarantineFilter, RangeFilter, Replay, ReplayKind,
-    ReplayOptions, ReplayPatch, ReplayPreview, ReplayRequest, Replays,
+    ReplayOptions, ReplayPatch, ReplayPreview, ReplayRequest, ReplayToOptions, Replays,
 };
 use crate::http::error::ApiError;
 use crate::http::grant::{Rule, Scope};
@@ -21,13 +22,15 @@ const DEFAULT_MAX_LAG_MS: i64 = 2_000;
 /// The kind `dlq` requeues dead letters. The kind `quarantine` verifies quarantined requests with
 /// the current secrets and delivers those that pass; it takes no `sink`, `code` or `error_class`,
 /// and also requires `quarantine:write`. The kind `delivered` repeats successful deliveries, and
-/// `filtered` routes the hooks that no sink selected with the current filters.
+/// `filtered` routes the hooks that no sink selected with the current filters. With `to` instead of
+/// a kind, the hooks are sent to that sink, whatever became of them before.
 #[utoipa::path(
     post, path = "/v1/replays", tag = "replays",
     request_body = ReplayRequest,
     responses(
         (status = 200, description = "An unfinished replay has the same kind and filter.", body = Replay),
         (status = 202, description = "The new replay.", body = Replay),
+        (status = 404, description = "`sink_not_found`: there is no sink `to`.", body = ErrorBody),
         (status = 409, description = "`too_many_replays` or `role_not_enabled`.", body = ErrorBody),
     ),
 )]
@@ -36,15 +39,7 @@ pub(super) async fn create_replay(
     caller: Caller,
     fields: Fields,
 ) -> ApiResult<(StatusCode, Json<Replay>)> {
-    let Filtered { filter, options } = parse_request(&fields, operator.now())?;
-    check_kind(&caller, options.kind)?;
-    let new = NewReplay {
-        id: operator.services.new_envelope_id(),
-        kind: options.kind,
-        filter,
-        rate: options.rate.unwrap_or(DEFAULT_RATE),
-        max_lag_ms: options.max_lag_ms.unwrap_or(DEFAULT_MAX_LAG_MS),
-    };
+    let new = read_replay(&operator, &caller, &fields).await?;
     match operator.store.backend().start_replay(&new).await? {
         ReplayStart::Created(replay) => {
             tracing::info!(id = %new.id, kind = ?new.kind, rate = new.rate, "started a replay");
@@ -58,6 +53,7 @@ pub(super) async fn create_replay(
 /// Count what a replay would process, without starting it
 #[utoipa::path(post, path = "/v1/replays/preview", tag = "replays", request_body = ReplayRequest, responses(
     (status = 200, description = "The number of matches.", body = ReplayPreview),
+    (status = 404, description = "`sink_not_found`: there is no sink `to`.", body = ErrorBody),
     (status = 409, description = "`role_not_enabled`.", body = ErrorBody),
 ))]
 pub(super) async fn preview_replay(
@@ -65,11 +61,68 @@ pub(super) async fn preview_replay(
     caller: Caller,
     fields: Fields,
 ) -> ApiResult<Json<ReplayPreview>> {
-    let Filtered { filter, options } = parse_request(&fields, operator.now())?;
-    check_kind(&caller, options.kind)?;
+    let new = read_replay(&operator, &caller, &fields).await?;
     let store = operator.store.backend();
-    let total = store.count_replayable(options.kind, &filter).await?;
+    let total = match new.to {
+        Some(_) => store.count_hooks(&new.filter).await?,
+        None => store.count_replayable(new.kind, &new.filter).await?,
+    };
     Ok(Json(ReplayPreview { total }))
+}
+
+async fn read_replay(
+    operator: &Operator,
+    caller: &Caller,
+    fields: &Fields,
+) -> ApiResult<NewReplay> {
+    let (to, Filtered { filter, options }) = match fields.text("to") {
+        Some(to) => (Some(to.to_owned()), read_directed(operator, fields).await?),
+        None => (None, parse_request(fields, operator.now())?),
+    };
+    check_kind(caller, options.kind)?;
+    Ok(NewReplay {
+        id: operator.services.new_envelope_id(),
+        kind: options.kind,
+        to,
+        filter,
+        rate: options.rate.unwrap_or(DEFAULT_RATE),
+        max_lag_ms: options.max_lag_ms.unwrap_or(DEFAULT_MAX_LAG_MS),
+    })
+}
+
+async fn read_directed(
+    operator: &Operator,
+    fields: &Fields,
+) -> ApiResult<Filtered<Filter, ReplayOptions>> {
+    if fields.text("kind").is_some() {
+        return Err(ApiError::field("kind", "cannot be combined with `to`"));
+    }
+    let Filtered::<RangeFilter, ReplayToOptions> {
+        mut filter,
+        options,
+    } = fields.parse()?;
+    if filter.sink.is_some() {
+        return Err(ApiError::field("sink", "cannot be combined with `to`"));
+    }
+    filter.default_to_all_time();
+    let mut filter = filter.resolve(operator.now())?;
+    if let Some(owner) = operator.live.owner_of_sink(&options.to).await? {
+        let tenant = filter.tenant.get_or_insert_with(|| owner.clone());
+        if *tenant != owner {
+            return Err(ApiError::field(
+                "to",
+                &format!("this sink takes only the hooks of the tenant `{owner}`"),
+            ));
+        }
+    } else if operator.live.sink(&options.to).is_none() {
+        return Err(ApiError::not_found("sink_not_found"));
+    }
+    let options = ReplayOptions {
+        kind: ReplayKind::Delivered,
+        rate: options.rate,
+        max_lag_ms: options.max_lag_ms,
+    };
+    Ok(Filtered { filter, options })
 }
 
 fn parse_request(fields: &Fields, now: i64) -> ApiResult<Filtered<Filter, ReplayOptions>> {

@@ -164,7 +164,7 @@ pub(super) async fn list_blocked_keys(
     caller: Caller,
     Query(request): Query<Filtered<DeliveryFilter, Limit>>,
 ) -> ApiResult<Json<BlockedKeys>> {
-    let filter = restrict(&caller, request.filter.resolve(operator.now())?)?;
+    let filter = restrict(&operator, &caller, request.filter.resolve(operator.now())?)?;
     let limit = page_size(request.options.limit);
     let store = operator.store.backend();
     let entries = store.blocked_keys(&filter, limit).await?;

@@ -2,6 +2,7 @@
 
 mod problems;
 mod rejections;
+mod routing;
 mod sinks;
 mod text;
 mod unresolved;
@@ -41,6 +42,10 @@ impl Operator {
         over_quota.retain(|over| tenant.is_none_or(|tenant| over.tenant_id == tenant));
         found.extend(problems::over_quota(&over_quota));
         found.extend(problems::of_status(&status));
+        let mut all_filtered = self.store.router().state.all_filtered();
+        all_filtered.retain(|name, _| tenant.is_none_or(|tenant| name == tenant));
+        found.extend(routing::all_filtered(&all_filtered));
+        found.extend(self.dispatcher.is_paused().then(routing::delivery_paused));
         if tenant.is_none() && status.sinks.is_empty() {
             found.push(problems::no_sinks());
         }
@@ -101,6 +106,11 @@ impl Operator {
         };
         let mut found = rejections::problems(&rejected, has_quarantined, status.at);
         found.extend(failures.iter().map(problems::maintenance));
+        found.extend(problems::retention(&store.evictions().await?, status.at));
+        found.extend(routing::rollout(
+            &store.router().rollout().await?,
+            status.at,
+        ));
         Ok(found)
     }
 
@@ -109,6 +119,11 @@ impl Operator {
         let store = self.store.backend();
         let filter = Filter {
             tenant: Some(tenant.to_owned()),
+            after_hook: store
+                .router()
+                .state
+                .ending(tenant)
+                .map(|ending| ending.last_hook),
             ..Filter::default()
         };
         let quarantined = store
@@ -139,6 +154,9 @@ impl Operator {
         status.paused_tenants.retain(|paused| paused == tenant);
 
         let mut found = rejections::problems(&rejected, |_| quarantined > 0, status.at);
+        let mut evictions = store.evictions().await?;
+        evictions.retain(|eviction| eviction.is_undelivered);
+        found.extend(problems::retention(&evictions, status.at));
         if status.waiting > 0 {
             let reachable = self.live.reachable_sinks(tenant);
             shared.retain(|sink| reachable.contains(&*sink.name));

@@ -5,10 +5,12 @@ use super::text::{argument, counted, duration, is_or_are, names, number};
 use crate::admin::types::{
     Broken, Level, Problem, ProblemKind as Kind, SinkGroup, SinkHealth, SinkStatus, Status,
 };
-use crate::store::model::{MaintenanceFailure, OverQuota};
+use crate::store::model::{Eviction, MaintenanceFailure, OverQuota};
 
 /// Fewer failures of a maintenance step are usually transient.
 const PERSISTENT_FAILURES: i64 = 3;
+/// How long an early deletion is reported.
+const EVICTION_WINDOW_MS: i64 = 3_600_000;
 
 impl Problem {
     pub(super) fn new(
@@ -279,6 +281,26 @@ pub(super) fn maintenance(failure: &MaintenanceFailure) -> Problem {
         count: failure.count,
         ..Problem::new(Kind::Maintenance, level, summary, &failure.error)
     }
+}
+
+pub(super) fn retention(evictions: &[Eviction], now: i64) -> Option<Problem> {
+    let recent = evictions
+        .iter()
+        .filter(|eviction| now - eviction.at < EVICTION_WINDOW_MS);
+    let worst = recent.max_by_key(|eviction| eviction.is_undelivered)?;
+    let (level, hooks) = match worst.is_undelivered {
+        true => (
+            Level::Warning,
+            "Filtered hooks, which no sink has received,",
+        ),
+        false => (Level::Info, "Delivered hooks"),
+    };
+    let summary = format!(
+        "{hooks} are deleted after {}, before store.keep has passed.",
+        duration(worst.age_ms)
+    );
+    let advice = "The store is short of space, so replays reach back only that far. Raise store.keep_bytes, free disk space, or discard dead letters.";
+    Some(Problem::new(Kind::Retention, level, summary, advice))
 }
 
 fn dead_letters(status: &Status) -> Option<Problem> {

@@ -34,6 +34,14 @@ pub(crate) struct RangeFilter {
 }
 
 impl RangeFilter {
+    /// Makes `since` optional if another field selects the hooks.
+    pub(crate) fn default_to_all_time(&mut self) {
+        let names = [&self.tenant, &self.source_id, &self.event_type];
+        if self.since.is_none() && (self.id.is_some() || names.iter().any(|name| name.is_some())) {
+            self.since = Some(Time::UnixMs(0));
+        }
+    }
+
     pub(crate) fn resolve(self, now: i64) -> Result<Filter, ApiError> {
         let since = resolve_time("since", self.since, now)?;
         let until = resolve_time("until", self.until, now)?;

@@ -56,6 +56,7 @@ impl DeliveryFilter {
             error_class: self.error_class.map(|class| class.as_str().to_owned()),
             since: resolve_time("since", self.since, now)?,
             until: resolve_time("until", self.until, now)?,
+            after_hook: None,
         })
     }
 }

@@ -11,7 +11,8 @@ use tokio::sync::Mutex;
 
 use super::dead_letters::DeadLetters;
 use super::report::{Summary, filtered_line, json_line};
-use crate::store::{Key, Sqlite};
+use crate::routing;
+use crate::store::{Backend as _, Key, Sqlite};
 
 /// The store, and whoever is told how deliveries ended.
 pub(super) struct Reported {
@@ -19,11 +20,37 @@ pub(super) struct Reported {
     pub(super) writer: Mutex<Writer>,
 }
 
+impl Reported {
+    /// Reports the deliveries that routing has ended without an attempt.
+    pub(super) async fn report_rerouted(&self) {
+        let ended = self.store.router().state.take_ended();
+        if ended.is_empty() {
+            return;
+        }
+        let mut writer = self.writer.lock().await;
+        for (delivery, outcome) in ended {
+            let Some(hook) = delivery.envelope else {
+                continue;
+            };
+            if let routing::Outcome::DeadLetter(error) = outcome {
+                let due =
+                    DueDelivery::new(delivery.key, hook, delivery.sink).with_tries(delivery.tries);
+                writer.write(&due, Err(&error)).await;
+            } else {
+                writer.filtered(&hook).await;
+            }
+        }
+        writer.flush().await;
+    }
+}
+
 impl Outbox for Reported {
     type Key = Key;
 
     async fn claim(&self, claim: &mut Claim<Key>) -> Result<(), OutboxError> {
-        self.store.claim(claim).await
+        let claimed = self.store.claim(claim).await;
+        self.report_rerouted().await;
+        claimed
     }
 
     async fn settle(&self, ended: &[Ended<Key>]) -> Result<(), OutboxError> {

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::dispatch::{Dispatcher, Stop};
+use dispatch_api::routes::TenantRoutes;
 use host_common::terminal;
 use tokio::io::BufWriter;
 use tokio::sync::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::dead_letters::DeadLetters;
 use super::input::Input;
@@ -15,10 +16,12 @@ use super::intake::Intake;
 use super::output::{Reported, Writer};
 use super::report::{Summary, progress_bar};
 use crate::config::Config;
+use crate::routing::Role;
 use crate::store::{Sqlite, Store, StoreError};
 
 /// How long deliveries in flight may take after a shutdown signal.
 pub(super) const DRAIN_TIME: Duration = Duration::from_secs(10);
+const UNROUTABLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The moment by which a host that stops now is done.
 fn drain_deadline() -> Instant {
@@ -48,10 +51,10 @@ pub(crate) async fn send(
     output: Output,
     stop: Stop,
 ) -> Result<Summary, StoreError> {
-    let routes = Store::Sqlite(store.clone())
-        .load_routes(config.routes)
-        .await?;
-    let routes = Arc::new(routes);
+    let shared = Store::Sqlite(store.clone());
+    shared.require_features(&config.routes).await?;
+    let routes = Arc::new(TenantRoutes::new(config.routes));
+    shared.router().state.attach(&routes, Role::Send);
     let bar = progress_bar(output.json || output.quiet, store.clone());
     let outbox = Arc::new(Reported {
         store: store.clone(),
@@ -86,6 +89,10 @@ pub(crate) async fn send(
     let read = intake.read(input, &stop).await;
     tokio::select! {
         () = store.at_most(0) => {}
+        count = only_unroutable(&shared) => terminal::warn(&format!(
+            "{count} deliveries stay pending, because this configuration lacks their sinks; \
+             `dispatcher serve` delivers or moves them"
+        )),
         () = stop.requested() => {}
     }
     if stop.deadline().is_none()
@@ -96,6 +103,7 @@ pub(crate) async fn send(
     }
     stop.by(drain_deadline());
     let drained = delivering.await;
+    outbox.report_rerouted().await;
     let mut writer = outbox.writer.lock().await;
     writer.leave(&store).await;
     bar.finish_and_clear();
@@ -109,4 +117,16 @@ pub(crate) async fn send(
         Err(_) => terminal::error(&"the dispatcher failed"),
     }
     Ok(std::mem::take(&mut writer.summary))
+}
+
+/// Returns their number once all pending deliveries are ones that this node must leave alone.
+async fn only_unroutable(store: &Store) -> i64 {
+    loop {
+        sleep(UNROUTABLE_POLL_INTERVAL).await;
+        if let Ok(count @ 1..) = store.router().left_alone().await
+            && store.counts().pending <= count
+        {
+            return count;
+        }
+    }
 }

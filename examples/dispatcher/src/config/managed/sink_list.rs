@@ -1,6 +1,6 @@
 //! The `sinks` of an API-managed tenant or source.
 //!
-//! Stored deliveries refer to sinks by name, so the naming rules here must stay stable. A tenant's
+//! Metrics and earlier stores refer to sinks by name, so the naming rules must stay stable. A tenant's
 //! sink is `TENANT:NAME` and a source's is `TENANT.SOURCE.NAME`. No part can contain a separator.
 
 use dispatch_api::filter::Filter;
@@ -164,7 +164,7 @@ impl<'a> SinkList<'a> {
     }
 
     fn add(&mut self, entry: Entry) {
-        let Compiler { file, factory } = self.compiler;
+        let Compiler { file, factory, .. } = self.compiler;
         let mut problems = Problems::new();
         let sink = if let Some(mut definition) = entry.definition {
             definition.name = entry.name;

@@ -50,6 +50,7 @@ async fn a_replay_requeues_and_counts_each_dead_letter_once(store: Fixture) {
     }
     let new = || NewReplay {
         kind: ReplayKind::Dlq,
+        to: None,
         id: new_id(),
         filter: all.clone(),
         rate: 1,
@@ -70,7 +71,10 @@ async fn a_replay_requeues_and_counts_each_dead_letter_once(store: Fixture) {
         };
         store.update_replay(&replay.id, change).await.unwrap();
         assert_eq!(
-            store.requeue(&replay.id, "main", &hooks).await.unwrap(),
+            store
+                .requeue(&replay.id, &"main".into(), &hooks)
+                .await
+                .unwrap(),
             requeued
         );
     }

@@ -1,8 +1,7 @@
 //! Stored tenants and sources, and their change feed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use dispatch_api::routes::TenantSink;
 use futures_util::future::join_all;
 
 use super::fixture::{Fixture, eventually, spec, stored};
@@ -14,7 +13,7 @@ on_both_stores!(
     the_feed_has_only_what_changed,
     a_follower_misses_no_concurrent_write,
     a_lost_revision_gets_a_snapshot,
-    the_history_of_sinks_only_grows,
+    a_replacement_loses_against_another_write,
 );
 
 async fn a_write_happens_only_if_its_expectation_is_met(store: Fixture) {
@@ -110,11 +109,14 @@ async fn a_lost_revision_gets_a_snapshot(store: Fixture) {
     assert_eq!(after.entries, [(key, Present(spec("")))].into());
 }
 
-async fn the_history_of_sinks_only_grows(store: Fixture) {
-    let sink = |tenant: i32| TenantSink::new(tenant.to_string(), "out");
-    let (all, one) = ((0..600).map(sink).collect(), BTreeSet::from([sink(7)]));
-    store.record_tenant_sinks(&all).await.unwrap();
-    store.record_tenant_sinks(&one).await.unwrap();
-    assert_eq!(store.tenant_sinks(None).await.unwrap(), all);
-    assert_eq!(store.tenant_sinks(Some("7")).await.unwrap(), one);
+async fn a_replacement_loses_against_another_write(store: Fixture) {
+    let key = ConfigKey::tenant("acme");
+    store.put(&key, "new").await;
+    for (old, is_replaced, expected) in [("old", false, "new"), ("new", true, "replaced")] {
+        let result = store
+            .replace_config(&key, &spec(old), &spec("replaced"))
+            .await;
+        assert_eq!(result.unwrap(), is_replaced);
+        assert_eq!(stored(&*store, &key).await, Present(spec(expected)));
+    }
 }

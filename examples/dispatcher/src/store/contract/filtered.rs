@@ -46,7 +46,9 @@ async fn a_filtered_hook_is_listed_deduplicated_resent_and_expired(mut store: Fi
     assert_eq!(envelope.event_type(), Some("paid"));
 
     for expected in [1, 0] {
-        let added = store.add_deliveries(paid, &["main".into()], new_id()).await;
+        let added = store
+            .add_deliveries(paid, &[crate::routing::Target::routed("main")], new_id())
+            .await;
         assert_eq!(added.unwrap(), expected);
     }
     store.claim(2).await;

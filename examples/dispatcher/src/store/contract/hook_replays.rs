@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use dispatch_api::Envelope;
 use dispatch_api::message::HeaderForwarding;
-use dispatch_api::routes::{RouteTable, TenantRoutes};
+use dispatch_api::routes::RouteTable;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::fixture::{Fixture, dead, delivered, eventually, filter, hook_of, ids, new_id};
+use super::routes::Serving;
 use super::swaps::Endpoint;
 use crate::store::model::{
     Filter, NewHook, NewReplay, Replay, ReplayKind, ReplayStart, ReplayState,
@@ -23,6 +24,7 @@ async fn start(store: &Fixture, kind: ReplayKind, fields: Value) -> Replay {
     let new = NewReplay {
         id: new_id(),
         kind,
+        to: None,
         filter: filter(fields),
         rate: 1_000,
         max_lag_ms: 600_000,
@@ -38,10 +40,10 @@ async fn run_until(
     routes: RouteTable,
     is_reached: impl Fn(&Replay) -> bool,
 ) -> Replay {
-    let routes = TenantRoutes::new(routes);
+    let _serving = Serving::start(&store.store, routes).await;
     let replay = async || store.list_replays(None).await.unwrap().remove(0);
     tokio::select! {
-        () = crate::replay::run_hooks(&**store, &routes) => {}
+        () = crate::replay::run_hooks(&**store) => {}
         () = eventually("the replay progresses", async || is_reached(&replay().await)) => {}
     }
     replay().await

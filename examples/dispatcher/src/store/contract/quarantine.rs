@@ -132,6 +132,7 @@ async fn a_request_is_released_once(store: Fixture) {
     let new = NewReplay {
         id: new_id(),
         kind: ReplayKind::Quarantine,
+        to: None,
         filter: Filter::default(),
         rate: 1,
         max_lag_ms: 1,

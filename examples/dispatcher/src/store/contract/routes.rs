@@ -1,17 +1,20 @@
 //! What a route change or a tenant's pause does to pending deliveries.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::dispatch::DueDelivery;
 use dispatch_api::filter::Filter;
 use dispatch_api::message::HeaderForwarding;
-use dispatch_api::routes::{DeliveryOptions, NamedSink, RouteChange, RouteTable};
+use dispatch_api::routes::{DeliveryOptions, NamedSink, RouteChange, RouteTable, TenantRoutes};
 use serde_json::json;
 
-use super::fixture::{Fixture, HOUR, ORDERED, delivered, eventually, hook_of, ids, retry};
+use super::fixture::{
+    Fixture, HOUR, ORDERED, delivered, eventually, hook_of, ids, retry, with_key,
+};
 use super::swaps::Endpoint;
-use crate::store::model::Revision;
-use crate::store::{Key, Router, RoutesVersion, Store};
+use crate::routing::Change;
+use crate::store::{Key, Store};
 
 on_both_stores!(
     renamed_sinks_keep_their_backlog_and_pause_across_a_restart,
@@ -21,6 +24,9 @@ on_both_stores!(
     a_preview_predicts_what_is_moved_filtered_and_dead_lettered,
     a_removed_tenant_is_dead_lettered_although_paused_or_in_flight,
     a_pause_follows_a_tenant_to_a_shared_sink_and_stops_no_other,
+    a_backlog_follows_swaps_back_to_earlier_sinks_and_records_each_move,
+    retention_counts_from_the_time_at_which_a_delivery_was_filtered_out,
+    a_deleted_tenant_leaves_no_dedupe_key_or_hook_to_its_successor,
 );
 
 /// `a=1 b=2`: the sinks `a` and `b`, with the destinations 1 and 2.
@@ -40,37 +46,55 @@ fn source(id: &str, text: &str) -> RouteTable {
     RouteTable::new().with_source(id, sinks(text), HeaderForwarding::Default)
 }
 
-fn version(table: &RouteTable) -> RoutesVersion {
-    RoutesVersion {
-        file: table.fingerprint(),
-        revision: Revision::default(),
+/// The routes of `serve`, without its dispatcher.
+pub(super) struct Serving {
+    store: Store,
+    pub(super) routes: Arc<TenantRoutes>,
+}
+
+impl Serving {
+    pub(super) async fn start(store: &Store, table: RouteTable) -> Self {
+        let serving = Self {
+            store: store.clone(),
+            routes: Arc::new(TenantRoutes::new(RouteTable::new())),
+        };
+        serving.reload(table).await;
+        serving
+    }
+
+    async fn reload(&self, table: RouteTable) {
+        let router = self.store.router();
+        router
+            .apply(&self.routes, &replace_all(table))
+            .await
+            .unwrap();
+        router.step_now().await;
     }
 }
 
-async fn start(store: &Store, table: RouteTable) -> Router {
-    let version = version(&table);
-    Router::start(store, table, version).await.unwrap()
+fn replace_all(table: RouteTable) -> Change {
+    Change {
+        routes: RouteChange::replace_all(table),
+        ..Change::default()
+    }
 }
 
-async fn reload(router: &Router, table: RouteTable) {
-    let version = version(&table);
-    router
-        .apply(&RouteChange::replace_all(table), version)
-        .await
-        .unwrap();
+async fn transfers(store: &Fixture) -> usize {
+    store.router().step_now().await;
+    store.router().rollout().await.unwrap().transfers
 }
 
 async fn until_moved(store: &Fixture) {
-    let is_idle = async || store.store.routing().transfers().await.unwrap().is_empty();
-    eventually("all transfers end", is_idle).await;
+    eventually("all transfers end", async || transfers(store).await == 0).await;
 }
 
+/// The ids of their sinks.
 fn names(due: &[DueDelivery<Key>]) -> Vec<&str> {
     due.iter().map(|due| &*due.sink).collect()
 }
 
 async fn renamed_sinks_keep_their_backlog_and_pause_across_a_restart(mut store: Fixture) {
-    drop(start(&store.store, source("github", "a=1 b=2")).await);
+    drop(Serving::start(&store.store, source("github", "a=1 b=2")).await);
     store.set_paused("b", true).await.unwrap();
     store
         .add(hook_of("acme", "github", "{}", &["a", "b"]))
@@ -78,15 +102,13 @@ async fn renamed_sinks_keep_their_backlog_and_pause_across_a_restart(mut store: 
     store.settle(store.claim(1).await, delivered()).await;
 
     store.restart(|_| {}).await;
-    let _router = start(&store.store, source("github", "y=2 x=1")).await;
+    let _router = Serving::start(&store.store, source("github", "y=2 x=1")).await;
     until_moved(&store).await;
-    assert_eq!(
-        store.store.routing().paused_sinks().await.unwrap(),
-        ["y".into()].into()
-    );
     store.claim(0).await;
     store.set_paused("y", false).await.unwrap();
-    assert_eq!(names(&store.claim(1).await), ["y"]);
+    let due = store.claim(1).await;
+    assert_eq!(names(&due), ["b"]);
+    assert_eq!(store.deliveries(due[0].envelope.id()).await[1].sink, "y");
 }
 
 #[cfg(feature = "postgres")]
@@ -95,39 +117,28 @@ async fn a_node_with_a_wrong_file_does_not_affect_later_changes() {
     let Some(store) = Fixture::postgres().await else {
         return;
     };
-    let router = start(&store.store, source("github", "a=1")).await;
+    let router = Serving::start(&store.store, source("github", "a=1")).await;
     store.set_paused("a", true).await.unwrap();
     let id = store.add(hook_of("acme", "github", "{}", &["a"])).await;
-    let github = [dispatch_api::routes::RouteId::Source("github".to_owned())];
-    let history = async || {
-        let stored = store.store.routing().route_histories(Some(&github)).await;
-        stored.unwrap().remove(0).history
-    };
-    let original = history().await;
-
     let services = dispatch_api::plugin::HostServices::new();
     let stray = Store::open(&store.settings, &services).await.unwrap();
-    drop(start(&stray, source("typo", "a=1")).await);
-    assert_ne!(history().await, original);
+    drop(Serving::start(&stray, source("typo", "a=1")).await);
+    assert_eq!(transfers(&store).await, 0);
     stray.close().await.unwrap();
-    eventually("the history is corrected", async || {
-        history().await == original
-    })
-    .await;
 
-    reload(&router, source("github", "b=1")).await;
+    router.reload(source("github", "b=2")).await;
     until_moved(&store).await;
     assert_eq!(store.deliveries(id).await[0].sink, "b");
     store.claim(0).await;
 }
 
 async fn a_swap_ends_backoffs_whether_or_not_the_name_changes(store: Fixture) {
-    let router = start(&store.store, source("github", "a=1")).await;
+    let router = Serving::start(&store.store, source("github", "a=1")).await;
     store
         .add_ended(hook_of("acme", "github", "{}", &["a"]), retry(HOUR))
         .await;
-    for (next, name) in [("a=2", "a"), ("b=3", "b")] {
-        reload(&router, source("github", next)).await;
+    for (next, name) in [("a=2", "a#2"), ("b=3", "b")] {
+        router.reload(source("github", next)).await;
         until_moved(&store).await;
         let due = store.claim(1).await;
         assert_eq!(names(&due), [name]);
@@ -137,23 +148,26 @@ async fn a_swap_ends_backoffs_whether_or_not_the_name_changes(store: Fixture) {
 }
 
 async fn a_failed_head_stays_ahead_of_its_key(store: Fixture) {
-    let router = start(&store.store, source("github", "a=1")).await;
+    let router = Serving::start(&store.store, source("github", "a=1")).await;
     let hook = |sink| hook_of("acme", "github", "{}", &[sink]);
     let first = store.add(hook("a")).await;
     let in_flight = store.claim(1).await;
-    reload(&router, source("github", "b=1")).await;
+    router.reload(source("github", "b=2")).await;
     let second = store.add(hook("b")).await;
-    reload(&router, source("github", "ordered=1")).await;
+    router.reload(source("github", "ordered=3")).await;
     let third = store.add(hook(ORDERED)).await;
     eventually("the second hook moves", async || {
+        transfers(&store).await;
         store.deliveries(second).await[0].sink == ORDERED
     })
     .await;
     // Long enough for a transfer to end, if it wrongly could.
     tokio::time::sleep(Duration::from_millis(400)).await;
+    assert_ne!(transfers(&store).await, 0);
     store.claim(0).await;
 
     store.settle(in_flight, retry(HOUR)).await;
+    until_moved(&store).await;
     for id in [first, second, third] {
         let due = store.claim(1).await;
         assert_eq!(ids(&due), [id]);
@@ -163,7 +177,7 @@ async fn a_failed_head_stays_ahead_of_its_key(store: Fixture) {
 
 async fn only_the_changed_source_leaves_a_shared_lane(store: Fixture) {
     let routes = |github| source("github", github).merge(source("stripe", "a=1"));
-    let router = start(&store.store, routes("a=1")).await;
+    let router = Serving::start(&store.store, routes("a=1")).await;
     // Several pages, in two lanes.
     let hooks = (0..900).map(|number| {
         let (tenant, source) = (
@@ -173,7 +187,7 @@ async fn only_the_changed_source_leaves_a_shared_lane(store: Fixture) {
         store.add(hook_of(tenant, source, "{}", &["a"]))
     });
     futures_util::future::join_all(hooks).await;
-    reload(&router, routes("b=2")).await;
+    router.reload(routes("b=2")).await;
     until_moved(&store).await;
     assert_eq!(store.backlog_of_tenant("acme").await.unwrap().pending, 450);
     for due in store.claim(900).await {
@@ -182,7 +196,7 @@ async fn only_the_changed_source_leaves_a_shared_lane(store: Fixture) {
 }
 
 async fn a_preview_predicts_what_is_moved_filtered_and_dead_lettered(store: Fixture) {
-    let router = start(&store.store, source("github", "a=1 b=2")).await;
+    let router = Serving::start(&store.store, source("github", "a=1 b=2")).await;
     let mut hooks = Vec::new();
     for (body, sink) in [
         (r#"{"paid":true}"#, "a"),
@@ -193,23 +207,24 @@ async fn a_preview_predicts_what_is_moved_filtered_and_dead_lettered(store: Fixt
         hooks.push(store.add(hook_of("acme", "github", body, &[sink])).await);
     }
     let filter = Filter::parse(&json!({"json.paid": "true"})).unwrap();
-    let own = sinks("own=1").remove(0).with_filter(filter);
+    let own = sinks("own=3").remove(0).with_filter(filter);
     let table = source("github", "a=1 b=2").with_tenant("acme", [own]);
-    let moves = router
-        .preview(&RouteChange::set(table.clone()))
+    let moves = store
+        .router()
+        .preview(&replace_all(table.clone()))
         .await
         .unwrap();
     assert_eq!(
         json!(moves),
         json!([
-            {"from": "a", "to": ["own"], "outcome": "moved", "pending": 2, "truncated": false},
-            {"from": "a", "to": [], "outcome": "filtered", "pending": 1, "truncated": false},
-            {"from": "b", "to": [], "outcome": "dead_lettered", "pending": 1, "truncated": false},
+            {"from": "a", "to": ["own"], "outcome": "moved", "pending": 2, "dead_letters": 0, "truncated": false},
+            {"from": "a", "to": [], "outcome": "filtered", "pending": 1, "dead_letters": 0, "truncated": false},
+            {"from": "b", "to": [], "outcome": "dead_lettered", "pending": 1, "dead_letters": 0, "truncated": false},
         ])
     );
     store.expect_counts(4, 0, 0).await;
 
-    reload(&router, table).await;
+    router.reload(table).await;
     until_moved(&store).await;
     store.expect_counts(2, 0, 1).await;
     assert_eq!(ids(&store.claim(2).await), hooks[..2]);
@@ -218,7 +233,7 @@ async fn a_preview_predicts_what_is_moved_filtered_and_dead_lettered(store: Fixt
 
 async fn a_removed_tenant_is_dead_lettered_although_paused_or_in_flight(store: Fixture) {
     let shared = source("github", "main=1");
-    let router = start(
+    let router = Serving::start(
         &store.store,
         shared.clone().with_tenant("acme", sinks("own=2")),
     )
@@ -229,9 +244,9 @@ async fn a_removed_tenant_is_dead_lettered_although_paused_or_in_flight(store: F
     store.set_paused("own", true).await.unwrap();
     let second = store.add(hook()).await;
 
-    reload(&router, shared).await;
+    router.reload(shared).await;
+    assert_ne!(transfers(&store).await, 0);
     store.expect_counts(1, 0, 1).await;
-    assert!(!router.settled("acme", Duration::ZERO).await.unwrap());
     store.settle(in_flight, retry(HOUR)).await;
     until_moved(&store).await;
     for id in [first, second] {
@@ -244,7 +259,7 @@ async fn a_removed_tenant_is_dead_lettered_although_paused_or_in_flight(store: F
 
 async fn a_pause_follows_a_tenant_to_a_shared_sink_and_stops_no_other(mut store: Fixture) {
     let shared = source("github", "main=1");
-    let router = start(
+    let router = Serving::start(
         &store.store,
         shared.clone().with_tenant("acme", sinks("own=2")),
     )
@@ -254,7 +269,7 @@ async fn a_pause_follows_a_tenant_to_a_shared_sink_and_stops_no_other(mut store:
     let other = store
         .add(hook_of("globex", "github", "{}", &["main"]))
         .await;
-    reload(&router, shared.with_shared_tenant("acme")).await;
+    router.reload(shared.with_shared_tenant("acme")).await;
     until_moved(&store).await;
     drop(router);
 
@@ -264,4 +279,50 @@ async fn a_pause_follows_a_tenant_to_a_shared_sink_and_stops_no_other(mut store:
     store.set_tenant_paused("acme", false).await.unwrap();
     let due = store.claim(1).await;
     assert_eq!((ids(&due), names(&due)), (vec![paused], vec!["main"]));
+}
+
+async fn a_backlog_follows_swaps_back_to_earlier_sinks_and_records_each_move(store: Fixture) {
+    let router = Serving::start(&store.store, source("github", "a=1")).await;
+    let id = store.add(hook_of("acme", "github", "{}", &["a"])).await;
+    for next in ["b=2", "a=1", "b=2", "a=1"] {
+        router.reload(source("github", next)).await;
+        until_moved(&store).await;
+        store.expect_counts(1, 0, 0).await;
+    }
+    let history = store.hook(id).await.unwrap().unwrap().reroutes;
+    let sinks = Vec::from_iter(history.iter().map(|entry| &*entry.sink));
+    assert_eq!(sinks, ["a", "b", "a", "b"]);
+    store.settle(store.claim(1).await, delivered()).await;
+}
+
+async fn retention_counts_from_the_time_at_which_a_delivery_was_filtered_out(mut store: Fixture) {
+    let keep = Duration::from_secs(2);
+    store.restart(|settings| settings.keep = keep).await;
+    let router = Serving::start(&store.store, source("github", "a=1")).await;
+    let id = store.add(hook_of("acme", "github", "{}", &["a"])).await;
+    tokio::time::sleep(keep).await;
+
+    let filter = Filter::parse(&json!({"json.paid": "true"})).unwrap();
+    let sinks = [sinks("a=2").remove(0).with_filter(filter)];
+    let changed_at = tokio::time::Instant::now();
+    router
+        .reload(RouteTable::new().with_source("github", sinks, HeaderForwarding::Default))
+        .await;
+    until_moved(&store).await;
+    store.expect_counts(0, 0, 0).await;
+    store.expect_deleted(id).await;
+    assert!(changed_at.elapsed() >= keep - Duration::from_millis(100));
+}
+
+async fn a_deleted_tenant_leaves_no_dedupe_key_or_hook_to_its_successor(store: Fixture) {
+    let _router = Serving::start(&store.store, source("github", "a=1")).await;
+    let hook = || with_key(hook_of("acme", "github", "{}", &["a"]), "event", HOUR);
+    let old = store.add(hook()).await;
+    store.delete_tenant("acme").await.unwrap();
+    store.router().refresh().await.unwrap();
+    let new = store.add(hook()).await;
+    for (id, has_ended) in [(old, true), (new, false)] {
+        let number = store.sequence_number(id).await.unwrap().unwrap();
+        assert_eq!(store.router().state.has_ended("acme", number), has_ended);
+    }
 }

@@ -13,7 +13,9 @@ use dispatch_api::dispatch::{DispatchSettings, Dispatcher, Stop, UNROUTED};
 use dispatch_api::filter::Filter;
 use dispatch_api::message::HeaderForwarding;
 use dispatch_api::plugin::{DrainReport, Guarantees, HostServices, Ordering, Registry, SinkPlugin};
-use dispatch_api::routes::{DeliveryOptions, NamedSink, RateLimit, RouteChange, RouteTable};
+use dispatch_api::routes::{
+    DeliveryOptions, NamedSink, RateLimit, RouteChange, RouteId, RouteTable,
+};
 use dispatch_api::{DeliveryContext, Envelope, Field, Outcome, Receipt, Sink, SinkError};
 use fastrand::Rng;
 use serde_json::{Map, json};
@@ -21,8 +23,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::fixture::{Fixture, HOUR, eventually, hook_of, new_id};
+use super::routes::Serving;
+use crate::routing::{Change, Selection};
 use crate::store::model::{ConfigKey, Expect, Revision};
-use crate::store::{NewHook, Router, RoutesVersion, Store};
+use crate::store::{NewHook, Store};
 
 const SWAPS: usize = 6;
 const SWAPPED: &str = "acme";
@@ -108,16 +112,16 @@ struct Own {
 
 struct Node {
     store: Store,
-    router: Router,
+    serving: Serving,
     _tasks: JoinSet<()>,
 }
 
 impl Node {
-    async fn start(store: Store, table: RouteTable, version: RoutesVersion) -> Self {
-        let router = Router::start(&store, table, version).await.unwrap();
+    async fn start(store: Store, table: RouteTable) -> Self {
+        let serving = Serving::start(&store, table).await;
         let dispatcher = Arc::new(Dispatcher::new(
             Arc::new(store.clone()),
-            Arc::clone(router.routes()),
+            Arc::clone(&serving.routes),
             HostServices::new(),
             // Without `route_patience`, which would hide the mistakes of a node that lags.
             DispatchSettings::default(),
@@ -132,7 +136,7 @@ impl Node {
         tasks.spawn(async move { _ = dispatcher.run(Stop::new()).await });
         Self {
             store,
-            router,
+            serving,
             _tasks: tasks,
         }
     }
@@ -170,19 +174,14 @@ impl World {
         table.with_tenant(SWAPPED, [sink.with_options(options)])
     }
 
-    async fn version(&self, store: &Store, table: &RouteTable) -> RoutesVersion {
-        RoutesVersion {
-            file: if self.is_by_file {
-                table.fingerprint()
-            } else {
-                "unchanged".to_owned()
-            },
-            revision: store
-                .backend()
-                .config_changes(Revision::default())
-                .await
-                .unwrap()
-                .revision,
+    async fn change(&self, store: &Store, table: RouteTable) -> Change {
+        let changes = store.backend().config_changes(Revision::default()).await;
+        let managed = (!self.is_by_file).then(|| RouteId::Tenant(SWAPPED.to_owned()));
+        Change {
+            routes: RouteChange::set(table),
+            managed: managed.into_iter().collect(),
+            revision: changes.unwrap().revision,
+            file: None,
         }
     }
 
@@ -192,8 +191,12 @@ impl World {
                 let node = self.rng.choice(&self.nodes).unwrap();
                 let hook = Envelope::new(new_id(), "github", 0, self.accepted.to_string())
                     .with_tenant(tenant);
-                let sinks = node.router.routes().route(&hook).unwrap().sinks;
-                node.store.keep(NewHook::new(hook, sinks)).await.unwrap();
+                let routes = node.serving.routes.snapshot();
+                let sinks = routes.route(&hook, &[]).unwrap().sinks;
+                let mut hook = NewHook::new(hook, sinks);
+                let undecided = Vec::new();
+                hook.selection = Some(Selection { routes, undecided });
+                node.store.keep(hook).await.unwrap();
             }
             self.accepted += 1;
         }
@@ -215,11 +218,9 @@ impl World {
         self.rng.shuffle(&mut self.nodes);
         for index in 0..self.nodes.len() {
             let (node, table) = (&self.nodes[index], self.table(own));
-            let version = self.version(&node.store, &table).await;
-            node.router
-                .apply(&RouteChange::set(table), version)
-                .await
-                .unwrap();
+            let change = self.change(&node.store, table).await;
+            let router = node.store.router();
+            router.apply(&node.serving.routes, &change).await.unwrap();
             self.traffic().await;
         }
     }
@@ -243,9 +244,9 @@ async fn simulate(fixture: Fixture, seed: u64) {
         );
     }
     for store in stores {
-        let table = world.table(None);
-        let version = world.version(&store, &table).await;
-        world.nodes.push(Node::start(store, table, version).await);
+        world
+            .nodes
+            .push(Node::start(store, world.table(None)).await);
     }
     world.traffic().await;
     let mut story = format!("seed {seed}");
@@ -312,7 +313,7 @@ async fn an_unrouted_hook_that_no_sink_selects_is_stored_without_deliveries(stor
     let table = RouteTable::new()
         .with_source("github", [sink], HeaderForwarding::Default)
         .with_event_type("github", [Field::Json("type".to_owned())]);
-    let _node = Node::start(store.store.clone(), table, RoutesVersion::default()).await;
+    let _node = Node::start(store.store.clone(), table).await;
     let id = store
         .add(hook_of(
             SWAPPED,
@@ -342,7 +343,7 @@ async fn pausing_a_tenant_recalls_the_deliveries_claimed_ahead(store: Fixture) {
         .named("main", "shared")
         .with_options(options);
     let table = RouteTable::new().with_source("github", [sink], HeaderForwarding::Default);
-    let _node = Node::start(store.store.clone(), table, RoutesVersion::default()).await;
+    let _node = Node::start(store.store.clone(), table).await;
     for tenant in [SWAPPED, BYSTANDER].repeat(4) {
         store.add(hook_of(tenant, "github", "1", &["main"])).await;
     }

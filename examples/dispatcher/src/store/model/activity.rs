@@ -105,3 +105,13 @@ pub(crate) struct OverQuota {
     pub(crate) backlog_bytes: u64,
     pub(crate) max_backlog_bytes: u64,
 }
+
+/// The last time that hooks were deleted before `store.keep` had passed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Eviction {
+    /// No sink had received them.
+    pub(crate) is_undelivered: bool,
+    pub(crate) at: i64,
+    /// How long the youngest had been stored.
+    pub(crate) age_ms: i64,
+}

@@ -5,6 +5,8 @@ use std::fmt;
 
 use serde_json::{Map, Value};
 
+use crate::routing::Revision;
+
 /// A tenant or a source as the API received it, including its secrets.
 pub(crate) type Spec = Map<String, Value>;
 
@@ -52,14 +54,6 @@ impl fmt::Debug for Stored {
     }
 }
 
-/// A position in the change feed. The default precedes every change.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Revision {
-    pub(in crate::store) number: i64,
-    /// Distinguishes two changes that got the same number, before and after a failover.
-    pub(in crate::store) nonce: i64,
-}
-
 /// The changes that lead to a revision.
 #[derive(Clone, Debug)]
 pub(crate) struct ConfigChanges {
@@ -88,4 +82,7 @@ pub(crate) enum Feature {
     EncryptedSecrets,
     /// An API-managed source with options that they reject.
     SourceOptions,
+    /// Routes whose sinks are stored by id, deleted tenants, and deliveries that are not plainly
+    /// on their hook's route.
+    SinkIds,
 }

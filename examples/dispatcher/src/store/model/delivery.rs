@@ -9,6 +9,7 @@ use dispatch_api::dispatch::{End, Ended, Tries, UNROUTED};
 use dispatch_api::message::EnvelopeId;
 use serde::Serialize;
 
+use crate::routing::{Delivery, Key, LedgerEntry, Outcome, SinkId, Target};
 use crate::store::figures::Failure;
 use crate::store::request;
 
@@ -45,15 +46,6 @@ impl fmt::Display for DeliveryState {
     }
 }
 
-/// Identifies a claimed delivery, together with its sink.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Key {
-    /// The sequence number of its hook.
-    pub(crate) hook: i64,
-    /// The node that claimed it. It cannot settle a delivery that another node has claimed since.
-    pub(crate) node: i64,
-}
-
 /// How settlement changes the row of a claimed delivery.
 #[derive(Clone, Debug)]
 pub(in crate::store) struct Transition {
@@ -71,23 +63,35 @@ pub(in crate::store) struct Transition {
     pub(in crate::store) receipt: Option<String>,
     pub(in crate::store) failure: Option<Failure>,
     /// Deliveries to these sinks replace it. `state` applies only if the hook already has them all.
-    pub(in crate::store) moved_to: Vec<Arc<str>>,
-    /// It is deleted even if `moved_to` adds no delivery.
+    pub(in crate::store) moved_to: Vec<Target>,
+    /// It ends even if the hook has them all, and those that are dead or discarded are revived.
     pub(in crate::store) is_replaced: bool,
+    /// Stored if it is replaced.
+    pub(in crate::store) entry: Option<LedgerEntry>,
     /// What routing found out about an enqueued hook, as members of its stored request.
     pub(in crate::store) annotations: Option<String>,
 }
 
 impl Transition {
-    pub(in crate::store) fn new(ended: &Ended<Key>) -> Self {
+    pub(in crate::store) fn new(ended: &Ended<Key>, sink: SinkId) -> Self {
         let delivery = &ended.delivery;
         let failure = |error| Some(Failure::new(delivery.envelope.id(), error));
         let tenant = delivery.envelope.tenant_id().unwrap_or_default();
-        let lane = (Arc::clone(&delivery.sink), tenant.into());
+        let successors = match &ended.end {
+            End::Moved(sinks, _) => Some(sinks.clone()),
+            _ => ended.is_filtered.then(Vec::new),
+        };
+        let successors = successors.filter(|_| *sink != *UNROUTED);
+        let entry = successors.map(|successors| LedgerEntry {
+            sink: sink.clone(),
+            successors,
+        });
+        let lane = (sink, tenant.into());
         let routed = Some(&delivery.envelope).filter(|_| *delivery.sink == *UNROUTED);
         let released = Self {
             took: ended.took,
             is_replaced: ended.is_replaced || ended.is_filtered,
+            entry,
             annotations: routed.and_then(request::annotations),
             ..Self::release(
                 delivery.key,
@@ -117,10 +121,53 @@ impl Transition {
             End::Moved(sinks, error) => Self {
                 state: DeliveryState::Dead,
                 failure: failure(error),
-                moved_to: sinks.clone(),
+                moved_to: sinks.iter().cloned().map(Target::routed).collect(),
                 ..released
             },
         }
+    }
+
+    /// What routing has decided.
+    pub(in crate::store) fn of(delivery: &Delivery, outcome: &Outcome) -> Self {
+        let lane = (delivery.sink.clone(), Arc::clone(&delivery.tenant));
+        let released = Self::release(delivery.key, lane, delivery.tries, delivery.replay.clone());
+        match outcome {
+            Outcome::Stay | Outcome::Wait => released,
+            Outcome::DeadLetter(error) => Self {
+                state: DeliveryState::Dead,
+                failure: Some(Failure::new(delivery.id, error)),
+                ..released
+            },
+            Outcome::Replace {
+                targets,
+                entry,
+                routed,
+            } => {
+                let hook = delivery.envelope.as_ref().zip(routed.as_ref());
+                Self {
+                    state: DeliveryState::Dead,
+                    moved_to: targets.clone(),
+                    is_replaced: true,
+                    entry: entry.clone(),
+                    annotations: hook.and_then(|(hook, routed)| {
+                        request::annotations(&routed.annotate(hook.clone()))
+                    }),
+                    ..released
+                }
+            }
+        }
+    }
+
+    pub(in crate::store) fn of_all(outcomes: &[(Delivery, Outcome)]) -> Vec<Self> {
+        outcomes
+            .iter()
+            .map(|(delivery, outcome)| Self::of(delivery, outcome))
+            .collect()
+    }
+
+    /// The successors as the ledger stores them.
+    pub(in crate::store) fn successors(&self) -> Option<String> {
+        Some(serde_json::json!(self.entry.as_ref()?.successors).to_string())
     }
 
     /// Leaves the row as it was.
@@ -143,6 +190,7 @@ impl Transition {
             failure: None,
             moved_to: Vec::new(),
             is_replaced: false,
+            entry: None,
             annotations: None,
         }
     }

@@ -6,6 +6,9 @@ use std::time::Duration;
 use dispatch_api::Envelope;
 use dispatch_api::message::EnvelopeId;
 
+use super::Result;
+use crate::routing::{Placed, Router, Selection, Target};
+
 /// A hook to store.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -26,6 +29,10 @@ pub struct NewHook {
         allow(dead_code, reason = "SQLite always looks")
     )]
     pub(crate) has_new_id: bool,
+    /// Present if `sinks` are all that its route selects.
+    pub(crate) selection: Option<Selection>,
+    /// Present once the store has replaced the names in `sinks` with ids.
+    placed: Option<Placed>,
 }
 
 impl NewHook {
@@ -38,7 +45,32 @@ impl NewHook {
             repeats_for: None,
             adds_sinks: false,
             has_new_id: false,
+            selection: None,
+            placed: None,
         }
+    }
+
+    /// Chooses the lanes of its deliveries.
+    pub(in crate::store) async fn place(self, router: Router<'_>) -> Result<Self> {
+        let (envelope, placed) = router
+            .place(self.envelope, &self.sinks, self.selection.as_ref())
+            .await?;
+        Ok(Self {
+            envelope,
+            sinks: placed
+                .targets
+                .iter()
+                .map(|target| target.sink.clone())
+                .collect(),
+            selection: None,
+            placed: Some(placed),
+            ..self
+        })
+    }
+
+    /// Its deliveries, once it is placed.
+    pub(in crate::store) fn targets(&self) -> &[Target] {
+        self.placed.as_ref().map_or(&[], |placed| &placed.targets)
     }
 
     /// The key that identifies duplicates, if any.

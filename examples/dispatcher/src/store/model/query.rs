@@ -42,6 +42,9 @@ pub(crate) struct Filter {
     /// The latest time, likewise.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) until: Option<i64>,
+    /// Only hooks with a higher sequence number, which excludes those of a deleted tenant.
+    #[serde(skip)]
+    pub(crate) after_hook: Option<i64>,
 }
 
 impl Filter {
@@ -57,7 +60,8 @@ pub(crate) struct HookQuery {
     pub(crate) filter: Filter,
     /// Only hooks with a delivery in this state.
     pub(crate) state: Option<DeliveryState>,
-    /// Only hooks without a delivery, and those that the filter of `filter.sink` rejected.
+    /// Only hooks without a delivery, those with one that a route change filtered out, and those
+    /// that the filter of `filter.sink` rejected.
     pub(crate) filtered: bool,
     /// The dedupe key, in any source and tenant.
     pub(crate) key: Option<String>,

@@ -109,6 +109,8 @@ pub(crate) struct RequestRecord {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct DeliveryRecord {
     pub(crate) sink: String,
+    #[serde(skip)]
+    pub(crate) sink_id: Arc<str>,
     pub(crate) state: DeliveryState,
     pub(crate) attempts: i64,
     /// Absent unless it is pending and not blocked.

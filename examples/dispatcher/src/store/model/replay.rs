@@ -1,12 +1,11 @@
 //! Replays: durable jobs that deliver stored hooks or requests at a set rate.
 
-use std::sync::Arc;
-
 use dispatch_api::message::EnvelopeId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::query::Filter;
+use crate::routing::{Delivery, SinkId};
 
 /// A job that delivers dead letters, quarantined requests, or delivered or filtered hooks at a set rate.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -77,14 +76,16 @@ impl ReplayKind {
 
 /// An entry of a replay of hooks.
 #[derive(Clone, Debug)]
-pub(crate) struct Replayable {
-    pub(crate) hook: i64,
-    pub(crate) id: EnvelopeId,
-    pub(crate) source: String,
-    /// Empty if the hook has no tenant.
-    pub(crate) tenant: Arc<str>,
-    /// The delivery to repeat. Absent for a filtered hook.
-    pub(crate) sink: Option<Arc<str>>,
+pub(crate) enum Replayable {
+    /// A delivery to repeat.
+    Delivery(Box<Delivery>),
+    /// A hook to give other deliveries.
+    Hook {
+        number: i64,
+        id: EnvelopeId,
+        /// The sinks at which a route change filtered it out.
+        filtered_at: Vec<SinkId>,
+    },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -119,6 +120,7 @@ impl ReplayState {
 pub(crate) struct NewReplay {
     pub(crate) id: EnvelopeId,
     pub(crate) kind: ReplayKind,
+    pub(crate) to: Option<String>,
     pub(crate) filter: Filter,
     pub(crate) rate: i64,
     pub(crate) max_lag_ms: i64,

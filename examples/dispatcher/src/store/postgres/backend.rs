@@ -1,7 +1,6 @@
 //! The store interface, implemented for PostgreSQL.
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::{HashMap, HashSet};
 
 use async_trait::async_trait;
 use dispatch_api::dispatch::Dispatcher;
@@ -14,6 +13,7 @@ use super::Postgres;
 use super::connect::{Parameter, portable};
 use super::query::{LONG_QUERY_TIMEOUT, QUERY_TIMEOUT};
 use super::state::Fault;
+use crate::routing::{Router, RouterState, SinkId, Target};
 use crate::store::Store;
 use crate::store::backend::{Backend, Cluster};
 use crate::store::figures::Counts;
@@ -29,16 +29,16 @@ use crate::store::sql::{self, Database, Recorder, Row, SearchState, Statement, U
 #[async_trait]
 impl Backend for Postgres {
     async fn insert(&self, hook: NewHook) -> Result<Kept> {
-        self.insert_hook(hook).await
+        self.insert_hook(hook.place(self.router()).await?).await
     }
 
     async fn add_deliveries(
         &self,
         id: EnvelopeId,
-        sinks: &[Arc<str>],
+        targets: &[Target],
         replay: EnvelopeId,
     ) -> Result<usize> {
-        self.add_sinks(id, sinks, &replay.to_string()).await
+        self.add_targets(id, targets, &replay.to_string()).await
     }
 
     async fn quarantine(
@@ -52,7 +52,8 @@ impl Backend for Postgres {
     }
 
     async fn release(&self, hook: NewHook, replay: Option<&str>) -> Result<Option<Kept>> {
-        self.release_hook(hook, replay).await
+        self.release_hook(hook.place(self.router()).await?, replay)
+            .await
     }
 
     async fn erase_tenant(&self, tenant: &str) -> Result<Erased> {
@@ -82,6 +83,7 @@ impl Backend for Postgres {
         if self.0.pool.is_closed() {
             return Ok(());
         }
+        let _ = timeout(QUERY_TIMEOUT / 2, self.router().close()).await;
         // Statistics must not delay the shutdown for long.
         let _ = timeout(QUERY_TIMEOUT / 2, sql::activity::close(self)).await;
         let left = self.leave().await;
@@ -102,6 +104,10 @@ impl Backend for Postgres {
             Fault::NoDatabase => "no_database",
             Fault::CannotWrite => "cannot_write",
         })
+    }
+
+    fn router(&self) -> Router<'_> {
+        Router::new(self)
     }
 
     fn cluster(&self) -> Option<&dyn Cluster> {
@@ -131,9 +137,29 @@ impl Database for Postgres {
     const GREATEST: &str = "greatest";
     const RECENT_ACTIVITY: Option<&str> =
         Some("SELECT minute, accepted, 0, delivered, 0, died FROM tallies");
+    const LAST_HOOK: &str = "next_hook()";
+    const EXCLUDE_BACKLOG_COUNTS: &str =
+        "SELECT 1 FROM pg_advisory_xact_lock(hashtext('dispatch'), hashtext('backlog'))";
 
     fn contains(column: &str) -> String {
         format!("position(? IN {column}) > 0")
+    }
+
+    fn sinks(&self) -> &RouterState {
+        &self.0.routing
+    }
+
+    fn storable(&self, json: &str) -> String {
+        self.0.encoding.escape(json)
+    }
+
+    /// The node's own counts may be a second old.
+    async fn sinks_with_dead(&self) -> Result<HashSet<SinkId>> {
+        let sql = "SELECT sink FROM tallies WHERE dead <> 0 GROUP BY sink HAVING sum(dead) > 0";
+        let rows = self.query(sql, &[]).await?;
+        rows.iter()
+            .map(|row| Ok(row.try_get::<_, &str>("sink")?.into()))
+            .collect()
     }
 
     fn recorder(&self) -> &Recorder {

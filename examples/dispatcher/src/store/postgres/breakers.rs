@@ -28,7 +28,7 @@ const OPEN: &str = "
 /// When each open breaker allows a probe. An empty tenant stands for the whole sink.
 type Breakers<T> = BTreeMap<Lane, T>;
 
-/// When the latest successful attempt of each lane began.
+/// When the latest successful attempt of each lane began. Breakers name their sinks, and lanes have ids.
 pub(super) type Successes = BTreeMap<Lane, Instant>;
 
 #[derive(Serialize)]
@@ -150,6 +150,11 @@ impl Postgres {
             store_ms: self.state().clock.now(),
         };
         let successes = std::mem::take(&mut self.state().successes);
+        // Deliveries are stored by the ids of their sinks, and breakers are shared by name.
+        let successes = Successes::from_iter(successes.into_iter().map(|(lane, began)| {
+            let sink = self.0.routing.label(&lane.sink);
+            (Lane { sink, ..lane }, began)
+        }));
         let mut local = Breakers::new();
         for open in dispatcher.open_breakers() {
             // The breaker of hooks without a tenant stays local: its row would mean the whole sink.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::Envelope;
-use dispatch_api::dispatch::{Claim, DueDelivery, End, Ended, OutboxError, Tries, UNROUTED};
+use dispatch_api::dispatch::{Claim, OutboxError, Tries};
 use dispatch_api::message::EnvelopeId;
 use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
@@ -15,10 +15,10 @@ use tokio_postgres::Row;
 use super::Postgres;
 use super::query::{Commit, Query, json};
 use super::state::{Cursor, Lane, NodeState, Ordering, Reconciliation};
-use crate::store::lanes::{Claimed, LONGEST_TURN, optional};
+use crate::routing::{Delivery, Gate, Origin, Outcome, Router, Target};
+use crate::store::lanes::{Claimed, LONGEST_TURN};
 use crate::store::model::{Key, Result, Transition, corrupt};
 use crate::store::request;
-use crate::store::router::operations::ROLLOUT_TIMEOUT_MS;
 
 /// The most lanes that one claim reads.
 const MAX_LANES: usize = 256;
@@ -47,8 +47,9 @@ pub(super) struct LaneRead {
     ordering: Ordering,
     /// The lane is ordered, and the node does not own it yet.
     is_acquiring: bool,
-    /// This node has no such sink, so it would move or dead-letter the deliveries.
-    is_unknown: bool,
+    /// The sources whose deliveries this node leaves alone.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    skipped: Vec<String>,
     max_rows: usize,
     /// How many deliveries may still be handed out.
     #[serde(skip)]
@@ -62,8 +63,7 @@ pub(super) struct LaneRead {
 
 /// A delivery that the database has assigned to this node.
 pub(super) struct Found {
-    pub(super) delivery: DueDelivery<Key>,
-    due: i64,
+    pub(super) delivery: Delivery,
     /// It was already the head of its ordering key.
     pub(super) is_head: bool,
 }
@@ -77,6 +77,14 @@ impl Postgres {
         if let Some(at) = next_round.filter(|at| Instant::now() < *at) {
             sleep_until(at).await;
         }
+        let router = Router::new(self);
+        let mut gate = router.begin_claim(claim).await?;
+        let claimed = self.claim_through(&mut gate).await;
+        let settled = router.end_claim(gate, claim).await;
+        Ok(claimed.and(settled)?)
+    }
+
+    async fn claim_through(&self, claim: &mut Gate) -> Result<()> {
         let node = self.state().node;
         self.reconcile_if_due(node).await?;
         if self.state().preclaims.forget_changed_sinks(claim) {
@@ -85,14 +93,11 @@ impl Postgres {
         }
         let _claiming = self.0.claiming.read().await;
         let claimed = self.claim_all(node, claim).await;
-        if claimed.is_err() {
-            self.state().reconciliation = Reconciliation::Required;
-        }
-        Ok(claimed?)
+        claimed.inspect_err(|_| self.state().reconciliation = Reconciliation::Required)
     }
 
     /// Reads the lanes before it collects the preclaims, which must not take a backlog's capacity.
-    async fn claim_all(&self, node: i64, claim: &mut Claim<Key>) -> Result<()> {
+    async fn claim_all(&self, node: i64, claim: &mut Gate) -> Result<()> {
         let revoked = self.state().revoke_preclaims(claim);
         if !revoked.is_empty() {
             self.apply(&revoked).await?;
@@ -101,7 +106,7 @@ impl Postgres {
         let has_reads = !reads.is_empty();
         let mut unused = self.claim_lanes(node, reads, claim).await?;
         unused.extend(self.state().collect_preclaims(claim));
-        if !has_reads && unused.is_empty() && PACED_CLAIMS.contains(&claim.deliveries().len()) {
+        if !has_reads && unused.is_empty() && PACED_CLAIMS.contains(&claim.passed()) {
             let mut state = self.state();
             // The rate of an ordered lane depends on short rounds.
             state.next_round = state
@@ -114,7 +119,7 @@ impl Postgres {
     }
 
     /// Chooses the lanes to read, and divides each sink's capacity among them.
-    fn plan(&self, node: i64, claim: &mut Claim<Key>) -> Vec<LaneRead> {
+    fn plan(&self, node: i64, claim: &mut Gate) -> Vec<LaneRead> {
         let state = &mut *self.state();
         state.lanes.report_recalls(claim);
         if !state.has_lease(node) {
@@ -122,7 +127,7 @@ impl Postgres {
             return Vec::new();
         }
         let now = state.clock.now();
-        let left = |sink: &str, tenant: &str| claim.left(sink, optional(tenant));
+        let left = |sink: &Arc<str>, tenant: &str| claim.left(sink, tenant);
         state.fenced.retain(|_, until| Instant::now() < *until);
         let is_fenced = |sink: &str, tenant: &str| {
             !state.fenced.is_empty()
@@ -131,7 +136,7 @@ impl Postgres {
                     tenant: tenant.into(),
                 })
         };
-        let left_unfenced = |sink: &str, tenant: &str| match is_fenced(sink, tenant) {
+        let left_unfenced = |sink: &Arc<str>, tenant: &str| match is_fenced(sink, tenant) {
             true => 0,
             false => left(sink, tenant),
         };
@@ -160,7 +165,10 @@ impl Postgres {
             let share = claim.left_at(sink) / lanes_at[sink];
             let quota = share.clamp(1, longest_turn).min(left(sink, tenant));
             let quota = state.lanes.turn(sink, quota);
-            let ordering = match (claim.is_strict(sink), claim.is_ordered(sink)) {
+            let ordering = match (
+                claim.is_strict(sink, tenant),
+                claim.is_ordered(sink, tenant),
+            ) {
                 (true, _) => Ordering::Strict,
                 (false, true) => Ordering::FirstAttempts,
                 (false, false) => Ordering::None,
@@ -170,7 +178,7 @@ impl Postgres {
             }
             LaneRead {
                 is_acquiring: ordering != Ordering::None && !state.owned.contains_key(&first.lane),
-                is_unknown: **sink != *UNROUTED && !claim.is_routed(sink),
+                skipped: claim.skipped_sources(sink, tenant),
                 start: state.start_of(first, ordering),
                 ordering,
                 max_rows: quota,
@@ -187,14 +195,13 @@ impl Postgres {
         &self,
         node: i64,
         mut reads: Vec<LaneRead>,
-        claim: &mut Claim<Key>,
+        claim: &mut Gate,
     ) -> Result<Vec<Transition>> {
         let mut unused = Vec::new();
         let mut read_ahead = READ_AHEAD.into_iter();
         while !reads.is_empty() {
             for row in self.read_lanes(node, &mut reads).await? {
                 let read = &mut reads[index_of_read(&row)?];
-                claim.set_has_peers(row.try_get("has_peers")?);
                 decode(&row, node, read, &mut unused)?;
             }
             self.park_blocked(node, &mut reads, claim).await?;
@@ -224,10 +231,7 @@ impl Postgres {
     async fn read_lanes(&self, node: i64, reads: &mut [LaneRead]) -> Result<Vec<Row>> {
         let lanes = json(&reads);
         let is_any_ordered = reads.iter().any(|read| read.ordering != Ordering::None);
-        let routes = self.state().routes.clone();
-        let (file, revision) = routes
-            .map(|routes| (routes.file, routes.revision.number))
-            .unzip();
+        let revision = self.state().revision;
         self.state().woken_during_claim = Some(Vec::new());
         let response = self
             .transaction(
@@ -238,7 +242,7 @@ impl Postgres {
                         .only_if(is_any_ordered),
                     Query::new(
                         include_str!("queries/claim.sql"),
-                        &[&lanes, &node, &file, &revision, &ROLLOUT_TIMEOUT_MS],
+                        &[&lanes, &node, &revision],
                     ),
                     Query::new(include_str!("queries/next.sql"), &[&lanes]),
                 ],
@@ -305,10 +309,7 @@ fn index_of_read(row: &Row) -> Result<usize> {
 
 /// Adds a row of `claim.sql` to its lane's read or, if its hook is corrupt, to `unused`.
 fn decode(row: &Row, node: i64, read: &mut LaneRead, unused: &mut Vec<Transition>) -> Result<()> {
-    let key = Key {
-        hook: row.try_get("hook")?,
-        node,
-    };
+    let key = Key::new(row.try_get("hook")?, node);
     let mut tries = Tries::default();
     tries.attempts = row.try_get::<_, i32>("attempts")? as u32;
     tries.first_at = row
@@ -321,12 +322,15 @@ fn decode(row: &Row, node: i64, read: &mut LaneRead, unused: &mut Vec<Transition
         .and_then(|id| id.try_into().ok())
         .map(EnvelopeId::from_bytes);
     let Lane { sink, tenant } = read.start.lane.clone();
+    let origin = Origin::from_number(row.try_get::<_, i16>("origin")?.into());
     match decode_envelope(row, id) {
         Ok(envelope) => read.found.push(Found {
-            delivery: DueDelivery::new(key, envelope, sink)
-                .with_tries(tries)
-                .with_replay_id(replay),
-            due: row.try_get("due")?,
+            delivery: Delivery {
+                due: row.try_get("due")?,
+                tries,
+                replay,
+                ..Delivery::of(key, envelope, Target { sink, origin })
+            },
             is_head: row.try_get("is_head")?,
         }),
         Err(cause) => {
@@ -361,20 +365,20 @@ fn decode_envelope(
 fn hand_out(
     state: &mut NodeState,
     read: &mut LaneRead,
-    claim: &mut Claim<Key>,
+    claim: &mut Gate,
     unused: &mut Vec<Transition>,
 ) {
     let lane = &read.start.lane;
     read.found
-        .sort_unstable_by_key(|found| (found.due, found.delivery.key.hook));
-    for Found { delivery, due, .. } in read.found.drain(..) {
-        let hook = delivery.key.hook;
+        .sort_unstable_by_key(|found| (found.delivery.due, found.delivery.key.hook));
+    for Found { delivery, .. } in read.found.drain(..) {
+        let (hook, due) = (delivery.key.hook, delivery.due);
         if state.is_in_flight(lane, hook) {
             // A failover lost the first claim, and this one restores it.
             continue;
         }
         if read.quota == 0 {
-            unused.push(Transition::new(&Ended::new(delivery, End::NotTried)));
+            unused.push(Transition::of(&delivery, &Outcome::Stay));
             continue;
         }
         let had_failed = delivery.tries.attempts > 0;

@@ -18,11 +18,12 @@ impl Feature {
             Self::Filters => "filters",
             Self::EncryptedSecrets => "encrypted secrets",
             Self::SourceOptions => "newer source options",
+            Self::SinkIds => "sink ids",
         }
     }
 
     /// The schema version of the first nodes that support it.
-    fn min_version(self) -> i64 {
+    pub(super) fn min_version(self) -> i64 {
         match self {
             Self::StrictOrder => 2,
             Self::TenantSinks
@@ -30,6 +31,7 @@ impl Feature {
             | Self::Filters
             | Self::EncryptedSecrets
             | Self::SourceOptions => 3,
+            Self::SinkIds => 6,
         }
     }
 }
@@ -57,8 +59,12 @@ impl Postgres {
             )
             .await?;
         if on.is_empty() {
+            let change = match feature {
+                Feature::SinkIds => "this change cannot be made".to_owned(),
+                _ => format!("{name} cannot be turned on"),
+            };
             let problem = format!(
-                "{name} cannot be turned on while a node of an older version is running: upgrade all \
+                "{change} while a node of an older version is running: upgrade all \
                  nodes first (a stopped node counts for another {} seconds)",
                 LEASE_MS / 1_000
             );

@@ -20,6 +20,7 @@ use super::lease::MAX_CLOCK_LEAD;
 use super::query::{Commit, QUERY_TIMEOUT, Query, RETRY_DELAY};
 use super::state::{Cursor, Fault, Lane, MAX_COMMIT_DELAY_MS};
 use super::{Postgres, Shared};
+use crate::routing::{Origin, Target};
 use crate::store::model::{Kept, NewHook, Result, StoreError};
 
 /// How many hooks of a failed batch are retried concurrently.
@@ -94,31 +95,46 @@ impl Postgres {
         self.resolve(inserted, &hook.envelope).await.map(Some)
     }
 
-    /// Adds deliveries to a stored hook. Returns how many it lacked.
-    pub(super) async fn add_sinks(
+    /// Adds deliveries to a stored hook. Returns how many it lacked, or requeued for a directed one.
+    pub(super) async fn add_targets(
         &self,
         id: EnvelopeId,
-        sinks: &[Arc<str>],
+        targets: &[Target],
         replay: &str,
     ) -> Result<usize> {
         // A hook without deliveries has no other row whose lock would hold off retention.
         let exclude_retention = "SELECT FROM retention FOR SHARE";
         let add = "WITH added AS (
-                       INSERT INTO deliveries(hook, sink, tenant, state, due, replay)
-                       SELECT seq, sink, coalesce(tenant, ''), 0, now_ms(), $3
-                       FROM hooks, unnest($2::text[]) sink WHERE id = $1
-                       ON CONFLICT DO NOTHING
+                       INSERT INTO deliveries AS d(hook, sink, tenant, state, due, replay, origin)
+                       SELECT seq, sink, coalesce(tenant, ''), 0, now_ms(), $3, origin
+                       FROM hooks, unnest($2::text[], $4::smallint[]) AS target(sink, origin) WHERE id = $1
+                       ON CONFLICT (hook, sink) DO UPDATE SET
+                           state = 0, due = excluded.due, attempts = 0, first_at = NULL, replay = $3, origin = $5
+                           WHERE excluded.origin = $5 AND d.state <> 0
                        RETURNING sink, tenant, due, hook),
                    progress AS (
                        UPDATE replays SET moved = moved + 1 WHERE id = $3 AND EXISTS(SELECT FROM added))
                    SELECT * FROM added";
-        let sinks: Vec<&str> = sinks.iter().map(|sink| &**sink).collect();
+        let targets = targets
+            .iter()
+            .map(|target| (&*target.sink, target.origin as i16));
+        let (sinks, origins): (Vec<_>, Vec<_>) = targets.unzip();
+        let directed = Origin::Directed as i16;
         let [_, added] = self
             .transaction(
                 Commit::Durable,
                 [
                     Query::new(exclude_retention, &[]),
-                    Query::new(add, &[&id.as_bytes().as_slice(), &sinks, &replay]),
+                    Query::new(
+                        add,
+                        &[
+                            &id.as_bytes().as_slice(),
+                            &sinks,
+                            &replay,
+                            &origins,
+                            &directed,
+                        ],
+                    ),
                 ],
             )
             .await?;

@@ -9,6 +9,7 @@ use tokio_postgres::Error;
 
 use super::query::Encoding;
 use super::state::NodeState;
+use crate::routing::{Origin, Target};
 use crate::store::model::NewHook;
 use crate::store::request;
 
@@ -42,6 +43,7 @@ struct DeliveryColumns<'a> {
     number: Vec<i32>,
     sink: Vec<&'a str>,
     tenant: Vec<&'a str>,
+    origin: Vec<i16>,
     is_wanted: Vec<bool>,
 }
 
@@ -102,7 +104,8 @@ impl<'a> Insert<'a> {
             .request
             .push(encoding.escape(&request::encode(envelope)));
         hooks.body.push(envelope.body());
-        for sink in &hook.sinks {
+        for Target { sink, origin } in hook.targets() {
+            deliveries.origin.push(*origin as i16);
             deliveries.number.push(hooks.id.len() as i32);
             deliveries.sink.push(sink);
             deliveries
@@ -117,10 +120,13 @@ impl<'a> Insert<'a> {
         let (deliveries, is_wanted) = (&mut self.deliveries, state.preclaim_filter());
         let lanes = deliveries.sink.iter().zip(&deliveries.tenant);
         deliveries.is_wanted = lanes
-            .map(|(sink, tenant)| is_wanted(sink, tenant))
+            .zip(&deliveries.origin)
+            .map(|((sink, tenant), origin)| {
+                *origin == Origin::Routed as i16 && is_wanted(sink, tenant)
+            })
             .collect();
         self.node = deliveries.is_wanted.contains(&true).then_some(state.node);
-        self.revision = state.routes.as_ref().map(|routes| routes.revision.number);
+        self.revision = state.revision;
         self.node.is_some()
     }
 
@@ -162,6 +168,7 @@ impl<'a> Insert<'a> {
                     &self.lock_timeout_ms,
                     &self.node,
                     &self.revision,
+                    &deliveries.origin,
                 ],
             )
             .await?;

@@ -18,17 +18,60 @@ pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 pub(super) const MAX_CLOCK_LEAD: Duration = Duration::from_secs(1);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// For how long a node has reached the database. A lease that lapsed during an outage does not
+/// show that its node has gone.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Contact {
+    since: Option<Instant>,
+    last: Option<Instant>,
+    was_lost: bool,
+}
+
+impl Contact {
+    /// A longer gap between two renewals is an outage.
+    const MAX_GAP: Duration = RENEW_INTERVAL.saturating_mul(2);
+
+    fn record(&mut self, has_succeeded: bool, now: Instant) {
+        let is_unbroken = self.last.is_none_or(|last| now - last <= Self::MAX_GAP);
+        if !(has_succeeded && is_unbroken) {
+            (self.since, self.was_lost) = (None, true);
+        }
+        if has_succeeded {
+            self.since.get_or_insert(now);
+            self.last = Some(now);
+        }
+    }
+
+    /// Whether every live node has had a lease period to renew its lease.
+    pub(super) fn is_steady(self, now: Instant) -> bool {
+        self.since
+            .is_some_and(|since| (now - since).as_millis() >= LEASE_MS as u128)
+            && self.last.is_some_and(|last| now - last <= Self::MAX_GAP)
+    }
+
+    /// Whether the node has reached the database ever since it started.
+    pub(super) fn is_unbroken(self, now: Instant) -> bool {
+        !self.was_lost && self.last.is_some_and(|last| now - last <= Self::MAX_GAP)
+    }
+}
+
 impl Postgres {
     /// Renews the lease. If it has ended, takes a new one once no delivery is in flight.
     pub(super) async fn renew_lease(&self) -> Result<()> {
         let started = Instant::now();
-        let mut node = self.state().node;
-        let renew = "UPDATE nodes SET leased_until = now_ms() + $2 WHERE id = $1 AND leased_until > now_ms()";
+        let (mut node, voter) = {
+            let state = self.state();
+            (state.node, state.has_vote.then_some(state.process))
+        };
+        let renew = "WITH seen AS (UPDATE presences SET seen_at = now_ms() WHERE id = $3)
+                     UPDATE nodes SET leased_until = now_ms() + $2 WHERE id = $1 AND leased_until > now_ms()";
         // With a short timeout, so that a dead connection does not use up the lease.
         let renewed = self.with_client(RENEW_INTERVAL, async |client| {
-            client.execute(renew, &[&node, &LEASE_MS]).await
+            client.execute(renew, &[&node, &LEASE_MS, &voter]).await
         });
-        if renewed.await? == 0 {
+        let renewed = renewed.await;
+        self.state().contact.record(renewed.is_ok(), Instant::now());
+        if renewed? == 0 {
             self.state().leased_until = Some(started);
             if !self.state().in_flight.is_empty() {
                 // Other nodes have these deliveries now. A new lease would let them continue here too.
@@ -46,6 +89,9 @@ impl Postgres {
         }
         if state.fault.take() == Some(Fault::NoDatabase) {
             tracing::info!("the database is available again");
+        }
+        if state.process == 0 {
+            state.process = node;
         }
         state.node = node;
         state.is_leader = leader == Some(node);
@@ -84,8 +130,16 @@ impl Postgres {
     pub(super) async fn leave(&self) -> Result<()> {
         self.0.jobs.lock().await.shutdown().await;
         self.state().leased_until = Some(Instant::now());
-        let node = self.state().node;
-        let removed = timeout(LEAVE_TIMEOUT, self.remove_node(node)).await;
-        removed.map_err(|_| no_response())?.map(drop)
+        let (node, process) = {
+            let state = self.state();
+            (state.node, state.process)
+        };
+        let leave = async {
+            self.remove_node(node).await?;
+            self.query("DELETE FROM presences WHERE id = $1", &[&process])
+                .await
+        };
+        let left = timeout(LEAVE_TIMEOUT, leave).await;
+        left.map_err(|_| no_response())?.map(drop)
     }
 }

@@ -52,6 +52,7 @@ use super::Settings;
 use super::backlog::BacklogSizes;
 use super::model::Result;
 use super::sql::{Recorder, SearchState};
+use crate::routing::RouterState;
 
 /// The most hooks that may be queued for writing.
 const MAX_QUEUED: usize = 16_384;
@@ -78,6 +79,7 @@ struct Shared {
     /// Limits a flood of forged requests to one connection. They would wait for one row anyway.
     quarantining: tokio::sync::Mutex<()>,
     backlog: BacklogSizes,
+    routing: Arc<RouterState>,
     recorder: Recorder,
     search: SearchState,
     maintenance: tokio::sync::Mutex<Maintenance>,
@@ -105,6 +107,7 @@ impl Postgres {
             claiming: tokio::sync::RwLock::default(),
             quarantining: tokio::sync::Mutex::default(),
             backlog: BacklogSizes::default(),
+            routing: Arc::default(),
             recorder: Recorder::default(),
             search: SearchState::default(),
             maintenance: tokio::sync::Mutex::default(),
@@ -135,6 +138,7 @@ impl Postgres {
         tokio::select! {
             () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
             () = self.0.due.notified() => {}
+            () = self.0.routing.wait() => {}
         }
     }
 }

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::Envelope;
-use dispatch_api::dispatch::{Claim, DueDelivery, End, Ended};
 use tokio::time::Instant;
 
 use super::Postgres;
 use super::state::{Lane, NodeState, Reconciliation};
-use crate::store::lanes::{Claimed, optional};
+use crate::routing::{Delivery, Gate, Outcome, Target};
+use crate::store::lanes::Claimed;
 use crate::store::model::{Key, Result, Transition};
 
 /// New deliveries do not overtake those of their lane that have been due for longer.
@@ -31,7 +31,7 @@ const ABANDON_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 10 } else 
 pub(super) struct Preclaims {
     /// The unordered sinks that the dispatcher serves, and from when on each gets preclaims.
     sinks: HashMap<Arc<str>, Instant>,
-    /// The [`Claim::order_revision`] that `sinks` was last checked against.
+    /// The [`Gate::order_revision`] that `sinks` was last checked against.
     checked_at: Option<u64>,
     /// A reconciliation needs the running inserts to end.
     pub(super) is_suspended: bool,
@@ -45,7 +45,7 @@ pub(super) struct Preclaims {
 #[derive(Debug)]
 struct Preclaim {
     lane: Lane,
-    delivery: DueDelivery<Key>,
+    delivery: Delivery,
 }
 
 impl Preclaims {
@@ -63,14 +63,14 @@ impl Preclaims {
     }
 
     /// Forgets the sinks that were removed or may now keep order. Returns whether there were any.
-    pub(super) fn forget_changed_sinks(&mut self, claim: &Claim<Key>) -> bool {
+    pub(super) fn forget_changed_sinks(&mut self, claim: &Gate) -> bool {
         // Each tenant may have a sink, which is too many to visit in every round.
         let revision = claim.order_revision();
         if self.checked_at.replace(revision) == Some(revision) {
             return false;
         }
         let before = self.sinks.len();
-        self.sinks.retain(|sink, _| !claim.is_ordered(sink));
+        self.sinks.retain(|sink, _| !claim.is_ordered(sink, ""));
         self.sinks.len() < before
     }
 
@@ -104,11 +104,11 @@ impl NodeState {
         let preclaims = &mut self.preclaims;
         preclaims.uncollected_since.get_or_insert_with(Instant::now);
         preclaims.waiting_bytes += envelope.body().len();
-        let key = Key {
-            hook,
-            node: self.node,
-        };
-        let delivery = DueDelivery::new(key, envelope, Arc::clone(&lane.sink));
+        let delivery = Delivery::of(
+            Key::new(hook, self.node),
+            envelope,
+            Target::routed(lane.sink.clone()),
+        );
         preclaims.waiting.push(Preclaim { lane, delivery });
     }
 
@@ -122,9 +122,10 @@ impl NodeState {
 
     /// Returns releases for all preclaims if one's sink has become ordered. They must be applied
     /// before its lanes are read.
-    pub(super) fn revoke_preclaims(&mut self, claim: &Claim<Key>) -> Vec<Transition> {
+    pub(super) fn revoke_preclaims(&mut self, claim: &Gate) -> Vec<Transition> {
         let preclaims = &mut self.preclaims;
-        let is_ordered = |preclaim: &Preclaim| claim.is_ordered(&preclaim.lane.sink);
+        let is_ordered =
+            |Preclaim { lane, .. }: &Preclaim| claim.is_ordered(&lane.sink, &lane.tenant);
         if !preclaims.waiting.iter().any(is_ordered) {
             return Vec::new();
         }
@@ -133,7 +134,7 @@ impl NodeState {
     }
 
     /// Hands out the preclaims that the dispatcher can take now, and returns releases for the rest.
-    pub(super) fn collect_preclaims(&mut self, claim: &mut Claim<Key>) -> Vec<Transition> {
+    pub(super) fn collect_preclaims(&mut self, claim: &mut Gate) -> Vec<Transition> {
         if self.reconciliation == Reconciliation::Done || !self.preclaims.waiting.is_empty() {
             self.preclaims.uncollected_since = None;
         }
@@ -144,9 +145,7 @@ impl NodeState {
             let is_withheld = self.lanes.lag(sink, tenant, now).is_none()
                 || self.lanes.is_held(sink, None)
                 || self.lanes.is_held(sink, Some(tenant));
-            let is_wanted = claim.is_routed(sink)
-                && !claim.is_ordered(sink)
-                && claim.left(sink, optional(tenant)) > 0;
+            let is_wanted = !claim.is_ordered(sink, tenant) && claim.left(sink, tenant) > 0;
             let is_own = has_lease && preclaim.delivery.key.node == self.node;
             if is_own && is_wanted && !is_withheld {
                 claim.push(preclaim.delivery);
@@ -163,7 +162,7 @@ impl NodeState {
     /// Ends the flight at once: should the release fail, the next reconciliation makes up for it.
     fn release(&mut self, Preclaim { lane, delivery }: Preclaim) -> Transition {
         self.end_delivery(&lane, delivery.key.hook);
-        Transition::new(&Ended::new(delivery, End::NotTried))
+        Transition::of(&delivery, &Outcome::Stay)
     }
 }
 

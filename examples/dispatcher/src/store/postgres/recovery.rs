@@ -14,7 +14,7 @@ use super::Postgres;
 use super::lease::LEASE_MS;
 use super::query::{Commit, Query, json};
 use super::state::{Lane, NodeState, Reconciliation};
-use crate::store::model::Result;
+use crate::store::model::{Feature, Result};
 
 /// Waits for the node's running claims and settlements, so that the next statement sees them.
 const LOCK_NODE: &str = "SELECT leased_until > now_ms() AS has_lease, may_claim(nodes)
@@ -95,10 +95,23 @@ impl Postgres {
     }
 
     pub(super) async fn remove_dead_nodes(&self) -> Result<()> {
-        // Just after a restart of the server, an expired lease does not mean that its node is dead.
-        let dead = "SELECT id FROM nodes WHERE leased_until < now_ms()
-                    AND now() > pg_postmaster_start_time() + interval '1 ms' * $1::bigint";
-        for row in self.query(dead, &[&LEASE_MS]).await? {
+        let (contact, now) = (self.state().contact, Instant::now());
+        let is_steady = contact.is_steady(now);
+        if !is_steady && !contact.is_unbroken(now) {
+            return Ok(());
+        }
+        // A node that has just started may have missed an outage. It takes over claims, but does
+        // not decide that a vote is gone. Nor can a server that has just started show either.
+        let dead = "WITH lapsed AS (
+                        SELECT now_ms() AS now WHERE now() > pg_postmaster_start_time() + interval '1 ms' * $1::bigint),
+                    gone AS (
+                        DELETE FROM presences WHERE $2 AND seen_at < (SELECT now FROM lapsed) - $1)
+                    SELECT id FROM nodes WHERE leased_until < (SELECT now FROM lapsed) AND ($2 OR version >= $3)";
+        let min_version = Feature::SinkIds.min_version();
+        for row in self
+            .query(dead, &[&LEASE_MS, &is_steady, &min_version])
+            .await?
+        {
             let count = self.remove_node(row.try_get("id")?).await?;
             if count > 0 {
                 tracing::warn!(

@@ -34,19 +34,21 @@ enum Step {
     ExpireQuarantine,
     ExpireKeys,
     ExpireBreakers,
+    ExpireLedger,
     DropPartitions,
     ExpireHooks,
     LimitSize,
 }
 
 impl Step {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::CreatePartitions,
         Self::FoldTallies,
         Self::MeasureBacklog,
         Self::ExpireQuarantine,
         Self::ExpireKeys,
         Self::ExpireBreakers,
+        Self::ExpireLedger,
         Self::DropPartitions,
         Self::ExpireHooks,
         Self::LimitSize,
@@ -60,7 +62,7 @@ impl Step {
             Self::ExpireQuarantine => "quarantine",
             Self::ExpireKeys => "dedupe_keys",
             Self::ExpireBreakers => "breakers",
-            Self::ExpireHooks => "hooks",
+            Self::ExpireLedger | Self::ExpireHooks => "hooks",
             Self::LimitSize => "size",
         }
     }
@@ -161,6 +163,7 @@ impl Postgres {
                 Step::ExpireQuarantine => self.expire_quarantine().await?,
                 Step::ExpireKeys => self.expire_keys().await?,
                 Step::ExpireBreakers => self.expire_breakers().await?,
+                Step::ExpireLedger => self.expire_ledger().await?,
                 Step::DropPartitions => self.drop_partitions().await?,
                 Step::ExpireHooks => self.expire_hooks().await?,
                 Step::LimitSize => self.limit_size(&maintenance.early_removals).await?,
@@ -211,6 +214,11 @@ impl Postgres {
         Ok(false)
     }
 
+    async fn expire_ledger(&self) -> Result<bool> {
+        let sql = "SELECT expire_reroutes(now_ms() + 1 - $1) AS has_more";
+        Ok(self.long_query(sql, &[&self.keep_ms()]).await?[0].try_get("has_more")?)
+    }
+
     async fn drop_partitions(&self) -> Result<bool> {
         let sql = "SELECT drop_partitions(now_ms() - $1, $1) AS has_more";
         Ok(self.long_query(sql, &[&self.keep_ms()]).await?[0].try_get("has_more")?)
@@ -237,16 +245,22 @@ impl Postgres {
         let sql = "SELECT deleted, has_more FROM delete_hooks(now_ms() + 1, $1, $2)";
         let excess = bytes - keep_bytes;
         let row = &self.long_query(sql, &[&self.keep_ms(), &excess]).await?[0];
-        let deleted: i64 = row.try_get("deleted")?;
+        let (mut deleted, has_more): (i64, bool) =
+            (row.try_get("deleted")?, row.try_get("has_more")?);
+        if deleted == 0 && !has_more {
+            let sql = "SELECT evict_rerouted($1, $2) AS deleted";
+            deleted =
+                self.long_query(sql, &[&self.keep_ms(), &excess]).await?[0].try_get("deleted")?;
+        }
         counter!("ankusa_store_deleted_early_total").increment(deleted as u64);
         if deleted > 0 && log.due().is_some() {
             tracing::warn!(
                 bytes,
                 keep_bytes,
-                "deleting delivered hooks before store.keep has passed: the store exceeds store.keep_bytes"
+                "deleting hooks before store.keep has passed: the store exceeds store.keep_bytes"
             );
         }
-        Ok(row.try_get("has_more")?)
+        Ok(has_more || deleted > 0)
     }
 
     fn keep_ms(&self) -> i64 {

@@ -1,71 +1,56 @@
-//! Coordinates route changes between nodes.
+//! Lets the nodes see each other, and moves backlogs between them.
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::dispatch::UNROUTED;
-use tokio::time::sleep;
+use tokio_postgres::Row;
 
 use super::Postgres;
-use super::query::json;
-use super::state::{Cursor, Lane};
-use crate::store::lanes::Scope;
-use crate::store::model::{Result, Transition};
-use crate::store::router::operations::{Rollout, RoutesVersion, Routing};
+use super::insert::stored_at;
+use super::lease::LEASE_MS;
+use super::query::{Commit, Query, json};
+use super::state::{Cursor, Lane, Reconciliation};
+use crate::routing::{
+    Delivery, Epoch, Outcome, Peer, Peers, Presence, Revision, RouteStore, RouterState, Scope,
+};
+use crate::store::model::{Feature, Result, Transition};
 
-const WRITE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+const ANNOUNCE: &str = "
+    INSERT INTO presences VALUES ($1, now_ms(), $2)
+    ON CONFLICT (id) DO UPDATE SET seen_at = excluded.seen_at, presence = excluded.presence";
 
-/// Nodes of older versions announce no routes, and are not waited for.
-const ROLLOUT: &str = "
-    SELECT coalesce((array_agg(id ORDER BY routes_at DESC, id))[1] = $1, false) AS is_mover,
-        count(DISTINCT routes) = 1 AND bool_and(applied_routes IS NOT DISTINCT FROM routes) AS has_one_file,
-        coalesce(min(coalesce(applied_revision, -1)), -1) AS revision
-    FROM nodes WHERE routes IS NOT NULL AND leased_until > now_ms()";
+/// Nodes of version 5 wait for these columns, and run their transfers on the node with the latest
+/// `routes_at`.
+const ANNOUNCE_TO_OLDER: &str = "
+    UPDATE nodes SET routes = $2, routes_at = 0, applied_routes = $2, applied_revision = $3 WHERE id = $1";
+
+/// A row without an id has the latest epoch, and one without a presence is an older node.
+const PEERS: &str = "
+    SELECT id, seen_at AS number, NULL::bigint AS nonce, presence FROM presences WHERE id <> $1
+    UNION ALL
+    SELECT id, leased_until - $3, NULL, NULL FROM nodes WHERE version < $2
+    UNION ALL
+    (SELECT NULL, epoch, nonce, NULL FROM route_log ORDER BY epoch DESC LIMIT 1)
+    ORDER BY id";
 
 #[async_trait]
-impl Routing for Postgres {
-    async fn settle_unclaimed(&self, transitions: Vec<Transition>) -> Result<HashSet<i64>> {
-        self.take_and_settle(transitions).await
+impl RouteStore for Postgres {
+    fn router_state(&self) -> &Arc<RouterState> {
+        &self.0.routing
     }
 
-    async fn announce_file(&self, fingerprint: Option<&str>) -> Result<()> {
-        let sql = "UPDATE nodes SET routes = $2, routes_at = now_ms() WHERE id = $1 AND routes IS DISTINCT FROM $2";
-        let node = self.state().node;
-        self.query(sql, &[&node, &fingerprint]).await.map(drop)
+    fn is_shared(&self) -> bool {
+        true
     }
 
-    fn set_version(&self, version: &RoutesVersion) {
-        let mut state = self.state();
-        state.routes = Some(version.clone());
-        state.fenced.clear();
-        state.preclaims.back_off();
-        self.0.due.notify_one();
+    async fn settle_claimed(&self, outcomes: &[(Delivery, Outcome)]) -> Result<()> {
+        let applied = self.apply(&Transition::of_all(outcomes)).await;
+        applied.inspect_err(|_| self.state().reconciliation = Reconciliation::Required)
     }
 
-    async fn confirm_version(&self, version: &RoutesVersion) -> Result<()> {
-        let sql = "UPDATE nodes SET applied_routes = $2, applied_revision = $3
-                   WHERE id = $1 AND (applied_routes, applied_revision) IS DISTINCT FROM ($2, $3)";
-        self.wait_for_routed_writes().await;
-        let node = self.state().node;
-        self.query(sql, &[&node, &version.file, &version.revision.number])
-            .await
-            .map(drop)
-    }
-
-    async fn rollout(&self) -> Result<Rollout> {
-        let node = self.state().node;
-        let row = &self.query(ROLLOUT, &[&node]).await?[0];
-        Ok(Rollout {
-            is_mover: row.try_get("is_mover")?,
-            has_one_file: row.try_get("has_one_file")?,
-            revision: row.try_get("revision")?,
-        })
-    }
-
-    async fn load_pauses(&self) -> Result<()> {
-        self.refresh_pauses().await
+    async fn settle_unclaimed(&self, outcomes: &[(Delivery, Outcome)]) -> Result<HashSet<i64>> {
+        self.take_and_settle(Transition::of_all(outcomes)).await
     }
 
     async fn load_cursors(&self, scopes: &[Scope]) -> Result<()> {
@@ -91,29 +76,88 @@ impl Routing for Postgres {
         )
     }
 
-    async fn forget_breakers(&self, sinks: &[&str], delay_ms: i64) -> Result<()> {
-        let sql = "DELETE FROM breakers WHERE sink = ANY($1) AND until > now_ms() + $2";
-        self.query(sql, &[&sinks, &delay_ms]).await.map(drop)
+    async fn announce(&self, presence: &Presence) -> Result<()> {
+        let (process, node) = {
+            let mut state = self.state();
+            state.has_vote = presence.has_vote;
+            (state.process, state.node)
+        };
+        let legacy = presence.legacy.as_ref();
+        let (fingerprint, revision) = legacy
+            .map(|legacy| (&legacy.fingerprint, legacy.revision))
+            .unzip();
+        self.transaction(
+            // A promoted standby without this row could activate another version.
+            Commit::Durable,
+            [
+                Query::new(
+                    ANNOUNCE,
+                    &[&process, &self.0.encoding.escape(&json(presence))],
+                ),
+                Query::new(ANNOUNCE_TO_OLDER, &[&node, &fingerprint, &revision])
+                    .only_if(legacy.is_some()),
+            ],
+        )
+        .await
+        .map(drop)
+    }
+
+    async fn peers(&self) -> Result<Peers> {
+        let process = self.state().process;
+        let mut peers = Peers {
+            own_id: process,
+            started_at: stored_at(process),
+            epoch: Some(Epoch::default()),
+            others: Vec::new(),
+        };
+        let min_version = Feature::SinkIds.min_version();
+        for row in self
+            .query(PEERS, &[&process, &min_version, &LEASE_MS])
+            .await?
+        {
+            match row.try_get("id")? {
+                Some(id) => peers.others.push(decode_peer(id, &row)?),
+                None => {
+                    peers.epoch = Some(Epoch {
+                        number: row.try_get("number")?,
+                        nonce: row.try_get("nonce")?,
+                    });
+                }
+            }
+        }
+        Ok(peers)
+    }
+
+    fn set_revision(&self, revision: Revision) {
+        let mut state = self.state();
+        state.revision = Some(revision.number);
+        state.fenced.clear();
+        state.preclaims.back_off();
+        self.0.due.notify_one();
+    }
+
+    async fn load_pauses(&self) -> Result<()> {
+        self.refresh_pauses().await
+    }
+
+    async fn forget_breakers(&self, names: &[Arc<str>]) -> Result<()> {
+        let names = Vec::from_iter(names.iter().map(|name| &**name));
+        let sql = "DELETE FROM breakers WHERE sink = ANY($1)";
+        self.query(sql, &[&names]).await.map(drop)
     }
 }
 
-impl Postgres {
-    /// Waits for the hooks whose sinks have been selected and not yet stored.
-    async fn wait_for_routed_writes(&self) {
-        let mut inserting = self.state().inserting.clone();
-        let mut routing: Vec<(i64, Arc<str>)> = {
-            let state = self.state();
-            let claimed = state.lanes.claimed.keys();
-            claimed
-                .filter(|(_, sink)| **sink == *UNROUTED)
-                .cloned()
-                .collect()
-        };
-        while !inserting.is_empty() || !routing.is_empty() {
-            sleep(WRITE_POLL_INTERVAL).await;
-            let state = self.state();
-            inserting.retain(|id| state.inserting.contains(id));
-            routing.retain(|delivery| state.lanes.claimed.contains_key(delivery));
-        }
-    }
+fn decode_peer(id: i64, row: &Row) -> Result<Peer> {
+    // A presence that cannot be read agrees with no other.
+    let unreadable = Presence {
+        has_vote: true,
+        ..Presence::default()
+    };
+    let presence: Option<&str> = row.try_get("presence")?;
+    Ok(Peer {
+        id,
+        started_at: stored_at(id),
+        seen_at: row.try_get("number")?,
+        presence: presence.map(|json| serde_json::from_str(json).unwrap_or(unreadable)),
+    })
 }

@@ -51,8 +51,10 @@ struct Settlement<'a> {
     response: Option<String>,
     took_ms: i64,
     receipt: Option<String>,
-    moved_to: &'a [Arc<str>],
+    moved_to: Vec<&'a str>,
+    origins: Vec<i16>,
     is_replaced: bool,
+    successors: Option<String>,
     annotations: Option<String>,
 }
 
@@ -78,7 +80,17 @@ impl<'a> Settlement<'a> {
                 .and_then(|failure| Some(encoding.escape(&failure.response.as_ref()?.0))),
             took_ms: transition.took.as_millis() as i64,
             receipt: transition.receipt.as_deref().map(|id| encoding.escape(id)),
-            moved_to: &transition.moved_to,
+            moved_to: transition
+                .moved_to
+                .iter()
+                .map(|target| &*target.sink)
+                .collect(),
+            origins: transition
+                .moved_to
+                .iter()
+                .map(|target| target.origin as i16)
+                .collect(),
+            successors: transition.successors(),
             is_replaced: transition.is_replaced,
             annotations: transition
                 .annotations
@@ -182,12 +194,14 @@ impl Postgres {
         &self,
         ended: &[Ended<Key>],
     ) -> std::result::Result<(), OutboxError> {
-        let transitions: Vec<_> = ended.iter().map(Transition::new).collect();
-        let applied = self.apply(&transitions).await;
-        if applied.is_err() {
-            self.state().reconciliation = Reconciliation::Required;
-        }
-        Ok(applied?)
+        let routing = &self.0.routing;
+        let transitions = ended
+            .iter()
+            .map(|ended| Transition::new(ended, routing.sink_of(&ended.delivery)));
+        let applied = self.apply(&Vec::from_iter(transitions)).await;
+        applied.inspect_err(|_| self.state().reconciliation = Reconciliation::Required)?;
+        routing.settled(ended);
+        Ok(())
     }
 
     /// Claims and settles deliveries in one transaction. Returns the hooks of those that it got.

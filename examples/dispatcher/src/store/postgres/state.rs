@@ -10,12 +10,12 @@ use tokio_postgres::Row;
 
 use super::Postgres;
 use super::breakers::Successes;
+use super::lease::Contact;
 use super::preclaim::Preclaims;
 use crate::store::clock::Clock;
 use crate::store::figures::Counts;
 use crate::store::lanes::{Claimed, Lanes};
 use crate::store::model::{BLOCKED, Result};
-use crate::store::router::operations::RoutesVersion;
 
 /// How long after its due time a delivery may be committed and still keep its position.
 pub(super) const MAX_COMMIT_DELAY_MS: i64 = 2_000;
@@ -96,8 +96,13 @@ pub(super) struct NodeState {
     pub(super) clock: Clock,
     pub(super) counts: Counts,
 
-    /// `None` without a router, as in an embedding application.
-    pub(super) routes: Option<RoutesVersion>,
+    /// The first `node` of this process.
+    pub(super) process: i64,
+    /// Its row in `presences` stays alive even while it does not claim.
+    pub(super) has_vote: bool,
+    pub(super) contact: Contact,
+    /// How far it has applied the stored configuration. `None` in an embedding application.
+    pub(super) revision: Option<i64>,
     /// The lanes that `claim.sql` withheld, and when to ask again.
     pub(super) fenced: HashMap<Lane, Instant>,
 

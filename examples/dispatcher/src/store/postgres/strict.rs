@@ -5,14 +5,14 @@
 
 use std::collections::HashSet;
 
-use dispatch_api::dispatch::Claim;
 use serde::Serialize;
 
 use super::Postgres;
 use super::claim::{HOLD_NODE, LaneRead};
 use super::query::{Commit, Query, json};
 use super::state::Lane;
-use crate::store::model::{BLOCKED, Key, Result};
+use crate::routing::Gate;
+use crate::store::model::{BLOCKED, Result};
 
 /// Creates or locks the lanes' rows. `DO UPDATE` locks a row even if its condition is false.
 const LOCK_LANES: &str = r#"
@@ -35,13 +35,14 @@ impl Postgres {
         &self,
         node: i64,
         reads: &mut [LaneRead],
-        claim: &Claim<Key>,
+        claim: &Gate,
     ) -> Result<()> {
         let mut entries = Vec::new();
         for read in &*reads {
             let lane = &read.start.lane;
             for found in read.found.iter().filter(|found| !found.is_head) {
-                let key = claim.strict_key(&lane.sink, &found.delivery.envelope);
+                let hook = found.delivery.envelope.as_ref();
+                let key = hook.and_then(|hook| claim.strict_key(&lane.sink, hook));
                 entries.extend(key.map(|key| Entry {
                     lane,
                     hook: found.delivery.key.hook,
@@ -52,6 +53,8 @@ impl Postgres {
         if entries.is_empty() {
             return Ok(());
         }
+        // The routes may change during the query.
+        let strict = HashSet::<Lane>::from_iter(entries.iter().map(|entry| entry.lane.clone()));
         let entries = json(&entries);
         // Any settlement that depends on these entries makes them durable with it.
         let [_, _, rows] = self
@@ -74,7 +77,7 @@ impl Postgres {
         }
         for read in reads {
             let sink = &*read.start.lane.sink;
-            if claim.is_strict(sink) {
+            if strict.contains(&read.start.lane) {
                 read.found.retain(|found| {
                     found.is_head || heads.contains(&(found.delivery.key.hook, sink))
                 });

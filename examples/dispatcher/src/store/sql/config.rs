@@ -1,15 +1,16 @@
-//! Stored configuration: tenants and sources, their change feed, and the history of tenants' sinks.
+//! Stored configuration: tenants and sources, and their change feed.
 
 mod legacy;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use dispatch_api::routes::TenantSink;
 
+use super::erase::delete_dedupe_keys;
 use super::filter::{and, is_row, table_of};
+use super::routes::end_tenant;
 use super::row::{decode_key, first};
-use super::{BULK_BATCH, Database, Row, Statement, encryption, values};
+use super::{Database, Row, Statement, encryption, values};
 use crate::store::backend::Configuration;
 use crate::store::model::{
     ConfigChanges, ConfigKey, Expect, Feature, Result, Revision, Spec, Stored,
@@ -98,40 +99,54 @@ impl<D: Database> Configuration for D {
     }
 
     async fn delete_tenant(&self, tenant: &str) -> Result<bool> {
-        let statements = ["tenants", "sources"].map(|table| {
+        self.require(Feature::SinkIds).await?;
+        // Leaves few of them to the transaction.
+        delete_dedupe_keys(self, tenant).await?;
+        let delete = |table| {
             let sql = format!("DELETE FROM {table} WHERE tenant = $1 RETURNING tenant");
             Statement::new(sql, values![tenant])
-        });
-        let deleted = self.write_all(statements.into()).await?;
-        Ok(deleted.iter().any(|rows| !rows.is_empty()))
+        };
+        let mut statements = vec![
+            encryption::lock::<D>(),
+            delete("tenants"),
+            delete("sources"),
+        ];
+        statements.extend(end_tenant(self, tenant));
+        let results = self.write_all(statements).await?;
+        Ok(results[1..=2].iter().any(|rows| !rows.is_empty()))
     }
 
-    async fn tenant_sinks(&self, tenant: Option<&str>) -> Result<BTreeSet<TenantSink>> {
+    async fn end_tenant(&self, tenant: &str) -> Result<()> {
+        let mut statements = vec![encryption::lock::<D>()];
+        statements.extend(end_tenant(self, tenant));
+        self.write_all(statements).await.map(drop)
+    }
+
+    async fn replace_config(&self, key: &ConfigKey, old: &Spec, new: &Spec) -> Result<bool> {
         let mut values = Vec::new();
-        let of_tenant = and(&mut values, "tenant = ?", tenant);
-        let sql = format!("SELECT tenant, sink FROM tenant_sinks WHERE true{of_tenant}");
-        let mut recorded = BTreeSet::new();
-        for row in self.read(Statement::new(sql, values)).await? {
-            let tenant: String = row.get("tenant")?;
-            recorded.insert(TenantSink::new(tenant, row.get::<String>("sink")?));
-        }
-        Ok(recorded)
-    }
-
-    async fn record_tenant_sinks(&self, sinks: &BTreeSet<TenantSink>) -> Result<()> {
-        for batch in Vec::from_iter(sinks).chunks(BULK_BATCH) {
-            let (mut rows, mut values) = (Vec::new(), Vec::new());
-            for new in batch {
-                values.extend(values![&*new.tenant, &*new.sink]);
-                rows.push(format!("(${}, ${})", values.len() - 1, values.len()));
-            }
-            let rows = rows.join(", ");
-            let sql = format!(
-                "INSERT INTO tenant_sinks(tenant, sink) VALUES {rows} ON CONFLICT DO NOTHING"
-            );
-            self.write(Statement::new(sql, values)).await?;
-        }
-        Ok(())
+        let (table, is_row) = (table_of(key), is_row(key, &mut values));
+        let select = format!("SELECT spec FROM {table} WHERE {is_row}");
+        let rows = self.read(Statement::new(select, values.clone())).await?;
+        let is_old = |row: &&Row| matches!(decode_spec(self, key, row), Stored::Present(spec) if spec == *old);
+        let Some(row) = rows.first().filter(is_old) else {
+            return Ok(false);
+        };
+        let key_id = encryption::key_for_writing(self).await?;
+        let new = serde_json::Value::from(new.clone()).to_string();
+        let new = self.secrets_keys().encrypt(&key_id, key, new)?;
+        let is_unchanged = and(&mut values, "spec = ?", Some(row.get::<String>("spec")?));
+        let is_current = and(
+            &mut values,
+            "(SELECT key_id FROM encryption) = ?",
+            Some(key_id),
+        );
+        values.push(new.into());
+        let update = format!(
+            "UPDATE {table} SET spec = ${} WHERE {is_row}{is_unchanged}{is_current} RETURNING tenant",
+            values.len()
+        );
+        let statements = vec![encryption::lock::<D>(), Statement::new(update, values)];
+        Ok(!self.write_all(statements).await?[1].is_empty())
     }
 
     async fn require(&self, feature: Feature) -> Result<()> {

@@ -4,6 +4,7 @@ use async_trait::async_trait;
 
 use super::filter::{ERROR_CLASS, matches};
 use super::hooks::{HOOK_COLUMNS, decode_hook};
+use super::row::sink_name;
 use super::{
     BULK_BATCH, Database, LAST_REASON, MAX_BULK, Row, Statement, Update, count, list, values,
 };
@@ -36,7 +37,7 @@ impl<D: Database> DeadLetters for D {
         let mut filter = filter.clone();
         filter.until = Some(filter.until.unwrap_or(i64::MAX).min(before.at));
         let mut values = values![before.at, before.hook, &*before.sink, limit as i64];
-        let matches = matches(&filter, Dead, &mut values);
+        let matches = matches(self, &filter, Dead, &mut values);
         let sql = format!(
             "SELECT {HOOK_COLUMNS}, d.due, d.hook, d.sink, d.class, d.code, d.attempts, d.maybe_stored,
                  coalesce({ERROR_CLASS}, 'permanent') AS error_class, {LAST_REASON} AS reason,
@@ -51,7 +52,10 @@ impl<D: Database> DeadLetters for D {
         let rows = self.read(Statement::new(sql, values)).await?;
         let last = rows.last().filter(|_| rows.len() == limit);
         Ok(Page {
-            entries: rows.iter().map(decode_letter).collect::<Result<_>>()?,
+            entries: rows
+                .iter()
+                .map(|row| decode_letter(self, row))
+                .collect::<Result<_>>()?,
             next: last.map(decode_cursor).transpose()?,
         })
     }
@@ -67,7 +71,7 @@ impl<D: Database> DeadLetters for D {
         let mut filter = filter.clone();
         filter.since = filter.since.max(Some(after.at));
         let mut values = values![after.at, after.hook, &*after.sink, limit as i64];
-        let matches = matches(&filter, Dead, &mut values);
+        let matches = matches(self, &filter, Dead, &mut values);
         let sql = format!(
             "SELECT d.due, d.hook, d.sink, d.tenant FROM deliveries d
              WHERE (d.due, d.hook, d.sink) > ($1, $2, $3) AND {matches}
@@ -85,13 +89,16 @@ impl<D: Database> DeadLetters for D {
 
     async fn count_dead_letters(&self, filter: &Filter, limit: usize) -> Result<i64> {
         let mut values = Vec::new();
-        let from = format!("deliveries d WHERE {}", matches(filter, Dead, &mut values));
+        let from = format!(
+            "deliveries d WHERE {}",
+            matches(self, filter, Dead, &mut values)
+        );
         count(self, &from, values, limit).await
     }
 
     async fn dead_letter_groups(&self, filter: &Filter) -> Result<Vec<DeadLetterGroup>> {
         let mut values = Vec::new();
-        let matches = matches(filter, Dead, &mut values);
+        let matches = matches(self, filter, Dead, &mut values);
         let sql = format!(
             "SELECT d.*, {ERROR_CLASS} AS error_class, {LAST_REASON} AS reason
              FROM (
@@ -103,7 +110,21 @@ impl<D: Database> DeadLetters for D {
              ORDER BY d.last_at DESC LIMIT {MAX_GROUPS}"
         );
         let rows = self.read(Statement::new(sql, values)).await?;
-        rows.iter().map(decode_group).collect()
+        // A sink has an id for each destination that it had.
+        let mut groups: Vec<DeadLetterGroup> = Vec::new();
+        for row in &rows {
+            let group = decode_group(self, row)?;
+            let is_same =
+                |later: &&mut DeadLetterGroup| later.sink == group.sink && later.code == group.code;
+            let Some(later) = groups.iter_mut().find(is_same) else {
+                groups.push(group);
+                continue;
+            };
+            later.count += group.count;
+            later.maybe_stored += group.maybe_stored;
+            later.first_at = later.first_at.min(group.first_at);
+        }
+        Ok(groups)
     }
 
     async fn discard(&self, filter: &Filter) -> Result<usize> {
@@ -132,12 +153,12 @@ fn decode_cursor(row: &Row) -> Result<DeadLetterCursor> {
     })
 }
 
-fn decode_letter(row: &Row) -> Result<DeadLetter> {
+fn decode_letter(db: &impl Database, row: &Row) -> Result<DeadLetter> {
     Ok(DeadLetter {
         hook: decode_hook(row)?.summary,
         seq: row.get("seq")?,
         dead_lettered_at: row.get("due")?,
-        sink_name: row.get("sink")?,
+        sink_name: sink_name(db, row)?,
         class: row.get("class")?,
         error_class: row.get("error_class")?,
         code: row.get("code")?,
@@ -149,9 +170,9 @@ fn decode_letter(row: &Row) -> Result<DeadLetter> {
     })
 }
 
-fn decode_group(row: &Row) -> Result<DeadLetterGroup> {
+fn decode_group(db: &impl Database, row: &Row) -> Result<DeadLetterGroup> {
     Ok(DeadLetterGroup {
-        sink: row.get("sink")?,
+        sink: sink_name(db, row)?,
         code: row.get("code")?,
         class: row.get("class")?,
         error_class: row.get("error_class")?,

@@ -24,7 +24,8 @@ pub(in crate::store) async fn erase_tenant(db: &impl Database, tenant: &str) -> 
     // First, so that no entry is released behind the scan of hooks.
     let quarantined = erase_quarantined(db, tenant).await?;
     let hooks = erase_hooks(db, tenant).await?;
-    erase_dedupe_keys(db, tenant).await?;
+    delete_dedupe_keys(db, tenant).await?;
+    db.erase_own_keys(tenant).await?;
     expire_bodies(db, tenant).await?;
     clear_last_errors(db).await?;
     activity::erase_tenant(db, tenant).await?;
@@ -120,6 +121,7 @@ async fn erase_batch<D: Database>(db: &D, hooks: &str) -> Result<bool> {
             "DELETE FROM hooks WHERE seq IN ({hooks}) AND NOT EXISTS(SELECT 1 FROM deliveries WHERE hook = seq)"
         ),
         format!("DELETE FROM failures WHERE hook IN ({hooks})"),
+        format!("DELETE FROM reroutes WHERE hook IN ({hooks})"),
         format!("SELECT seq FROM hooks WHERE seq IN ({hooks}) LIMIT 1"),
     ];
     let statements = statements.map(|sql| Statement::new(sql, Vec::new()));
@@ -127,7 +129,8 @@ async fn erase_batch<D: Database>(db: &D, hooks: &str) -> Result<bool> {
     Ok(results.last().is_some_and(Vec::is_empty))
 }
 
-async fn erase_dedupe_keys(db: &impl Database, tenant: &str) -> Result<()> {
+/// Deletes the tenant's keys in the table `repeats`.
+pub(super) async fn delete_dedupe_keys(db: &impl Database, tenant: &str) -> Result<()> {
     let keys = "FROM repeats WHERE tenant = $1 AND source = $2";
     // A short batch would not prove the end: expiry may have deleted some of its keys.
     let has_more = format!("SELECT 1 {keys} LIMIT 1 OFFSET {DELETE_BATCH}");
@@ -138,7 +141,7 @@ async fn erase_dedupe_keys(db: &impl Database, tenant: &str) -> Result<()> {
         let step = [&has_more, &delete].map(|sql| Statement::new(sql.clone(), values.clone()));
         while !db.write_all(step.to_vec()).await?[0].is_empty() {}
     }
-    db.erase_own_keys(tenant).await
+    Ok(())
 }
 
 /// Hands the tenant's claim-check bodies to garbage collection, which retries until they are gone.

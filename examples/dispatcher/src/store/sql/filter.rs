@@ -1,6 +1,6 @@
 //! Translates filters into `WHERE` clauses.
 
-use super::Value;
+use super::{Database, Value};
 use crate::store::model::{ConfigKey, DeliveryState, Filter};
 
 /// The API's error class of the delivery `d`; null if it never failed.
@@ -23,8 +23,39 @@ pub(super) fn and(
     format!(" AND {}", condition.replace('?', &parameter))
 }
 
+/// Returns the condition that the column is a current or former sink with this name, after `AND`.
+pub(super) fn and_sink(
+    db: &impl Database,
+    values: &mut Vec<Value>,
+    column: &str,
+    name: Option<&str>,
+) -> String {
+    name.map_or_else(String::new, |name| {
+        format!(" AND {column} IN ({})", sink_ids(db, values, name))
+    })
+}
+
+/// The parameters that hold the ids of the current and former sinks with this name.
+pub(super) fn sink_ids(db: &impl Database, values: &mut Vec<Value>, name: &str) -> String {
+    let parameters = db.sinks().ids(name).into_iter().map(|id| {
+        values.push(Value::from(&*id));
+        format!("${}", values.len())
+    });
+    let parameters = Vec::from_iter(parameters);
+    if parameters.is_empty() {
+        "NULL".to_owned()
+    } else {
+        parameters.join(", ")
+    }
+}
+
 /// The condition that the delivery `d` is in this state and matches. Appends its parameters.
-pub(super) fn matches(filter: &Filter, state: DeliveryState, values: &mut Vec<Value>) -> String {
+pub(super) fn matches(
+    db: &impl Database,
+    filter: &Filter,
+    state: DeliveryState,
+    values: &mut Vec<Value>,
+) -> String {
     let time = match state {
         DeliveryState::Pending => "(SELECT kept_at FROM hooks WHERE seq = d.hook)",
         _ => "d.due",
@@ -38,7 +69,8 @@ pub(super) fn matches(filter: &Filter, state: DeliveryState, values: &mut Vec<Va
     let class = format!("{ERROR_CLASS} = ?");
     [
         format!("d.state = {state}"),
-        and(values, "d.sink = ?", filter.sink.as_deref()),
+        and_sink(db, values, "d.sink", filter.sink.as_deref()),
+        and(values, "d.hook > ?", filter.after_hook),
         and(values, tenant, filter.tenant.as_deref()),
         and(values, "d.code = ?", filter.code.as_deref()),
         and(values, &class, filter.error_class.as_deref()),

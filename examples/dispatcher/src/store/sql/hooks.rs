@@ -6,15 +6,17 @@ use async_trait::async_trait;
 use dispatch_api::Envelope;
 use dispatch_api::message::EnvelopeId;
 
+use super::filter::and_sink;
 use super::queues::make_due;
-use super::row::first;
+use super::row::{first, sink_name};
 use super::search::{Pacing, index, scan};
-use super::{Database, Row, Statement, Update, list, values};
+use super::{Database, Row, Statement, Update, Value, list, values};
+use crate::routing::{Origin, SinkId};
 use crate::store::backend::Hooks;
 use crate::store::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
 use crate::store::model::{
     BLOCKED, DeliveryRecord, FailureRecord, HookPage, HookQuery, HookRecord, HookSummary, Order,
-    RequestRecord, ResponseText, Result,
+    RequestRecord, RerouteRecord, RerouteState, ResponseText, Result,
 };
 use crate::store::request::{self, Fields};
 
@@ -56,12 +58,20 @@ impl<D: Database> Hooks for D {
         };
         let sql = "SELECT * FROM failures WHERE hook = $1 ORDER BY at, attempt";
         let rows = self.read(Statement::new(sql, values![seq])).await?;
-        let mut failures: Vec<_> = rows.iter().map(decode_failure).collect::<Result<_>>()?;
-        for delivery in &mut hook.deliveries {
-            let own = failures.extract_if(.., |failure| failure.sink == delivery.sink);
-            delivery.failures = Some(own.collect());
+        hook.deliveries
+            .iter_mut()
+            .for_each(|delivery| delivery.failures = Some(Vec::new()));
+        for row in &rows {
+            let sink: SinkId = row.get("sink")?;
+            let delivery = hook
+                .deliveries
+                .iter_mut()
+                .find(|delivery| delivery.sink_id == sink);
+            let failures = delivery.and_then(|delivery| delivery.failures.as_mut());
+            failures
+                .unwrap_or(&mut hook.earlier_failures)
+                .push(decode_failure(self, row)?);
         }
-        hook.earlier_failures = failures;
         Ok(Some(hook))
     }
 
@@ -80,21 +90,34 @@ impl<D: Database> Hooks for D {
         Ok(request::decode(id, source, tenant, &request, row.get("body")?).ok())
     }
 
+    async fn sequence_number(&self, id: EnvelopeId) -> Result<Option<i64>> {
+        sequence_number(self, id).await
+    }
+
     async fn resend(&self, id: EnvelopeId, sink: Option<&str>, replay: EnvelopeId) -> Result<bool> {
         let Some(hook) = sequence_number(self, id).await? else {
             return Ok(false);
         };
         let mut count = 0;
         for state in [Delivered, Dead, Discarded] {
+            let mut values = values![self.now(), replay.to_string(), hook];
+            let selected = format!("hook = $3{}", and_sink(self, &mut values, "sink", sink));
             // A delivery that an earlier round requeued may have finished already.
-            let condition =
-                "hook = $3 AND sink = coalesce($4, sink) AND coalesce(replay, '') <> $2";
-            let values = values![self.now(), replay.to_string(), hook, sink];
-            let update = Update::requeue(state, condition, values);
+            let condition = format!("{selected} AND coalesce(replay, '') <> $2");
+            let mut update = Update::requeue(state, &condition, values.clone());
+            if sink.is_some() {
+                let (unreadable, routed) = (Origin::Unreadable as i64, Origin::Routed as i64);
+                let approve = format!(
+                    "UPDATE deliveries SET origin = {routed} WHERE origin = {unreadable} AND due = $1 AND replay = $2 AND {selected}"
+                );
+                update.then.push(Statement::new(approve, values));
+            }
             count += self.update(update).await?;
         }
         // Last, so that a pending delivery that succeeds at once is not requeued as well.
-        count += make_due(self, hook, sink).await?;
+        let mut values = values![Value::Null, hook];
+        let condition = format!("hook = $2{}", and_sink(self, &mut values, "sink", sink));
+        count += make_due(self, &condition, values.split_off(1)).await?;
         Ok(count > 0)
     }
 }
@@ -122,19 +145,34 @@ async fn load(db: &impl Database, hooks: Vec<i64>) -> Result<Vec<HookRecord>> {
     let mut deliveries: HashMap<i64, Vec<_>> = HashMap::new();
     for row in db.read(Statement::new(sql, Vec::new())).await? {
         let of_hook = deliveries.entry(row.get("hook")?).or_default();
-        of_hook.push(decode_delivery(&row)?);
+        of_hook.push(decode_delivery(db, &row)?);
+    }
+    let sql =
+        format!("SELECT * FROM reroutes WHERE hook IN ({hooks}) AND sink <> '' ORDER BY at, sink");
+    let mut reroutes: HashMap<i64, Vec<_>> = HashMap::new();
+    for row in db.read(Statement::new(sql, Vec::new())).await? {
+        reroutes
+            .entry(row.get("hook")?)
+            .or_default()
+            .push(decode_reroute(db, &row)?);
     }
     let sql =
         format!("SELECT {HOOK_COLUMNS} FROM hooks h WHERE seq IN ({hooks}) ORDER BY seq DESC");
     let rows = db.read(Statement::new(sql, Vec::new())).await?;
     let hooks = rows.iter().map(|row| {
-        let deliveries = deliveries.remove(&row.get("seq")?).unwrap_or_default();
+        let number = row.get("seq")?;
+        let mut deliveries = deliveries.remove(&number).unwrap_or_default();
+        deliveries.sort_by(|one, other| one.sink.cmp(&other.sink));
         let mut hook = decode_hook(row)?;
+        for sink in &mut hook.skipped_sinks {
+            *sink = db.sinks().label(&sink.as_str().into()).to_string();
+        }
         hook.skipped_sinks
             .retain(|sink| deliveries.iter().all(|delivery| delivery.sink != *sink));
         Ok(HookRecord {
             filtered: deliveries.is_empty(),
             deliveries,
+            reroutes: reroutes.remove(&number).unwrap_or_default(),
             ..hook
         })
     });
@@ -170,11 +208,30 @@ pub(super) fn decode_hook(row: &Row) -> Result<HookRecord> {
     })
 }
 
-fn decode_delivery(row: &Row) -> Result<DeliveryRecord> {
+fn decode_reroute(db: &impl Database, row: &Row) -> Result<RerouteRecord> {
+    let successors: Vec<SinkId> =
+        serde_json::from_str(&row.get::<String>("successors")?).unwrap_or_default();
+    Ok(RerouteRecord {
+        sink: sink_name(db, row)?,
+        state: if successors.is_empty() {
+            RerouteState::Filtered
+        } else {
+            RerouteState::Moved
+        },
+        at: row.get("at")?,
+        successors: successors
+            .iter()
+            .map(|id| db.sinks().label(id).to_string())
+            .collect(),
+    })
+}
+
+fn decode_delivery(db: &impl Database, row: &Row) -> Result<DeliveryRecord> {
     let state = row.get("state")?;
     let due = row.get("due")?;
     Ok(DeliveryRecord {
-        sink: row.get("sink")?,
+        sink: sink_name(db, row)?,
+        sink_id: row.get("sink")?,
         state,
         attempts: row.get("attempts")?,
         due_at: (state == Pending && due != BLOCKED).then_some(due),
@@ -188,9 +245,9 @@ fn decode_delivery(row: &Row) -> Result<DeliveryRecord> {
     })
 }
 
-fn decode_failure(row: &Row) -> Result<FailureRecord> {
+fn decode_failure(db: &impl Database, row: &Row) -> Result<FailureRecord> {
     Ok(FailureRecord {
-        sink: row.get("sink")?,
+        sink: sink_name(db, row)?,
         at: row.get("at")?,
         attempt: row.get("attempt")?,
         took_ms: row.get("took")?,

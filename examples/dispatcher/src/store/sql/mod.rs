@@ -17,6 +17,7 @@ mod row;
 mod search;
 
 use std::borrow::Cow;
+use std::collections::HashSet;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -31,6 +32,7 @@ use super::lanes::Lanes;
 use super::model::DeliveryState::{self, Pending};
 use super::model::{Feature, Result};
 use super::secrets::SecretsKeys;
+use crate::routing::{RouterState, SinkId};
 
 /// The most deliveries that one bulk operation changes.
 const MAX_BULK: usize = 10_000;
@@ -56,8 +58,25 @@ pub(super) trait Database: Send + Sync {
     /// Selects the counts that have not reached the table `activity` yet, if the database has any.
     const RECENT_ACTIVITY: Option<&str>;
 
+    /// An expression for a sequence number that no stored hook or dedupe key exceeds, and every later
+    /// hook does.
+    const LAST_HOOK: &str;
+    /// Keeps other transactions from changing `backlog_bytes`.
+    const EXCLUDE_BACKLOG_COUNTS: &str;
+
     /// The condition that a text or binary column contains the parameter `?`.
     fn contains(column: &str) -> String;
+
+    /// Translates between the names and the ids of sinks.
+    fn sinks(&self) -> &RouterState;
+
+    /// JSON text that the database can store.
+    fn storable(&self, json: &str) -> String {
+        json.to_owned()
+    }
+
+    /// The sinks that have dead letters now.
+    async fn sinks_with_dead(&self) -> Result<HashSet<SinkId>>;
 
     fn recorder(&self) -> &Recorder;
 
@@ -171,6 +190,23 @@ impl Update {
         let assignments = "due = $1, attempts = 0, first_at = NULL, replay = $2";
         Self::new(from, Pending, assignments, condition, values)
     }
+}
+
+/// One statement for each batch of items, in which `{rows}` is a list of parameters for each item.
+fn with_rows<T>(sql: &str, items: &[T], encode: impl Fn(&T) -> Vec<Value>) -> Vec<Statement> {
+    let statements = items.chunks(BULK_BATCH).map(|batch| {
+        let (mut rows, mut values) = (Vec::new(), Vec::new());
+        for item in batch {
+            let first = values.len() + 1;
+            values.extend(encode(item));
+            let parameters: Vec<_> = (first..=values.len())
+                .map(|number| format!("${number}"))
+                .collect();
+            rows.push(format!("({})", parameters.join(", ")));
+        }
+        Statement::new(sql.replace("{rows}", &rows.join(", ")), values)
+    });
+    statements.collect()
 }
 
 /// Formats numbers for `IN (…)`. An empty list matches nothing.

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use async_trait::async_trait;
 
 use super::filter::matches;
-use super::routes::with_rows;
-use super::row::first;
+use super::row::{first, sink_name};
 use super::{
-    BULK_BATCH, Database, LAST_REASON, MAX_BULK, Row, Statement, Update, count, list, values,
+    BULK_BATCH, Database, LAST_REASON, MAX_BULK, Row, Statement, Update, Value, count, list,
+    values, with_rows,
 };
+use crate::routing::SinkId;
 use crate::store::backend::Queues;
-use crate::store::figures::Overview;
+use crate::store::figures::{Overview, SinkState};
 use crate::store::model::DeliveryState::{Dead, Pending};
 use crate::store::model::{BLOCKED, Backlog, BlockedKey, DeadLettered, Feature, Filter, Result};
 
@@ -69,10 +70,19 @@ impl<D: Database> Queues for D {
                 }
             }
         }
+        let mut by_name = BTreeMap::<_, SinkState>::new();
+        for mut sink in overview.sinks {
+            sink.name = self.sinks().label(&sink.name);
+            match by_name.get_mut(&sink.name) {
+                Some(same) => same.merge(sink),
+                None => _ = by_name.insert(Arc::clone(&sink.name), sink),
+            }
+        }
+        overview.sinks = by_name.into_values().collect();
         Ok(overview)
     }
 
-    async fn lag(&self, sink: &Arc<str>, tenant: &Arc<str>) -> Result<Option<i64>> {
+    async fn lag(&self, sink: &SinkId, tenant: &Arc<str>) -> Result<Option<i64>> {
         let (sink, tenant, now) = (Arc::clone(sink), Arc::clone(tenant), self.now());
         self.lanes(move |lanes| lanes.lag(&sink, &tenant, now))
             .await
@@ -133,24 +143,28 @@ impl<D: Database> Queues for D {
     }
 
     async fn set_paused(&self, sink: &str, is_paused: bool) -> Result<()> {
-        let now = self.now();
-        if is_paused {
-            let sql = "INSERT INTO pauses(sink, at) VALUES($1, $2)
-                       ON CONFLICT(sink) DO UPDATE SET at = excluded.at";
-            self.write(Statement::new(sql, values![sink, now])).await?;
-        } else {
-            let sql = "DELETE FROM pauses WHERE sink = $1";
-            self.write(Statement::new(sql, values![sink])).await?;
-            end_backoffs(self, sink, MAX_BULK).await?;
+        let ids = match is_paused {
+            true => self.sinks().ids_in_use(sink),
+            false => self.sinks().ids(sink),
+        };
+        set_paused(self, ids.clone(), is_paused).await?;
+        if !is_paused {
+            let current = self.sinks().id(sink);
+            let failing = self
+                .lanes(|lanes| BTreeSet::from_iter(lanes.failing().map(SinkId::from)))
+                .await?;
+            for id in ids
+                .iter()
+                .filter(|id| **id == current || failing.contains(*id))
+            {
+                end_backoffs(self, id, MAX_BULK).await?;
+            }
         }
-        let (sink, paused_at) = (Arc::from(sink), is_paused.then_some(now));
-        self.lanes(move |lanes| lanes.pause(&sink, paused_at))
-            .await?;
-        self.notify_due();
         Ok(())
     }
 
     async fn probe(&self, sink: &str) -> Result<Option<Arc<str>>> {
+        let sink = &*self.sinks().id(sink);
         let name = sink.to_owned();
         let lane = self.lanes(move |lanes| lanes.first(&name)).await?;
         let Some((tenant, (due, hook))) = lane else {
@@ -163,10 +177,10 @@ impl<D: Database> Queues for D {
         );
         let values = values![sink, &*tenant, due, hook];
         let rows = self.read(Statement::new(sql, values)).await?;
-        let Some(hook) = first(&rows, "hook")? else {
+        let Some(hook) = first::<i64>(&rows, "hook")? else {
             return Ok(None);
         };
-        make_due(self, hook, Some(sink)).await?;
+        make_due(self, "hook = $2 AND sink = $3", values![hook, sink]).await?;
         let name = sink.to_owned();
         self.lanes(move |lanes| lanes.probe(&name)).await?;
         self.notify_due();
@@ -175,7 +189,7 @@ impl<D: Database> Queues for D {
 
     async fn blocked_keys(&self, filter: &Filter, limit: usize) -> Result<Vec<BlockedKey>> {
         let mut values = values![limit as i64];
-        let matches = matches(filter, Pending, &mut values);
+        let matches = matches(self, filter, Pending, &mut values);
         let sql = format!(
             "SELECT d.*, h.id, h.source, h.tenant AS tenant_id, {LAST_REASON} AS reason, (
                  SELECT count(*) FROM (
@@ -190,7 +204,9 @@ impl<D: Database> Queues for D {
              ORDER BY d.first_at, d.hook"
         );
         let rows = self.read(Statement::new(sql, values)).await?;
-        rows.iter().map(decode_blocked_key).collect()
+        rows.iter()
+            .map(|row| decode_blocked_key(self, row))
+            .collect()
     }
 
     async fn dead_letter(&self, filter: &Filter, as_of: Option<i64>) -> Result<DeadLettered> {
@@ -198,7 +214,7 @@ impl<D: Database> Queues for D {
         filter.until = filter.until.into_iter().chain(as_of).min();
         let as_of = as_of.unwrap_or(i64::MAX).min(self.now());
         let mut values = Vec::new();
-        let matches = matches(&filter, Pending, &mut values);
+        let matches = matches(self, &filter, Pending, &mut values);
         // Backwards, so that blocked deliveries go before their head, whose removal would release them.
         let sql = format!(
             "SELECT d.sink, d.hook FROM deliveries d WHERE {matches}
@@ -223,7 +239,7 @@ impl<D: Database> Queues for D {
             let changed = self.update(batch.dead_letter(as_of, self.now())).await?;
             dead_lettered += changed;
             if changed < batch.hooks.len() {
-                in_flight_at.insert(batch.sink);
+                in_flight_at.insert(self.sinks().label(&batch.sink));
             }
         }
         Ok(DeadLettered {
@@ -302,18 +318,46 @@ pub(super) async fn end_backoffs(db: &impl Database, sink: &str, limit: usize) -
     db.update(update).await
 }
 
-/// Ends the backoff of a hook's pending deliveries. Returns how many are pending.
-pub(super) async fn make_due(db: &impl Database, hook: i64, sink: Option<&str>) -> Result<usize> {
+/// Ends the backoff of the pending deliveries that match a condition, whose parameters start at `$2`.
+/// Returns how many are pending.
+pub(super) async fn make_due(
+    db: &impl Database,
+    condition: &str,
+    values: Vec<Value>,
+) -> Result<usize> {
     let due = format!("due = CASE WHEN due < $1 OR due = {BLOCKED} THEN due ELSE $1 END");
-    let condition = "hook = $2 AND sink = coalesce($3, sink)";
-    let values = values![db.now(), hook, sink];
-    let update = Update::new(Pending, Pending, &due, condition, values);
-    db.update(update).await
+    let values = [values![db.now()], values].concat();
+    db.update(Update::new(Pending, Pending, &due, condition, values))
+        .await
 }
 
-fn decode_blocked_key(row: &Row) -> Result<BlockedKey> {
+/// Pauses or resumes the sinks with these ids.
+pub(super) async fn set_paused(
+    db: &impl Database,
+    ids: Vec<SinkId>,
+    is_paused: bool,
+) -> Result<()> {
+    let now = db.now();
+    let statements = ids.iter().map(|id| match is_paused {
+        true => Statement::new(
+            "INSERT INTO pauses(sink, at) VALUES($1, $2) ON CONFLICT(sink) DO UPDATE SET at = excluded.at",
+            values![&**id, now],
+        ),
+        false => Statement::new("DELETE FROM pauses WHERE sink = $1", values![&**id]),
+    });
+    db.write_all(statements.collect()).await?;
+    db.lanes(move |lanes| {
+        ids.iter()
+            .for_each(|id| lanes.pause(id, is_paused.then_some(now)))
+    })
+    .await?;
+    db.notify_due();
+    Ok(())
+}
+
+fn decode_blocked_key(db: &impl Database, row: &Row) -> Result<BlockedKey> {
     Ok(BlockedKey {
-        sink: row.get("sink")?,
+        sink: sink_name(db, row)?,
         tenant_id: row.get("tenant_id")?,
         source_id: row.get("source")?,
         key: row.get("key")?,

@@ -1,70 +1,125 @@
-//! Finds what a replay of delivered or filtered hooks has yet to process.
+//! Finds what a replay of hooks has yet to process.
 //!
 //! A replayed entry no longer matches, so a replay can scan again after a restart.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::filter::and;
+use super::filter::{and, and_sink};
+use super::routes::decode_delivery;
 use super::search::{Found, Pacing, scan};
-use super::{Database, Row, Statement, count, list, values};
+use super::{Database, Statement, count, list, values};
+use crate::routing::SinkId;
 use crate::store::model::DeliveryState::Delivered;
 use crate::store::model::{Filter, HookQuery, Order, Page, Replay, ReplayKind, Replayable, Result};
 
 const PAGE_HOOKS: usize = 1_000;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// What a replay selects within its filter.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Selection {
+    Delivered,
+    Filtered,
+    AllHooks,
+}
+
+impl Selection {
+    pub(super) fn new(kind: ReplayKind, to: Option<&str>) -> Self {
+        match (kind, to) {
+            (_, Some(_)) => Self::AllHooks,
+            (ReplayKind::Filtered, None) => Self::Filtered,
+            (_, None) => Self::Delivered,
+        }
+    }
+}
+
 pub(super) async fn next_page(
     db: &impl Database,
     replay: &Replay,
     after: Option<i64>,
 ) -> Result<Page<Replayable, i64>> {
-    let found = find(
-        db,
-        replay.kind,
-        &replay.filter,
-        after,
-        Pacing::YieldToIngest,
-    )
-    .await?;
+    let selection = Selection::new(replay.kind, replay.to.as_deref());
+    let found = find(db, selection, &replay.filter, after, Pacing::YieldToIngest).await?;
     let hooks = list(found.hooks);
-    let mut values = values![replay.created_at];
-    let sql = if replay.kind == ReplayKind::Filtered {
-        format!(
-            "SELECT seq AS hook, id, source, NULL AS sink, coalesce(tenant, '') AS tenant FROM hooks
-             WHERE seq IN ({hooks}) AND kept_at <= $1 ORDER BY seq"
-        )
-    } else {
-        let sink = and(&mut values, "sink = ?", replay.filter.sink.as_deref());
-        let is_new = and(&mut values, "coalesce(replay, '') <> ?", Some(&*replay.id));
-        format!(
-            "SELECT hook, id, source, sink, d.tenant FROM deliveries d JOIN hooks ON seq = hook
-             WHERE hook IN ({hooks}) AND state = {Delivered} AND due <= $1{sink}{is_new} ORDER BY hook, sink"
-        )
+    let entries = match selection {
+        Selection::Delivered => deliveries(db, replay, &hooks).await?,
+        Selection::Filtered | Selection::AllHooks => whole_hooks(db, replay, &hooks).await?,
     };
-    let rows = db.read(Statement::new(sql, values)).await?;
     // The scan ends at the replay's creation, even if hooks keep arriving.
     let later = "hooks WHERE seq = $1 AND kept_at > $2";
     let is_past_end = count(db, later, values![found.next, replay.created_at], 1).await? > 0;
     Ok(Page {
-        entries: rows.iter().map(decode).collect::<Result<_>>()?,
+        entries,
         next: found.next.filter(|_| !is_past_end),
     })
+}
+
+async fn deliveries(db: &impl Database, replay: &Replay, hooks: &str) -> Result<Vec<Replayable>> {
+    let mut values = values![replay.created_at];
+    let sink = and_sink(db, &mut values, "sink", replay.filter.sink.as_deref());
+    let is_new = and(&mut values, "coalesce(replay, '') <> ?", Some(&*replay.id));
+    let sql = format!(
+        "SELECT d.*, id, source, length(body) AS body_bytes FROM hooks JOIN deliveries d ON seq = hook
+         WHERE hook IN ({hooks}) AND state = {Delivered} AND due <= $1{sink}{is_new} ORDER BY hook, sink"
+    );
+    let rows = db.read(Statement::new(sql, values)).await?;
+    let entries = rows
+        .iter()
+        .map(|row| Ok(Replayable::Delivery(Box::new(decode_delivery(row)?))));
+    entries.collect()
+}
+
+async fn whole_hooks(db: &impl Database, replay: &Replay, hooks: &str) -> Result<Vec<Replayable>> {
+    let mut filtered_at = filtered_at(db, hooks).await?;
+    let sql = format!(
+        "SELECT seq, id FROM hooks WHERE seq IN ({hooks}) AND kept_at <= $1
+             AND (SELECT 1 FROM deliveries WHERE hook = seq AND replay = $2 LIMIT 1) IS NULL
+         ORDER BY seq"
+    );
+    let rows = db
+        .read(Statement::new(sql, values![replay.created_at, &*replay.id]))
+        .await?;
+    let entries = rows.iter().map(|row| {
+        let number = row.get("seq")?;
+        Ok(Replayable::Hook {
+            number,
+            id: row.get("id")?,
+            filtered_at: filtered_at.remove(&number).unwrap_or_default(),
+        })
+    });
+    entries.collect()
+}
+
+/// The sinks at which a route change filtered out a delivery of each of these hooks.
+async fn filtered_at(db: &impl Database, hooks: &str) -> Result<HashMap<i64, Vec<SinkId>>> {
+    let sql = format!(
+        "SELECT hook, sink FROM reroutes WHERE hook IN ({hooks}) AND successors = '[]' AND sink <> ''"
+    );
+    let mut sinks = HashMap::<i64, Vec<SinkId>>::new();
+    for row in db.read(Statement::new(sql, Vec::new())).await? {
+        sinks
+            .entry(row.get("hook")?)
+            .or_default()
+            .push(row.get("sink")?);
+    }
+    Ok(sinks)
 }
 
 /// A lower bound, if counting takes too long.
 pub(super) async fn total(
     db: &impl Database,
-    kind: ReplayKind,
+    selection: Selection,
     filter: &Filter,
     limit: usize,
 ) -> Result<i64> {
     let deadline = Instant::now() + COUNT_TIMEOUT;
     let (mut total, mut cursor) = (0, None);
     loop {
-        let found = find(db, kind, filter, cursor, Pacing::FullSpeed).await?;
-        if kind == ReplayKind::Filtered || filter.sink.is_some() {
+        let found = find(db, selection, filter, cursor, Pacing::FullSpeed).await?;
+        if selection != Selection::Delivered || filter.sink.is_some() {
             total += found.hooks.len() as i64;
         } else {
             let deliveries = format!(
@@ -82,31 +137,18 @@ pub(super) async fn total(
 
 async fn find(
     db: &impl Database,
-    kind: ReplayKind,
+    selection: Selection,
     filter: &Filter,
     cursor: Option<i64>,
     pacing: Pacing,
 ) -> Result<Found> {
-    let mut query = HookQuery {
+    let query = HookQuery {
         filter: filter.clone(),
+        state: (selection == Selection::Delivered).then_some(Delivered),
+        filtered: selection == Selection::Filtered,
         cursor,
         limit: PAGE_HOOKS,
         ..HookQuery::default()
     };
-    if kind == ReplayKind::Filtered {
-        query.filtered = true;
-    } else {
-        query.state = Some(Delivered);
-    }
     scan(db, &query, Order::OldestFirst, pacing).await
-}
-
-fn decode(row: &Row) -> Result<Replayable> {
-    Ok(Replayable {
-        hook: row.get("hook")?,
-        id: row.get("id")?,
-        source: row.get("source")?,
-        tenant: row.get("tenant")?,
-        sink: row.get("sink")?,
-    })
 }

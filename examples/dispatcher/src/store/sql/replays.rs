@@ -2,7 +2,9 @@
 
 use async_trait::async_trait;
 
+use super::replayable::Selection;
 use super::{Database, Row, Statement, Update, Value, list, quarantine, replayable, values};
+use crate::routing::SinkId;
 use crate::store::backend::{DeadLetters as _, Replays};
 use crate::store::model::DeliveryState::{self, Dead, Delivered, Pending};
 use crate::store::model::{
@@ -21,6 +23,8 @@ const PREFIXED_KINDS: [ReplayKind; 3] = [
     ReplayKind::Delivered,
     ReplayKind::Filtered,
 ];
+/// Likewise for a replay with `to`, whose filter is stored together with that sink.
+const TO_PREFIX: &str = "to:";
 
 #[async_trait]
 impl<D: Database> Replays for D {
@@ -38,10 +42,15 @@ impl<D: Database> Replays for D {
 
     async fn start_replay(&self, new: &NewReplay) -> Result<ReplayStart> {
         let mut filter = serde_json::to_string(&new.filter).expect("text and numbers are JSON");
-        if PREFIXED_KINDS.contains(&new.kind) {
+        if let Some(to) = &new.to {
+            filter = format!("{TO_PREFIX}{}", serde_json::json!([to, new.filter]));
+        } else if PREFIXED_KINDS.contains(&new.kind) {
             filter = format!("{}:{filter}", new.kind.as_str());
         }
-        let total = self.count_replayable(new.kind, &new.filter).await?;
+        let total = match new.to {
+            Some(_) => self.count_hooks(&new.filter).await?,
+            None => self.count_replayable(new.kind, &new.filter).await?,
+        };
         let insert = format!(
             "INSERT INTO replays(id, state, filter, rate, max_lag_ms, created_at, updated_at, total)
              SELECT $1, 'running', $2, $3, $4, $5, $5, $6
@@ -93,11 +102,11 @@ impl<D: Database> Replays for D {
         Ok(())
     }
 
-    async fn requeue(&self, replay: &str, sink: &str, hooks: &[i64]) -> Result<usize> {
+    async fn requeue(&self, replay: &str, sink: &SinkId, hooks: &[i64]) -> Result<usize> {
         requeue(self, Dead, replay, sink, hooks).await
     }
 
-    async fn requeue_delivered(&self, replay: &str, sink: &str, hooks: &[i64]) -> Result<usize> {
+    async fn requeue_delivered(&self, replay: &str, sink: &SinkId, hooks: &[i64]) -> Result<usize> {
         requeue(self, Delivered, replay, sink, hooks).await
     }
 
@@ -106,9 +115,13 @@ impl<D: Database> Replays for D {
             ReplayKind::Dlq => self.count_dead_letters(filter, MAX_COUNTED).await,
             ReplayKind::Quarantine => quarantine::count(self, filter).await,
             ReplayKind::Delivered | ReplayKind::Filtered => {
-                replayable::total(self, kind, filter, MAX_COUNTED).await
+                replayable::total(self, Selection::new(kind, None), filter, MAX_COUNTED).await
             }
         }
+    }
+
+    async fn count_hooks(&self, filter: &Filter) -> Result<i64> {
+        replayable::total(self, Selection::AllHooks, filter, MAX_COUNTED).await
     }
 
     async fn scan_replayable(
@@ -154,8 +167,16 @@ fn decode(row: &Row) -> Result<Replay> {
     let prefixed = PREFIXED_KINDS
         .into_iter()
         .find_map(|kind| Some((kind, filter.strip_prefix(kind.as_str())?.strip_prefix(':')?)));
-    let (kind, filter) = prefixed.unwrap_or((ReplayKind::Dlq, &filter));
-    let filter = serde_json::from_str(filter).ok();
+    let (kind, (to, filter)) = match filter.strip_prefix(TO_PREFIX) {
+        Some(both) => (
+            ReplayKind::Delivered,
+            serde_json::from_str::<(String, Filter)>(both).ok().unzip(),
+        ),
+        None => {
+            let (kind, filter) = prefixed.unwrap_or((ReplayKind::Dlq, &filter));
+            (kind, (None, serde_json::from_str(filter).ok()))
+        }
+    };
     // A filter that this version does not understand must not become a replay of everything.
     let unreadable = (ReplayState::Cancelled, Filter::default());
     let (state, filter) = state.zip(filter).unwrap_or(unreadable);
@@ -170,7 +191,7 @@ fn decode(row: &Row) -> Result<Replay> {
     Ok(Replay {
         id: row.get("id")?,
         kind,
-        to: None,
+        to,
         state,
         filter,
         rate: row.get("rate")?,

@@ -1,79 +1,164 @@
-//! The histories of routes, and the transfers of their backlogs.
+//! The active routes, and the transfers of their backlogs.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 
 use async_trait::async_trait;
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::Tries;
 use dispatch_api::routes::RouteId;
 
-use super::queues::end_backoffs;
-use super::{BULK_BATCH, Database, Row, Statement, Value, list, values};
-use crate::store::lanes::Scope;
-use crate::store::model::DeliveryState::Pending;
-use crate::store::model::Result;
-use crate::store::request;
-use crate::store::router::operations::{
-    OpenTransfer, PAGE, PendingDelivery, RouteRecords, StoredHistory, Transfer,
+use super::queues::{end_backoffs, set_paused};
+use super::{Database, Row, Statement, Update, Value, count, encryption, list, values, with_rows};
+use crate::routing::{
+    Author, Commit, Cursor, Delivery, Ending, Epoch, History, Key, OpenTransfer, Origin, PAGE,
+    Revision, Route, RouteChanges, RouteRecords, Scope, SinkId, Transfer,
 };
+use crate::store::backend::Queues as _;
+use crate::store::model::DeliveryState::{self, Dead, Pending};
+use crate::store::model::{BLOCKED, Feature, Result};
+use crate::store::request;
 
 const SOURCE: &str = "source";
 const TENANT: &str = "tenant";
+/// How many epochs a node can be behind and still read only their changes.
+const LOG_LENGTH: i64 = 10_000;
+
+/// One statement, so that no row is newer than the epoch.
+const CHANGES: &str = "
+    WITH since AS (SELECT coalesce((SELECT epoch FROM route_log WHERE epoch = $1 AND nonce = $2), -1) AS epoch)
+    SELECT 'since' AS kind, '' AS id, '' AS value, epoch AS number, 0 AS other FROM since
+    UNION ALL SELECT 'epoch', '', '', epoch, nonce FROM route_log WHERE epoch = (SELECT max(epoch) FROM route_log)
+    UNION ALL SELECT 'author', '', '', author, 0 FROM route_log WHERE epoch = (SELECT max(epoch) FROM route_log)
+    UNION ALL SELECT kind, id, route, 0, 0 FROM routes WHERE epoch > (SELECT epoch FROM since)
+    UNION ALL SELECT 'name', id, name, 0, 0 FROM sink_names WHERE epoch > (SELECT epoch FROM since)
+    UNION ALL SELECT 'ending', tenant, '', last_hook, at FROM ended_tenants WHERE epoch > (SELECT epoch FROM since)";
 
 #[async_trait]
 impl<D: Database> RouteRecords for D {
-    async fn route_histories(&self, ids: Option<&[RouteId]>) -> Result<Vec<StoredHistory>> {
-        let statements = match ids {
-            None => vec![Statement::new("SELECT * FROM route_history", Vec::new())],
-            Some(ids) => with_rows(
-                "WITH wanted(kind, id) AS (VALUES {rows})
-                 SELECT h.* FROM wanted w CROSS JOIN route_history h WHERE h.kind = w.kind AND h.id = w.id",
-                ids,
-                encode_id,
-            ),
-        };
-        let mut histories = Vec::new();
-        for statement in statements {
-            for row in self.read(statement).await? {
-                histories.push(decode_history(&row)?);
-            }
-        }
-        Ok(histories)
+    fn time(&self) -> i64 {
+        self.now()
     }
 
-    async fn record_routes(
-        &self,
-        histories: &[StoredHistory],
-        transfers: &[Transfer],
-    ) -> Result<()> {
-        let mut statements = with_rows(
-            "INSERT INTO route_history(kind, id, revision, history) VALUES {rows}
-             ON CONFLICT(kind, id) DO UPDATE SET revision = excluded.revision, history = excluded.history
-             WHERE route_history.revision <= excluded.revision",
-            histories,
-            |stored| {
-                let history = serde_json::json!(stored.history).to_string();
-                [encode_id(&stored.id), values![stored.revision, history]].concat()
+    async fn route_changes(&self, since: Epoch) -> Result<RouteChanges> {
+        let mut changes = RouteChanges::default();
+        for row in self
+            .read(Statement::new(CHANGES, values![since.number, since.nonce]))
+            .await?
+        {
+            let (number, other) = (row.get("number")?, row.get("other")?);
+            match &*row.get::<String>("kind")? {
+                "since" => changes.is_snapshot = number < 0,
+                "epoch" => {
+                    changes.epoch = Epoch {
+                        number,
+                        nonce: other,
+                    }
+                }
+                "author" => changes.author = Author::from_number(number),
+                "name" => changes.names.push((row.get("id")?, row.get("value")?)),
+                "ending" => {
+                    let ending = Ending {
+                        last_hook: number,
+                        at: other,
+                    };
+                    changes.endings.push((row.get("id")?, ending));
+                }
+                _ => {
+                    let id = decode_id(&row)?;
+                    let route = Route::parse(&id, &row.get::<String>("value")?);
+                    changes.routes.push((id, route));
+                }
+            }
+        }
+        Ok(changes)
+    }
+
+    async fn commit_routes(&self, commit: &Commit) -> Result<bool> {
+        let (epoch, nonce) = (commit.after.number + 1, fastrand::i64(..));
+        let is_known = |log: &str, column: &str, Revision { number, nonce }| {
+            format!(
+                "({number} = 0 OR EXISTS(SELECT 1 FROM {log} WHERE {column} = {number} AND nonce = {nonce}))"
+            )
+        };
+        let append = format!(
+            "INSERT INTO route_log(epoch, nonce, author) SELECT {epoch}, {nonce}, {}
+             WHERE NOT EXISTS(SELECT 1 FROM route_log WHERE epoch >= {epoch}) AND {} AND {} RETURNING epoch",
+            commit.author as i64,
+            is_known("route_log", "epoch", commit.after),
+            is_known("config_log", "revision", commit.revision),
+        );
+        let is_appended = is_known(
+            "route_log",
+            "epoch",
+            Epoch {
+                number: epoch,
+                nonce,
             },
         );
+        let mut statements = vec![
+            encryption::lock::<D>(),
+            Statement::new(append, Vec::new()),
+            Statement::new(
+                "DELETE FROM route_log WHERE epoch <= $1",
+                values![epoch - LOG_LENGTH],
+            ),
+        ];
         statements.extend(with_rows(
-            "INSERT INTO transfers(sink, tenant, successor, is_ordered, is_from_file, revision, began_at) VALUES {rows}",
-            transfers,
-            |transfer| values![
-                &*transfer.from.sink,
-                transfer.from.tenant.as_deref(),
-                transfer.successor.as_deref(),
-                i64::from(transfer.is_ordered),
-                i64::from(transfer.is_from_file),
-                transfer.revision,
-                self.now(),
-            ],
+            &format!(
+                "WITH new(kind, id, route) AS (VALUES {{rows}})
+                 INSERT INTO routes(kind, id, epoch, route) SELECT kind, id, {epoch}, route FROM new WHERE {is_appended}
+                 ON CONFLICT(kind, id) DO UPDATE SET epoch = excluded.epoch, route = excluded.route"
+            ),
+            &commit.routes,
+            |(id, route)| [encode_id(id), values![self.storable(&route.to_json())]].concat(),
         ));
-        if !statements.is_empty() {
-            self.write_all(statements).await?;
+        statements.extend(with_rows(
+            &format!(
+                "WITH new(id, name) AS (VALUES {{rows}})
+                 INSERT INTO sink_names(id, name, epoch) SELECT id, name, {epoch} FROM new WHERE {is_appended}
+                 ON CONFLICT(id) DO UPDATE SET name = excluded.name, epoch = excluded.epoch"
+            ),
+            &commit.names,
+            |(id, name)| values![&**id, &**name],
+        ));
+        statements.extend(with_rows(
+            &format!(
+                "WITH new(sink, tenant, successor, is_ordered) AS (VALUES {{rows}})
+                 INSERT INTO transfers(sink, tenant, successor, is_ordered, is_from_file, revision, began_at, epoch)
+                 SELECT sink, tenant, successor, CAST(is_ordered AS bigint), 0, 0, {}, {epoch} FROM new WHERE {is_appended}",
+                self.now()
+            ),
+            &commit.transfers,
+            |Transfer { from, successor, is_ordered }| {
+                let is_ordered = u8::from(*is_ordered).to_string();
+                values![&*from.sink, from.tenant.as_deref(), successor.as_deref(), is_ordered]
+            },
+        ));
+        Ok(!self.write_all(statements).await?[1].is_empty())
+    }
+
+    async fn legacy_history(&self) -> Result<History> {
+        let mut history = History::default();
+        for row in self
+            .read(Statement::new("SELECT * FROM route_history", Vec::new()))
+            .await?
+        {
+            history.routes.push((decode_id(&row)?, row.get("history")?));
+            history.revision = history.revision.max(row.get("revision")?);
         }
-        Ok(())
+        for row in self
+            .read(Statement::new("SELECT * FROM tenant_sinks", Vec::new()))
+            .await?
+        {
+            history
+                .tenant_sinks
+                .push((row.get("tenant")?, row.get("sink")?));
+        }
+        Ok(history)
+    }
+
+    async fn require_sink_ids(&self) -> Result<()> {
+        self.enable(Feature::SinkIds).await
     }
 
     async fn transfers(&self) -> Result<Vec<OpenTransfer>> {
@@ -83,9 +168,7 @@ impl<D: Database> RouteRecords for D {
                 Vec::new(),
             ))
             .await?;
-        rows.iter()
-            .map(|row| decode_transfer(row, self.now()))
-            .collect()
+        rows.iter().map(decode_transfer).collect()
     }
 
     async fn transfers_with_backlog(&self) -> Result<HashSet<i64>> {
@@ -108,6 +191,10 @@ impl<D: Database> RouteRecords for D {
         self.write(Statement::new(sql, Vec::new())).await.map(drop)
     }
 
+    async fn finish_writes(&self) -> Result<()> {
+        self.lanes(|_| ()).await
+    }
+
     async fn set_holds(&self, holds: HashSet<Scope>) -> Result<()> {
         if self.lanes(move |lanes| lanes.set_holds(holds)).await? {
             self.notify_due();
@@ -115,35 +202,60 @@ impl<D: Database> RouteRecords for D {
         Ok(())
     }
 
-    async fn paused_sinks(&self) -> Result<HashSet<Arc<str>>> {
+    async fn paused_sinks(&self) -> Result<HashSet<SinkId>> {
         self.lanes(|lanes| lanes.pauses().sinks.keys().cloned().collect())
             .await
+    }
+
+    async fn pause_sink(&self, sink: &SinkId, is_paused: bool) -> Result<()> {
+        set_paused(self, vec![sink.clone()], is_paused).await
+    }
+
+    async fn pause_tenant(&self, tenant: &str) -> Result<()> {
+        self.set_tenant_paused(tenant, true).await
     }
 
     async fn pending_before(
         &self,
         scope: &Scope,
-        before: Option<&PendingDelivery>,
-    ) -> Result<Vec<PendingDelivery>> {
+        before: Option<&Cursor>,
+    ) -> Result<Vec<Delivery>> {
         let sink = &*scope.sink;
-        let at = |last: &PendingDelivery| values![sink, &*last.tenant, last.due, last.hook];
+        let at = |last: &Cursor| values![sink, &*last.tenant, last.due, last.hook];
         let (range, values) = match (scope.tenant.as_deref(), before) {
             (None, None) => ("", values![sink]),
             (None, Some(last)) => ("AND (tenant, due, hook) < ($2, $3, $4)", at(last)),
             (Some(tenant), None) => ("AND tenant = $2", values![sink, tenant]),
             (Some(_), Some(last)) => ("AND tenant = $2 AND (due, hook) < ($3, $4)", at(last)),
         };
-        // `hooks` comes first, in the order in which retention locks the tables.
-        let sql = format!(
-            "SELECT d.*, h.id, h.source, length(h.body) AS body_bytes
-             FROM hooks h JOIN (
-                 SELECT hook, tenant, due, attempts, first_at, maybe_stored, replay FROM deliveries
-                 WHERE state = {Pending} AND sink = $1 {range}
-                 ORDER BY tenant DESC, due DESC, hook DESC LIMIT {PAGE}) d ON h.seq = d.hook
-             ORDER BY d.tenant DESC, d.due DESC, d.hook DESC"
+        page(
+            self,
+            Pending,
+            range,
+            "tenant DESC, due DESC, hook DESC",
+            values,
+        )
+        .await
+    }
+
+    async fn dead_before(&self, scope: &Scope, before: Option<&Cursor>) -> Result<Vec<Delivery>> {
+        let (due, hook) = before.map_or((i64::MAX, 0), |last| (last.due, last.hook));
+        let range = "AND tenant = coalesce($2, tenant) AND (due, hook) < ($3, $4)";
+        let values = values![&*scope.sink, scope.tenant.as_deref(), due, hook];
+        page(self, Dead, range, "due DESC, hook DESC", values).await
+    }
+
+    async fn sinks_with_dead_letters(&self) -> Result<HashSet<SinkId>> {
+        self.sinks_with_dead().await
+    }
+
+    async fn count_pending(&self, scope: &Scope, source: &str) -> Result<i64> {
+        let from = format!(
+            "deliveries d WHERE state = {Pending} AND sink = $1 AND tenant = $2
+                 AND (SELECT source FROM hooks WHERE seq = d.hook) = $3"
         );
-        let rows = self.read(Statement::new(sql, values)).await?;
-        rows.iter().map(decode_pending).collect()
+        let values = values![&*scope.sink, scope.tenant.as_deref(), source];
+        count(self, &from, values, i64::MAX as usize).await
     }
 
     async fn read_hooks(&self, hooks: &[i64]) -> Result<HashMap<i64, Envelope>> {
@@ -165,7 +277,7 @@ impl<D: Database> RouteRecords for D {
             .collect())
     }
 
-    async fn sinks_of_hooks(&self, hooks: &[i64]) -> Result<HashMap<i64, Vec<Arc<str>>>> {
+    async fn sinks_of_hooks(&self, hooks: &[i64]) -> Result<HashMap<i64, Vec<SinkId>>> {
         let mut sinks = HashMap::<i64, Vec<_>>::new();
         for row in read_in(self, "SELECT hook, sink FROM deliveries WHERE hook", hooks).await? {
             sinks
@@ -176,36 +288,97 @@ impl<D: Database> RouteRecords for D {
         Ok(sinks)
     }
 
-    async fn tenants_changed_since(&self, revision: i64) -> Result<HashSet<Arc<str>>> {
-        let sql = "SELECT tenant FROM config_log WHERE revision > $1 AND tenant <> ''";
-        let rows = self.read(Statement::new(sql, values![revision])).await?;
-        rows.iter().map(|row| row.get("tenant")).collect()
+    async fn end_backoffs(&self, sink: &SinkId) -> Result<usize> {
+        end_backoffs(self, sink, PAGE).await
     }
 
-    async fn end_backoffs(&self, sink: &str) -> Result<usize> {
-        end_backoffs(self, sink, PAGE).await
+    async fn sinks_with_blocked_keys(&self) -> Result<Vec<SinkId>> {
+        // One index lookup for each sink.
+        let sql = "WITH RECURSIVE sinks(sink) AS (
+                       SELECT min(sink) FROM key_queue WHERE is_head = 1
+                       UNION ALL
+                       SELECT (SELECT min(k.sink) FROM key_queue k WHERE is_head = 1 AND k.sink > s.sink)
+                       FROM sinks s WHERE s.sink IS NOT NULL)
+                   SELECT sink FROM sinks WHERE sink IS NOT NULL";
+        let rows = self.read(Statement::new(sql, Vec::new())).await?;
+        rows.iter().map(|row| row.get("sink")).collect()
+    }
+
+    async fn unblock_keys(&self, sink: &SinkId) -> Result<usize> {
+        let select = format!(
+            "SELECT q.hook FROM key_queue head JOIN key_queue q
+                 ON q.is_head = 0 AND q.sink = head.sink AND q.tenant = head.tenant AND q.key = head.key
+             WHERE head.is_head = 1 AND head.sink = $1 LIMIT {PAGE}"
+        );
+        let rows = self.read(Statement::new(select, values![&**sink])).await?;
+        let hooks: Vec<i64> = rows
+            .iter()
+            .map(|row| row.get("hook"))
+            .collect::<Result<_>>()?;
+        let selected = format!("sink = $1 AND hook IN ({})", list(hooks.iter().copied()));
+        let restore = "due = coalesce((SELECT q.due FROM key_queue q WHERE q.hook = deliveries.hook AND q.sink = $1), due)";
+        let condition = format!("due = {BLOCKED} AND {selected}");
+        let leave = format!("DELETE FROM key_queue WHERE is_head = 0 AND {selected}");
+        let update = Update {
+            skip_claimed: Some(sink.clone()),
+            then: vec![Statement::new(leave, values![&**sink])],
+            ..Update::new(Pending, Pending, restore, &condition, values![&**sink])
+        };
+        if !hooks.is_empty() {
+            self.update(update).await?;
+        }
+        Ok(hooks.len())
     }
 }
 
-/// One statement for each batch of items, in which `{rows}` is a list of parameters for each item.
-pub(super) fn with_rows<T>(
-    sql: &str,
-    items: &[T],
-    encode: impl Fn(&T) -> Vec<Value>,
-) -> Vec<Statement> {
-    let statements = items.chunks(BULK_BATCH).map(|batch| {
-        let (mut rows, mut values) = (Vec::new(), Vec::new());
-        for item in batch {
-            let first = values.len() + 1;
-            values.extend(encode(item));
-            let parameters: Vec<_> = (first..=values.len())
-                .map(|number| format!("${number}"))
-                .collect();
-            rows.push(format!("({})", parameters.join(", ")));
-        }
-        Statement::new(sql.replace("{rows}", &rows.join(", ")), values)
-    });
-    statements.collect()
+/// Ends a tenant: its hooks so far no longer count toward its backlog, or belong to a later tenant
+/// with its name. The caller holds the lock of `encryption`.
+pub(super) fn end_tenant<D: Database>(db: &D, tenant: &str) -> Vec<Statement> {
+    let latest = "FROM route_log ORDER BY epoch DESC LIMIT 1";
+    let append = format!(
+        "INSERT INTO route_log(epoch, nonce, author)
+         VALUES(coalesce((SELECT epoch {latest}), 0) + 1, $1, coalesce((SELECT author {latest}), 0))"
+    );
+    let end = format!(
+        "INSERT INTO ended_tenants AS e(tenant, last_hook, at, epoch) VALUES($1, {}, $2, (SELECT epoch {latest}))
+         ON CONFLICT(tenant) DO UPDATE SET last_hook = {}(e.last_hook, excluded.last_hook), at = excluded.at, epoch = excluded.epoch",
+        D::LAST_HOOK,
+        D::GREATEST,
+    );
+    let reset = "DELETE FROM backlog_bytes WHERE coalesce(nullif(tenant, ''), 'default') = $1";
+    vec![
+        Statement::new(append, values![fastrand::i64(..)]),
+        Statement::new("DELETE FROM repeats WHERE tenant = $1", values![tenant]),
+        Statement::new(
+            format!("SELECT 1 FROM backlog_scan {}", D::FOR_UPDATE),
+            Vec::new(),
+        ),
+        Statement::new(D::EXCLUDE_BACKLOG_COUNTS, Vec::new()),
+        Statement::new(end, values![tenant, db.now()]),
+        Statement::new(reset, values![tenant]),
+    ]
+}
+
+/// One [`PAGE`] of the deliveries of the sink `$1`.
+async fn page(
+    db: &impl Database,
+    state: DeliveryState,
+    range: &str,
+    order: &str,
+    values: Vec<Value>,
+) -> Result<Vec<Delivery>> {
+    // `hooks` comes first, in the order in which retention locks the tables.
+    let sql = format!(
+        "SELECT * FROM (
+             SELECT d.*, h.id, h.source, length(h.body) AS body_bytes
+             FROM hooks h JOIN (
+                 SELECT hook, sink, tenant, due, origin, attempts, first_at, maybe_stored, replay FROM deliveries
+                 WHERE state = {state} AND sink = $1 {range}
+                 ORDER BY {order} LIMIT {PAGE}) d ON h.seq = d.hook) page
+         ORDER BY {order}"
+    );
+    let rows = db.read(Statement::new(sql, values)).await?;
+    rows.iter().map(decode_delivery).collect()
 }
 
 /// Runs a query that ends with a column, for the rows in which it has one of these values.
@@ -224,27 +397,18 @@ fn encode_id(id: &RouteId) -> Vec<Value> {
     }
 }
 
-fn decode_history(row: &Row) -> Result<StoredHistory> {
-    let id = match &*row.get::<String>("kind")? {
+fn decode_id(row: &Row) -> Result<RouteId> {
+    Ok(match &*row.get::<String>("kind")? {
         SOURCE => RouteId::Source(row.get("id")?),
         _ => RouteId::Tenant(row.get("id")?),
-    };
-    let history = serde_json::from_str(&row.get::<String>("history")?)
-        .inspect_err(
-            |error| tracing::warn!(route = ?id, %error, "ignoring a corrupt route history"),
-        )
-        .unwrap_or_default();
-    Ok(StoredHistory {
-        id,
-        revision: row.get("revision")?,
-        history,
     })
 }
 
-fn decode_transfer(row: &Row, now: i64) -> Result<OpenTransfer> {
+fn decode_transfer(row: &Row) -> Result<OpenTransfer> {
     Ok(OpenTransfer {
         id: row.get("id")?,
-        age_ms: now - row.get::<i64>("began_at")?,
+        epoch: row.get("epoch")?,
+        began_at: row.get("began_at")?,
         transfer: Transfer {
             from: Scope {
                 sink: row.get("sink")?,
@@ -252,25 +416,27 @@ fn decode_transfer(row: &Row, now: i64) -> Result<OpenTransfer> {
             },
             successor: row.get("successor")?,
             is_ordered: row.get::<i64>("is_ordered")? != 0,
-            is_from_file: row.get::<i64>("is_from_file")? != 0,
-            revision: row.get("revision")?,
         },
     })
 }
 
-fn decode_pending(row: &Row) -> Result<PendingDelivery> {
+/// The columns that [`page`] selects.
+pub(super) fn decode_delivery(row: &Row) -> Result<Delivery> {
     let mut tries = Tries::default();
     tries.attempts = row.get::<i64>("attempts")? as u32;
     tries.first_at = row.get::<Option<i64>>("first_at")?.map(i64::cast_unsigned);
     tries.maybe_stored = row.get::<i64>("maybe_stored")? != 0;
-    Ok(PendingDelivery {
-        hook: row.get("hook")?,
+    Ok(Delivery {
+        key: Key::new(row.get("hook")?, 0),
         id: row.get("id")?,
+        sink: row.get("sink")?,
+        origin: Origin::from_number(row.get("origin")?),
         source: row.get("source")?,
         tenant: row.get("tenant")?,
         due: row.get("due")?,
-        body_bytes: row.get("body_bytes")?,
+        body_bytes: row.get::<i64>("body_bytes")? as usize,
         tries,
         replay: row.get("replay")?,
+        envelope: None,
     })
 }

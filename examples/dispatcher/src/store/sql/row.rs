@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use dispatch_api::message::EnvelopeId;
 
+use super::Database;
 use crate::store::model::{ConfigKey, DeliveryState, Result, StoreError};
 
 /// A parameter, or a column of a row.
@@ -143,4 +144,9 @@ pub(super) fn decode_key(row: &Row) -> Result<ConfigKey> {
         tenant: row.get("tenant")?,
         source: row.get("name")?,
     })
+}
+
+/// The name of the sink whose id is in the column `sink`.
+pub(super) fn sink_name(db: &impl Database, row: &Row) -> Result<String> {
+    Ok(db.sinks().label(&row.get("sink")?).to_string())
 }

@@ -1,6 +1,6 @@
 //! The store interface, implemented for SQLite.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use super::disk::DiskFault;
 use super::statements::{execute, run};
 use super::writer::{Command, Writer};
 use super::{MOST_QUEUED, Sqlite, dedupe, open, retention};
+use crate::routing::{Router, RouterState, SinkId, Target};
 use crate::store::backend::{Backend, Cluster};
 use crate::store::figures::Counts;
 use crate::store::lanes::Lanes;
@@ -35,11 +36,11 @@ impl Backend for Sqlite {
     async fn add_deliveries(
         &self,
         id: EnvelopeId,
-        sinks: &[Arc<str>],
+        targets: &[Target],
         replay: EnvelopeId,
     ) -> Result<usize> {
-        let (sinks, replay) = (sinks.to_vec(), replay.to_string());
-        self.commit(move |writer, effects| writer.add_sinks(id, &sinks, &replay, effects))
+        let (targets, replay) = (targets.to_vec(), replay.to_string());
+        self.commit(move |writer, effects| writer.add_targets(id, &targets, &replay, effects))
             .await
     }
 
@@ -56,7 +57,7 @@ impl Backend for Sqlite {
     }
 
     async fn release(&self, hook: NewHook, replay: Option<&str>) -> Result<Option<Kept>> {
-        let replay = replay.map(str::to_owned);
+        let (hook, replay) = (hook.place(self.router()).await?, replay.map(str::to_owned));
         self.commit(move |writer, effects| {
             let delete = "DELETE FROM quarantine WHERE id = ?1";
             if execute(&writer.db, delete, [hook.envelope.id().as_bytes()])? == 0 {
@@ -96,6 +97,7 @@ impl Backend for Sqlite {
     }
 
     async fn close(&self) -> Result<()> {
+        self.router().close().await;
         sql::activity::close(self).await;
         self.ask(Command::Close).await?
     }
@@ -114,6 +116,10 @@ impl Backend for Sqlite {
         fault.or(is_failing.then_some("cannot_write"))
     }
 
+    fn router(&self) -> Router<'_> {
+        Router::new(self)
+    }
+
     fn cluster(&self) -> Option<&dyn Cluster> {
         None
     }
@@ -124,9 +130,20 @@ impl Database for Sqlite {
     const FOR_UPDATE: &str = "";
     const GREATEST: &str = "max";
     const RECENT_ACTIVITY: Option<&str> = None;
+    const LAST_HOOK: &str = "max(coalesce((SELECT max(seq) FROM hooks), 0), coalesce((SELECT max(seq) FROM dedupe_keys), 0))";
+    const EXCLUDE_BACKLOG_COUNTS: &str = "SELECT 1";
 
     fn contains(column: &str) -> String {
         format!("instr({column}, ?) > 0")
+    }
+
+    fn sinks(&self) -> &RouterState {
+        &self.shared.routing
+    }
+
+    async fn sinks_with_dead(&self) -> Result<HashSet<SinkId>> {
+        self.lanes(|lanes| lanes.with_dead_letters().cloned().collect())
+            .await
     }
 
     fn recorder(&self) -> &Recorder {

@@ -24,10 +24,10 @@ pub(super) fn create_triggers(db: &Connection) -> rusqlite::Result<()> {
         ("UPDATE", "new", format!("({new} - {old})")),
         ("DELETE", "old", format!("-{old}")),
     ] {
-        let size = delivery_size(row);
+        let (size, is_counted) = (delivery_size(row), is_of_current_tenant(row));
         db.execute_batch(&format!(
             "CREATE TEMP TRIGGER IF NOT EXISTS count_backlog_on_{event} AFTER {event} ON main.deliveries
-             WHEN {change} <> 0 AND {row}.hook > (SELECT unmeasured_to FROM backlog_scan)
+             WHEN {change} <> 0 AND {row}.hook > (SELECT unmeasured_to FROM backlog_scan) AND {is_counted}
              BEGIN
                  INSERT INTO backlog_bytes VALUES({row}.tenant, {change} * {size}) {ACCUMULATE};
              END"
@@ -51,10 +51,10 @@ pub(super) fn scan(db: &Connection) -> rusqlite::Result<bool> {
                        (SELECT hook - 1 FROM deliveries WHERE hook <= ?1 ORDER BY hook DESC LIMIT 1 OFFSET ?2), 0)";
     execute(db, advance, [last, SCAN_BATCH])?;
     let rest = unmeasured_to(db)?.unwrap_or(0);
-    let size = delivery_size("d");
+    let (size, is_counted) = (delivery_size("d"), is_of_current_tenant("d"));
     let add = format!(
         "INSERT INTO backlog_bytes SELECT tenant, sum({size}) FROM deliveries d
-         WHERE hook > ?1 AND hook <= ?2 AND state IN ({Pending}, {Dead})
+         WHERE hook > ?1 AND hook <= ?2 AND state IN ({Pending}, {Dead}) AND {is_counted}
          GROUP BY tenant {ACCUMULATE}"
     );
     execute(db, &add, [rest, last])?;
@@ -65,5 +65,12 @@ pub(super) fn scan(db: &Connection) -> rusqlite::Result<bool> {
 fn delivery_size(row: &str) -> String {
     format!(
         "max(coalesce((SELECT length(body) FROM hooks WHERE seq = {row}.hook), 0), {MIN_DELIVERY_BYTES})"
+    )
+}
+
+/// The deliveries of a deleted tenant do not count toward the backlog of its namesake.
+fn is_of_current_tenant(row: &str) -> String {
+    format!(
+        "{row}.hook > coalesce((SELECT last_hook FROM ended_tenants WHERE tenant = coalesce(nullif({row}.tenant, ''), 'default')), 0)"
     )
 }

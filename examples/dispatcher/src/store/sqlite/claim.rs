@@ -3,12 +3,13 @@
 use std::sync::{Arc, LazyLock};
 
 use dispatch_api::Envelope;
-use dispatch_api::dispatch::{Claim, DueDelivery, Tries};
+use dispatch_api::dispatch::{DueDelivery, Tries};
 use dispatch_api::message::EnvelopeId;
 use rusqlite::{Connection, ErrorCode, Row, params};
 
 use super::writer::Writer;
-use crate::store::lanes::{Claimed, LONGEST_TURN, LaneKey, Place, optional};
+use crate::routing::{Delivery, Gate, Origin, Target};
+use crate::store::lanes::{Claimed, LONGEST_TURN, LaneKey, Place};
 use crate::store::model::DeliveryState::Pending;
 use crate::store::model::{BLOCKED, corrupt};
 use crate::store::{Key, request};
@@ -22,7 +23,7 @@ const MAX_KEYED_BYTES: usize = 8 << 20;
 /// The deliveries of a lane that are not blocked, from a position on.
 static LANE: LazyLock<String> = LazyLock::new(|| {
     format!(
-        "SELECT due, hook, attempts, first_at, maybe_stored, replay FROM deliveries INDEXED BY due
+        "SELECT due, hook, attempts, first_at, maybe_stored, replay, origin FROM deliveries INDEXED BY due
          WHERE state = {Pending} AND sink = ?1 AND tenant = ?2 AND (due, hook) >= (?3, ?4) AND due < {BLOCKED}
          ORDER BY due, hook"
     )
@@ -34,11 +35,12 @@ struct PendingRow {
     hook: i64,
     tries: Tries,
     replay: Option<String>,
+    origin: Origin,
 }
 
 impl PendingRow {
     fn decode(row: &Row<'_>) -> rusqlite::Result<Self> {
-        let (due, hook, attempts, first_at, maybe_stored, replay) = row.try_into()?;
+        let (due, hook, attempts, first_at, maybe_stored, replay, origin) = row.try_into()?;
         let mut tries = Tries::default();
         tries.attempts = attempts;
         tries.first_at = Option::map(first_at, i64::cast_unsigned);
@@ -48,6 +50,7 @@ impl PendingRow {
             hook,
             tries,
             replay,
+            origin: Origin::from_number(origin),
         })
     }
 
@@ -56,10 +59,7 @@ impl PendingRow {
     }
 
     fn key(&self) -> Key {
-        Key {
-            hook: self.hook,
-            node: 0,
-        }
+        Key::new(self.hook, 0)
     }
 
     fn claimed(&self) -> Claimed {
@@ -69,9 +69,14 @@ impl PendingRow {
         }
     }
 
-    fn into_delivery(self, envelope: Envelope, sink: Arc<str>) -> DueDelivery<Key> {
-        let delivery = DueDelivery::new(self.key(), envelope, sink);
-        delivery.with_tries(self.tries).with_replay_id(self.replay)
+    fn into_delivery(self, envelope: Envelope, sink: Arc<str>) -> Delivery {
+        let origin = self.origin;
+        let delivery = Delivery::of(self.key(), envelope, Target { sink, origin });
+        Delivery {
+            tries: self.tries,
+            replay: self.replay,
+            ..delivery
+        }
     }
 }
 
@@ -89,7 +94,7 @@ struct Round {
 
 impl Writer {
     /// Hands out what is due: tenants round-robin, and each tenant's deliveries in order.
-    pub(super) fn claim(&mut self, claim: &mut Claim<Key>) -> rusqlite::Result<()> {
+    pub(super) fn claim(&mut self, claim: &mut Gate) -> rusqlite::Result<()> {
         self.lanes.report_recalls(claim);
         let mut round = Round {
             now: self.now(),
@@ -109,14 +114,14 @@ impl Writer {
         round.error.map_or(Ok(()), Err)
     }
 
-    fn claim_lanes(&mut self, claim: &mut Claim<Key>, round: &mut Round) {
+    fn claim_lanes(&mut self, claim: &mut Gate, round: &mut Round) {
         loop {
             let before = round.claimed;
             round.unkeyed.clear();
-            let left = |sink: &str, tenant: &str| claim.left(sink, optional(tenant));
+            let left = |sink: &Arc<str>, tenant: &str| claim.left(sink, tenant);
             let (due, next) = self.lanes.due(round.now, |sink| claim.left_at(sink), left);
             for (remaining, (lane, first)) in (1..=due.len()).rev().zip(due) {
-                let left = claim.left(&lane.0, optional(&lane.1));
+                let left = claim.left(&lane.0, &lane.1);
                 if left == 0 {
                     continue;
                 }
@@ -135,21 +140,23 @@ impl Writer {
 
     fn claim_lane(
         &mut self,
-        claim: &mut Claim<Key>,
+        claim: &mut Gate,
         lane: &LaneKey,
         first: Place,
         turn: usize,
         round: &mut Round,
     ) -> rusqlite::Result<()> {
         let (sink, tenant) = lane;
-        let is_strict = claim.is_strict(sink);
+        let is_strict = claim.is_strict(sink, tenant);
+        let skipped = claim.skipped_sources(sink, tenant);
         let (mut claimed, mut next, mut unreadable) = (0, None, Vec::new());
         let mut statement = self.db.prepare_cached(&LANE)?;
         let from = params![sink, tenant, first.0, first.1];
         for row in statement.query_map(from, PendingRow::decode)? {
             let row = row?;
             let key = (row.hook, Arc::clone(sink));
-            if self.lanes.claimed.contains_key(&key) {
+            if self.lanes.claimed.contains_key(&key) || is_of_source(&self.db, row.hook, &skipped)?
+            {
                 continue;
             }
             next = Some(row.place());
@@ -157,7 +164,7 @@ impl Writer {
                 round.next_due = Some(round.next_due.map_or(row.due, |due| due.min(row.due)));
                 break;
             }
-            if claimed == turn || claim.left(sink, optional(tenant)) == 0 {
+            if claimed == turn || claim.left(sink, tenant) == 0 {
                 break;
             }
             if is_strict && !self.is_in_key_queue(row.hook, sink)? {
@@ -190,7 +197,7 @@ impl Writer {
     }
 
     /// Enters the next due deliveries of the stopped lanes in their key queues.
-    fn assign_keys(&self, claim: &Claim<Key>, round: &Round) -> rusqlite::Result<()> {
+    fn assign_keys(&self, claim: &Gate, round: &Round) -> rusqlite::Result<()> {
         let share = MAX_PER_CLAIM.div_ceil(round.unkeyed.len());
         for (lane, first) in &round.unkeyed {
             let (sink, tenant) = lane;
@@ -263,16 +270,28 @@ pub(super) fn pending_after(
     sink: &str,
 ) -> rusqlite::Result<Vec<DueDelivery<Key>>> {
     let mut statement = db.prepare_cached(&format!(
-        "SELECT due, hook, attempts, first_at, maybe_stored, NULL AS replay, sink FROM deliveries
+        "SELECT due, hook, attempts, first_at, maybe_stored, NULL AS replay, origin, sink FROM deliveries
          WHERE state = {Pending} AND (hook, sink) > (?1, ?2)
          ORDER BY hook, sink LIMIT 100"
     ))?;
     let rows = statement.query_map(params![hook, sink], |row| {
-        let (pending, sink) = (PendingRow::decode(row)?, row.get("sink")?);
+        let (pending, sink) = (PendingRow::decode(row)?, row.get::<_, Arc<str>>("sink")?);
         let envelope = read_hook(db, pending.hook)?.ok();
-        Ok(envelope.map(|envelope| pending.into_delivery(envelope, sink)))
+        Ok(envelope.map(|envelope| {
+            DueDelivery::new(pending.key(), envelope, sink).with_tries(pending.tries)
+        }))
     })?;
     rows.filter_map(Result::transpose).collect()
+}
+
+fn is_of_source(db: &Connection, hook: i64, sources: &[String]) -> rusqlite::Result<bool> {
+    for source in sources {
+        let mut select = db.prepare_cached("SELECT 1 FROM hooks WHERE seq = ?1 AND source = ?2")?;
+        if select.exists(params![hook, source])? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Reads a hook; says what is wrong with a damaged one.

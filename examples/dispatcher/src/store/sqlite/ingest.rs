@@ -1,15 +1,14 @@
 //! Inserts hooks and detects duplicates.
 
-use std::sync::Arc;
-
 use dispatch_api::message::EnvelopeId;
 use rusqlite::{OptionalExtension as _, params};
 
 use super::dedupe::{self, DedupeKey, Holder};
 use super::statements::execute;
 use super::writer::{Effects, Writer};
+use crate::routing::{Origin, Target};
 use crate::store::lanes::Place;
-use crate::store::model::DeliveryState::{Dead, Discarded, Pending};
+use crate::store::model::DeliveryState::{self, Dead, Delivered, Discarded, Pending};
 use crate::store::sql::{Update, Value, values};
 use crate::store::{Kept, NewHook, request};
 
@@ -62,7 +61,7 @@ impl Writer {
         }
         self.last_hook = seq;
         let tenant = envelope.tenant_id().unwrap_or_default();
-        self.add_deliveries(&hook.sinks, tenant, (now, seq), replay, effects)?;
+        self.add_deliveries(hook.targets(), tenant, (now, seq), replay, effects)?;
         self.shared.backlog.add(&hook);
         effects.fresh.push((seq, hook.envelope));
         Ok(Kept::New)
@@ -116,18 +115,18 @@ impl Writer {
             }
         }
         if hook.adds_sinks
-            && self.add_deliveries(&hook.sinks, &tenant, (now, seq), None, effects)?
+            && self.add_deliveries(hook.targets(), &tenant, (now, seq), None, effects)?
         {
             return Ok(Kept::New);
         }
         Ok(Kept::Repeat(original))
     }
 
-    /// Adds deliveries to a stored hook. Returns how many it lacked.
-    pub(super) fn add_sinks(
+    /// Adds deliveries to a stored hook. Returns how many it lacked, or requeued for a directed one.
+    pub(super) fn add_targets(
         &self,
         id: EnvelopeId,
-        sinks: &[Arc<str>],
+        targets: &[Target],
         replay: &str,
         effects: &mut Effects,
     ) -> rusqlite::Result<usize> {
@@ -135,9 +134,19 @@ impl Writer {
             return Ok(0);
         };
         let (place, mut added) = ((self.now(), seq), 0);
-        for sink in sinks.chunks(1) {
-            added +=
-                usize::from(self.add_deliveries(sink, &tenant, place, Some(replay), effects)?);
+        for target in targets {
+            let one = std::slice::from_ref(target);
+            if self.add_deliveries(one, &tenant, place, Some(replay), effects)? {
+                added += 1;
+            } else if target.origin == Origin::Directed {
+                added += self.revive(
+                    target,
+                    &[Delivered, Dead, Discarded],
+                    place,
+                    Some(replay),
+                    effects,
+                )?;
+            }
         }
         if added > 0 {
             execute(
@@ -147,6 +156,34 @@ impl Writer {
             )?;
         }
         Ok(added)
+    }
+
+    /// Requeues the hook's delivery to a target if it is in one of these states. Returns how many.
+    pub(super) fn revive(
+        &self,
+        target: &Target,
+        states: &[DeliveryState],
+        (due, hook): Place,
+        replay: Option<&str>,
+        effects: &mut Effects,
+    ) -> rusqlite::Result<usize> {
+        let mut revived = 0;
+        for state in states {
+            let values = values![due, replay, hook, &*target.sink];
+            revived += self.update(
+                Update::requeue(*state, "hook = $3 AND sink = $4", values),
+                effects,
+            )?;
+        }
+        if revived > 0 {
+            let sql = "UPDATE deliveries SET origin = ?3 WHERE hook = ?1 AND sink = ?2";
+            execute(
+                &self.db,
+                sql,
+                params![hook, target.sink, target.origin as i64],
+            )?;
+        }
+        Ok(revived)
     }
 
     fn find(&self, id: EnvelopeId) -> rusqlite::Result<Option<StoredHook>> {
@@ -166,17 +203,25 @@ impl Writer {
     /// Adds a delivery for each sink that the hook has none for. Returns whether it added any.
     pub(super) fn add_deliveries(
         &self,
-        sinks: &[Arc<str>],
+        targets: &[Target],
         tenant: &str,
         (due, hook): Place,
         replay: Option<&str>,
         effects: &mut Effects,
     ) -> rusqlite::Result<bool> {
-        let sql = "INSERT OR IGNORE INTO deliveries(hook, sink, tenant, state, due, replay)
-                   VALUES(?1, ?2, ?3, ?4, ?5, ?6)";
+        let sql = "INSERT OR IGNORE INTO deliveries(hook, sink, tenant, state, due, replay, origin)
+                   VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7)";
         let mut is_any_added = false;
-        for sink in sinks {
-            let row = params![hook, sink, tenant, Pending as i64, due, replay];
+        for Target { sink, origin } in targets {
+            let row = params![
+                hook,
+                sink,
+                tenant,
+                Pending as i64,
+                due,
+                replay,
+                *origin as i64
+            ];
             if execute(&self.db, sql, row)? > 0 {
                 is_any_added = true;
                 effects.sink(sink).counts.pending += 1;

@@ -45,6 +45,7 @@ use super::model::{DeliveryState, Transition};
 use super::secrets::SecretsKeys;
 use super::sql::{Database as _, Recorder, SearchState, Update, Value, values};
 use super::{Kept, Key, Location, NewHook, Settings, StoreError};
+use crate::routing::{Router, RouterState};
 
 /// What a hook takes on the disk beside its body, about.
 const HOOK_BYTES: usize = 1_024;
@@ -100,6 +101,7 @@ struct Shared {
     /// The same for quarantined requests.
     quarantine_space: AtomicI64,
     backlog: BacklogSizes,
+    routing: Arc<RouterState>,
     recorder: Recorder,
     search: SearchState,
     secrets_keys: SecretsKeys,
@@ -203,10 +205,13 @@ impl Sqlite {
             return Err(StoreError::Unavailable("the disk is nearly full".into()));
         }
         let queued = Queued::add(&self.shared, hooks.len())?;
-        let hooks: Vec<_> = hooks.into_iter().map(EncodedHook::from).collect();
+        let mut placed = Vec::with_capacity(hooks.len());
+        for hook in hooks {
+            placed.push(EncodedHook::from(hook.place(Router::new(self)).await?));
+        }
         self.commit(move |writer, effects| {
             drop(queued);
-            let kept = hooks
+            let kept = placed
                 .into_iter()
                 .map(|hook| writer.insert(hook, None, effects));
             let kept = kept.collect::<rusqlite::Result<_>>()?;
@@ -259,10 +264,15 @@ impl Sqlite {
         behind: Option<&DueDelivery<Key>>,
     ) -> Result<Vec<DueDelivery<Key>>, StoreError> {
         let (hook, sink) = behind.map_or((0, Arc::from("")), |last| {
-            (last.key.hook, Arc::clone(&last.sink))
+            (last.key.hook, self.shared.routing.id(&last.sink))
         });
-        self.call(move |writer| claim::pending_after(&writer.db, hook, &sink))
-            .await
+        let mut pending = self
+            .call(move |writer| claim::pending_after(&writer.db, hook, &sink))
+            .await?;
+        for delivery in &mut pending {
+            delivery.sink = self.shared.routing.label(&delivery.sink);
+        }
+        Ok(pending)
     }
 
     /// Returns once at most so many deliveries have not ended.
@@ -346,24 +356,26 @@ impl Outbox for Sqlite {
     type Key = Key;
 
     async fn claim(&self, claim: &mut Claim<Key>) -> Result<(), OutboxError> {
-        let mut asked = std::mem::take(claim);
+        let router = Router::new(self);
+        let mut gate = router.begin_claim(claim).await?;
         // What was claimed before an error is delivered.
         let claimed = self.call(move |writer| {
-            let result = writer.claim(&mut asked);
-            Ok((asked, result))
+            let result = writer.claim(&mut gate);
+            Ok((gate, result))
         });
-        let (claimed, result) = claimed.await?;
-        *claim = claimed;
+        let (gate, result) = claimed.await?;
+        router.end_claim(gate, claim).await?;
         Ok(result?)
     }
 
     async fn settle(&self, ended: &[Ended<Key>]) -> Result<(), OutboxError> {
-        let changes: Vec<_> = ended.iter().map(Transition::new).collect();
-        let settled = self.commit(move |writer, effects| {
-            let mut changes = changes.into_iter();
-            changes.try_for_each(|change| writer.settle(change, effects))
-        });
-        Ok(settled.await?)
+        let routing = &self.shared.routing;
+        let changes = ended
+            .iter()
+            .map(|ended| Transition::new(ended, routing.sink_of(&ended.delivery)));
+        self.apply(changes.collect()).await?;
+        routing.settled(ended);
+        Ok(())
     }
 
     fn supports_strict_order(&self) -> bool {
@@ -385,6 +397,7 @@ impl Outbox for Sqlite {
         tokio::select! {
             () = due => {}
             () = self.shared.due.notified() => {}
+            () = self.shared.routing.wait() => {}
         }
     }
 }

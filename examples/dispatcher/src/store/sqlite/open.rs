@@ -13,12 +13,13 @@ use super::disk::WAL_LIMIT;
 use super::path::sibling;
 
 /// Each migrates the previous version to its own.
-const MIGRATIONS: [&str; 5] = [
+const MIGRATIONS: [&str; 6] = [
     include_str!("schema-1.sql"),
     include_str!("schema-2.sql"),
     include_str!("schema-3.sql"),
     include_str!("schema-4.sql"),
     include_str!("schema-5.sql"),
+    include_str!("schema-6.sql"),
 ];
 pub(super) const VERSION: i64 = MIGRATIONS.len() as i64;
 

@@ -2,13 +2,17 @@
 //!
 //! A durable cursor passes each hook once, in acceptance order, and stops at the first that has not
 //! expired. A hook with a pending delivery or a dead letter stays behind the cursor. It is not read
-//! again until one of its deliveries finishes, which enters it in `revisits`.
+//! again until one of its deliveries finishes, which enters it in `revisits`. So does the expiry of
+//! an entry in the ledger, which protects its hook until then.
+//!
+//! An early deletion spares the hooks without deliveries by entering them in the ledger. It takes
+//! the hooks that only the ledger protects when no others are left.
 
 use std::time::Duration;
 
 use dispatch_api::plugin::RateLimitedLog;
 use metrics::counter;
-use rusqlite::{Connection, params};
+use rusqlite::{Connection, OptionalExtension as _, params};
 use tokio::time::Instant;
 
 use super::dedupe;
@@ -80,12 +84,28 @@ impl Retention {
         let transaction = db.unchecked_transaction()?;
         let mut swept = self.swept;
         let (mut deleted_early, mut cause) = (0, "");
+        let has_more_entries = self.expire_ledger(db, expired_until)?;
         let is_more = loop {
             let Some(batch) = self.next_batch(db, swept, expired_until)? else {
-                break false;
+                let Some(pressure) = self.pressure(db)? else {
+                    break has_more_entries;
+                };
+                if !self.evict_rerouted(db, now)? {
+                    break has_more_entries;
+                }
+                (deleted_early, cause) = (deleted_early + 1, pressure.cause);
+                match Instant::now() >= deadline {
+                    true => break true,
+                    false => continue,
+                }
             };
+            if batch.pressure.is_some() {
+                spare_filtered(db, batch)?;
+            }
+            let age = age_of(db, batch.last, now)?;
             let deleted = self.delete_finished(db, batch, now)?;
-            if let Some(pressure) = batch.pressure {
+            if let Some(pressure) = batch.pressure.filter(|_| deleted > 0) {
+                record_eviction(db, false, age, now)?;
                 deleted_early += deleted;
                 cause = pressure.cause;
             }
@@ -104,9 +124,51 @@ impl Retention {
         self.swept = swept;
         counter!("ankusa_store_deleted_early_total").increment(deleted_early);
         if deleted_early > 0 && self.early_deletions.due().is_some() {
-            tracing::warn!("deleting delivered hooks before store.keep has passed: {cause}");
+            tracing::warn!("deleting hooks before store.keep has passed: {cause}");
         }
         Ok(is_more)
+    }
+
+    /// Deletes some expired entries of the ledger. Returns whether there may be more.
+    fn expire_ledger(&self, db: &Connection, expired_until: i64) -> rusqlite::Result<bool> {
+        let mut select =
+            db.prepare_cached("SELECT hook FROM reroutes WHERE at <= ?1 ORDER BY at LIMIT ?2")?;
+        let hooks = select.query_map(params![expired_until, BATCH_HOOKS as i64], |row| {
+            row.get("hook")
+        })?;
+        let hooks: Vec<i64> = hooks.collect::<rusqlite::Result<_>>()?;
+        for hook in &hooks {
+            execute(
+                db,
+                "DELETE FROM reroutes WHERE hook = ?1 AND at <= ?2",
+                [*hook, expired_until],
+            )?;
+            self.released(db, *hook)?;
+        }
+        Ok(hooks.len() as u64 == BATCH_HOOKS)
+    }
+
+    /// Deletes the finished hook with the oldest entry in the ledger. Returns whether there was one.
+    fn evict_rerouted(&self, db: &Connection, now: i64) -> rusqlite::Result<bool> {
+        let mut select = db.prepare_cached(
+            "SELECT hook, NOT EXISTS(SELECT 1 FROM deliveries d WHERE d.hook = r.hook AND +state = ?1) FROM reroutes r
+             WHERE NOT EXISTS(SELECT 1 FROM deliveries d WHERE d.hook = r.hook AND +state NOT IN (?1, ?2))
+             ORDER BY at LIMIT 1",
+        )?;
+        let oldest = select.query_row([Delivered as i64, Discarded as i64], |row| {
+            <(i64, bool)>::try_from(row)
+        });
+        let Some((hook, is_undelivered)) = oldest.optional()? else {
+            return Ok(false);
+        };
+        if is_undelivered {
+            // Only its sender can still recover it.
+            dedupe::release(db, hook)?;
+        }
+        record_eviction(db, is_undelivered, age_of(db, hook, now)?, now)?;
+        execute(db, "DELETE FROM reroutes WHERE hook = ?1", [hook])?;
+        self.delete_range(db, hook - 1, hook, now)?;
+        Ok(true)
     }
 
     /// The oldest hooks to examine: one from `revisits`, or some that follow the cursor.
@@ -172,11 +234,12 @@ impl Retention {
         }))
     }
 
-    /// Deletes the hooks that have no pending delivery and no dead letter. Returns how many.
+    /// Deletes the hooks that have no pending delivery, dead letter or entry in the ledger. Returns how many.
     fn delete_finished(&self, db: &Connection, batch: Batch, now: i64) -> rusqlite::Result<u64> {
         let mut select = db.prepare_cached(
-            "SELECT hook, min(state = ?4) AS is_finished FROM deliveries
-             WHERE hook > ?1 AND hook <= ?2 AND state <> ?3
+            "SELECT hook, min(is_finished) FROM (
+                 SELECT hook, state = ?4 AS is_finished FROM deliveries WHERE hook > ?1 AND hook <= ?2 AND state <> ?3
+                 UNION ALL SELECT hook, 0 FROM reroutes WHERE hook > ?1 AND hook <= ?2)
              GROUP BY hook ORDER BY hook",
         )?;
         let values = [batch.after, batch.last, Delivered as i64, Discarded as i64];
@@ -224,6 +287,32 @@ impl Retention {
         )?;
         execute(db, "DELETE FROM hooks WHERE seq > ?1 AND seq <= ?2", range).map(i64::cast_unsigned)
     }
+}
+
+/// Enters the hooks without deliveries in the ledger, unless they are there.
+fn spare_filtered(db: &Connection, batch: Batch) -> rusqlite::Result<()> {
+    let sql = "INSERT INTO reroutes SELECT seq, '', kept_at, '[]' FROM hooks
+               WHERE seq > ?1 AND seq <= ?2 AND NOT EXISTS(SELECT 1 FROM deliveries WHERE hook = seq)
+                   AND NOT EXISTS(SELECT 1 FROM reroutes WHERE hook = seq)";
+    execute(db, sql, [batch.after, batch.last]).map(drop)
+}
+
+fn age_of(db: &Connection, hook: i64, now: i64) -> rusqlite::Result<i64> {
+    let mut select = db.prepare_cached("SELECT kept_at FROM hooks WHERE seq = ?1")?;
+    let kept_at = select
+        .query_row([hook], |row| row.get("kept_at"))
+        .optional()?;
+    Ok(now - kept_at.unwrap_or(now))
+}
+
+fn record_eviction(
+    db: &Connection,
+    is_undelivered: bool,
+    age_ms: i64,
+    now: i64,
+) -> rusqlite::Result<()> {
+    let sql = "INSERT OR REPLACE INTO evictions VALUES(?1, ?2, ?3)";
+    execute(db, sql, params![is_undelivered, now, age_ms]).map(drop)
 }
 
 /// Deletes dedupe keys for one step. Returns whether more may have expired.

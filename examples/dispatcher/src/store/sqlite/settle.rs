@@ -10,12 +10,12 @@ use rusqlite::{OptionalExtension as _, params};
 use super::Sqlite;
 use super::statements::{execute, query, run};
 use super::writer::{Effects, Writer};
+use crate::routing::{Delivery, Outcome, Peers, RouteStore, RouterState, Scope};
 use crate::store::StoreError;
 use crate::store::figures::{Counts, Failure};
 use crate::store::lanes::Claimed;
 use crate::store::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
 use crate::store::model::{BLOCKED, MAX_FAILURES, Transition};
-use crate::store::router::operations::Routing;
 use crate::store::sql::{Update, list};
 
 /// A delivery after an [`Update`].
@@ -27,12 +27,58 @@ struct Updated {
     attempts: i64,
 }
 
+impl Sqlite {
+    /// Settles claimed deliveries.
+    pub(super) async fn apply(&self, changes: Vec<Transition>) -> Result<(), StoreError> {
+        self.commit(move |writer, effects| {
+            let mut changes = changes.into_iter();
+            changes.try_for_each(|change| writer.settle(change, effects))
+        })
+        .await
+    }
+}
+
 #[async_trait]
-impl Routing for Sqlite {
+impl RouteStore for Sqlite {
+    fn router_state(&self) -> &Arc<RouterState> {
+        &self.shared.routing
+    }
+
+    async fn peers(&self) -> Result<Peers, StoreError> {
+        Ok(Peers {
+            own_id: 1,
+            started_at: self.shared.clock.began,
+            ..Peers::default()
+        })
+    }
+
+    /// Holds do not move a cursor, and only a lane's own claims pass deliveries.
+    async fn load_cursors(&self, scopes: &[Scope]) -> Result<(), StoreError> {
+        let lanes = scopes
+            .iter()
+            .cloned()
+            .filter_map(|scope| Some((scope.sink, scope.tenant?)));
+        let lanes = Vec::from_iter(lanes);
+        self.call(move |writer| {
+            for lane in &lanes {
+                if let Some(first) = writer.first_of(lane)? {
+                    writer.lanes.wake(&lane.0, &lane.1, first);
+                }
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    async fn settle_claimed(&self, outcomes: &[(Delivery, Outcome)]) -> Result<(), StoreError> {
+        self.apply(Transition::of_all(outcomes)).await
+    }
+
     async fn settle_unclaimed(
         &self,
-        transitions: Vec<Transition>,
+        outcomes: &[(Delivery, Outcome)],
     ) -> Result<HashSet<i64>, StoreError> {
+        let transitions = Transition::of_all(outcomes);
         self.commit(move |writer, effects| {
             let mut settled = HashSet::new();
             for change in transitions {
@@ -144,11 +190,28 @@ impl Writer {
             .query_row([hook], |row| row.get("kept_at"))
             .optional()?;
         let place = (kept_at.unwrap_or(claimed.due), hook);
-        if !self.add_deliveries(&change.moved_to, &change.tenant, place, replay, effects)? {
+        let mut is_any_added = false;
+        for target in &change.moved_to {
+            let one = std::slice::from_ref(target);
+            if self.add_deliveries(one, &change.tenant, place, replay, effects)? {
+                is_any_added = true;
+            } else if change.is_replaced {
+                self.revive(target, &[Dead, Discarded], place, replay, effects)?;
+            }
+        }
+        if !is_any_added {
             if !change.is_replaced {
                 return Ok(false);
             }
             self.retention.released(&self.db, hook)?;
+        }
+        if let Some(successors) = change.successors() {
+            let sql = "INSERT OR IGNORE INTO reroutes VALUES(?1, ?2, ?3, ?4)";
+            execute(
+                &self.db,
+                sql,
+                params![hook, change.sink, self.now(), successors],
+            )?;
         }
         let sql = "DELETE FROM deliveries WHERE hook = ?1 AND sink = ?2";
         execute(&self.db, sql, params![change.key.hook, change.sink])?;

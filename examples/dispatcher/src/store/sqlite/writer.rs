@@ -136,7 +136,10 @@ impl Writer {
         // The search index would hide a hook that reused the number of a deleted one.
         let indexed_to = "SELECT coalesce(max(last_hook), 0) FROM hook_blocks";
         let indexed_to = db.query_row(indexed_to, [], |row| row.get(0))?;
-        let last_hook = last_hook.max(dedupe::last_seq(&db)?);
+        // It would belong to a deleted tenant.
+        let ended_at = "SELECT coalesce(max(last_hook), 0) FROM ended_tenants";
+        let ended_at = db.query_row(ended_at, [], |row| row.get(0))?;
+        let last_hook = last_hook.max(dedupe::last_seq(&db)?).max(ended_at);
         let keys = KeyIndex::open(&db, shared.clock.now())?;
         let mut writer = Self {
             db,

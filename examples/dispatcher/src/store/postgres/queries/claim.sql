@@ -1,5 +1,5 @@
--- Claims due deliveries. $1: the lane reads as JSON; $2: the node; $3, $4: the fingerprint of its
--- file and its revision; $5: how long a rollout may take. A row without a hook reports a fenced lane.
+-- Claims due deliveries. $1: the lane reads as JSON; $2: the node; $3: its revision. A row without
+-- a hook reports a fenced lane.
 --
 -- `hooks` must be locked before `deliveries`, as in `drop_partitions`. The parser locks tables in
 -- the order of the text, and a cached plan starts with the outermost query.
@@ -7,20 +7,17 @@ WITH locked_first AS (
     SELECT FROM hooks),
 lane AS MATERIALIZED (
     -- The previous owner of a lane may have released deliveries before this node's cursor.
-    SELECT number, l.sink, l.tenant, ordering, max_rows, l.hook, CASE WHEN is_acquiring AND NOT o.is_back THEN 0 ELSE l.due END AS due,
-        -- The node has not applied the tenant's latest configuration. A hook without a tenant can be of any source.
-        EXISTS(SELECT FROM config_log c WHERE c.revision > $4 AND (c.tenant = nullif(l.tenant, '') OR (l.tenant = '' AND is_unknown)))
-        -- Another node may have the sink in its file.
-        OR (is_unknown AND EXISTS(
-            SELECT FROM nodes peer WHERE peer.routes <> $3 AND (peer.routes_at >= nodes.routes_at OR nodes.routes_at > now_ms() - $5)))
+    SELECT number, l.sink, l.tenant, ordering, max_rows, skipped, l.hook, CASE WHEN is_acquiring AND NOT o.is_back THEN 0 ELSE l.due END AS due,
+        -- The node has not applied the tenant's latest configuration.
+        EXISTS(SELECT FROM config_log c WHERE c.revision > $3 AND c.tenant = nullif(l.tenant, ''))
         -- An ordered backlog is moving into or out of the lane.
-        OR ($4 IS NOT NULL AND EXISTS(
-            SELECT FROM transfers t WHERE (t.tenant = l.tenant OR t.tenant IS NULL) AND t.is_ordered = 1 AND l.sink IN (t.sink, t.successor)))
+        OR EXISTS(
+            SELECT FROM transfers t WHERE (t.tenant = l.tenant OR t.tenant IS NULL) AND t.is_ordered = 1 AND l.sink IN (t.sink, t.successor))
         OR EXISTS(SELECT FROM tenant_pauses p WHERE p.tenant = coalesce(nullif(l.tenant, ''), 'default')) AS is_fenced
     FROM nodes, ROWS FROM (
         json_to_recordset($1::text::json) AS (
-            sink text, tenant text, due bigint, hook bigint, max_rows bigint, ordering text, is_acquiring boolean, is_unknown boolean)
-    ) WITH ORDINALITY AS l(sink, tenant, due, hook, max_rows, ordering, is_acquiring, is_unknown, number)
+            sink text, tenant text, due bigint, hook bigint, max_rows bigint, ordering text, is_acquiring boolean, skipped text[])
+    ) WITH ORDINALITY AS l(sink, tenant, due, hook, max_rows, ordering, is_acquiring, skipped, number)
     LEFT JOIN owners o ON o.sink = l.sink AND o.tenant = l.tenant
     WHERE nodes.id = $2 AND may_claim(nodes) AND (ordering = 'none' OR o.node = $2)),
 due AS MATERIALIZED (
@@ -28,6 +25,7 @@ due AS MATERIALIZED (
         SELECT d.hook, d.sink, d.due FROM deliveries d
         WHERE d.state = 0 AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
             AND (d.due, d.hook) >= (lane.due, lane.hook) AND d.due <= (SELECT now_ms())
+            AND (skipped IS NULL OR ((SELECT source FROM hooks WHERE seq = d.hook) = ANY(skipped)) IS NOT TRUE)
         ORDER BY d.due, d.hook LIMIT lane.max_rows FOR UPDATE SKIP LOCKED) d
     WHERE ordering = 'none' AND NOT is_fenced
     UNION ALL
@@ -36,6 +34,7 @@ due AS MATERIALIZED (
         SELECT d.hook, d.sink, d.due FROM deliveries d
         WHERE d.state = 0 AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
             AND (d.due, d.hook) >= (lane.due, lane.hook) AND d.due <= (SELECT now_ms())
+            AND (skipped IS NULL OR ((SELECT source FROM hooks WHERE seq = d.hook) = ANY(skipped)) IS NOT TRUE)
         ORDER BY d.due, d.hook LIMIT lane.max_rows FOR UPDATE) d
     WHERE ordering <> 'none' AND NOT is_fenced),
 sized AS MATERIALIZED (
@@ -49,9 +48,7 @@ claimed AS (
     RETURNING s.number, d.*),
 logged AS (
     INSERT INTO claim_log(node, hooks) SELECT $2, array_agg(hook) FROM claimed HAVING count(*) > 0)
-SELECT c.number, c.hook, c.due, c.attempts, c.first_at, c.maybe_stored, c.replay, h.id, h.source, h.tenant, h.request, h.body,
-    coalesce((SELECT is_head = 1 FROM key_queue q WHERE q.hook = c.hook AND q.sink = c.sink), false) AS is_head,
-    -- In the snapshot of the deliveries, so that a node that has just accepted one of them is seen.
-    EXISTS(SELECT FROM nodes WHERE coalesce(routes <> $3, id <> $2)) AS has_peers
+SELECT c.number, c.hook, c.due, c.attempts, c.first_at, c.maybe_stored, c.replay, c.origin, h.id, h.source, h.tenant, h.request, h.body,
+    coalesce((SELECT is_head = 1 FROM key_queue q WHERE q.hook = c.hook AND q.sink = c.sink), false) AS is_head
 FROM (SELECT * FROM claimed UNION ALL SELECT number, (NULL::deliveries).* FROM lane WHERE is_fenced) c
 LEFT JOIN hooks h ON h.seq = c.hook

@@ -1,5 +1,5 @@
 -- Stores hooks with their deliveries, and claims the deliveries that the node asks for.
--- $1 to $7: the columns of the hooks; $8 to $11: those of the deliveries; $12: the ids that are
+-- $1 to $7: the columns of the hooks; $8 to $11 and $16: those of the deliveries; $12: the ids that are
 -- already stored; $13: the lock timeout in milliseconds; $14, $15: the node and its revision.
 -- Returns the sequence number of each hook, which is null for a duplicate, and the node if it claimed.
 --
@@ -28,7 +28,7 @@ stored AS (
     FROM numbered WHERE seq IS NOT NULL),
 delivery AS MATERIALIZED (
     SELECT (ARRAY(SELECT seq FROM numbered))[unnest($8::integer[])] AS hook, unnest($9::text[]) AS sink,
-        unnest($10::text[]) AS tenant, unnest($11::boolean[]) AS is_wanted),
+        unnest($10::text[]) AS tenant, unnest($11::boolean[]) AS is_wanted, unnest($16::smallint[]) AS origin),
 claimer AS MATERIALIZED (
     -- If claim.sql might fence one of the lanes, all are left to it.
     SELECT id FROM nodes
@@ -40,8 +40,8 @@ claimer AS MATERIALIZED (
             WHERE tenant = ANY(ARRAY(SELECT coalesce(nullif(tenant, ''), 'default') FROM delivery WHERE is_wanted)))
     FOR KEY SHARE SKIP LOCKED),
 added AS (
-    INSERT INTO deliveries(hook, sink, tenant, state, due, node)
-    SELECT hook, sink, tenant, 0, hook >> 20, CASE WHEN is_wanted THEN (SELECT id FROM claimer) END
+    INSERT INTO deliveries(hook, sink, tenant, state, due, origin, node)
+    SELECT hook, sink, tenant, 0, hook >> 20, origin, CASE WHEN is_wanted THEN (SELECT id FROM claimer) END
     FROM delivery WHERE hook IS NOT NULL),
 logged AS (
     INSERT INTO claim_log(node, hooks)

@@ -13,9 +13,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::*;
-use crate::store::RoutesVersion;
+use crate::routing::{RouteStore as _, Scope};
 use crate::store::backend::Queues as _;
-use crate::store::lanes::Scope;
 use crate::store::model::Revision;
 use crate::store::postgres::state::Reconciliation;
 
@@ -206,12 +205,9 @@ async fn nothing_is_preclaimed_in_a_lane_that_is_fenced_or_has_a_backlog() {
         "INSERT INTO tenants VALUES ('acme', '{}')",
     ] {
         let node = preclaiming_node(&db).await;
-        node.state().routes = Some(RoutesVersion {
-            file: String::new(),
-            revision: Revision {
-                number: 1,
-                ..Revision::default()
-            },
+        node.set_revision(Revision {
+            number: 1,
+            ..Revision::default()
         });
         db.run(change).await;
         node.poll_lanes().await.unwrap();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::store::model::Result;
-use crate::store::sql::routes::with_rows;
+use crate::store::sql::with_rows;
 use crate::store::sql::{Database, Value};
 
 /// Further keys are dropped, which happens only while nothing can be flushed.

@@ -21,7 +21,7 @@ use super::row::first;
 use super::{BULK_BATCH, Database, Statement, Value, values};
 use crate::store::backend::Activity;
 use crate::store::model::{
-    BreakerId, MaintenanceFailure, Outage, Period, Rejection, Rejections, Result, Series,
+    BreakerId, Eviction, MaintenanceFailure, Outage, Period, Rejection, Rejections, Result, Series,
 };
 
 const MINUTE_MS: i64 = 60_000;
@@ -118,6 +118,20 @@ impl<D: Database> Activity for D {
         tenant: Option<&str>,
     ) -> Result<BTreeMap<String, i64>> {
         sources::last_hooks(self, sources, tenant).await
+    }
+
+    async fn evictions(&self) -> Result<Vec<Eviction>> {
+        let rows = self
+            .read(Statement::new("SELECT * FROM evictions", Vec::new()))
+            .await?;
+        let evictions = rows.iter().map(|row| {
+            Ok(Eviction {
+                is_undelivered: row.get::<i64>("is_undelivered")? != 0,
+                at: row.get("at")?,
+                age_ms: row.get("age_ms")?,
+            })
+        });
+        evictions.collect()
     }
 
     async fn maintenance_failures(&self) -> Result<Vec<MaintenanceFailure>> {

@@ -3,7 +3,7 @@
 //! Each process stores its own observations. A query joins those that overlap or nearly do.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::sync::PoisonError;
 
 use super::MAX_LISTED;
 use super::buffer::Entry;
@@ -114,7 +114,7 @@ pub(super) async fn record(db: &impl Database, open: BTreeSet<BreakerId>) -> Res
     }
     let sinks: Vec<_> = changed
         .iter()
-        .map(|key| Arc::clone(&key.breaker.sink))
+        .map(|key| db.sinks().id(&key.breaker.sink))
         .collect();
     let errors = db.lanes(move |lanes| {
         Vec::from_iter(sinks.iter().map(|sink| lanes.last_error_mut(sink).cloned()))

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::buffer::Entry;
 use super::{KEEP_MS, MINUTE_MS, Recorder};
 use crate::store::model::{Period, Result, Series};
+use crate::store::sql::filter::sink_ids;
 use crate::store::sql::{Database, Statement, Value, list, values};
 
 /// What a row of `activity` counts. The numbers are part of the stored format.
@@ -142,13 +143,18 @@ pub(super) async fn read<D: Database>(
             list((0..steps).map(|index| start + index * step))
         ),
     };
+    let mut values = values![kind as i64];
+    let sinks = match sink {
+        Some(name) => sink_ids(db, &mut values, name),
+        None => "''".to_owned(),
+    };
     let mut counts = format!(
         "SELECT minute, accepted, rejected, delivered, failed, dead FROM activity
-         WHERE kind = $1 AND minute {minutes} AND sink = $2"
+         WHERE kind = $1 AND minute {minutes} AND sink IN ({sinks})"
     );
     if let Some(recent) = D::RECENT_ACTIVITY {
-        counts +=
-            &format!(" UNION ALL {recent} WHERE minute >= {start} AND ($2 = '' OR sink = $2)");
+        let of_sinks = sink.map_or_else(String::new, |_| format!(" AND sink IN ({sinks})"));
+        counts += &format!(" UNION ALL {recent} WHERE minute >= {start}{of_sinks}");
     }
     let sql = format!(
         "SELECT (minute - {start}) / {step} AS step, CAST(sum(accepted) AS bigint) AS accepted,
@@ -156,7 +162,6 @@ pub(super) async fn read<D: Database>(
              CAST(sum(failed) AS bigint) AS failed, CAST(sum(dead) AS bigint) AS dead
          FROM ({counts}) counts GROUP BY 1"
     );
-    let values = values![kind as i64, sink.unwrap_or_default()];
     let rows = db.read(Statement::new(sql, values)).await?;
     let column = |name| -> Result<Vec<i64>> {
         let mut counts = vec![0; steps as usize];

@@ -8,7 +8,7 @@ use super::series::Events;
 use super::{MAX_LISTED, MINUTE_MS, REJECTIONS, Recorder};
 use crate::store::model::{Rejection, Rejections, Result};
 use crate::store::sql::filter::and;
-use crate::store::sql::routes::with_rows;
+use crate::store::sql::with_rows;
 use crate::store::sql::{Database, Row, Statement, Value, values};
 
 /// How many distinct rejections a node stores per minute with their tenant, with their source alone,

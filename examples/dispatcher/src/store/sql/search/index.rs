@@ -13,8 +13,8 @@ use super::summary::{BLOCK_HOOKS, IndexedHook, Range, SHARDS, Summary, Term, Ter
 use crate::store::model::{HookQuery, Result};
 use crate::store::request::SearchFields;
 use crate::store::sql::filter::and;
-use crate::store::sql::routes::with_rows;
 use crate::store::sql::row::first;
+use crate::store::sql::with_rows;
 use crate::store::sql::{Database, Statement, Value, list, values};
 
 const BLOCKS_PER_DELETE: usize = 50;

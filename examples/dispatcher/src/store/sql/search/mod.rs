@@ -71,7 +71,8 @@ pub(super) async fn scan(
         .key
         .as_ref()
         .map_or(query.limit.max(1), |_| BLOCK_HOOKS);
-    for range in ranges(db, query, order).await? {
+    for mut range in ranges(db, query, order).await? {
+        range.after = range.after.max(query.filter.after_hook.unwrap_or(i64::MIN));
         while let Some(range) = remainder(range, found.next, order) {
             let is_spent = (hooks_read >= MAX_HOOKS && query.key.is_none())
                 || bytes_read >= MAX_BODY_BYTES

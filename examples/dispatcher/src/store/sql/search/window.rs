@@ -2,13 +2,17 @@
 
 use super::summary::Range;
 use super::text;
+use crate::routing::SinkId;
 use crate::store::model::{HookQuery, Order, Result};
 use crate::store::request::SearchFields;
-use crate::store::sql::filter::and;
+use crate::store::sql::filter::{and, and_sink};
 use crate::store::sql::{Database, Row, Statement, Value};
 
 /// A window of a text search ends with the body that reaches this size.
 const MAX_BODY_BYTES: i64 = 4 << 20;
+
+/// A route change has filtered out a delivery of the hook.
+const WAS_FILTERED: &str = "(SELECT 1 FROM reroutes WHERE hook = seq AND successors = '[]' AND sink <> '' LIMIT 1) IS NOT NULL";
 
 pub(super) struct Window {
     pub(super) hooks: Vec<Examined>,
@@ -33,18 +37,24 @@ pub(super) async fn read<D: Database>(
     order: Order,
     size: usize,
 ) -> Result<Window> {
-    let rows = db.read(select::<D>(query, range, order, size)).await?;
+    let rows = db.read(select(db, query, range, order, size)).await?;
     let mut window = Window {
         hooks: Vec::new(),
         body_bytes: 0,
         ends_range: rows.len() < size,
     };
+    let sink = query
+        .filter
+        .sink
+        .as_deref()
+        .map(|name| db.sinks().ids(name))
+        .unwrap_or_default();
     for row in &rows {
         if window.body_bytes >= MAX_BODY_BYTES {
             window.ends_range = false;
             break;
         }
-        let hook = examine(row, query)?;
+        let hook = examine(row, query, &sink)?;
         if hook.is_match && query.text.is_some() {
             window.body_bytes += row.get::<i64>("size")?;
         }
@@ -67,7 +77,13 @@ pub(super) async fn read<D: Database>(
 }
 
 /// Selects every hook of the window, with its request if the database cannot rule it out.
-fn select<D: Database>(query: &HookQuery, range: Range, order: Order, size: usize) -> Statement {
+fn select<D: Database>(
+    db: &D,
+    query: &HookQuery,
+    range: Range,
+    order: Order,
+    size: usize,
+) -> Statement {
     let (filter, mut values) = (&query.filter, Vec::new());
     let tenant = and(
         &mut values,
@@ -80,9 +96,11 @@ fn select<D: Database>(query: &HookQuery, range: Range, order: Order, size: usiz
         let literal = member.as_deref().and_then(json_literal);
         conditions += &and(&mut values, &D::contains("request"), literal);
     }
-    conditions += &of_deliveries(query, &mut values);
+    conditions += &of_deliveries(db, query, &mut values);
     let other_sink = match query.filtered {
-        true => "(SELECT min(sink) FROM deliveries WHERE hook = seq)",
+        true => &format!(
+            "CASE WHEN {WAS_FILTERED} THEN NULL ELSE (SELECT min(sink) FROM deliveries WHERE hook = seq) END"
+        ),
         false => "NULL",
     };
     let direction = match order {
@@ -108,12 +126,16 @@ fn json_literal(text: &str) -> Option<String> {
 }
 
 /// Both `state + 0` and the scalar subqueries keep the planner to one lookup per hook.
-fn of_deliveries(query: &HookQuery, values: &mut Vec<Value>) -> String {
+fn of_deliveries(db: &impl Database, query: &HookQuery, values: &mut Vec<Value>) -> String {
     if query.filtered {
-        let sink = and(values, "sink = ?", query.filter.sink.as_deref());
-        return format!(" AND (SELECT 1 FROM deliveries WHERE hook = seq{sink} LIMIT 1) IS NULL");
+        let sink = and_sink(db, values, "sink", query.filter.sink.as_deref());
+        let lacks = format!("(SELECT 1 FROM deliveries WHERE hook = seq{sink} LIMIT 1) IS NULL");
+        return match sink.is_empty() {
+            true => format!(" AND ({lacks} OR {WAS_FILTERED})"),
+            false => format!(" AND {lacks}"),
+        };
     }
-    let mut delivery = and(values, "sink = ?", query.filter.sink.as_deref());
+    let mut delivery = and_sink(db, values, "sink", query.filter.sink.as_deref());
     delivery += &and(values, "code = ?", query.filter.code.as_deref());
     if let Some(state) = query.state {
         delivery += &format!(" AND state + 0 = {state}");
@@ -124,7 +146,8 @@ fn of_deliveries(query: &HookQuery, values: &mut Vec<Value>) -> String {
     }
 }
 
-fn examine(row: &Row, query: &HookQuery) -> Result<Examined> {
+/// `sink` has the ids of the query's sink.
+fn examine(row: &Row, query: &HookQuery, sink: &[SinkId]) -> Result<Examined> {
     let mut hook = Examined {
         seq: row.get("seq")?,
         received_at: row.get("kept_at")?,
@@ -136,10 +159,9 @@ fn examine(row: &Row, query: &HookQuery) -> Result<Examined> {
         hook.received_at = fields.received_at.unwrap_or(hook.received_at);
         // A hook that went elsewhere counts as filtered only at the sinks that rejected it.
         let is_excluded = row.get::<Option<String>>("other_sink")?.is_some()
-            && filter
-                .sink
-                .as_ref()
-                .is_none_or(|sink| !fields.skipped_sinks.contains(sink));
+            && !sink
+                .iter()
+                .any(|id| fields.skipped_sinks.iter().any(|skipped| **skipped == **id));
         hook.is_match = !is_excluded
             && filter.since.is_none_or(|since| hook.received_at >= since)
             && filter.until.is_none_or(|until| hook.received_at <= until)

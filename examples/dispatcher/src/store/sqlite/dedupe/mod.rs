@@ -52,7 +52,8 @@ pub(super) fn register(
     } = key;
     for candidate in index.candidates(db, hash, now)? {
         let sql = "SELECT hook FROM dedupe_keys
-                   WHERE tenant = ?1 AND source = ?2 AND key = ?3 AND expires > ?4 AND seq = ?5";
+                   WHERE tenant = ?1 AND source = ?2 AND key = ?3 AND expires > ?4 AND seq = ?5
+                       AND seq > coalesce((SELECT last_hook FROM ended_tenants WHERE tenant = ?1), 0)";
         if let Some(original) =
             select_hook(db, sql, params![tenant, source, key, now, candidate.seq])?
         {

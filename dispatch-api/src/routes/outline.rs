@@ -1,0 +1,164 @@
+//! Routes as plain data, for an outbox that stores them and routes its deliveries itself.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::shards::hash_of;
+use super::table::{SourceRoute, TenantRoute};
+use super::{NamedSink, RouteId, RouteSnapshot, RouteTable};
+use crate::field::Field;
+use crate::filter::Filter;
+
+/// A source or a tenant, without its running sinks.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RouteOutline {
+    /// `None` for a tenant that uses its sources' sinks.
+    pub sinks: Option<Vec<SinkOutline>>,
+    /// Its sinks are unknown.
+    pub is_suspended: bool,
+    /// The only tenant of a source.
+    pub tenant: Option<String>,
+    /// A tenant's own sinks do not replace those of this source.
+    pub keeps_sinks: bool,
+    /// The source accepts tenants that are not configured.
+    pub admits_any_tenant: bool,
+    /// A sink whose filter cannot read the body gets a dead letter instead of the hook.
+    pub dead_letters_unreadable: bool,
+    /// Where the source's hooks have their event type.
+    pub event_type: Vec<Field>,
+}
+
+/// A sink at its place in a route.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct SinkOutline {
+    /// Its name.
+    pub name: Arc<str>,
+    /// Its queue or endpoint, if that is known.
+    pub destination: Option<Arc<str>>,
+    /// Selects its hooks.
+    pub filter: Option<Filter>,
+    /// It may deliver in order.
+    pub keeps_order: bool,
+    /// It requires strict order.
+    pub is_strict: bool,
+    /// A hash of all its options. `None` if it could not be built.
+    pub instance: Option<u64>,
+}
+
+impl NamedSink {
+    /// This sink as plain data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outline(&self) -> SinkOutline {
+        let profile = self.profile();
+        SinkOutline {
+            name: Arc::clone(&self.name),
+            destination: self.destination.clone(),
+            filter: self.filter.clone(),
+            keeps_order: profile.may_order,
+            is_strict: profile.options.ordered,
+            instance: profile.is_available.then(|| hash_of(&profile.key)),
+        }
+    }
+}
+
+impl SourceRoute {
+    fn outline(&self) -> RouteOutline {
+        RouteOutline {
+            sinks: Some(self.sinks.iter().map(NamedSink::outline).collect()),
+            is_suspended: self.is_suspended,
+            tenant: self.tenant.clone(),
+            keeps_sinks: self.keeps_sinks,
+            admits_any_tenant: self.admits_any_tenant,
+            dead_letters_unreadable: self.dead_letters_unreadable,
+            event_type: self.event_type.clone(),
+        }
+    }
+}
+
+impl TenantRoute {
+    fn outline(&self) -> RouteOutline {
+        let sinks = self.sinks().iter().map(NamedSink::outline);
+        RouteOutline {
+            sinks: (!matches!(self, Self::Shared)).then(|| sinks.collect()),
+            is_suspended: matches!(self, Self::Suspended),
+            ..RouteOutline::default()
+        }
+    }
+}
+
+impl RouteTable {
+    /// One of its routes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outline(&self, id: &RouteId) -> Option<RouteOutline> {
+        match id {
+            RouteId::Source(id) => self.sources.get(id).map(SourceRoute::outline),
+            RouteId::Tenant(id) => self.tenants.get(id).map(TenantRoute::outline),
+        }
+    }
+
+    /// Whether any source has [`RouteOutline::dead_letters_unreadable`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dead_letters_unreadable(&self) -> bool {
+        self.sources
+            .values()
+            .any(|source| source.dead_letters_unreadable)
+    }
+
+    /// Sets [`RouteOutline::admits_any_tenant`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_any_tenant(mut self, source_id: &str) -> Self {
+        if let Some(route) = self.sources.get_mut(source_id) {
+            route.admits_any_tenant = true;
+        }
+        self
+    }
+
+    /// Sets [`RouteOutline::dead_letters_unreadable`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_unreadable_dead_lettered(mut self, source_id: &str) -> Self {
+        if let Some(route) = self.sources.get_mut(source_id) {
+            route.dead_letters_unreadable = true;
+        }
+        self
+    }
+}
+
+impl RouteSnapshot {
+    /// One of its routes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outline(&self, id: &RouteId) -> Option<RouteOutline> {
+        match id {
+            RouteId::Source(id) => self.sources.get(id).map(SourceRoute::outline),
+            RouteId::Tenant(id) => self.tenants.get(id).map(TenantRoute::outline),
+        }
+    }
+
+    /// The routes that were set or removed since an earlier snapshot.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn written_routes(&self, earlier: &Self) -> BTreeSet<RouteId> {
+        let sources = self.sources.written_keys(&earlier.sources).into_iter();
+        let tenants = self.tenants.written_keys(&earlier.tenants).into_iter();
+        let sources = sources.cloned().map(RouteId::Source);
+        sources
+            .chain(tenants.cloned().map(RouteId::Tenant))
+            .collect()
+    }
+
+    /// A number that is higher for each later snapshot in this process.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn serial(&self) -> u64 {
+        self.serial
+    }
+}

@@ -1,0 +1,48 @@
+//! The references of a specification to the sinks of the file.
+
+use dispatch_api::plugin::Registry;
+use serde_json::Value;
+
+use super::{CONFIGURED, Compiler, kind_of};
+use crate::store::model::Spec;
+
+impl Compiler {
+    /// The names of the file's sinks that a specification uses.
+    pub(crate) fn references(&self, spec: &Spec) -> Vec<String> {
+        let mut spec = spec.clone();
+        let names = names_mut(&mut spec, &self.file.registry);
+        names.map(std::mem::take).collect()
+    }
+
+    /// The specification with the new names of the sinks that the file has renamed, if it uses any.
+    pub(crate) fn follow_renames(&self, spec: &Spec) -> Option<Spec> {
+        if self.renames.is_empty() {
+            return None;
+        }
+        let mut followed = spec.clone();
+        for name in names_mut(&mut followed, &self.file.registry) {
+            if let Some(new) = self.renames.get(name) {
+                name.clone_from(new);
+            }
+        }
+        (followed != *spec).then_some(followed)
+    }
+}
+
+fn names_mut<'a>(
+    spec: &'a mut Spec,
+    registry: &'a Registry,
+) -> impl Iterator<Item = &'a mut String> {
+    let entries = spec.get_mut("sinks").and_then(Value::as_array_mut);
+    entries.into_iter().flatten().filter_map(|entry| {
+        let name = match entry {
+            Value::Object(table) if kind_of(table, registry)? != CONFIGURED => return None,
+            Value::Object(table) => table.get_mut("name")?,
+            name => name,
+        };
+        match name {
+            Value::String(name) => Some(name),
+            _ => None,
+        }
+    })
+}

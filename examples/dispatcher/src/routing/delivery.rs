@@ -1,0 +1,148 @@
+//! A stored delivery as routing sees it, and what routing can do with it.
+
+use std::sync::Arc;
+
+use dispatch_api::dispatch::Tries;
+use dispatch_api::message::EnvelopeId;
+use dispatch_api::routes::Routed;
+use dispatch_api::{Envelope, SinkError};
+
+use super::route::SinkId;
+
+/// Identifies a claimed delivery, together with its sink.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Key {
+    /// The sequence number of its hook.
+    pub(crate) hook: i64,
+    /// The node that claimed it. It cannot settle a delivery that another node has claimed since.
+    pub(crate) node: i64,
+    /// Finds the id of its sink. Zero if that is the sink's name.
+    pub(super) ticket: u64,
+}
+
+impl Key {
+    pub(crate) fn new(hook: i64, node: i64) -> Self {
+        Self {
+            hook,
+            node,
+            ticket: 0,
+        }
+    }
+}
+
+/// How a delivery came to its sink. The numbers are part of the stored format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// The hook's route selected the sink.
+    #[default]
+    Routed = 0,
+    /// It was moved from another destination.
+    Moved = 1,
+    /// An operator chose the sink, which need not be on the hook's route.
+    Directed = 2,
+    /// The sink's filter could not read the body, so it is not sent until the filter selects it.
+    Unreadable = 3,
+}
+
+impl Origin {
+    pub(crate) fn from_number(number: i64) -> Self {
+        let all = [Self::Moved, Self::Directed, Self::Unreadable];
+        let found = all.into_iter().find(|origin| *origin as i64 == number);
+        found.unwrap_or_default()
+    }
+}
+
+/// A delivery to add to a hook.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Target {
+    pub(crate) sink: SinkId,
+    pub(crate) origin: Origin,
+}
+
+impl Target {
+    pub(crate) fn routed(sink: impl Into<SinkId>) -> Self {
+        Self {
+            sink: sink.into(),
+            origin: Origin::Routed,
+        }
+    }
+}
+
+/// A position among the deliveries of a sink.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Cursor {
+    pub(crate) tenant: Arc<str>,
+    pub(crate) due: i64,
+    pub(crate) hook: i64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Delivery {
+    pub(crate) key: Key,
+    pub(crate) id: EnvelopeId,
+    pub(crate) sink: SinkId,
+    pub(crate) origin: Origin,
+    pub(crate) source: String,
+    /// Empty if the hook has none.
+    pub(crate) tenant: Arc<str>,
+    pub(crate) due: i64,
+    pub(crate) body_bytes: usize,
+    pub(crate) tries: Tries,
+    pub(crate) replay: Option<String>,
+    /// The hook, once it has been read.
+    pub(crate) envelope: Option<Envelope>,
+}
+
+impl Delivery {
+    /// A delivery of a hook that has been read.
+    pub(crate) fn of(key: Key, envelope: Envelope, target: Target) -> Self {
+        Self {
+            key,
+            id: envelope.id(),
+            sink: target.sink,
+            origin: target.origin,
+            source: envelope.source_id().to_owned(),
+            tenant: envelope.tenant_id().unwrap_or_default().into(),
+            due: 0,
+            body_bytes: envelope.body().len(),
+            tries: Tries::default(),
+            replay: None,
+            envelope: Some(envelope),
+        }
+    }
+
+    pub(crate) fn cursor(&self) -> Cursor {
+        Cursor {
+            tenant: Arc::clone(&self.tenant),
+            due: self.due,
+            hook: self.key.hook,
+        }
+    }
+}
+
+/// What routing does with a pending delivery.
+#[derive(Clone, Debug)]
+pub(crate) enum Outcome {
+    /// It belongs at its sink.
+    Stay,
+    /// This node cannot decide yet, and leaves it as it is.
+    Wait,
+    /// It ends, and the hook gets these deliveries instead. Each merges with a pending or delivered
+    /// one at the same sink, and revives any other.
+    Replace {
+        targets: Vec<Target>,
+        /// Absent if it only stood in for the new deliveries.
+        entry: Option<LedgerEntry>,
+        /// What routing found out about a hook that was stored before it was routed.
+        routed: Option<Routed>,
+    },
+    DeadLetter(SinkError),
+}
+
+/// Records in a hook's history that routing has ended one of its deliveries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LedgerEntry {
+    pub(crate) sink: SinkId,
+    /// Empty if it was filtered out.
+    pub(crate) successors: Vec<SinkId>,
+}

@@ -1,0 +1,351 @@
+//! Stands between a store, which claims by the ids of sinks, and the dispatcher, which knows them
+//! by name. It passes on the deliveries that this node can send, and sets the others aside.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+use dispatch_api::Envelope;
+use dispatch_api::dispatch::{Claim, DueDelivery, Ended, UNROUTED};
+use tokio::time::Instant;
+
+use super::RouterState;
+use super::delivery::{Delivery, Key, Origin, Outcome};
+use super::route::SinkId;
+use super::store::Scope;
+use super::trial::Trial;
+use super::view::View;
+
+/// The most deliveries that one claim sets aside, and the size that ends it sooner.
+const MAX_ASIDE: usize = 1_024;
+const MAX_ASIDE_BYTES: usize = 16 << 20;
+
+/// A value for each sink and tenant.
+type ByLane<T> = HashMap<SinkId, HashMap<Arc<str>, T>>;
+
+/// What a node remembers from one claim to the next.
+#[derive(Debug, Default)]
+pub(super) struct Claims {
+    /// The deliveries that are claimed, and that routing has yet to settle.
+    pub(super) aside: Vec<Delivery>,
+    /// The sources whose deliveries the node leaves alone.
+    pub(super) skipped: ByLane<BTreeSet<String>>,
+    /// The generation of the view in which the first was skipped, and the time.
+    pub(super) skipped_since: Option<(u64, Instant)>,
+    /// The deliveries that the dispatcher must release.
+    pub(super) recalls: Vec<Recall>,
+    /// The names of the paused sinks, while the node has trial lanes.
+    pub(super) paused: HashSet<Arc<str>>,
+    tickets: ByLane<Ticket>,
+    lanes: HashMap<u64, Scope>,
+    last_ticket: u64,
+}
+
+#[derive(Debug)]
+pub(super) enum Recall {
+    Lanes(Scope),
+    Tenant(Arc<str>),
+}
+
+/// The deliveries of one lane that the dispatcher has.
+#[derive(Debug)]
+struct Ticket {
+    number: u64,
+    count: usize,
+    /// Their sink's name, if deliveries under another name could overtake them.
+    ordered_as: Option<Arc<str>>,
+}
+
+impl Claims {
+    fn skipped(&self, sink: &str, tenant: &str) -> Option<&BTreeSet<String>> {
+        self.skipped.get(sink)?.get(tenant)
+    }
+
+    pub(super) fn skip(&mut self, delivery: &Delivery) {
+        let tenants = self.skipped.entry(delivery.sink.clone()).or_default();
+        let sources = tenants.entry(Arc::clone(&delivery.tenant)).or_default();
+        sources.insert(delivery.source.clone());
+    }
+
+    fn issue_ticket(&mut self, delivery: &Delivery, ordered_as: Option<&Arc<str>>) -> u64 {
+        let tenants = self.tickets.entry(delivery.sink.clone()).or_default();
+        let ticket = tenants
+            .entry(Arc::clone(&delivery.tenant))
+            .or_insert_with(|| {
+                self.last_ticket += 1;
+                let lane = Scope::lane(&delivery.sink, &delivery.tenant);
+                self.lanes.insert(self.last_ticket, lane);
+                Ticket {
+                    number: self.last_ticket,
+                    count: 0,
+                    ordered_as: ordered_as.cloned(),
+                }
+            });
+        ticket.count += 1;
+        ticket.number
+    }
+
+    fn return_ticket(&mut self, number: u64) -> Option<()> {
+        let Scope { sink, tenant } = self.lanes.get(&number)?;
+        let (tenants, tenant) = (self.tickets.get_mut(sink)?, tenant.as_ref()?);
+        let ticket = tenants.get_mut(tenant)?;
+        ticket.count -= 1;
+        if ticket.count == 0 {
+            tenants.remove(tenant);
+            if tenants.is_empty() {
+                self.tickets.remove(sink);
+            }
+            self.lanes.remove(&number);
+        }
+        Some(())
+    }
+}
+
+impl RouterState {
+    /// The id of the sink of a delivery that the dispatcher returns.
+    pub(crate) fn sink_of(&self, delivery: &DueDelivery<Key>) -> SinkId {
+        let lane = match delivery.key.ticket {
+            0 => None,
+            ticket => self
+                .claims()
+                .lanes
+                .get(&ticket)
+                .map(|lane| lane.sink.clone()),
+        };
+        lane.unwrap_or_else(|| Arc::clone(&delivery.sink))
+    }
+
+    /// Call this once the store has settled these deliveries.
+    pub(crate) fn settled(&self, ended: &[Ended<Key>]) {
+        let mut claims = self.claims();
+        for ended in ended.iter().filter(|ended| ended.delivery.key.ticket != 0) {
+            claims.return_ticket(ended.delivery.key.ticket);
+        }
+    }
+}
+
+/// A [`Claim`] in terms of sink ids. A tenant is empty if the hooks have none.
+#[derive(Debug, Default)]
+pub(crate) struct Gate {
+    pub(super) claim: Claim<Key>,
+    state: Arc<RouterState>,
+    pub(super) aside: Vec<Delivery>,
+    aside_bytes: usize,
+    /// Later deliveries of these lanes and sources must not overtake one that was set aside.
+    barred: HashSet<(Scope, String)>,
+}
+
+impl Gate {
+    pub(super) fn new(claim: Claim<Key>, state: &Arc<RouterState>) -> Self {
+        let mut gate = Self {
+            claim,
+            state: Arc::clone(state),
+            ..Self::default()
+        };
+        let recalls = std::mem::take(&mut state.claims().recalls);
+        for recall in recalls {
+            match recall {
+                Recall::Lanes(lanes) => gate.recall(&lanes),
+                Recall::Tenant(tenant) => gate.recall_tenant(&tenant),
+            }
+        }
+        gate
+    }
+
+    /// Calls `with` with the dispatcher's name for a lane, if it has such a sink.
+    fn named<T>(&self, sink: &SinkId, tenant: &str, with: impl FnOnce(&str) -> T) -> Option<T> {
+        if self.claim.routes().is_none() {
+            return Some(with(sink));
+        }
+        let view = self.state.view();
+        let name = view.lane_name(sink, tenant)?;
+        self.claim.is_routed(name).then(|| with(name))
+    }
+
+    fn left_aside(&self) -> usize {
+        match self.aside_bytes < MAX_ASIDE_BYTES {
+            true => MAX_ASIDE.saturating_sub(self.aside.len()),
+            false => 0,
+        }
+    }
+
+    /// See [`Claim::left_at`].
+    pub(crate) fn left_at(&self, sink: &SinkId) -> usize {
+        let left = self.named(sink, "", |name| self.claim.left_at(name));
+        left.filter(|_| self.left_aside() > 0)
+            .unwrap_or_else(|| self.left_aside())
+    }
+
+    /// See [`Claim::left`].
+    pub(crate) fn left(&self, sink: &SinkId, tenant: &str) -> usize {
+        let view = self.state.view();
+        let claims = self.state.claims();
+        if claims.skipped(sink, tenant).is_some() && view.leaves_to_others(sink) {
+            return 0;
+        }
+        let name = match self.claim.routes() {
+            Some(_) => view
+                .lane_name(sink, tenant)
+                .filter(|name| self.claim.is_routed(name)),
+            None => Some(sink),
+        };
+        let Some(name) = name.filter(|_| self.left_aside() > 0) else {
+            return self.left_aside();
+        };
+        let ticket = claims
+            .tickets
+            .get(sink)
+            .and_then(|tenants| tenants.get(tenant));
+        let ordered_as = ticket.and_then(|ticket| ticket.ordered_as.as_ref());
+        let is_paused = claims.paused.contains(name) && Trial::parse(sink).is_some();
+        if is_paused || ordered_as.is_some_and(|earlier| earlier != name) {
+            return 0;
+        }
+        self.claim
+            .left(name, Some(tenant).filter(|tenant| !tenant.is_empty()))
+    }
+
+    /// The sources whose deliveries a claim must pass over.
+    pub(crate) fn skipped_sources(&self, sink: &SinkId, tenant: &str) -> Vec<String> {
+        let claims = self.state.claims();
+        claims
+            .skipped(sink, tenant)
+            .into_iter()
+            .flatten()
+            .cloned()
+            .collect()
+    }
+
+    /// See [`Claim::is_ordered`].
+    pub(crate) fn is_ordered(&self, sink: &SinkId, tenant: &str) -> bool {
+        self.named(sink, tenant, |name| self.claim.is_ordered(name)) != Some(false)
+    }
+
+    pub(crate) fn order_revision(&self) -> u64 {
+        self.claim.order_revision()
+    }
+
+    pub(crate) fn is_strict(&self, sink: &SinkId, tenant: &str) -> bool {
+        self.named(sink, tenant, |name| self.claim.is_strict(name)) == Some(true)
+    }
+
+    /// See [`Claim::strict_key`].
+    pub(crate) fn strict_key(&self, sink: &SinkId, hook: &Envelope) -> Option<String> {
+        let tenant = hook.tenant_id().unwrap_or_default();
+        self.named(sink, tenant, |name| self.claim.strict_key(name, hook))?
+    }
+
+    pub(crate) fn recall(&mut self, lanes: &Scope) {
+        let name = Arc::clone(self.state.view().label(&lanes.sink));
+        self.claim.recall(Some(name), lanes.tenant.clone());
+    }
+
+    /// Hooks without a tenant are recalled with `default`.
+    pub(crate) fn recall_tenant(&mut self, tenant: &Arc<str>) {
+        self.claim.recall(None, Some(Arc::clone(tenant)));
+        if &**tenant == "default" {
+            self.claim.recall(None, Some(Arc::default()));
+        }
+    }
+
+    /// How many deliveries the dispatcher has got.
+    pub(crate) fn passed(&self) -> usize {
+        self.claim.deliveries().len()
+    }
+
+    /// Takes a claimed delivery, whose hook has been read.
+    pub(crate) fn push(&mut self, mut delivery: Delivery) {
+        let address = self.address(&mut delivery);
+        match (address, delivery.envelope.take()) {
+            (Some(address), Some(hook)) => self.claim.push(address.apply(delivery, hook)),
+            (_, envelope) => {
+                let lane = Scope::lane(&delivery.sink, &delivery.tenant);
+                self.barred.insert((lane, delivery.source.clone()));
+                self.aside_bytes += delivery.body_bytes;
+                self.aside.push(Delivery {
+                    envelope,
+                    ..delivery
+                });
+            }
+        }
+    }
+
+    /// How the dispatcher finds the delivery's sink. `None` if it must not get the delivery.
+    fn address(&self, delivery: &mut Delivery) -> Option<Address> {
+        if self.claim.routes().is_none() {
+            return Some(Address {
+                name: delivery.sink.clone(),
+                destination: None,
+            });
+        }
+        let is_barred = !self.barred.is_empty()
+            && self.barred.contains(&(
+                Scope::lane(&delivery.sink, &delivery.tenant),
+                delivery.source.clone(),
+            ));
+        let view = self.state.view();
+        if is_barred
+            || *delivery.sink == *UNROUTED
+            || !matches!(view.judge().decide(delivery, None), Ok(Outcome::Stay))
+        {
+            return None;
+        }
+        let (address, keeps_order) = view.address(delivery)?;
+        if address.name != delivery.sink || keeps_order {
+            let ordered_as = keeps_order.then_some(&address.name);
+            delivery.key.ticket = self.state.claims().issue_ticket(delivery, ordered_as);
+        }
+        Some(address)
+    }
+}
+
+pub(super) struct Address {
+    name: Arc<str>,
+    destination: Option<Arc<str>>,
+}
+
+impl Address {
+    fn apply(self, delivery: Delivery, hook: Envelope) -> DueDelivery<Key> {
+        let mut due = DueDelivery::new(delivery.key, hook, self.name)
+            .with_tries(delivery.tries)
+            .with_replay_id(delivery.replay)
+            .with_identity(delivery.sink, delivery.origin == Origin::Moved);
+        if let Some(destination) = self.destination {
+            due = due.with_destination(destination);
+        }
+        match delivery.origin {
+            Origin::Directed => due.directed(),
+            _ => due,
+        }
+    }
+}
+
+impl View {
+    /// Where this node sends a delivery that belongs at its sink, and whether the dispatcher keeps
+    /// the order there. Strict order is kept by the store.
+    pub(super) fn address(&self, delivery: &Delivery) -> Option<(Address, bool)> {
+        if let Some(sink) = self.sender(delivery) {
+            let address = Address {
+                name: Arc::clone(&sink.name),
+                destination: sink.destination.clone(),
+            };
+            return Some((address, sink.keeps_order && !sink.is_strict));
+        }
+        let has_all_sinks = self.standing.is_active && !self.is_guest();
+        let address = Address {
+            name: Arc::clone(self.lane_name(&delivery.sink, &delivery.tenant)?),
+            destination: None,
+        };
+        (delivery.origin == Origin::Directed && has_all_sinks).then_some((address, false))
+    }
+
+    /// Whether a lane with deliveries that the node cannot send is better left whole. Otherwise
+    /// every claim passes over those deliveries.
+    fn leaves_to_others(&self, sink: &SinkId) -> bool {
+        let has_active_peer = self
+            .peers
+            .presences()
+            .any(|peer| peer.is_active && peer.has_vote);
+        Trial::parse(sink).is_some()
+            || **sink != *UNROUTED && !self.standing.is_active && has_active_peer
+    }
+}

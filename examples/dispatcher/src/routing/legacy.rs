@@ -1,0 +1,115 @@
+//! Reads the route history of schema versions up to 5, in which a sink's id is its name.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dispatch_api::routes::RouteId;
+use serde::Deserialize;
+
+use super::route::{Former, Member, Route, SourceOptions, State, Successors};
+use super::store::{Author, RouteChanges};
+
+/// The tables `route_history` and `tenant_sinks`.
+#[derive(Debug, Default)]
+pub(crate) struct History {
+    /// Each as JSON.
+    pub(crate) routes: Vec<(RouteId, String)>,
+    /// The latest revision of the stored configuration that they reflect.
+    pub(crate) revision: i64,
+    /// Each tenant with a sink that it had of its own.
+    pub(crate) tenant_sinks: Vec<(String, Arc<str>)>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StoredRoute {
+    is_active: bool,
+    tenant: Option<String>,
+    sinks: Vec<StoredSink>,
+    former: Vec<StoredFormer>,
+}
+
+#[derive(Deserialize)]
+struct StoredSink {
+    name: Arc<str>,
+    destination: Option<Arc<str>>,
+}
+
+#[derive(Deserialize)]
+struct StoredFormer {
+    name: Arc<str>,
+    successors: Vec<Arc<str>>,
+}
+
+impl History {
+    /// The routes in use are `Suspended`, because their filters are unknown.
+    pub(super) fn into_routes(self) -> RouteChanges {
+        // Only `serve` recorded a history.
+        let author = if self.routes.is_empty() {
+            Author::Nobody
+        } else {
+            Author::Serve
+        };
+        let mut routes = BTreeMap::new();
+        for (id, json) in self.routes {
+            match serde_json::from_str(&json) {
+                Ok(stored) => _ = routes.insert(id.clone(), convert(&id, stored)),
+                Err(error) => {
+                    tracing::warn!(route = ?id, %error, "ignoring a corrupt route history")
+                }
+            }
+        }
+        for (tenant, id) in self.tenant_sinks {
+            let route = routes.entry(RouteId::Tenant(tenant)).or_default();
+            if route.member(&id).is_none() && route.formers.iter().all(|former| former.id != id) {
+                route.formers.push(Former {
+                    id,
+                    ..Former::default()
+                });
+            }
+        }
+        let mut names = BTreeMap::new();
+        for route in routes.values() {
+            let members = route.members.iter().map(|member| &member.id);
+            let ids = members.chain(route.formers.iter().map(|former| &former.id));
+            names.extend(ids.map(|id| (Arc::clone(id), Arc::clone(id))));
+        }
+        RouteChanges {
+            author,
+            routes: routes.into_iter().collect(),
+            names: names.into_iter().collect(),
+            ..RouteChanges::default()
+        }
+    }
+}
+
+fn convert(id: &RouteId, stored: StoredRoute) -> Route {
+    let members = stored.sinks.into_iter().map(|sink| Member {
+        id: Arc::clone(&sink.name),
+        name: sink.name,
+        destination: sink.destination,
+        ..Member::default()
+    });
+    let formers = stored.former.into_iter().map(|former| Former {
+        id: former.name,
+        successors: Successors {
+            pair: None,
+            heirs: former.successors,
+        },
+        ..Former::default()
+    });
+    Route {
+        state: if stored.is_active {
+            State::Suspended
+        } else {
+            State::Removed
+        },
+        members: members.collect(),
+        source: SourceOptions {
+            tenant: stored.tenant.filter(|_| matches!(id, RouteId::Source(_))),
+            ..SourceOptions::default()
+        },
+        formers: formers.collect(),
+        ..Route::default()
+    }
+}

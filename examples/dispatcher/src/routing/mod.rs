@@ -1,0 +1,251 @@
+//! Keeps stored deliveries on their routes while those change. `docs/routing.md` has the design.
+//!
+//! The store holds the *active* routes, in which every sink has an id. Each node also has routes of
+//! its *own*, which it stores once all nodes agree. Without I/O:
+//!
+//! - `plan` turns new routes into a change of the active ones, by the rules of `pairing`.
+//! - `place` chooses the lanes of a new hook, and `decide` where a stored delivery belongs.
+//! - `standing` and `agreement` decide which version becomes active.
+//! - `mover` schedules the transfers of backlogs.
+//!
+//! A [`Router`] runs these against a [`RouteStore`], from within the dispatcher's claims.
+
+mod active;
+mod again;
+mod agreement;
+mod decide;
+mod delivery;
+mod gate;
+mod legacy;
+mod mover;
+mod pairing;
+mod place;
+mod plan;
+mod preview;
+mod renames;
+mod report;
+mod route;
+mod router;
+mod selectivity;
+mod standing;
+mod store;
+mod sync;
+mod table;
+mod trial;
+mod view;
+mod work;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+};
+use std::time::Duration;
+
+use dispatch_api::routes::TenantRoutes;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep_until};
+
+pub(crate) use self::again::Unroutable;
+pub(crate) use self::agreement::{Peer, Peers, Presence, Role};
+pub use self::delivery::Key;
+pub(crate) use self::delivery::{Cursor, Delivery, LedgerEntry, Origin, Outcome, Target};
+pub(crate) use self::gate::Gate;
+pub(crate) use self::legacy::History;
+pub(crate) use self::place::Selection;
+pub(crate) use self::preview::{BacklogMove, MoveOutcome};
+pub(crate) use self::renames::reused_names;
+pub(crate) use self::report::Rollout;
+pub(crate) use self::route::{Route, SinkId};
+pub(crate) use self::router::{Change, File, Placed, Router};
+pub(crate) use self::store::{
+    Author, Commit, Ending, Epoch, OpenTransfer, PAGE, Revision, RouteChanges, RouteRecords,
+    RouteStore, Scope, Transfer,
+};
+use self::table::CATALOG;
+use self::trial::Trial;
+
+/// A node's routing state. Its store owns it.
+///
+/// Of its synchronous locks, `view` is taken first.
+#[derive(Debug, Default)]
+pub(crate) struct RouterState {
+    view: RwLock<view::View>,
+    claims: Mutex<gate::Claims>,
+    host: Mutex<Host>,
+    selectivity: Mutex<selectivity::Selectivity>,
+    /// Locked while the node reads or changes the active routes.
+    work: tokio::sync::Mutex<sync::Work>,
+    synchronized_at: Mutex<Option<Instant>>,
+    next_step: Mutex<Option<Instant>>,
+    wake: Notify,
+}
+
+/// What the program around the store has told routing.
+#[derive(Debug, Default)]
+struct Host {
+    role: Role,
+    routes: Weak<TenantRoutes>,
+    /// How long an enqueued hook waits for a route. Absent until a dispatcher runs.
+    patience: Option<Duration>,
+    failing: BTreeSet<Arc<str>>,
+    /// Since when some node has had routes that are not active.
+    differs_since: Option<i64>,
+    /// The deliveries that routing has ended and `send` has yet to report.
+    ended: Vec<(Delivery, Outcome)>,
+    /// The names of the trial lanes that the node has seen.
+    trial_names: HashMap<SinkId, Arc<str>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl RouterState {
+    fn view(&self) -> RwLockReadGuard<'_, view::View> {
+        self.view.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn view_mut(&self) -> RwLockWriteGuard<'_, view::View> {
+        self.view.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn claims(&self) -> MutexGuard<'_, gate::Claims> {
+        lock(&self.claims)
+    }
+
+    fn host(&self) -> MutexGuard<'_, Host> {
+        lock(&self.host)
+    }
+
+    fn synchronized_at(&self) -> MutexGuard<'_, Option<Instant>> {
+        lock(&self.synchronized_at)
+    }
+
+    fn next_step(&self) -> MutexGuard<'_, Option<Instant>> {
+        lock(&self.next_step)
+    }
+
+    /// Names the routes of the node before a dispatcher shows them. The highest role stays.
+    pub(crate) fn attach(&self, routes: &Arc<TenantRoutes>, role: Role) {
+        let mut host = self.host();
+        host.routes = Arc::downgrade(routes);
+        host.role = host.role.max(role);
+    }
+
+    fn attached(&self) -> Option<Arc<TenantRoutes>> {
+        self.host().routes.upgrade()
+    }
+
+    /// Sets the sinks that fail on this node, for the other nodes to show.
+    pub(crate) fn set_failing(&self, sinks: BTreeSet<Arc<str>>) {
+        self.host().failing = sinks;
+    }
+
+    /// Returns when routing needs another claim.
+    pub(crate) async fn wait(&self) {
+        let next = *self.next_step();
+        tokio::select! {
+            biased;
+            () = self.wake.notified() => {}
+            () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
+        }
+    }
+
+    /// The name of a current or former sink.
+    pub(crate) fn label(&self, id: &SinkId) -> Arc<str> {
+        let name = Arc::clone(self.view().label(id));
+        if Trial::parse(id).is_none() {
+            return name;
+        }
+        // The name outlives the version that had it.
+        let names = &mut self.host().trial_names;
+        if name != *id {
+            names.insert(Arc::clone(id), Arc::clone(&name));
+        }
+        names.get(id).cloned().unwrap_or(name)
+    }
+
+    /// The ids of the current and former sinks with this name. The one in use is first.
+    pub(crate) fn ids(&self, name: &str) -> Vec<SinkId> {
+        let mut ids = self.view().ids(name);
+        let host = self.host();
+        let trials = host
+            .trial_names
+            .iter()
+            .filter(|(_, known)| &***known == name);
+        ids.extend(trials.map(|(id, _)| Arc::clone(id)));
+        ids
+    }
+
+    /// The id of the sink in use with this name or, if there is none, those of all former ones.
+    pub(crate) fn ids_in_use(&self, name: &str) -> Vec<SinkId> {
+        let view = self.view();
+        let mut ids = view.ids(name);
+        if ids.first().is_some_and(|id| view.active.uses(id) > 0) {
+            ids.retain(|id| view.active.uses(id) > 0);
+        }
+        ids
+    }
+
+    /// The first of [`RouterState::ids`].
+    pub(crate) fn id(&self, name: &str) -> SinkId {
+        let id = self.view().ids(name).into_iter().next();
+        id.unwrap_or_else(|| name.into())
+    }
+
+    /// The last deletion of a tenant with this name.
+    pub(crate) fn ending(&self, tenant: &str) -> Option<Ending> {
+        self.view().active.ending(tenant)
+    }
+
+    /// Whether the hook belongs to a tenant that has been deleted since.
+    pub(crate) fn has_ended(&self, tenant: &str, hook: i64) -> bool {
+        self.view().active.has_ended(tenant, hook)
+    }
+
+    /// Whether this outcome is reported with its hook.
+    fn needs_hook(&self, outcome: &Outcome) -> bool {
+        let is_final = matches!(
+            MoveOutcome::of(outcome),
+            Some(MoveOutcome::Filtered | MoveOutcome::DeadLettered)
+        );
+        is_final && self.host().role == Role::Send
+    }
+
+    /// Counts the outcomes that have been stored.
+    fn report(&self, outcomes: Vec<(Delivery, Outcome)>) -> mover::Tally {
+        let (routes, mut tally) = (self.attached(), mover::Tally::default());
+        for (mut delivery, outcome) in outcomes {
+            if let Outcome::Replace {
+                routed: Some(routed),
+                ..
+            } = &outcome
+            {
+                routed.count();
+            }
+            match MoveOutcome::of(&outcome) {
+                Some(MoveOutcome::Moved) => tally.moved += 1,
+                Some(MoveOutcome::Filtered) => tally.filtered += 1,
+                Some(MoveOutcome::DeadLettered) => {
+                    tally.dead_lettered += 1;
+                    let tenant = Some(&*delivery.tenant).filter(|tenant| !tenant.is_empty());
+                    if let Some(routes) = &routes {
+                        routes.count_dead_letter(&self.label(&delivery.sink), tenant);
+                    }
+                }
+                None => {}
+            }
+            if self.needs_hook(&outcome) {
+                delivery.sink = self.label(&delivery.sink);
+                self.host().ended.push((delivery, outcome));
+            }
+        }
+        tally
+    }
+
+    /// The deliveries that routing has dead-lettered or filtered out for `send`, under the names of
+    /// their sinks.
+    pub(crate) fn take_ended(&self) -> Vec<(Delivery, Outcome)> {
+        std::mem::take(&mut self.host().ended)
+    }
+}

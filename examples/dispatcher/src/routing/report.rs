@@ -1,0 +1,80 @@
+//! What an operator is told about the nodes and their routes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::agreement::{Peer, Presence};
+use super::router::Router;
+use super::trial::Trial;
+use super::view::Staged;
+use crate::store_error::Result;
+
+/// The nodes of a store, this one first.
+#[derive(Debug)]
+pub(crate) struct Rollout {
+    pub(crate) nodes: Vec<Peer>,
+    /// Since when this node has seen nodes with different routes or releases.
+    pub(crate) differs_since: Option<i64>,
+    /// This node has found deliveries that it can neither send nor move, and so can no other.
+    pub(crate) is_holding: bool,
+    /// How many backlogs have yet to move, and since when the oldest has.
+    pub(crate) transfers: usize,
+    pub(crate) transfers_since: Option<i64>,
+    /// The names of the sinks that receive nothing from some tenants until then.
+    pub(crate) held_sinks: BTreeSet<Arc<str>>,
+    /// The nodes that those transfers wait for.
+    pub(crate) lagging: Vec<i64>,
+}
+
+impl Router<'_> {
+    fn is_holding(self) -> bool {
+        let view = self.state.view();
+        let claims = self.state.claims();
+        // A node skips its own trial lanes only to keep their order.
+        let mut lanes = claims
+            .skipped
+            .iter()
+            .flat_map(|(sink, tenants)| tenants.keys().map(move |tenant| (sink, tenant)));
+        lanes.any(|(sink, tenant)| {
+            Trial::parse(sink).is_some() && view.lane_name(sink, tenant).is_some()
+        })
+    }
+
+    pub(crate) async fn rollout(self) -> Result<Rollout> {
+        let (peers, transfers) = (self.db.peers().await?, self.db.transfers().await?);
+        let identity = self.state.view().identity.clone();
+        let presence = self.presence(&Staged {
+            identity,
+            ..Staged::default()
+        });
+        let is_holding = self.is_holding();
+        let now = self.db.time();
+        let own = Peer {
+            id: peers.own_id,
+            started_at: peers.started_at,
+            seen_at: now,
+            presence: Some(presence),
+        };
+        let nodes = Vec::from_iter([own].into_iter().chain(peers.others));
+        let newest = transfers.iter().map(|open| open.epoch).max();
+        let confirmed = |node: &Peer| {
+            node.presence
+                .as_ref()
+                .and_then(|presence: &Presence| presence.confirmed)
+        };
+        let lagging = nodes
+            .iter()
+            .filter(|node| confirmed(node).is_some_and(|epoch| Some(epoch) < newest));
+        let held = transfers.iter().filter(|open| open.transfer.is_ordered);
+        let held = held.filter_map(|open| open.transfer.successor.as_ref());
+        Ok(Rollout {
+            differs_since: self.state.host().differs_since,
+            is_holding,
+            transfers: transfers.len(),
+            transfers_since: transfers.iter().map(|open| open.began_at).min(),
+            held_sinks: held.map(|id| self.state.label(id)).collect(),
+            lagging: lagging.map(|node| node.id).collect(),
+            nodes,
+        })
+    }
+}

@@ -1,0 +1,252 @@
+//! What routing needs from a store.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use dispatch_api::Envelope;
+use dispatch_api::routes::RouteId;
+
+use super::RouterState;
+use super::agreement::{Peers, Presence};
+use super::delivery::{Cursor, Delivery, Outcome};
+use super::legacy::History;
+use super::route::{Route, SinkId};
+use crate::store_error::Result;
+
+/// The most deliveries that one step of a transfer changes. On SQLite, ingest waits meanwhile.
+pub(crate) const PAGE: usize = 250;
+
+/// A position in a log of changes. The default precedes every change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Revision {
+    pub(crate) number: i64,
+    /// Distinguishes two changes that got the same number, before and after a failover.
+    pub(crate) nonce: i64,
+}
+
+/// A position in the log of the active routes. A [`Revision`] is one in that of the stored
+/// tenants and sources.
+pub(crate) type Epoch = Revision;
+
+/// One lane, or all lanes of a sink.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Scope {
+    pub(crate) sink: SinkId,
+    pub(crate) tenant: Option<Arc<str>>,
+}
+
+impl Scope {
+    pub(crate) fn sink(sink: &SinkId) -> Self {
+        Self {
+            sink: Arc::clone(sink),
+            tenant: None,
+        }
+    }
+
+    pub(crate) fn lane(sink: &SinkId, tenant: &str) -> Self {
+        Self {
+            sink: Arc::clone(sink),
+            tenant: Some(tenant.into()),
+        }
+    }
+
+    pub(crate) fn overlaps(&self, other: &Self) -> bool {
+        self.sink == other.sink
+            && (self.tenant.is_none() || other.tenant.is_none() || self.tenant == other.tenant)
+    }
+}
+
+/// A backlog that has yet to follow a route change.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Transfer {
+    pub(crate) from: Scope,
+    pub(crate) successor: Option<SinkId>,
+    /// No node claims from the sink or its successor until the transfer ends.
+    pub(crate) is_ordered: bool,
+}
+
+impl Transfer {
+    pub(crate) fn to(&self) -> Option<Scope> {
+        Some(Scope {
+            sink: self.successor.clone()?,
+            tenant: self.from.tenant.clone(),
+        })
+    }
+
+    pub(crate) fn holds(&self) -> impl Iterator<Item = Scope> {
+        let both = self.to().into_iter().chain([self.from.clone()]);
+        both.filter(|_| self.is_ordered)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct OpenTransfer {
+    pub(crate) id: i64,
+    /// The number of the epoch that opened it.
+    pub(crate) epoch: i64,
+    pub(crate) began_at: i64,
+    pub(crate) transfer: Transfer,
+}
+
+/// The end of a tenant that was deleted through the admin API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Ending {
+    /// Later hooks belong to a new tenant of the same name.
+    pub(crate) last_hook: i64,
+    pub(crate) at: i64,
+}
+
+/// Who wrote the active routes. The numbers are part of the stored format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Author {
+    /// There are none yet.
+    #[default]
+    Nobody = 0,
+    Embedder = 1,
+    /// An embedder cannot replace them.
+    Serve = 2,
+}
+
+impl Author {
+    pub(crate) fn from_number(number: i64) -> Self {
+        let mut all = [Self::Embedder, Self::Serve].into_iter();
+        all.find(|author| *author as i64 == number)
+            .unwrap_or_default()
+    }
+}
+
+/// The changes that lead to an epoch.
+#[derive(Debug, Default)]
+pub(crate) struct RouteChanges {
+    pub(crate) epoch: Epoch,
+    /// They are everything that the store holds.
+    pub(crate) is_snapshot: bool,
+    pub(crate) author: Author,
+    pub(crate) routes: Vec<(RouteId, Route)>,
+    pub(crate) names: Vec<(SinkId, Arc<str>)>,
+    pub(crate) endings: Vec<(Arc<str>, Ending)>,
+}
+
+/// A change of the active routes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Commit {
+    /// It applies only if this is still the latest epoch.
+    pub(crate) after: Epoch,
+    /// It applies only if the store knows this revision, unless that is the default.
+    pub(crate) revision: Revision,
+    pub(crate) author: Author,
+    pub(crate) routes: Vec<(RouteId, Route)>,
+    /// The sinks that are new or renamed.
+    pub(crate) names: Vec<(SinkId, Arc<str>)>,
+    pub(crate) transfers: Vec<Transfer>,
+}
+
+/// The operations on routes and deliveries that are the same for every database.
+#[async_trait]
+pub(crate) trait RouteRecords {
+    /// The store's clock, in unix milliseconds.
+    fn time(&self) -> i64;
+
+    /// If the store does not know the epoch, the result is a snapshot.
+    async fn route_changes(&self, since: Epoch) -> Result<RouteChanges>;
+
+    /// Returns false, and changes nothing, if a precondition is not met.
+    async fn commit_routes(&self, commit: &Commit) -> Result<bool>;
+
+    /// The routes as schema version 5 recorded them.
+    async fn legacy_history(&self) -> Result<History>;
+
+    /// Fails while a node of an older version is alive, and keeps such nodes from starting afterwards.
+    async fn require_sink_ids(&self) -> Result<()>;
+
+    async fn transfers(&self) -> Result<Vec<OpenTransfer>>;
+
+    /// The ids of the transfers whose lanes have any pending delivery.
+    async fn transfers_with_backlog(&self) -> Result<HashSet<i64>>;
+
+    async fn close_transfers(&self, ids: &[i64]) -> Result<()>;
+
+    /// Waits for the transaction that this node is committing, if any.
+    async fn finish_writes(&self) -> Result<()>;
+
+    /// Replaces the lanes from which this node claims nothing.
+    async fn set_holds(&self, holds: HashSet<Scope>) -> Result<()>;
+
+    async fn paused_sinks(&self) -> Result<HashSet<SinkId>>;
+
+    async fn pause_sink(&self, sink: &SinkId, is_paused: bool) -> Result<()>;
+
+    async fn pause_tenant(&self, tenant: &str) -> Result<()>;
+
+    /// One [`PAGE`] of pending deliveries, claimed or not, without their requests. It goes
+    /// backwards, so that a scan ends under traffic, and the head of an ordering key stays until
+    /// the deliveries behind it have left.
+    async fn pending_before(&self, scope: &Scope, before: Option<&Cursor>)
+    -> Result<Vec<Delivery>>;
+
+    /// The same for dead letters.
+    async fn dead_before(&self, scope: &Scope, before: Option<&Cursor>) -> Result<Vec<Delivery>>;
+
+    /// Reading the dead letters of a sink costs in proportion to those of all sinks.
+    async fn sinks_with_dead_letters(&self) -> Result<HashSet<SinkId>>;
+
+    /// How many deliveries of this source are pending in these lanes.
+    async fn count_pending(&self, scope: &Scope, source: &str) -> Result<i64>;
+
+    /// Corrupt hooks are left out.
+    async fn read_hooks(&self, hooks: &[i64]) -> Result<HashMap<i64, Envelope>>;
+
+    /// The sinks for which each of these hooks has a delivery in any state.
+    async fn sinks_of_hooks(&self, hooks: &[i64]) -> Result<HashMap<i64, Vec<SinkId>>>;
+
+    /// Makes one [`PAGE`] of the sink's deliveries in backoff due. Returns how many.
+    async fn end_backoffs(&self, sink: &SinkId) -> Result<usize>;
+
+    /// The sinks at which some delivery waits behind another of its ordering key.
+    async fn sinks_with_blocked_keys(&self) -> Result<Vec<SinkId>>;
+
+    /// Makes one [`PAGE`] of those deliveries due. Returns how many.
+    async fn unblock_keys(&self, sink: &SinkId) -> Result<usize>;
+}
+
+/// A store. The defaults are those of one that has a single node.
+#[async_trait]
+pub(crate) trait RouteStore: RouteRecords + Send + Sync {
+    fn router_state(&self) -> &Arc<RouterState>;
+
+    /// Whether other nodes can use it at the same time.
+    fn is_shared(&self) -> bool {
+        false
+    }
+
+    /// Settles deliveries that this node has claimed.
+    async fn settle_claimed(&self, outcomes: &[(Delivery, Outcome)]) -> Result<()>;
+
+    /// Settles those deliveries of one sink that are pending and not claimed. Returns their hooks.
+    async fn settle_unclaimed(&self, outcomes: &[(Delivery, Outcome)]) -> Result<HashSet<i64>>;
+
+    /// Finds the deliveries that claims have passed, or that another node has moved into these lanes.
+    async fn load_cursors(&self, scopes: &[Scope]) -> Result<()>;
+
+    /// Publishes this node's state, which also shows that it is alive.
+    async fn announce(&self, _presence: &Presence) -> Result<()> {
+        Ok(())
+    }
+
+    /// The other nodes that have not gone.
+    async fn peers(&self) -> Result<Peers>;
+
+    /// Keeps this node from claiming for the tenants that changed after this revision.
+    fn set_revision(&self, _revision: Revision) {}
+
+    /// Reads the pauses that other nodes have set.
+    async fn load_pauses(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Deletes the shared circuit breakers of the sinks with these names.
+    async fn forget_breakers(&self, _names: &[Arc<str>]) -> Result<()> {
+        Ok(())
+    }
+}

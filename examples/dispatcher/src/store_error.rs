@@ -1,0 +1,20 @@
+//! The error of the store, which routing shares.
+
+use std::sync::Arc;
+
+/// Why an operation failed. The caller may retry.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StoreError {
+    /// Too many writes are queued, or another transaction holds a required lock.
+    #[error("the store is busy")]
+    Overload,
+    /// The disk is full, or the database has failed.
+    #[error("the store is unavailable: {0}")]
+    Unavailable(Arc<str>),
+    /// An operator must act first, for example by upgrading a node or supplying a key.
+    #[error("{0}")]
+    Conflict(Arc<str>),
+}
+
+pub(crate) type Result<T, E = StoreError> = std::result::Result<T, E>;
