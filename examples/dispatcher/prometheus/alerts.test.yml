@@ -12,6 +12,9 @@ tests:
       - { series: 'ankusa_quarantine_entries', values: 0x9 3x40 }
       - { series: 'ankusa_queue_oldest_due_age_seconds', values: 2x9 60+60x40 }
       - { series: 'ankusa_queue_dead', values: 0x9 1x40 }
+      - { series: 'ankusa_ingest_requests_total{outcome="committed"}', values: 0+10x50 }
+      - { series: 'ankusa_dispatch_filtered_total', values: 0+1x9 19+10x40 }
+      - { series: 'ankusa_store_deleted_early_total', values: 0x24 5x25 }
       - { series: 'ankusa_config_broken', values: 0x9 1x40 }
       - { series: 'ankusa_store_maintenance_failures_total', values: 0x9 1+1x40 }
       - { series: 'ankusa_disk_free_bytes', values: 9000000000x9 500000000x40 }
@@ -30,6 +33,8 @@ tests:
           - { labels: '{alertname="DispatcherQuarantineNotEmpty"}', value: 1 }
           - { labels: '{alertname="DispatcherDeliveryDelayed"}', value: 1 }
           - { labels: '{alertname="DispatcherDeadLetters"}', value: 1 }
+          - { labels: '{alertname="DispatcherFiltersAllHooks"}', value: 1 }
+          - { labels: '{alertname="DispatcherDeletesHooksEarly"}', value: 1 }
           - { labels: '{alertname="DispatcherConfigurationBroken"}', value: 1 }
           - { labels: '{alertname="DispatcherMaintenanceFails"}', value: 1 }
           - { labels: '{alertname="DispatcherDiskLow"}', value: 1 }

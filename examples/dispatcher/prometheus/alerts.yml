@@ -52,6 +52,24 @@ groups:
         annotations:
           summary: Replay or discard the {{ $value }} dead letters.
 
+      # The counter has no source label, so this covers the service as a whole. Duplicates and
+      # enqueued hooks can count as filtered without counting as committed.
+      - alert: DispatcherFiltersAllHooks
+        expr: |
+          sum by (job) (increase(ankusa_dispatch_filtered_total[15m]))
+            >= 0.99 * sum by (job) (increase(ankusa_ingest_requests_total{outcome="committed"}[15m]))
+          and sum by (job) (increase(ankusa_ingest_requests_total{outcome="committed"}[15m])) >= 10
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Filters reject nearly every hook. Correct them, and replay the hooks before they expire.
+
+      - alert: DispatcherDeletesHooksEarly
+        expr: sum by (job) (increase(ankusa_store_deleted_early_total[1h])) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: Hooks are deleted before store.keep has passed. Raise store.keep_bytes or free disk space.
+
       - alert: DispatcherConfigurationBroken
         expr: max by (job) (ankusa_config_broken) > 0
         for: 5m
