@@ -49,15 +49,17 @@ stop -
 rate_limited_log -
 END
     allowed examples/dispatcher <<'END'
-admin config health http ingest reload store
-reload config http ingest store
-config claim_check http ingest store
-ingest health http store
+admin config health http ingest reload routing store
+reload config http ingest routing store
+config claim_check http ingest routing store
+ingest health http routing store
 claim_check http store
-replay store
+replay routing store
 health store
 http -
-store -
+store routing store_error
+routing store_error
+store_error -
 log_sink -
 END
 )

@@ -5,7 +5,6 @@ mod sink_list;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dispatch_api::plugin::{HostServices, Problems, read_options, unknown};
@@ -18,6 +17,7 @@ pub(super) use self::sink_list::kind_of;
 use super::routes::route_source;
 use super::{Definitions, SinkFactory, SinkInfo};
 use crate::ingest::{RawSource, Source};
+use crate::routing::Renames;
 use crate::store::model::{ConfigKey, Spec};
 
 /// Bounds the work of one request, and the deliveries of one hook.
@@ -75,8 +75,7 @@ impl Definitions {
 pub(crate) struct Compiler {
     pub(crate) file: Arc<Definitions>,
     factory: SinkFactory,
-    /// The names that the file has for sinks which the store knows under another.
-    renames: BTreeMap<String, String>,
+    renames: Renames,
 }
 
 impl Compiler {
@@ -84,11 +83,11 @@ impl Compiler {
         Self {
             file,
             factory,
-            renames: BTreeMap::new(),
+            renames: Renames::default(),
         }
     }
 
-    pub(crate) fn with_renames(self, renames: BTreeMap<String, String>) -> Self {
+    pub(crate) fn with_renames(self, renames: Renames) -> Self {
         Self { renames, ..self }
     }
 

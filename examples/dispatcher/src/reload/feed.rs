@@ -20,15 +20,13 @@ use crate::store::model::{ConfigChanges, ConfigKey, Expect, Revision, Spec, Stor
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often broken tenants and sources are built again, in case a missing file has appeared.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
-/// How many specifications get the new names of their sinks at a time.
-const RENAME_BATCH: usize = 100;
 
 /// The exclusive right to change this node's configuration. Use it in a [`detached`] task.
 pub(super) struct Writer<'a> {
     live: &'a Live,
     pub(super) applied: MutexGuard<'a, Applied>,
     /// Remembers the sinks that validation built, until they are routed.
-    pub(super) compiler: Arc<Compiler>,
+    compiler: Arc<Compiler>,
 }
 
 impl Live {
@@ -40,9 +38,8 @@ impl Live {
         };
         let log = RateLimitedLog::new();
         let mut repaired_at = Instant::now();
-        let mut is_behind = false;
         loop {
-            sleep(if is_behind { POLL_INTERVAL } else { interval }).await;
+            sleep(interval).await;
             let round = async {
                 let mut writer = self.writer().await?;
                 if repaired_at.elapsed() >= REPAIR_INTERVAL {
@@ -51,9 +48,7 @@ impl Live {
                 }
                 writer.store_renames().await
             };
-            let result = round.await;
-            is_behind = matches!(result, Ok(RENAME_BATCH));
-            if let Err(error) = result
+            if let Err(error) = round.await
                 && let Some(count) = log.due()
             {
                 tracing::warn!(count, %error, "cannot apply stored tenants and sources; retrying");
@@ -171,26 +166,29 @@ impl Writer<'_> {
     }
 
     /// Stores the new names of renamed sinks in the specifications that refer to them, once no node
-    /// has the old names. Returns how many it stored.
-    pub(super) async fn store_renames(&mut self) -> Result<usize, StoreError> {
+    /// has the old names.
+    pub(super) async fn store_renames(&mut self) -> Result<(), StoreError> {
+        if !self.live.router().state.is_unanimous() {
+            return Ok(());
+        }
         let outdated: Vec<_> = {
             let catalog = self.live.catalog();
-            let entries = catalog.outdated_entries().take(RENAME_BATCH);
+            let entries = catalog.outdated_entries();
             entries
                 .map(|(key, entry)| (key.clone(), entry.stored.clone(), entry.followed.clone()))
                 .collect()
         };
-        if outdated.is_empty() || !self.live.router().state.is_unanimous() {
-            return Ok(0);
+        if outdated.is_empty() {
+            return Ok(());
         }
-        let (backend, mut stored) = (self.live.0.store.backend(), 0);
+        let backend = self.live.0.store.backend();
         for (key, old, new) in outdated {
             if let (Stored::Present(old), Some(new)) = (old, new) {
-                stored += usize::from(backend.replace_config(&key, &old, &new).await?);
+                backend.replace_config(&key, &old, &new).await?;
             }
         }
-        self.catch_up().await?;
-        Ok(stored)
+        self.compiler = self.live.compiler();
+        self.catch_up().await
     }
 
     async fn compile(&self, rows: BTreeMap<ConfigKey, Stored>) -> Vec<Update> {

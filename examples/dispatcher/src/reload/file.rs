@@ -101,7 +101,6 @@ impl Live {
         }
         catalog.report(&self.broken());
         *self.catalog_mut() = catalog;
-        writer.compiler = self.compiler();
         if let Err(error) = writer.store_renames().await {
             tracing::warn!(%error, "cannot store the new names of sinks; retrying");
         }

@@ -43,7 +43,7 @@ use crate::config::managed::Compiler;
 use crate::config::{Config, Definitions, SinkFactory, SinkInfo};
 use crate::http::auth::Access;
 use crate::ingest::Sources;
-use crate::routing::{Change, Router};
+use crate::routing::{Change, Renames, Router};
 use crate::store::model::{Backlog, Revision};
 use crate::store::{Store, StoreError};
 
@@ -140,7 +140,7 @@ impl Live {
     /// Applies the routes, and gives the node its vote on the active ones. Call this once nothing can
     /// keep the node from starting.
     pub(crate) async fn join(&self) -> Result<(), StoreError> {
-        self.refresh().await
+        self.writer().await?.store_renames().await
     }
 
     pub(crate) fn routes(&self) -> &Arc<TenantRoutes> {
@@ -262,7 +262,7 @@ async fn load_stored(
 }
 
 fn compiler(file: &Arc<Definitions>, factory: SinkFactory, store: &Store) -> Compiler {
-    let renames = store.router().state.renames(&file.routes.sinks);
+    let renames = Renames::new(store.router().state, &file.routes.sinks);
     Compiler::new(Arc::clone(file), factory).with_renames(renames)
 }
 

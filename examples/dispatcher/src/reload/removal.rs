@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::feed::POLL_INTERVAL;
 use super::{ChangeError, Live, Removed, check_tenant, detached};
 use crate::store::StoreError;
-use crate::store::model::{Backlog, ConfigKey, Filter, HookQuery, Order};
+use crate::store::model::{Backlog, ConfigKey, Feature, Filter, HookQuery, Order};
 
 /// How long a deletion waits for deliveries in flight.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -221,6 +221,7 @@ impl Live {
             let dead = backend.count_dead_letters(&filter, MAX_COUNTED).await?;
             dead_lettered = u64::try_from(dead - dead_before).unwrap_or(0);
         }
+        self.router().resume_former_sinks(&tenant).await?;
         if backend.paused_tenants().await?.contains_key(&*tenant) {
             backend.set_tenant_paused(&tenant, false).await?;
         }
@@ -237,6 +238,7 @@ impl Live {
         let (id, _) = self.check_source_removal(&key, removal).await?;
         let backend = self.0.store.backend();
         let _in_progress = self.0.removals.begin(key.clone());
+        backend.require(Feature::SinkIds).await?;
         backend.delete_config(&key).await?;
         let deadline = Instant::now() + SETTLE_TIMEOUT;
         self.propagate(deadline).await?;

@@ -35,7 +35,7 @@ impl Update {
                 Compiled::default()
             }
             Stored::Present(spec) => {
-                followed = compiler.follow_renames(spec);
+                followed = compiler.follow_renames(&key, spec);
                 compiler.load(&key, followed.as_ref().unwrap_or(spec))
             }
             Stored::Unreadable(cause) => {

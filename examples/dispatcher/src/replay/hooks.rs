@@ -105,6 +105,20 @@ impl Run {
         if pause_if_failing(job.store, job.replay).await? || allowed == 0 {
             return Ok(());
         }
+        if let Some(sink) = job
+            .replay
+            .to
+            .as_ref()
+            .filter(|sink| !job.store.router().has_sink(sink))
+        {
+            let why = format!(
+                "the sink `{sink}` was renamed or removed: cancel the replay, and start another"
+            );
+            return job
+                .store
+                .stop_replay(&job.replay.id, ReplayState::Paused, Some(&why))
+                .await;
+        }
         if self.entries.is_empty() {
             self.read_ahead(job).await?;
         }

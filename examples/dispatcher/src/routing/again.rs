@@ -108,6 +108,12 @@ impl Router<'_> {
         })
     }
 
+    /// Whether an active sink has this name.
+    pub(crate) fn has_sink(self, name: &str) -> bool {
+        let view = self.state.view();
+        view.ids(name).iter().any(|id| view.active.uses(id) > 0)
+    }
+
     /// The delivery that sends a hook to the sink with this name, if that sink takes it.
     pub(crate) fn direct(self, hook: &Envelope, name: &str) -> Option<Target> {
         let view = self.state.view();

@@ -41,7 +41,7 @@ impl View {
     }
 }
 
-impl Judge<'_> {
+impl<'a> Judge<'a> {
     /// `siblings` are the sinks of all deliveries of the hook.
     pub(super) fn decide(self, delivery: &Delivery, siblings: Option<&[SinkId]>) -> Decision {
         let Delivery {
@@ -104,17 +104,30 @@ impl Judge<'_> {
                     .as_deref()
                     .is_none_or(|only| only == tenant)
         });
-        let catalog = || self.routes.source(super::CATALOG).member(sink);
         let place = route
             .member(sink)
             .or_else(|| own_routes.find_map(|own| own.member(sink)));
-        let routed = route.source.select(hook, &[place.or_else(catalog)?]);
+        let place = place
+            .or_else(|| route.source.member(sink))
+            .or_else(|| self.elsewhere(route, tenant, sink))?;
+        let routed = route.source.select(hook, &[place]);
         let is_unreadable =
             route.source.source.dead_letters_unreadable && !routed.undecided.is_empty();
         (!routed.sinks.is_empty() && !is_unreadable).then(|| Target {
             sink: sink.clone(),
             origin: Origin::Directed,
         })
+    }
+
+    /// The place of a file's sink that is not on the hook's route, unless it is another tenant's own.
+    fn elsewhere(self, route: Resolved<'_>, tenant: &str, sink: &SinkId) -> Option<&'a Member> {
+        let active = &self.view.active;
+        let in_file = self.routes.source(super::CATALOG).member(sink)?;
+        let mut sources = active.table.replaceable_sources(tenant);
+        let shared = sources.find_map(|source| self.routes.source(source).member(sink));
+        // One use is that of the catalog.
+        let is_of_one_tenant = active.uses(sink) == 2 && route.lineage(sink).is_none();
+        shared.or((!is_of_one_tenant).then_some(in_file))
     }
 }
 
@@ -216,14 +229,29 @@ impl Case<'_> {
             }
             let targets = self.offer(&[pair])?;
             if !targets.is_empty() {
-                return Ok(self.end(targets));
+                return Ok(self.end(self.with_trial_copies(targets)?));
             }
         }
         let heirs = successors
             .heirs
             .iter()
             .filter_map(|id| self.route.member(id));
-        Ok(self.end(self.offer(&Vec::from_iter(heirs))?))
+        let targets = self.offer(&Vec::from_iter(heirs))?;
+        Ok(self.end(self.with_trial_copies(targets)?))
+    }
+
+    /// Lets the new deliveries merge with those that their sinks got while they were on trial.
+    fn with_trial_copies(&self, mut targets: Vec<Target>) -> Result<Vec<Target>, Unread> {
+        for lane in self.siblings.ok_or(Unread)? {
+            let sink = Trial::parse(lane).and_then(|trial| trial.find(self.route.sinks()));
+            let mut same = targets
+                .iter_mut()
+                .filter(|target| sink.is_some_and(|sink| sink.id == target.sink));
+            if let Some(target) = same.next() {
+                target.sink = lane.clone();
+            }
+        }
+        Ok(targets)
     }
 
     fn unserved(&self) -> Result<Vec<&Member>, Unread> {
@@ -296,10 +324,24 @@ impl Case<'_> {
                 routed: None,
             });
         }
+        let Delivery {
+            sink,
+            source,
+            tenant,
+            ..
+        } = self.delivery;
+        let is_alone = view.is_guest() && view.peers.others.is_empty();
+        let has_own_route = !self.judge.own.resolve(source, tenant).sinks().is_empty();
+        if is_alone && has_own_route && view.lane_name(sink, tenant).is_none() {
+            // No `serve` runs that could take over what this program's earlier routes left.
+            let (mut targets, _) = view.route_by_own(self.hook()?);
+            let siblings = self.siblings.ok_or(Unread)?;
+            targets.retain(|target| !siblings.contains(&target.sink));
+            return Ok(self.end(targets));
+        }
         if view.is_guest() || view.is_on_trial(trial) {
             return Ok(Outcome::Stay);
         }
-        let Delivery { source, tenant, .. } = self.delivery;
         if self.route.sinks().is_empty() {
             return Ok(Outcome::DeadLetter(no_route(source)));
         }

@@ -53,7 +53,7 @@ pub(crate) use self::gate::Gate;
 pub(crate) use self::legacy::History;
 pub(crate) use self::place::Selection;
 pub(crate) use self::preview::{BacklogMove, MoveOutcome};
-pub(crate) use self::renames::reused_names;
+pub(crate) use self::renames::{Renames, reused_names};
 pub(crate) use self::report::Rollout;
 pub(crate) use self::route::{Route, SinkId};
 pub(crate) use self::router::{Change, File, Placed, Router};

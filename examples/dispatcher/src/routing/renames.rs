@@ -1,8 +1,9 @@
 //! Recognizes the sinks that a file has renamed, so that references to them can follow.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use dispatch_api::routes::NamedSink;
+use dispatch_api::routes::{NamedSink, RouteId};
 
 use super::RouterState;
 use super::agreement::Mandate;
@@ -33,27 +34,48 @@ pub(crate) fn reused_names(old: &[NamedSink], new: &[NamedSink]) -> BTreeMap<Str
         .collect()
 }
 
-impl RouterState {
-    /// The file's names for the active sinks, by those of their names that the file does not have.
-    pub(crate) fn renames(&self, file: &[NamedSink]) -> BTreeMap<String, String> {
-        let (view, file) = (self.view(), members(file));
-        let pairing = Pairing::by_definition(view.active.table.source(CATALOG).sinks(), &file);
-        let mut renames = BTreeMap::new();
-        for (old, new) in pairing.pairs() {
-            let Some(new) = new.filter(|new| new.has_destination_of(old)) else {
-                continue;
-            };
-            // The id is its first name, which a reference has until it is stored again.
-            let first_name = old.id.split('#').next().unwrap_or_default();
-            renames
-                .entry(first_name.to_owned())
-                .or_insert_with(|| new.name.to_string());
-            renames.insert(old.name.to_string(), new.name.to_string());
+/// The names that a file has for the sinks which stored specifications refer to.
+#[derive(Debug, Default)]
+pub(crate) struct Renames {
+    state: Arc<RouterState>,
+    /// By the active names of the sinks.
+    pending: BTreeMap<String, String>,
+    in_file: BTreeSet<String>,
+}
+
+impl Renames {
+    pub(crate) fn new(state: &Arc<RouterState>, file: &[NamedSink]) -> Self {
+        let (view, sinks) = (state.view(), members(file));
+        let renamed = renamed(view.active.table.source(CATALOG).sinks(), &sinks).into_iter();
+        Self {
+            state: Arc::clone(state),
+            pending: renamed
+                .map(|(old, new)| (old.name.to_string(), new.name.to_string()))
+                .collect(),
+            in_file: file.iter().map(|sink| sink.name().to_owned()).collect(),
         }
-        renames.retain(|old, _| file.iter().all(|sink| *sink.name != **old));
-        renames
     }
 
+    /// The file's name for the sink that a route refers to by this name, if it is another.
+    pub(crate) fn follow(&self, route: &RouteId, name: &str) -> Option<String> {
+        if self.in_file.contains(name) || self.pending.contains_key(name) {
+            return self.pending.get(name).cloned();
+        }
+        // The rename is active, but was interrupted before it reached the specification.
+        let view = self.state.view();
+        let route = view.active.table.get(route);
+        let mut sinks = route.sinks().iter().filter(|_| route.named(name).is_none());
+        let active = &*sinks
+            .find(|sink| sink.id.split('#').next() == Some(name))?
+            .name;
+        self.pending
+            .get(active)
+            .or_else(|| self.in_file.get(active))
+            .cloned()
+    }
+}
+
+impl RouterState {
     /// Whether all nodes have this node's file, and it is the active one.
     pub(crate) fn is_unanimous(&self) -> bool {
         let view = self.view();

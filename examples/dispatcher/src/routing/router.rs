@@ -119,7 +119,7 @@ impl<'a> Router<'a> {
             let is_changed = |id| {
                 let (old, new) = (view.own.get(&id), staged.routes.get(&id));
                 let is_kept = |old: &Member| new.sinks().iter().any(|new| new.is_same_sink(old));
-                !old.sinks().iter().all(is_kept)
+                !old.sinks().iter().all(is_kept) || old.state == State::Shared && new.is_in_use()
             };
             view.peers.has_older() && staged.routes.ids().any(is_changed)
         };
@@ -303,6 +303,21 @@ impl<'a> Router<'a> {
             }
             sleep(SETTLE_POLL_INTERVAL).await;
         }
+    }
+
+    /// Lifts the pauses of the sinks that a deleted tenant defined through the admin API.
+    pub(crate) async fn resume_former_sinks(self, tenant: &str) -> Result<()> {
+        for sink in self.db.paused_sinks().await? {
+            let is_own = self
+                .state
+                .label(&sink)
+                .strip_prefix(tenant)
+                .is_some_and(|rest| rest.starts_with([':', '.']));
+            if is_own && self.state.view().active.uses(&sink) == 0 {
+                self.db.pause_sink(&sink, false).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Releases the routes of the node, whose sinks may refer to the store.

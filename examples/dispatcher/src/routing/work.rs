@@ -228,6 +228,12 @@ impl Router<'_> {
             unread
         };
         deliveries = decide(deliveries, None);
+        if deliveries.is_empty() {
+            return Ok(outcomes);
+        }
+        let all = Vec::from_iter(deliveries.iter().map(|delivery| delivery.key.hook));
+        let siblings = self.db.sinks_of_hooks(&all).await?;
+        deliveries = decide(deliveries, Some(&siblings));
         while !deliveries.is_empty() {
             let mut bytes = 0;
             let fits = deliveries.iter().take_while(|delivery| {
@@ -236,7 +242,6 @@ impl Router<'_> {
                 has_room
             });
             let rest = deliveries.split_off(fits.count());
-            let all = Vec::from_iter(deliveries.iter().map(|delivery| delivery.key.hook));
             let unread = deliveries
                 .iter()
                 .filter(|delivery| delivery.envelope.is_none());
@@ -248,7 +253,7 @@ impl Router<'_> {
             {
                 delivery.envelope = hooks.get(&delivery.key.hook).cloned();
             }
-            decide(deliveries, Some(&self.db.sinks_of_hooks(&all).await?));
+            decide(deliveries, Some(&siblings));
             deliveries = rest;
         }
         Ok(outcomes)

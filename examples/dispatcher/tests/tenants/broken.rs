@@ -18,6 +18,9 @@ async fn a_source_whose_sink_left_the_file_holds_only_that_sinks_deliveries() {
         .await;
     host.edit_file("[sinks.main]", "[sinks.renamed]");
     host.edit_file(r#"["main"]"#, r#"["renamed"]"#);
+    let (main, other) = (host.sqs.queue_url("main"), host.sqs.queue_url("other"));
+    host.edit_file(&main, &other);
+    host.reload("would break the source `acme.own`").await;
     host.restart().await;
 
     let cause = "sinks[0].name: the configuration file has no sink `main`";
@@ -28,12 +31,12 @@ async fn a_source_whose_sink_left_the_file_holds_only_that_sinks_deliveries() {
     host.put_sinks("/v1/tenants/globex/sinks", json!(["renamed"]))
         .await;
     host.send("globex/shop", "unaffected").await;
-    host.expect("main", &["unaffected"]).await;
+    host.expect("other", &["unaffected"]).await;
 
     host.edit_file("renamed", "main");
     host.reload("configuration reloaded").await;
     assert_eq!(host.get(SOURCE).await["error"], Value::Null);
-    host.expect("main", &["unaffected", "held"]).await;
+    host.expect("other", &["unaffected", "held"]).await;
 }
 
 #[tokio::test]
@@ -45,7 +48,8 @@ async fn a_tenant_recovers_by_itself_when_its_certificate_returns() {
     host.put_sinks(ACME, json!([with(host.sink("out", "new"), "http", http)]))
         .await;
     fs::remove_file(host.workplace.path("ca.pem")).unwrap();
-    host.reload("configuration reloaded").await;
+    host.reload("would break the tenant `acme`").await;
+    host.restart().await;
 
     has(
         &host.get(ACME).await["error"].to_string(),

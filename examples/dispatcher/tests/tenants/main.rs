@@ -4,8 +4,11 @@
 
 mod broken;
 mod changes;
+mod embedder;
 mod fixture;
+mod references;
 mod reload;
 mod removal;
+mod steering;
 #[path = "../support/mod.rs"]
 mod support;

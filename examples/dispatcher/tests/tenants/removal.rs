@@ -41,6 +41,45 @@ async fn the_backlog_of_a_deleted_tenant_is_dead_lettered_before_the_response() 
 }
 
 #[tokio::test]
+async fn a_deletion_recalls_the_deliveries_that_were_claimed_ahead() {
+    let slow = "rate_limit = { rate = 0.001, burst = 1 }\n[sources.shop]";
+    let mut host = Host::start("").await;
+    host.edit_file("[sources.shop]", slow);
+    host.reload("configuration reloaded").await;
+    for (tenant, query, field, count) in [
+        ("acme", "deliveries=dead_letter", "dead_lettered", 5),
+        ("globex", "erase=true", "erased", 6),
+    ] {
+        host.put_sinks(&format!("/v1/tenants/{tenant}/sinks"), Value::Null)
+            .await;
+        for _ in 0..6 {
+            host.send(&format!("{tenant}/shop"), tenant).await;
+        }
+        host.expect("main", &["acme"]).await;
+        let removed = host
+            .delete(&format!("/v1/tenants/{tenant}?{query}"), 200)
+            .await;
+        assert_eq!(removed[field], count);
+        assert_eq!(
+            host.get("/v1/hooks?state=waiting").await["entries"],
+            json!([])
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_new_tenant_does_not_inherit_the_pause_of_a_sink() {
+    let host = Host::start("").await;
+    let source = json!({"name": "own", "sinks": [host.sink("out", "new")]});
+    host.create_source(source.clone()).await;
+    host.post("/v1/sinks/acme.own.out/pause").await;
+    host.delete("/v1/tenants/acme", 200).await;
+    host.create_source(source).await;
+    host.send("acme/own", "fresh").await;
+    host.expect("new", &["fresh"]).await;
+}
+
+#[tokio::test]
 async fn an_erased_tenant_leaves_no_trace_in_the_api_or_on_disk() {
     let host = Host::start("[claim_check]\nurl = \"file://{dir}claims\"\nport = 0").await;
     let by_claim = |queue| with(host.sink("out", queue), "inline_max_bytes", 1);

@@ -3,8 +3,8 @@
 use dispatch_api::plugin::Registry;
 use serde_json::Value;
 
-use super::{CONFIGURED, Compiler, kind_of};
-use crate::store::model::Spec;
+use super::{CONFIGURED, Compiler, kind_of, route_id};
+use crate::store::model::{ConfigKey, Spec};
 
 impl Compiler {
     /// The names of the file's sinks that a specification uses.
@@ -15,14 +15,11 @@ impl Compiler {
     }
 
     /// The specification with the new names of the sinks that the file has renamed, if it uses any.
-    pub(crate) fn follow_renames(&self, spec: &Spec) -> Option<Spec> {
-        if self.renames.is_empty() {
-            return None;
-        }
-        let mut followed = spec.clone();
+    pub(crate) fn follow_renames(&self, key: &ConfigKey, spec: &Spec) -> Option<Spec> {
+        let (mut followed, route) = (spec.clone(), route_id(key));
         for name in names_mut(&mut followed, &self.file.registry) {
-            if let Some(new) = self.renames.get(name) {
-                name.clone_from(new);
+            if let Some(new) = self.renames.follow(&route, name) {
+                *name = new;
             }
         }
         (followed != *spec).then_some(followed)

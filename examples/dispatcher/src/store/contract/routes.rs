@@ -21,7 +21,7 @@ on_both_stores!(
     a_swap_ends_backoffs_whether_or_not_the_name_changes,
     a_failed_head_stays_ahead_of_its_key,
     only_the_changed_source_leaves_a_shared_lane,
-    a_preview_predicts_what_is_moved_filtered_and_dead_lettered,
+    a_preview_predicts_what_is_moved_and_filtered,
     a_removed_tenant_is_dead_lettered_although_paused_or_in_flight,
     a_pause_follows_a_tenant_to_a_shared_sink_and_stops_no_other,
     a_backlog_follows_swaps_back_to_earlier_sinks_and_records_each_move,
@@ -195,7 +195,7 @@ async fn only_the_changed_source_leaves_a_shared_lane(store: Fixture) {
     }
 }
 
-async fn a_preview_predicts_what_is_moved_filtered_and_dead_lettered(store: Fixture) {
+async fn a_preview_predicts_what_is_moved_and_filtered(store: Fixture) {
     let router = Serving::start(&store.store, source("github", "a=1 b=2")).await;
     let mut hooks = Vec::new();
     for (body, sink) in [
@@ -219,14 +219,14 @@ async fn a_preview_predicts_what_is_moved_filtered_and_dead_lettered(store: Fixt
         json!([
             {"from": "a", "to": ["own"], "outcome": "moved", "pending": 2, "dead_letters": 0, "truncated": false},
             {"from": "a", "to": [], "outcome": "filtered", "pending": 1, "dead_letters": 0, "truncated": false},
-            {"from": "b", "to": [], "outcome": "dead_lettered", "pending": 1, "dead_letters": 0, "truncated": false},
+            {"from": "b", "to": [], "outcome": "filtered", "pending": 1, "dead_letters": 0, "truncated": false},
         ])
     );
     store.expect_counts(4, 0, 0).await;
 
     router.reload(table).await;
     until_moved(&store).await;
-    store.expect_counts(2, 0, 1).await;
+    store.expect_counts(2, 0, 0).await;
     assert_eq!(ids(&store.claim(2).await), hooks[..2]);
     assert!(store.deliveries(hooks[2]).await.is_empty());
 }

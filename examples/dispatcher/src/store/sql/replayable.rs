@@ -96,7 +96,7 @@ async fn whole_hooks(db: &impl Database, replay: &Replay, hooks: &str) -> Result
 /// The sinks at which a route change filtered out a delivery of each of these hooks.
 async fn filtered_at(db: &impl Database, hooks: &str) -> Result<HashMap<i64, Vec<SinkId>>> {
     let sql = format!(
-        "SELECT hook, sink FROM reroutes WHERE hook IN ({hooks}) AND successors = '[]' AND sink <> ''"
+        "SELECT hook, sink FROM reroutes WHERE hook IN ({hooks}) AND successors = '[]' AND sink <> '' AND sink NOT LIKE '(trial) %'"
     );
     let mut sinks = HashMap::<i64, Vec<SinkId>>::new();
     for row in db.read(Statement::new(sql, Vec::new())).await? {

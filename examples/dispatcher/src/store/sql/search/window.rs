@@ -12,7 +12,7 @@ use crate::store::sql::{Database, Row, Statement, Value};
 const MAX_BODY_BYTES: i64 = 4 << 20;
 
 /// A route change has filtered out a delivery of the hook.
-const WAS_FILTERED: &str = "(SELECT 1 FROM reroutes WHERE hook = seq AND successors = '[]' AND sink <> '' LIMIT 1) IS NOT NULL";
+const WAS_FILTERED: &str = "(SELECT 1 FROM reroutes WHERE hook = seq AND successors = '[]' AND sink <> '' AND sink NOT LIKE '(trial) %' LIMIT 1) IS NOT NULL";
 
 pub(super) struct Window {
     pub(super) hooks: Vec<Examined>,

@@ -1,0 +1,55 @@
+//! Stored references to the sinks of the file.
+
+use serde_json::json;
+
+use crate::fixture::{ACME, Host};
+use crate::support::sqs_sink;
+
+/// Renames the sink `from` of the source `shop`.
+fn rename(host: &Host, from: &str, to: &str) {
+    host.edit_file(&format!("[sinks.{from}]"), &format!("[sinks.{to}]"));
+    host.edit_file(&format!(r#"["{from}"]"#), &format!(r#"["{to}"]"#));
+}
+
+/// Returns the text that it added to the file.
+fn add_sink(host: &Host, name: &str, queue: &str) -> String {
+    let table = format!("[sinks.{name}]\n{}\n", sqs_sink(&host.sqs.queue_url(queue)));
+    host.edit_file("[sources.shop]", &format!("{table}[sources.shop]"));
+    table
+}
+
+#[tokio::test]
+async fn a_reference_follows_renames_with_its_backlog() {
+    let mut host = Host::start("").await;
+    host.put_sinks(ACME, json!(["main"])).await;
+    host.post("/v1/sinks/main/pause").await;
+    host.send("acme/shop", "before").await;
+    rename(&host, "main", "second");
+    host.reload("configuration reloaded").await;
+    rename(&host, "second", "third");
+    host.restart().await;
+
+    assert_eq!(host.get(ACME).await["sinks"], json!(["third"]));
+    host.send("acme/shop", "after").await;
+    host.post("/v1/sinks/third/resume").await;
+    host.expect("main", &["before", "after"]).await;
+}
+
+#[tokio::test]
+async fn a_reference_never_passes_to_another_sink_with_its_name() {
+    let mut host = Host::start("").await;
+    host.put_sinks(ACME, json!(["main"])).await;
+    rename(&host, "main", "renamed");
+    let table = add_sink(&host, "main", "other");
+    host.reload("the tenant `acme` uses `main`").await;
+    host.restart().await;
+    host.send("acme/shop", "to the renamed sink").await;
+    host.expect("main", &["to the renamed sink"]).await;
+
+    // Nor does one pass to the sink that had its name first.
+    host.put_sinks(ACME, json!(["main"])).await;
+    host.edit_file(&table, "");
+    host.reload("would break the tenant `acme`").await;
+    host.send("acme/shop", "to the new sink").await;
+    host.expect("other", &["to the new sink"]).await;
+}
