@@ -3,7 +3,7 @@
 mod hooks;
 mod quarantine;
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -125,6 +125,24 @@ struct Lane {
 }
 
 impl Lane {
+    /// Whether neither its sink nor the one that has that name now is paused or lagging.
+    async fn has_room(&self, store: &dyn Backend, replay: &Replay) -> Result<bool, StoreError> {
+        let routing = store.router().state;
+        for sink in BTreeSet::from([
+            Arc::clone(&self.sink),
+            routing.id(&routing.label(&self.sink)),
+        ]) {
+            if store
+                .lag(&sink, &self.tenant)
+                .await?
+                .is_none_or(|lag| lag > replay.max_lag_ms)
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
     fn of(letter: &DeadLetterRef) -> Self {
         Self {
             sink: Arc::clone(&letter.cursor.sink),
@@ -197,14 +215,11 @@ impl Run {
         }
         let (mut requeued, mut lagging) = (0, None);
         for (lane, hooks) in lanes {
-            match store.lag(&lane.sink, &lane.tenant).await? {
-                Some(lag) if lag <= replay.max_lag_ms => {
-                    requeued += store.requeue(&replay.id, &lane.sink, &hooks).await?;
-                }
-                _ => {
-                    lagging = Some(Arc::clone(&lane.sink));
-                    self.skipped.insert(lane);
-                }
+            if lane.has_room(store, replay).await? {
+                requeued += store.requeue(&replay.id, &lane.sink, &hooks).await?;
+            } else {
+                lagging = Some(Arc::clone(&lane.sink));
+                self.skipped.insert(lane);
             }
         }
         self.needs_rescan |= requeued < count;

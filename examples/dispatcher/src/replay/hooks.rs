@@ -233,8 +233,7 @@ impl Run {
             return Ok(false);
         }
         if !self.ready.contains(&lane) {
-            let lag = store.lag(&lane.sink, &lane.tenant).await?;
-            if lag.is_none_or(|lag| lag > replay.max_lag_ms) {
+            if !lane.has_room(store, replay).await? {
                 report_lag(store, replay, &lane.sink, self.progressed_at).await?;
                 return Ok(false);
             }

@@ -172,6 +172,24 @@ impl Router<'_> {
         })
     }
 
+    /// Moves the deliveries of a hook that were just requeued at former sinks. No claim would find
+    /// them while such a sink is paused.
+    pub(crate) async fn follow_requeued(self, hook: i64, tenant: &str) -> Result<()> {
+        let work = &mut *self.state.work.lock().await;
+        let paused = self.db.paused_sinks().await?;
+        let sinks = self
+            .db
+            .sinks_of_hooks(&[hook])
+            .await?
+            .into_values()
+            .flatten();
+        for sink in sinks.filter(|sink| paused.contains(sink)) {
+            let from = Scope::lane(&sink, tenant);
+            self.move_page(work, Read { from, before: None }).await?;
+        }
+        Ok(())
+    }
+
     /// Ends the finished transfers, and the pauses of the sinks that they have emptied for good.
     async fn close_transfers(self, work: &mut Work) -> Result<()> {
         let finished = work.mover.finished();

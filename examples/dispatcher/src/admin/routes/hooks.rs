@@ -106,18 +106,16 @@ pub(super) async fn resend_hook(
         .ok_or_else(not_found)?
         .summary
         .tenant_id;
+    let tenant = tenant.unwrap_or_default();
     store.router().refresh().await?;
-    if store
-        .router()
-        .state
-        .has_ended(&tenant.unwrap_or_default(), number)
-    {
+    if store.router().state.has_ended(&tenant, number) {
         return Err(unroutable(Unroutable::TenantDeleted));
     }
     if !store.resend(hook, sink, replay).await? {
         let targets = route_again(&operator, hook, number, sink).await?;
         store.add_deliveries(hook, &targets, replay).await?;
     }
+    store.router().follow_requeued(number, &tenant).await?;
     tracing::info!(%hook, %replay, "resending a hook");
     store.hook(hook).await?.map(Json).ok_or_else(not_found)
 }

@@ -184,6 +184,9 @@ impl Database for Sqlite {
             run(&db, &statement)
         });
         match reading.await {
+            Ok(Err(_)) if self.shared.path.as_ref().is_some_and(|path| !path.exists()) => Err(
+                StoreError::Unavailable(DiskFault::NoFile.to_string().into()),
+            ),
             Ok(read) => read.map_err(|error| StoreError::from(&error)),
             Err(_) => Err(StoreError::Unavailable("the query was aborted".into())),
         }
