@@ -1,0 +1,48 @@
+//! A difference between the service and the model.
+
+use std::fmt::{self, Display, Formatter};
+
+/// The kinds of fault, worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    /// A URL received a hook that it should not have received in this step.
+    Misrouted,
+    /// A hook is gone before `store.keep` has passed, or with an unfinished delivery.
+    Deleted,
+    Duplicated,
+    Reordered,
+    /// A delivery is pending that should not be, or background work does not finish.
+    Stuck,
+    /// A hook did not arrive or is no longer pending.
+    Lost,
+    DeadLetters,
+    /// The `reroutes` of a hook are wrong.
+    History,
+    Pause,
+    Response,
+    /// The service exited, or a request to it failed.
+    Service,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Fault {
+    pub kind: Kind,
+    pub text: String,
+}
+
+pub(crate) type Result<T = ()> = std::result::Result<T, Fault>;
+
+impl Kind {
+    pub(crate) fn fault(self, text: impl Into<String>) -> Fault {
+        Fault {
+            kind: self,
+            text: text.into(),
+        }
+    }
+}
+
+impl Display for Fault {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?}: {}", self.kind, self.text)
+    }
+}
