@@ -120,13 +120,10 @@ fn pairs() -> Vec<Case> {
         ]
     };
     let unnamed = |url| entry(Target::Unnamed(url));
-    let ordered = entry(Target::Own(
-        "out",
-        Options {
-            url: U1,
-            is_ordered: true,
-        },
-    ));
+    let ordered = |name, url| {
+        let is_ordered = true;
+        entry(Target::Own(name, Options { url, is_ordered }))
+    };
     vec![
         (
             "a backlog follows its URL to a name that another sink had",
@@ -152,10 +149,20 @@ fn pairs() -> Vec<Case> {
             ],
         ),
         (
+            "a backlog keeps its order across a rename and a swap",
+            vec![
+                Respond(U1, Unavailable),
+                put([ordered("out", U1)]),
+                post(&["invoice"; 12]),
+                put([ordered("renamed", U1)]),
+                put([ordered("next", U2)]),
+            ],
+        ),
+        (
             "turning strict order off releases the key",
             vec![
                 Respond(U1, UnavailableFor("payroll")),
-                put([ordered]),
+                put([ordered("out", U1)]),
                 post(&["payroll", "invoice", "invoice"]),
                 put([own("out", U1)]),
             ],

@@ -145,7 +145,7 @@ fn simpler_files(file: &File) -> Vec<File> {
     for (index, list) in lists.iter().enumerate() {
         for list in simpler_lists(list) {
             files.push(edited(file, |it| {
-                *it.lists_mut().nth(index).unwrap() = list
+                *it.lists_mut().nth(index).unwrap() = list;
             }));
         }
     }

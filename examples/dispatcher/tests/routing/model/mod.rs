@@ -102,9 +102,12 @@ impl Model {
     pub(crate) fn is_specified(&self, operation: &Operation) -> bool {
         match operation {
             Operation::Post(batch) => self.is_batch_specified(batch),
-            // A hook without a route is retried for five minutes.
+            // A hook without a route is retried for five minutes, and that of a paused tenant may
+            // be routed at any time until it is resumed.
             Operation::Enqueue(batch) => {
-                self.config.accepts(batch.tenant, batch.source) && self.is_batch_specified(batch)
+                self.config.accepts(batch.tenant, batch.source)
+                    && !self.pauses.tenants.contains(batch.tenant)
+                    && self.is_batch_specified(batch)
             }
             Operation::Reload(file) => self.is_file_specified(file, false),
             Operation::Restart(file) | Operation::Crash(file) => self.is_file_specified(file, true),
@@ -168,7 +171,7 @@ impl Model {
                 self.end(scope, State::is_dead, State::Discarded);
             }
             Operation::Resend(key, sink) => {
-                self.resend(*key, sink.as_deref(), response, choices)?
+                self.resend(*key, sink.as_deref(), response, choices)?;
             }
             Operation::Replay(replay, scope) => self.replay(replay, scope, response, choices)?,
             Operation::Age => {}
