@@ -210,10 +210,9 @@ impl Model {
     fn pass_pauses_on(&mut self, before: &Self, found: &Pauses) -> Result {
         let (old_sinks, new_sinks) = (before.config.sinks(), self.config.sinks());
         let mut required = before.pauses.clone();
-        required.sinks.retain(|name| {
-            let new = new_sinks.get(name);
-            new.is_some_and(|new| new.url == old_sinks[name].url)
-        });
+        required
+            .sinks
+            .retain(|name| self.is_on_a_route(name) && new_sinks[name].url == old_sinks[name].url);
         let mut allowed = Pauses {
             sinks: before.paused_names.clone(),
             tenants: before.pauses.tenants.clone(),

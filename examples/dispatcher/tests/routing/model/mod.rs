@@ -176,6 +176,10 @@ impl Model {
             Operation::Replay(replay, scope) => self.replay(replay, scope, response, choices)?,
             Operation::Age => {}
         }
+        // A sink that no route uses may lose its pause at any time.
+        let mut sinks = self.pauses.sinks.clone();
+        sinks.retain(|sink| response.pauses.sinks.contains(sink) || self.is_on_a_route(sink));
+        self.pauses.sinks = sinks;
         if self.pauses != response.pauses {
             let text = format!("found {:?}, expected {:?}", response.pauses, self.pauses);
             return Err(Kind::Pause.fault(text));
@@ -220,6 +224,11 @@ impl Model {
         if hook.is_some_and(|hook| hook.has(|state| state == State::Discarded)) {
             self.keys.retain(|_, holder| *holder != id);
         }
+    }
+
+    fn is_on_a_route(&self, sink: &str) -> bool {
+        let mut routes = self.routes.values();
+        routes.any(|route| route.has_source && route.find(sink).is_some())
     }
 
     fn context(&self, hook: &Hook) -> Context<'_> {
