@@ -272,7 +272,8 @@ impl Driver<'_> {
                 .get(id)
                 .is_some_and(|it| it.is_pending());
             let is_affected = is_rerouted || was_pending && changes_routes(&step.operation);
-            if is_affected && !self.settings.is_baseline {
+            // An entry may expire before its hook.
+            if is_affected && !self.settings.is_baseline && !self.performed.has_short_retention {
                 stored.reroutes = self.client.reroutes(*id).await?;
             }
         }

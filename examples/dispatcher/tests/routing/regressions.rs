@@ -198,6 +198,18 @@ fn tenants() -> Vec<Case> {
             )),
         ),
         (
+            "a removed source's backlog at a tenant's own sink is dead-lettered",
+            vec![
+                Respond(U1, Unavailable),
+                put([own("out", U1)]),
+                post(&["invoice"]),
+                Reload(File {
+                    sources: [("crm", vec![entry(Target::File("main"))])].into(),
+                    ..file("main")
+                }),
+            ],
+        ),
+        (
             "a reference follows the rename of a sink in the file",
             vec![
                 put([entry(Target::File("main"))]),

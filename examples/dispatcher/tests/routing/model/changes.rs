@@ -3,7 +3,7 @@
 use super::choices::Choices;
 use super::config::{Config, Verdict, file_sinks};
 use super::hook::{Outcome, State};
-use super::route::{Sink, Successors};
+use super::route::{Sink, Successors, pair};
 use super::{Model, Pauses, Response, SHARED};
 use crate::fault::{Kind, Result};
 use crate::operation::{API_SOURCE, FILE_SOURCES, File, Removal, Scope, TENANTS, Tenant, Write};
@@ -168,27 +168,46 @@ impl Model {
         for (id, hook) in &before.hooks {
             let context = self.context(hook);
             let mut outcomes = Vec::new();
-            let mut is_switched = false;
+            let mut may_add_entry = false;
             for (index, delivery) in hook.deliveries.iter().enumerate() {
                 let (place, State::Pending) = (&delivery.place, delivery.state) else {
                     continue;
                 };
                 let (old, new) = (&context.route.lists[place.list], context.route.lists.last());
-                is_switched |= new.is_some_and(|new| new.is_own != old.is_own);
+                may_add_entry |= new.is_some_and(|new| new.is_own != old.is_own);
                 let sink = place.sink.expect("only a sink of the route has a backlog");
                 let successors = Successors::in_change(&old.sinks, context.route.sinks(), sink);
                 let outcome = hook.outcome(place, successors, context, choices);
                 if before.pauses.sinks.contains(&place.name) {
                     self.check_still_held(hook.tenant, &place.name, &outcome)?;
                 }
+                if let Outcome::Stays(sink) = &outcome {
+                    may_add_entry |= !self.is_rename(&before, &place.name, &sink.name);
+                }
                 outcomes.push((index, outcome));
             }
             self.update(*id, |hook, context| {
-                hook.reroutes.is_lower_bound |= is_switched;
+                hook.reroutes.is_lower_bound |= may_add_entry;
                 hook.follow(outcomes, context, choices);
             });
         }
         Ok(())
+    }
+
+    /// Whether two paired names with one URL are certainly one sink. A sink of the file is one with
+    /// its partner in the file, whatever a route pairs it with.
+    fn is_rename(&self, before: &Self, old: &str, new: &str) -> bool {
+        let (old_sinks, new_sinks) = (
+            file_sinks(&before.config.file),
+            file_sinks(&self.config.file),
+        );
+        let new_position = new_sinks.iter().position(|sink| sink.name == new);
+        match old_sinks.iter().position(|sink| sink.name == old) {
+            Some(index) => {
+                new_position.is_some() && pair(&old_sinks, &new_sinks)[index] == new_position
+            }
+            None => new_position.is_none(),
+        }
     }
 
     fn check_still_held(&self, tenant: Tenant, paused: &str, outcome: &Outcome) -> Result {

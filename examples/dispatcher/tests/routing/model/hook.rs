@@ -176,8 +176,10 @@ impl Hook {
         }
         let since = &route.lists[place.list..];
         if context.is_tenant_removed && since.iter().any(|list| list.is_own) {
-            // A sink of the file can be both the tenant's own and a shared one.
-            let is_only_own = since[0].is_own && route.find(&place.name).is_none();
+            // A sink of the file can be both the tenant's own and a shared one, also after a rename.
+            let mut shared = route.sinks().iter();
+            let is_shared = shared.any(|sink| sink.name == place.name || sink.url == place.url);
+            let is_only_own = since[0].is_own && !is_shared;
             if is_only_own || choices.either(self.question("is its own sink", place)) {
                 return Outcome::Dead("TenantRemoved");
             }
@@ -295,9 +297,9 @@ impl Hook {
         sinks
     }
 
-    pub(super) fn delivery_at(&self, sink: &Sink) -> Option<usize> {
+    fn delivery_at(&self, sink: &Sink) -> Option<usize> {
         let mut deliveries = self.deliveries.iter();
-        deliveries.position(|delivery| delivery.place.sink == Some(sink.id))
+        deliveries.rposition(|delivery| delivery.place.sink == Some(sink.id))
     }
 
     /// The delivery that counts as this sink's own: the rules are open on whether a sink that took
@@ -308,9 +310,14 @@ impl Hook {
         context: Context<'_>,
         choices: &mut Choices,
     ) -> Option<usize> {
-        self.delivery_at(sink).or_else(|| {
+        let is_certain = |index: &usize| {
+            let name = &self.deliveries[*index].place.name;
+            *name == sink.name
+                || name.starts_with(self.tenant) && sink.name.starts_with(self.tenant)
+        };
+        self.delivery_at(sink).filter(is_certain).or_else(|| {
             self.deliveries.iter().position(|Delivery { place, .. }| {
-                let mut current = context.route.sinks().iter();
+                let mut current = context.route.sinks().iter().filter(|it| it.id != sink.id);
                 let is_other_sink = current.any(|other| place.sink == Some(other.id));
                 place.url == sink.url
                     && (!is_other_sink || place.name == sink.name)

@@ -5,7 +5,7 @@ use super::hook::{Delivery, Hook, Outcome, State};
 use super::route::Sink;
 use super::{HookId, Model, Response};
 use crate::fault::Result;
-use crate::operation::{Behaviour, Key, Replay, Scope};
+use crate::operation::{API_SOURCE, Behaviour, Key, Replay, Scope, Tenant};
 
 impl Model {
     /// A duplicate requeues the dead letters of its original, including discarded ones.
@@ -129,7 +129,7 @@ impl Model {
             return true;
         };
         let would_stay_pending = self.behaviours[sink.url.0] == Behaviour::Unavailable;
-        !takes_tenant(name, hook)
+        !takes_tenant(name, hook.tenant)
             || !self.pauses.holds(hook.tenant, name)
                 && (!would_stay_pending || self.on_route(hook, name).is_some())
     }
@@ -149,6 +149,11 @@ impl Model {
     ) -> Result {
         if matches!(replay, Replay::To(name) if !self.has_sink(name)) {
             return response.expect(&[400, 404]);
+        }
+        if let (Replay::To(name), Scope::Tenant(tenant)) = (replay, scope)
+            && !takes_tenant(name, tenant)
+        {
+            return response.expect(&[200, 400]);
         }
         response.expect(&[200])?;
         for id in self.select(scope) {
@@ -195,7 +200,8 @@ impl Model {
 
     fn replay_to(&mut self, id: HookId, name: &str, choices: &mut Choices) {
         let hook = &self.hooks[&id];
-        if !takes_tenant(name, hook) || hook.states().any(|it| it == (name, State::Pending)) {
+        if !takes_tenant(name, hook.tenant) || hook.states().any(|it| it == (name, State::Pending))
+        {
             return;
         }
         if let Some(sink) = self.on_route(hook, name) {
@@ -205,14 +211,16 @@ impl Model {
             return;
         }
         // The filter of the tenant's own sink always applies. Elsewhere the rules are open.
+        let of_source = self.config.list(hook.tenant, API_SOURCE);
         let lists = [
+            of_source.map(|list| list.sinks).unwrap_or_default(),
             self.config.own_sinks(hook.tenant).unwrap_or_default(),
             self.context(hook).route.sinks().to_vec(),
         ];
         let mut entries = lists.iter().flatten();
         let is_rejected = entries.any(|sink| sink.name == name && !sink.selects(hook.event));
         let question = format!("filters {}/{} {}", hook.tenant, hook.source, hook.is_ended);
-        if !is_rejected || !name.contains(':') && choices.either(question) {
+        if !is_rejected || !name.starts_with(hook.tenant) && choices.either(question) {
             let sink = &self.config.sinks()[name];
             self.update(id, |hook, _| hook.send_off_route(sink, choices));
         }
@@ -220,7 +228,7 @@ impl Model {
 }
 
 /// A sink of the file takes every tenant's hooks, and a tenant's sink only its own.
-fn takes_tenant(sink: &str, hook: &Hook) -> bool {
+fn takes_tenant(sink: &str, tenant: Tenant) -> bool {
     let owner = sink.split_once([':', '.']);
-    owner.is_none_or(|(owner, _)| owner == hook.tenant)
+    owner.is_none_or(|(owner, _)| owner == tenant)
 }

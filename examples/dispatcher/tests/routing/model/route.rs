@@ -193,6 +193,10 @@ impl Route {
             let is_own = since[0].is_own;
             if since.last().is_some_and(|now| now.is_own == is_own) {
                 readings.push(self.chain(id));
+                // The tenant's own list, or the source's, continues where it left off.
+                let mut resumed = self.clone();
+                resumed.lists.retain(|list| list.is_own == is_own);
+                readings.push(resumed.chain(id));
             }
             if since.iter().any(|list| list.is_own != is_own) {
                 let mut lists = since.iter().filter(|list| list.is_own == is_own);
