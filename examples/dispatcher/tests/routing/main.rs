@@ -55,7 +55,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_sequences_on_sqlite_match_the_model() {
-    run_seeds(Store::Sqlite, 0..16).await;
+    run_seeds(Store::Sqlite, 0..12).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

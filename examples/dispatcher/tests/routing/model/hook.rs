@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::HookId;
 use super::choices::Choices;
-use super::route::{Place, Route, Sink, Successors};
+use super::route::{Place, Route, Sink, SinkId, Successors};
 use crate::operation::{Event, Key, Name, Scope, Tenant, Url};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +36,8 @@ pub(crate) struct Hook {
     pub attempted: BTreeSet<Url>,
     pub reroutes: Reroutes,
     pub(super) deliveries: Vec<Delivery>,
+    /// The sinks whose filters rejected it when it was accepted.
+    pub(super) skipped: Vec<SinkId>,
     /// The places at which routing ended a delivery as filtered.
     pub(super) filtered_at: Vec<Place>,
 }
@@ -318,7 +320,8 @@ impl Hook {
         self.delivery_at(sink).filter(is_certain).or_else(|| {
             self.deliveries.iter().position(|Delivery { place, .. }| {
                 let mut current = context.route.sinks().iter().filter(|it| it.id != sink.id);
-                let is_other_sink = current.any(|other| place.sink == Some(other.id));
+                let is_other_sink = current.any(|other| place.sink == Some(other.id))
+                    && !context.route.has_switched_since(place);
                 place.url == sink.url
                     && (!is_other_sink || place.name == sink.name)
                     && choices.either(self.question(&format!("is {}", sink.name), place))

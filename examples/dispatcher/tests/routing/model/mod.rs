@@ -285,6 +285,7 @@ impl Model {
                 state: State::Pending,
                 behind: sink.is_ordered.then(|| self.queue(batch, &sink.name)),
             });
+            let skipped = route.sinks().iter().filter(|sink| !sink.selects(event));
             let hook = Hook {
                 key,
                 tenant,
@@ -294,6 +295,7 @@ impl Model {
                 attempted: BTreeSet::new(),
                 reroutes: Reroutes::default(),
                 deliveries: deliveries.collect(),
+                skipped: skipped.map(|sink| sink.id).collect(),
                 filtered_at: Vec::new(),
             };
             self.hooks.insert(id, hook);

@@ -183,15 +183,18 @@ impl Model {
         let mut sinks = self.selecting(hook, choices);
         if let Scope::Sink(name) = scope {
             sinks.retain(|sink| sink.name == *name);
-        } else if !hook.deliveries.is_empty() {
+        }
+        if !hook.deliveries.is_empty() {
             let places = hook.filtered_at.iter();
             let successors = places.map(|place| hook.successors(place, context, choices));
             let successors: Vec<_> = successors.collect();
+            let question = format!("fills a gap of {}/{}", hook.tenant, hook.source);
             sinks.retain(|sink| {
-                successors
-                    .iter()
-                    .flat_map(|it| it.all())
-                    .any(|it| it == sink)
+                let mut successors = successors.iter().flat_map(|it| it.all());
+                // A named sink must get the hooks that its filter rejected, and may get others.
+                successors.any(|it| it == sink)
+                    || matches!(scope, Scope::Sink(_))
+                        && (hook.skipped.contains(&sink.id) || choices.either(&question))
             });
         }
         let sinks = hook.unserved(&sinks, context, choices);

@@ -164,6 +164,12 @@ impl Route {
         self.lists.iter().rposition(|list| list.has(id)).unwrap()
     }
 
+    /// Whether the tenant has changed between shared and own sinks.
+    pub(super) fn has_switched_since(&self, place: &Place) -> bool {
+        let since = self.lists.get(place.list..).unwrap_or_default();
+        since.iter().any(|list| list.is_own != since[0].is_own)
+    }
+
     /// Follows a sink through every change since it left.
     fn chain(&self, id: SinkId) -> Successors {
         if let Some(current) = self.sinks().iter().find(|sink| sink.id == id) {
@@ -198,7 +204,7 @@ impl Route {
                 resumed.lists.retain(|list| list.is_own == is_own);
                 readings.push(resumed.chain(id));
             }
-            if since.iter().any(|list| list.is_own != is_own) {
+            if self.has_switched_since(place) {
                 let mut lists = since.iter().filter(|list| list.is_own == is_own);
                 let last = lists.rfind(|list| list.has(id)).unwrap();
                 readings.push(Successors::in_change(&last.sinks, self.sinks(), id));
@@ -206,9 +212,14 @@ impl Route {
                 readings.extend(shared.and_then(|shared| shared.compress(place, self.sinks())));
             }
         }
-        let mut sinks = self.sinks().iter();
-        let namesake = sinks.find(|sink| sink.is(&place.name, place.url));
-        readings.extend(namesake.map(Successors::only));
+        // A sink with this name and URL may have returned as the partner of another sink.
+        let mut sinks = self.lists[place.list..]
+            .iter()
+            .skip(1)
+            .flat_map(|list| &list.sinks);
+        let namesake = sinks.rfind(|sink| sink.is(&place.name, place.url));
+        let is_other = |sink: &&Sink| Some(sink.id) != place.sink || self.sinks().contains(sink);
+        readings.extend(namesake.filter(is_other).map(|sink| self.chain(sink.id)));
 
         let mut distinct = Vec::new();
         for reading in readings {
