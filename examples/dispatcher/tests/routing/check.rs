@@ -33,6 +33,8 @@ pub(crate) struct Observation {
     pub expirable: BTreeSet<HookId>,
     /// The hooks that are old enough to be deleted, unless this step rerouted them.
     pub old: BTreeSet<HookId>,
+    /// The step has taken so long that even those are old enough.
+    pub is_step_old: bool,
 }
 
 impl Stored {
@@ -51,7 +53,8 @@ impl Observation {
         self.check_blocked(model, &mut faults);
         for (id, hook) in &model.hooks {
             let name = describe(model, *id);
-            let may_expire = hook.is_finished() && self.old.contains(id) && !rerouted.contains(id);
+            let is_old = self.is_step_old || self.old.contains(id) && !rerouted.contains(id);
+            let may_expire = hook.is_finished() && is_old;
             match self.hooks.get(id) {
                 Some(stored) => faults.extend(compare(&name, hook, stored)),
                 None if may_expire || self.expirable.contains(id) => {}

@@ -17,7 +17,6 @@ use crate::operation::{
     API_SOURCE, Batch, Entry, File, Operation, Removal, Replay, Scope, Target, Tenant, Write,
     placeholder_name, source_id,
 };
-use crate::support;
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -40,7 +39,12 @@ impl Client {
     pub(crate) fn new(node: Node, destinations: &Destinations) -> Self {
         Self {
             node,
-            http: support::client(),
+            // The service may close an idle connection just as a request is sent on it.
+            http: reqwest::Client::builder()
+                .no_proxy()
+                .pool_max_idle_per_host(0)
+                .build()
+                .unwrap(),
             definitions: Definitions(destinations.address()),
             file: File::default(),
             ids: BTreeMap::new(),

@@ -55,6 +55,7 @@ struct Driver<'a> {
     in_flight: [BTreeMap<HookId, usize>; URLS.len()],
     /// For each hook, a time before its acceptance or its latest reroute.
     kept_since: BTreeMap<HookId, Instant>,
+    step_started: Instant,
 }
 
 /// A model after a step, with the hooks that the step rerouted.
@@ -80,6 +81,7 @@ pub(crate) async fn run(sequence: &Sequence, settings: &Settings) -> (Counts, Op
         checked_requests: 0,
         in_flight: Default::default(),
         kept_since: BTreeMap::new(),
+        step_started: Instant::now(),
     };
     let result = driver.run(sequence).await;
     let counts = Counts {
@@ -152,6 +154,7 @@ impl Driver<'_> {
     async fn step(&mut self, step: &Step) -> Result {
         self.performed.steps.push(step.clone());
         let (operation, started) = (&step.operation, Instant::now());
+        self.step_started = started;
         self.prepare_destinations(operation);
         let mut response = self.client.perform(operation, &self.models[0]).await?;
         if step.then_kill {
@@ -176,7 +179,7 @@ impl Driver<'_> {
             }
             sleep(8 * POLL_INTERVAL).await;
         };
-        self.adopt(candidates, &observation, started);
+        self.adopt(candidates, &observation);
         Ok(())
     }
 
@@ -299,21 +302,17 @@ impl Driver<'_> {
                 .filter(|id| old.contains(id))
                 .collect(),
             old,
+            is_step_old: is_old(&self.step_started),
         })
     }
 
     /// Continues with the candidates that match.
-    fn adopt(
-        &mut self,
-        mut candidates: Vec<Candidate>,
-        observation: &Observation,
-        started: Instant,
-    ) {
+    fn adopt(&mut self, mut candidates: Vec<Candidate>, observation: &Observation) {
         candidates.retain(|candidate| candidate.faults(observation).is_empty());
         self.checked_requests += observation.requests.len();
         for (id, since) in &mut self.kept_since {
             if candidates.iter().all(|it| it.rerouted.contains(id)) {
-                *since = started;
+                *since = self.step_started;
             }
         }
         self.models.clear();

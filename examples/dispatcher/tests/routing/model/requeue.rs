@@ -124,14 +124,14 @@ impl Model {
         self.pauses.tenants.contains(hook.tenant) || names.any(|it| self.paused_names.contains(it))
     }
 
+    /// A delivery to a named sink does not follow changes like a backlog, so it must end at once.
     fn is_target_specified(&self, hook: &Hook, name: &str) -> bool {
         let Some(sink) = self.config.sinks().remove(name) else {
             return true;
         };
         let would_stay_pending = self.behaviours[sink.url.0] == Behaviour::Unavailable;
         !takes_tenant(name, hook.tenant)
-            || !self.pauses.holds(hook.tenant, name)
-                && (!would_stay_pending || self.on_route(hook, name).is_some())
+            || !self.pauses.holds(hook.tenant, name) && !would_stay_pending
     }
 
     fn on_route(&self, hook: &Hook, name: &str) -> Option<Sink> {
