@@ -235,7 +235,11 @@ def record(service: Service, hooks: list[Hook], more: list[str]) -> dict[str, An
     service.wait_for("/v1/dlq", lambda page: page["total"] == len(page["entries"]))
     paths = ["/v1/dlq", "/v1/replays", "/v1/tenants/acme/sources", *more]
     paths += [f"/v1/hooks/{hook.id}" for hook in hooks if hook.sink != "down"]
-    return {path: service.api("GET", path) for path in paths}
+    responses = {path: service.api("GET", path) for path in paths}
+    # The tests' queues have other URLs, so pending deliveries move to them.
+    for response in responses.values():
+        response.pop("reroutes", None)
+    return responses
 
 
 def enqueue(url: str) -> Hook:
