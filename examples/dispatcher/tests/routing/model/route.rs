@@ -208,6 +208,7 @@ impl Route {
                 let mut lists = since.iter().filter(|list| list.is_own == is_own);
                 let last = lists.rfind(|list| list.has(id)).unwrap();
                 readings.push(Successors::in_change(&last.sinks, self.sinks(), id));
+                readings.extend(shared.and_then(|shared| shared.relay(place, self.sinks())));
                 let shared = shared.filter(|_| !is_own);
                 readings.extend(shared.and_then(|shared| shared.compress(place, self.sinks())));
             }
@@ -228,6 +229,23 @@ impl Route {
             }
         }
         distinct
+    }
+
+    /// Follows the sink of `place` through this route, and from its current list to another's. A
+    /// delivery does not record whether it came to a file's sink by the source's list or the tenant's.
+    fn relay(&self, place: &Place, new: &[Sink]) -> Option<Successors> {
+        let mut sinks = self.lists.iter().flat_map(|list| &list.sinks);
+        let here = self.chain(sinks.rfind(|sink| sink.is(&place.name, place.url))?.id);
+        let next = |sink: &Sink| Successors::in_change(self.sinks(), new, sink.id);
+        let mut successors = here.paired.as_ref().map(next).unwrap_or_default();
+        for further in here.joined.iter().map(next) {
+            for sink in further.all() {
+                if !successors.all().any(|known| known == sink) {
+                    successors.joined.push(sink.clone());
+                }
+            }
+        }
+        Some(successors)
     }
 
     /// One change from this route's last list with the sink of `place` to another route's list.
