@@ -137,6 +137,9 @@ scripts/with_postgres.sh .venv/bin/python scripts/integration/enqueue.py "$dispa
 step "a standby promotion under load"
 scripts/scenarios.sh failover --dispatcher "$dispatcher" --hooks 100 --rate 80
 
+step "a rollout on three nodes"
+scripts/scenarios.sh rollout --dispatcher "$dispatcher" --hooks 20 --rate 40 --canary-seconds 2
+
 # Only the older release shows the earlier migrations under load.
 for release in "${RELEASES[@]}"; do
     step "a rolling upgrade from $release"

@@ -73,6 +73,25 @@ impl Config {
         Some(List { sinks, is_own })
     }
 
+    /// The sink on each route that has it, with the tenant whose route that is.
+    pub(super) fn places(&self, name: &str) -> Vec<(Option<Tenant>, Sink)> {
+        let shared = self.file.sources.values();
+        let mut lists = Vec::from_iter(shared.map(|entries| (None, self.resolve("", "", entries))));
+        for tenant in self.tenants.keys().chain(self.file.tenants.keys()) {
+            lists.extend(self.own_sinks(tenant).map(|sinks| (Some(*tenant), sinks)));
+        }
+        for tenant in self.sources.keys() {
+            lists.extend(
+                self.list(tenant, API_SOURCE)
+                    .map(|list| (Some(*tenant), list.sinks)),
+            );
+        }
+        let named = |(tenant, sinks): (_, Vec<Sink>)| {
+            Some((tenant, sinks.into_iter().find(|sink| sink.name == name)?))
+        };
+        lists.into_iter().filter_map(named).collect()
+    }
+
     /// Every sink that can be named, without filters.
     pub(super) fn sinks(&self) -> BTreeMap<String, Sink> {
         let of_tenants = self.tenants.keys().filter_map(|it| self.own_sinks(it));

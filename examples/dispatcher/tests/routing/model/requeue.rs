@@ -5,7 +5,7 @@ use super::hook::{Delivery, Hook, Outcome, State};
 use super::route::Sink;
 use super::{HookId, Model, Response};
 use crate::fault::Result;
-use crate::operation::{API_SOURCE, Behaviour, Key, Replay, Scope, Tenant};
+use crate::operation::{Behaviour, Key, Replay, Scope, Tenant};
 
 impl Model {
     /// A duplicate requeues the dead letters of its original, including discarded ones.
@@ -213,16 +213,21 @@ impl Model {
             }
             return;
         }
-        // The filter of the tenant's own sink always applies. Elsewhere the rules are open.
-        let of_source = self.config.list(hook.tenant, API_SOURCE);
-        let lists = [
-            of_source.map(|list| list.sinks).unwrap_or_default(),
-            self.config.own_sinks(hook.tenant).unwrap_or_default(),
-            self.context(hook).route.sinks().to_vec(),
-        ];
-        let mut entries = lists.iter().flatten();
-        let is_rejected = entries.any(|sink| sink.name == name && !sink.selects(hook.event));
-        let question = format!("filters {}/{} {}", hook.tenant, hook.source, hook.is_ended);
+        // The filter of the tenant's own sink always applies. A sink of the file may apply one that it
+        // has on another route, and may belong to another tenant.
+        let mut is_rejected = false;
+        for (tenant, sink) in self.config.places(name) {
+            let is_foreign = tenant.is_some_and(|tenant| tenant != hook.tenant);
+            is_rejected |= is_foreign || !sink.selects(hook.event);
+        }
+        let Hook {
+            tenant,
+            source,
+            event,
+            is_ended,
+            ..
+        } = hook;
+        let question = format!("filters {tenant}/{source} {event:?} {is_ended}");
         if !is_rejected || !name.starts_with(hook.tenant) && choices.either(question) {
             let sink = &self.config.sinks()[name];
             self.update(id, |hook, _| hook.send_off_route(sink, choices));
