@@ -27,6 +27,8 @@ mod report;
 mod route;
 mod router;
 mod selectivity;
+#[cfg(test)]
+mod simulation;
 mod standing;
 mod store;
 mod sync;

@@ -1,0 +1,68 @@
+//! The store only holds routes that all nodes have agreed on, and in the end those of the last file.
+
+use std::sync::Arc;
+
+use super::Violation;
+use crate::routing::simulation::history::{History, Load, Span, Version};
+use crate::routing::simulation::model::{Entry, File};
+use crate::routing::simulation::scenario::Scenario;
+
+/// Returns the file of each version.
+pub(super) fn check(scenario: &Scenario, history: &History) -> Result<Vec<Arc<File>>, Violation> {
+    let mut files = Vec::<Arc<File>>::new();
+    for version in &history.versions {
+        let kept = files.last().filter(|file| is_stored_in(file, version));
+        let file = kept.or_else(|| agreed_file(history, version));
+        files.push(Arc::clone(file.ok_or_else(|| Violation {
+            rule: "only a file that all nodes have becomes active",
+            hooks: Vec::new(),
+            text: format!("epoch {}", version.epoch),
+        })?));
+    }
+    let (file, last) = (&scenario.files[scenario.last_file], history.versions.last());
+    match last.is_some_and(|last| is_stored_in(file, last) && has_specs(history, file, last)) {
+        true => Ok(files),
+        false => Err(Violation {
+            rule: "the last configuration becomes active",
+            hooks: Vec::new(),
+            text: format!("{:?}", last.map(|last| &last.routes)),
+        }),
+    }
+}
+
+fn is_stored_in(file: &File, version: &Version) -> bool {
+    let mut stored = version.routes.clone();
+    stored.tenants.retain(|it, _| !version.managed.contains(it));
+    file.routes() == stored && file.sinks == version.catalog
+}
+
+fn agreed_file<'a>(history: &'a History, version: &Version) -> Option<&'a Arc<File>> {
+    let vote = Span {
+        from: version.looked_at,
+        until: version.span.from,
+    };
+    let loads_of = |node| {
+        let is_cast =
+            move |it: &&Load| it.node == node && !it.is_embedder && it.span.overlaps(vote);
+        history.loads.iter().filter(is_cast).map(|load| &load.file)
+    };
+    loads_of(version.writer).find(|file| {
+        let agrees = |voter: &i64| loads_of(*voter).any(|other| other.agrees_with(file));
+        is_stored_in(file, version) && version.voters.iter().all(agrees)
+    })
+}
+
+fn has_specs(history: &History, file: &File, version: &Version) -> bool {
+    let sink = |entry: &Entry| match entry {
+        Entry::Inline(sink) => Some(sink.clone()),
+        Entry::Configured(name) => file.sinks.iter().find(|it| it.name == *name).cloned(),
+    };
+    let mut expected = file.routes();
+    for (&tenant, entries) in history.specs.iter().filter(|(it, _)| !file.overrides(it)) {
+        let sinks = entries
+            .as_ref()
+            .map(|it| it.iter().filter_map(sink).collect());
+        expected.tenants.insert(tenant.into(), sinks);
+    }
+    expected == version.routes
+}

@@ -1,0 +1,394 @@
+//! One node's access to the database: its queries, their latency and failure, and its lease.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use async_trait::async_trait;
+use dispatch_api::Envelope;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::database::{Database, LEASE, Look, Row, RowId, Seen, is_in};
+use super::history::NodeId;
+use super::model::Time;
+use super::world::{World, millis, pause};
+use crate::routing::{
+    Commit, Cursor, Delivery, Epoch, History, OpenTransfer, Outcome, PAGE, Peer, Peers, Presence,
+    Revision, RouteChanges, RouteRecords, RouteStore, RouterState, Scope, SinkId, lock,
+};
+use crate::store_error::{Result, StoreError};
+
+const RENEW_INTERVAL: Time = 3_000;
+
+pub(super) struct Connection {
+    pub(super) world: Arc<World>,
+    pub(super) node: NodeId,
+    pub(super) routing: Arc<RouterState>,
+    /// Notified when a delivery may be due.
+    pub(super) due: Notify,
+    session: Mutex<Session>,
+}
+
+#[derive(Default)]
+pub(super) struct Session {
+    pub(super) lease: i64,
+    pub(super) leased_until: Option<Instant>,
+    pub(super) in_flight: BTreeSet<RowId>,
+    /// A response was lost, so the node may hold claims that it does not know of.
+    pub(super) must_reconcile: bool,
+    pub(super) holds: HashSet<Scope>,
+    pub(super) revision: Option<i64>,
+    pub(super) partitioned_until: Time,
+    /// The indexes of the loads that the node has or is applying.
+    pub(super) loads: Vec<usize>,
+    has_vote: bool,
+    /// Since when all renewals have succeeded.
+    steady_since: Option<Time>,
+    look: Look,
+}
+
+impl Connection {
+    pub(super) fn new(world: &Arc<World>) -> Self {
+        Self {
+            world: Arc::clone(world),
+            node: world.db().next_id(),
+            routing: Arc::default(),
+            due: Notify::new(),
+            session: Mutex::default(),
+        }
+    }
+
+    pub(super) fn session(&self) -> MutexGuard<'_, Session> {
+        lock(&self.session)
+    }
+
+    /// Runs a transaction. It may have committed although this fails.
+    pub(super) async fn query<T>(&self, run: impl FnOnce(&mut Database) -> T) -> Result<T> {
+        self.travel(1).await?;
+        let result = run(&mut self.world.db());
+        self.travel(0).await?;
+        Ok(result)
+    }
+
+    async fn travel(&self, at_least: Time) -> Result<()> {
+        pause(self.world.latency().max(at_least)).await;
+        let back_at = self.world.outage_end();
+        match self.world.now() < back_at.max(self.session().partitioned_until) {
+            true => Err(StoreError::Unavailable("no connection".into())),
+            false => Ok(()),
+        }
+    }
+
+    /// Renews the lease. If it has ended, takes a new one once no delivery is in flight.
+    pub(super) async fn renew_lease(&self) -> Result<()> {
+        let started = Instant::now();
+        let renewed = self.query(|db| {
+            let (now, session) = (db.now(), self.session());
+            let seen = db.presences.get_mut(&self.node);
+            if let Some(seen) = seen.filter(|_| session.has_vote) {
+                seen.at = now;
+            }
+            let lease = match db.has_lease(session.lease) {
+                true => session.lease,
+                false if session.in_flight.is_empty() => db.next_id(),
+                false => return None,
+            };
+            db.leases.insert(lease, now + LEASE);
+            Some(lease)
+        });
+        let renewed = renewed.await;
+        let (now, mut session) = (self.world.now(), self.session());
+        let since = session.steady_since.unwrap_or(now);
+        session.steady_since = renewed.is_ok().then_some(since);
+        session.leased_until = Some(match renewed? {
+            Some(lease) => {
+                session.lease = lease;
+                started + millis(LEASE)
+            }
+            None => started,
+        });
+        Ok(())
+    }
+
+    /// Renews the lease, and removes the nodes that have gone. Never returns.
+    pub(super) async fn keep_alive(&self) {
+        loop {
+            pause(RENEW_INTERVAL).await;
+            let _ = self.renew_lease().await;
+            let since = self.session().steady_since;
+            if since.is_some_and(|since| self.world.now() - since >= LEASE) {
+                let _ = self.query(remove_absent).await;
+            }
+        }
+    }
+
+    pub(super) async fn leave(&self) -> Result<()> {
+        let lease = self.session().lease;
+        let leave = |db: &mut Database| {
+            db.end_lease(lease);
+            db.presences.remove(&self.node);
+            db.end_loads(self.node, |_| false);
+            db.log(None, format!("node {} has left", self.node));
+        };
+        self.query(leave).await
+    }
+}
+
+fn remove_absent(db: &mut Database) {
+    let now = db.now();
+    for (lease, end) in db.leases.clone() {
+        if end < now {
+            db.end_lease(lease);
+        }
+    }
+    let absent = db.presences.iter().filter(|(_, it)| it.at < now - LEASE);
+    for node in Vec::from_iter(absent.map(|(node, _)| *node)) {
+        db.presences.remove(&node);
+        db.log(None, format!("node {node} is absent"));
+    }
+}
+
+fn page(
+    db: &Database,
+    rows: &BTreeMap<RowId, Row>,
+    scope: &Scope,
+    before: Option<&Cursor>,
+) -> Vec<Delivery> {
+    let rows = rows.iter().filter(|(id, row)| is_in(scope, id, row));
+    let mut page = Vec::from_iter(rows.map(|(id, row)| Delivery {
+        envelope: None,
+        ..db.delivery(id, row)
+    }));
+    page.retain(|delivery| before.is_none_or(|before| delivery.cursor() < *before));
+    page.sort_by_cached_key(|delivery| std::cmp::Reverse(delivery.cursor()));
+    page.truncate(PAGE);
+    page
+}
+
+/// Nothing is ever paused, and a blocked key is not parked, so those operations have no effect.
+#[async_trait]
+impl RouteRecords for Connection {
+    fn time(&self) -> i64 {
+        self.world.now()
+    }
+
+    async fn route_changes(&self, since: Epoch) -> Result<RouteChanges> {
+        self.query(|db| db.route_changes(since)).await
+    }
+
+    async fn commit_routes(&self, commit: &Commit) -> Result<bool> {
+        let look = self.session().look.clone();
+        self.query(|db| db.commit(self.node, look, commit)).await
+    }
+
+    async fn legacy_history(&self) -> Result<History> {
+        self.query(|_| History::default()).await
+    }
+
+    async fn require_sink_ids(&self) -> Result<()> {
+        Ok(())
+    }
+
+    async fn transfers(&self) -> Result<Vec<OpenTransfer>> {
+        self.query(|db| db.transfers.clone()).await
+    }
+
+    async fn transfers_with_backlog(&self) -> Result<HashSet<i64>> {
+        self.query(|db| {
+            let open = db.transfers.iter();
+            let open = open.filter(|open| db.has_backlog(&open.transfer.from));
+            open.map(|open| open.id).collect()
+        })
+        .await
+    }
+
+    async fn close_transfers(&self, ids: &[i64]) -> Result<()> {
+        self.query(|db| {
+            db.transfers.retain(|open| !ids.contains(&open.id));
+            db.log(None, format!("node {} closes transfers {ids:?}", self.node));
+        })
+        .await
+    }
+
+    async fn finish_writes(&self) -> Result<()> {
+        Ok(())
+    }
+
+    async fn set_holds(&self, holds: HashSet<Scope>) -> Result<()> {
+        self.session().holds = holds;
+        self.due.notify_one();
+        Ok(())
+    }
+
+    async fn paused_sinks(&self) -> Result<HashSet<SinkId>> {
+        Ok(HashSet::new())
+    }
+
+    async fn pause_sink(&self, _: &SinkId, _: bool) -> Result<()> {
+        Ok(())
+    }
+
+    async fn pause_tenant(&self, _: &str) -> Result<()> {
+        Ok(())
+    }
+
+    async fn pending_before(
+        &self,
+        scope: &Scope,
+        before: Option<&Cursor>,
+    ) -> Result<Vec<Delivery>> {
+        self.query(|db| page(db, &db.pending, scope, before)).await
+    }
+
+    async fn dead_before(&self, scope: &Scope, before: Option<&Cursor>) -> Result<Vec<Delivery>> {
+        self.query(|db| page(db, &db.dead, scope, before)).await
+    }
+
+    async fn sinks_with_dead_letters(&self) -> Result<HashSet<SinkId>> {
+        self.query(|db| db.dead.keys().map(|(_, sink)| Arc::clone(sink)).collect())
+            .await
+    }
+
+    async fn count_pending(&self, scope: &Scope, source: &str) -> Result<i64> {
+        self.query(|db| {
+            let rows = db.pending.iter().filter(|(id, row)| is_in(scope, id, row));
+            rows.filter(|(_, row)| row.hook.source == source).count() as i64
+        })
+        .await
+    }
+
+    async fn read_hooks(&self, hooks: &[i64]) -> Result<HashMap<i64, Envelope>> {
+        self.query(|db| {
+            let read = |hook: &i64| (*hook, db.envelopes[hook].clone());
+            hooks.iter().map(read).collect()
+        })
+        .await
+    }
+
+    async fn sinks_of_hooks(&self, hooks: &[i64]) -> Result<HashMap<i64, Vec<SinkId>>> {
+        self.query(|db| {
+            let mut sinks = HashMap::<i64, Vec<SinkId>>::new();
+            let rows = db.pending.keys().chain(db.dead.keys()).chain(&db.delivered);
+            for (hook, sink) in rows.filter(|(hook, _)| hooks.contains(hook)) {
+                sinks.entry(*hook).or_default().push(Arc::clone(sink));
+            }
+            sinks
+        })
+        .await
+    }
+
+    async fn end_backoffs(&self, sink: &SinkId) -> Result<usize> {
+        self.query(|db| {
+            let now = db.now();
+            let rows = db.pending.iter_mut();
+            let waiting = rows.filter(|(id, row)| id.1 == *sink && row.due > now);
+            let ended = waiting.take(PAGE).map(|(_, row)| row.due = now);
+            ended.fold(0, |count, ()| count + 1)
+        })
+        .await
+    }
+
+    async fn sinks_with_blocked_keys(&self) -> Result<Vec<SinkId>> {
+        Ok(Vec::new())
+    }
+
+    async fn unblock_keys(&self, _: &SinkId) -> Result<usize> {
+        Ok(0)
+    }
+}
+
+#[async_trait]
+impl RouteStore for Connection {
+    fn router_state(&self) -> &Arc<RouterState> {
+        &self.routing
+    }
+
+    fn is_shared(&self) -> bool {
+        true
+    }
+
+    async fn settle_claimed(&self, outcomes: &[(Delivery, Outcome)]) -> Result<()> {
+        let id = |delivery: &Delivery| (delivery.key.hook, Arc::clone(&delivery.sink));
+        let ids = Vec::from_iter(outcomes.iter().map(|(delivery, _)| id(delivery)));
+        self.settle_rows(&ids, |db| {
+            for (id, (delivery, outcome)) in ids.iter().zip(outcomes) {
+                let lease = db.pending.get(id).and_then(|row| row.lease);
+                if lease == Some(delivery.key.node) {
+                    db.reroute(self.node, id, outcome);
+                }
+            }
+        })
+        .await
+    }
+
+    async fn settle_unclaimed(&self, outcomes: &[(Delivery, Outcome)]) -> Result<HashSet<i64>> {
+        let lease = self.session().lease;
+        self.query(|db| {
+            let mut settled = HashSet::new();
+            for (delivery, outcome) in outcomes {
+                let id = (delivery.key.hook, Arc::clone(&delivery.sink));
+                let is_free = db.pending.get(&id).is_some_and(|row| row.lease.is_none());
+                if is_free && db.has_lease(lease) {
+                    db.reroute(self.node, &id, outcome);
+                    settled.insert(id.0);
+                }
+            }
+            settled
+        })
+        .await
+    }
+
+    async fn load_cursors(&self, scopes: &[Scope]) -> Result<()> {
+        match scopes {
+            [] => Ok(()),
+            _ => self.query(|_| ()).await,
+        }
+    }
+
+    async fn announce(&self, presence: &Presence) -> Result<()> {
+        self.session().has_vote = presence.has_vote;
+        self.query(|db| {
+            let (at, presence) = (db.now(), presence.clone());
+            db.presences.insert(self.node, Seen { at, presence });
+            db.end_loads(self.node, |load| self.session().loads.contains(&load));
+        })
+        .await
+    }
+
+    async fn peers(&self) -> Result<Peers> {
+        self.query(|db| {
+            let others = db.presences.iter().filter(|(id, _)| **id != self.node);
+            let voters = others.clone().filter(|(_, it)| it.presence.has_vote);
+            self.session().look = Look {
+                at: db.now(),
+                voters: voters.map(|(id, _)| *id).collect(),
+            };
+            let others = others.map(|(id, seen)| Peer {
+                id: *id,
+                started_at: 0,
+                seen_at: seen.at,
+                presence: Some(seen.presence.clone()),
+            });
+            Peers {
+                own_id: self.node,
+                started_at: 0,
+                epoch: Some(db.epoch),
+                others: others.collect(),
+            }
+        })
+        .await
+    }
+
+    fn set_revision(&self, revision: Revision) {
+        self.session().revision = Some(revision.number);
+        self.due.notify_one();
+    }
+
+    async fn load_pauses(&self) -> Result<()> {
+        self.query(|_| ()).await
+    }
+
+    async fn forget_breakers(&self, _: &[Arc<str>]) -> Result<()> {
+        self.query(|_| ()).await
+    }
+}

@@ -1,0 +1,443 @@
+//! The shared store, with the semantics of PostgreSQL. Each method is one transaction.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dispatch_api::Envelope;
+use dispatch_api::dispatch::{Tries, UNROUTED};
+use dispatch_api::message::EnvelopeId;
+use dispatch_api::routes::RouteId;
+use tokio::time::Instant;
+
+use super::destination::describe;
+use super::history::{
+    Accepted, Deletion, History, Lane, Line, NodeId, Reroute, RerouteEnd, Span, Version,
+};
+use super::model::{Entry, Hook, Name, Routes, Tenant, Time};
+use crate::routing::route::State;
+use crate::routing::{
+    Author, CATALOG, Commit, Delivery, Ending, Epoch, Key, OpenTransfer, Origin, Outcome, Presence,
+    Route, RouteChanges, Scope, SinkId, Target, Trial,
+};
+
+pub(super) const LEASE: Time = 15_000;
+
+/// The hook and the sink of a delivery.
+pub(super) type RowId = (i64, SinkId);
+
+#[derive(Clone, Debug)]
+pub(super) struct Row {
+    pub(super) hook: Hook,
+    pub(super) due: Time,
+    pub(super) origin: Origin,
+    pub(super) tries: Tries,
+    /// The lease under which it is claimed.
+    pub(super) lease: Option<i64>,
+    /// It stays the head of its ordering key even if an older hook joins the lane.
+    pub(super) is_head: bool,
+}
+
+impl Row {
+    fn new(hook: Hook, due: Time, origin: Origin) -> Self {
+        Self {
+            hook,
+            due,
+            origin,
+            tries: Tries::default(),
+            lease: None,
+            is_head: false,
+        }
+    }
+}
+
+pub(super) struct Seen {
+    pub(super) at: Time,
+    pub(super) presence: Presence,
+}
+
+/// A tenant as the admin API stored it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Spec {
+    pub(super) sinks: Tenant<Entry>,
+    pub(super) revision: i64,
+}
+
+/// A value with the epoch that wrote it.
+struct Written<T> {
+    epoch: i64,
+    value: T,
+}
+
+pub(super) struct Database {
+    started: Instant,
+    pub(super) history: History,
+    last_id: i64,
+    pub(super) envelopes: BTreeMap<i64, Envelope>,
+    pub(super) numbers: HashMap<EnvelopeId, i64>,
+    pub(super) pending: BTreeMap<RowId, Row>,
+    pub(super) dead: BTreeMap<RowId, Row>,
+    pub(super) delivered: BTreeSet<RowId>,
+    /// When each lease ends.
+    pub(super) leases: BTreeMap<i64, Time>,
+    pub(super) presences: BTreeMap<NodeId, Seen>,
+    pub(super) specs: BTreeMap<Name, Spec>,
+    /// The tenant that each revision changed.
+    pub(super) config_log: Vec<Name>,
+    pub(super) epoch: Epoch,
+    author: Author,
+    /// As JSON, so that they lose what a real store loses.
+    routes: BTreeMap<RouteId, Written<String>>,
+    names: BTreeMap<SinkId, Written<Arc<str>>>,
+    endings: BTreeMap<Name, Written<Ending>>,
+    pub(super) transfers: Vec<OpenTransfer>,
+}
+
+/// A node's last look at the other nodes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Look {
+    pub(super) at: Time,
+    pub(super) voters: Vec<NodeId>,
+}
+
+impl Database {
+    pub(super) fn new() -> Self {
+        Self {
+            started: Instant::now(),
+            history: History::default(),
+            last_id: 0,
+            envelopes: BTreeMap::new(),
+            numbers: HashMap::new(),
+            pending: BTreeMap::new(),
+            dead: BTreeMap::new(),
+            delivered: BTreeSet::new(),
+            leases: BTreeMap::new(),
+            presences: BTreeMap::new(),
+            specs: BTreeMap::new(),
+            config_log: Vec::new(),
+            epoch: Epoch::default(),
+            author: Author::Nobody,
+            routes: BTreeMap::new(),
+            names: BTreeMap::new(),
+            endings: BTreeMap::new(),
+            transfers: Vec::new(),
+        }
+    }
+
+    pub(super) fn now(&self) -> Time {
+        self.started.elapsed().as_millis() as Time
+    }
+
+    pub(super) fn next_id(&mut self) -> i64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
+    pub(super) fn log(&mut self, hook: Option<i64>, text: String) {
+        let at = self.now();
+        if let Some(hook) = hook {
+            self.history.hook(hook).ended_at = at;
+        }
+        self.history.lines.push(Line { at, hook, text });
+    }
+
+    /// Whether nothing has happened for a while.
+    pub(super) fn is_quiet(&self) -> bool {
+        let last = self.history.lines.last();
+        last.is_some_and(|line| self.now() - line.at > 1_000)
+    }
+
+    pub(super) fn has_lease(&self, lease: i64) -> bool {
+        self.leases.get(&lease).is_some_and(|end| *end > self.now())
+    }
+
+    pub(super) fn end_lease(&mut self, lease: i64) {
+        self.leases.remove(&lease);
+        for row in self.pending.values_mut() {
+            row.lease.take_if(|holder| *holder == lease);
+        }
+    }
+
+    /// Ends the node's loads, except the one that it still has.
+    pub(super) fn end_loads(&mut self, node: NodeId, except: impl Fn(usize) -> bool) {
+        let now = self.now();
+        for (index, load) in self.history.loads.iter_mut().enumerate() {
+            if load.node == node && !except(index) {
+                load.span.until = load.span.until.min(now);
+            }
+        }
+    }
+
+    /// `epoch` and `load` are those that the hook was routed by.
+    pub(super) fn insert(
+        &mut self,
+        hook: Hook,
+        envelope: Envelope,
+        targets: &[Target],
+        epoch: i64,
+        load: Option<usize>,
+    ) {
+        let (number, at) = (self.envelopes.len() as i64 + 1, self.now());
+        self.numbers.insert(envelope.id(), number);
+        self.envelopes.insert(number, envelope);
+        for Target { sink, origin } in targets {
+            let row = Row::new(hook, at, *origin);
+            let earlier = self.pending.insert((number, Arc::clone(sink)), row);
+            assert!(earlier.is_none(), "two deliveries to {sink}");
+        }
+        let versions = &self.history.versions;
+        let accepted = Accepted {
+            hook,
+            at,
+            version: versions
+                .iter()
+                .rposition(|it| it.epoch <= epoch)
+                .unwrap_or(0),
+            load,
+            receipts: Vec::new(),
+            rejections: BTreeSet::new(),
+            confirmed: 0,
+            reroutes: Vec::new(),
+            is_replayed: false,
+            ended_at: at,
+        };
+        self.history.hooks.insert(number, accepted);
+        let node = load.map(|load| self.history.loads[load].node);
+        let sinks = Vec::from_iter(targets.iter().map(|target| &target.sink));
+        self.log(
+            Some(number),
+            format!("{hook} from node {node:?} for {sinks:?}"),
+        );
+    }
+
+    pub(super) fn delivery(&self, (hook, sink): &RowId, row: &Row) -> Delivery {
+        let target = Target {
+            sink: Arc::clone(sink),
+            origin: row.origin,
+        };
+        let key = Key::new(*hook, row.lease.unwrap_or(0));
+        Delivery {
+            due: row.due,
+            tries: row.tries,
+            ..Delivery::of(key, self.envelopes[hook].clone(), target)
+        }
+    }
+
+    pub(super) fn has_backlog(&self, scope: &Scope) -> bool {
+        self.pending.iter().any(|(id, row)| is_in(scope, id, row))
+    }
+
+    pub(super) fn retry(&mut self, id: &RowId, tries: Tries, backoff: Duration) {
+        let (now, row) = (self.now(), self.pending.get_mut(id).unwrap());
+        (row.lease, row.tries) = (None, tries);
+        if !backoff.is_zero() {
+            row.due = now + backoff.as_millis() as Time;
+        }
+    }
+
+    pub(super) fn dead_letter(&mut self, id: &RowId, code: &str) {
+        let row = self.pending.remove(id).unwrap();
+        self.dead.insert(id.clone(), row);
+        self.log(Some(id.0), format!("dead at {}: {code}", id.1));
+    }
+
+    pub(super) fn replay_dead_letters(&mut self) {
+        for (id, row) in std::mem::take(&mut self.dead) {
+            self.history.hook(id.0).is_replayed = true;
+            self.log(Some(id.0), format!("replayed at {}", id.1));
+            let row = Row::new(row.hook, self.now(), row.origin);
+            self.pending.insert(id, row);
+        }
+    }
+
+    /// Stores what routing decided about a pending delivery.
+    pub(super) fn reroute(&mut self, node: NodeId, id: &RowId, outcome: &Outcome) {
+        let (number, sink) = id;
+        let (end, has_ledger_entry) = match outcome {
+            Outcome::Stay | Outcome::Wait => {
+                return self.retry(id, self.pending[id].tries, Duration::ZERO);
+            }
+            Outcome::DeadLetter(error) => {
+                self.dead_letter(id, error.code());
+                (RerouteEnd::Dead(error.code().into()), false)
+            }
+            Outcome::Replace { targets, entry, .. } => {
+                let sinks = Vec::from_iter(targets.iter().map(|target| &target.sink));
+                let text = format!("node {node} moves it from {sink} to {sinks:?}");
+                self.log(Some(*number), text);
+                (self.replace(id, targets), entry.is_some())
+            }
+        };
+        let lane = match Trial::parse(sink) {
+            Some(_) => Lane::Trial,
+            None if **sink == *UNROUTED => Lane::Unrouted,
+            None => Lane::Sink(Arc::clone(sink)),
+        };
+        let at = self.now();
+        self.history.hook(*number).reroutes.push(Reroute {
+            at,
+            lane,
+            end,
+            has_ledger_entry,
+        });
+    }
+
+    fn replace(&mut self, id: &RowId, targets: &[Target]) -> RerouteEnd {
+        let (row, mut merged) = (self.pending[id].clone(), Vec::new());
+        let due = match *id.1 == *UNROUTED {
+            true => self.now(),
+            false => row.due.min(self.history.hooks[&id.0].at),
+        };
+        for Target { sink, origin } in targets {
+            let target = (id.0, Arc::clone(sink));
+            if self.delivered.contains(&target) {
+                merged.extend(Trial::parse(sink).is_none().then(|| Arc::clone(sink)));
+                continue;
+            }
+            self.dead.remove(&target);
+            let new = Row::new(row.hook, due, *origin);
+            self.pending.entry(target).or_insert(new);
+        }
+        // Last, as in the real store: a move to the delivery's own sink loses it.
+        self.pending.remove(id);
+        match targets {
+            [] => RerouteEnd::Filtered,
+            _ => RerouteEnd::Moved(merged),
+        }
+    }
+
+    pub(super) fn revision(&self) -> i64 {
+        self.config_log.len() as i64
+    }
+
+    pub(super) fn put_tenant(&mut self, tenant: Name, sinks: Tenant<Entry>) {
+        self.config_log.push(tenant);
+        let revision = self.revision();
+        self.log(None, format!("revision {revision}: {tenant} is {sinks:?}"));
+        self.specs.insert(tenant, Spec { sinks, revision });
+    }
+
+    pub(super) fn delete_tenant(&mut self, tenant: Name) {
+        if self.specs.remove(tenant).is_some() {
+            self.config_log.push(tenant);
+        }
+        self.end_tenant(tenant);
+    }
+
+    pub(super) fn end_tenant(&mut self, tenant: Name) {
+        self.epoch.number += 1;
+        let (last_hook, at) = (self.envelopes.len() as i64, self.now());
+        let (epoch, value) = (self.epoch.number, Ending { last_hook, at });
+        self.endings.insert(tenant, Written { epoch, value });
+        self.history.deletions.push(Deletion {
+            tenant,
+            at,
+            last_hook,
+            revision: self.revision(),
+        });
+        let text = format!("epoch {epoch}: {tenant} ends with hook {last_hook}");
+        self.log(None, text);
+    }
+
+    pub(super) fn route_changes(&self, since: Epoch) -> RouteChanges {
+        let is_new = |epoch| epoch > since.number;
+        let routes = self.routes.iter().filter(|(_, it)| is_new(it.epoch));
+        let names = self.names.iter().filter(|(_, it)| is_new(it.epoch));
+        let endings = self.endings.iter().filter(|(_, it)| is_new(it.epoch));
+        RouteChanges {
+            epoch: self.epoch,
+            is_snapshot: since.number == 0,
+            author: self.author,
+            routes: routes
+                .map(|(id, it)| (id.clone(), Route::parse(id, &it.value)))
+                .collect(),
+            names: names
+                .map(|(id, it)| (Arc::clone(id), Arc::clone(&it.value)))
+                .collect(),
+            endings: endings.map(|(&id, it)| (id.into(), it.value)).collect(),
+        }
+    }
+
+    pub(super) fn commit(&mut self, node: NodeId, look: Look, commit: &Commit) -> bool {
+        if commit.after != self.epoch {
+            return false;
+        }
+        self.epoch.number += 1;
+        self.author = commit.author;
+        let epoch = self.epoch.number;
+        let text = format!("epoch {epoch}: by node {node} as {:?}", commit.author);
+        self.log(None, text);
+        let mut routes = Vec::from_iter(&commit.routes);
+        routes.sort_by_key(|(id, _)| id);
+        for (id, route) in routes {
+            let value = route.to_json();
+            self.routes.insert(id.clone(), Written { epoch, value });
+            let sinks = route.sinks().iter();
+            let sinks = sinks.map(|sink| format!("{} {:?}", sink.id, describe(sink)));
+            let sinks = Vec::from_iter(sinks).join(", ");
+            self.log(None, format!("  {id:?} {:?}: {sinks}", route.state));
+        }
+        for (id, value) in commit.names.iter().cloned() {
+            self.names.insert(id, Written { epoch, value });
+        }
+        for transfer in commit.transfers.iter().cloned() {
+            let (id, began_at) = (self.next_id(), self.now());
+            let (from, to) = (&transfer.from, &transfer.successor);
+            let text = format!(
+                "  transfer {id}: {} of {:?} to {to:?}",
+                from.sink, from.tenant
+            );
+            self.log(None, text);
+            self.transfers.push(OpenTransfer {
+                id,
+                epoch,
+                began_at,
+                transfer,
+            });
+        }
+        if !commit.routes.is_empty() {
+            self.record_version(node, look);
+        }
+        true
+    }
+
+    fn record_version(&mut self, writer: NodeId, look: Look) {
+        let mut version = Version {
+            span: Span::since(self.now()),
+            epoch: self.epoch.number,
+            routes: Routes::default(),
+            catalog: Vec::new(),
+            managed: BTreeSet::new(),
+            ids: BTreeMap::new(),
+            writer,
+            looked_at: look.at,
+            voters: look.voters,
+        };
+        for (id, route) in self.route_changes(Epoch::default()).routes {
+            let sinks = Vec::from_iter(route.sinks().iter().map(describe));
+            for (sink, member) in sinks.iter().zip(route.sinks()) {
+                let definition = (sink.name.clone(), sink.destination);
+                version.ids.insert(definition, Arc::clone(&member.id));
+            }
+            match id {
+                _ if route.state == State::Removed => {}
+                RouteId::Source(id) if id == CATALOG => version.catalog = sinks,
+                RouteId::Source(id) => drop(version.routes.sources.insert(id, sinks)),
+                RouteId::Tenant(id) => {
+                    version.managed.extend(route.is_managed.then(|| id.clone()));
+                    let sinks = (route.state != State::Shared).then_some(sinks);
+                    version.routes.tenants.insert(id, sinks);
+                }
+            }
+        }
+        if let Some(previous) = self.history.versions.last_mut() {
+            previous.span.until = version.span.from;
+        }
+        self.history.versions.push(version);
+    }
+}
+
+pub(super) fn is_in(scope: &Scope, (_, sink): &RowId, row: &Row) -> bool {
+    let tenant = scope.tenant.as_deref();
+    scope.sink == *sink && tenant.is_none_or(|tenant| tenant == row.hook.tenant)
+}

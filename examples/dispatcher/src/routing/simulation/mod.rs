@@ -1,0 +1,143 @@
+//! A deterministic simulation of one to five nodes that share a store.
+//!
+//! The nodes run the real router and dispatcher on a paused clock. Only the database and the
+//! destinations are fake. A seed draws a `scenario`, `world` runs it and records a `history`, and
+//! `checker` compares that with the rules of routing.
+//!
+//! `SIMULATION_SEEDS` selects the seeds: `0..50000`, or `17` to print the trace of one.
+//! `SIMULATION_SECONDS` runs seeds for that long, from the first selected one.
+
+mod checker;
+mod connection;
+mod database;
+mod destination;
+mod history;
+mod model;
+mod node;
+mod outbox;
+mod scenario;
+mod world;
+
+use std::ops::Range;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use self::checker::Violation;
+use self::history::{Counts, History};
+use self::scenario::Scenario;
+use super::lock;
+
+const DEFAULT_SEEDS: Range<u64> = 0..300;
+const THREADS: usize = 2;
+
+fn seeds() -> Range<u64> {
+    let Ok(text) = std::env::var("SIMULATION_SEEDS") else {
+        return DEFAULT_SEEDS;
+    };
+    let parse = |text: &str| text.parse().expect("SIMULATION_SEEDS must be N or N..M");
+    match text.split_once("..") {
+        Some((first, end)) => parse(first)..parse(end),
+        None => parse(&text)..parse(&text) + 1,
+    }
+}
+
+fn duration() -> Option<Duration> {
+    let seconds = std::env::var("SIMULATION_SECONDS").ok()?.parse();
+    Some(Duration::from_secs(
+        seconds.expect("SIMULATION_SECONDS must be a number"),
+    ))
+}
+
+fn simulate(scenario: &Scenario) -> History {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .unwrap();
+    runtime.block_on(world::run(scenario))
+}
+
+/// Removes the steps without which the scenario still breaks this rule.
+fn shrink(mut scenario: Scenario, rule: &str) -> Scenario {
+    let mut size = scenario.steps.len().div_ceil(2);
+    while size > 0 {
+        let mut end = scenario.steps.len();
+        while end > 0 {
+            let start = end.saturating_sub(size);
+            let mut shorter = scenario.clone();
+            shorter.steps.drain(start..end);
+            let violations = checker::check(&shorter, &simulate(&shorter));
+            if violations.iter().any(|violation| violation.rule == rule) {
+                scenario = shorter;
+            }
+            end = start;
+        }
+        size /= 2;
+    }
+    scenario
+}
+
+/// Prints the fewest steps that break the rule, and what happened to the hooks concerned.
+fn explain(seed: u64, rule: &str) {
+    let scenario = shrink(Scenario::draw(seed), rule);
+    let history = simulate(&scenario);
+    let mut violations = checker::check(&scenario, &history).into_iter();
+    if let Some(violation) = violations.find(|violation| violation.rule == rule) {
+        let trace = history.trace(|hook| violation.hooks.contains(&hook));
+        println!("Seed {seed}, reduced:\n{scenario}\n{trace}{violation}");
+    }
+}
+
+struct Failure {
+    seed: u64,
+    violation: Violation,
+}
+
+#[test]
+fn every_seed_holds_the_invariants() {
+    let deadline = duration().map(|duration| Instant::now() + duration);
+    let seeds = seeds().start..deadline.map_or(seeds().end, |_| u64::MAX);
+    let is_single = seeds.end - seeds.start == 1;
+    let seeds = Mutex::new(seeds);
+    let (counts, failures) = (Mutex::new(Counts::default()), Mutex::new(Vec::new()));
+    let next = || {
+        let has_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
+        lock(&seeds).next().filter(|_| has_time)
+    };
+    let work = || {
+        while let Some(seed) = next() {
+            let scenario = Scenario::draw(seed);
+            let history = std::panic::catch_unwind(|| simulate(&scenario));
+            let history = history.unwrap_or_else(|_| panic!("SIMULATION_SEEDS={seed}: panicked"));
+            if is_single {
+                println!("{scenario}\n{}", history.trace(|_| true));
+            }
+            lock(&counts).add(&scenario, &history);
+            if let Some(violation) = checker::check(&scenario, &history).into_iter().next() {
+                println!("SIMULATION_SEEDS={seed}: {violation}");
+                lock(&failures).push(Failure { seed, violation });
+            }
+        }
+    };
+    std::thread::scope(|scope| (0..THREADS).for_each(|_| drop(scope.spawn(work))));
+
+    println!("{:?}", lock(&counts));
+    let failures = lock(&failures);
+    if let Some(first) = failures.iter().min_by_key(|failure| failure.seed) {
+        explain(first.seed, first.violation.rule);
+    }
+    assert_eq!(failures.len(), 0, "seeds that violate an invariant");
+}
+
+#[test]
+fn a_seed_reproduces_its_trace() {
+    for seed in seeds().step_by(20) {
+        let scenario = Scenario::draw(seed);
+        let [first, second] = [(); 2].map(|()| simulate(&scenario).trace(|_| true));
+        let mut lines = first.lines().zip(second.lines());
+        assert_eq!(lines.find(|(one, other)| one != other), None, "seed {seed}");
+        assert_eq!(first.len(), second.len(), "seed {seed}");
+    }
+}

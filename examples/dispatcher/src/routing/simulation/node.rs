@@ -1,0 +1,412 @@
+//! A process that uses the store: `serve`, reduced to its calls of the router, or an embedder.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use dispatch_api::dispatch::{DispatchSettings, Dispatcher, Stop};
+use dispatch_api::plugin::HostServices;
+use dispatch_api::routes::{NamedSink, RouteChange, RouteId, RouteTable, TenantRoutes};
+use tokio::time::Instant;
+
+use super::connection::Connection;
+use super::database::Spec;
+use super::destination::{Builder, envelope};
+use super::history::{Load, Span};
+use super::model::{Entry, File, Hook, Name, Routes, Tenant, Time};
+use super::world::{PausedClock, World, millis, pause};
+use crate::routing::{
+    self, Change, Renames, Revision, Role, Router, Selection, lock, reused_names,
+};
+use crate::store_error::{Result, StoreError};
+
+const FEED_INTERVAL: Time = 250;
+const SETTLE_TIMEOUT: Time = 30_000;
+
+pub(super) struct Node {
+    pub(super) db: Arc<Connection>,
+    pub(super) is_embedder: bool,
+    pub(super) stop: Stop,
+    routes: Arc<TenantRoutes>,
+    /// Its lock serializes changes.
+    applied: tokio::sync::Mutex<Config>,
+    ingest: Mutex<Ingest>,
+    deleting: Mutex<BTreeSet<Name>>,
+}
+
+/// A file with the stored tenants.
+#[derive(Clone, Default)]
+struct Config {
+    file: Arc<File>,
+    sinks: Vec<NamedSink>,
+    specs: BTreeMap<Name, Spec>,
+    revision: i64,
+    /// The tenants as they were built, after their references followed renamed sinks. Absent if a
+    /// reference has no sink.
+    built: BTreeMap<Name, Option<Tenant<Entry>>>,
+}
+
+#[derive(Default)]
+struct Ingest {
+    routes: Arc<Routes>,
+    /// A URL closes before its route goes.
+    next: Option<Arc<Routes>>,
+    load: Option<usize>,
+}
+
+impl Config {
+    fn routes(&self) -> Routes {
+        let mut routes = self.file.routes();
+        let sink = |entry: &Entry| match entry {
+            Entry::Inline(sink) => Some(sink.clone()),
+            Entry::Configured(name) => self.file.sinks.iter().find(|it| it.name == *name).cloned(),
+        };
+        for (&tenant, built) in &self.built {
+            let entries = built.clone().unwrap_or(Some(Vec::new()));
+            let sinks = entries.map(|entries| entries.iter().filter_map(sink).collect());
+            routes.tenants.insert(tenant.into(), sinks);
+        }
+        routes
+    }
+
+    fn configured(&self, name: &str) -> Option<&NamedSink> {
+        self.sinks.iter().find(|sink| sink.name() == name)
+    }
+
+    fn can_build(&self, sinks: &Tenant<Entry>) -> bool {
+        let mut names = BTreeSet::new();
+        references(sinks).all(|name| self.configured(name).is_some() && names.insert(name))
+    }
+}
+
+fn references(sinks: &Tenant<Entry>) -> impl Iterator<Item = &String> {
+    sinks.iter().flatten().filter_map(|entry| match entry {
+        Entry::Configured(name) => Some(name),
+        Entry::Inline(_) => None,
+    })
+}
+
+fn rejected() -> StoreError {
+    StoreError::Conflict("rejected".into())
+}
+
+impl Node {
+    pub(super) fn new(world: &Arc<World>, is_embedder: bool) -> Self {
+        Self {
+            db: Arc::new(Connection::new(world)),
+            is_embedder,
+            stop: Stop::new(),
+            routes: Arc::new(TenantRoutes::new(RouteTable::new())),
+            applied: tokio::sync::Mutex::default(),
+            ingest: Mutex::default(),
+            deleting: Mutex::default(),
+        }
+    }
+
+    fn router(&self) -> Router<'_> {
+        Router::new(&*self.db)
+    }
+
+    fn builder<'a>(&'a self, file: &'a File) -> Builder<'a> {
+        let (world, node) = (&self.db.world, self.db.node);
+        Builder { world, node, file }
+    }
+
+    pub(super) fn log(&self, text: &str) {
+        let text = format!("node {} {text}", self.db.node);
+        self.db.world.db().log(None, text);
+    }
+
+    pub(super) fn is_accepting(&self) -> bool {
+        lock(&self.ingest).load.is_some() && self.stop.deadline().is_none()
+    }
+
+    pub(super) fn is_suspended(&self, tenant: Name) -> bool {
+        lock(&self.ingest).routes.own_sinks(tenant) == Some(&[])
+    }
+
+    /// What a node does before it binds its listeners.
+    pub(super) async fn open(&self) -> Result<()> {
+        self.db.renew_lease().await?;
+        self.router().refresh().await
+    }
+
+    pub(super) async fn join(&self, file: &Arc<File>) -> Result<()> {
+        let mut config = Config {
+            file: Arc::clone(file),
+            sinks: self.builder(file).file_sinks(),
+            ..Config::default()
+        };
+        if self.is_embedder {
+            let table = self.builder(file).file_routes(&config.sinks);
+            drop(self.routes.apply(&RouteChange::replace_all(table)));
+            self.db.routing.attach(&self.routes, Role::Embedder);
+            *lock(&self.ingest) = self.begin_load(&config);
+            return Ok(());
+        }
+        let applied = &mut *self.applied.lock().await;
+        self.read_feed(&mut config).await?;
+        let change = self.full_change(&mut config);
+        self.apply(applied, config, &change).await?;
+        let _ = self.store_renames(applied).await;
+        Ok(())
+    }
+
+    /// Delivers until the node is stopped.
+    pub(super) async fn run(&self, patience: Time) {
+        let mut settings = DispatchSettings::default();
+        settings.route_patience = millis(patience);
+        settings.retry.base = millis(400);
+        settings.retry.max = millis(2_000);
+        let services = HostServices::new()
+            .with_seed(self.db.node as u64)
+            .with_clock(Arc::new(PausedClock(Arc::clone(&self.db.world))));
+        let (outbox, routes) = (Arc::clone(&self.db), Arc::clone(&self.routes));
+        let dispatcher = Dispatcher::new(outbox, routes, services, settings);
+        dispatcher.run(self.stop.clone()).await;
+    }
+
+    /// Applies the changes of other nodes. Never returns.
+    pub(super) async fn follow(&self) {
+        loop {
+            pause(FEED_INTERVAL).await;
+            let applied = &mut *self.applied.lock().await;
+            if applied.revision != self.db.world.db().revision() {
+                let _ = self.catch_up(applied).await;
+            }
+            let _ = self.store_renames(applied).await;
+        }
+    }
+
+    async fn read_feed(&self, config: &mut Config) -> Result<()> {
+        let read = self.db.query(|db| (db.specs.clone(), db.revision()));
+        (config.specs, config.revision) = read.await?;
+        Ok(())
+    }
+
+    /// Adds a stored tenant to the table, unless the file overrides it.
+    fn build(&self, config: &mut Config, tenant: Name, table: RouteTable) -> RouteTable {
+        config.built.remove(tenant);
+        let spec = config.specs.get(tenant);
+        let Some(spec) = spec.filter(|_| !config.file.overrides(tenant)) else {
+            return table;
+        };
+        let (mut sinks, route) = (spec.sinks.clone(), RouteId::Tenant(tenant.into()));
+        let renames = Renames::new(&self.db.routing, &config.sinks);
+        for entry in sinks.iter_mut().flatten() {
+            if let Entry::Configured(name) = entry
+                && let Some(new) = renames.follow(&route, name)
+            {
+                *name = new;
+            }
+        }
+        let sinks = Some(sinks).filter(|sinks| config.can_build(sinks));
+        let sink = |entry: &Entry| match entry {
+            Entry::Inline(sink) => self.builder(&config.file).sink(sink, spec.revision),
+            Entry::Configured(name) => config.configured(name).unwrap().clone(),
+        };
+        let table = match &sinks {
+            Some(Some(entries)) => table.with_tenant(tenant, entries.iter().map(sink)),
+            Some(None) => table.with_shared_tenant(tenant),
+            None => table.with_suspended_tenant(tenant),
+        };
+        config.built.insert(tenant, sinks);
+        table
+    }
+
+    fn full_change(&self, config: &mut Config) -> Change {
+        let mut table = self.builder(&config.file).file_routes(&config.sinks);
+        let file = routing::File::new(&table, config.sinks.clone());
+        for tenant in config.specs.clone().into_keys() {
+            table = self.build(config, tenant, table);
+        }
+        Change {
+            routes: RouteChange::replace_all(file.complete(table)),
+            file: Some(file),
+            ..empty_change(config)
+        }
+    }
+
+    async fn catch_up(&self, applied: &mut Config) -> Result<()> {
+        let mut config = applied.clone();
+        self.read_feed(&mut config).await?;
+        if config.revision == applied.revision {
+            return Ok(());
+        }
+        let mut changed =
+            BTreeSet::from_iter(config.specs.keys().chain(applied.specs.keys()).copied());
+        changed.retain(|tenant| config.specs.get(tenant) != applied.specs.get(tenant));
+        let mut table = RouteTable::new();
+        for tenant in &changed {
+            table = self.build(&mut config, tenant, table);
+        }
+        changed.retain(|it| !config.specs.contains_key(it) && !config.file.overrides(it));
+        let routes = RouteChange::set(table);
+        let change = Change {
+            routes: changed
+                .into_iter()
+                .fold(routes, RouteChange::without_tenant),
+            ..empty_change(&config)
+        };
+        self.apply(applied, config, &change).await
+    }
+
+    async fn store_renames(&self, applied: &mut Config) -> Result<()> {
+        for (tenant, built) in applied.built.clone() {
+            let Some(old) = applied.specs.get(tenant).cloned() else {
+                continue;
+            };
+            if let Some(new) = built.filter(|new| *new != old.sinks)
+                && self.db.routing.is_unanimous()
+            {
+                let replace = self.db.query(|db| {
+                    if db.specs.get(tenant) == Some(&old) {
+                        db.put_tenant(tenant, new);
+                    }
+                });
+                replace.await?;
+                return self.catch_up(applied).await;
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_load(&self, config: &Config) -> Ingest {
+        let (routes, mut db) = (Arc::new(config.routes()), self.db.world.db());
+        let (load, span) = (db.history.loads.len(), Span::since(db.now()));
+        db.history.loads.push(Load {
+            span,
+            node: self.db.node,
+            is_embedder: self.is_embedder,
+            file: Arc::clone(&config.file),
+            routes: Arc::clone(&routes),
+        });
+        self.db.session().loads.push(load);
+        Ingest {
+            routes,
+            next: None,
+            load: Some(load),
+        }
+    }
+
+    async fn apply(&self, applied: &mut Config, config: Config, change: &Change) -> Result<()> {
+        let next = self.begin_load(&config);
+        lock(&self.ingest).next = Some(Arc::clone(&next.routes));
+        let result = self.router().apply(&self.routes, change).await;
+        let load = {
+            let mut ingest = lock(&self.ingest);
+            ingest.next = None;
+            if result.is_ok() {
+                (*ingest, *applied) = (next, config);
+            }
+            ingest.load
+        };
+        self.db.session().loads = Vec::from_iter(load);
+        result?;
+        let is_current = |index| Some(index) == load;
+        self.db.world.db().end_loads(self.db.node, is_current);
+        self.log(&format!("has applied revision {}", applied.revision));
+        Ok(())
+    }
+
+    pub(super) async fn reload(&self, file: &Arc<File>) -> Result<()> {
+        let applied = &mut *self.applied.lock().await;
+        self.catch_up(applied).await?;
+        let mut config = Config {
+            file: Arc::clone(file),
+            sinks: self.builder(file).file_sinks(),
+            ..applied.clone()
+        };
+        let change = self.full_change(&mut config);
+        let reused = reused_names(&applied.sinks, &config.sinks);
+        for (tenant, built) in &config.built {
+            let was_broken = matches!(applied.built.get(tenant), Some(None));
+            let mut names = references(&config.specs[tenant].sinks);
+            if built.is_none() && !was_broken || names.any(|name| reused.contains_key(name)) {
+                return Err(rejected());
+            }
+        }
+        self.apply(applied, config, &change).await?;
+        let _ = self.store_renames(applied).await;
+        Ok(())
+    }
+
+    pub(super) async fn put(&self, tenant: Name, sinks: Tenant<Entry>) -> Result<()> {
+        let applied = &mut *self.applied.lock().await;
+        self.catch_up(applied).await?;
+        let is_deleting = lock(&self.deleting).contains(tenant);
+        if applied.file.overrides(tenant) || !applied.can_build(&sinks) || is_deleting {
+            return Err(rejected());
+        }
+        self.db.query(|db| db.put_tenant(tenant, sinks)).await?;
+        self.catch_up(applied).await
+    }
+
+    /// Returns whether the admin API defines the tenant, and the file does not.
+    async fn is_stored(&self, tenant: Name) -> Result<bool> {
+        let applied = &mut *self.applied.lock().await;
+        self.catch_up(applied).await?;
+        Ok(applied.built.contains_key(tenant))
+    }
+
+    pub(super) async fn delete(&self, tenant: Name) -> Result<()> {
+        if !self.is_stored(tenant).await? {
+            return Err(rejected());
+        }
+        lock(&self.deleting).insert(tenant);
+        let _in_progress = scopeguard::guard((), |()| {
+            lock(&self.deleting).remove(tenant);
+        });
+        let deadline = Instant::now() + millis(SETTLE_TIMEOUT);
+        self.db.query(|db| db.delete_tenant(tenant)).await?;
+        self.is_stored(tenant).await?;
+        pause(2 * FEED_INTERVAL).await;
+        self.router().wait_for_writes(deadline).await?;
+        if !self.is_stored(tenant).await? {
+            self.db.query(|db| db.end_tenant(tenant)).await?;
+            self.router().refresh().await?;
+        }
+        Ok(())
+    }
+
+    /// Handles a request to ingest.
+    pub(super) async fn accept(&self, hook: Hook) -> Result<()> {
+        let load = {
+            let ingest = lock(&self.ingest);
+            let mut versions = ingest.next.iter().chain([&ingest.routes]);
+            if !versions.all(|routes| routes.admits(hook.source, hook.tenant)) {
+                return Ok(());
+            }
+            ingest.load
+        };
+        let (envelope, routes) = (envelope(&self.db.world, hook), self.routes.snapshot());
+        let routed = routes.route(&envelope, &[]).ok_or_else(rejected)?;
+        let envelope = routed.annotate(envelope);
+        let selection = Selection {
+            routes,
+            undecided: routed.undecided,
+        };
+        let epoch = self.db.routing.view().active.epoch.number;
+        let placing = self
+            .router()
+            .place(envelope, &routed.sinks, Some(&selection));
+        let (envelope, placed) = placing.await?;
+        let insert = self
+            .db
+            .query(|db| db.insert(hook, envelope, &placed.targets, epoch, load));
+        insert.await?;
+        self.db.due.notify_one();
+        Ok(())
+    }
+}
+
+fn empty_change(config: &Config) -> Change {
+    let managed = config.built.keys();
+    Change {
+        managed: managed.map(|&it| RouteId::Tenant(it.into())).collect(),
+        revision: Revision {
+            number: config.revision,
+            nonce: 0,
+        },
+        ..Change::default()
+    }
+}

@@ -1,0 +1,393 @@
+//! Runs a scenario: starts and stops the nodes, sends the traffic, and injects the faults.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use dispatch_api::dispatch::UNROUTED;
+use dispatch_api::plugin::Clock;
+use fastrand::Rng;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::database::Database;
+use super::destination::envelope;
+use super::history::{Fault, History, Span, Stuck};
+use super::model::{File, Hook, KINDS, Time};
+use super::node::Node;
+use super::scenario::{Action, Scenario, Slot, Traffic};
+use crate::routing::{Target, lock};
+
+const SHUTDOWN_GRACE: Time = 2_000;
+/// How long the nodes get to finish their work, after the patience with enqueued hooks.
+const FINISH_TIMEOUT: Time = 150_000;
+/// Enough for a node that oversleeps to activate the last file.
+const IDLE_ROUNDS: usize = 8;
+
+pub(super) fn millis(time: Time) -> Duration {
+    Duration::from_millis(time.max(0) as u64)
+}
+
+pub(super) async fn pause(time: Time) {
+    if time > 0 {
+        sleep(millis(time)).await;
+    }
+}
+
+/// Everything outside the nodes.
+pub(super) struct World {
+    started: Instant,
+    db: Mutex<Database>,
+    rng: Mutex<Rng>,
+    outage_end: Mutex<Time>,
+    failures: Mutex<BTreeMap<u8, Failure>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Failure {
+    until: Time,
+    pub(super) is_permanent: bool,
+}
+
+impl World {
+    pub(super) fn db(&self) -> MutexGuard<'_, Database> {
+        lock(&self.db)
+    }
+
+    pub(super) fn now(&self) -> Time {
+        self.started.elapsed().as_millis() as Time
+    }
+
+    pub(super) fn latency(&self) -> Time {
+        let mut rng = lock(&self.rng);
+        match rng.u8(..100) {
+            0 => rng.i64(50..400),
+            1..30 => rng.i64(1..8),
+            _ => 0,
+        }
+    }
+
+    pub(super) fn outage_end(&self) -> Time {
+        *lock(&self.outage_end)
+    }
+
+    pub(super) fn failure_of(&self, destination: u8) -> Option<Failure> {
+        let failure = lock(&self.failures).get(&destination).copied();
+        failure.filter(|failure| self.now() < failure.until)
+    }
+
+    /// Records a fault that begins now, and returns its end.
+    fn fault(&self, lasts: Time, destination: Option<u8>) -> Time {
+        let (from, until) = (self.now(), self.now() + lasts);
+        let span = Span { from, until };
+        self.db().history.faults.push(Fault { span, destination });
+        until
+    }
+}
+
+pub(super) struct PausedClock(pub(super) Arc<World>);
+
+impl Clock for PausedClock {
+    fn now(&self) -> SystemTime {
+        UNIX_EPOCH + self.0.started.elapsed()
+    }
+}
+
+/// A node with its tasks. Dropping it kills them.
+struct Process {
+    node: Arc<Node>,
+    main: JoinSet<()>,
+    others: JoinSet<()>,
+}
+
+impl Process {
+    fn spawn<F>(&mut self, work: impl FnOnce(Arc<Node>) -> F)
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let work = work(Arc::clone(&self.node));
+        self.others.spawn(async move { drop(work.await) });
+    }
+
+    /// A panic in a task must fail the run.
+    fn reap(&mut self) {
+        for tasks in [&mut self.main, &mut self.others] {
+            while let Some(ended) = tasks.try_join_next() {
+                ended.unwrap();
+            }
+        }
+    }
+
+    async fn leave(mut self) {
+        self.node.stop.by(Instant::now() + millis(SHUTDOWN_GRACE));
+        if self.node.db.session().loads.is_empty() {
+            self.main.shutdown().await;
+        }
+        while let Some(ended) = self.main.join_next().await {
+            ended.unwrap();
+        }
+        let _ = self.node.db.leave().await;
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.reap();
+        }
+    }
+}
+
+struct Cluster {
+    world: Arc<World>,
+    scenario: Scenario,
+    slots: Mutex<BTreeMap<Slot, Process>>,
+    /// Traffic, and the nodes that are leaving.
+    tasks: Mutex<JoinSet<()>>,
+}
+
+pub(super) async fn run(scenario: &Scenario) -> History {
+    let world = Arc::new(World {
+        started: Instant::now(),
+        db: Mutex::new(Database::new()),
+        rng: Mutex::new(Rng::with_seed(!scenario.seed)),
+        outage_end: Mutex::default(),
+        failures: Mutex::default(),
+    });
+    let cluster = Arc::new(Cluster {
+        world: Arc::clone(&world),
+        scenario: scenario.clone(),
+        slots: Mutex::default(),
+        tasks: Mutex::default(),
+    });
+    (0..scenario.nodes).for_each(|slot| cluster.start(slot, 0));
+    while !(0..scenario.nodes).all(|slot| cluster.accepting(slot).is_some()) {
+        pause(100).await;
+    }
+    let began = world.now();
+    for step in &scenario.steps {
+        pause(began + step.at - world.now()).await;
+        if !matches!(step.action, Action::Traffic(_)) {
+            world.db().log(None, format!("{:?}", step.action));
+        }
+        cluster.act(step.action.clone());
+    }
+    cluster.converge().await;
+    cluster.finish().await;
+    lock(&cluster.slots).clear();
+    std::mem::take(&mut world.db().history)
+}
+
+impl Cluster {
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        lock(&self.tasks).spawn(task);
+    }
+
+    fn accepting(&self, slot: Slot) -> Option<Arc<Node>> {
+        let node = Arc::clone(&lock(&self.slots).get(&slot)?.node);
+        Some(node).filter(|node| node.is_accepting())
+    }
+
+    /// Sends a request to the node in this slot, if it is running.
+    fn request<F>(&self, slot: Slot, work: impl FnOnce(Arc<Node>) -> F)
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let mut slots = lock(&self.slots);
+        if let Some(process) = slots.get_mut(&slot).filter(|it| it.node.is_accepting()) {
+            process.spawn(work);
+        }
+    }
+
+    fn file(&self, number: usize) -> Arc<File> {
+        Arc::clone(&self.scenario.files[number])
+    }
+
+    fn act(self: &Arc<Self>, action: Action) {
+        let world = &self.world;
+        match action {
+            Action::Traffic(traffic) => self.spawn(Arc::clone(self).send(traffic)),
+            Action::Put {
+                slot,
+                tenant,
+                sinks,
+            } => self.request(slot, |node| async move { node.put(tenant, sinks).await }),
+            Action::Delete { slot, tenant } => {
+                self.request(slot, |node| async move { node.delete(tenant).await });
+            }
+            Action::ReplayDeadLetters => world.db().replay_dead_letters(),
+            Action::Reload { slot, file } => {
+                let file = self.file(file);
+                self.request(slot, |node| async move { node.reload(&file).await });
+            }
+            Action::Start { slot, file } => self.start(slot, file),
+            Action::FailToStart => {
+                let node = Node::new(world, false);
+                self.spawn(async move {
+                    let _ = node.open().await;
+                    let _ = node.db.leave().await;
+                });
+            }
+            Action::Leave(slot) => {
+                if let Some(process) = lock(&self.slots).remove(&slot) {
+                    world.fault(SHUTDOWN_GRACE, None);
+                    self.spawn(process.leave());
+                }
+            }
+            Action::Crash(slot) => {
+                if let Some(process) = lock(&self.slots).remove(&slot) {
+                    process.node.log("crashes");
+                    world.fault(0, None);
+                }
+            }
+            Action::Outage(lasts) => {
+                let until = world.outage_end().max(world.fault(lasts, None));
+                *lock(&world.outage_end) = until;
+            }
+            Action::Partition { slot, lasts } => {
+                if let Some(node) = self.accepting(slot) {
+                    let until = world.fault(lasts, None);
+                    node.db.session().partitioned_until = until;
+                }
+            }
+            Action::Fail {
+                destination,
+                lasts,
+                is_permanent,
+            } => {
+                let failure = Failure {
+                    until: world.fault(lasts, Some(destination)),
+                    is_permanent,
+                };
+                lock(&world.failures).insert(destination, failure);
+            }
+        }
+    }
+
+    fn start(&self, slot: Slot, file: usize) {
+        let node = Arc::new(Node::new(&self.world, slot == self.scenario.nodes));
+        node.log(&format!("starts in slot {slot} with file {file}"));
+        let mut process = Process {
+            node: Arc::clone(&node),
+            main: JoinSet::new(),
+            others: JoinSet::new(),
+        };
+        let previous = lock(&self.slots).remove(&slot);
+        let (left, has_left) = tokio::sync::oneshot::channel::<()>();
+        self.spawn(async move {
+            if let Some(previous) = previous {
+                previous.leave().await;
+            }
+            drop(left);
+        });
+        let (file, patience) = (self.file(file), self.scenario.patience);
+        process.main.spawn(async move {
+            let _ = has_left.await;
+            // A supervisor starts it again.
+            while node.open().await.is_err() || node.join(&file).await.is_err() {
+                pause(1_000).await;
+            }
+            tokio::select! {
+                biased;
+                () = node.run(patience) => {}
+                () = node.db.keep_alive() => {}
+                () = node.follow(), if !node.is_embedder => {}
+            }
+        });
+        lock(&self.slots).insert(slot, process);
+    }
+
+    async fn send(self: Arc<Self>, traffic: Traffic) {
+        for _ in 0..traffic.count {
+            let (hook, slot) = {
+                let mut rng = lock(&self.world.rng);
+                let hook = Hook {
+                    source: traffic.source,
+                    tenant: traffic.tenant,
+                    kind: rng.u8(..KINDS),
+                    key: rng.u8(..2),
+                };
+                (hook, rng.usize(..=self.scenario.nodes))
+            };
+            if !traffic.is_enqueued {
+                let slot = self.accepting(slot).map_or(0, |_| slot);
+                self.request(slot, |node| async move { node.accept(hook).await });
+            } else if self.world.now() >= self.world.outage_end() {
+                let envelope = envelope(&self.world, hook);
+                let mut db = self.world.db();
+                let epoch = db.epoch.number;
+                db.insert(hook, envelope, &[Target::routed(UNROUTED)], epoch, None);
+            }
+            pause(traffic.gap).await;
+        }
+    }
+
+    async fn join_tasks(&self) {
+        let tasks = std::mem::take(&mut *lock(&self.tasks));
+        tasks.join_all().await;
+    }
+
+    /// Waits for the faults to end, and gives every node the last file.
+    async fn converge(self: &Arc<Self>) {
+        self.join_tasks().await;
+        let (nodes, last) = (self.scenario.nodes, self.scenario.last_file);
+        let ends = Vec::from_iter(
+            self.world
+                .db()
+                .history
+                .faults
+                .iter()
+                .map(|it| it.span.until),
+        );
+        pause(ends.into_iter().max().unwrap_or(0) - self.world.now()).await;
+        let text = format!("all nodes get file {last}");
+        self.world.db().log(None, text);
+        if lock(&self.slots).contains_key(&nodes) {
+            self.act(Action::Leave(nodes));
+        }
+        for slot in 0..nodes {
+            match self.accepting(slot) {
+                Some(node) if node.reload(&self.file(last)).await.is_ok() => {}
+                _ => self.start(slot, last),
+            }
+        }
+        self.join_tasks().await;
+        while !(0..nodes).all(|slot| self.accepting(slot).is_some()) {
+            pause(100).await;
+        }
+        // A tenant whose sink the file lacks would keep its hooks pending.
+        let specs = self.world.db().specs.clone();
+        let node = self.accepting(0).unwrap();
+        for tenant in specs.into_keys() {
+            if (0..nodes).any(|slot| self.accepting(slot).unwrap().is_suspended(tenant)) {
+                node.put(tenant, None).await.unwrap();
+            }
+        }
+    }
+
+    /// Waits until nothing is left to do, and records what still is.
+    async fn finish(&self) {
+        let deadline = self.world.now() + self.scenario.patience + FINISH_TIMEOUT;
+        let mut idle_rounds = 0;
+        while idle_rounds < IDLE_ROUNDS && self.world.now() < deadline {
+            pause(500).await;
+            let db = self.world.db();
+            let is_idle = db.pending.is_empty()
+                && db.transfers.is_empty()
+                && db.presences.len() == self.scenario.nodes;
+            idle_rounds = if is_idle { idle_rounds + 1 } else { 0 };
+        }
+        let db = &mut *self.world.db();
+        let deliveries = db.pending.iter().map(|((hook, sink), row)| Stuck {
+            hook: Some(*hook),
+            text: format!("at {sink}: {row:?}"),
+        });
+        let transfers = db.transfers.iter().map(|open| Stuck {
+            hook: None,
+            text: format!("{open:?}"),
+        });
+        db.history.stuck = deliveries.chain(transfers).collect();
+        let specs = db.specs.iter();
+        db.history.specs = specs.map(|(&name, it)| (name, it.sinks.clone())).collect();
+    }
+}
