@@ -100,15 +100,16 @@ impl<'a> Router<'a> {
         self.state.attach(routes, Role::Serve);
         let work = &mut *self.state.work.lock().await;
         let staged = self.stage(change);
-        self.synchronize(work, Some(&staged)).await?;
-        tokio::spawn(
-            routes
-                .apply(&change.routes)
-                .drain(Instant::now() + DRAIN_TIMEOUT),
-        );
-        self.state.view_mut().serial = routes.snapshot().serial();
-        self.db.set_revision(change.revision);
-        Ok(())
+        let switch = || {
+            tokio::spawn(
+                routes
+                    .apply(&change.routes)
+                    .drain(Instant::now() + DRAIN_TIMEOUT),
+            );
+            self.state.view_mut().serial = routes.snapshot().serial();
+            self.db.set_revision(change.revision);
+        };
+        self.synchronize_with(work, Some(&staged), switch).await
     }
 
     /// Fails if a node of an older version is alive that could lose or misroute hooks in this change.
@@ -183,8 +184,8 @@ impl<'a> Router<'a> {
             }
             staged
         };
-        self.synchronize(work, Some(&staged)).await?;
-        self.state.view_mut().serial = snapshot.serial();
+        let switch = || self.state.view_mut().serial = snapshot.serial();
+        self.synchronize_with(work, Some(&staged), switch).await?;
         work.observed = Some(Arc::clone(snapshot));
         Ok(())
     }
@@ -210,7 +211,7 @@ impl<'a> Router<'a> {
             self.observe(work, snapshot).await?;
         }
         if is_outdated() {
-            self.synchronize(work, None).await?;
+            self.synchronize(work).await?;
         }
         Ok(())
     }
@@ -271,8 +272,7 @@ impl<'a> Router<'a> {
 
     /// Reads the active routes now, after this node has changed the store in another way.
     pub(crate) async fn refresh(self) -> Result<()> {
-        self.synchronize(&mut *self.state.work.lock().await, None)
-            .await
+        self.synchronize(&mut *self.state.work.lock().await).await
     }
 
     /// Waits until no node can still store a hook by routes that are older than this node's.

@@ -56,8 +56,20 @@ impl Staged {
 
 impl Router<'_> {
     /// Publishes the node's state, reads that of the store, and stores the differences that the
-    /// node may. `staged` takes effect together with what is stored for it.
-    pub(super) async fn synchronize(self, work: &mut Work, staged: Option<&Staged>) -> Result<()> {
+    /// node may.
+    pub(super) async fn synchronize(self, work: &mut Work) -> Result<()> {
+        self.synchronize_with(work, None, || ()).await
+    }
+
+    /// The same for a change of the node's routes, which takes effect together with what is stored
+    /// for it. `switch` runs at that moment, so that no hook is selected by the old routes and placed
+    /// by the new ones.
+    pub(super) async fn synchronize_with(
+        self,
+        work: &mut Work,
+        staged: Option<&Staged>,
+        switch: impl FnOnce(),
+    ) -> Result<()> {
         work.is_interrupted = true;
         let unchanged = Staged {
             identity: self.state.view().identity.clone(),
@@ -87,6 +99,7 @@ impl Router<'_> {
             }
         }
         self.install(work, changes, staged);
+        switch();
         *self.state.synchronized_at() = Some(Instant::now());
         self.note_differences();
         // The change is in effect, and the next synchronization repeats what fails here.

@@ -71,7 +71,7 @@ impl Router<'_> {
 
     async fn advance(self, work: &mut Work) -> Result<()> {
         if self.db.is_shared() || work.is_interrupted {
-            self.synchronize(work, None).await?;
+            self.synchronize(work).await?;
         }
         if !self.state.view().standing.trials.sinks.is_empty() {
             let paused = self.db.paused_sinks().await?;
@@ -152,7 +152,7 @@ impl Router<'_> {
         let next = deliveries.get(PAGE - 1).map(Delivery::cursor);
         if self.db.is_shared() {
             // After the read: the routes are then as new as those that wrote the deliveries.
-            self.synchronize(work, None).await?;
+            self.synchronize(work).await?;
         }
         let _guard = self.state.view().write_guard();
         let mut outcomes = self
