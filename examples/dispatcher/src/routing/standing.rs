@@ -99,6 +99,7 @@ impl Comparison<'_> {
                 (Mandate::None, _) | (Mandate::Managed, false) => false,
                 (Mandate::All, false) => true,
                 (_, true) if changes_catalog => stored.revision <= self.revision,
+                (Mandate::All, true) if self.has_missed_file(own, stored) => true,
                 // Its definition is as new as the node's, and any difference comes from the file.
                 (_, true) => stored.revision < self.revision,
             };
@@ -114,6 +115,17 @@ impl Comparison<'_> {
             }
         }
         wanted
+    }
+
+    /// Whether a stored route lacks a sink as the active file defines it. That happens if it was
+    /// stored during a rollout, and the node that ended the rollout had not applied it yet.
+    fn has_missed_file(self, own: &Route, stored: &Route) -> bool {
+        let catalog = self.active.table.source(CATALOG).sinks();
+        let is_missed = |sink: &Member| {
+            catalog.iter().any(|other| sink.is_same_sink(other))
+                && !stored.sinks().iter().any(|other| sink.is_defined_as(other))
+        };
+        stored.revision <= self.revision && own.sinks().iter().any(is_missed)
     }
 
     /// Defines the sinks that a route takes from the node's file as the active version does.
