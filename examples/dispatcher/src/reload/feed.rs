@@ -110,7 +110,16 @@ impl Writer<'_> {
         self.live.0.removals.check(key)?;
         self.live.check(&self.change(key, compiled.routes)).await?;
         let backend = self.live.0.store.backend();
-        let is_stored = backend.put_config(key, spec, expect).await?;
+        let router = self.live.router();
+        if router.state.was_deleted_without_ending(&key.tenant)
+            && !self.live.catalog().has_tenant(&key.tenant)
+            && backend.backlog_of_tenant(&key.tenant).await?.pending == 0
+        {
+            backend.end_tenant(&key.tenant).await?;
+            router.refresh().await?;
+        }
+        let spec = self.compiler.with_active_names(spec);
+        let is_stored = backend.put_config(key, &spec, expect).await?;
         self.catch_up().await?;
         Ok(is_stored)
     }

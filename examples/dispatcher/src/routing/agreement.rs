@@ -25,6 +25,8 @@ pub(crate) enum Role {
 pub(crate) struct Presence {
     /// The version of the program.
     pub(crate) program: String,
+    /// Lets an operator find the node.
+    pub(crate) process: String,
     pub(crate) has_vote: bool,
     pub(crate) version: Version,
     /// Its version is the active one.

@@ -8,7 +8,7 @@ use super::agreement::{Presence, Role, Trials};
 use super::delivery::{Delivery, LedgerEntry, Origin, Outcome, Target};
 use super::pairing::Pairing;
 use super::place::targets_of;
-use super::route::{Member, SinkId, may_be_equal};
+use super::route::{Member, SinkId, is_managed_by, may_be_equal};
 use super::table::{Lineage, Resolved, Routes};
 use super::trial::Trial;
 use super::view::View;
@@ -206,7 +206,13 @@ impl Case<'_> {
         let lineage = self.route.lineage(sink);
         let was_of_tenant = lineage.as_ref().is_none_or(|lineage| lineage.is_of_tenant);
         if was_of_tenant && self.route.has_lost_tenant() {
-            return Ok(Outcome::DeadLetter(tenant_removed()));
+            let was_deleted = is_managed_by(self.judge.view.label(sink), &self.delivery.tenant);
+            let error = if was_deleted {
+                tenant_deleted()
+            } else {
+                tenant_removed()
+            };
+            return Ok(Outcome::DeadLetter(error));
         }
         if self.route.sinks().is_empty() {
             return Ok(Outcome::DeadLetter(no_route(source)));
@@ -428,7 +434,7 @@ impl View {
 }
 
 fn tenant_deleted() -> SinkError {
-    let text = "the hook's tenant was deleted: replay it with `--to SINK` if it is still needed";
+    let text = "the hook's tenant was deleted: replay it with `--to SINK` if it is still needed, then discard this dead letter";
     SinkError::config("TenantRemoved", text)
 }
 

@@ -63,7 +63,7 @@ pub(crate) use self::store::{
     Author, Commit, Ending, Epoch, OpenTransfer, PAGE, Revision, RouteChanges, RouteRecords,
     RouteStore, Scope, Transfer,
 };
-use self::table::CATALOG;
+use self::table::{CATALOG, Routes as _};
 use self::trial::Trial;
 
 /// A node's routing state. Its store owns it.
@@ -198,6 +198,20 @@ impl RouterState {
     /// The last deletion of a tenant with this name.
     pub(crate) fn ending(&self, tenant: &str) -> Option<Ending> {
         self.view().active.ending(tenant)
+    }
+
+    /// Whether an earlier release deleted this tenant, and so did not end it.
+    pub(crate) fn was_deleted_without_ending(&self, tenant: &str) -> bool {
+        let view = self.view();
+        let route = view.active.table.tenant(tenant);
+        let mut sinks = route
+            .members
+            .iter()
+            .map(|sink| &sink.id)
+            .chain(route.formers.iter().map(|sink| &sink.id));
+        !route.exists()
+            && view.active.ending(tenant).is_none()
+            && sinks.any(|id| route::is_managed_by(id, tenant))
     }
 
     /// Whether the hook belongs to a tenant that has been deleted since.

@@ -56,6 +56,12 @@ impl Renames {
         }
     }
 
+    /// The active name of a sink that the file has renamed to this one.
+    pub(crate) fn active_name(&self, name: &str) -> Option<&str> {
+        let (active, _) = self.pending.iter().find(|(_, new)| *new == name)?;
+        Some(active)
+    }
+
     /// The file's name for the sink that a route refers to by this name, if it is another.
     pub(crate) fn follow(&self, route: &RouteId, name: &str) -> Option<String> {
         if self.in_file.contains(name) || self.pending.contains_key(name) {

@@ -106,6 +106,12 @@ pub(super) fn may_be_equal(one: Option<&Arc<str>>, other: Option<&Arc<str>>) -> 
     one.zip(other).is_none_or(|(one, other)| one == other)
 }
 
+/// Whether this is the name of a sink that the tenant defines through the admin API.
+pub(super) fn is_managed_by(name: &str, tenant: &str) -> bool {
+    name.strip_prefix(tenant)
+        .is_some_and(|rest| rest.starts_with([':', '.']))
+}
+
 impl Member {
     /// Whether both have the same name and destination.
     pub(super) fn is_same_sink(&self, other: &Self) -> bool {

@@ -15,7 +15,7 @@ use super::agreement::Role;
 use super::delivery::{Key, Target};
 use super::gate::Gate;
 use super::place::Selection;
-use super::route::{Member, Route, State};
+use super::route::{Member, Route, State, is_managed_by};
 use super::store::{Revision, RouteStore};
 use super::sync::Work;
 use super::table::{CATALOG, Routes as _, catalog_id};
@@ -308,11 +308,7 @@ impl<'a> Router<'a> {
     /// Lifts the pauses of the sinks that a deleted tenant defined through the admin API.
     pub(crate) async fn resume_former_sinks(self, tenant: &str) -> Result<()> {
         for sink in self.db.paused_sinks().await? {
-            let is_own = self
-                .state
-                .label(&sink)
-                .strip_prefix(tenant)
-                .is_some_and(|rest| rest.starts_with([':', '.']));
+            let is_own = is_managed_by(&self.state.label(&sink), tenant);
             if is_own && self.state.view().active.uses(&sink) == 0 {
                 self.db.pause_sink(&sink, false).await?;
             }

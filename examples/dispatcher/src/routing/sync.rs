@@ -109,11 +109,25 @@ impl Router<'_> {
 
     fn note_differences(self) {
         let view = self.state.view();
-        let is_pending = |peer: &Presence| peer.has_vote && !peer.is_active;
+        let is_pending = |peer: &Presence| peer.has_vote && peer.version != view.identity.version;
+        if view.identity.role != Role::Serve {
+            return;
+        }
         let differs = !view.standing.is_active
             || view.peers.has_older()
             || view.peers.presences().any(is_pending);
         let since = &mut self.state.host().differs_since;
+        if self.db.is_shared() && differs != since.is_some() {
+            let (node, is_active) = (view.peers.own_id, view.standing.is_active);
+            match differs {
+                true => tracing::info!(
+                    node,
+                    is_active,
+                    "waiting for all nodes to have the same routes"
+                ),
+                false => tracing::info!(node, "all nodes have the active routes"),
+            }
+        }
         *since = differs.then(|| since.unwrap_or_else(|| self.db.time()));
     }
 

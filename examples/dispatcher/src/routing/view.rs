@@ -1,7 +1,7 @@
 //! Everything that a node routes by, and the translation between the ids and names of sinks.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, LazyLock, Weak};
 
 use dispatch_api::dispatch::UNROUTED;
 
@@ -12,6 +12,14 @@ use super::standing::{Comparison, Standing};
 use super::store::{Author, Revision, RouteChanges};
 use super::table::{Overlay, Routes, Table};
 use super::trial::Trial;
+
+static PROCESS: LazyLock<String> = LazyLock::new(|| {
+    let host = std::fs::read_to_string("/proc/sys/kernel/hostname");
+    let host = host
+        .or_else(|_| std::env::var("HOSTNAME"))
+        .unwrap_or_default();
+    format!("{}:{}", host.trim(), std::process::id())
+});
 
 #[derive(Debug, Default)]
 pub(super) struct View {
@@ -103,6 +111,7 @@ impl View {
             .filter(|_| self.peers.has_older());
         Presence {
             program: env!("CARGO_PKG_VERSION").to_owned(),
+            process: PROCESS.clone(),
             has_vote: identity.role == Role::Serve,
             version: identity.version,
             is_active: standing.is_active,

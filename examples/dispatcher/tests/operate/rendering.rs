@@ -37,16 +37,16 @@ fn has_row(ran: &Ran, row: &str) {
 #[tokio::test]
 async fn nodes_are_listed_with_their_file_and_failing_sinks() {
     let nodes = json!({"nodes": [
-        {"id": "a", "version": "0.1.1", "started_at": 0, "seen_at": 1000, "is_active": true,
+        {"id": "a", "process": "web-1:7", "version": "0.1.1", "started_at": 0, "seen_at": 1000, "is_active": true,
          "file": "1f2e", "has_vote": true, "failing_sinks": ["main", "\u{1b}[2J"]},
-        {"id": "b", "version": null, "started_at": 0, "seen_at": 0, "is_active": false,
+        {"id": "b", "process": null, "version": null, "started_at": 0, "seen_at": 0, "is_active": false,
          "file": null, "has_vote": true, "failing_sinks": []},
     ]});
     let (ran, _) = run_against(&nodes, "nodes").await;
     has_row(&ran, "00:00:01 GMT 1f2e true true main,");
     has_row(&ran, "00:00:00 GMT - false true -");
     assert!(!ran.stdout.contains('\u{1b}'));
-    has(&ran.stderr, "every node that votes");
+    has(&ran.stderr, "every node has been upgraded");
     let (ran, _) = run_against(&nodes, "nodes --json").await;
     assert_eq!(ran.json_lines(), [nodes]);
 }
@@ -77,7 +77,6 @@ async fn a_replay_to_a_sink_has_no_kind_and_shows_its_sink() {
     assert_eq!(requests[0]["to"], "main");
 
     for (flags, cause) in [
-        ("--tenant acme", "--since"),
         ("--since 2h --delivered", "cannot be used with"),
         ("--since 2h --filtered", "cannot be used with"),
         ("--since 2h --sink main", "cannot be used with"),

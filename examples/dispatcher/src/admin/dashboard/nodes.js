@@ -13,7 +13,7 @@ function row(node) {
   return {
     key: node.id,
     cells: [
-      [h('i', { class: `dot ${isWell ? 'ok' : 'warn'}` }), node.id],
+      [h('i', { class: `dot ${isWell ? 'ok' : 'warn'}` }), node.id, node.process && ` (${node.process})`],
       [node.is_active ? 'active' : 'not active', node.file && [' ', h('code', null, node.file)], !node.has_vote && ', no vote'],
       node.version ?? 'older release',
       time(node.started_at),

@@ -45,6 +45,7 @@ export interface Status {
 
 export interface ClusterNode {
   id: string;
+  process?: string | null;
   version: string | null;
   started_at: number;
   seen_at: number;

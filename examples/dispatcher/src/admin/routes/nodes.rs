@@ -22,11 +22,12 @@ fn describe(node: Peer) -> Node {
     let failing = presence.into_iter().flat_map(|presence| &presence.failing);
     Node {
         id: node.id.to_string(),
+        process: presence.map(|presence| presence.process.clone()),
         version: presence.map(|presence| presence.program.clone()),
         started_at: node.started_at,
         seen_at: node.seen_at,
         is_active: presence.is_some_and(|presence| presence.is_active),
-        file: presence.map(|presence| format!("{:08x}", presence.version.shape >> 32)),
+        file: presence.map(|presence| format!("{:08x}", presence.version.exact >> 32)),
         has_vote: presence.is_none_or(|presence| presence.has_vote),
         failing_sinks: failing.map(ToString::to_string).collect(),
     }

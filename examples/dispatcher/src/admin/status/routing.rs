@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::text::{argument, counted, duration, names};
 use crate::admin::types::{Level, Problem, ProblemKind as Kind};
-use crate::routing::{Peer, Rollout};
+use crate::routing::{Peer, Presence, Rollout};
 
 /// A rollout or a transfer that takes longer needs attention.
 const STUCK_AFTER_MS: i64 = 5 * 60_000;
@@ -19,63 +19,67 @@ pub(super) fn rollout(rollout: &Rollout, now: i64) -> impl Iterator<Item = Probl
     })
 }
 
-fn nodes(ids: &[i64]) -> String {
-    let noun = if ids.len() == 1 { "node" } else { "nodes" };
-    format!("{noun} {}", names(ids, ids.len()))
+/// Names the selected nodes. `None` if there are none.
+fn nodes(rollout: &Rollout, is_selected: impl Fn(&Peer) -> bool) -> Option<String> {
+    let label = |node: &Peer| match &node.presence {
+        Some(presence) => format!("{} ({})", node.id, presence.process),
+        None => node.id.to_string(),
+    };
+    let labels = Vec::from_iter(
+        rollout
+            .nodes
+            .iter()
+            .filter(|node| is_selected(node))
+            .map(label),
+    );
+    let noun = if labels.len() == 1 { "node" } else { "nodes" };
+    (!labels.is_empty()).then(|| format!("{noun} {}", names(&labels, labels.len())))
 }
 
 fn versions(rollout: &Rollout, now: i64) -> Option<Problem> {
-    let select = |is_selected: &dyn Fn(&Peer) -> bool| {
-        let selected = rollout.nodes.iter().filter(|node| is_selected(node));
-        Vec::from_iter(selected.map(|node| node.id))
-    };
-    let older = select(&|node| node.presence.is_none());
-    let voters = |is_active| {
-        select(&|node| {
+    let voters = |is_selected: &dyn Fn(&Presence) -> bool| {
+        nodes(rollout, |node| {
             node.presence
                 .as_ref()
-                .is_some_and(|it| it.has_vote && it.is_active == is_active)
+                .is_some_and(|it| it.has_vote && is_selected(it))
         })
     };
-    let (pending, active) = (voters(false), voters(true));
-    let (summary, advice) = if !older.is_empty() {
-        let summary = format!(
-            "An upgrade is in progress: an older release runs on {}.",
-            nodes(&older)
-        );
-        (
-            summary,
-            "Sinks cannot be replaced, and no backlog moves, until every node is upgraded.",
-        )
-    } else if !pending.is_empty() {
-        let others = match active.is_empty() {
-            true => "no node has the active file".to_owned(),
-            false => format!("the active file is on {}", nodes(&active)),
-        };
-        let summary = format!(
-            "A rollout is incomplete: the routes of {} are not active, and {others}.",
-            nodes(&pending)
-        );
-        (
-            summary,
-            "Until all nodes have the same routes, swaps and removals do not take effect, and deliveries that no node can send are held. Finish the rollout, or roll it back.",
-        )
-    } else {
-        return None;
-    };
-    let is_stuck = rollout
+    let own = rollout.nodes.first()?.presence.as_ref()?.version;
+    let mut is_urgent = rollout
         .differs_since
         .is_some_and(|since| now - since > STUCK_AFTER_MS);
-    let is_holding = rollout.is_holding || older.is_empty() && active.is_empty();
-    let level = if is_stuck || is_holding {
+    let (summary, advice) = if let Some(older) = nodes(rollout, |node| node.presence.is_none()) {
+        (
+            format!("An upgrade is in progress: an older release runs on {older}."),
+            "Sinks cannot be replaced, and no backlog moves, until every node is upgraded.",
+        )
+    } else if let Some(pending) = voters(&|node| !node.is_active) {
+        let active = voters(&|node| node.is_active);
+        is_urgent |= rollout.is_holding || active.is_none();
+        let active = active.unwrap_or_else(|| "no node".to_owned());
+        (
+            format!(
+                "A rollout is incomplete: the routes of {pending} are not active, and the active file is on {active}."
+            ),
+            "Until all nodes have the same routes, swaps and removals do not take effect, and deliveries that no \
+             node can send are held. Finish the rollout, or roll it back.",
+        )
+    } else {
+        let (others, same) = (
+            voters(&|node| node.version != own)?,
+            voters(&|node| node.version == own)?,
+        );
+        (
+            format!("A sink has another destination or order on {others} than on {same}."),
+            "Each node sends pending hooks to its own destination. Finish the rollout, or roll it back.",
+        )
+    };
+    let level = if is_urgent {
         Level::Warning
     } else {
         Level::Info
     };
-    Some(Problem {
-        count: (older.len() + pending.len()) as i64,
-        ..Problem::new(Kind::Rollout, level, summary, advice)
-    })
+    Some(Problem::new(Kind::Rollout, level, summary, advice))
 }
 
 fn transfers(rollout: &Rollout, now: i64) -> Option<Problem> {
@@ -100,9 +104,12 @@ fn transfers(rollout: &Rollout, now: i64) -> Option<Problem> {
             names(held, held.len())
         );
     }
-    let advice = match &rollout.lagging[..] {
-        [] => "It ends when the backlog has moved and the attempts in flight at the old sink have ended.".to_owned(),
-        ids => format!("The change has not been confirmed by {}: check or stop them.", nodes(ids)),
+    let advice = match nodes(rollout, |node| rollout.lagging.contains(&node.id)) {
+        Some(nodes) => format!("The change has not been confirmed by {nodes}: check or stop them."),
+        None => {
+            "It ends when the backlog has moved and the old sink's attempts in flight have ended."
+                .to_owned()
+        }
     };
     Some(Problem {
         count: rollout.transfers as i64,

@@ -13,6 +13,9 @@ pub(crate) struct Nodes {
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Node {
     pub(crate) id: String,
+    /// Its host and process id, as `HOST:PID`. Null for a node of an older release.
+    #[serde(default)]
+    pub(crate) process: Option<String>,
     /// The version of its program. Null for a node of an older release.
     pub(crate) version: Option<String>,
     pub(crate) started_at: i64,
@@ -20,7 +23,7 @@ pub(crate) struct Node {
     pub(crate) seen_at: i64,
     /// Whether the routes of its configuration file are the active ones.
     pub(crate) is_active: bool,
-    /// A short digest of the routes in its configuration file, if it is known.
+    /// A short digest of the routes and destinations in its configuration file, if it is known.
     pub(crate) file: Option<String>,
     /// Whether its file counts when the nodes agree on the active routes. False for embedders.
     pub(crate) has_vote: bool,

@@ -342,7 +342,7 @@ pub struct ReplayArgs {
     #[arg(long, group = "kind", requires = "since", conflicts_with = "code")]
     pub(crate) filtered: bool,
     /// Send the hooks to this sink, whatever became of them before; its filter applies
-    #[arg(long, value_name = "SINK", group = "kind", requires = "since", conflicts_with_all = ["code", "sink"])]
+    #[arg(long, value_name = "SINK", group = "kind", conflicts_with_all = ["code", "sink"])]
     pub(crate) to: Option<String>,
     /// Only the hook with this id
     #[arg(long)]

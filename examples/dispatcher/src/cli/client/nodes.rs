@@ -10,6 +10,7 @@ pub(super) async fn list(api: &Api) -> Result<Output> {
     let all: Nodes = api.get(&["nodes"]).send().await?;
     let header = [
         "ID",
+        "PROCESS",
         "VERSION",
         "STARTED_AT",
         "SEEN_AT",
@@ -21,6 +22,7 @@ pub(super) async fn list(api: &Api) -> Result<Output> {
     let rows = all.nodes.iter().map(|node| {
         [
             node.id.clone(),
+            optional(node.process.as_ref()),
             optional(node.version.as_ref()),
             time(node.started_at),
             time(node.seen_at),
@@ -34,6 +36,9 @@ pub(super) async fn list(api: &Api) -> Result<Output> {
         .nodes
         .iter()
         .any(|node| node.has_vote && !node.is_active);
-    let note = "a new file becomes active when every node that votes has loaded it";
+    let note = match all.nodes.iter().any(|node| node.version.is_none()) {
+        true => "a file becomes active when every node has been upgraded",
+        false => "a new file becomes active when every node that votes has loaded it",
+    };
     Ok(Output::table(&all, header, rows).with_notes(is_rollout.then_some(note)))
 }

@@ -14,6 +14,17 @@ impl Compiler {
         names.map(std::mem::take).collect()
     }
 
+    /// The specification with the names that the other nodes know, while a rename is not active.
+    pub(crate) fn with_active_names(&self, spec: &Spec) -> Spec {
+        let mut spec = spec.clone();
+        for name in names_mut(&mut spec, &self.file.registry) {
+            if let Some(active) = self.renames.active_name(name) {
+                active.clone_into(name);
+            }
+        }
+        spec
+    }
+
     /// The specification with the new names of the sinks that the file has renamed, if it uses any.
     pub(crate) fn follow_renames(&self, key: &ConfigKey, spec: &Spec) -> Option<Spec> {
         let (mut followed, route) = (spec.clone(), route_id(key));
