@@ -87,7 +87,9 @@ impl<'a> Case<'a> {
         let sinks = |routes: &'a Routes| sinks_in(routes, accepted);
         let is_variant = |load: &&'a Load| {
             versions.iter().zip(&files).any(|(version, file)| {
-                sinks(&version.routes) != sinks(&load.routes) && load.file.agrees_with(file)
+                load.file.sinks != file.sinks
+                    && sinks(&version.routes) != sinks(&load.routes)
+                    && agrees(load, version, file)
             })
         };
         Self {
@@ -143,6 +145,14 @@ impl<'a> Case<'a> {
         let hooks = vec![self.number];
         Violation { rule, hooks, text }
     }
+}
+
+/// An embedder has no say about the tenants of the admin API.
+fn agrees(load: &Load, version: &Version, file: &File) -> bool {
+    let mut own = File::clone(&load.file);
+    own.tenants
+        .retain(|tenant, _| !(load.is_embedder && version.managed.contains(*tenant)));
+    own.agrees_with(file)
 }
 
 fn sinks_in<'a>(routes: &'a Routes, accepted: &Accepted) -> &'a [Sink] {
