@@ -50,13 +50,13 @@ impl Active {
                 sink.uses += 1;
             }
             for member in self.table.set(&id, Arc::new(route)).sinks() {
-                self.sinks.entry(member.id.clone()).or_default().uses -= 1;
+                self.sinks.entry(Arc::clone(&member.id)).or_default().uses -= 1;
             }
         }
     }
 
     fn set_name(&mut self, id: SinkId, name: Arc<str>) {
-        let sink = self.sinks.entry(id.clone()).or_default();
+        let sink = self.sinks.entry(Arc::clone(&id)).or_default();
         if let Some(ids) = self.by_name.get_mut(&sink.name) {
             ids.retain(|other| *other != id);
         }

@@ -1,5 +1,7 @@
 //! Decides where a stored delivery belongs. Claims, transfers, replays and previews all ask here.
 
+use std::sync::Arc;
+
 use dispatch_api::dispatch::UNROUTED;
 use dispatch_api::routes::{no_route, route_removed, tenant_removed};
 use dispatch_api::{Envelope, SinkError};
@@ -114,7 +116,7 @@ impl<'a> Judge<'a> {
         let is_unreadable =
             route.source.source.dead_letters_unreadable && !routed.undecided.is_empty();
         (!routed.sinks.is_empty() && !is_unreadable).then(|| Target {
-            sink: sink.clone(),
+            sink: Arc::clone(sink),
             origin: Origin::Directed,
         })
     }
@@ -163,7 +165,7 @@ impl Case<'_> {
         if sinks.iter().all(|sink| sink.filter.is_none()) {
             return Ok(sinks
                 .iter()
-                .map(|sink| Target::routed(sink.id.clone()))
+                .map(|sink| Target::routed(Arc::clone(&sink.id)))
                 .collect());
         }
         let source = self.route.source;
@@ -184,8 +186,11 @@ impl Case<'_> {
     fn replace(&self, targets: Vec<Target>) -> Outcome {
         Outcome::Replace {
             entry: Some(LedgerEntry {
-                sink: self.delivery.sink.clone(),
-                successors: targets.iter().map(|target| target.sink.clone()).collect(),
+                sink: Arc::clone(&self.delivery.sink),
+                successors: targets
+                    .iter()
+                    .map(|target| Arc::clone(&target.sink))
+                    .collect(),
             }),
             targets,
             routed: None,
@@ -195,7 +200,7 @@ impl Case<'_> {
     /// The same delivery at another sink with the same destination.
     fn continue_at(&self, sink: &Member) -> Target {
         Target {
-            sink: sink.id.clone(),
+            sink: Arc::clone(&sink.id),
             origin: self.delivery.origin,
         }
     }
@@ -254,7 +259,7 @@ impl Case<'_> {
                 .iter_mut()
                 .filter(|target| sink.is_some_and(|sink| sink.id == target.sink));
             if let Some(target) = same.next() {
-                target.sink = lane.clone();
+                target.sink = Arc::clone(lane);
             }
         }
         Ok(targets)

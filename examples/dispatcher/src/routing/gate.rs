@@ -61,13 +61,13 @@ impl Claims {
     }
 
     pub(super) fn skip(&mut self, delivery: &Delivery) {
-        let tenants = self.skipped.entry(delivery.sink.clone()).or_default();
+        let tenants = self.skipped.entry(Arc::clone(&delivery.sink)).or_default();
         let sources = tenants.entry(Arc::clone(&delivery.tenant)).or_default();
         sources.insert(delivery.source.clone());
     }
 
     fn issue_ticket(&mut self, delivery: &Delivery, ordered_as: Option<&Arc<str>>) -> u64 {
-        let tenants = self.tickets.entry(delivery.sink.clone()).or_default();
+        let tenants = self.tickets.entry(Arc::clone(&delivery.sink)).or_default();
         let ticket = tenants
             .entry(Arc::clone(&delivery.tenant))
             .or_insert_with(|| {
@@ -109,7 +109,7 @@ impl RouterState {
                 .claims()
                 .lanes
                 .get(&ticket)
-                .map(|lane| lane.sink.clone()),
+                .map(|lane| Arc::clone(&lane.sink)),
         };
         lane.unwrap_or_else(|| Arc::clone(&delivery.sink))
     }
@@ -273,7 +273,7 @@ impl Gate {
     fn address(&self, delivery: &mut Delivery) -> Option<Address> {
         if self.claim.routes().is_none() {
             return Some(Address {
-                name: delivery.sink.clone(),
+                name: Arc::clone(&delivery.sink),
                 destination: None,
             });
         }

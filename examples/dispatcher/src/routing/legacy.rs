@@ -55,7 +55,7 @@ impl History {
             match serde_json::from_str(&json) {
                 Ok(stored) => _ = routes.insert(id.clone(), convert(&id, stored)),
                 Err(error) => {
-                    tracing::warn!(route = ?id, %error, "ignoring a corrupt route history")
+                    tracing::warn!(route = ?id, %error, "ignoring a corrupt route history");
                 }
             }
         }

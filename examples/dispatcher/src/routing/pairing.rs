@@ -1,5 +1,7 @@
 //! Decides which of a route's new sinks succeed its old ones.
 
+use std::sync::Arc;
+
 use super::route::{Member, SinkId, Successors, may_be_equal};
 
 /// The one-to-one pairs of two lists of sinks.
@@ -69,8 +71,8 @@ impl<'a> Pairing<'a> {
             .is_some_and(|pair| may_be_equal(old.destination.as_ref(), pair.destination.as_ref()));
         let heirs = self.joined().filter(|_| !keeps_destination);
         Successors {
-            pair: pair.map(|pair| pair.id.clone()),
-            heirs: heirs.map(|sink| sink.id.clone()).collect(),
+            pair: pair.map(|pair| Arc::clone(&pair.id)),
+            heirs: heirs.map(|sink| Arc::clone(&sink.id)).collect(),
         }
     }
 
@@ -83,7 +85,7 @@ impl<'a> Pairing<'a> {
         for heir in &earlier.heirs {
             for id in self.successors(heir).all() {
                 if next.all().all(|known| known != id) {
-                    next.heirs.push(id.clone());
+                    next.heirs.push(Arc::clone(id));
                 }
             }
         }

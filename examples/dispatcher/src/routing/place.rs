@@ -113,7 +113,7 @@ impl View {
             };
             let mut stored = chosen.stored.sinks().iter();
             match stored.find(|stored| self.delivers_for(own, stored)) {
-                Some(stored) => stored.id.clone(),
+                Some(stored) => Arc::clone(&stored.id),
                 None => chosen.trial_lane(own),
             }
         };
@@ -130,7 +130,8 @@ impl View {
 
 pub(super) fn targets_of(source: &Route, routed: &Routed) -> Vec<Target> {
     let sinks = routed.sinks.iter();
-    let targets = sinks.map(|sink| target(source, sink.clone(), routed.undecided.contains(sink)));
+    let targets =
+        sinks.map(|sink| target(source, Arc::clone(sink), routed.undecided.contains(sink)));
     targets.collect()
 }
 
@@ -190,7 +191,7 @@ impl Chosen<'_> {
                     // A second lane to the same destination would break its order.
                     let keeps_order = own.keeps_order || stored.keeps_order;
                     let lane = match keeps_order && own.has_destination_of(stored) {
-                        true => stored.id.clone(),
+                        true => Arc::clone(&stored.id),
                         false => self.trial_lane(own),
                     };
                     additions.push(self.target(&own.name, lane));

@@ -40,7 +40,7 @@ impl Plan {
             let members = route.sinks().iter().map(|sink| {
                 let id = &ids[&definition(sink)];
                 if active.name(id) != Some(&sink.name) {
-                    plan.names.insert(id.clone(), Arc::clone(&sink.name));
+                    plan.names.insert(Arc::clone(id), Arc::clone(&sink.name));
                 }
                 stored_member(sink, id, old, active)
             });
@@ -74,7 +74,7 @@ impl Plan {
             for (route, change) in [(self.routes.get(&id), 1), (active.table.get(&id), -1)] {
                 for sink in route.sinks() {
                     let count = uses
-                        .entry(sink.id.clone())
+                        .entry(Arc::clone(&sink.id))
                         .or_insert_with(|| active.uses(&sink.id));
                     *count = count.saturating_add_signed(change);
                 }
@@ -133,7 +133,7 @@ impl Plan {
             for left in active.table.resolve(source, lookup).sinks() {
                 if after.member(&left.id).is_none() {
                     let from = Scope {
-                        sink: left.id.clone(),
+                        sink: Arc::clone(&left.id),
                         tenant: tenant.map(Arc::from),
                     };
                     transfers.extend(transfers_from(&from, after));
@@ -167,7 +167,7 @@ impl Plan {
                             sink: trial::lane(source, sinks, sink),
                             tenant: tenant.map(Arc::from),
                         },
-                        successor: Some(sink.id.clone()),
+                        successor: Some(Arc::clone(&sink.id)),
                         is_ordered: true,
                     }));
                 }
@@ -181,7 +181,7 @@ impl Plan {
 fn transfers_from(from: &Scope, after: Resolved<'_>) -> Vec<Transfer> {
     let transfer = |successor: Option<&Member>| Transfer {
         from: from.clone(),
-        successor: successor.map(|sink| sink.id.clone()),
+        successor: successor.map(|sink| Arc::clone(&sink.id)),
         is_ordered: successor.is_some_and(|sink| sink.keeps_order),
     };
     let lineage = after.lineage(&from.sink);
@@ -210,7 +210,11 @@ fn assign_ids<'a>(active: &Active, wanted: &'a Wanted) -> HashMap<Definition<'a>
 
     let mut ids = HashMap::new();
     for sink in all_sinks() {
-        ids.extend(active.find(sink).map(|id| (definition(sink), id.clone())));
+        ids.extend(
+            active
+                .find(sink)
+                .map(|id| (definition(sink), Arc::clone(id))),
+        );
     }
     let mut taken: HashSet<SinkId> = ids.values().cloned().collect();
     let mut released = HashMap::<&SinkId, usize>::new();
@@ -222,8 +226,8 @@ fn assign_ids<'a>(active: &Active, wanted: &'a Wanted) -> HashMap<Definition<'a>
     }
     let mut assign = |sink: &'a Member, id: &SinkId| {
         let is_free = active.uses(id) == released.get(id).copied().unwrap_or(0);
-        if is_free && !ids.contains_key(&definition(sink)) && taken.insert(id.clone()) {
-            ids.insert(definition(sink), id.clone());
+        if is_free && !ids.contains_key(&definition(sink)) && taken.insert(Arc::clone(id)) {
+            ids.insert(definition(sink), Arc::clone(id));
         }
         ids.contains_key(&definition(sink))
     };
@@ -264,7 +268,7 @@ fn stored_member(sink: &Member, id: &SinkId, old: &Route, active: &Active) -> Me
     let known = old.member(id).filter(|_| sink.instance.is_none());
     let order = known.unwrap_or(sink);
     Member {
-        id: id.clone(),
+        id: Arc::clone(id),
         destination: sink
             .destination
             .as_ref()
@@ -281,6 +285,12 @@ fn stored_member(sink: &Member, id: &SinkId, old: &Route, active: &Active) -> Me
 fn advance(old: &Route, mut new: Route, epoch: i64) -> Route {
     let has_switched = old.is_in_use() != new.is_in_use() || old.since == 0;
     new.since = if has_switched { epoch } else { old.since };
+    let has_same_sinks = old
+        .members
+        .iter()
+        .map(|sink| &sink.id)
+        .eq(new.members.iter().map(|sink| &sink.id));
+    new.changed = if has_same_sinks { old.changed } else { epoch };
     if !new.is_in_use() {
         // A filter may quote the data of a tenant that is being erased.
         let last = old.members.iter().map(|member| Member {
@@ -290,11 +300,13 @@ fn advance(old: &Route, mut new: Route, epoch: i64) -> Route {
         new.members = last.collect();
         new.formers.clone_from(&old.formers);
         new.source.keeps_sinks = old.source.keeps_sinks;
+        // A replay can still send its hooks through the filter of another sink.
+        new.source.event_type.clone_from(&old.source.event_type);
         return new;
     }
     let pairing = Pairing::of_stored(&old.members, &new.members);
     let leaving = old.members.iter().map(|member| Former {
-        id: member.id.clone(),
+        id: Arc::clone(&member.id),
         destination: member.destination.clone(),
         successors: pairing.successors(&member.id),
         left: if old.is_in_use() { epoch } else { old.since },

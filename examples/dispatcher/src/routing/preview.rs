@@ -180,7 +180,7 @@ impl Preview {
                 RouteId::Tenant(tenant) => Some(&**tenant),
             };
             scopes.extend(route.formers.iter().map(|former| Scope {
-                sink: former.id.clone(),
+                sink: Arc::clone(&former.id),
                 tenant: tenant.map(Arc::from),
             }));
         }

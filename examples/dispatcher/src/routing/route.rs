@@ -29,6 +29,8 @@ pub(crate) struct Route {
     pub(crate) revision: i64,
     /// The epoch at which it entered its state.
     pub(crate) since: i64,
+    /// The epoch at which a sink last joined or left it.
+    pub(crate) changed: i64,
     /// Most recent first.
     pub(crate) formers: Vec<Former>,
 }

@@ -53,7 +53,7 @@ impl Comparison<'_> {
                 if let Some(new) = new.filter(|new| !is_kept && new.has_destination_of(old))
                     && new.name != old.name
                 {
-                    let name = standing.renamed.entry(old.id.clone());
+                    let name = standing.renamed.entry(Arc::clone(&old.id));
                     name.or_insert_with(|| Arc::clone(&new.name));
                 }
             }
@@ -134,11 +134,7 @@ impl Comparison<'_> {
         let mut route = route.clone();
         for sink in &mut route.members {
             let own_name = |stored: &'_ Member| {
-                standing
-                    .renamed
-                    .get(&stored.id)
-                    .unwrap_or(&stored.name)
-                    .clone()
+                Arc::clone(standing.renamed.get(&stored.id).unwrap_or(&stored.name))
             };
             if let Some(stored) = catalog.iter().find(|stored| own_name(stored) == sink.name) {
                 *sink = Member {

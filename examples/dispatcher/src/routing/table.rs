@@ -177,7 +177,8 @@ impl<'a> Resolved<'a> {
 
     /// Whether the tenant had sinks of its own, and has been removed.
     pub(super) fn has_lost_tenant(self) -> bool {
-        !self.tenant.exists() && !(self.tenant.members.is_empty() && self.tenant.formers.is_empty())
+        let had_sinks = !self.tenant.members.is_empty() || !self.tenant.formers.is_empty();
+        had_sinks && !self.tenant.exists()
     }
 
     /// Whether a new hook would have gone to its tenant's own sinks, had the tenant not been removed.
@@ -197,7 +198,7 @@ impl<'a> Resolved<'a> {
             let (destination, successors, mut left) = match list.member(id) {
                 Some(member) => {
                     let itself = Successors {
-                        pair: Some(id.clone()),
+                        pair: Some(Arc::clone(id)),
                         heirs: Vec::new(),
                     };
                     (&member.destination, itself, i64::MAX)
@@ -212,7 +213,23 @@ impl<'a> Resolved<'a> {
             } else {
                 // The hook left this list when its tenant switched between own and shared sinks.
                 left = left.min(self.tenant.since);
-                Pairing::of_stored(&list.members, self.sinks()).follow(&successors)
+                let successors =
+                    Pairing::of_stored(&list.members, self.sinks()).follow(&successors);
+                // The source's list is no longer the one that the tenant left, and pairing with it
+                // must not take a backlog away from a destination that is on the route.
+                let is_outdated = !is_of_tenant && list.changed >= self.tenant.since;
+                let has_destination =
+                    |sink: &&Member| destination.is_some() && sink.destination == *destination;
+                let pair = successors.pair.as_ref().and_then(|id| self.member(id));
+                match self.sinks().iter().find(has_destination) {
+                    Some(sink) if is_outdated && pair.filter(has_destination).is_none() => {
+                        Successors {
+                            pair: Some(Arc::clone(&sink.id)),
+                            heirs: Vec::new(),
+                        }
+                    }
+                    _ => successors,
+                }
             };
             let lineage = Lineage {
                 destination: destination.clone(),

@@ -173,17 +173,11 @@ impl Router<'_> {
     }
 
     /// Moves the deliveries of a hook that were just requeued at former sinks. No claim would find
-    /// them while such a sink is paused.
+    /// them while such a sink or their tenant is paused.
     pub(crate) async fn follow_requeued(self, hook: i64, tenant: &str) -> Result<()> {
         let work = &mut *self.state.work.lock().await;
-        let paused = self.db.paused_sinks().await?;
-        let sinks = self
-            .db
-            .sinks_of_hooks(&[hook])
-            .await?
-            .into_values()
-            .flatten();
-        for sink in sinks.filter(|sink| paused.contains(sink)) {
+        let sinks = self.db.sinks_of_hooks(&[hook]).await?;
+        for sink in sinks.into_values().flatten() {
             let from = Scope::lane(&sink, tenant);
             self.move_page(work, Read { from, before: None }).await?;
         }
@@ -300,7 +294,7 @@ impl Router<'_> {
             decide(Judge {
                 overdue,
                 ..view.judge()
-            })
+            });
         });
         let outcomes = outcomes.await?;
         self.db.settle_claimed(&outcomes).await?;

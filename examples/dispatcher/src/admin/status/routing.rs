@@ -61,7 +61,7 @@ fn versions(rollout: &Rollout, now: i64) -> Option<Problem> {
             format!(
                 "A rollout is incomplete: the routes of {pending} are not active, and the active file is on {active}."
             ),
-            "Until all nodes have the same routes, swaps and removals do not take effect, and deliveries that no \
+            "Until all nodes have the same routes, swaps do not take effect, and deliveries that no \
              node can send are held. Finish the rollout, or roll it back.",
         )
     } else {

@@ -6,6 +6,7 @@
 //!
 //! `SIMULATION_SEEDS` selects the seeds: `0..50000`, or `17` to print the trace of one.
 //! `SIMULATION_SECONDS` runs seeds for that long, from the first selected one.
+#![allow(clippy::print_stdout, reason = "a failure prints its trace")]
 
 mod checker;
 mod connection;

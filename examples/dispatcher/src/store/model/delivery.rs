@@ -83,7 +83,7 @@ impl Transition {
         };
         let successors = successors.filter(|_| *sink != *UNROUTED);
         let entry = successors.map(|successors| LedgerEntry {
-            sink: sink.clone(),
+            sink: Arc::clone(&sink),
             successors,
         });
         let lane = (sink, tenant.into());
@@ -129,7 +129,7 @@ impl Transition {
 
     /// What routing has decided.
     pub(in crate::store) fn of(delivery: &Delivery, outcome: &Outcome) -> Self {
-        let lane = (delivery.sink.clone(), Arc::clone(&delivery.tenant));
+        let lane = (Arc::clone(&delivery.sink), Arc::clone(&delivery.tenant));
         let released = Self::release(delivery.key, lane, delivery.tries, delivery.replay.clone());
         match outcome {
             Outcome::Stay | Outcome::Wait => released,

@@ -60,7 +60,7 @@ impl NewHook {
             sinks: placed
                 .targets
                 .iter()
-                .map(|target| target.sink.clone())
+                .map(|target| Arc::clone(&target.sink))
                 .collect(),
             selection: None,
             placed: Some(placed),

@@ -107,7 +107,7 @@ impl NodeState {
         let delivery = Delivery::of(
             Key::new(hook, self.node),
             envelope,
-            Target::routed(lane.sink.clone()),
+            Target::routed(Arc::clone(&lane.sink)),
         );
         preclaims.waiting.push(Preclaim { lane, delivery });
     }

@@ -347,8 +347,9 @@ pub(super) async fn set_paused(
     });
     db.write_all(statements.collect()).await?;
     db.lanes(move |lanes| {
-        ids.iter()
-            .for_each(|id| lanes.pause(id, is_paused.then_some(now)))
+        for id in &ids {
+            lanes.pause(id, is_paused.then_some(now));
+        }
     })
     .await?;
     db.notify_due();

@@ -1,6 +1,7 @@
 //! The active routes, and the transfers of their backlogs.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use dispatch_api::Envelope;
@@ -208,7 +209,7 @@ impl<D: Database> RouteRecords for D {
     }
 
     async fn pause_sink(&self, sink: &SinkId, is_paused: bool) -> Result<()> {
-        set_paused(self, vec![sink.clone()], is_paused).await
+        set_paused(self, vec![Arc::clone(sink)], is_paused).await
     }
 
     async fn pause_tenant(&self, tenant: &str) -> Result<()> {
@@ -320,7 +321,7 @@ impl<D: Database> RouteRecords for D {
         let condition = format!("due = {BLOCKED} AND {selected}");
         let leave = format!("DELETE FROM key_queue WHERE is_head = 0 AND {selected}");
         let update = Update {
-            skip_claimed: Some(sink.clone()),
+            skip_claimed: Some(Arc::clone(sink)),
             then: vec![Statement::new(leave, values![&**sink])],
             ..Update::new(Pending, Pending, restore, &condition, values![&**sink])
         };
