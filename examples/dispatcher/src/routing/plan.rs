@@ -25,6 +25,9 @@ pub(super) struct Plan {
     /// The sinks that are new or renamed.
     pub(super) names: BTreeMap<SinkId, Arc<str>>,
     pub(super) transfers: BTreeSet<Transfer>,
+    /// A backlog without a successor goes to any sink that lacks its hooks. If it is still moving,
+    /// these transfers keep a new ordered sink from overtaking it.
+    pub(super) late_transfers: BTreeSet<Transfer>,
 }
 
 impl Plan {
@@ -34,6 +37,7 @@ impl Plan {
             routes: Table::default(),
             names: BTreeMap::new(),
             transfers: BTreeSet::new(),
+            late_transfers: BTreeSet::new(),
         };
         for (id, route) in wanted {
             let old = active.table.get(id);
@@ -52,11 +56,16 @@ impl Plan {
             plan.routes
                 .set(id, Arc::new(advance(old, new, active.epoch.number + 1)));
         }
-        let mut transfers = BTreeSet::new();
+        let (mut transfers, mut late_transfers) = (BTreeSet::new(), BTreeSet::new());
         for id in wanted.keys().filter(|id| **id != catalog_id()) {
             plan.add_transfers(active, id, &mut transfers);
+            plan.add_late_transfers(active, id, &mut late_transfers);
         }
-        Self { transfers, ..plan }
+        Self {
+            transfers,
+            late_transfers,
+            ..plan
+        }
     }
 
     /// The active routes after this plan.
@@ -138,6 +147,37 @@ impl Plan {
                     };
                     transfers.extend(transfers_from(&from, after));
                 }
+            }
+        }
+    }
+
+    fn add_late_transfers(
+        &self,
+        active: &Active,
+        id: &RouteId,
+        transfers: &mut BTreeSet<Transfer>,
+    ) {
+        let routes = self.after(active);
+        for (source, tenant) in self.affected(active, id) {
+            let lookup = tenant.unwrap_or_default();
+            let before = active.table.resolve(source, lookup);
+            let Some(route) = routes.resolve(source, lookup).route() else {
+                continue;
+            };
+            let is_new = |sink: &&Member| sink.keeps_order && before.member(&sink.id).is_none();
+            for sink in route.sinks().iter().filter(is_new) {
+                let orphans = route
+                    .formers
+                    .iter()
+                    .filter(|former| former.successors.all().next().is_none());
+                transfers.extend(orphans.map(|former| Transfer {
+                    from: Scope {
+                        sink: Arc::clone(&former.id),
+                        tenant: tenant.map(Arc::from),
+                    },
+                    successor: Some(Arc::clone(&sink.id)),
+                    is_ordered: true,
+                }));
             }
         }
     }

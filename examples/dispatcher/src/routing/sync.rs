@@ -88,7 +88,8 @@ impl Router<'_> {
                 true => self.propose(next).await?,
                 false => None,
             };
-            let Some(commit) = commit else { break };
+            let Some(mut commit) = commit else { break };
+            commit.add_late_transfers(&work.transfers);
             let is_stored = self.commit(commit).await?;
             changes = self.load(work).await?;
             if is_stored || self.state.view().peers.has_older() {
@@ -264,6 +265,7 @@ impl Router<'_> {
             mut commit,
             is_compatible,
             in_use,
+            ..
         }: Proposal,
     ) -> Result<bool> {
         if !is_compatible {
@@ -334,6 +336,7 @@ struct Proposal {
     /// Nodes of schema version 5 can still start afterwards.
     is_compatible: bool,
     in_use: InUse,
+    late_transfers: BTreeSet<Transfer>,
 }
 
 /// Which of the sinks in a change's transfers some route has.
@@ -347,6 +350,7 @@ impl Proposal {
         let sinks = plan
             .transfers
             .iter()
+            .chain(&plan.late_transfers)
             .flat_map(|transfer| transfer.successor.iter().chain([&transfer.from.sink]));
         let sinks = HashSet::<&SinkId>::from_iter(sinks);
         let uses = plan.uses(active);
@@ -377,7 +381,20 @@ impl Proposal {
             },
             is_compatible: false,
             in_use,
+            late_transfers: plan.late_transfers,
         }
+    }
+
+    /// Adds those whose backlog is still moving.
+    fn add_late_transfers(&mut self, open: &[OpenTransfer]) {
+        let is_moving = |late: &Transfer| {
+            open.iter()
+                .any(|open| open.transfer.from.overlaps(&late.from))
+        };
+        let late = std::mem::take(&mut self.late_transfers);
+        self.commit
+            .transfers
+            .extend(late.into_iter().filter(is_moving));
     }
 }
 
