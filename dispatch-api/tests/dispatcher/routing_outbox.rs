@@ -76,7 +76,7 @@ impl Outbox for Once {
     }
 
     async fn wait(&self) {
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 }
 

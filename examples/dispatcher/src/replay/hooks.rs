@@ -165,7 +165,7 @@ impl Run {
             examined += 1;
             match entry {
                 Replayable::Delivery(delivery) => {
-                    let (hook, sinks) = (delivery.key.hook, [delivery.sink.clone()]);
+                    let (hook, sinks) = (delivery.key.hook, [Arc::clone(&delivery.sink)]);
                     if job.is_deliverable(&delivery).await?
                         && self.admit(job, hook, &delivery.tenant, &sinks).await?
                     {
@@ -182,7 +182,8 @@ impl Run {
                         continue;
                     };
                     let targets = job.targets(number, &hook, &filtered_at).await?;
-                    let sinks = Vec::from_iter(targets.iter().map(|target| target.sink.clone()));
+                    let sinks =
+                        Vec::from_iter(targets.iter().map(|target| Arc::clone(&target.sink)));
                     let tenant = hook.tenant_id().unwrap_or_default().into();
                     if !sinks.is_empty() && self.admit(job, number, &tenant, &sinks).await? {
                         store.add_deliveries(id, &targets, replay_id).await?;

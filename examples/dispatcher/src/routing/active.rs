@@ -44,7 +44,7 @@ impl Active {
         }
         for (id, route) in changes.routes {
             for member in route.sinks() {
-                let sink = self.sinks.entry(member.id.clone()).or_default();
+                let sink = self.sinks.entry(Arc::clone(&member.id)).or_default();
                 sink.destination.clone_from(&member.destination);
                 sink.is_strict = member.is_strict;
                 sink.uses += 1;
