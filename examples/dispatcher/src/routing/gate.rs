@@ -216,10 +216,12 @@ impl Gate {
     }
 
     /// See [`Claim::is_ordered`].
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "for preclaims"))]
     pub(crate) fn is_ordered(&self, sink: &SinkId, tenant: &str) -> bool {
         self.named(sink, tenant, |name| self.claim.is_ordered(name)) != Some(false)
     }
 
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "for preclaims"))]
     pub(crate) fn order_revision(&self) -> u64 {
         self.claim.order_revision()
     }
@@ -248,6 +250,7 @@ impl Gate {
     }
 
     /// How many deliveries the dispatcher has got.
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "for preclaims"))]
     pub(crate) fn passed(&self) -> usize {
         self.claim.deliveries().len()
     }
