@@ -66,7 +66,7 @@ impl Router<'_> {
     #[cfg(test)]
     pub(crate) async fn step_now(self) {
         let work = &mut *self.state.work.lock().await;
-        self.advance(work).await.unwrap();
+        self.advance(work).await.expect("the store is available");
     }
 
     async fn advance(self, work: &mut Work) -> Result<()> {

@@ -228,7 +228,7 @@ impl Database {
     }
 
     pub(super) fn retry(&mut self, id: &RowId, tries: Tries, backoff: Duration) {
-        let (now, row) = (self.now(), self.pending.get_mut(id).unwrap());
+        let (now, row) = (self.now(), self.pending.get_mut(id).expect("it is pending"));
         (row.lease, row.tries) = (None, tries);
         if !backoff.is_zero() {
             row.due = now + backoff.as_millis() as Time;
@@ -236,7 +236,7 @@ impl Database {
     }
 
     pub(super) fn dead_letter(&mut self, id: &RowId, code: &str) {
-        let row = self.pending.remove(id).unwrap();
+        let row = self.pending.remove(id).expect("it is pending");
         self.dead.insert(id.clone(), row);
         self.log(Some(id.0), format!("dead at {}: {code}", id.1));
     }

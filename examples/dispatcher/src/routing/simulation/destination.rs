@@ -21,16 +21,16 @@ use crate::routing::route::Member;
 pub(super) const REJECTED: &str = "Rejected";
 
 static FILTERS: LazyLock<Vec<Filter>> = LazyLock::new(|| {
-    let filter = |kind| Filter::parse(&json!({"json.kind": kind})).unwrap();
+    let filter = |kind| Filter::parse(&json!({"json.kind": kind})).expect("a valid filter");
     (0..KINDS).map(filter).collect()
 });
 
 /// Only a registry can create a [`BuiltSink`], and a plugin cannot be given the world.
 static TEMPLATE: LazyLock<BuiltSink> = LazyLock::new(|| {
-    let registry = Registry::with([&crate::log_sink::PLUGIN]).unwrap();
+    let registry = Registry::with([&crate::log_sink::PLUGIN]).expect("one plugin");
     registry
         .build("log", &json!({}), &HostServices::new())
-        .unwrap()
+        .expect("valid options")
 });
 
 pub(super) fn envelope(world: &World, hook: Hook) -> Envelope {
@@ -43,10 +43,19 @@ pub(super) fn envelope(world: &World, hook: Hook) -> Envelope {
 
 /// A stored sink in terms of the model.
 pub(super) fn describe(member: &Member) -> Sink {
-    let kind = |filter| FILTERS.iter().position(|it| it == filter).unwrap() as u8;
+    let kind = |filter| {
+        FILTERS
+            .iter()
+            .position(|it| it == filter)
+            .expect("a filter of the pool") as u8
+    };
     Sink {
         name: member.name.to_string(),
-        destination: member.destination.as_ref().unwrap().parse().unwrap(),
+        destination: member
+            .destination
+            .as_ref()
+            .and_then(|it| it.parse().ok())
+            .expect("a numbered destination"),
         filter: member.filter.as_ref().map(kind),
         order: match (member.is_strict, member.keeps_order) {
             (true, _) => Order::Strict,

@@ -160,7 +160,7 @@ pub(super) struct Line {
 
 impl History {
     pub(super) fn hook(&mut self, number: i64) -> &mut Accepted {
-        self.hooks.get_mut(&number).unwrap()
+        self.hooks.get_mut(&number).expect("the hook was sent")
     }
 
     /// The events, without those of the hooks that are not shown.
@@ -168,9 +168,9 @@ impl History {
         let mut trace = String::new();
         for Line { at, hook, text } in &self.lines {
             match hook {
-                None => writeln!(trace, "{at:>7} {text}").unwrap(),
+                None => writeln!(trace, "{at:>7} {text}").expect("a string grows"),
                 Some(hook) if is_shown(*hook) => {
-                    writeln!(trace, "{at:>7}   hook {hook}: {text}").unwrap();
+                    writeln!(trace, "{at:>7}   hook {hook}: {text}").expect("a string grows");
                 }
                 Some(_) => {}
             }

@@ -56,7 +56,7 @@ fn simulate(scenario: &Scenario) -> History {
         .enable_time()
         .start_paused(true)
         .build()
-        .unwrap();
+        .expect("a runtime");
     runtime.block_on(world::run(scenario))
 }
 

@@ -202,7 +202,10 @@ impl Node {
         let sinks = Some(sinks).filter(|sinks| config.can_build(sinks));
         let sink = |entry: &Entry| match entry {
             Entry::Inline(sink) => self.builder(&config.file).sink(sink, spec.revision),
-            Entry::Configured(name) => config.configured(name).unwrap().clone(),
+            Entry::Configured(name) => config
+                .configured(name)
+                .expect("the file has the sink")
+                .clone(),
         };
         let table = match &sinks {
             Some(Some(entries)) => table.with_tenant(tenant, entries.iter().map(sink)),

@@ -198,7 +198,7 @@ impl Database {
         rows.sort_by_key(|(id, row)| (row.due, id.0));
         let ids = Vec::from_iter(rows.into_iter().take(read.quota).map(|(id, _)| id.clone()));
         let claim = |id: &RowId| {
-            let row = self.pending.get_mut(id).unwrap();
+            let row = self.pending.get_mut(id).expect("it is pending");
             row.lease = Some(lease);
             row.is_head |= read.is_strict;
             self.delivery(id, &self.pending[id])

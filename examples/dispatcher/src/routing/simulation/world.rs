@@ -113,7 +113,7 @@ impl Process {
     fn reap(&mut self) {
         for tasks in [&mut self.main, &mut self.others] {
             while let Some(ended) = tasks.try_join_next() {
-                ended.unwrap();
+                ended.expect("no task panics");
             }
         }
     }
@@ -124,7 +124,7 @@ impl Process {
             self.main.shutdown().await;
         }
         while let Some(ended) = self.main.join_next().await {
-            ended.unwrap();
+            ended.expect("no task panics");
         }
         let _ = self.node.db.leave().await;
     }
@@ -357,10 +357,14 @@ impl Cluster {
         }
         // A tenant whose sink the file lacks would keep its hooks pending.
         let specs = self.world.db().specs.clone();
-        let node = self.accepting(0).unwrap();
+        let node = self.accepting(0).expect("all nodes run");
         for tenant in specs.into_keys() {
-            if (0..nodes).any(|slot| self.accepting(slot).unwrap().is_suspended(tenant)) {
-                node.put(tenant, None).await.unwrap();
+            if (0..nodes).any(|slot| {
+                self.accepting(slot)
+                    .expect("all nodes run")
+                    .is_suspended(tenant)
+            }) {
+                node.put(tenant, None).await.expect("the database is up");
             }
         }
     }
