@@ -20,6 +20,7 @@ from . import (
     swap,
     sweep,
     tenants,
+    transfer,
     upgrade,
 )
 from .harness.checks import ScenarioError
@@ -30,6 +31,7 @@ SCENARIOS = {
     "sweep": sweep,
     "failover": failover,
     "upgrade": upgrade,
+    "transfer": transfer,
     "isolation": isolation,
     "ordering": ordering,
     "drain": drain,

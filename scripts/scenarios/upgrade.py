@@ -1,4 +1,8 @@
-"""A rolling upgrade from an earlier release under HTTP and enqueue load."""
+"""A rolling upgrade from an earlier release under HTTP and enqueue load.
+
+The file does not change during the upgrade, so the earlier release must still be able
+to start afterwards, whichever states it had created in the store.
+"""
 
 import asyncio
 import time
@@ -10,8 +14,8 @@ from functools import partial
 from .harness.checks import poll, require
 from .harness.destination import Destination, SinkKind
 from .harness.ledger import Hook, Ledger
-from .harness.node import Node, configuration
-from .harness.options import add_size, add_store, executable
+from .harness.node import Config, Node, configuration
+from .harness.options import add_baseline, add_size, add_store
 from .harness.postgres import APPLICATION_ROLE, NODE_ROLE, Server, connection_url
 from .harness.report import Table, milliseconds, percentile, ratio
 from .harness.senders import HttpSender, Sender, SqlSender, send_at_rate, send_until
@@ -21,18 +25,20 @@ from .harness.testbed import testbed
 CLIENTS_PER_KIND = 4
 BACKLOG = 50
 DELIVERIES = "ankusa_dispatch_deliveries_total"
+STATES = ["tenant-source", "unrouted-sink"]
 
 
 def add_arguments(parser: ArgumentParser) -> None:
     add_store(parser, StoreKind.POSTGRES)
     add_size(parser, "--hooks", 1500, "hooks per phase")
     add_size(parser, "--rate", 300, "maximum hooks per second")
+    add_baseline(parser)
     parser.add_argument(
-        "--baseline",
-        type=executable,
-        required=True,
-        metavar="PATH",
-        help="binary of an earlier release, as printed by scripts/baseline.sh",
+        "--states",
+        choices=STATES,
+        nargs="*",
+        default=STATES,
+        help="what the earlier release creates before the migration (default: all)",
     )
 
 
@@ -77,6 +83,28 @@ async def wait_until_delivering(node: Node) -> None:
             return
 
 
+async def create_tenant_with_source(old: Node, destination: Destination) -> None:
+    """Creates a tenant with its own sink, and a source of that tenant with another."""
+    if not await old.has_tenant_api():
+        print("skipped tenant-source: the baseline has no tenant API")
+        return
+    await old.put_sinks("globex", destination.sink(SinkKind.HTTP, name="out"))
+    sinks = [destination.sink(SinkKind.SQS, name="invoices")]
+    await old.post("/v1/tenants/globex/sources", name="billing", sinks=sinks)
+    print("created tenant-source: an API-managed tenant and source with separate sinks")
+
+
+async def create_unrouted_sink(old: Node, config: Config) -> None:
+    """Reloads to put a sink on a route, and again to take it off but keep it defined."""
+    route = config["sources"]["main"]["sinks"]
+    config["sinks"]["retired"] = {"kind": "log"}
+    for sinks in ([*route, "retired"], route):
+        config["sources"]["main"]["sinks"] = sinks
+        old.configure(config)
+        await old.reload()
+    print("created unrouted-sink: a sink that a reload has taken off its route")
+
+
 async def run(args: Namespace) -> None:
     async with testbed() as bed:
         ledger = Ledger()
@@ -90,6 +118,10 @@ async def run(args: Namespace) -> None:
             paused=destination.sink(SinkKind.SQS),
         )
         old = await Node.start(bed, args.baseline, config, "old")
+        if "tenant-source" in args.states:
+            await create_tenant_with_source(old, destination)
+        if "unrouted-sink" in args.states:
+            await create_unrouted_sink(old, config)
         http = HttpSender(bed, ledger, old)
         url = connection_url(APPLICATION_ROLE, server)
         applications = [SqlSender(bed, ledger, url) for _ in range(CLIENTS_PER_KIND)]

@@ -15,6 +15,8 @@ from .ledger import EVENT_HEADER
 from .testbed import HOST, Testbed
 
 Config = dict[str, Any]
+# The second message is that of release 1e6cff7.
+RELOAD_MESSAGES = (b"configuration reloaded", b"sinks and tenants were read again")
 
 
 def configuration(store_url: str, **sinks: Config) -> Config:
@@ -106,6 +108,10 @@ class Node:
     async def post(self, path: str, **body: object) -> None:
         await self.request("POST", path, body)
 
+    async def has_tenant_api(self) -> bool:
+        """False for a release that predates tenants with their own sinks."""
+        return await self.status("/v1/tenants") != 404
+
     async def put_sinks(self, tenant: str, *sinks: Config) -> None:
         await self.request("PUT", f"/v1/tenants/{tenant}/sinks", {"sinks": sinks})
 
@@ -113,7 +119,8 @@ class Node:
         start = self.log.stat().st_size
         self._process.send_signal(signal.SIGHUP)
         async for _ in poll(f"{self.name} to reload its configuration"):
-            if b"configuration reloaded" in self.log.read_bytes()[start:]:
+            logged = self.log.read_bytes()[start:]
+            if any(message in logged for message in RELOAD_MESSAGES):
                 return
 
     async def pause(self, sink: str) -> None:

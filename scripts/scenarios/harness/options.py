@@ -52,6 +52,16 @@ def add_store(parser: ArgumentParser, *kinds: StoreKind) -> None:
     )
 
 
+def add_baseline(parser: ArgumentParser) -> None:
+    parser.add_argument(
+        "--baseline",
+        type=executable,
+        required=True,
+        metavar="PATH",
+        help="binary of an earlier release, as printed by scripts/baseline.sh",
+    )
+
+
 def add_sinks(parser: ArgumentParser, *kinds: SinkKind) -> None:
     parser.add_argument(
         "--sinks",

@@ -87,6 +87,9 @@ class PostgresStore:
     def blob(value: bytes) -> str:
         return f"decode('{value.hex()}', 'hex')"
 
+    async def migrate(self, dispatcher: Path) -> None:
+        await self._server.migrate(dispatcher)
+
     async def set_autovacuum_interval(self, seconds: int) -> None:
         await self._server.configure(autovacuum_naptime=f"{seconds}s")
 
