@@ -47,7 +47,7 @@ impl Intake {
             .ok_or_else(|| StoreError::Unavailable("the source's route is changing".into()))?;
         routed.count();
         let mut hook = NewHook::new(routed.annotate(envelope), routed.sinks);
-        hook.selection = Some(Selection {
+        *hook.selection = Some(Selection {
             routes,
             undecided: routed.undecided,
         });

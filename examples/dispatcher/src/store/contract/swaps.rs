@@ -195,7 +195,7 @@ impl World {
                 let sinks = routes.route(&hook, &[]).unwrap().sinks;
                 let mut hook = NewHook::new(hook, sinks);
                 let undecided = Vec::new();
-                hook.selection = Some(Selection { routes, undecided });
+                *hook.selection = Some(Selection { routes, undecided });
                 node.store.keep(hook).await.unwrap();
             }
             self.accepted += 1;

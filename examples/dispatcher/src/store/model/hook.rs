@@ -1,5 +1,6 @@
 //! A hook to store, and the result of storing it.
 
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,8 +30,9 @@ pub struct NewHook {
         allow(dead_code, reason = "SQLite always looks")
     )]
     pub(crate) has_new_id: bool,
-    /// Present if `sinks` are all that its route selects.
-    pub(crate) selection: Option<Selection>,
+    /// Present if `sinks` are all that its route selects. The wrapper keeps this type unwind safe:
+    /// the sinks in a selection are never called.
+    pub(crate) selection: AssertUnwindSafe<Option<Selection>>,
     /// Present once the store has replaced the names in `sinks` with ids.
     placed: Option<Placed>,
 }
@@ -45,7 +47,7 @@ impl NewHook {
             repeats_for: None,
             adds_sinks: false,
             has_new_id: false,
-            selection: None,
+            selection: AssertUnwindSafe(None),
             placed: None,
         }
     }
@@ -62,7 +64,7 @@ impl NewHook {
                 .iter()
                 .map(|target| Arc::clone(&target.sink))
                 .collect(),
-            selection: None,
+            selection: AssertUnwindSafe(None),
             placed: Some(placed),
             ..self
         })
