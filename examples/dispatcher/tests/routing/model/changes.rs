@@ -124,7 +124,7 @@ impl Model {
             paused.all(|sink| {
                 let successors = Successors::in_change(old, &new, sink.id);
                 let mut others = successors.all().filter(|new| new.name != sink.name);
-                !others.any(|new| self.has_sink(&new.name))
+                !others.any(|new| self.is_on_a_route(&new.name))
             })
         })
     }

@@ -226,8 +226,18 @@ impl Hook {
                 Outcome::Orphaned => self.adopt(&before, &delivery.place, context, choices),
                 outcome => outcome,
             };
+            // A sink with another name may also be one that the hook has a finished delivery for.
+            let mut is_same_sink = |sink: &Sink| {
+                let place = &delivery.place;
+                let is_finished =
+                    |it: &Delivery| it.place.url == sink.url && it.state != State::Pending;
+                place.sink == Some(sink.id)
+                    && (place.name == sink.name
+                        || !self.deliveries.iter().any(is_finished)
+                        || choices.either(self.question("is renamed", place)))
+            };
             match outcome {
-                Outcome::Stays(sink) if delivery.place.sink == Some(sink.id) => {
+                Outcome::Stays(sink) if is_same_sink(&sink) => {
                     self.deliveries.push(Delivery {
                         place: context.route.place(&sink),
                         state: State::Pending,

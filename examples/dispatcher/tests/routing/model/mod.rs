@@ -256,7 +256,16 @@ impl Model {
             let may_lose_key = self.has_short_retention
                 && hook.is_finished()
                 && hook.has(|state| state == State::Discarded);
-            !may_lose_key && !hook.has_off_route(|state| state != State::Delivered)
+            // A requeued delivery stays at its former sink until its tenant is resumed.
+            let route = self.context(hook).route;
+            let may_stay_behind = self.pauses.tenants.contains(hook.tenant)
+                && hook.deliveries.iter().any(|Delivery { place, state, .. }| {
+                    !matches!(state, State::Pending | State::Delivered)
+                        && (place.list + 1 < route.lists.len() || !route.has_source)
+                });
+            !may_lose_key
+                && !may_stay_behind
+                && !hook.has_off_route(|state| state != State::Delivered)
         })
     }
 

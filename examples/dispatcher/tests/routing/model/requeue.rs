@@ -31,7 +31,10 @@ impl Model {
                 let successors = hook.successors(place, context, choices);
                 let outcome = hook.outcome(place, successors, context, choices);
                 let is_taken = matches!(outcome, Outcome::Stays(_) | Outcome::Moves(_));
-                if is_taken || !may_skip || !choices.either(format!("skips {outcome:?}")) {
+                // Whether an orphan finds a sink depends on the hook's other deliveries.
+                let places = Vec::from_iter(hook.deliveries.iter().map(|it| &it.place));
+                let question = format!("skips {outcome:?} {:?} {places:?}", hook.event);
+                if is_taken || !may_skip || !choices.either(question) {
                     outcomes.push((index, outcome));
                 }
             }

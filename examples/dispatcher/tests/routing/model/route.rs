@@ -197,8 +197,8 @@ impl Route {
         if let Some(id) = place.sink {
             let since = &self.lists[place.list..];
             let is_own = since[0].is_own;
+            readings.push(self.chain(id));
             if since.last().is_some_and(|now| now.is_own == is_own) {
-                readings.push(self.chain(id));
                 // The tenant's own list, or the source's, continues where it left off.
                 let mut resumed = self.clone();
                 resumed.lists.retain(|list| list.is_own == is_own);
