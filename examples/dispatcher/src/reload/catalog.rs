@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::Broken;
 use crate::config::managed::route_id;
 use crate::config::{Config, Definitions, SinkInfo};
-use crate::store::model::{ConfigKey, Spec, Stored};
+use crate::store::model::{ConfigKey, ConfigRow, Spec, Stored};
 
 /// One missing sink or plugin can break every tenant at once.
 const MAX_LOGGED: usize = 20;
@@ -29,6 +29,7 @@ pub(super) struct Catalog {
 /// A stored tenant or source.
 pub(super) struct Entry {
     pub(super) stored: Stored,
+    pub(super) changed_at: i64,
     /// The specification in use, if the file has renamed sinks that the stored one refers to.
     pub(super) followed: Option<Spec>,
     pub(super) sink_names: Vec<String>,
@@ -38,6 +39,14 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    pub(super) fn to_row(&self, key: &ConfigKey) -> ConfigRow {
+        ConfigRow {
+            key: key.clone(),
+            stored: self.stored.clone(),
+            changed_at: self.changed_at,
+        }
+    }
+
     pub(super) fn spec(&self) -> Option<&Spec> {
         match &self.stored {
             Stored::Present(spec) => self.followed.as_ref().or(Some(spec)),

@@ -1,6 +1,5 @@
 //! Writes tenants and sources to the store, and applies the store's changes to this node.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use super::{Applied, ChangeError, Live, blocking, detached};
 use crate::config::managed::{Compiled, Compiler, route_id};
 use crate::routing::Change;
 use crate::store::StoreError;
-use crate::store::model::{ConfigChanges, ConfigKey, Expect, Revision, Spec, Stored};
+use crate::store::model::{ConfigChanges, ConfigKey, ConfigRow, Expect, Revision, Spec, Stored};
 
 /// How often a node looks for the changes of other nodes.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -111,10 +110,8 @@ impl Writer<'_> {
         self.live.check(&self.change(key, compiled.routes)).await?;
         let backend = self.live.0.store.backend();
         let router = self.live.router();
-        if router.state.was_deleted_without_ending(&key.tenant)
-            && !self.live.catalog().has_tenant(&key.tenant)
-            && backend.backlog_of_tenant(&key.tenant).await?.pending == 0
-        {
+        if router.state.is_vacant(&key.tenant) && !self.live.catalog().has_tenant(&key.tenant) {
+            // Hooks that have arrived since the deletion were meant for the deleted tenant.
             backend.end_tenant(&key.tenant).await?;
             router.refresh().await?;
         }
@@ -137,30 +134,30 @@ impl Writer<'_> {
     }
 
     /// The rows that differ from the catalog.
-    fn differences(&self, changes: ConfigChanges) -> BTreeMap<ConfigKey, Stored> {
+    fn differences(&self, mut changes: ConfigChanges) -> Vec<ConfigRow> {
         let catalog = self.live.catalog();
-        let mut rows = changes.entries;
         if changes.is_snapshot {
             for key in catalog.entries().keys() {
-                rows.entry(key.clone()).or_insert(Stored::Deleted);
+                changes
+                    .entries
+                    .entry(key.clone())
+                    .or_insert(Stored::Deleted);
             }
         }
-        rows.retain(|key, new| {
-            catalog
-                .entries()
-                .get(key)
-                .is_none_or(|old| old.stored != *new)
-        });
-        rows
+        let differs = |new: &ConfigRow| {
+            let old = catalog.entries().get(&new.key);
+            old.is_none_or(|old| old.stored != new.stored)
+        };
+        changes.into_rows().filter(differs).collect()
     }
 
     async fn repair(&mut self) -> Result<(), StoreError> {
-        let rows: BTreeMap<_, _> = self
+        let rows = self
             .live
             .catalog()
             .broken_entries()
             .filter(|(_, entry)| entry.spec().is_some())
-            .map(|(key, entry)| (key.clone(), entry.stored.clone()))
+            .map(|(key, entry)| entry.to_row(key))
             .collect();
         let mut updates = self.compile(rows).await;
         updates.retain(|update| {
@@ -200,12 +197,12 @@ impl Writer<'_> {
         self.catch_up().await
     }
 
-    async fn compile(&self, rows: BTreeMap<ConfigKey, Stored>) -> Vec<Update> {
+    async fn compile(&self, rows: Vec<ConfigRow>) -> Vec<Update> {
         if rows.is_empty() {
             return Vec::new();
         }
         let compiler = Arc::clone(&self.compiler);
-        let compile = move |(key, stored)| Update::compile(&compiler, key, stored);
+        let compile = move |row| Update::compile(&compiler, row);
         blocking(move || rows.into_iter().map(compile).collect()).await
     }
 

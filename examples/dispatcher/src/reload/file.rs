@@ -127,7 +127,7 @@ impl Live {
         let compiler = compiler(&config.definitions, factory, &self.0.store);
         let current = self.catalog();
         let entries = current.entries().iter();
-        let rows = entries.map(|(key, entry)| (key.clone(), entry.stored.clone()));
+        let rows = entries.map(|(key, entry)| entry.to_row(key));
         let catalog = update::extend(&mut config, &compiler, rows);
         check_stored(&current, &catalog, &compiler, is_restricted)?;
         Ok(Prepared { config, catalog })

@@ -257,8 +257,9 @@ async fn load_stored(
     let factory = SinkFactory::new(&config.definitions.registry);
     store.router().refresh().await?;
     let compiler = compiler(&config.definitions, factory, store);
-    let catalog = update::extend(config, &compiler, changes.entries);
-    Ok((catalog, changes.revision))
+    let revision = changes.revision;
+    let catalog = update::extend(config, &compiler, changes.into_rows());
+    Ok((catalog, revision))
 }
 
 fn compiler(file: &Arc<Definitions>, factory: SinkFactory, store: &Store) -> Compiler {

@@ -10,7 +10,7 @@ use crate::config::managed::{Compiled, Compiler, source_id};
 use crate::config::{Config, Definitions};
 use crate::ingest::{Source, Sources};
 use crate::routing::Change;
-use crate::store::model::{ConfigKey, Revision, Stored};
+use crate::store::model::{ConfigKey, ConfigRow, Revision, Stored};
 
 pub(super) struct Update {
     pub(super) key: ConfigKey,
@@ -23,7 +23,12 @@ pub(super) struct Update {
 
 impl Update {
     /// Builds the sinks that changed, and so may block.
-    pub(super) fn compile(compiler: &Compiler, key: ConfigKey, stored: Stored) -> Self {
+    pub(super) fn compile(compiler: &Compiler, row: ConfigRow) -> Self {
+        let ConfigRow {
+            key,
+            stored,
+            changed_at,
+        } = row;
         let mut followed = None;
         let compiled = match &stored {
             Stored::Deleted => return Self::deleted(&compiler.file, key),
@@ -35,7 +40,7 @@ impl Update {
                 Compiled::default()
             }
             Stored::Present(spec) => {
-                followed = compiler.follow_renames(&key, spec);
+                followed = compiler.follow_renames(&key, spec, changed_at);
                 compiler.load(&key, followed.as_ref().unwrap_or(spec))
             }
             Stored::Unreadable(cause) => {
@@ -48,6 +53,7 @@ impl Update {
         let sink_names = compiled.sinks.iter().map(|sink| sink.name().to_owned());
         let entry = Entry {
             stored,
+            changed_at,
             followed,
             sink_names: sink_names.collect(),
             warnings: compiled.warnings(),
@@ -112,11 +118,11 @@ pub(super) fn route_change(updates: &[Update]) -> RouteChange {
 pub(super) fn extend(
     config: &mut Config,
     compiler: &Compiler,
-    rows: impl IntoIterator<Item = (ConfigKey, Stored)>,
+    rows: impl IntoIterator<Item = ConfigRow>,
 ) -> Catalog {
     let mut catalog = Catalog::new(config);
-    for (key, stored) in rows {
-        let update = Update::compile(compiler, key, stored);
+    for row in rows {
+        let update = Update::compile(compiler, row);
         update.apply_to(&config.sources);
         if let Some(routes) = update.routes {
             config.routes = std::mem::take(&mut config.routes).merge(routes);

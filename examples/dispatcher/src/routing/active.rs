@@ -1,11 +1,14 @@
 //! A node's copy of the routes that the store holds.
 
-use std::collections::HashMap;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use super::route::{Member, SinkId, may_be_equal};
+use dispatch_api::routes::RouteId;
+
+use super::route::{Member, Route, SinkId, is_managed_by, may_be_equal};
 use super::store::{Author, Ending, Epoch, RouteChanges};
-use super::table::Table;
+use super::table::{Routes as _, Table, catalog_id};
 
 #[derive(Debug, Default)]
 pub(super) struct Active {
@@ -23,8 +26,18 @@ struct Sink {
     name: Arc<str>,
     destination: Option<Arc<str>>,
     is_strict: bool,
-    /// How many routes have it.
+    /// How many routes have it, including the catalog.
     uses: usize,
+    /// How many of the others belong to each tenant. `None` stands for the shared sources.
+    routes: BTreeMap<Option<String>, usize>,
+}
+
+/// The only tenant whose hooks take a route.
+pub(super) fn owner<'a>(id: &'a RouteId, route: &'a Route) -> Option<&'a String> {
+    match id {
+        RouteId::Source(_) => route.source.tenant.as_ref(),
+        RouteId::Tenant(tenant) => Some(tenant),
+    }
 }
 
 impl Active {
@@ -43,14 +56,32 @@ impl Active {
             self.set_name(id, name);
         }
         for (id, route) in changes.routes {
-            for member in route.sinks() {
-                let sink = self.sinks.entry(Arc::clone(&member.id)).or_default();
-                sink.destination.clone_from(&member.destination);
-                sink.is_strict = member.is_strict;
-                sink.uses += 1;
+            self.set_route(&id, Arc::new(route));
+        }
+    }
+
+    fn set_route(&mut self, id: &RouteId, route: Arc<Route>) {
+        let carries_hooks = *id != catalog_id();
+        for member in route.sinks() {
+            let sink = self.sinks.entry(Arc::clone(&member.id)).or_default();
+            sink.destination.clone_from(&member.destination);
+            sink.is_strict = member.is_strict;
+            sink.uses += 1;
+            if carries_hooks {
+                *sink.routes.entry(owner(id, &route).cloned()).or_default() += 1;
             }
-            for member in self.table.set(&id, Arc::new(route)).sinks() {
-                self.sinks.entry(Arc::clone(&member.id)).or_default().uses -= 1;
+        }
+        let previous = self.table.set(id, route);
+        for member in previous.sinks() {
+            let sink = self.sinks.entry(Arc::clone(&member.id)).or_default();
+            sink.uses -= 1;
+            if carries_hooks
+                && let Entry::Occupied(mut count) = sink.routes.entry(owner(id, &previous).cloned())
+            {
+                *count.get_mut() -= 1;
+                if *count.get() == 0 {
+                    count.remove();
+                }
             }
         }
     }
@@ -72,9 +103,26 @@ impl Active {
         self.sinks.get(id)?.destination.as_ref()
     }
 
-    /// How many routes have this sink.
+    /// How many routes have this sink, including the catalog.
     pub(super) fn uses(&self, id: &str) -> usize {
         self.sinks.get(id).map_or(0, |sink| sink.uses)
+    }
+
+    /// How many routes send hooks to this sink.
+    pub(super) fn routes_to(&self, id: &str) -> usize {
+        self.sinks
+            .get(id)
+            .map_or(0, |sink| sink.routes.values().sum())
+    }
+
+    /// The tenant to which all routes with this sink belong.
+    pub(super) fn only_tenant(&self, id: &str) -> Option<&str> {
+        let routes = &self.sinks.get(id)?.routes;
+        routes
+            .keys()
+            .next()
+            .filter(|_| routes.len() == 1)?
+            .as_deref()
     }
 
     /// Whether the sink is in use, and requires no strict order.
@@ -100,6 +148,23 @@ impl Active {
     pub(super) fn has_ended(&self, tenant: &str, hook: i64) -> bool {
         self.ending(tenant)
             .is_some_and(|ending| hook <= ending.last_hook)
+    }
+
+    /// Whether the tenant with this name was deleted, and none has been created since.
+    pub(super) fn is_vacant(&self, tenant: &str) -> bool {
+        let route = self.table.tenant(tenant);
+        // Every shared source serves the default tenant, declared or not.
+        if route.exists() || tenant == "default" {
+            return false;
+        }
+        let Some(ending) = self.ending(tenant) else {
+            // Earlier releases deleted tenants without ending them.
+            let members = route.members.iter().map(|sink| &sink.id);
+            let mut sinks = members.chain(route.formers.iter().map(|sink| &sink.id));
+            return sinks.any(|id| is_managed_by(id, tenant));
+        };
+        let mut routes = self.table.sources_of(tenant).chain([route]);
+        routes.all(|route| !route.exists() && route.began < ending.epoch)
     }
 
     pub(super) fn ending(&self, tenant: &str) -> Option<Ending> {

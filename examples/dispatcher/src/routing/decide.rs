@@ -111,7 +111,7 @@ impl<'a> Judge<'a> {
             .or_else(|| own_routes.find_map(|own| own.member(sink)));
         let place = place
             .or_else(|| route.source.member(sink))
-            .or_else(|| self.elsewhere(route, tenant, sink))?;
+            .or_else(|| self.elsewhere(tenant, sink))?;
         let routed = route.source.select(hook, &[place]);
         let is_unreadable =
             route.source.source.dead_letters_unreadable && !routed.undecided.is_empty();
@@ -122,14 +122,13 @@ impl<'a> Judge<'a> {
     }
 
     /// The place of a file's sink that is not on the hook's route, unless it is another tenant's own.
-    fn elsewhere(self, route: Resolved<'_>, tenant: &str, sink: &SinkId) -> Option<&'a Member> {
+    fn elsewhere(self, tenant: &str, sink: &SinkId) -> Option<&'a Member> {
         let active = &self.view.active;
         let in_file = self.routes.source(super::CATALOG).member(sink)?;
         let mut sources = active.table.replaceable_sources(tenant);
         let shared = sources.find_map(|source| self.routes.source(source).member(sink));
-        // One use is that of the catalog.
-        let is_of_one_tenant = active.uses(sink) == 2 && route.lineage(sink).is_none();
-        shared.or((!is_of_one_tenant).then_some(in_file))
+        let is_foreign = active.only_tenant(sink).is_some_and(|only| only != tenant);
+        shared.or((!is_foreign).then_some(in_file))
     }
 }
 
@@ -201,7 +200,10 @@ impl Case<'_> {
     fn continue_at(&self, sink: &Member) -> Target {
         Target {
             sink: Arc::clone(&sink.id),
-            origin: self.delivery.origin,
+            origin: match self.delivery.origin {
+                Origin::Added => Origin::Moved,
+                origin => origin,
+            },
         }
     }
 
@@ -356,12 +358,33 @@ impl Case<'_> {
         if self.route.sinks().is_empty() {
             return Ok(Outcome::DeadLetter(no_route(source)));
         }
-        let unserved = self.unserved()?;
+        let mut unserved = self.unserved()?;
+        if self.delivery.origin == Origin::Added {
+            // The active version has routed the hook too, so no other sink is owed a copy.
+            let successors = self.successors_of_trial(trial);
+            unserved.retain(|sink| successors.contains(&sink.id));
+        }
         // The active version would have rejected the request, not sent it to a shared sink.
         if !self.route.admits(tenant) && !unserved.is_empty() {
             return Ok(Outcome::DeadLetter(tenant_removed()));
         }
         Ok(self.end(self.offer(&unserved)?))
+    }
+
+    /// The successors of a trial lane's sink, if that became active and has been replaced since.
+    fn successors_of_trial(&self, trial: Trial<'_>) -> Vec<SinkId> {
+        let lists = [self.route.source, self.route.tenant];
+        let members = lists.iter().flat_map(|list| &list.members);
+        let formers = lists.iter().flat_map(|list| &list.formers);
+        let mut successors = Vec::new();
+        for id in members.map(|it| &it.id).chain(formers.map(|it| &it.id)) {
+            let lineage = self.route.lineage(id).unwrap_or_default();
+            let name = self.judge.view.label(id);
+            if trial.has_destination(lineage.destination.as_ref().unwrap_or(name)) {
+                successors.extend(lineage.successors.all().cloned());
+            }
+        }
+        successors
     }
 }
 

@@ -42,11 +42,18 @@ pub(crate) enum Origin {
     Directed = 2,
     /// The sink's filter could not read the body, so it is not sent until the filter selects it.
     Unreadable = 3,
+    /// A version that was not active added it, in a trial lane, to those of the active version.
+    Added = 4,
 }
 
 impl Origin {
+    /// Whether the hook may have reached the same broker through a sink that is not on its route.
+    pub(super) fn is_extra_copy(self) -> bool {
+        matches!(self, Self::Moved | Self::Directed | Self::Added)
+    }
+
     pub(crate) fn from_number(number: i64) -> Self {
-        let all = [Self::Moved, Self::Directed, Self::Unreadable];
+        let all = [Self::Moved, Self::Directed, Self::Unreadable, Self::Added];
         let found = all.into_iter().find(|origin| *origin as i64 == number);
         found.unwrap_or_default()
     }

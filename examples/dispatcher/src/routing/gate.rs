@@ -311,7 +311,7 @@ impl Address {
         let mut due = DueDelivery::new(delivery.key, hook, self.name)
             .with_tries(delivery.tries)
             .with_replay_id(delivery.replay)
-            .with_identity(delivery.sink, delivery.origin == Origin::Moved);
+            .with_identity(delivery.sink, delivery.origin.is_extra_copy());
         if let Some(destination) = self.destination {
             due = due.with_destination(destination);
         }

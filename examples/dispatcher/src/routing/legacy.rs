@@ -1,13 +1,14 @@
 //! Reads the route history of schema versions up to 5, in which a sink's id is its name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use dispatch_api::routes::RouteId;
 use serde::Deserialize;
 
-use super::route::{Former, Member, Route, SourceOptions, State, Successors};
+use super::route::{Former, Member, Route, SinkId, SourceOptions, State, Successors};
 use super::store::{Author, RouteChanges};
+use super::table::{Routes, catalog_id};
 
 /// The tables `route_history` and `tenant_sinks`.
 #[derive(Debug, Default)]
@@ -42,8 +43,9 @@ struct StoredFormer {
 }
 
 impl History {
-    /// The routes in use are `Suspended`, because their filters are unknown.
-    pub(super) fn into_routes(self) -> RouteChanges {
+    /// The routes in use are `Suspended`, because their filters are unknown. What else the
+    /// history lacks comes from the node's `own` routes, so that an unchanged file changes nothing.
+    pub(super) fn into_routes(self, own: &dyn Routes) -> RouteChanges {
         // Only `serve` recorded a history.
         let author = if self.routes.is_empty() {
             Author::Nobody
@@ -53,7 +55,7 @@ impl History {
         let mut routes = BTreeMap::new();
         for (id, json) in self.routes {
             match serde_json::from_str(&json) {
-                Ok(stored) => _ = routes.insert(id.clone(), convert(&id, stored)),
+                Ok(stored) => _ = routes.insert(id.clone(), convert(&id, stored, own.get(&id))),
                 Err(error) => {
                     tracing::warn!(route = ?id, %error, "ignoring a corrupt route history");
                 }
@@ -74,6 +76,9 @@ impl History {
             let ids = members.chain(route.formers.iter().map(|former| &former.id));
             names.extend(ids.map(|id| (Arc::clone(id), Arc::clone(id))));
         }
+        if let Some(catalog) = catalog(&routes, &names, own) {
+            routes.insert(catalog_id(), catalog);
+        }
         RouteChanges {
             author,
             routes: routes.into_iter().collect(),
@@ -83,7 +88,27 @@ impl History {
     }
 }
 
-fn convert(id: &RouteId, stored: StoredRoute) -> Route {
+/// A catalog that gives their ids back to the sinks which have left their routes but not the file.
+fn catalog(
+    routes: &BTreeMap<RouteId, Route>,
+    names: &BTreeMap<SinkId, Arc<str>>,
+    own: &dyn Routes,
+) -> Option<Route> {
+    let sinks = routes.values().flat_map(Route::sinks);
+    let in_use = HashSet::<&SinkId>::from_iter(sinks.map(|sink| &sink.id));
+    let in_file = own.get(&catalog_id()).sinks().iter();
+    let unused = in_file.filter(|sink| names.contains_key(&sink.id) && !in_use.contains(&sink.id));
+    let formers = Vec::from_iter(unused.map(|sink| Former {
+        id: Arc::clone(&sink.id),
+        ..Former::default()
+    }));
+    (!formers.is_empty()).then(|| Route {
+        formers,
+        ..Route::default()
+    })
+}
+
+fn convert(id: &RouteId, stored: StoredRoute, own: &Route) -> Route {
     let members = stored.sinks.into_iter().map(|sink| Member {
         id: Arc::clone(&sink.name),
         name: sink.name,
@@ -107,6 +132,7 @@ fn convert(id: &RouteId, stored: StoredRoute) -> Route {
         members: members.collect(),
         source: SourceOptions {
             tenant: stored.tenant.filter(|_| matches!(id, RouteId::Source(_))),
+            keeps_sinks: own.source.keeps_sinks,
             ..SourceOptions::default()
         },
         formers: formers.collect(),

@@ -55,7 +55,7 @@ pub(crate) use self::gate::Gate;
 pub(crate) use self::legacy::History;
 pub(crate) use self::place::Selection;
 pub(crate) use self::preview::{BacklogMove, MoveOutcome};
-pub(crate) use self::renames::{Renames, reused_names};
+pub(crate) use self::renames::{Reference, Renames, reused_names};
 pub(crate) use self::report::Rollout;
 pub(crate) use self::route::{Route, SinkId};
 pub(crate) use self::router::{Change, File, Placed, Router};
@@ -63,7 +63,7 @@ pub(crate) use self::store::{
     Author, Commit, Ending, Epoch, OpenTransfer, PAGE, Revision, RouteChanges, RouteRecords,
     RouteStore, Scope, Transfer,
 };
-use self::table::{CATALOG, Routes as _};
+use self::table::CATALOG;
 use self::trial::Trial;
 
 /// A node's routing state. Its store owns it.
@@ -200,18 +200,9 @@ impl RouterState {
         self.view().active.ending(tenant)
     }
 
-    /// Whether an earlier release deleted this tenant, and so did not end it.
-    pub(crate) fn was_deleted_without_ending(&self, tenant: &str) -> bool {
-        let view = self.view();
-        let route = view.active.table.tenant(tenant);
-        let mut sinks = route
-            .members
-            .iter()
-            .map(|sink| &sink.id)
-            .chain(route.formers.iter().map(|sink| &sink.id));
-        !route.exists()
-            && view.active.ending(tenant).is_none()
-            && sinks.any(|id| route::is_managed_by(id, tenant))
+    /// Whether the tenant with this name was deleted, and none has been created since.
+    pub(crate) fn is_vacant(&self, tenant: &str) -> bool {
+        self.view().active.is_vacant(tenant)
     }
 
     /// Whether the hook belongs to a tenant that has been deleted since.

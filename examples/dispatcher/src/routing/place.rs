@@ -15,7 +15,7 @@ use super::delivery::{Origin, Target};
 use super::pairing::Pairing;
 use super::route::{Member, Route, SinkId};
 use super::table::{Resolved, Routes as _, Table};
-use super::trial;
+use super::trial::{self, Trial};
 use super::view::View;
 
 /// How ingest selected the sinks of a hook.
@@ -204,6 +204,11 @@ impl Chosen<'_> {
             .joined()
             .filter(|sink| is_chosen(sink) && !is_offered_to_joined);
         additions.extend(joined.map(|sink| self.target(&sink.name, self.trial_lane(sink))));
+        for target in &mut additions {
+            if target.origin == Origin::Routed && Trial::parse(&target.sink).is_some() {
+                target.origin = Origin::Added;
+            }
+        }
         additions
     }
 }

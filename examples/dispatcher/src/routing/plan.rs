@@ -76,15 +76,15 @@ impl Plan {
         }
     }
 
-    /// How many routes have each of the affected sinks afterwards.
-    pub(super) fn uses(&self, active: &Active) -> HashMap<SinkId, usize> {
+    /// How many routes send hooks to each of the affected sinks afterwards.
+    pub(super) fn routes_to(&self, active: &Active) -> HashMap<SinkId, usize> {
         let mut uses = HashMap::new();
-        for id in self.routes.ids() {
+        for id in self.routes.ids().filter(|id| *id != catalog_id()) {
             for (route, change) in [(self.routes.get(&id), 1), (active.table.get(&id), -1)] {
                 for sink in route.sinks() {
                     let count = uses
                         .entry(Arc::clone(&sink.id))
-                        .or_insert_with(|| active.uses(&sink.id));
+                        .or_insert_with(|| active.routes_to(&sink.id));
                     *count = count.saturating_add_signed(change);
                 }
             }
@@ -323,6 +323,11 @@ fn stored_member(sink: &Member, id: &SinkId, old: &Route, active: &Active) -> Me
 
 /// Adds the history of `old` to its next definition.
 fn advance(old: &Route, mut new: Route, epoch: i64) -> Route {
+    new.began = if new.exists() && !old.exists() {
+        epoch
+    } else {
+        old.began
+    };
     let has_switched = old.is_in_use() != new.is_in_use() || old.since == 0;
     new.since = if has_switched { epoch } else { old.since };
     let has_same_sinks = old
@@ -340,6 +345,7 @@ fn advance(old: &Route, mut new: Route, epoch: i64) -> Route {
         new.members = last.collect();
         new.formers.clone_from(&old.formers);
         new.source.keeps_sinks = old.source.keeps_sinks;
+        new.source.tenant.clone_from(&old.source.tenant);
         // A replay can still send its hooks through the filter of another sink.
         new.source.event_type.clone_from(&old.source.event_type);
         return new;

@@ -7,6 +7,7 @@ use dispatch_api::routes::RouteId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::active::owner;
 use super::agreement::Mandate;
 use super::decide::Judge;
 use super::delivery::{Delivery, Outcome};
@@ -175,10 +176,7 @@ impl Preview {
         // Dead letters stay with the sinks that earlier changes replaced.
         for id in wanted.keys() {
             let route = view.active.table.get(id);
-            let tenant = match id {
-                RouteId::Source(_) => route.source.tenant.as_deref(),
-                RouteId::Tenant(tenant) => Some(&**tenant),
-            };
+            let tenant = owner(id, route).map(String::as_str);
             scopes.extend(route.formers.iter().map(|former| Scope {
                 sink: Arc::clone(&former.id),
                 tenant: tenant.map(Arc::from),

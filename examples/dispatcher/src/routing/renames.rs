@@ -1,6 +1,6 @@
 //! Recognizes the sinks that a file has renamed, so that references to them can follow.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dispatch_api::routes::{NamedSink, RouteId};
@@ -40,7 +40,17 @@ pub(crate) struct Renames {
     state: Arc<RouterState>,
     /// By the active names of the sinks.
     pending: BTreeMap<String, String>,
-    in_file: BTreeSet<String>,
+}
+
+/// An entry of a stored specification that names a sink of the file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reference<'a> {
+    pub(crate) route: &'a RouteId,
+    /// The revision of the specification's last change, or zero if that is no longer known.
+    pub(crate) changed_at: i64,
+    /// Its place among the route's sinks.
+    pub(crate) position: usize,
+    pub(crate) name: &'a str,
 }
 
 impl Renames {
@@ -52,7 +62,6 @@ impl Renames {
             pending: renamed
                 .map(|(old, new)| (old.name.to_string(), new.name.to_string()))
                 .collect(),
-            in_file: file.iter().map(|sink| sink.name().to_owned()).collect(),
         }
     }
 
@@ -62,22 +71,16 @@ impl Renames {
         Some(active)
     }
 
-    /// The file's name for the sink that a route refers to by this name, if it is another.
-    pub(crate) fn follow(&self, route: &RouteId, name: &str) -> Option<String> {
-        if self.in_file.contains(name) || self.pending.contains_key(name) {
-            return self.pending.get(name).cloned();
-        }
-        // The rename is active, but was interrupted before it reached the specification.
+    /// The file's name for the sink that a specification refers to, if it is another.
+    pub(crate) fn follow(&self, reference: Reference<'_>) -> Option<String> {
         let view = self.state.view();
-        let route = view.active.table.get(route);
-        let mut sinks = route.sinks().iter().filter(|_| route.named(name).is_none());
-        let active = &*sinks
-            .find(|sink| sink.id.split('#').next() == Some(name))?
-            .name;
-        self.pending
-            .get(active)
-            .or_else(|| self.in_file.get(active))
-            .cloned()
+        let route = view.active.table.get(reference.route);
+        // A route is stored together with a rename, and its specification only afterwards.
+        let is_stored = route.is_managed && route.revision >= reference.changed_at;
+        let stored = route.sinks().get(reference.position).filter(|_| is_stored);
+        let active = stored.map_or(reference.name, |sink| &sink.name);
+        let name = self.pending.get(active).map_or(active, String::as_str);
+        (name != reference.name).then(|| name.to_owned())
     }
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct Route {
     pub(crate) is_managed: bool,
     /// The revision of the stored configuration that its writer had applied.
     pub(crate) revision: i64,
+    /// The epoch at which it was last created.
+    pub(crate) began: i64,
     /// The epoch at which it entered its state.
     pub(crate) since: i64,
     /// The epoch at which a sink last joined or left it.

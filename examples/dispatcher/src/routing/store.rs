@@ -95,6 +95,8 @@ pub(crate) struct Ending {
     /// Later hooks belong to a new tenant of the same name.
     pub(crate) last_hook: i64,
     pub(crate) at: i64,
+    /// The number of the epoch that recorded it.
+    pub(crate) epoch: i64,
 }
 
 /// Who wrote the active routes. The numbers are part of the stored format.

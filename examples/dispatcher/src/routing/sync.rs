@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::active::Active;
 use super::agreement::{Mandate, Presence, Role};
 use super::gate::Recall;
+use super::legacy::History;
 use super::lock;
 use super::mover::Mover;
 use super::plan::{Plan, Wanted};
@@ -18,7 +19,7 @@ use super::route::{Route, SinkId, State};
 use super::router::Router;
 use super::standing::{Comparison, Standing};
 use super::store::{Author, Commit, OpenTransfer, RouteChanges, Scope, Transfer};
-use super::table::Routes as _;
+use super::table::{Overlay, Routes as _};
 use super::view::{Staged, View};
 use crate::store_error::{Result, StoreError};
 
@@ -251,11 +252,7 @@ impl Router<'_> {
         let history = self.db.legacy_history().await?;
         // Otherwise the node would undo a change that it has not applied yet.
         let is_current = !presence.has_vote || history.revision <= staged.identity.revision.number;
-        Ok(is_current.then(|| {
-            self.state
-                .view()
-                .propose_first(staged, history.into_routes())
-        }))
+        Ok(is_current.then(|| self.state.view().propose_first(staged, history)))
     }
 
     /// Returns false if another node was faster, or one of an older version is in the way.
@@ -339,7 +336,7 @@ struct Proposal {
     late_transfers: BTreeSet<Transfer>,
 }
 
-/// Which of the sinks in a change's transfers some route has.
+/// Which of the sinks in a change's transfers some route sends hooks to.
 struct InUse {
     before: HashSet<SinkId>,
     after: HashSet<SinkId>,
@@ -353,7 +350,7 @@ impl Proposal {
             .chain(&plan.late_transfers)
             .flat_map(|transfer| transfer.successor.iter().chain([&transfer.from.sink]));
         let sinks = HashSet::<&SinkId>::from_iter(sinks);
-        let uses = plan.uses(active);
+        let uses = plan.routes_to(active);
         let with_uses = |uses: &dyn Fn(&SinkId) -> usize| {
             sinks
                 .iter()
@@ -363,8 +360,12 @@ impl Proposal {
                 .collect()
         };
         let in_use = InUse {
-            before: with_uses(&|id| active.uses(id)),
-            after: with_uses(&|id| uses.get(id).copied().unwrap_or_else(|| active.uses(id))),
+            before: with_uses(&|id| active.routes_to(id)),
+            after: with_uses(&|id| {
+                uses.get(id)
+                    .copied()
+                    .unwrap_or_else(|| active.routes_to(id))
+            }),
         };
         let routes = plan.routes.ids().map(|id| {
             let route = Route::clone(plan.routes.get(&id));
@@ -429,7 +430,11 @@ impl View {
     }
 
     /// The first active routes continue the history that older versions recorded, if any.
-    fn propose_first(&self, staged: &Staged, history: RouteChanges) -> Proposal {
+    fn propose_first(&self, staged: &Staged, history: History) -> Proposal {
+        let history = history.into_routes(&Overlay {
+            base: &self.own,
+            changes: &staged.routes,
+        });
         let (routes, names) = (history.routes.clone(), history.names.clone());
         let mut active = Active::default();
         active.apply(RouteChanges {

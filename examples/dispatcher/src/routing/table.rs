@@ -96,6 +96,12 @@ impl Table {
         self.tenants.keys()
     }
 
+    /// The current and removed sources that only this tenant has. Examines all sources.
+    pub(super) fn sources_of(&self, tenant: &str) -> impl Iterator<Item = &Arc<Route>> {
+        let sources = self.sources.values();
+        sources.filter(move |route| route.source.tenant.as_deref() == Some(tenant))
+    }
+
     /// The ids of the sources whose sinks this tenant's own sinks replace.
     pub(super) fn replaceable_sources(&self, tenant: &str) -> impl Iterator<Item = &String> {
         let owners = [None, Some(tenant.to_owned())].into_iter();

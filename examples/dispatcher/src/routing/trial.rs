@@ -15,8 +15,12 @@ pub(super) fn key(sinks: &[Member], sink: &Member) -> String {
     let twins = earlier
         .filter(|other| other.has_destination_of(sink))
         .count();
-    let digest = Sha256::digest(sink.destination.as_ref().unwrap_or(&sink.name).as_bytes());
-    format!("{}-{twins}", hex::encode(&digest[..8]))
+    let destination = sink.destination.as_ref().unwrap_or(&sink.name);
+    format!("{}-{twins}", digest(destination))
+}
+
+fn digest(destination: &str) -> String {
+    hex::encode(&Sha256::digest(destination)[..8])
 }
 
 pub(super) fn lane(source: &str, sinks: &[Member], sink: &Member) -> SinkId {
@@ -34,6 +38,11 @@ impl<'a> Trial<'a> {
     pub(super) fn parse(id: &'a str) -> Option<Self> {
         let (key, source) = id.strip_prefix(PREFIX)?.split_once(' ')?;
         Some(Self { key, source })
+    }
+
+    /// A sink without a destination is known by its name.
+    pub(super) fn has_destination(self, destination: &str) -> bool {
+        self.key.starts_with(&digest(destination))
     }
 
     /// The sink that has this lane's destination.

@@ -150,6 +150,11 @@ impl Router<'_> {
     async fn move_page(self, work: &mut Work, Read { from, before }: Read) -> Result<Page> {
         let deliveries = self.db.pending_before(&from, before.as_ref()).await?;
         let next = deliveries.get(PAGE - 1).map(Delivery::cursor);
+        let page = self.move_unclaimed(work, deliveries).await?;
+        Ok(Page { next, ..page })
+    }
+
+    async fn move_unclaimed(self, work: &mut Work, deliveries: Vec<Delivery>) -> Result<Page> {
         if self.db.is_shared() {
             // After the read: the routes are then as new as those that wrote the deliveries.
             self.synchronize(work).await?;
@@ -166,7 +171,7 @@ impl Router<'_> {
             tally = self.state.report(outcomes);
         }
         Ok(Page {
-            next,
+            next: None,
             is_clean,
             tally,
         })
@@ -178,8 +183,10 @@ impl Router<'_> {
         let work = &mut *self.state.work.lock().await;
         let sinks = self.db.sinks_of_hooks(&[hook]).await?;
         for sink in sinks.into_values().flatten() {
-            let from = Scope::lane(&sink, tenant);
-            self.move_page(work, Read { from, before: None }).await?;
+            let lane = Scope::lane(&sink, tenant);
+            let mut deliveries = self.db.pending_before(&lane, None).await?;
+            deliveries.retain(|delivery| delivery.key.hook == hook);
+            self.move_unclaimed(work, deliveries).await?;
         }
         Ok(())
     }
@@ -194,7 +201,7 @@ impl Router<'_> {
         for (open, tally) in &finished {
             let from = &open.transfer.from;
             if paused.contains(&from.sink)
-                && self.state.view().active.uses(&from.sink) == 0
+                && self.state.view().active.routes_to(&from.sink) == 0
                 && self
                     .db
                     .pending_before(&Scope::sink(&from.sink), None)

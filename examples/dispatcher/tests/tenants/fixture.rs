@@ -74,7 +74,16 @@ url = "{store}"
 
     pub(crate) async fn restart(&mut self) {
         self.stop().await;
+        self.resume().await;
+    }
+
+    /// Starts the service after [`Host::stop`].
+    pub(crate) async fn resume(&mut self) {
         self.service = Service::start(&self.workplace, &[]).await;
+    }
+
+    pub(crate) fn is_on_sqlite(&self) -> bool {
+        self.store.starts_with("sqlite:")
     }
 
     /// Runs SQL in the store.

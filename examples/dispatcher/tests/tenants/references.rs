@@ -53,3 +53,35 @@ async fn a_reference_never_passes_to_another_sink_with_its_name() {
     host.send("acme/shop", "to the new sink").await;
     host.expect("other", &["to the new sink"]).await;
 }
+
+#[tokio::test]
+async fn a_reference_follows_a_rename_that_did_not_reach_its_specification() {
+    let mut host = Host::start("").await;
+    host.put_sinks(ACME, json!(["main"])).await;
+    host.stop().await;
+    // Stands in for a crash between the two writes of a rename.
+    let (block, unblock) = match host.is_on_sqlite() {
+        true => (
+            "CREATE TRIGGER frozen BEFORE UPDATE ON tenants BEGIN SELECT raise(IGNORE); END",
+            "DROP TRIGGER frozen",
+        ),
+        false => (
+            "CREATE FUNCTION frozen() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+             CREATE TRIGGER frozen BEFORE UPDATE ON tenants FOR EACH ROW EXECUTE FUNCTION frozen()",
+            "DROP FUNCTION frozen CASCADE",
+        ),
+    };
+    host.execute(block).await;
+    rename(&host, "main", "renamed");
+    add_sink(&host, "main", "other");
+    host.resume().await;
+    host.send("acme/shop", "before").await;
+    host.expect("main", &["before"]).await;
+    host.stop().await;
+    host.execute(unblock).await;
+    host.resume().await;
+
+    assert_eq!(host.get(ACME).await["sinks"], json!(["renamed"]));
+    host.send("acme/shop", "after").await;
+    host.expect("main", &["before", "after"]).await;
+}

@@ -170,3 +170,20 @@ fn files_with(directory: &Path, text: &str) -> Vec<PathBuf> {
     }
     found
 }
+
+#[tokio::test]
+async fn a_new_tenant_does_not_inherit_hooks_that_arrived_after_the_deletion() {
+    let mut host = Host::start("").await;
+    host.edit_file("[sources.shop]", "[sources.shop]\ntrust_url_tenant = true");
+    host.reload("configuration reloaded").await;
+    host.put_sinks(ACME, json!([host.sink("out", "old")])).await;
+    host.delete("/v1/tenants/acme", 200).await;
+    host.post("/v1/sinks/main/pause").await;
+    host.send("acme/shop", "for the deleted tenant").await;
+
+    host.put_sinks(ACME, json!([host.sink("out", "new")])).await;
+    host.wait_for("/v1/dlq", "total", json!(1)).await;
+    host.post("/v1/sinks/acme:out/resume").await;
+    host.send("acme/shop", "for the new tenant").await;
+    host.expect("new", &["for the new tenant"]).await;
+}

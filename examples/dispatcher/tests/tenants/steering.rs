@@ -22,7 +22,8 @@ async fn a_replay_to_a_sink_respects_its_filter_and_its_tenant() {
     let mut host = Host::start("").await;
     let sink = |name: &str| format!("[sinks.{name}]\n{}\n", sqs_sink(&host.sqs.queue_url(name)));
     let more = format!(
-        "{}{}[tenants.globex]\nsinks = ['other']\n[store]",
+        "{}{}[tenants.globex]\nsinks = ['other']\n\
+         [sources.crm]\ntenant = 'globex'\nsinks = ['other']\n[store]",
         sink("other"),
         sink("old")
     );
@@ -127,4 +128,48 @@ async fn the_status_names_a_tenant_whose_hooks_are_all_filtered() {
     assert!(problems(&host, "?tenant=globex").await.is_empty());
     host.send("acme/shop", r#"{"type":"paid"}"#).await;
     assert!(problems(&host, "").await.is_empty());
+}
+
+/// Pauses `main` with a backlog, and replaces it at the shared source with the sink `next`.
+async fn replace_paused_sink(host: &mut Host, more: &str) {
+    let next = sqs_sink(&host.sqs.queue_url("new"));
+    host.edit_file("[store]", &format!("[sinks.next]\n{next}\n{more}\n[store]"));
+    host.reload("configuration reloaded").await;
+    host.post("/v1/sinks/main/pause").await;
+    host.send("shop", "first").await;
+    host.send("shop", "second").await;
+    host.edit_file(r#"["main"]"#, r#"["next"]"#);
+    host.reload("configuration reloaded").await;
+}
+
+async fn is_paused(host: &Host, sink: &str) -> bool {
+    let sinks = host.get("/v1/sinks").await;
+    let mut sinks = sinks["sinks"].as_array().unwrap().iter();
+    let sink = sinks.find(|it| it["name"] == sink).unwrap();
+    sink["state"] == "paused"
+}
+
+#[tokio::test]
+async fn a_pause_passes_to_a_sink_that_the_file_had_only_defined() {
+    let mut host = Host::start("").await;
+    replace_paused_sink(&mut host, "").await;
+    assert!(is_paused(&host, "next").await);
+    host.post("/v1/sinks/next/resume").await;
+    host.expect("new", &["first", "second"]).await;
+}
+
+#[tokio::test]
+async fn a_resend_takes_only_its_own_hook_from_a_paused_backlog() {
+    let mut host = Host::start("").await;
+    replace_paused_sink(&mut host, "[sources.crm]\nsinks = ['next']").await;
+    let hooks = host.get("/v1/hooks").await;
+    let path = |index: usize| {
+        format!(
+            "/v1/hooks/{}",
+            hooks["entries"][index]["id"].as_str().unwrap()
+        )
+    };
+    host.post(&format!("{}/resend", path(0))).await;
+    host.expect("new", &["second"]).await;
+    assert_eq!(host.get(&path(1)).await["deliveries"][0]["sink"], "main");
 }

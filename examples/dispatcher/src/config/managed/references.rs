@@ -4,6 +4,7 @@ use dispatch_api::plugin::Registry;
 use serde_json::Value;
 
 use super::{CONFIGURED, Compiler, kind_of, route_id};
+use crate::routing::Reference;
 use crate::store::model::{ConfigKey, Spec};
 
 impl Compiler {
@@ -11,13 +12,13 @@ impl Compiler {
     pub(crate) fn references(&self, spec: &Spec) -> Vec<String> {
         let mut spec = spec.clone();
         let names = names_mut(&mut spec, &self.file.registry);
-        names.map(std::mem::take).collect()
+        names.map(|(_, name)| std::mem::take(name)).collect()
     }
 
     /// The specification with the names that the other nodes know, while a rename is not active.
     pub(crate) fn with_active_names(&self, spec: &Spec) -> Spec {
         let mut spec = spec.clone();
-        for name in names_mut(&mut spec, &self.file.registry) {
+        for (_, name) in names_mut(&mut spec, &self.file.registry) {
             if let Some(active) = self.renames.active_name(name) {
                 active.clone_into(name);
             }
@@ -26,10 +27,21 @@ impl Compiler {
     }
 
     /// The specification with the new names of the sinks that the file has renamed, if it uses any.
-    pub(crate) fn follow_renames(&self, key: &ConfigKey, spec: &Spec) -> Option<Spec> {
+    pub(crate) fn follow_renames(
+        &self,
+        key: &ConfigKey,
+        spec: &Spec,
+        changed_at: i64,
+    ) -> Option<Spec> {
         let (mut followed, route) = (spec.clone(), route_id(key));
-        for name in names_mut(&mut followed, &self.file.registry) {
-            if let Some(new) = self.renames.follow(&route, name) {
+        for (position, name) in names_mut(&mut followed, &self.file.registry) {
+            let reference = Reference {
+                route: &route,
+                changed_at,
+                position,
+                name,
+            };
+            if let Some(new) = self.renames.follow(reference) {
                 *name = new;
             }
         }
@@ -37,20 +49,25 @@ impl Compiler {
     }
 }
 
+/// The references, each with its position among the entries.
 fn names_mut<'a>(
     spec: &'a mut Spec,
     registry: &'a Registry,
-) -> impl Iterator<Item = &'a mut String> {
+) -> impl Iterator<Item = (usize, &'a mut String)> {
     let entries = spec.get_mut("sinks").and_then(Value::as_array_mut);
-    entries.into_iter().flatten().filter_map(|entry| {
-        let name = match entry {
-            Value::Object(table) if kind_of(table, registry)? != CONFIGURED => return None,
-            Value::Object(table) => table.get_mut("name")?,
-            name => name,
-        };
-        match name {
-            Value::String(name) => Some(name),
-            _ => None,
-        }
-    })
+    entries
+        .into_iter()
+        .flatten()
+        .enumerate()
+        .filter_map(|(position, entry)| {
+            let name = match entry {
+                Value::Object(table) if kind_of(table, registry)? != CONFIGURED => return None,
+                Value::Object(table) => table.get_mut("name")?,
+                name => name,
+            };
+            match name {
+                Value::String(name) => Some((position, name)),
+                _ => None,
+            }
+        })
 }

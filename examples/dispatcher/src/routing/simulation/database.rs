@@ -327,7 +327,12 @@ impl Database {
     pub(super) fn end_tenant(&mut self, tenant: Name) {
         self.epoch.number += 1;
         let (last_hook, at) = (self.envelopes.len() as i64, self.now());
-        let (epoch, value) = (self.epoch.number, Ending { last_hook, at });
+        let epoch = self.epoch.number;
+        let value = Ending {
+            last_hook,
+            at,
+            epoch,
+        };
         self.endings.insert(tenant, Written { epoch, value });
         self.history.deletions.push(Deletion {
             tenant,

@@ -15,7 +15,7 @@ use super::history::{Load, Span};
 use super::model::{Entry, File, Hook, Name, Routes, Tenant, Time};
 use super::world::{PausedClock, World, millis, pause};
 use crate::routing::{
-    self, Change, Renames, Revision, Role, Router, Selection, lock, reused_names,
+    self, Change, Reference, Renames, Revision, Role, Router, Selection, lock, reused_names,
 };
 use crate::store_error::{Result, StoreError};
 
@@ -192,9 +192,14 @@ impl Node {
         };
         let (mut sinks, route) = (spec.sinks.clone(), RouteId::Tenant(tenant.into()));
         let renames = Renames::new(&self.db.routing, &config.sinks);
-        for entry in sinks.iter_mut().flatten() {
+        for (position, entry) in sinks.iter_mut().flatten().enumerate() {
             if let Entry::Configured(name) = entry
-                && let Some(new) = renames.follow(&route, name)
+                && let Some(new) = renames.follow(Reference {
+                    route: &route,
+                    changed_at: spec.revision,
+                    position,
+                    name,
+                })
             {
                 *name = new;
             }

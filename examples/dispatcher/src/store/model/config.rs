@@ -62,6 +62,29 @@ pub(crate) struct ConfigChanges {
     pub(crate) is_snapshot: bool,
     /// May include a spec that was only encrypted again.
     pub(crate) entries: BTreeMap<ConfigKey, Stored>,
+    /// The revision of each entry's last change, as far as the log goes back.
+    pub(crate) changed_at: BTreeMap<ConfigKey, i64>,
+}
+
+/// One of the entries of [`ConfigChanges`].
+#[derive(Clone, Debug)]
+pub(crate) struct ConfigRow {
+    pub(crate) key: ConfigKey,
+    pub(crate) stored: Stored,
+    /// Zero if the log does not go back that far.
+    pub(crate) changed_at: i64,
+}
+
+impl ConfigChanges {
+    pub(crate) fn into_rows(self) -> impl Iterator<Item = ConfigRow> {
+        self.entries
+            .into_iter()
+            .map(move |(key, stored)| ConfigRow {
+                changed_at: self.changed_at.get(&key).copied().unwrap_or(0),
+                key,
+                stored,
+            })
+    }
 }
 
 /// The precondition of a write.

@@ -9,7 +9,7 @@ use dispatch_api::dispatch::{End, Ended, Tries, UNROUTED};
 use dispatch_api::message::EnvelopeId;
 use serde::Serialize;
 
-use crate::routing::{Delivery, Key, LedgerEntry, Outcome, SinkId, Target};
+use crate::routing::{Delivery, Key, LedgerEntry, Outcome, RouterState, Target};
 use crate::store::figures::Failure;
 use crate::store::request;
 
@@ -73,12 +73,15 @@ pub(in crate::store) struct Transition {
 }
 
 impl Transition {
-    pub(in crate::store) fn new(ended: &Ended<Key>, sink: SinkId) -> Self {
+    pub(in crate::store) fn new(ended: &Ended<Key>, routing: &RouterState) -> Self {
         let delivery = &ended.delivery;
+        let sink = routing.sink_of(delivery);
+        // Only a caller of `Outbox::settle` other than the dispatcher moves a delivery itself.
+        let ids = |names: &[Arc<str>]| Vec::from_iter(names.iter().map(|name| routing.id(name)));
         let failure = |error| Some(Failure::new(delivery.envelope.id(), error));
         let tenant = delivery.envelope.tenant_id().unwrap_or_default();
         let successors = match &ended.end {
-            End::Moved(sinks, _) => Some(sinks.clone()),
+            End::Moved(sinks, _) => Some(ids(sinks)),
             _ => ended.is_filtered.then(Vec::new),
         };
         let successors = successors.filter(|_| *sink != *UNROUTED);
@@ -121,7 +124,7 @@ impl Transition {
             End::Moved(sinks, error) => Self {
                 state: DeliveryState::Dead,
                 failure: failure(error),
-                moved_to: sinks.iter().cloned().map(Target::routed).collect(),
+                moved_to: ids(sinks).into_iter().map(Target::routed).collect(),
                 ..released
             },
         }

@@ -13,7 +13,7 @@ pub(crate) use self::activity::{
     BreakerId, Eviction, MaintenanceFailure, Outage, OverQuota, Period, Rejection, Rejections,
     Series,
 };
-pub(crate) use self::config::{ConfigChanges, ConfigKey, Expect, Feature, Spec, Stored};
+pub(crate) use self::config::{ConfigChanges, ConfigKey, ConfigRow, Expect, Feature, Spec, Stored};
 pub(crate) use self::delivery::DeliveryState;
 pub(super) use self::delivery::{BLOCKED, MAX_FAILURES, Transition, corrupt};
 pub use self::hook::{Kept, NewHook};

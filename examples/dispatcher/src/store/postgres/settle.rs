@@ -195,9 +195,7 @@ impl Postgres {
         ended: &[Ended<Key>],
     ) -> std::result::Result<(), OutboxError> {
         let routing = &self.0.routing;
-        let transitions = ended
-            .iter()
-            .map(|ended| Transition::new(ended, routing.sink_of(&ended.delivery)));
+        let transitions = ended.iter().map(|ended| Transition::new(ended, routing));
         let applied = self.apply(&Vec::from_iter(transitions)).await;
         applied.inspect_err(|_| self.state().reconciliation = Reconciliation::Required)?;
         routing.settled(ended);

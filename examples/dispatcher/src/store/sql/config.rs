@@ -26,10 +26,9 @@ const CHANGES: &str = "
     FROM config_log l
     WHERE revision >= $1 AND EXISTS(SELECT 1 FROM config_log WHERE revision = $1 AND nonce = $2)";
 
-/// The last revision, and every spec.
+/// The whole log, and every spec.
 const SNAPSHOT: &str = "
     SELECT revision, nonce, tenant, name, NULL AS spec FROM config_log
-    WHERE revision = (SELECT max(revision) FROM config_log)
     UNION ALL SELECT 0, 0, tenant, NULL, spec FROM tenants
     UNION ALL SELECT 0, 0, tenant, name, spec FROM sources";
 
@@ -43,6 +42,7 @@ impl<D: Database> Configuration for D {
             rows = self.read(Statement::new(SNAPSHOT, Vec::new())).await?;
         }
         let (mut revision, mut entries) = (Revision::default(), BTreeMap::new());
+        let mut changed_at = BTreeMap::new();
         for row in &rows {
             let (number, nonce) = (row.get("revision")?, row.get("nonce")?);
             if number > revision.number {
@@ -52,9 +52,12 @@ impl<D: Database> Configuration for D {
                 true => number == 0,
                 false => number > since.number,
             };
+            let key = decode_key(row)?;
+            let last = changed_at.entry(key.clone()).or_insert(number);
+            *last = number.max(*last);
             if is_entry {
                 entries
-                    .entry(decode_key(row)?)
+                    .entry(key)
                     .or_insert_with_key(|key| decode_spec(self, key, row));
             }
         }
@@ -69,6 +72,7 @@ impl<D: Database> Configuration for D {
             revision,
             is_snapshot,
             entries,
+            changed_at,
         })
     }
 

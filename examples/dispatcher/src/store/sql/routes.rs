@@ -32,7 +32,7 @@ const CHANGES: &str = "
     UNION ALL SELECT 'author', '', '', author, 0 FROM route_log WHERE epoch = (SELECT max(epoch) FROM route_log)
     UNION ALL SELECT kind, id, route, 0, 0 FROM routes WHERE epoch > (SELECT epoch FROM since)
     UNION ALL SELECT 'name', id, name, 0, 0 FROM sink_names WHERE epoch > (SELECT epoch FROM since)
-    UNION ALL SELECT 'ending', tenant, '', last_hook, at FROM ended_tenants WHERE epoch > (SELECT epoch FROM since)";
+    UNION ALL SELECT 'ending', tenant, CAST(epoch AS text), last_hook, at FROM ended_tenants WHERE epoch > (SELECT epoch FROM since)";
 
 #[async_trait]
 impl<D: Database> RouteRecords for D {
@@ -61,6 +61,7 @@ impl<D: Database> RouteRecords for D {
                     let ending = Ending {
                         last_hook: number,
                         at: other,
+                        epoch: row.get::<String>("value")?.parse().unwrap_or(i64::MAX),
                     };
                     changes.endings.push((row.get("id")?, ending));
                 }

@@ -370,9 +370,7 @@ impl Outbox for Sqlite {
 
     async fn settle(&self, ended: &[Ended<Key>]) -> Result<(), OutboxError> {
         let routing = &self.shared.routing;
-        let changes = ended
-            .iter()
-            .map(|ended| Transition::new(ended, routing.sink_of(&ended.delivery)));
+        let changes = ended.iter().map(|ended| Transition::new(ended, routing));
         self.apply(changes.collect()).await?;
         routing.settled(ended);
         Ok(())
