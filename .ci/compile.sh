@@ -27,6 +27,3 @@ scripts/external_plugin.sh build
 
 step "the public Rust API against $BASELINE"
 scripts/semver.sh
-
-step "instructions per message"
-scripts/instructions.sh

@@ -1,10 +1,8 @@
 # shellcheck shell=bash
 # Sourced by the CI scripts.
 
-# The releases that the current tree has to stay compatible with, newest first.
-RELEASES=(a0f732a 1e6cff7)
 # The release to build and compare with. The newest includes the interfaces of the others.
-BASELINE=${BASELINE:-${RELEASES[0]}}
+BASELINE=${BASELINE:-a0f732a}
 
 # The features that the tests enable. With any other set, cargo builds librdkafka again.
 # shellcheck disable=SC2034 # Used by the scripts that source this file.

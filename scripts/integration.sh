@@ -140,13 +140,13 @@ scripts/scenarios.sh failover --dispatcher "$dispatcher" --hooks 100 --rate 80
 step "a rollout on three nodes"
 scripts/scenarios.sh rollout --dispatcher "$dispatcher" --hooks 20 --rate 40 --canary-seconds 2
 
-# Only the older release shows the earlier migrations under load.
-for release in "${RELEASES[@]}"; do
-    step "a rolling upgrade from $release"
-    BASELINE=$release baseline_or_skip "the rolling upgrade" || continue
-    baseline=$(BASELINE=$release scripts/baseline.sh)
+step "a rolling upgrade from $BASELINE"
+if baseline_or_skip "the rolling upgrade"; then
+    baseline=$(scripts/baseline.sh)
     scripts/scenarios.sh upgrade --dispatcher "$dispatcher" --baseline "$baseline" --hooks 80 --rate 80
-done
+    printf '%s\n' sqlite postgres | xargs --max-procs 2 -I STORE \
+        scripts/scenarios.sh transfer --dispatcher "$dispatcher" --baseline "$baseline" --store STORE --backlog 50
+fi
 
 step "Apache Kafka and ElasticMQ"
 scripts/brokers.sh

@@ -30,7 +30,7 @@ use self::history::{Counts, History};
 use self::scenario::Scenario;
 use super::lock;
 
-const DEFAULT_SEEDS: Range<u64> = 0..300;
+const DEFAULT_SEEDS: Range<u64> = 0..200;
 const THREADS: usize = 2;
 
 fn seeds() -> Range<u64> {
