@@ -60,8 +60,8 @@ pub(crate) use self::report::Rollout;
 pub(crate) use self::route::{Route, SinkId};
 pub(crate) use self::router::{Change, File, Placed, Router};
 pub(crate) use self::store::{
-    Author, Commit, Ending, Epoch, OpenTransfer, PAGE, Revision, RouteChanges, RouteRecords,
-    RouteStore, Scope, Transfer,
+    Author, Commit, Ending, Epoch, Holdings, OpenTransfer, PAGE, Revision, RouteChanges,
+    RouteRecords, RouteStore, Scope, Transfer,
 };
 use self::table::CATALOG;
 use self::trial::Trial;

@@ -14,7 +14,7 @@ use super::delivery::{Delivery, Outcome};
 use super::plan::Plan;
 use super::route::SinkId;
 use super::router::{Change, Router};
-use super::store::{PAGE, Scope};
+use super::store::{Holdings, PAGE, Scope};
 use super::table::{Overlay, Routes as _};
 use super::view::{Staged, View};
 use crate::store_error::Result;
@@ -78,11 +78,14 @@ impl Router<'_> {
         let Some((preview, scopes)) = Preview::new(&self.state.view(), staged) else {
             return Ok(Vec::new());
         };
-        let (mut moves, with_dead) = (Vec::new(), self.db.sinks_with_dead_letters().await?);
+        let sinks = scopes.iter().map(|scope| Arc::clone(&scope.sink));
+        let holdings = self.db.holdings(sinks.collect()).await?;
+        let mut moves = Vec::new();
         for scope in &scopes {
-            if scope.tenant.is_none() || !scopes.contains(&Scope::sink(&scope.sink)) {
-                let has_dead = with_dead.contains(&scope.sink);
-                moves.extend(self.moves_from(&preview, scope, has_dead).await?);
+            if let Some(holdings) = holdings.get(&scope.sink)
+                && (scope.tenant.is_none() || !scopes.contains(&Scope::sink(&scope.sink)))
+            {
+                moves.extend(self.moves_from(&preview, scope, *holdings).await?);
             }
         }
         Ok(moves)
@@ -92,10 +95,16 @@ impl Router<'_> {
         self,
         preview: &Preview,
         scope: &Scope,
-        has_dead: bool,
+        holdings: Holdings,
     ) -> Result<Vec<BacklogMove>> {
         let (mut moves, mut truncated) = (BTreeMap::new(), false);
-        for is_dead in [false].into_iter().chain(has_dead.then_some(true)) {
+        // Reading the dead letters of a sink costs in proportion to those of all sinks.
+        let (pending, dead) = (holdings.pending > 0, holdings.dead > 0);
+        for is_dead in pending
+            .then_some(false)
+            .into_iter()
+            .chain(dead.then_some(true))
+        {
             let (mut cursor, mut examined) = (None, 0);
             while examined == 0 || cursor.is_some() && examined < MAX_EXAMINED {
                 let page = match is_dead {

@@ -89,6 +89,13 @@ pub(crate) struct OpenTransfer {
     pub(crate) transfer: Transfer,
 }
 
+/// The numbers of a sink's deliveries.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Holdings {
+    pub(crate) pending: i64,
+    pub(crate) dead: i64,
+}
+
 /// The end of a tenant that was deleted through the admin API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ending {
@@ -190,8 +197,8 @@ pub(crate) trait RouteRecords {
     /// The same for dead letters.
     async fn dead_before(&self, scope: &Scope, before: Option<&Cursor>) -> Result<Vec<Delivery>>;
 
-    /// Reading the dead letters of a sink costs in proportion to those of all sinks.
-    async fn sinks_with_dead_letters(&self) -> Result<HashSet<SinkId>>;
+    /// What these sinks hold now, from counters. One that holds nothing may be missing.
+    async fn holdings(&self, sinks: Vec<SinkId>) -> Result<HashMap<SinkId, Holdings>>;
 
     /// How many deliveries of this source are pending in these lanes.
     async fn count_pending(&self, scope: &Scope, source: &str) -> Result<i64>;

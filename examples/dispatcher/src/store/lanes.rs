@@ -8,7 +8,7 @@ use std::sync::Arc;
 use dispatch_api::Envelope;
 
 use super::figures::{Figures, LastError, LastHour, Overview, SinkState, Tally};
-use crate::routing::{Gate, Scope};
+use crate::routing::{Gate, Holdings, Scope};
 
 /// The most deliveries that a lane hands out before the next lane's turn.
 pub(super) const LONGEST_TURN: usize = 64;
@@ -230,13 +230,12 @@ impl Lanes {
         failing.map(|(name, _)| &**name)
     }
 
-    /// The sinks that have dead letters.
-    pub(super) fn with_dead_letters(&self) -> impl Iterator<Item = &Arc<str>> {
-        let sinks = self
-            .sinks
-            .iter()
-            .filter(|(_, sink)| sink.figures.counts.dead > 0);
-        sinks.map(|(id, _)| id)
+    pub(super) fn holdings(&self, sink: &str) -> Option<Holdings> {
+        let counts = self.sinks.get(sink)?.figures.counts;
+        Some(Holdings {
+            pending: counts.pending,
+            dead: counts.dead,
+        })
     }
 
     /// Forgets where deliveries are pending.

@@ -13,8 +13,8 @@ use super::history::NodeId;
 use super::model::Time;
 use super::world::{World, millis, pause};
 use crate::routing::{
-    Commit, Cursor, Delivery, Epoch, History, OpenTransfer, Outcome, PAGE, Peer, Peers, Presence,
-    Revision, RouteChanges, RouteRecords, RouteStore, RouterState, Scope, SinkId, lock,
+    Commit, Cursor, Delivery, Epoch, History, Holdings, OpenTransfer, Outcome, PAGE, Peer, Peers,
+    Presence, Revision, RouteChanges, RouteRecords, RouteStore, RouterState, Scope, SinkId, lock,
 };
 use crate::store_error::{Result, StoreError};
 
@@ -244,9 +244,18 @@ impl RouteRecords for Connection {
         self.query(|db| page(db, &db.dead, scope, before)).await
     }
 
-    async fn sinks_with_dead_letters(&self) -> Result<HashSet<SinkId>> {
-        self.query(|db| db.dead.keys().map(|(_, sink)| Arc::clone(sink)).collect())
-            .await
+    async fn holdings(&self, _: Vec<SinkId>) -> Result<HashMap<SinkId, Holdings>> {
+        self.query(|db| {
+            let mut all = HashMap::<SinkId, Holdings>::new();
+            for (_, sink) in db.pending.keys() {
+                all.entry(Arc::clone(sink)).or_default().pending += 1;
+            }
+            for (_, sink) in db.dead.keys() {
+                all.entry(Arc::clone(sink)).or_default().dead += 1;
+            }
+            all
+        })
+        .await
     }
 
     async fn count_pending(&self, scope: &Scope, source: &str) -> Result<i64> {

@@ -1,6 +1,6 @@
 //! The store interface, implemented for PostgreSQL.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 
 use async_trait::async_trait;
 use dispatch_api::dispatch::Dispatcher;
@@ -13,7 +13,7 @@ use super::Postgres;
 use super::connect::{Parameter, portable};
 use super::query::{LONG_QUERY_TIMEOUT, QUERY_TIMEOUT};
 use super::state::Fault;
-use crate::routing::{Router, RouterState, SinkId, Target};
+use crate::routing::{Holdings, Router, RouterState, SinkId, Target};
 use crate::store::Store;
 use crate::store::backend::{Backend, Cluster};
 use crate::store::figures::Counts;
@@ -138,6 +138,7 @@ impl Database for Postgres {
     const RECENT_ACTIVITY: Option<&str> =
         Some("SELECT minute, accepted, 0, delivered, 0, died FROM tallies");
     const LAST_HOOK: &str = "next_hook()";
+    const EXACT_TIME: &str = "least(now_ms(), $2)";
     const EXCLUDE_BACKLOG_COUNTS: &str =
         "SELECT 1 FROM pg_advisory_xact_lock(hashtext('dispatch'), hashtext('backlog'))";
 
@@ -154,12 +155,19 @@ impl Database for Postgres {
     }
 
     /// The node's own counts may be a second old.
-    async fn sinks_with_dead(&self) -> Result<HashSet<SinkId>> {
-        let sql = "SELECT sink FROM tallies WHERE dead <> 0 GROUP BY sink HAVING sum(dead) > 0";
-        let rows = self.query(sql, &[]).await?;
-        rows.iter()
-            .map(|row| Ok(row.try_get::<_, &str>("sink")?.into()))
-            .collect()
+    async fn count_by_sink(&self, sinks: Vec<SinkId>) -> Result<HashMap<SinkId, Holdings>> {
+        let sql = "SELECT sink, sum(pending)::bigint AS pending, sum(dead)::bigint AS dead
+                   FROM tallies WHERE sink = ANY($1) GROUP BY sink";
+        let sinks = Vec::from_iter(sinks.iter().map(|sink| &**sink));
+        let mut counts = HashMap::new();
+        for row in self.query(sql, &[&sinks]).await? {
+            let holdings = Holdings {
+                pending: row.try_get("pending")?,
+                dead: row.try_get("dead")?,
+            };
+            counts.insert(row.try_get::<_, &str>("sink")?.into(), holdings);
+        }
+        Ok(counts)
     }
 
     fn recorder(&self) -> &Recorder {

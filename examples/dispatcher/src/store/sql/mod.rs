@@ -17,7 +17,7 @@ mod row;
 mod search;
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -32,7 +32,7 @@ use super::lanes::Lanes;
 use super::model::DeliveryState::{self, Pending};
 use super::model::{Feature, Result};
 use super::secrets::SecretsKeys;
-use crate::routing::{RouterState, SinkId};
+use crate::routing::{Holdings, RouterState, SinkId};
 
 /// The most deliveries that one bulk operation changes.
 const MAX_BULK: usize = 10_000;
@@ -61,6 +61,8 @@ pub(super) trait Database: Send + Sync {
     /// An expression for a sequence number that no stored hook or dedupe key exceeds, and every later
     /// hook does.
     const LAST_HOOK: &str;
+    /// An expression for the node's time `$2`, without any lead over the database's clock.
+    const EXACT_TIME: &str;
     /// Keeps other transactions from changing `backlog_bytes`.
     const EXCLUDE_BACKLOG_COUNTS: &str;
 
@@ -75,8 +77,8 @@ pub(super) trait Database: Send + Sync {
         json.to_owned()
     }
 
-    /// The sinks that have dead letters now.
-    async fn sinks_with_dead(&self) -> Result<HashSet<SinkId>>;
+    /// See [`RouteRecords::holdings`](crate::routing::RouteRecords::holdings).
+    async fn count_by_sink(&self, sinks: Vec<SinkId>) -> Result<HashMap<SinkId, Holdings>>;
 
     fn recorder(&self) -> &Recorder;
 

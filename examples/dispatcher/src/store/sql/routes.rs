@@ -11,8 +11,8 @@ use dispatch_api::routes::RouteId;
 use super::queues::{end_backoffs, set_paused};
 use super::{Database, Row, Statement, Update, Value, count, encryption, list, values, with_rows};
 use crate::routing::{
-    Author, Commit, Cursor, Delivery, Ending, Epoch, History, Key, OpenTransfer, Origin, PAGE,
-    Revision, Route, RouteChanges, RouteRecords, Scope, SinkId, Transfer,
+    Author, Commit, Cursor, Delivery, Ending, Epoch, History, Holdings, Key, OpenTransfer, Origin,
+    PAGE, Revision, Route, RouteChanges, RouteRecords, Scope, SinkId, Transfer,
 };
 use crate::store::backend::Queues as _;
 use crate::store::model::DeliveryState::{self, Dead, Pending};
@@ -247,8 +247,8 @@ impl<D: Database> RouteRecords for D {
         page(self, Dead, range, "due DESC, hook DESC", values).await
     }
 
-    async fn sinks_with_dead_letters(&self) -> Result<HashSet<SinkId>> {
-        self.sinks_with_dead().await
+    async fn holdings(&self, sinks: Vec<SinkId>) -> Result<HashMap<SinkId, Holdings>> {
+        self.count_by_sink(sinks).await
     }
 
     async fn count_pending(&self, scope: &Scope, source: &str) -> Result<i64> {
@@ -342,9 +342,10 @@ pub(super) fn end_tenant<D: Database>(db: &D, tenant: &str) -> Vec<Statement> {
          VALUES(coalesce((SELECT epoch {latest}), 0) + 1, $1, coalesce((SELECT author {latest}), 0))"
     );
     let end = format!(
-        "INSERT INTO ended_tenants AS e(tenant, last_hook, at, epoch) VALUES($1, {}, $2, (SELECT epoch {latest}))
+        "INSERT INTO ended_tenants AS e(tenant, last_hook, at, epoch) VALUES($1, {}, {}, (SELECT epoch {latest}))
          ON CONFLICT(tenant) DO UPDATE SET last_hook = {}(e.last_hook, excluded.last_hook), at = excluded.at, epoch = excluded.epoch",
         D::LAST_HOOK,
+        D::EXACT_TIME,
         D::GREATEST,
     );
     let reset = "DELETE FROM backlog_bytes WHERE coalesce(nullif(tenant, ''), 'default') = $1";

@@ -1,30 +1,24 @@
 //! The store interface, implemented for SQLite.
 
-use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
+use std::collections::HashMap;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::message::EnvelopeId;
-use tokio::time::Instant;
 
 use super::disk::DiskFault;
 use super::statements::{execute, run};
 use super::writer::{Command, Writer};
-use super::{MOST_QUEUED, Sqlite, dedupe, open, retention};
-use crate::routing::{Router, RouterState, SinkId, Target};
+use super::{MOST_QUEUED, Sqlite, dedupe, retention};
+use crate::routing::{Holdings, Router, RouterState, SinkId, Target};
 use crate::store::backend::{Backend, Cluster};
 use crate::store::figures::Counts;
 use crate::store::lanes::Lanes;
 use crate::store::model::{
     Erased, Feature, Kept, NewHook, QuarantineLimits, Quarantined, QuarantinedRequest, Result,
-    StoreError,
 };
 use crate::store::secrets::SecretsKeys;
 use crate::store::sql::{self, Database, Recorder, Row, SearchState, Statement, Update};
-
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[async_trait]
 impl Backend for Sqlite {
@@ -131,6 +125,7 @@ impl Database for Sqlite {
     const GREATEST: &str = "max";
     const RECENT_ACTIVITY: Option<&str> = None;
     const LAST_HOOK: &str = "max(coalesce((SELECT max(seq) FROM hooks), 0), coalesce((SELECT max(seq) FROM dedupe_keys), 0))";
+    const EXACT_TIME: &str = "$2";
     const EXCLUDE_BACKLOG_COUNTS: &str = "SELECT 1";
 
     fn contains(column: &str) -> String {
@@ -141,9 +136,12 @@ impl Database for Sqlite {
         &self.shared.routing
     }
 
-    async fn sinks_with_dead(&self) -> Result<HashSet<SinkId>> {
-        self.lanes(|lanes| lanes.with_dead_letters().cloned().collect())
-            .await
+    async fn count_by_sink(&self, sinks: Vec<SinkId>) -> Result<HashMap<SinkId, Holdings>> {
+        self.lanes(|lanes| {
+            let known = |sink: SinkId| lanes.holdings(&sink).map(|holdings| (sink, holdings));
+            sinks.into_iter().filter_map(known).collect()
+        })
+        .await
     }
 
     fn recorder(&self) -> &Recorder {
@@ -172,23 +170,9 @@ impl Database for Sqlite {
     }
 
     async fn read(&self, statement: Statement) -> Result<Vec<Row>> {
-        let Some(path) = self.shared.path.clone() else {
-            return self.call(move |writer| run(&writer.db, &statement)).await;
-        };
-        let reader = Arc::clone(&self.shared.readers).read_owned().await;
-        let reading = tokio::task::spawn_blocking(move || {
-            let _reader = reader;
-            let mut db = open::read_only(&path)?;
-            let start = Instant::now();
-            db.progress_handler(10_000, Some(move || start.elapsed() > READ_TIMEOUT))?;
-            run(&db, &statement)
-        });
-        match reading.await {
-            Ok(Err(_)) if self.shared.path.as_ref().is_some_and(|path| !path.exists()) => Err(
-                StoreError::Unavailable(DiskFault::NoFile.to_string().into()),
-            ),
-            Ok(read) => read.map_err(|error| StoreError::from(&error)),
-            Err(_) => Err(StoreError::Unavailable("the query was aborted".into())),
+        match &self.shared.path {
+            Some(path) => self.shared.readers.read(path, statement).await,
+            None => self.call(move |writer| run(&writer.db, &statement)).await,
         }
     }
 

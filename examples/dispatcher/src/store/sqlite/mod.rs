@@ -12,6 +12,7 @@ mod maintenance;
 mod mirror;
 mod open;
 mod path;
+mod readers;
 mod retention;
 mod rewrite;
 mod settle;
@@ -27,7 +28,7 @@ use std::time::Duration;
 use dispatch_api::dispatch::{Claim, DueDelivery, Ended, Outbox, OutboxError};
 use dispatch_api::plugin::HostServices;
 use rusqlite::{OptionalExtension as _, params};
-use tokio::sync::{Notify, RwLock, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use self::disk::{Disk, DiskFault};
@@ -36,6 +37,7 @@ use self::maintenance::Maintenance;
 use self::open::FileError;
 pub(super) use self::path::parse_path;
 pub(crate) use self::path::warn_about_path;
+use self::readers::Readers;
 use self::statements::execute;
 use self::writer::{Command, Effects, Writer, Writing};
 use super::backlog::BacklogSizes;
@@ -109,8 +111,7 @@ struct Shared {
     is_failing: AtomicBool,
     /// The database file; none in memory.
     path: Option<PathBuf>,
-    /// Shared by the read connections, and exclusive while the file may be replaced.
-    readers: Arc<RwLock<()>>,
+    readers: Arc<Readers>,
     /// When the last successful rewrite started. Locked during a rewrite.
     last_rewrite: tokio::sync::Mutex<Option<Instant>>,
 }

@@ -94,7 +94,7 @@ impl Sqlite {
 
         let (mut step, mut in_use_since) = (FIRST_STEP, None);
         loop {
-            let readers = Arc::clone(&self.shared.readers).write_owned().await;
+            let readers = self.shared.readers.exclude().await;
             let replaced = self.on_writer(path, move |writer, path| {
                 let _readers = readers;
                 match mirror::catch_up(&writer.db, &copy_of(path), Instant::now() + step)? {

@@ -243,12 +243,13 @@ impl Writer {
                     }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => return,
+                Err(RecvTimeoutError::Disconnected) => return self.shared.readers.close_idle(),
             }
         }
     }
 
     fn close(self) -> Result<(), StoreError> {
+        self.shared.readers.close_idle();
         if let Some(path) = &self.shared.path {
             // The next start tries again.
             let _ = open::remove_copy(path);
