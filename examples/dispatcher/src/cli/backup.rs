@@ -77,6 +77,9 @@ fn describe_change(key: &ConfigKey, change: Change) -> String {
         Change::Created => "created after the backup; it no longer exists",
         Change::Changed => "changed after the backup; its earlier definition applies again",
         Change::Deleted => "deleted after the backup; it exists again",
+        Change::Replaced => {
+            "deleted and created again after the backup; the deleted one exists again: delete the tenant before you create its successor"
+        }
         Change::Unknown => "possibly changed after the backup; its definition cannot be read",
     };
     match &key.source {

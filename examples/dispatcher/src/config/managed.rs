@@ -102,7 +102,8 @@ impl Compiler {
             problems.add("sinks", format!("expected at most {MAX_SINKS} sinks"));
         }
         problems.into_result(())?;
-        let compiled = self.compile(key, spec, &self.file.managed.for_requests);
+        let mut compiled = self.compile(key, spec, &self.file.managed.for_requests);
+        self.check_references(spec, &mut compiled.problems);
         if !compiled.problems.is_empty() {
             return Err(compiled.problems);
         }

@@ -293,6 +293,11 @@ impl Case<'_> {
     fn route_enqueued(&self) -> Decision {
         let (view, hook) = (self.judge.view, self.hook()?);
         let Delivery { source, tenant, .. } = self.delivery;
+        // A transaction that was open at the deletion gives its hooks their numbers afterwards.
+        let ending = view.active.ending(tenant);
+        if ending.is_some_and(|ending| hook.received_at() < ending.at) {
+            return Ok(Outcome::DeadLetter(tenant_deleted()));
+        }
         let is_lost = self.route.is_lost(tenant);
         let has_route = !self.route.sinks().is_empty() && !is_lost;
         let own = self.judge.own.resolve(source, tenant);

@@ -71,6 +71,21 @@ impl Renames {
         Some(active)
     }
 
+    /// Whether the active file gives this name to a sink that this node's file has renamed.
+    pub(crate) fn is_taken(&self, name: &str) -> bool {
+        self.pending.contains_key(name) && self.active_name(name).is_none()
+    }
+
+    /// Whether the active file lacks this sink of the node's file, under any name.
+    pub(crate) fn is_new(&self, name: &str) -> bool {
+        let view = self.state.view();
+        let active = view.active.table.source(CATALOG);
+        active.exists()
+            && active
+                .named(self.active_name(name).unwrap_or(name))
+                .is_none()
+    }
+
     /// The file's name for the sink that a specification refers to, if it is another.
     pub(crate) fn follow(&self, reference: Reference<'_>) -> Option<String> {
         let view = self.state.view();

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::active::Active;
 use super::agreement::{Mandate, Presence, Role};
+use super::delivery::Delivery;
 use super::gate::Recall;
 use super::legacy::History;
 use super::lock;
@@ -302,12 +303,16 @@ impl Router<'_> {
         let Some(successor) = successor.as_ref().filter(|id| !paused.contains(*id)) else {
             return Ok(true);
         };
-        // A new tenant formally leaves the shared sinks, but has nothing paused there.
-        if !paused.contains(&from.sink)
-            || in_use.after.contains(&from.sink)
-                && self.db.pending_before(from, None).await?.is_empty()
-        {
+        if !paused.contains(&from.sink) {
             return Ok(true);
+        }
+        // A new tenant formally leaves the shared sinks, but has nothing paused there.
+        if in_use.after.contains(&from.sink) {
+            let has_ended = |it: &Delivery| self.state.has_ended(&it.tenant, it.key.hook);
+            let newest = self.db.pending_before(from, None).await?;
+            if newest.iter().all(has_ended) {
+                return Ok(true);
+            }
         }
         let sink = self.state.label(&from.sink);
         match (in_use.before.contains(successor), from.tenant.as_deref()) {

@@ -33,7 +33,7 @@ async fn changed_after_backup() -> Workplace {
         let path = format!("/v1/tenants/{tenant}/sinks");
         assert_eq!(api.ask(Method::PUT, &path, body).await.0, 200);
     };
-    for tenant in ["acme", "gone", "rewritten", "untouched"] {
+    for tenant in ["acme", "gone", "reused", "rewritten", "untouched"] {
         set(tenant, "old").await;
     }
     let backup = ["backup", "--store", "hooks.db", "copy.db"];
@@ -44,8 +44,10 @@ async fn changed_after_backup() -> Workplace {
     let verify = json!({"type": "token", "secret": CANARY});
     let source = json!({"name": "own", "verify": verify, "sinks": [{"kind": "log"}]});
     assert_eq!(api.post("/v1/tenants/acme/sources", source).await.0, 201);
-    let deleted = api.ask(Method::DELETE, "/v1/tenants/gone", Value::Null);
-    assert_eq!(deleted.await.0, 200);
+    for path in ["/v1/tenants/gone", "/v1/tenants/reused"] {
+        assert_eq!(api.ask(Method::DELETE, path, Value::Null).await.0, 200);
+    }
+    set("reused", "old").await;
     service.child.kill().await.unwrap();
     workplace
 }
@@ -76,6 +78,7 @@ async fn a_restore_requires_the_backups_key_and_lists_the_changes_that_it_undoes
             "source acme.own: created after the backup; it no longer exists",
             "tenant gone: deleted after the backup; it exists again",
             "tenant late: created after the backup; it no longer exists",
+            "tenant reused: deleted and created again after the backup; the deleted one exists again: delete the tenant before you create its successor",
         ]
     );
     has(&restored.stderr, "`dispatch.paused = true`");
@@ -101,5 +104,5 @@ async fn a_restore_needs_neither_the_keys_variable_nor_a_readable_store() {
     has(&restored.stderr, "could not compare");
     let service = Service::start(&workplace, &[]).await;
     let tenants = Api(&service, support::client()).get("/v1/tenants").await;
-    assert_eq!(tenants["entries"].as_array().unwrap().len(), 4);
+    assert_eq!(tenants["entries"].as_array().unwrap().len(), 5);
 }

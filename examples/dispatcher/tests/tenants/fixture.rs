@@ -18,7 +18,7 @@ pub(crate) struct Host {
     pub(crate) workplace: Workplace,
     pub(crate) sqs: SqsServer,
     pub(crate) client: Client,
-    store: String,
+    pub(crate) store: String,
 }
 
 impl Host {

@@ -1,9 +1,11 @@
 //! Stored references to the sinks of the file.
 
+use reqwest::Method;
 use serde_json::json;
 
 use crate::fixture::{ACME, Host};
-use crate::support::sqs_sink;
+use crate::support::service::Service;
+use crate::support::{postgres, sqs_sink};
 
 /// Renames the sink `from` of the source `shop`.
 fn rename(host: &Host, from: &str, to: &str) {
@@ -84,4 +86,33 @@ async fn a_reference_follows_a_rename_that_did_not_reach_its_specification() {
     assert_eq!(host.get(ACME).await["sinks"], json!(["renamed"]));
     host.send("acme/shop", "after").await;
     host.expect("main", &["before", "after"]).await;
+}
+
+#[tokio::test]
+async fn a_canary_rejects_an_ambiguous_reference_and_warns_of_one_that_others_lack() {
+    if postgres::server().is_none() {
+        return;
+    }
+    let mut host = Host::start("").await;
+    rename(&host, "main", "renamed");
+    add_sink(&host, "main", "other");
+    add_sink(&host, "added", "new");
+    let canary = Service::start(&host.workplace, &[]).await;
+    let _active = std::mem::replace(&mut host.service, canary);
+
+    let rejected = host
+        .call(Method::PUT, ACME, json!({"sinks": ["main"]}), 400)
+        .await;
+    assert!(
+        rejected.to_string().contains("finish the rollout"),
+        "{rejected}"
+    );
+    for (sink, warnings) in [("added", 1), ("renamed", 0)] {
+        let change = host.put_sinks(ACME, json!([sink])).await;
+        assert_eq!(
+            change["warnings"].as_array().unwrap().len(),
+            warnings,
+            "{change}"
+        );
+    }
 }

@@ -7,6 +7,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::fixture::{ACME, Host, with};
+use crate::support::postgres;
 use crate::support::service::until;
 
 const MARKER: &str = "marker-of-the-erased-tenant";
@@ -183,7 +184,26 @@ async fn a_new_tenant_does_not_inherit_hooks_that_arrived_after_the_deletion() {
 
     host.put_sinks(ACME, json!([host.sink("out", "new")])).await;
     host.wait_for("/v1/dlq", "total", json!(1)).await;
-    host.post("/v1/sinks/acme:out/resume").await;
     host.send("acme/shop", "for the new tenant").await;
+    host.expect("new", &["for the new tenant"]).await;
+}
+
+#[tokio::test]
+async fn a_new_tenant_does_not_inherit_hooks_of_a_transaction_that_outlasts_the_deletion() {
+    if postgres::server().is_none() {
+        return;
+    }
+    let host = Host::start("").await;
+    let enqueue = |body: &str| format!("SELECT dispatch.enqueue('shop', 'acme', '{body}')");
+    host.put_sinks(ACME, json!([host.sink("out", "old")])).await;
+    let application = postgres::connect(&host.store).await;
+    let begin = format!("BEGIN; {}", enqueue("for the deleted tenant"));
+    application.batch_execute(&begin).await.unwrap();
+    host.delete("/v1/tenants/acme", 200).await;
+    host.put_sinks(ACME, json!([host.sink("out", "new")])).await;
+    let commit = format!("{}; COMMIT", enqueue("for the new tenant"));
+    application.batch_execute(&commit).await.unwrap();
+
+    host.wait_for("/v1/dlq", "total", json!(1)).await;
     host.expect("new", &["for the new tenant"]).await;
 }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use reqwest::StatusCode;
 use tokio::time::{Instant, sleep};
 
-use super::api::Api;
+use super::api::{Api, Rejection};
 use super::names;
 use super::output::{Output, optional, variant};
 use crate::admin::types::{BlockedKeys, DeliveryFilter, SinkStatus};
@@ -48,12 +49,22 @@ pub(super) async fn resume(api: &Api, name: &str) -> Result<Output> {
         sleep(POLL_INTERVAL).await;
         match current().await {
             Ok(newer) => sink = newer,
+            Err(error) if is_not_found(&error) => {
+                sink.waiting = 0;
+                let note = "resumed; the sink is no longer configured, and its backlog has moved";
+                return Ok(table(&sink).with_notes([note]));
+            }
             Err(error) => {
                 let note = format!("resumed; cannot refresh the state: {error:#}");
                 return Ok(table(&sink).with_notes([note]));
             }
         }
     }
+}
+
+fn is_not_found(error: &anyhow::Error) -> bool {
+    let rejection = error.downcast_ref::<Rejection>();
+    rejection.is_some_and(|rejection| rejection.status == StatusCode::NOT_FOUND)
 }
 
 fn table(sink: &SinkStatus) -> Output {

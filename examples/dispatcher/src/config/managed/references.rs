@@ -1,6 +1,6 @@
 //! The references of a specification to the sinks of the file.
 
-use dispatch_api::plugin::Registry;
+use dispatch_api::plugin::{Problems, Registry};
 use serde_json::Value;
 
 use super::{CONFIGURED, Compiler, kind_of, route_id};
@@ -13,6 +13,22 @@ impl Compiler {
         let mut spec = spec.clone();
         let names = names_mut(&mut spec, &self.file.registry);
         names.map(|(_, name)| std::mem::take(name)).collect()
+    }
+
+    /// Checks that the other nodes can resolve a request's references during a rollout.
+    pub(super) fn check_references(&self, spec: &Spec, problems: &mut Problems) {
+        for (position, name) in names_mut(&mut spec.clone(), &self.file.registry) {
+            let path = format!("sinks[{position}]");
+            if self.renames.is_taken(name) {
+                let text =
+                    "the nodes' files give this name to different sinks; finish the rollout first";
+                problems.add(path, text);
+            } else if self.renames.is_new(name) {
+                let text = "the active file lacks this sink: nodes with that file cannot load this \
+                            definition, and this node cannot reload that file until it is changed";
+                problems.warn(path, text);
+            }
+        }
     }
 
     /// The specification with the names that the other nodes know, while a rename is not active.

@@ -14,6 +14,8 @@ pub(super) struct Definitions {
     pub(super) key_ids: Vec<String>,
     /// As stored, so possibly encrypted.
     specs: BTreeMap<ConfigKey, String>,
+    /// The epoch at which a tenant with each name last ended.
+    endings: BTreeMap<String, i64>,
 }
 
 /// What happened to a tenant or source after a backup was taken.
@@ -22,6 +24,8 @@ pub(crate) enum Change {
     Created,
     Changed,
     Deleted,
+    /// Its tenant was deleted, and another has taken the name.
+    Replaced,
     /// It was stored again, and one of its definitions cannot be decrypted.
     Unknown,
 }
@@ -53,7 +57,17 @@ impl Definitions {
                 specs.insert(ConfigKey { tenant, source }, row.get(2).unwrap_or_default());
             }
         }
-        Ok(Self { key_ids, specs })
+        let mut endings = BTreeMap::new();
+        if has("ended_tenants")? {
+            let mut select = db.prepare("SELECT tenant, epoch FROM ended_tenants")?;
+            let rows = select.query_map([], |row| Ok((row.get(0)?, row.get(1)?)))?;
+            endings = rows.collect::<rusqlite::Result<_>>()?;
+        }
+        Ok(Self {
+            key_ids,
+            specs,
+            endings,
+        })
     }
 
     /// The changes that lead from `backup` to these definitions, in order of tenant.
@@ -66,6 +80,9 @@ impl Definitions {
         let change = |key: &ConfigKey| match (backup.specs.get(key), self.specs.get(key)) {
             (None, _) => Some(Change::Created),
             (_, None) => Some(Change::Deleted),
+            _ if self.endings.get(&key.tenant) != backup.endings.get(&key.tenant) => {
+                Some(Change::Replaced)
+            }
             (Some(old), Some(new)) if old == new => None,
             (Some(old), Some(new)) => {
                 // Equal definitions have different ciphertexts.
