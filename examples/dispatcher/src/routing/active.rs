@@ -159,9 +159,7 @@ impl Active {
         }
         let Some(ending) = self.ending(tenant) else {
             // Earlier releases deleted tenants without ending them.
-            let members = route.members.iter().map(|sink| &sink.id);
-            let mut sinks = members.chain(route.formers.iter().map(|sink| &sink.id));
-            return sinks.any(|id| is_managed_by(id, tenant));
+            return route.history().any(|id| is_managed_by(id, tenant));
         };
         let mut routes = self.table.sources_of(tenant).chain([route]);
         routes.all(|route| !route.exists() && route.began < ending.epoch)

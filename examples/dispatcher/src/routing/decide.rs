@@ -378,11 +378,8 @@ impl Case<'_> {
 
     /// The successors of a trial lane's sink, if that became active and has been replaced since.
     fn successors_of_trial(&self, trial: Trial<'_>) -> Vec<SinkId> {
-        let lists = [self.route.source, self.route.tenant];
-        let members = lists.iter().flat_map(|list| &list.members);
-        let formers = lists.iter().flat_map(|list| &list.formers);
         let mut successors = Vec::new();
-        for id in members.map(|it| &it.id).chain(formers.map(|it| &it.id)) {
+        for id in self.route.history() {
             let lineage = self.route.lineage(id).unwrap_or_default();
             let name = self.judge.view.label(id);
             if trial.has_destination(lineage.destination.as_ref().unwrap_or(name)) {

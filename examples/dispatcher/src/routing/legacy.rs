@@ -70,12 +70,8 @@ impl History {
                 });
             }
         }
-        let mut names = BTreeMap::new();
-        for route in routes.values() {
-            let members = route.members.iter().map(|member| &member.id);
-            let ids = members.chain(route.formers.iter().map(|former| &former.id));
-            names.extend(ids.map(|id| (Arc::clone(id), Arc::clone(id))));
-        }
+        let ids = routes.values().flat_map(Route::history);
+        let names = BTreeMap::from_iter(ids.map(|id| (Arc::clone(id), Arc::clone(id))));
         if let Some(catalog) = catalog(&routes, &names, own) {
             routes.insert(catalog_id(), catalog);
         }

@@ -78,7 +78,7 @@ pub(crate) struct RouterState {
     /// Locked while the node reads or changes the active routes.
     work: tokio::sync::Mutex<sync::Work>,
     synchronized_at: Mutex<Option<Instant>>,
-    next_step: Mutex<Option<Instant>>,
+    steps: Mutex<work::Steps>,
     wake: Notify,
 }
 
@@ -123,8 +123,8 @@ impl RouterState {
         lock(&self.synchronized_at)
     }
 
-    fn next_step(&self) -> MutexGuard<'_, Option<Instant>> {
-        lock(&self.next_step)
+    fn steps(&self) -> MutexGuard<'_, work::Steps> {
+        lock(&self.steps)
     }
 
     /// Names the routes of the node before a dispatcher shows them. The highest role stays.
@@ -145,7 +145,7 @@ impl RouterState {
 
     /// Returns when routing needs another claim.
     pub(crate) async fn wait(&self) {
-        let next = *self.next_step();
+        let next = self.steps().next;
         tokio::select! {
             biased;
             () = self.wake.notified() => {}

@@ -25,8 +25,8 @@ pub(super) struct Plan {
     /// The sinks that are new or renamed.
     pub(super) names: BTreeMap<SinkId, Arc<str>>,
     pub(super) transfers: BTreeSet<Transfer>,
-    /// A backlog without a successor goes to any sink that lacks its hooks. If it is still moving,
-    /// these transfers keep a new ordered sink from overtaking it.
+    /// A backlog without a successor goes to any sink that lacks its hooks. While it is moving,
+    /// these transfers keep an ordered sink that is new, or has another filter, from overtaking it.
     pub(super) late_transfers: BTreeSet<Transfer>,
 }
 
@@ -161,18 +161,19 @@ impl Plan {
         for (source, tenant) in self.affected(active, id) {
             let lookup = tenant.unwrap_or_default();
             let before = active.table.resolve(source, lookup);
-            let Some(route) = routes.resolve(source, lookup).route() else {
-                continue;
+            let after = routes.resolve(source, lookup);
+            let may_lack_hooks = |sink: &&Member| {
+                let old = before.member(&sink.id);
+                sink.keeps_order && old.is_none_or(|old| old.filter != sink.filter)
             };
-            let is_new = |sink: &&Member| sink.keeps_order && before.member(&sink.id).is_none();
-            for sink in route.sinks().iter().filter(is_new) {
-                let orphans = route
-                    .formers
-                    .iter()
-                    .filter(|former| former.successors.all().next().is_none());
-                transfers.extend(orphans.map(|former| Transfer {
+            for sink in after.sinks().iter().filter(may_lack_hooks) {
+                let orphans = after.history().filter(|id| {
+                    let lineage = after.lineage(id).unwrap_or_default();
+                    lineage.successors.all().next().is_none()
+                });
+                transfers.extend(orphans.map(|orphan| Transfer {
                     from: Scope {
-                        sink: Arc::clone(&former.id),
+                        sink: Arc::clone(orphan),
                         tenant: tenant.map(Arc::from),
                     },
                     successor: Some(Arc::clone(&sink.id)),

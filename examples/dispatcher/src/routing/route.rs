@@ -206,6 +206,12 @@ impl Route {
         if self.is_in_use() { &self.members } else { &[] }
     }
 
+    /// Its members and former sinks.
+    pub(super) fn history(&self) -> impl Iterator<Item = &SinkId> {
+        let members = self.members.iter().map(|member| &member.id);
+        members.chain(self.formers.iter().map(|former| &former.id))
+    }
+
     pub(super) fn member(&self, id: &str) -> Option<&Member> {
         self.members.iter().find(|member| &*member.id == id)
     }

@@ -1,6 +1,6 @@
 //! What routing needs from a store.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -49,6 +49,12 @@ impl Scope {
             sink: Arc::clone(sink),
             tenant: Some(tenant.into()),
         }
+    }
+
+    pub(super) fn overlaps_any(&self, others: &BTreeSet<Self>) -> bool {
+        // All lanes of a sink sort before its single ones.
+        let first = others.range(Self::sink(&self.sink)..).next();
+        others.contains(self) || first.is_some_and(|first| self.overlaps(first))
     }
 
     pub(crate) fn overlaps(&self, other: &Self) -> bool {

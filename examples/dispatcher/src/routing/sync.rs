@@ -79,21 +79,22 @@ impl Router<'_> {
         };
         let next = staged.unwrap_or(&unchanged);
         let has_routes = staged.is_some() || self.state.view().serial != 0;
+        // A change leaves what can wait to the step that follows it.
+        let is_change = staged.is_some();
         if has_routes {
             // First, so that a node which stores other routes meanwhile waits for this one.
-            self.announce(work, next).await?;
+            self.announce(work, next, is_change).await?;
         }
-        let mut changes = self.load(work).await?;
+        let mut changes = self.load(work, is_change).await?;
         for attempt in 1.. {
             self.install(work, changes.take(), None);
             let commit = match has_routes {
                 true => self.propose(next).await?,
                 false => None,
             };
-            let Some(mut commit) = commit else { break };
-            commit.add_late_transfers(&work.transfers);
-            let is_stored = self.commit(commit).await?;
-            changes = self.load(work).await?;
+            let Some(commit) = commit else { break };
+            let is_stored = self.commit(commit, &work.transfers).await?;
+            changes = self.load(work, false).await?;
             if is_stored || self.state.view().peers.has_older() {
                 break;
             }
@@ -106,7 +107,7 @@ impl Router<'_> {
         *self.state.synchronized_at() = Some(Instant::now());
         self.note_differences();
         // The change is in effect, and the next synchronization repeats what fails here.
-        work.is_interrupted = has_routes && self.announce(work, next).await.is_err();
+        work.is_interrupted = has_routes && self.announce(work, next, is_change).await.is_err();
         Ok(())
     }
 
@@ -134,13 +135,21 @@ impl Router<'_> {
         *since = differs.then(|| since.unwrap_or_else(|| self.db.time()));
     }
 
-    async fn announce(self, work: &mut Work, staged: &Staged) -> Result<()> {
+    /// With `may_lag`, a new epoch alone is not published. Other nodes then wait for this one.
+    async fn announce(self, work: &mut Work, staged: &Staged, may_lag: bool) -> Result<()> {
         if !self.db.is_shared() {
             return Ok(());
         }
         let presence = self.presence(staged);
         let is_known = work.announced.as_ref().is_some_and(|(announced, at)| {
-            *announced == presence && at.elapsed() < HEARTBEAT_INTERVAL
+            let lagging = || Presence {
+                epoch: announced.epoch,
+                confirmed: announced.confirmed.filter(|_| presence.confirmed.is_some()),
+                ..presence.clone()
+            };
+            let may_lag = may_lag && announced.confirmed.is_some();
+            (*announced == presence || may_lag && *announced == lagging())
+                && at.elapsed() < HEARTBEAT_INTERVAL
         });
         if !is_known {
             work.announced = None;
@@ -167,8 +176,9 @@ impl Router<'_> {
     }
 
     /// Reads the other nodes, the transfers and the changes of the active routes. The lanes that
-    /// those changes hold or pause are closed when this returns.
-    async fn load(self, work: &mut Work) -> Result<Option<RouteChanges>> {
+    /// those changes hold or pause are closed when this returns. With `may_lag`, transfers that
+    /// another node has closed may stay.
+    async fn load(self, work: &mut Work, may_lag: bool) -> Result<Option<RouteChanges>> {
         let peers = self.db.peers().await?;
         let (known, had_older) = {
             let view = self.state.view();
@@ -181,7 +191,7 @@ impl Router<'_> {
             changes = changes.filter(|changes| changes.epoch != known);
         }
         // Nodes of an older version open transfers without a new epoch.
-        if changes.is_some() || is_first || had_older || !work.transfers.is_empty() {
+        if changes.is_some() || is_first || had_older || !may_lag && !work.transfers.is_empty() {
             let open = self.db.transfers().await?;
             if changes.is_some() {
                 self.db.load_pauses().await?;
@@ -227,14 +237,21 @@ impl Router<'_> {
                 });
         }
         if let Some(staged) = staged {
-            work.rebuilt.extend(view.rebuilt_sinks(staged));
+            let mut rebuilt = view.rebuilt_sinks(staged);
+            for (id, name) in changes.iter().flat_map(|changes| &changes.names) {
+                // A sink with a new id has no backoffs.
+                if view.active.name(id).is_none() {
+                    rebuilt.remove(name);
+                }
+            }
+            work.rebuilt.extend(rebuilt);
         }
         let ended = changes.iter().flat_map(|changes| &changes.endings);
         let recalls = Vec::from_iter(ended.map(|(tenant, _)| Recall::Tenant(Arc::clone(tenant))));
         view.update(changes, staged);
         drop(view);
         self.state.claims().recalls.extend(recalls);
-        *self.state.next_step() = Some(Instant::now());
+        self.state.steps().hasten();
         self.state.wake.notify_one();
     }
 
@@ -263,8 +280,9 @@ impl Router<'_> {
             mut commit,
             is_compatible,
             in_use,
-            ..
+            late_transfers,
         }: Proposal,
+        open: &[OpenTransfer],
     ) -> Result<bool> {
         if !is_compatible {
             match self.db.require_sink_ids().await {
@@ -281,6 +299,15 @@ impl Router<'_> {
                 }
             }
         }
+        let all = open
+            .iter()
+            .map(|open| &open.transfer)
+            .chain(&commit.transfers);
+        let moving = BTreeSet::from_iter(all.map(|transfer| transfer.from.clone()));
+        let late = late_transfers.into_iter();
+        commit
+            .transfers
+            .extend(late.filter(|late| late.from.overlaps_any(&moving)));
         // Breakers are shared by name, and those of an earlier destination must not be adopted.
         let names = Vec::from_iter(commit.names.iter().map(|(_, name)| Arc::clone(name)));
         let is_stored = self.db.commit_routes(&commit).await?;
@@ -352,7 +379,6 @@ impl Proposal {
         let sinks = plan
             .transfers
             .iter()
-            .chain(&plan.late_transfers)
             .flat_map(|transfer| transfer.successor.iter().chain([&transfer.from.sink]));
         let sinks = HashSet::<&SinkId>::from_iter(sinks);
         let uses = plan.routes_to(active);
@@ -389,18 +415,6 @@ impl Proposal {
             in_use,
             late_transfers: plan.late_transfers,
         }
-    }
-
-    /// Adds those whose backlog is still moving.
-    fn add_late_transfers(&mut self, open: &[OpenTransfer]) {
-        let is_moving = |late: &Transfer| {
-            open.iter()
-                .any(|open| open.transfer.from.overlaps(&late.from))
-        };
-        let late = std::mem::take(&mut self.late_transfers);
-        self.commit
-            .transfers
-            .extend(late.into_iter().filter(is_moving));
     }
 }
 

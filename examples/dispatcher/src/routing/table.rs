@@ -195,6 +195,13 @@ impl<'a> Resolved<'a> {
             && !matches!(tenant, "" | "default")
     }
 
+    /// The sinks that the source and the tenant have or had.
+    pub(super) fn history(self) -> impl Iterator<Item = &'a SinkId> {
+        [self.source, self.tenant]
+            .into_iter()
+            .flat_map(Route::history)
+    }
+
     /// Follows a sink from the list that lost it last, which is the source's or the tenant's.
     pub(super) fn lineage(self, id: &SinkId) -> Option<Lineage> {
         let current = self.route();

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::dispatch::UNROUTED;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::decide::Judge;
 use super::delivery::{Delivery, Outcome};
@@ -31,18 +31,40 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(3);
 /// About the most body bytes that are in memory for filters.
 const MAX_BODY_BYTES: usize = 8 << 20;
 
+/// When a node does its steps.
+#[derive(Debug, Default)]
+pub(super) struct Steps {
+    pub(super) next: Option<Instant>,
+    last: Option<Instant>,
+}
+
+impl Steps {
+    /// Schedules a step for a change. A series of changes shares its steps.
+    pub(super) fn hasten(&mut self) {
+        let soon = self
+            .last
+            .map_or_else(Instant::now, |last| last + TRANSFER_INTERVAL);
+        self.next = Some(self.next.map_or(soon, |next| next.min(soon)));
+    }
+}
+
 impl Router<'_> {
     /// Does the next piece of work, if any is due.
     pub(super) async fn step(self) {
-        let started = Instant::now();
-        if self.state.next_step().is_none_or(|due| started < due) {
+        if self
+            .state
+            .steps()
+            .next
+            .is_none_or(|due| Instant::now() < due)
+        {
             return;
         }
-        // A change that holds the lock schedules a step itself.
-        let Ok(mut work) = self.state.work.try_lock() else {
-            *self.state.next_step() = Some(started + TRANSFER_INTERVAL);
+        // It waits in line, because a series of changes may never leave the lock free.
+        let Ok(mut work) = timeout(STEP_TIME, self.state.work.lock()).await else {
+            self.state.steps().next = Some(Instant::now() + TRANSFER_INTERVAL);
             return;
         };
+        let started = Instant::now();
         let delay = match self.advance(&mut work).await {
             // Leaves the store to ingest and delivery for a part of the time.
             Ok(()) if work.mover.is_scanning() || !work.rebuilt.is_empty() || work.may_unblock => {
@@ -59,7 +81,11 @@ impl Router<'_> {
                 Some(2 * POLL_INTERVAL)
             }
         };
-        *self.state.next_step() = delay.map(|delay| Instant::now() + delay);
+        let now = Instant::now();
+        *self.state.steps() = Steps {
+            next: delay.map(|delay| now + delay),
+            last: Some(now),
+        };
     }
 
     /// Stands in for the claims of a dispatcher.

@@ -231,3 +231,27 @@ async fn a_source_that_shadows_one_of_the_file_gets_a_warning() {
     let warning = source["warnings"][0].as_str().unwrap();
     assert!(warning.contains("/webhooks/acme/shop"), "{warning}");
 }
+
+#[tokio::test]
+async fn a_backlog_moves_while_other_tenants_keep_changing() {
+    let host = Host::start("").await;
+    let ordered = |name, queue| json!([with(host.sink(name, queue), "ordered", true)]);
+    host.put_sinks(ACME, ordered("out", "old")).await;
+    host.post("/v1/sinks/acme:out/pause").await;
+    host.send("acme/shop", "hook").await;
+    let change = async |tenant: &str| {
+        let path = format!("/v1/tenants/{tenant}/sinks");
+        for queue in ["main", "other"].into_iter().cycle() {
+            host.put_sinks(&path, ordered("out", queue)).await;
+        }
+    };
+    let swap = async {
+        host.put_sinks(ACME, ordered("next", "new")).await;
+        host.post("/v1/sinks/acme:next/resume").await;
+        host.expect("new", &["hook"]).await;
+    };
+    tokio::select! {
+        () = swap => {}
+        _ = async { tokio::join!(change("globex"), change("initech")) } => unreachable!(),
+    }
+}

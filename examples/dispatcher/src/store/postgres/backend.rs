@@ -3,11 +3,12 @@
 use std::collections::HashMap;
 
 use async_trait::async_trait;
+use deadpool_postgres::GenericClient;
 use dispatch_api::dispatch::Dispatcher;
 use dispatch_api::message::EnvelopeId;
 use futures_util::TryStreamExt as _;
 use tokio::time::{Instant, timeout};
-use tokio_postgres::{Error, GenericClient};
+use tokio_postgres::Error;
 
 use super::Postgres;
 use super::connect::{Parameter, portable};
@@ -207,7 +208,7 @@ impl Database for Postgres {
             let transaction = client.transaction().await?;
             let mut results = Vec::new();
             for statement in &statements {
-                results.push(run(&*transaction, statement).await?);
+                results.push(run(&transaction, statement).await?);
             }
             transaction.commit().await?;
             Ok(results)
@@ -228,9 +229,9 @@ impl Database for Postgres {
                 let lock = "SELECT FROM strict_lanes WHERE sink = $1 ORDER BY tenant FOR UPDATE";
                 transaction.execute(lock, &[&sink]).await?;
             }
-            let changed = run(&*transaction, &update.statement).await?;
+            let changed = run(&transaction, &update.statement).await?;
             for statement in &update.then {
-                run(&*transaction, statement).await?;
+                run(&transaction, statement).await?;
             }
             transaction.commit().await?;
             Ok(changed)
@@ -292,7 +293,7 @@ impl Postgres {
 
     async fn autocommit(&self, statement: Statement) -> Result<Vec<Row>> {
         let rows = self.with_client(LONG_QUERY_TIMEOUT, async |client| {
-            run::<tokio_postgres::Client>(client, &statement).await
+            run(&*client, &statement).await
         });
         portable(&rows.await?)
     }
@@ -303,6 +304,11 @@ async fn run<C: GenericClient>(
     statement: &Statement,
 ) -> std::result::Result<Vec<tokio_postgres::Row>, Error> {
     let parameters: Vec<_> = statement.values.iter().map(Parameter).collect();
-    let rows = client.query_raw(&*statement.sql, parameters).await?;
+    let rows = if statement.is_prepared {
+        let prepared = client.prepare_cached(&statement.sql).await?;
+        client.query_raw(&prepared, parameters).await?
+    } else {
+        client.query_raw(&*statement.sql, parameters).await?
+    };
     rows.try_collect().await
 }

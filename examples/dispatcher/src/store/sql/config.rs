@@ -35,7 +35,7 @@ const SNAPSHOT: &str = "
 #[async_trait]
 impl<D: Database> Configuration for D {
     async fn config_changes(&self, since: Revision) -> Result<ConfigChanges> {
-        let log = Statement::new(CHANGES, values![since.number, since.nonce]);
+        let log = Statement::new(CHANGES, values![since.number, since.nonce]).prepared();
         let mut rows = self.read(log).await?;
         let is_snapshot = rows.is_empty();
         if is_snapshot {
@@ -176,7 +176,7 @@ fn put(key: &ConfigKey, stored: String, key_id: &str, expect: Expect) -> Stateme
         Expect::Absent => format!("{insert} DO NOTHING"),
         Expect::Present => format!("UPDATE {table} SET spec = $1 WHERE {is_row} AND {is_current}"),
     };
-    Statement::new(sql + " RETURNING tenant", values)
+    Statement::new(sql + " RETURNING tenant", values).prepared()
 }
 
 fn decode_spec(db: &impl Database, key: &ConfigKey, row: &Row) -> Stored {

@@ -29,7 +29,10 @@ impl State {
     /// Fails if this node lacks a key that is in use.
     async fn read(db: &impl Database) -> Result<Self> {
         let sql = "SELECT key_id, previous_key_id, needs_scrub FROM encryption";
-        let row = db.read(Statement::new(sql, Vec::new())).await?.pop();
+        let row = db
+            .read(Statement::new(sql, Vec::new()).prepared())
+            .await?
+            .pop();
         let row = row.ok_or(StoreError::Unavailable(
             "the table `encryption` is empty".into(),
         ))?;
@@ -54,7 +57,7 @@ pub(super) async fn check(db: &impl Database) -> Result<()> {
 /// Selects `key_id`, which then cannot change until the transaction ends.
 pub(super) fn lock<D: Database>() -> Statement {
     let sql = format!("SELECT key_id FROM encryption {}", D::FOR_UPDATE);
-    Statement::new(sql, Vec::new())
+    Statement::new(sql, Vec::new()).prepared()
 }
 
 /// The current key. A node that has a key never writes plaintext.

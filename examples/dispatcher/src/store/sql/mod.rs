@@ -138,6 +138,7 @@ pub(super) trait Database: Send + Sync {
 pub(super) struct Statement {
     pub(super) sql: Cow<'static, str>,
     pub(super) values: Vec<Value>,
+    pub(super) is_prepared: bool,
 }
 
 impl Statement {
@@ -145,6 +146,17 @@ impl Statement {
         Self {
             sql: sql.into(),
             values,
+            is_prepared: false,
+        }
+    }
+
+    /// Lets each connection keep the plan. For a frequent statement that has few spellings, and
+    /// whose best plan does not depend on its parameters. It must name its result columns, or a
+    /// migration would invalidate it.
+    pub(super) fn prepared(self) -> Self {
+        Self {
+            is_prepared: true,
+            ..self
         }
     }
 }

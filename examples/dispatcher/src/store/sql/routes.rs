@@ -12,7 +12,7 @@ use super::queues::{end_backoffs, set_paused};
 use super::{Database, Row, Statement, Update, Value, count, encryption, list, values, with_rows};
 use crate::routing::{
     Author, Commit, Cursor, Delivery, Ending, Epoch, History, Holdings, Key, OpenTransfer, Origin,
-    PAGE, Revision, Route, RouteChanges, RouteRecords, Scope, SinkId, Transfer,
+    PAGE, Route, RouteChanges, RouteRecords, Scope, SinkId, Transfer,
 };
 use crate::store::backend::Queues as _;
 use crate::store::model::DeliveryState::{self, Dead, Pending};
@@ -34,6 +34,34 @@ const CHANGES: &str = "
     UNION ALL SELECT 'name', id, name, 0, 0 FROM sink_names WHERE epoch > (SELECT epoch FROM since)
     UNION ALL SELECT 'ending', tenant, CAST(epoch AS text), last_hook, at FROM ended_tenants WHERE epoch > (SELECT epoch FROM since)";
 
+/// Begins the epoch `$1`, if the store's latest is `$4` and it knows the revision `$6`.
+const APPEND: &str = "
+    INSERT INTO route_log(epoch, nonce, author)
+    SELECT CAST($1 AS bigint), CAST($2 AS bigint), CAST($3 AS bigint)
+    WHERE NOT EXISTS(SELECT 1 FROM route_log WHERE epoch >= $1)
+        AND (CAST($4 AS bigint) = 0 OR EXISTS(SELECT 1 FROM route_log WHERE epoch = $4 AND nonce = $5))
+        AND (CAST($6 AS bigint) = 0 OR EXISTS(SELECT 1 FROM config_log WHERE revision = $6 AND nonce = $7))
+    RETURNING epoch";
+
+/// For [`in_epoch`], like the next two.
+const PUT_ROUTES: &str = "
+    WITH new(kind, id, route, number, its_nonce) AS (VALUES {rows})
+    INSERT INTO routes(kind, id, epoch, route) SELECT kind, id, epoch, route {appended}
+    ON CONFLICT(kind, id) DO UPDATE SET epoch = excluded.epoch, route = excluded.route";
+
+const PUT_NAMES: &str = "
+    WITH new(id, name, number, its_nonce) AS (VALUES {rows})
+    INSERT INTO sink_names(id, name, epoch) SELECT id, name, epoch {appended}
+    ON CONFLICT(id) DO UPDATE SET name = excluded.name, epoch = excluded.epoch";
+
+const OPEN_TRANSFERS: &str = "
+    WITH new(sink, tenant, successor, is_ordered, at, number, its_nonce) AS (VALUES {rows})
+    INSERT INTO transfers(sink, tenant, successor, is_ordered, is_from_file, revision, began_at, epoch)
+    SELECT sink, tenant, successor, CAST(is_ordered AS bigint), 0, 0, CAST(at AS bigint), epoch {appended}";
+
+/// The statements of a change with up to this many rows are prepared.
+const MAX_PREPARED_ROWS: usize = 4;
+
 #[async_trait]
 impl<D: Database> RouteRecords for D {
     fn time(&self) -> i64 {
@@ -43,7 +71,7 @@ impl<D: Database> RouteRecords for D {
     async fn route_changes(&self, since: Epoch) -> Result<RouteChanges> {
         let mut changes = RouteChanges::default();
         for row in self
-            .read(Statement::new(CHANGES, values![since.number, since.nonce]))
+            .read(Statement::new(CHANGES, values![since.number, since.nonce]).prepared())
             .await?
         {
             let (number, other) = (row.get("number")?, row.get("other")?);
@@ -76,64 +104,54 @@ impl<D: Database> RouteRecords for D {
     }
 
     async fn commit_routes(&self, commit: &Commit) -> Result<bool> {
-        let (epoch, nonce) = (commit.after.number + 1, fastrand::i64(..));
-        let is_known = |log: &str, column: &str, Revision { number, nonce }| {
-            format!(
-                "({number} = 0 OR EXISTS(SELECT 1 FROM {log} WHERE {column} = {number} AND nonce = {nonce}))"
-            )
+        let epoch = Epoch {
+            number: commit.after.number + 1,
+            nonce: fastrand::i64(..),
         };
-        let append = format!(
-            "INSERT INTO route_log(epoch, nonce, author) SELECT {epoch}, {nonce}, {}
-             WHERE NOT EXISTS(SELECT 1 FROM route_log WHERE epoch >= {epoch}) AND {} AND {} RETURNING epoch",
+        let (after, revision) = (commit.after, commit.revision);
+        let append = values![
+            epoch.number,
+            epoch.nonce,
             commit.author as i64,
-            is_known("route_log", "epoch", commit.after),
-            is_known("config_log", "revision", commit.revision),
-        );
-        let is_appended = is_known(
-            "route_log",
-            "epoch",
-            Epoch {
-                number: epoch,
-                nonce,
-            },
-        );
+            after.number,
+            after.nonce,
+            revision.number,
+            revision.nonce
+        ];
+        let trim = "DELETE FROM route_log WHERE epoch <= $1";
         let mut statements = vec![
             encryption::lock::<D>(),
-            Statement::new(append, Vec::new()),
-            Statement::new(
-                "DELETE FROM route_log WHERE epoch <= $1",
-                values![epoch - LOG_LENGTH],
-            ),
+            Statement::new(APPEND, append).prepared(),
+            Statement::new(trim, values![epoch.number - LOG_LENGTH]).prepared(),
         ];
-        statements.extend(with_rows(
-            &format!(
-                "WITH new(kind, id, route) AS (VALUES {{rows}})
-                 INSERT INTO routes(kind, id, epoch, route) SELECT kind, id, {epoch}, route FROM new WHERE {is_appended}
-                 ON CONFLICT(kind, id) DO UPDATE SET epoch = excluded.epoch, route = excluded.route"
-            ),
+        statements.extend(in_epoch(
+            epoch,
+            PUT_ROUTES,
             &commit.routes,
             |(id, route)| [encode_id(id), values![self.storable(&route.to_json())]].concat(),
         ));
-        statements.extend(with_rows(
-            &format!(
-                "WITH new(id, name) AS (VALUES {{rows}})
-                 INSERT INTO sink_names(id, name, epoch) SELECT id, name, {epoch} FROM new WHERE {is_appended}
-                 ON CONFLICT(id) DO UPDATE SET name = excluded.name, epoch = excluded.epoch"
-            ),
-            &commit.names,
-            |(id, name)| values![&**id, &**name],
-        ));
-        statements.extend(with_rows(
-            &format!(
-                "WITH new(sink, tenant, successor, is_ordered) AS (VALUES {{rows}})
-                 INSERT INTO transfers(sink, tenant, successor, is_ordered, is_from_file, revision, began_at, epoch)
-                 SELECT sink, tenant, successor, CAST(is_ordered AS bigint), 0, 0, {}, {epoch} FROM new WHERE {is_appended}",
-                self.now()
-            ),
+        statements.extend(in_epoch(epoch, PUT_NAMES, &commit.names, |(id, name)| {
+            values![&**id, &**name]
+        }));
+        let now = self.now().to_string();
+        statements.extend(in_epoch(
+            epoch,
+            OPEN_TRANSFERS,
             &commit.transfers,
-            |Transfer { from, successor, is_ordered }| {
+            |transfer| {
+                let Transfer {
+                    from,
+                    successor,
+                    is_ordered,
+                } = transfer;
                 let is_ordered = u8::from(*is_ordered).to_string();
-                values![&*from.sink, from.tenant.as_deref(), successor.as_deref(), is_ordered]
+                values![
+                    &*from.sink,
+                    from.tenant.as_deref(),
+                    successor.as_deref(),
+                    is_ordered,
+                    &*now
+                ]
             },
         ));
         Ok(!self.write_all(statements).await?[1].is_empty())
@@ -164,11 +182,9 @@ impl<D: Database> RouteRecords for D {
     }
 
     async fn transfers(&self) -> Result<Vec<OpenTransfer>> {
+        let sql = "SELECT id, epoch, began_at, sink, tenant, successor, is_ordered FROM transfers ORDER BY id";
         let rows = self
-            .read(Statement::new(
-                "SELECT * FROM transfers ORDER BY id",
-                Vec::new(),
-            ))
+            .read(Statement::new(sql, Vec::new()).prepared())
             .await?;
         rows.iter().map(decode_transfer).collect()
     }
@@ -330,6 +346,24 @@ impl<D: Database> RouteRecords for D {
             self.update(update).await?;
         }
         Ok(hooks.len())
+    }
+}
+
+/// Statements that write these rows only if [`APPEND`] has begun their epoch.
+fn in_epoch<T>(
+    epoch: Epoch,
+    sql: &str,
+    items: &[T],
+    encode: impl Fn(&T) -> Vec<Value>,
+) -> Vec<Statement> {
+    let appended = "FROM new, route_log WHERE epoch = CAST(number AS bigint) AND nonce = CAST(its_nonce AS bigint)";
+    // PostgreSQL takes the parameters of a row as text.
+    let epoch = values![epoch.number.to_string(), epoch.nonce.to_string()];
+    let sql = sql.replace("{appended}", appended);
+    let statements = with_rows(&sql, items, |item| [encode(item), epoch.clone()].concat());
+    match items.len() <= MAX_PREPARED_ROWS {
+        true => statements.into_iter().map(Statement::prepared).collect(),
+        false => statements,
     }
 }
 
