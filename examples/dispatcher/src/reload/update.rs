@@ -29,7 +29,10 @@ impl Update {
             stored,
             changed_at,
         } = row;
-        let mut followed = None;
+        let followed = match &stored {
+            Stored::Present(spec) => compiler.follow_renames(&key, spec, changed_at),
+            _ => None,
+        };
         let compiled = match &stored {
             Stored::Deleted => return Self::deleted(&compiler.file, key),
             _ if compiler.file.overrides(&key) => {
@@ -39,10 +42,7 @@ impl Update {
                 );
                 Compiled::default()
             }
-            Stored::Present(spec) => {
-                followed = compiler.follow_renames(&key, spec, changed_at);
-                compiler.load(&key, followed.as_ref().unwrap_or(spec))
-            }
+            Stored::Present(spec) => compiler.load(&key, followed.as_ref().unwrap_or(spec)),
             Stored::Unreadable(cause) => {
                 let mut problems = Problems::new();
                 problems.add("", cause);

@@ -248,7 +248,12 @@ impl Router<'_> {
         }
         let ended = changes.iter().flat_map(|changes| &changes.endings);
         let recalls = Vec::from_iter(ended.map(|(tenant, _)| Recall::Tenant(Arc::clone(tenant))));
+        // A claim that spans a rename can apply the order of the sink that had the name.
+        let mut names = changes.iter().flat_map(|changes| &changes.names);
+        work.may_unblock |= names.any(|(id, _)| view.active.name(id).is_some())
+            || !view.standing.renamed.is_empty();
         view.update(changes, staged);
+        work.may_unblock |= !view.standing.renamed.is_empty();
         drop(view);
         self.state.claims().recalls.extend(recalls);
         self.state.steps().hasten();

@@ -116,3 +116,20 @@ async fn a_canary_rejects_an_ambiguous_reference_and_warns_of_one_that_others_la
         );
     }
 }
+
+#[tokio::test]
+async fn a_reference_follows_a_rename_while_the_file_overrides_it() {
+    let mut host = Host::start("").await;
+    host.put_sinks(ACME, json!(["main"])).await;
+    add_sink(&host, "added", "new");
+    let own = "[tenants.acme]\nsinks = ['added']\n[store]";
+    host.edit_file("[store]", own);
+    host.reload("configuration reloaded").await;
+    rename(&host, "main", "renamed");
+    add_sink(&host, "main", "other");
+    host.restart().await;
+    host.edit_file(own, "[store]");
+    host.reload("configuration reloaded").await;
+    host.send("acme/shop", "hook").await;
+    host.expect("main", &["hook"]).await;
+}

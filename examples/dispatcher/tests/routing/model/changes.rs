@@ -6,7 +6,9 @@ use super::hook::{Outcome, State};
 use super::route::{Sink, Successors, pair};
 use super::{Model, Pauses, Response, SHARED};
 use crate::fault::{Kind, Result};
-use crate::operation::{API_SOURCE, FILE_SOURCES, File, Removal, Scope, TENANTS, Tenant, Write};
+use crate::operation::{
+    API_SOURCE, FILE_SOURCES, File, Name, Removal, Scope, TENANTS, Tenant, Write,
+};
 
 impl Model {
     pub(super) fn write(
@@ -109,10 +111,15 @@ impl Model {
         self.advance_routes();
     }
 
-    /// Two changes are left out: a start with a file that breaks a tenant, and a shared source
-    /// whose paused sink is replaced by one in use. Both hold a backlog until an operator acts.
+    /// Three changes are left out: a start with a file that breaks a tenant, and a shared source
+    /// whose paused sink is replaced by one in use, which both hold a backlog until an operator
+    /// acts; and a file that may break a stored tenant while it overrides it.
     pub(super) fn is_file_specified(&self, file: &File, is_start: bool) -> bool {
         let (config, verdict) = self.config.with_file(file);
+        let mut stored = config.tenants.keys();
+        if verdict != Verdict::Valid && stored.any(|tenant| config.has_sinks_in_file(tenant)) {
+            return false;
+        }
         if verdict == Verdict::Invalid || (is_start && verdict == Verdict::Doubtful) {
             return !is_start;
         }
@@ -123,8 +130,15 @@ impl Model {
             let mut paused = old.iter().filter(|it| self.pauses.sinks.contains(&it.name));
             paused.all(|sink| {
                 let successors = Successors::in_change(old, &new, sink.id);
-                let mut others = successors.all().filter(|new| new.name != sink.name);
-                !others.any(|new| self.is_on_a_route(&new.name))
+                // A sink in use may take the paused one's name.
+                let is_other = |name: &String, new: &Sink, old: &Sink| {
+                    *name != sink.name
+                        && (*name == new.name || old.url == new.url && new.url != sink.url)
+                };
+                !successors.all().any(|new| {
+                    let mut sinks = self.config.sinks().into_iter();
+                    sinks.any(|(name, old)| is_other(&name, new, &old) && self.is_on_a_route(&name))
+                })
             })
         })
     }
@@ -176,7 +190,11 @@ impl Model {
                 let (old, new) = (&context.route.lists[place.list], context.route.lists.last());
                 may_add_entry |= new.is_some_and(|new| new.is_own != old.is_own);
                 let sink = place.sink.expect("only a sink of the route has a backlog");
-                let successors = Successors::in_change(&old.sinks, context.route.sinks(), sink);
+                let successors = match self.switches_with_source(&before, hook.tenant, hook.source)
+                {
+                    true => hook.successors(place, context, choices),
+                    false => Successors::in_change(&old.sinks, context.route.sinks(), sink),
+                };
                 let outcome = hook.outcome(place, successors, context, choices);
                 if before.pauses.sinks.contains(&place.name) {
                     self.check_still_held(hook.tenant, &place.name, &outcome)?;
@@ -192,6 +210,14 @@ impl Model {
             });
         }
         Ok(())
+    }
+
+    /// Whether a tenant changes between shared and own sinks while the shared ones change too. The
+    /// rules allow that to count as one change or as two.
+    fn switches_with_source(&self, before: &Self, tenant: Tenant, source: Name) -> bool {
+        let is_own = |model: &Self| Some(model.routes[&(tenant, source)].lists.last()?.is_own);
+        let shared = |model: &Self| Some(model.routes.get(&(SHARED, source))?.sinks().to_vec());
+        is_own(before) != is_own(self) && shared(before) != shared(self)
     }
 
     /// Whether two paired names with one URL are certainly one sink. A sink of the file is one with
@@ -253,6 +279,17 @@ impl Model {
                         allowed.tenants.insert(tenant.to_owned());
                     }
                 }
+            }
+        }
+        for (&(tenant, source), route) in &self.routes {
+            let mut old = before.routes[&(tenant, source)].sinks().iter();
+            if self.switches_with_source(before, tenant, source)
+                && old.any(|sink| before.paused_names.contains(&sink.name))
+            {
+                allowed.tenants.insert(tenant.to_owned());
+                allowed
+                    .sinks
+                    .extend(route.sinks().iter().map(|sink| sink.name.clone()));
             }
         }
         if !required.is_subset(found) || !found.is_subset(&allowed) {

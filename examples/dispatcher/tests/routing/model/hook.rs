@@ -40,6 +40,8 @@ pub(crate) struct Hook {
     pub(super) skipped: Vec<SinkId>,
     /// The places at which routing ended a delivery as filtered.
     pub(super) filtered_at: Vec<Place>,
+    /// The sinks of its route to which a replay with `to` has sent it.
+    pub(super) directed: BTreeSet<SinkId>,
 }
 
 /// The entries that the hook's `reroutes` must have.
@@ -128,11 +130,6 @@ impl Hook {
 
     pub(super) fn has(&self, is_wanted: impl Fn(State) -> bool) -> bool {
         self.states().any(|(_, state)| is_wanted(state))
-    }
-
-    pub(super) fn has_off_route(&self, is_wanted: impl Fn(State) -> bool) -> bool {
-        let mut deliveries = self.deliveries.iter();
-        deliveries.any(|delivery| delivery.place.sink.is_none() && is_wanted(delivery.state))
     }
 
     /// Whether a replay of filtered hooks examines it.

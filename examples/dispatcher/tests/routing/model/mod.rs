@@ -265,7 +265,7 @@ impl Model {
                 });
             !may_lose_key
                 && !may_stay_behind
-                && !hook.has_off_route(|state| state != State::Delivered)
+                && !self.has_off_route(hook, |state| state != State::Delivered)
         })
     }
 
@@ -306,6 +306,7 @@ impl Model {
                 deliveries: deliveries.collect(),
                 skipped: skipped.map(|sink| sink.id).collect(),
                 filtered_at: Vec::new(),
+                directed: BTreeSet::new(),
             };
             self.hooks.insert(id, hook);
         }

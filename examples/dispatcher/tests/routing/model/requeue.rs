@@ -2,7 +2,7 @@
 
 use super::choices::Choices;
 use super::hook::{Delivery, Hook, Outcome, State};
-use super::route::Sink;
+use super::route::{Place, Sink};
 use super::{HookId, Model, Response};
 use crate::fault::Result;
 use crate::operation::{Behaviour, Key, Replay, Scope, Tenant};
@@ -42,11 +42,26 @@ impl Model {
         });
     }
 
+    /// Whether a delivery in one of these states might not follow its route if it were requeued.
+    /// One that an operator directed stays with its sink, so it must end there at once.
+    pub(super) fn has_off_route(&self, hook: &Hook, is_wanted: impl Fn(State) -> bool) -> bool {
+        let ends_at_once = |place: &Place| {
+            let sink = self.on_route(hook, &place.name);
+            sink.is_some_and(|sink| place.sink == Some(sink.id))
+                && self.is_target_specified(hook, &place.name)
+        };
+        let mut deliveries = hook.deliveries.iter().filter(|it| is_wanted(it.state));
+        deliveries.any(|Delivery { place, .. }| {
+            let is_free = |id| hook.directed.contains(&id) && !ends_at_once(place);
+            place.sink.is_none_or(is_free)
+        })
+    }
+
     pub(super) fn is_resend_specified(&self, key: Key, sink: Option<&str>) -> bool {
         self.find(key).is_some_and(|id| {
             let hook = &self.hooks[&id];
             hook.is_ended
-                || !hook.has_off_route(|_| true)
+                || !self.has_off_route(hook, |_| true)
                     && sink.is_none_or(|name| self.is_name_unambiguous(hook, name, |_| true))
         })
     }
@@ -114,7 +129,8 @@ impl Model {
             Replay::DeadLetters | Replay::Delivered if !hook.has(is_wanted) => true,
             Replay::Filtered if !hook.may_be_filtered(scope) => true,
             _ => {
-                !self.may_wait_for_pause(hook) && (hook.is_ended || !hook.has_off_route(is_wanted))
+                !self.may_wait_for_pause(hook)
+                    && (hook.is_ended || !self.has_off_route(hook, is_wanted))
             }
         };
         let mut hooks = self.select(scope).into_iter().map(|id| &self.hooks[&id]);
@@ -212,6 +228,7 @@ impl Model {
         }
         if let Some(sink) = self.on_route(hook, name) {
             if sink.selects(hook.event) {
+                self.update(id, |hook, _| _ = hook.directed.insert(sink.id));
                 self.send(id, &[sink], choices);
             }
             return;

@@ -208,6 +208,14 @@ impl Route {
                 let mut lists = since.iter().filter(|list| list.is_own == is_own);
                 let last = lists.rfind(|list| list.has(id)).unwrap();
                 readings.push(Successors::in_change(&last.sinks, self.sinks(), id));
+                // The list that the tenant left is paired with the current one.
+                let mut direct = self.clone();
+                direct.lists.retain(|list| list.is_own == is_own);
+                direct.lists.extend(self.lists.last().cloned());
+                readings.push(direct.chain(id));
+                // Across a switch, a backlog may also stay with its URL.
+                let same_url = self.sinks().iter().find(|sink| sink.url == place.url);
+                readings.extend(same_url.map(Successors::only));
                 readings.extend(shared.and_then(|shared| shared.relay(place, self.sinks())));
                 let shared = shared.filter(|_| !is_own);
                 readings.extend(shared.and_then(|shared| shared.compress(place, self.sinks())));

@@ -4,7 +4,7 @@ use super::{Case, LAG, Violation, count_at};
 use crate::routing::simulation::history::{
     Lane, Load, Receipt, Reroute, RerouteEnd, Span, Version,
 };
-use crate::routing::simulation::model::{Sink, Time};
+use crate::routing::simulation::model::{Routes, Sink, Time};
 use crate::routing::simulation::scenario::DESTINATIONS;
 
 /// How long a delivery may take while nothing fails.
@@ -221,7 +221,23 @@ impl<'a> Case<'a> {
             && independent.all(|load| self.selects(self.sinks(&load.routes), destination))
             && twins.max() == Some(1)
             && !accepted.reroutes.iter().any(is_lost)
+            && !self.is_only_routed_by_canary()
             && !self.may_be_diverted(destination)
+    }
+
+    /// The active version has no route for the enqueued hooks of a tenant that it removed with its
+    /// own sinks. A node that has the tenant again delivers them.
+    fn is_only_routed_by_canary(&self) -> bool {
+        let (accepted, tenant) = (self.accepted, self.accepted.hook.tenant);
+        let has_own_sinks = |routes: &Routes| routes.own_sinks(tenant).is_some();
+        let mut earlier = self.run.history.versions[..accepted.version].iter();
+        accepted.load.is_none()
+            && self
+                .versions
+                .iter()
+                .any(|it| !it.routes.tenants.contains_key(tenant))
+            && earlier.any(|it| has_own_sinks(&it.routes))
+            && self.loads.iter().any(|it| has_own_sinks(&it.routes))
     }
 
     fn is_late_at(&self, destination: u8) -> bool {
