@@ -228,12 +228,20 @@ impl Gate {
 
     pub(crate) fn is_strict(&self, sink: &SinkId, tenant: &str) -> bool {
         self.named(sink, tenant, |name| self.claim.is_strict(name)) == Some(true)
+            && self.may_be_strict(sink)
+    }
+
+    /// In outdated routes, the name of a renamed sink may be that of another.
+    fn may_be_strict(&self, sink: &SinkId) -> bool {
+        let (view, routes) = (self.state.view(), self.claim.routes());
+        routes.is_none_or(|routes| routes.serial() >= view.serial) || !view.active.is_lenient(sink)
     }
 
     /// See [`Claim::strict_key`].
     pub(crate) fn strict_key(&self, sink: &SinkId, hook: &Envelope) -> Option<String> {
         let tenant = hook.tenant_id().unwrap_or_default();
-        self.named(sink, tenant, |name| self.claim.strict_key(name, hook))?
+        let key = self.named(sink, tenant, |name| self.claim.strict_key(name, hook))?;
+        key.filter(|_| self.may_be_strict(sink))
     }
 
     pub(crate) fn recall(&mut self, lanes: &Scope) {

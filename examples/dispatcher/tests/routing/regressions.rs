@@ -159,6 +159,15 @@ fn pairs() -> Vec<Case> {
             ],
         ),
         (
+            "a sink does not get the order of the one whose name it takes",
+            vec![
+                Respond(U1, Unavailable),
+                put([ordered("a", U2), own("b", U1)]),
+                post(&["invoice"; 3]),
+                put([own("a", U1), ordered("b", U2)]),
+            ],
+        ),
+        (
             "turning strict order off releases the key",
             vec![
                 Respond(U1, UnavailableFor("payroll")),

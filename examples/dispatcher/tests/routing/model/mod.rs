@@ -256,9 +256,9 @@ impl Model {
             let may_lose_key = self.has_short_retention
                 && hook.is_finished()
                 && hook.has(|state| state == State::Discarded);
-            // A requeued delivery stays at its former sink until its tenant is resumed.
+            // A requeued delivery stays at its former sink until that and its tenant are resumed.
             let route = self.context(hook).route;
-            let may_stay_behind = self.pauses.tenants.contains(hook.tenant)
+            let may_stay_behind = self.may_wait_for_pause(hook)
                 && hook.deliveries.iter().any(|Delivery { place, state, .. }| {
                     !matches!(state, State::Pending | State::Delivered)
                         && (place.list + 1 < route.lists.len() || !route.has_source)

@@ -137,7 +137,7 @@ impl Model {
         self.is_scope_specified(scope, is_wanted) && hooks.all(is_hook_specified)
     }
 
-    fn may_wait_for_pause(&self, hook: &Hook) -> bool {
+    pub(super) fn may_wait_for_pause(&self, hook: &Hook) -> bool {
         let sinks = self.context(hook).route.sinks().iter().map(|it| &*it.name);
         let mut names = sinks.chain(hook.states().map(|(name, _)| name));
         self.pauses.tenants.contains(hook.tenant) || names.any(|it| self.paused_names.contains(it))
