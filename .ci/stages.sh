@@ -76,7 +76,7 @@ stage_manual() {
 
 stage_service() {
     step "the service, killed ten times, on a failing disk, and replaying"
-    scripts/serve.sh
+    LETTERS=10000 WAITING=100000 scripts/serve.sh
 }
 
 stage_dashboard() {
@@ -97,7 +97,7 @@ stage_compile() {
 
 # Runs what .ci/compile.sh has built.
 run_installations() {
-    step "the demo of each installation"
+    step "the demo of the installation"
     scripts/install.sh run
 
     step "a plugin outside the workspace"

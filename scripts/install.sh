@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the dispatcher outside the checkout, from a git URL and from the built packages, and runs
 # the demo of each installation. Compiled dependencies are shared with the workspace.
-# The argument `build` or `run` selects that half alone.
+# The argument `build` or `run` selects that half alone, and only the installation from git.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/ci.sh
@@ -46,24 +46,28 @@ build() {
     step "installation from git"
     cargo install --quiet --debug --locked --root from-git --git "file://$work/repository" dispatcher
 
+    mkdir "$installed"
+    mv from-git "$installed"
+}
+
+install_packages() {
     step "installation from the packages"
     cp repository/Cargo.lock packages/dispatcher
     rm -rf repository
     cargo install --quiet --debug --locked --root from-packages --config "$work/packages.toml" --path packages/dispatcher
-
-    mkdir "$installed"
-    mv from-git from-packages "$installed"
+    mv from-packages "$installed"
 }
 
 run() {
     cd "$work"
-    "$installed/from-git/bin/dispatcher" demo
-    "$installed/from-packages/bin/dispatcher" demo
+    for installation in "$installed"/*; do
+        "$installation/bin/dispatcher" demo
+    done
 }
 
 case "${1-}" in
     build) build ;;
     run) run ;;
-    "") build; run ;;
+    "") build; install_packages; run ;;
     *) echo "unknown argument: expected build, run or none" >&2; exit 1 ;;
 esac

@@ -11,4 +11,4 @@ HOOKS=20000 KILLS=10 play hooks_that_come_in_while_it_is_killed_again_and_again_
 fails="fsync,fdatasync:error=EIO:when=20+"
 UNDER="strace -D -f -qq -o /dev/null -e trace=fsync,fdatasync -e inject=$fails" \
     play a_hook_that_a_failing_disk_did_not_take_is_refused_and_what_was_accepted_arrives
-LETTERS=100000 WAITING=1000000 play a_replay_that_is_killed_goes_on_runs_once_and_leaves_live_hooks_on_time operate
+LETTERS=${LETTERS:-100000} WAITING=${WAITING:-1000000} play a_replay_that_is_killed_goes_on_runs_once_and_leaves_live_hooks_on_time operate
