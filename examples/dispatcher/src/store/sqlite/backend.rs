@@ -16,6 +16,7 @@ use crate::store::figures::Counts;
 use crate::store::lanes::Lanes;
 use crate::store::model::{
     Erased, Feature, Kept, NewHook, QuarantineLimits, Quarantined, QuarantinedRequest, Result,
+    StoreError,
 };
 use crate::store::secrets::SecretsKeys;
 use crate::store::sql::{self, Database, Recorder, Row, SearchState, Statement, Update};
@@ -171,6 +172,13 @@ impl Database for Sqlite {
 
     async fn read(&self, statement: Statement) -> Result<Vec<Row>> {
         match &self.shared.path {
+            // An idle connection would still read it, and new hooks would be lost with it.
+            Some(path) if !path.exists() => {
+                self.shared.set_disk_fault(Some(DiskFault::NoFile));
+                Err(StoreError::Unavailable(
+                    DiskFault::NoFile.to_string().into(),
+                ))
+            }
             Some(path) => self.shared.readers.read(path, statement).await,
             None => self.call(move |writer| run(&writer.db, &statement)).await,
         }

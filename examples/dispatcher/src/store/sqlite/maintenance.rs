@@ -107,12 +107,7 @@ impl Maintenance {
         shared
             .quarantine_space
             .store(for_quarantine as i64, Ordering::Relaxed);
-        if std::mem::replace(&mut *shared.disk_fault(), fault) != fault {
-            match fault {
-                Some(fault) => tracing::error!("{fault}: rejecting hooks until that is fixed"),
-                None => tracing::info!("hooks are accepted again"),
-            }
-        }
+        shared.set_disk_fault(fault);
     }
 
     /// Reports a failed step, which stops no other.

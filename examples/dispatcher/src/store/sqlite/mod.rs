@@ -123,6 +123,15 @@ impl Shared {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn set_disk_fault(&self, fault: Option<DiskFault>) {
+        if std::mem::replace(&mut *self.disk_fault(), fault) != fault {
+            match fault {
+                Some(fault) => tracing::error!("{fault}: rejecting hooks until that is fixed"),
+                None => tracing::info!("hooks are accepted again"),
+            }
+        }
+    }
+
     fn counts(&self) -> MutexGuard<'_, Counts> {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -9,7 +9,6 @@ use tokio::sync::{OwnedRwLockWriteGuard, RwLock};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use super::disk::DiskFault;
 use super::open;
 use super::statements::run;
 use crate::store::model::{Result, StoreError};
@@ -40,12 +39,6 @@ impl Readers {
         let shared = Arc::clone(&self.file).read_owned().await;
         let reading = spawn_blocking(move || {
             let _shared = shared;
-            // An idle connection would still read a deleted file.
-            if !path.exists() {
-                return Err(StoreError::Unavailable(
-                    DiskFault::NoFile.to_string().into(),
-                ));
-            }
             readers
                 .run(&path, &statement)
                 .map_err(|error| StoreError::from(&error))
