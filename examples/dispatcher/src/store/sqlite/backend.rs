@@ -173,7 +173,7 @@ impl Database for Sqlite {
     async fn read(&self, statement: Statement) -> Result<Vec<Row>> {
         match &self.shared.path {
             // An idle connection would still read it, and new hooks would be lost with it.
-            Some(path) if !path.exists() => {
+            Some(path) if !tokio::fs::try_exists(path).await.unwrap_or(true) => {
                 self.shared.set_disk_fault(Some(DiskFault::NoFile));
                 Err(StoreError::Unavailable(
                     DiskFault::NoFile.to_string().into(),
