@@ -131,7 +131,8 @@ require_program pgbouncer
 live=(scripts/with_postgres.sh env REQUIRE_LIVE=1 cargo test --quiet --workspace)
 # The contract suite, and the tests of this backend alone.
 "${live[@]}" --lib store::
-"${live[@]}" --test postgres --test operate --test tenants --test compat --test connections -- --skip a_replay_that_is_killed
+"${live[@]}" --test postgres --test operate --test tenants --test compat --test connections --test routing \
+    -- --skip a_replay_that_is_killed --skip sequences_on_sqlite
 scripts/with_postgres.sh .venv/bin/python scripts/integration/enqueue.py "$dispatcher"
 
 step "a standby promotion under load"
