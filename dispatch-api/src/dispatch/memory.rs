@@ -1,6 +1,6 @@
 //! `MemoryOutbox`: an outbox that forgets everything when the process ends.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,9 +10,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::outbox::{Claim, DueDelivery, End, Ended, Outbox, OutboxError};
 use crate::envelope::{Envelope, EnvelopeId};
-
-/// How far a claim looks for the newest delivery that was never tried.
-const MAX_SKIPPED_RETRIES: usize = 10_000;
 
 /// When a delivery is due, and a number that rises with each that is accepted.
 type Place = (Instant, u64);
@@ -42,6 +39,8 @@ struct State {
 #[derive(Debug)]
 struct Queue {
     waiting: BTreeMap<Place, DueDelivery<Place>>,
+    /// The places of the deliveries that were never tried.
+    untried: BTreeSet<Place>,
     /// How many deliveries had been handed out when it had its last turn.
     turn: u64,
 }
@@ -53,10 +52,12 @@ impl Queue {
 
     /// The last due delivery that was never tried.
     fn newest(&self, now: Instant) -> Option<Place> {
-        let due = self.waiting.range(..=(now, u64::MAX)).rev();
-        let mut due = due.take(MAX_SKIPPED_RETRIES);
-        let (place, _) = due.find(|(_, due)| due.tries.attempts == 0)?;
-        Some(*place)
+        self.untried.range(..=(now, u64::MAX)).next_back().copied()
+    }
+
+    fn remove(&mut self, place: Place) -> Option<DueDelivery<Place>> {
+        self.untried.remove(&place);
+        self.waiting.remove(&place)
     }
 }
 
@@ -173,8 +174,12 @@ impl State {
         let queue = self.queues.entry((Arc::clone(&due.sink), tenant));
         let queue = queue.or_insert_with(|| Queue {
             waiting: BTreeMap::new(),
+            untried: BTreeSet::new(),
             turn: self.handed_out,
         });
+        if due.tries.attempts == 0 {
+            queue.untried.insert(due.key);
+        }
         queue.waiting.insert(due.key, due);
     }
 
@@ -254,7 +259,7 @@ impl Outbox for MemoryOutbox {
                     true => queue.newest(now).or(queue.first()),
                     false => queue.first(),
                 };
-                let Some(due) = place.and_then(|place| queue.waiting.remove(&place)) else {
+                let Some(due) = place.and_then(|place| queue.remove(place)) else {
                     return false;
                 };
                 let Some(due) = strict.admit(due, claim) else {

@@ -19,8 +19,8 @@ use crate::dispatch::report::Limit;
 /// A request is overdue after this multiple of the best lane's latency, plus the margin.
 const OVERDUE_FACTOR: u32 = 4;
 const OVERDUE_MARGIN: Duration = Duration::from_millis(100);
-/// A lane that is slower than this claims as a slow lane, even if there is no faster one at its
-/// destination: claims are shared with all other destinations.
+/// A lane that has hung, or takes or fails for longer than this, claims as a slow lane even if there
+/// is no better one at its destination: claims are shared with all other destinations.
 const SLOW_TO_CLAIM: Duration = Duration::from_millis(750);
 /// A latency is long beyond the timeout divided by this, whatever the other lanes take.
 const LONG_DIVISOR: u32 = 4;
@@ -66,9 +66,7 @@ impl Yardstick {
 
     fn class<T>(self, lane: &Lane<T>, now: Instant) -> Class {
         // If all lanes have hung, the destination was at fault.
-        let has_hung = lane
-            .hung_at
-            .is_some_and(|at| now - at < FAILURE_MEMORY && Some(at) < self.clean_success);
+        let has_hung = lane.has_hung(now) && lane.hung_at < self.clean_success;
         if lane.is_hanging {
             Class::Hanging
         } else if has_hung || lane.keeps_failing || self.is_slow(lane, now) {
@@ -134,17 +132,13 @@ impl<T> Destination<T> {
             if let Some(turn) = lane.turn {
                 self.slots.dequeue(turn);
             }
+            let latency = lane.latency.unwrap_or_default();
             // While all known lanes take long, only a new one can show that they are slow.
-            let goes_first = lane.latency.is_none()
-                && lane.running() == 0
-                && self.yardstick.best_latency > Some(long);
-            let enqueue = |class| match class {
-                Class::Fast if goes_first => self.slots.enqueue_first(Arc::clone(tenant)),
-                _ => {
-                    let latency = lane.latency.unwrap_or_default();
-                    self.slots
-                        .enqueue(Arc::clone(tenant), class, latency, lane.last_turn)
-                }
+            let has_credit = lane.failing_since.is_none() && latency <= long;
+            let enqueue = |class| {
+                let tenant = Arc::clone(tenant);
+                self.slots
+                    .enqueue(tenant, class, latency, has_credit, lane.last_turn)
             };
             lane.turn = class.map(enqueue);
         }
@@ -336,16 +330,18 @@ impl<T> Destination<T> {
                 lane.record_latency(now - departed);
                 lane.succeeded(permit.end, departed, now);
                 self.outage.succeeded(&permit.tenant, departed, now);
-                let Yardstick {
-                    best_latency: best,
-                    clean_success,
-                    ..
-                } = &mut self.yardstick;
-                *best = best.iter().copied().chain(lane.latency).min();
-                if lane.hung_at.is_none_or(|at| now - at >= FAILURE_MEMORY) {
-                    *clean_success = Some(now);
+                let best = self.yardstick.best_latency;
+                self.yardstick.best_latency = best.into_iter().chain(lane.latency).min();
+                if self.yardstick.has_several_lanes && best > Some(self.yardstick.overdue()) {
+                    // The limit was learned from lanes that now turn out to be slow.
+                    self.limiter.restart(now);
                 }
+                if !lane.has_hung(now) {
+                    self.yardstick.clean_success = Some(now);
+                }
+                // A lane that has turned out slower than the others shows no queue.
                 if let (Some(adaptive), Some(sample)) = (&mut self.limiter.adaptive, permit.sample)
+                    && !self.yardstick.is_slow(lane, now)
                 {
                     adaptive.succeeded(sample, now);
                 }
@@ -392,7 +388,9 @@ impl<T> Destination<T> {
         };
         let took = now - evidence.departed;
         lane.record_latency(took);
-        let is_late = took > self.yardstick.overdue();
+        let is_timeout = took > self.limiter.limits.timeout / 2;
+        // Beside slow lanes only, not even a timeout is overdue.
+        let is_late = is_timeout || took > self.yardstick.overdue();
         // A later request that has succeeded says more than this one.
         let has_recovered = lane.breaker.has_succeeded_since(evidence.departed);
         lane.is_hanging = is_late && !has_recovered;
@@ -403,7 +401,7 @@ impl<T> Destination<T> {
             lane.rewind(released);
         }
         if let (Some(adaptive), Some(sample)) = (&mut self.limiter.adaptive, permit.sample)
-            && (is_throttle || took > self.limiter.limits.timeout / 2)
+            && (is_throttle || is_timeout)
         {
             // One tenant's trouble must not take the slots of the others.
             let floor = match self.yardstick.has_several_lanes {
@@ -470,7 +468,12 @@ impl<T> Destination<T> {
             let Some(lane) = self.lanes.get_mut(tenant) else {
                 return false;
             };
-            let least = match lane.is_slower_than(SLOW_TO_CLAIM, now) {
+            let is_suspect = lane.has_hung(now)
+                || lane.is_slower_than(SLOW_TO_CLAIM, now)
+                || lane
+                    .failing_since
+                    .is_some_and(|at| now - at > SLOW_TO_CLAIM);
+            let least = match is_suspect {
                 true => Class::Slow,
                 false => Class::Fast,
             };
@@ -487,9 +490,7 @@ impl<T> Destination<T> {
             if is_listed {
                 windows.tenants.insert(Arc::clone(tenant), window);
             }
-            // A lane that has hung turns slow when another succeeds.
-            let has_hung = lane.hung_at.is_some_and(|at| now - at < FAILURE_MEMORY);
-            is_listed || has_hung || !lane.is_at_rest(now)
+            is_listed || lane.failing_since.is_some() || !lane.is_at_rest(now)
         });
         if is_open {
             self.narrow_to_probes(windows, now);

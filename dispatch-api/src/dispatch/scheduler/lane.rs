@@ -281,10 +281,11 @@ impl<T> Lane<T> {
 
     /// Whether a failure of the lane would be no news.
     pub(super) fn is_suspect(&self, now: Instant) -> bool {
-        let is_recent = |at: Instant| now - at < FAILURE_MEMORY;
-        self.breaker.is_failing()
-            || self.failing_since.is_some()
-            || self.hung_at.is_some_and(is_recent)
+        self.breaker.is_failing() || self.failing_since.is_some() || self.has_hung(now)
+    }
+
+    pub(super) fn has_hung(&self, now: Instant) -> bool {
+        self.hung_at.is_some_and(|at| now - at < FAILURE_MEMORY)
     }
 
     pub(super) fn has_ready(&self) -> bool {

@@ -10,6 +10,10 @@ use tokio::time::Instant;
 
 /// The shortest time over which the load of the fast lanes is averaged.
 const MIN_LOAD_TIME: Duration = Duration::from_secs(2);
+/// What each request of a fast lane counts as, so that these lanes are served round-robin.
+const FAST_COST: Duration = Duration::from_millis(1);
+/// How many requests a fast lane that has had less than its share may send before the others.
+const CREDIT_REQUESTS: u32 = 4;
 
 /// What a lane's next request is expected to cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,8 +32,7 @@ pub(in crate::dispatch) enum Class {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn {
     pub(super) class: Class,
-    /// The slot time that the lane will have had after its next request. Zero for fast lanes,
-    /// which are served round-robin.
+    /// The slot time that the lane will have had after its next request.
     service_after: Duration,
     number: u64,
     service_before: Duration,
@@ -49,8 +52,6 @@ pub(super) struct Slots {
     slow: Queue,
     hanging: Queue,
     next_number: u64,
-    /// The same for the lanes that go before all others.
-    next_first_number: u64,
     /// Whether a fast lane started the last request.
     was_fast_last: bool,
     /// When the running requests of fast lanes started, oldest first.
@@ -66,8 +67,7 @@ impl Slots {
             fast: Queue::default(),
             slow: Queue::default(),
             hanging: Queue::default(),
-            next_number: u64::MAX / 2,
-            next_first_number: 0,
+            next_number: 0,
             was_fast_last: false,
             fast_since: VecDeque::new(),
             fast_load: 0.0,
@@ -83,43 +83,42 @@ impl Slots {
         }
     }
 
-    /// Queues a lane behind its `last` turn, so that slow lanes get equal time.
+    /// Queues a lane behind its `last` turn, so that the lanes of a class get equal service.
+    ///
+    /// A fast lane that `has_credit` keeps some of the service that it did not use. Its next few
+    /// hooks therefore do not wait for a round of all the lanes that have a backlog.
     pub(super) fn enqueue(
         &mut self,
         tenant: Arc<str>,
         class: Class,
         latency: Duration,
+        has_credit: bool,
         last: Option<Turn>,
     ) -> Turn {
         self.next_number += 1;
         let number = self.next_number;
         let queue = self.queue(class);
+        let (cost, credit) = match class {
+            Class::Fast => (FAST_COST, FAST_COST * CREDIT_REQUESTS),
+            Class::Slow | Class::Hanging => (latency, Duration::ZERO),
+        };
+        if queue.lanes.is_empty() {
+            // What a lane used while no other was waiting does not count against it.
+            queue.service += credit;
+        }
+        let earliest = match has_credit {
+            true => queue.service.saturating_sub(credit),
+            false => queue.service,
+        };
         let last = last.filter(|last| last.class == class);
-        let service_before =
-            last.map_or(queue.service, |last| last.service_after.max(queue.service));
+        let service_before = last.map_or(earliest, |last| last.service_after.max(earliest));
         let turn = Turn {
             class,
-            service_after: match class {
-                Class::Fast => Duration::ZERO,
-                Class::Slow | Class::Hanging => service_before + latency,
-            },
+            service_after: service_before + cost,
             number,
             service_before,
         };
         queue.lanes.insert(turn, tenant);
-        turn
-    }
-
-    /// Queues a fast lane before those that [`Slots::enqueue`] has queued.
-    pub(super) fn enqueue_first(&mut self, tenant: Arc<str>) -> Turn {
-        self.next_first_number += 1;
-        let turn = Turn {
-            class: Class::Fast,
-            service_after: Duration::ZERO,
-            number: self.next_first_number,
-            service_before: Duration::ZERO,
-        };
-        self.fast.lanes.insert(turn, tenant);
         turn
     }
 

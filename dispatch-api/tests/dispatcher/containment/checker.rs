@@ -128,10 +128,16 @@ impl<'a> Checker<'a> {
         self.scenario.nodes[0] != Behavior::Healthy
     }
 
-    /// A bad request that left before its process knew that the tenant is bad.
+    /// A request of a bad tenant that left before its process knew that the tenant is bad.
     fn is_first_try(&self, request: &Request) -> bool {
         let (departed, lane) = (request.during.start, (request.process, request.tenant));
         let mut relearned = self.relearned.get(&lane).into_iter().flatten();
+        // Until it fails, the backlog of a flapping tenant is load like any other.
+        let is_flapping = matches!(self.scenario.tenants[request.tenant], Behavior::Flapping(_));
+        let learned_at = self.learned_at.get(&lane);
+        if is_flapping && learned_at.is_none_or(|at| departed <= *at) {
+            return true;
+        }
         request.behavior != Behavior::Healthy
             && (departed <= self.learned_at[&lane]
                 || relearned.any(|during| during.contains(&departed))

@@ -11,8 +11,15 @@ mod world;
 use self::scenario::Scenario;
 use crate::support::{block_on_paused, seeds};
 
-/// Two bursts of poison at the highest adaptive limit, whose retries follow a good hook.
-const BURIED_HOOK: u64 = 2_288;
+/// Seeds beyond the default range that have found a fault.
+const REGRESSIONS: [u64; 5] = [
+    // The retries of a run of poison hooks follow a good hook.
+    2_288, // A slow tenant is the first to use an adaptive limit.
+    2_295, // Tenants of a template recover, and hang again with large bodies.
+    5_276, // Timeouts beside slow tenants only.
+    4_375, // Failing tenants with large bodies return after what looked like an outage.
+    4_393,
+];
 
 #[test]
 fn faults_delay_nobody_else() {
@@ -20,7 +27,7 @@ fn faults_delay_nobody_else() {
     if std::env::var_os("SIMULATION_SEEDS").is_none() {
         // Each of the others takes as long as a hundred of these.
         scenarios.retain(|scenario| scenario.bad_tenants() * scenario.nodes.len() <= 100);
-        scenarios.push(Scenario::draw(BURIED_HOOK));
+        scenarios.extend(REGRESSIONS.map(Scenario::draw));
     }
     let mut failed = 0;
     for scenario in &scenarios {

@@ -16,7 +16,7 @@ const INITIAL_LIMIT: usize = 8;
 const CLAIMED_BYTES: usize = 64_000_000;
 const CLAIMED_DELIVERIES: usize = 512;
 const HEALTHY_ARRIVALS: usize = 100;
-const OCCASIONAL_ERRORS: usize = 4;
+const OCCASIONAL_ERRORS: u32 = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
@@ -205,9 +205,11 @@ impl Scenario {
 
     fn add_occasional_errors(&mut self, rng: &mut Rng, during: Range<Duration>) {
         self.unlucky = self.tenants.iter().position(|it| *it == Behavior::Healthy);
-        for _ in 0..OCCASIONAL_ERRORS {
+        // Two errors in a row would make it a failing tenant.
+        let interval = (during.end - during.start) / OCCASIONAL_ERRORS;
+        for number in 0..OCCASIONAL_ERRORS {
             self.hooks.push(Hook {
-                at: during.start + within(rng, during.end - during.start),
+                at: during.start + interval * number + within(rng, interval - 2 * SECOND),
                 tenant: self.unlucky.unwrap(),
                 is_poison: false,
                 fails_once: true,
