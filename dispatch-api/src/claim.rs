@@ -16,13 +16,13 @@ const CROCKFORD: &[u8; 32] = b"0123456789ABCDEFGHJKMNPQRSTVWXYZ";
 
 /// The id of a stored body: 26 characters of Crockford base32.
 ///
-/// 48 bits of unix milliseconds, 64 random bits, and 16 bits of position, so
-/// that all bodies stored together differ in their last characters only.
+/// It encodes 48 bits of unix milliseconds, 64 random bits and a 16-bit position, so the ids of
+/// bodies that are stored together differ only in their last characters.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct ClaimId(String);
 
 impl ClaimId {
-    /// Makes an id. Only the low 48 bits of `unix_ms` are used.
+    /// Creates an id. Only the low 48 bits of `unix_ms` are used.
     #[must_use]
     pub fn new(unix_ms: u64, random: u64, position: u16) -> Self {
         let time = u128::from(unix_ms & 0xffff_ffff_ffff);
@@ -64,11 +64,11 @@ impl fmt::Debug for ClaimId {
     }
 }
 
-/// A reference to a stored body: `urn:ankusa:claim:v1:<tenant>:<claim id>`, or
-/// `v2` with an expiry and a signature behind it.
+/// A reference to a stored body: `urn:ankusa:claim:v1:<tenant>:<claim id>`, or the `v2` form, which
+/// appends an expiry and a signature.
 ///
-/// The signature is the gateway's to check; it is carried, and hidden from
-/// `Debug` because it grants access.
+/// The gateway verifies the signature; this type only carries it. `Debug` omits the signature
+/// because it grants access.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct ClaimRef {
     tenant: String,
@@ -83,11 +83,11 @@ struct Signed {
 }
 
 impl ClaimRef {
-    /// An unsigned reference. `tenant` is 1 to 64 letters, digits, `_` or `-`.
+    /// Creates an unsigned reference. `tenant` must be 1 to 64 letters, digits, `_` or `-`.
     ///
     /// # Errors
     ///
-    /// [`InvalidClaimRef`] for any other tenant.
+    /// Returns [`InvalidClaimRef`] for any other tenant.
     pub fn new(tenant: &str, id: ClaimId) -> Result<Self, InvalidClaimRef> {
         if !is_tenant(tenant) {
             return Err(InvalidClaimRef);
@@ -127,11 +127,11 @@ impl ClaimRef {
 impl FromStr for ClaimRef {
     type Err = InvalidClaimRef;
 
-    /// Reads either form. Nothing is trimmed or unescaped, and letter case counts.
+    /// Parses either form. Parsing is case-sensitive, and nothing is trimmed or unescaped.
     ///
     /// # Errors
     ///
-    /// [`InvalidClaimRef`] for anything else.
+    /// Returns [`InvalidClaimRef`] for any other text.
     fn from_str(text: &str) -> Result<Self, InvalidClaimRef> {
         let (segments, signed) = match text.strip_prefix(PREFIX_V1) {
             Some(rest) => (rest, false),
@@ -203,7 +203,7 @@ fn is_url_safe(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-'
 }
 
-/// The text is not a claim reference.
+/// The text is not a claim-check reference.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "not a claim reference: expected urn:ankusa:claim:v1:<tenant>:<claim id>, where the tenant \
@@ -211,39 +211,41 @@ fn is_url_safe(byte: u8) -> bool {
 )]
 pub struct InvalidClaimRef;
 
-/// A store of bodies.
+/// A store for bodies that are too large for a message.
 ///
-/// A body is checked in before the message that refers to it is sent.
-/// Both methods may be called concurrently. Dropping a future may leave a stored
-/// body that nobody refers to, never a reference to a body that is not stored.
+/// A body is checked in before the message that refers to it is sent. Both methods may be called
+/// concurrently. Dropping a future may leave a stored body without a reference, but never a
+/// reference without a stored body.
 #[async_trait]
 pub trait ClaimCheck: fmt::Debug + Send + Sync + 'static {
-    /// Stores the envelope's body and answers its reference, once the body is
-    /// stored durably. The same envelope comes once for each attempt at each sink: a store
-    /// that then answers the same reference keeps one body.
+    /// Stores the envelope's body, and returns its reference once the body is stored durably.
+    ///
+    /// This method is called with the same envelope once per attempt and sink. A store that returns
+    /// the same reference each time needs to store only one copy.
     ///
     /// # Errors
     ///
-    /// As a delivery: `Transient` when the store is out of reach, `Permanent`
-    /// when this envelope can have no reference (a tenant outside the grammar of
-    /// [`ClaimRef`]).
+    /// Errors are classified as for a delivery: `Transient` if the store is unreachable, and
+    /// `Permanent` if the envelope cannot have a reference because its tenant is not valid in a
+    /// [`ClaimRef`].
     async fn check_in(&self, envelope: &Envelope) -> Result<ClaimRef, SinkError>;
 
-    /// Reads a body back. It may be called any number of times. Use [`redeem`],
-    /// which also checks what came.
+    /// Reads a stored body. It may be called any number of times. Prefer [`redeem`], which also
+    /// verifies the body.
     ///
     /// # Errors
     ///
-    /// [`ClaimError`], which says whether to try again.
+    /// Returns a [`ClaimError`], which says whether to retry.
     async fn fetch(&self, claim: &ClaimRef) -> Result<Bytes, ClaimError>;
 }
 
-/// Reads a body back and checks it against the `sha256` (64 lower-case hex
-/// digits) of the message that referred to it.
+/// Reads a stored body, and verifies it against the `sha256` (64 lower-case hex digits) of the
+/// message that refers to it.
 ///
 /// # Errors
 ///
-/// What [`ClaimCheck::fetch`] answers, and [`ClaimError::Integrity`].
+/// Returns the errors of [`ClaimCheck::fetch`], or [`ClaimError::Integrity`] if the digest does not
+/// match.
 pub async fn redeem(
     store: &dyn ClaimCheck,
     claim: &ClaimRef,
@@ -257,20 +259,20 @@ pub async fn redeem(
     }
 }
 
-/// Why a body could not be redeemed.
+/// An error in redeeming a claim-check reference.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ClaimError {
-    /// What was read is not what was stored.
+    /// The body that was read differs from the one that was stored.
     #[error("the stored body does not match the digest of its message")]
     Integrity,
-    /// The body never existed or was swept.
+    /// The body never existed, or has been deleted.
     #[error("no body is stored under this claim")]
     NotFound,
-    /// The store refuses this reference.
+    /// The store rejected the reference.
     #[error("the claim store rejected this reference")]
     Rejected,
-    /// The store cannot be reached now.
+    /// The store is currently unreachable.
     #[error("the claim store is unavailable")]
     Unavailable(#[source] Box<dyn std::error::Error + Send + Sync>),
 }

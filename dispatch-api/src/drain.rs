@@ -9,19 +9,19 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::error::{Outcome, SinkError};
 
-/// What a drain found.
+/// The result of draining a sink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct DrainReport {
-    /// Deliveries that were running and are answered now.
+    /// The number of deliveries that were in flight and have finished.
     pub answered: u64,
-    /// Deliveries still without an answer when the deadline came. Their callers
-    /// get one when the sink's own timeout ends them.
+    /// The number of deliveries that had not finished at the deadline. Their callers get a result
+    /// when the sink's own timeout ends them.
     pub unanswered: u64,
 }
 
 impl DrainReport {
-    /// A report of these counts.
+    /// Creates a report with these counts.
     #[must_use]
     pub const fn new(answered: u64, unanswered: u64) -> Self {
         Self {
@@ -30,7 +30,7 @@ impl DrainReport {
         }
     }
 
-    /// Whether every delivery was answered in time.
+    /// Whether every delivery finished by the deadline.
     #[must_use]
     pub const fn is_complete(&self) -> bool {
         self.unanswered == 0
@@ -51,10 +51,10 @@ const CLOSED: u64 = 1 << 63;
 /// How often a drain hurries what waits.
 const HURRY: Duration = Duration::from_millis(10);
 
-/// Counts deliveries that run, so that a sink can be drained.
+/// Counts deliveries in flight, so that a sink can be drained.
 ///
-/// Entering and leaving are one atomic operation each. For sinks without a queue
-/// of their own this is all that [`Sink::drain`](crate::Sink::drain) takes.
+/// Entering and leaving take one atomic operation each. A sink without its own queue needs nothing
+/// else to implement [`Sink::drain`](crate::Sink::drain).
 #[derive(Clone, Debug, Default)]
 pub struct InFlight {
     shared: Arc<Shared>,
@@ -68,13 +68,13 @@ struct Shared {
 }
 
 impl InFlight {
-    /// Nothing runs.
+    /// Creates an open counter with no deliveries in flight.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Counts one delivery until the guard is dropped; `None` once closed.
+    /// Counts one delivery until the guard is dropped. Returns `None` if the counter is closed.
     #[must_use]
     pub fn try_enter(&self) -> Option<InFlightGuard> {
         let before = self.shared.state.fetch_add(1, Ordering::AcqRel);
@@ -89,7 +89,7 @@ impl InFlight {
     ///
     /// # Errors
     ///
-    /// `Transient` with code `SinkClosed` once [`InFlight::drain`] was called.
+    /// Returns `Transient` with code `SinkClosed` once [`InFlight::drain`] has been called.
     pub fn enter(&self) -> Result<InFlightGuard, SinkError> {
         self.try_enter().ok_or_else(|| {
             SinkError::transient(
@@ -100,7 +100,7 @@ impl InFlight {
         })
     }
 
-    /// How many run now.
+    /// Returns the number of deliveries in flight.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.shared.state.load(Ordering::Acquire) & !CLOSED
@@ -112,8 +112,8 @@ impl InFlight {
         self.shared.state.load(Ordering::Acquire) & CLOSED != 0
     }
 
-    /// Lets nobody in any more and waits until all have left or the deadline has
-    /// come.
+    /// Closes the counter to new deliveries, and waits until those in flight have finished or the
+    /// deadline has passed.
     pub async fn drain(&self, deadline: Instant) -> DrainReport {
         let running = self.shared.state.fetch_or(CLOSED, Ordering::AcqRel) & !CLOSED;
         let all_left = async {
@@ -135,9 +135,10 @@ impl InFlight {
         DrainReport::new(running.saturating_sub(unanswered), unanswered)
     }
 
-    /// As [`InFlight::drain`], and calls `hurry` at once and then every 10 ms: for those
-    /// inside who wait for others, such as a batch that fills. A delivery that entered
-    /// before the drain and waits only now is reached by a later call.
+    /// Like [`InFlight::drain`], but also calls `hurry` immediately and then every 10 ms.
+    ///
+    /// Use `hurry` to send buffered deliveries, such as a partial batch. The repeated calls reach a
+    /// delivery that entered before the drain but was buffered only afterwards.
     pub async fn drain_hurrying(
         &self,
         deadline: Instant,
@@ -157,7 +158,7 @@ impl InFlight {
     }
 }
 
-/// One running delivery. Dropping it ends the count.
+/// A guard that counts one delivery as in flight until it is dropped.
 #[derive(Debug)]
 pub struct InFlightGuard {
     shared: Arc<Shared>,

@@ -29,13 +29,13 @@ pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
         .to_owned()
 }
 
-/// A digest that tells values apart, such as credentials, without holding them.
+/// A digest that distinguishes values, such as credentials, without containing them.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub struct Fingerprint(pub(crate) [u8; 32]);
 
 impl Fingerprint {
-    /// The fingerprint of these parts, in this order; where one part ends and the
-    /// next begins matters.
+    /// Computes the fingerprint of these parts. Both their order and their boundaries affect the
+    /// result.
     pub fn of<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> Self {
         let mut digest = Sha256::new();
         for part in parts {

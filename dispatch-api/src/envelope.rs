@@ -11,28 +11,27 @@ use uuid::Uuid;
 
 use crate::encoding::sha256_hex;
 
-/// The identity of an envelope: a UUID, version 7 where this crate makes it.
+/// The id of an envelope: a UUID, of version 7 if this crate generated it.
 ///
-/// It is the same over every attempt, every sink and every restart; the
-/// deduplication ids of destinations are derived from it. Printed in lower case
-/// with hyphens (36 characters).
+/// The id is the same across attempts, sinks and restarts, and deduplication ids are derived from
+/// it. It is displayed in lower case with hyphens (36 characters).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct EnvelopeId(Uuid);
 
 impl EnvelopeId {
-    /// A version 7 id of `unix_ms` (milliseconds since 1970) and ten random bytes.
+    /// Creates a version 7 id from `unix_ms` (milliseconds since 1970) and ten random bytes.
     #[must_use]
     pub fn v7(unix_ms: u64, random: &[u8; 10]) -> Self {
         Self(uuid::Builder::from_unix_timestamp_millis(unix_ms, random).into_uuid())
     }
 
-    /// The id of these 16 bytes, as [`EnvelopeId::as_bytes`] gave them.
+    /// Creates an id from the 16 bytes that [`EnvelopeId::as_bytes`] returned.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(Uuid::from_bytes(bytes))
     }
 
-    /// The id as a database keeps it.
+    /// Returns the id as 16 bytes, for storage in a database.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 16] {
         self.0.as_bytes()
@@ -42,11 +41,11 @@ impl EnvelopeId {
 impl FromStr for EnvelopeId {
     type Err = InvalidEnvelopeId;
 
-    /// Reads a UUID of any version in its 36-character form.
+    /// Parses a UUID of any version in its 36-character form.
     ///
     /// # Errors
     ///
-    /// [`InvalidEnvelopeId`] for anything else.
+    /// Returns [`InvalidEnvelopeId`] for any other text.
     fn from_str(text: &str) -> Result<Self, InvalidEnvelopeId> {
         if text.len() != 36 {
             return Err(InvalidEnvelopeId);
@@ -91,15 +90,15 @@ pub struct InvalidEnvelopeId;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verification {
-    /// `ok`, `failed`, `skipped` or a word of a later version; never empty.
+    /// `ok`, `failed`, `skipped`, or a status that a later version adds. Never empty.
     pub status: String,
-    /// The hook was accepted although its check failed.
+    /// Whether the hook was accepted although its verification failed.
     pub flagged: bool,
 }
 
 impl Verification {
-    /// A verification result. An empty `status` reads as `skipped`, because the
-    /// wire format has no empty one.
+    /// Creates a verification result. An empty `status` becomes `skipped`, because the wire format
+    /// does not allow an empty status.
     pub fn new(status: impl Into<String>, flagged: bool) -> Self {
         let mut status = status.into();
         if status.is_empty() {
@@ -123,7 +122,7 @@ pub struct HeaderField {
 }
 
 impl HeaderField {
-    /// A header whose value is text.
+    /// Creates a header with a text value.
     pub fn new(name: impl Into<String>, value: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -131,8 +130,8 @@ impl HeaderField {
         }
     }
 
-    /// A header as it came over the wire. A value that is not UTF-8 is read as
-    /// ISO-8859-1, the historical reading of such octets (RFC 9110, section 5.5).
+    /// Creates a header from its raw bytes. A value that is not UTF-8 is decoded as ISO-8859-1, the
+    /// historical encoding of such octets (RFC 9110, section 5.5).
     pub fn from_bytes(name: impl Into<String>, value: &[u8]) -> Self {
         let value = match std::str::from_utf8(value) {
             Ok(text) => text.to_owned(),
@@ -144,13 +143,13 @@ impl HeaderField {
         }
     }
 
-    /// The name as it arrived.
+    /// Returns the name as it was received.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The value. It may hold a secret: never log it.
+    /// Returns the value. It may contain a secret, so never log it.
     #[must_use]
     pub fn value(&self) -> &str {
         &self.value
@@ -163,7 +162,7 @@ impl fmt::Debug for HeaderField {
     }
 }
 
-/// One captured hook: what a sink delivers.
+/// A captured hook, which a sink delivers.
 ///
 /// Cheap to clone, because the body is shared. `Debug` shows names and sizes, never the
 /// body or a header's value.
@@ -189,8 +188,8 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// An envelope of `body`, captured from `source_id` at `received_at` (unix
-    /// milliseconds), with method `POST`, path `/` and everything else absent.
+    /// Creates an envelope for `body`, captured from `source_id` at `received_at` (unix
+    /// milliseconds). The method is `POST`, the path is `/`, and all other fields are unset.
     pub fn new(
         id: EnvelopeId,
         source_id: impl Into<String>,
@@ -233,7 +232,7 @@ impl Envelope {
         self
     }
 
-    /// Sets the request's headers, in order of arrival, repeated names kept.
+    /// Sets the request's headers, in order of arrival. Repeated names are preserved.
     #[must_use]
     pub fn with_headers(mut self, headers: impl IntoIterator<Item = HeaderField>) -> Self {
         self.headers = headers.into_iter().collect();
@@ -247,15 +246,15 @@ impl Envelope {
         self
     }
 
-    /// Sets the sender's key of the event, by which consumers deduplicate.
+    /// Sets the sender's key for the event, by which consumers deduplicate.
     #[must_use]
     pub fn with_dedupe_key(mut self, dedupe_key: impl Into<String>) -> Self {
         self.dedupe_key = Some(dedupe_key.into());
         self
     }
 
-    /// Sets the key by which consumers recognise a repeat, for an envelope that is made of a
-    /// message whose producer shipped one. An empty one counts as none.
+    /// Sets the key by which consumers deduplicate, for an envelope built from a message whose
+    /// producer supplied one. An empty key counts as none.
     #[must_use]
     pub fn with_idempotency_key(mut self, key: impl Into<String>) -> Self {
         self.idempotency_key = Some(key.into()).filter(|key| !key.is_empty());
@@ -276,7 +275,7 @@ impl Envelope {
         self
     }
 
-    /// Sets how the hook was verified.
+    /// Sets the verification result.
     #[must_use]
     pub fn with_verification(mut self, verification: Verification) -> Self {
         self.verification = Some(verification);
@@ -295,19 +294,19 @@ impl Envelope {
         self
     }
 
-    /// The identity.
+    /// Returns the envelope's id.
     #[must_use]
     pub fn id(&self) -> EnvelopeId {
         self.id
     }
 
-    /// The source the hook was captured under.
+    /// Returns the id of the webhook source that captured the hook.
     #[must_use]
     pub fn source_id(&self) -> &str {
         &self.source_id
     }
 
-    /// The tenant, where the source has one.
+    /// Returns the tenant, if the source has one.
     #[must_use]
     pub fn tenant_id(&self) -> Option<&str> {
         self.tenant_id.as_deref()
@@ -349,7 +348,7 @@ impl Envelope {
         &self.body
     }
 
-    /// The sender's key of the event.
+    /// The sender's key for the event.
     #[must_use]
     pub fn dedupe_key(&self) -> Option<&str> {
         self.dedupe_key.as_deref()
@@ -367,7 +366,7 @@ impl Envelope {
         &self.skipped_sinks
     }
 
-    /// How the hook was verified.
+    /// The verification result.
     #[must_use]
     pub fn verification(&self) -> Option<&Verification> {
         self.verification.as_ref()
@@ -392,9 +391,11 @@ impl Envelope {
         self.sha256.get_or_init(|| sha256_hex(&self.body))
     }
 
-    /// The key by which a consumer recognises a repeat: the one that was set, else tenant
-    /// (`default` where there is none), source and the sender's key, joined by colons; the
-    /// envelope's id where the sender gave no key. See [`idempotency_key`].
+    /// Returns the key by which a consumer deduplicates.
+    ///
+    /// This is the key that was set explicitly, if any. Otherwise it is the tenant (`default` if
+    /// there is none), the source and the sender's key, joined by colons. If the sender gave no
+    /// key, it is the envelope's id. See [`idempotency_key`].
     #[must_use]
     pub fn idempotency_key(&self) -> Cow<'_, str> {
         if let Some(key) = &self.idempotency_key {
@@ -411,10 +412,9 @@ impl Envelope {
     }
 }
 
-/// `tenant:source:dedupe_key`, or none without a (non-empty) sender's key.
+/// Returns `tenant:source:dedupe_key`, or `None` if the sender's key is absent or empty.
 ///
-/// Only an absent tenant reads as `default`; an empty one stays empty. Nothing
-/// is escaped.
+/// An absent tenant becomes `default`, but an empty one stays empty. Nothing is escaped.
 #[must_use]
 pub fn idempotency_key(
     tenant_id: Option<&str>,

@@ -8,20 +8,23 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the caller may do next.
+/// The class of an error, which says what the caller may do next.
 ///
-/// Closed on purpose: a host has to decide about every class, and a new one
-/// would change the contract.
+/// This enum is exhaustive because a host must handle every class, and a new one would change the
+/// contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorClass {
-    /// This message can never be delivered here: dead-letter it at once.
+    /// The message can never be delivered to this destination. Dead-letter it immediately.
     Permanent,
-    /// The configuration or the credentials of the sink are refused: dead-letter
-    /// at once and tell an operator. A later replay can succeed.
+    /// The sink's configuration or credentials were rejected. Dead-letter the delivery immediately,
+    /// and notify an operator. A later replay can succeed.
+    ///
+    /// A dispatcher retries the delivery instead during the error's [grace
+    /// period](SinkError::with_grace_period), and while the circuit breaker is open.
     Config,
-    /// The destination asks to wait at least this long before the next attempt.
+    /// The destination requests at least this delay before the next attempt.
     RetryAfter(Duration),
-    /// Try again under the retry policy.
+    /// The fault is temporary. Retry according to the retry policy.
     Transient,
 }
 
@@ -37,7 +40,7 @@ impl ErrorClass {
         }
     }
 
-    /// Whether another attempt can succeed without anyone changing anything.
+    /// Whether another attempt can succeed without intervention.
     #[must_use]
     pub const fn is_retryable(self) -> bool {
         matches!(self, Self::RetryAfter(_) | Self::Transient)
@@ -50,15 +53,15 @@ impl fmt::Display for ErrorClass {
     }
 }
 
-/// Whether the destination may hold the message although the delivery failed.
+/// Whether the destination may have stored the message although the delivery failed.
 ///
-/// Closed on purpose: there is no third answer.
+/// This enum is exhaustive because there is no third case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Outcome {
     /// The destination did not store the message.
     NotStored,
-    /// It is not known: a repeat can store a second copy unless the destination
-    /// deduplicates.
+    /// The destination may have stored the message. A retry can store a duplicate, unless the
+    /// destination deduplicates.
     Unknown,
 }
 
@@ -79,16 +82,15 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// A failed delivery: class × outcome × code × source.
+/// The error of a failed delivery.
 ///
-/// The class says what the caller may do, the outcome whether the destination
-/// may hold the message all the same, the code names the fault in a stable word
-/// of bounded variety (fit for a metric label), and [`Error::source`] leads to
-/// the cause. `Display` prints class, code and text, never the source; use
-/// [`ErrorChain`] where a log should show everything.
+/// The class says what the caller may do, and the outcome says whether the destination may have
+/// stored the message despite the error. The code is a stable name for the fault, from a bounded
+/// set, so it is suitable as a metric label. [`Error::source`] returns the cause. `Display` prints
+/// the class, code and text, but never the source. Use [`ErrorChain`] to log the causes too.
 ///
-/// The text never holds a payload, a header value or a credential. Clones share the
-/// source, so that every message of a failed batch can have the same error.
+/// The text never contains a payload, a header value or a credential. Clones share the source, so
+/// that every message of a failed batch can have the same error.
 #[derive(Clone)]
 pub struct SinkError {
     inner: Box<Inner>,
@@ -108,7 +110,7 @@ struct Inner {
 }
 
 impl SinkError {
-    /// The message itself is refused. It is not stored.
+    /// Creates a `Permanent` error: the message itself was rejected, and is not stored.
     pub fn permanent(
         code: impl Into<Cow<'static, str>>,
         text: impl Into<Cow<'static, str>>,
@@ -116,12 +118,13 @@ impl SinkError {
         Self::new(ErrorClass::Permanent, Outcome::NotStored, code, text)
     }
 
-    /// The sink's configuration or credentials are refused. Nothing is stored.
+    /// Creates a `Config` error: the sink's configuration or credentials were rejected, and the
+    /// message is not stored.
     pub fn config(code: impl Into<Cow<'static, str>>, text: impl Into<Cow<'static, str>>) -> Self {
         Self::new(ErrorClass::Config, Outcome::NotStored, code, text)
     }
 
-    /// The destination asks for a pause of at least `delay`.
+    /// Creates a `RetryAfter` error: the destination requests a backoff of at least `delay`.
     pub fn retry_after(
         delay: Duration,
         outcome: Outcome,
@@ -131,7 +134,7 @@ impl SinkError {
         Self::new(ErrorClass::RetryAfter(delay), outcome, code, text)
     }
 
-    /// A fault that time may heal.
+    /// Creates a `Transient` error, which may clear by itself.
     pub fn transient(
         outcome: Outcome,
         code: impl Into<Cow<'static, str>>,
@@ -161,14 +164,14 @@ impl SinkError {
         }
     }
 
-    /// Adds the cause, found again by [`Error::source`].
+    /// Adds the cause, which [`Error::source`] returns.
     #[must_use]
     pub fn with_source(mut self, source: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         self.inner.source = Some(Arc::from(source.into()));
         self
     }
 
-    /// Adds the HTTP status, or the like, of the answer.
+    /// Adds the response's HTTP status, or its equivalent.
     #[must_use]
     pub fn with_status(mut self, status: u16) -> Self {
         self.inner.status = Some(status);
@@ -187,7 +190,7 @@ impl SinkError {
         self
     }
 
-    /// Adds the destination's own id of the request, which its support asks for.
+    /// Adds the id that the destination assigned to the request, for use in support cases.
     #[must_use]
     pub fn with_request_id(mut self, id: impl Into<String>) -> Self {
         self.inner.request_id = Some(id.into().into_boxed_str());
@@ -214,31 +217,31 @@ impl SinkError {
         self
     }
 
-    /// What the caller may do next.
+    /// Returns the class, which says what the caller may do next.
     #[must_use]
     pub fn class(&self) -> ErrorClass {
         self.inner.class
     }
 
-    /// Whether the destination may hold the message.
+    /// Returns whether the destination may have stored the message.
     #[must_use]
     pub fn outcome(&self) -> Outcome {
         self.inner.outcome
     }
 
-    /// The stable name of the fault, such as `QueueDoesNotExist`.
+    /// Returns the stable name of the fault, such as `QueueDoesNotExist`.
     #[must_use]
     pub fn code(&self) -> &str {
         &self.inner.code
     }
 
-    /// What happened and what to do, for people.
+    /// Returns a human-readable description of the fault and its remedy.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.inner.text
     }
 
-    /// The status of the answer, where there was one.
+    /// Returns the status of the response, if there was one.
     #[must_use]
     pub fn status(&self) -> Option<u16> {
         self.inner.status
@@ -251,7 +254,7 @@ impl SinkError {
         self.inner.response.as_deref()
     }
 
-    /// The destination's own id of the request, where it gave one.
+    /// Returns the id that the destination assigned to the request, if any.
     #[must_use]
     pub fn request_id(&self) -> Option<&str> {
         self.inner.request_id.as_deref()
@@ -299,7 +302,7 @@ impl Error for SinkError {
 
 /// Prints an error with all its causes, `a: b: c`, on one line.
 ///
-/// For logs. Everywhere else an error prints only itself.
+/// Use it in logs. Without it, an error prints only itself.
 pub struct ErrorChain<'a>(pub &'a (dyn Error + 'static));
 
 impl fmt::Display for ErrorChain<'_> {

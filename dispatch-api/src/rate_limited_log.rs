@@ -8,10 +8,12 @@ use tokio::time::Instant;
 /// How long one kind of warning rests.
 const REST: Duration = Duration::from_secs(60);
 
-/// Lets one warning of a kind through a minute, and counts the others: a fault that meets every
-/// message of a busy sink is one line, not one a message.
+/// Limits one kind of warning to one log line per minute, and counts the suppressed occurrences.
 ///
-/// Keep one for each kind of failure, where all that meet it share it; the time is tokio's.
+/// A fault that affects every message of a busy sink then does not log a line per message.
+///
+/// Use one instance for each kind of failure, shared by all the code that can encounter it. It uses
+/// Tokio's clock.
 ///
 /// ```
 /// # let _runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
@@ -28,14 +30,14 @@ const REST: Duration = Duration::from_secs(60);
 pub struct RateLimitedLog(Mutex<(Option<Instant>, u64)>);
 
 impl RateLimitedLog {
-    /// One that has told nothing.
+    /// Creates a limiter that allows the next warning.
     #[must_use]
     pub const fn new() -> Self {
         Self(Mutex::new((None, 0)))
     }
 
-    /// Counts one, and returns how many there were since the last that was logged, this one
-    /// included, if this one is to be logged; `None` if not.
+    /// Counts one occurrence. If it should be logged, returns the number of occurrences since the
+    /// last logged one, including this one. Otherwise returns `None`.
     pub fn due(&self) -> Option<u64> {
         // Both values are written one after the other: a panic leaves nothing half done.
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);

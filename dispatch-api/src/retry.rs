@@ -1,25 +1,25 @@
-//! The retry policy: pauses that grow, with jitter.
+//! The retry policy: exponential backoff with jitter.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
 
 use crate::error::ErrorClass;
 
-/// The longest pause that a destination can ask for: one hour.
+/// The longest delay that a destination can request: one hour.
 pub const RETRY_AFTER_CEILING: Duration = Duration::from_secs(60 * 60);
 
 const THROTTLE_BASE: Duration = Duration::from_millis(500);
 const THROTTLE_CAP: Duration = Duration::from_secs(20);
 
-/// A draw in [0, 1), by which pauses are jittered.
+/// A random number in [0, 1) that determines the jitter of a backoff.
 ///
-/// A value outside is taken as the nearer end, and a NaN as 0, so that no draw can
-/// make a pause negative or endless.
+/// A value outside the range is clamped, and NaN becomes 0, so that no draw can make a backoff
+/// negative or infinite.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Draw(f64);
 
 impl Draw {
-    /// A draw of this value.
+    /// Creates a draw with this value.
     #[must_use]
     pub fn new(value: f64) -> Self {
         Self(if value.is_nan() {
@@ -34,12 +34,12 @@ impl Draw {
     }
 }
 
-/// How long a throttled message waits when the destination names no time: a
-/// full-jitter draw, between nothing and a window that starts at 500 ms and
-/// doubles with the attempt up to 20 s.
+/// Returns the backoff for a throttled message whose destination did not specify a delay.
 ///
-/// Full jitter spreads the callers that were throttled together over the whole
-/// window.
+/// The backoff uses full jitter: it lies between zero and a window that starts at 500 ms and
+/// doubles with each attempt, up to 20 s.
+///
+/// Full jitter spreads callers that were throttled together over the whole window.
 #[must_use]
 pub fn throttle_after(attempt: NonZeroU32, draw: Draw) -> Duration {
     draw.of(exponential(THROTTLE_BASE, THROTTLE_CAP, attempt))
@@ -58,21 +58,21 @@ pub(crate) fn jittered(pause: Duration, draw: Draw) -> Duration {
     (pause - pause / 5).saturating_add(spread)
 }
 
-/// The retry policy of a host: capped exponential, with jitter, for a day.
+/// A host's retry policy: capped exponential backoff with jitter, by default for one day.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct RetryPolicy {
-    /// The pause after the first attempt. Default 100 ms.
+    /// The backoff after the first attempt. Default 100 ms.
     pub base: Duration,
-    /// The longest pause of the policy's own. Default 300 s.
+    /// The maximum backoff, unless the destination requests a longer one. Default 300 s.
     pub max: Duration,
-    /// How many attempts a message gets, the first included. Default: no limit.
+    /// The maximum number of attempts per message, including the first. Default: no limit.
     pub max_attempts: Option<NonZeroU32>,
-    /// For how long a message is tried, from its first attempt on: the last one comes at the end
-    /// of that time. Default 24 hours.
+    /// How long a message is retried, counted from its first attempt. The last attempt is made at
+    /// the end of that time. Default 24 hours.
     pub max_elapsed: Duration,
-    /// Whether pauses are spread by up to a fifth either way, so that messages
-    /// that failed together do not return together. Default true.
+    /// Whether each backoff varies by up to 20% in either direction, so that messages that failed
+    /// together are not retried together. Default true.
     pub jitter: bool,
 }
 
@@ -89,12 +89,14 @@ impl Default for RetryPolicy {
 }
 
 impl RetryPolicy {
-    /// The pause before the attempt after `attempt`, which failed with `class` when so much time
-    /// had `elapsed` since the first; `None` when the message is to be dead-lettered.
+    /// Returns the backoff before the next attempt, or `None` if the message must be dead-lettered.
     ///
-    /// A pause that the destination asks for is never undercut but by the end of
-    /// [`max_elapsed`](RetryPolicy::max_elapsed): the longer of it and the policy's own counts,
-    /// jitter only adds to it, and it ends at [`RETRY_AFTER_CEILING`].
+    /// `attempt` is the attempt that failed with `class`, and `elapsed` is the time since the first
+    /// attempt.
+    ///
+    /// If the destination requests a delay, the backoff is the longer of that delay and the
+    /// policy's own. Jitter only lengthens a requested delay. Only [`RETRY_AFTER_CEILING`] and the
+    /// end of [`max_elapsed`](RetryPolicy::max_elapsed) shorten it.
     #[must_use]
     pub fn pause(
         &self,

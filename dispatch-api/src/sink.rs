@@ -17,72 +17,77 @@ use crate::envelope::Envelope;
 use crate::error::{Outcome, SinkError};
 use crate::message::context::DeliveryContext;
 
-/// A destination for messages: a queue, a stream, a topic.
+/// A destination for messages, such as a queue, a stream or a topic.
 ///
 /// # What a sink guarantees
 ///
-/// - **`Ok` means stored.** For a [durable](Sink::durable) sink the destination
-///   itself has confirmed that it holds this very message. Nothing else is `Ok`.
-/// - **Every error says what to do**: its class, and whether the destination may
-///   hold the message all the same ([`Outcome`]).
-/// - **It repeats nothing on its own.** One delivery is at most one send that
-///   the destination may have seen. The retry policy is the host's.
+/// - **`Ok` means stored.** A [durable](Sink::durable) sink returns `Ok` only after the destination
+///   has confirmed that it stores this message.
+/// - **Every error is classified.** It has a class, and an [`Outcome`] that says whether the
+///   destination may have stored the message despite the error.
+/// - **It does not retry.** Each delivery makes at most one send that the destination may have
+///   seen. The host applies the retry policy.
 /// - **It never creates its destination.** A missing one is a `Config` error.
-/// - **It alters nothing.** The message is [`Message::for_delivery`], byte for byte.
-/// - **It is bounded** in memory, connections and time, also when the
-///   destination never answers.
+/// - **It does not alter the message.** It sends [`Message::for_delivery`], byte for byte.
+/// - **It is bounded** in memory, connections and time, even if the destination never responds.
 ///
 /// # What the caller guarantees
 ///
-/// - It asks again after `RetryAfter` no sooner than told, after `Transient` by
-///   its policy, and never after `Permanent` or `Config` with nothing changed.
-/// - It keeps to [`Sink::concurrency_limit`].
-/// - It contains panics: [`deliver_contained`] does.
+/// - After `RetryAfter`, it waits at least the requested delay before it retries. After
+///   `Transient`, it follows its retry policy. After `Permanent` or `Config`, it does not retry
+///   unless something has changed; see [`ErrorClass::Config`](crate::ErrorClass::Config) for the
+///   exceptions.
+/// - It respects [`Sink::concurrency_limit`].
+/// - It catches panics, for example with [`deliver_contained`].
 ///
 /// # Concurrency
 ///
-/// Every method may be called from any task, concurrently. Deliveries started in
-/// order for one ordering key arrive in that order only when
-/// [`Guarantees::ordering`] says so.
+/// Every method may be called concurrently, from any task. Deliveries with the same ordering key
+/// arrive in the order in which they were started only if [`Guarantees::ordering`] promises it.
 ///
 /// # Cancellation
 ///
-/// Nothing happens before the first poll of [`Sink::deliver`]. Dropping the
-/// future later leaves the outcome unknown: the message is stored once or not at
-/// all. Neighbours and the sink itself are not affected.
+/// [`Sink::deliver`] does nothing until its future is first polled. If the future is dropped after
+/// that, the outcome is unknown: the message is stored once or not at all. Other deliveries and the
+/// sink itself are not affected.
 ///
 /// [`Message::for_delivery`]: crate::message::Message::for_delivery
 #[async_trait]
 pub trait Sink: fmt::Debug + Send + Sync + 'static {
-    /// Delivers one envelope, and returns when the answer is known.
+    /// Delivers one envelope, and returns when the result is known.
     ///
     /// # Errors
     ///
-    /// [`SinkError`]; after [`Sink::drain`], `Transient` with code `SinkClosed`.
+    /// Returns a [`SinkError`] if the delivery fails. After [`Sink::drain`], the error is
+    /// `Transient` with code `SinkClosed`.
     async fn deliver(
         &self,
         envelope: &Envelope,
         ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError>;
 
-    /// Whether `Ok` means that the destination stores the message, so that a
-    /// host may forget it. Declare it in [`Guarantees::durable`], and do not override this method.
+    /// Returns whether `Ok` means that the destination has stored the message, so that the host may
+    /// delete its copy.
+    ///
+    /// Declare this in [`Guarantees::durable`], and do not override this method.
     fn durable(&self) -> bool {
         declared_durable(self)
     }
 
-    /// The largest body in bytes that is sent inside its message. A larger one is stored in the
-    /// [claim check](crate::plugin::HostServices::with_claim_check), and arrives here with a
-    /// [`DeliveryContext::claim`]. Without a claim check it stays inline as long as the message
-    /// fits. `None`: every body is inline.
+    /// Returns the size in bytes of the largest body that is sent inside its message.
+    ///
+    /// A larger body is stored in the [claim check](crate::plugin::HostServices::with_claim_check),
+    /// and the sink receives a [`DeliveryContext::claim`] for it. Without a claim check, the body
+    /// stays inline as long as the message fits. `None`, the default, means that every body is
+    /// inline.
     fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
         None
     }
 
-    /// What the sink promises, as data.
+    /// Returns the sink's guarantees and limits.
     fn guarantees(&self) -> Guarantees;
 
-    /// Who bounds the number of deliveries that run at once.
+    /// Returns whether the host or the sink limits the number of concurrent deliveries.
     fn concurrency_limit(&self) -> ConcurrencyLimit {
         self.admission()
     }
@@ -93,29 +98,36 @@ pub trait Sink: fmt::Debug + Send + Sync + 'static {
         ConcurrencyLimit::HostLimited
     }
 
-    /// Where the sink delivers to, for documentation such as AsyncAPI. Never a
-    /// credential.
+    /// Describes the destination, for documentation such as AsyncAPI. The description must not
+    /// contain credentials.
     fn describe(&self) -> Option<Description> {
         None
     }
 
-    /// Asks the destination by the deadline whether it is there and takes these credentials, and
-    /// sends nothing. `None`: this sink cannot ask.
+    /// Checks that the destination exists and accepts the sink's credentials, without sending a
+    /// message.
+    ///
+    /// The check finishes by the deadline. Returns `None` if the sink does not support checks.
     async fn check(&self, _deadline: Instant) -> Option<Result<(), SinkError>> {
         None
     }
 
-    /// Sends at once what waits for others, such as in a batch that fills, and returns
-    /// without waiting. Closes nothing: later deliveries may wait again. A host calls it
-    /// again and again while it waits for deliveries to end.
+    /// Sends buffered deliveries, such as a partial batch, immediately, and returns without waiting
+    /// for them.
     ///
-    /// A sink that sends each delivery by itself has nothing to do. One that wraps another
-    /// passes the call on.
+    /// The sink stays open, and may buffer later deliveries again. A host calls this method
+    /// repeatedly while it waits for deliveries to finish.
+    ///
+    /// A sink that sends each delivery separately does not need to implement this method. A sink
+    /// that wraps another must forward the call.
     fn flush(&self) {}
 
-    /// Takes no more deliveries, finishes those that run without letting them wait for
-    /// others, and returns when all are answered or the deadline has come. What is not
-    /// under way at the deadline is answered `SinkClosed`. Calling it again is harmless.
+    /// Shuts the sink down gracefully.
+    ///
+    /// The sink stops accepting deliveries, and finishes the accepted ones without further
+    /// buffering. The method returns when all of them have finished, or at the deadline. Deliveries
+    /// that are not yet in flight at the deadline fail with `SinkClosed`. It is safe to call this
+    /// method more than once.
     async fn drain(&self, deadline: Instant) -> DrainReport;
 }
 
@@ -151,27 +163,27 @@ fn declared_durable<S: Sink + ?Sized>(sink: &S) -> bool {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Receipt {
-    /// The destination's own id of the stored message.
+    /// The id that the destination assigned to the stored message.
     pub provider_id: Option<String>,
-    /// Its place in the destination's order, as the destination writes it.
+    /// The message's position in the destination's order, in the destination's own format.
     pub sequence: Option<String>,
 }
 
 impl Receipt {
-    /// A confirmation without particulars.
+    /// Creates a receipt without an id or a sequence.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds the destination's id of the message.
+    /// Sets the id that the destination assigned to the message.
     #[must_use]
     pub fn with_provider_id(mut self, id: impl Into<String>) -> Self {
         self.provider_id = Some(id.into());
         self
     }
 
-    /// Adds the place in the destination's order.
+    /// Sets the message's position in the destination's order.
     #[must_use]
     pub fn with_sequence(mut self, sequence: impl Into<String>) -> Self {
         self.sequence = Some(sequence.into());
@@ -179,39 +191,43 @@ impl Receipt {
     }
 }
 
-/// What a sink promises, as data.
+/// The guarantees and limits that a sink declares.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Guarantees {
-    /// `Ok` means stored by the destination.
+    /// Whether `Ok` means that the destination has stored the message.
     pub durable: bool,
-    /// In which order deliveries arrive.
+    /// The order in which deliveries arrive.
     pub ordering: Ordering,
-    /// For how long the destination recognises a repeated delivery of the same
-    /// envelope; `None`: never. Beyond it delivery is at least once.
+    /// How long the destination deduplicates deliveries of the same envelope, or `None` if it does
+    /// not deduplicate. Outside this window, delivery is at least once.
     pub dedup_window: Option<Duration>,
-    /// Where the destination looks deduplication ids up, such as one queue. Sinks that could drop
-    /// each other's messages as duplicates must declare equal scopes, so that a dispatcher gives
-    /// each its own [id](DeliveryContext::deduplication_id). `None`: the id never gets that suffix.
+    /// The scope within which the destination compares deduplication ids, such as one queue.
+    ///
+    /// Sinks that could drop each other's messages as duplicates must declare equal scopes, so that
+    /// a dispatcher gives each its own [id](DeliveryContext::deduplication_id). With `None`, the id
+    /// never gets a suffix for the sink.
     pub dedup_scope: Option<Fingerprint>,
-    /// The largest message in bytes, metadata included as the destination counts
-    /// it; `None`: not bounded by the sink.
+    /// The maximum message size in bytes, including metadata as the destination counts it, or
+    /// `None` if the sink sets no limit.
     pub max_message_bytes: Option<usize>,
-    /// How many pairs of metadata a message can carry; `None`: not bounded.
+    /// The maximum number of metadata pairs in a message, or `None` if there is no limit.
     pub max_attributes: Option<usize>,
     /// The sink's own timeout for one request. The dispatcher allows an attempt that much time.
     pub timeout: Option<Duration>,
-    /// The sink sends several deliveries per request and limits its requests in flight itself.
+    /// Whether the sink sends several deliveries per request and limits its requests in flight
+    /// itself.
     pub batches: bool,
-    /// That limit is [adaptive](crate::plugin::HostServices::adaptive_concurrency).
+    /// Whether the sink's own limit on requests in flight is
+    /// [adaptive](crate::plugin::HostServices::adaptive_concurrency).
     pub adapts_concurrency: bool,
-    /// The number of requests in flight where the sink's `concurrency` option is not set. `None`
-    /// leaves it to [`Sink::concurrency_limit`].
+    /// The number of requests in flight if the sink's `concurrency` option is not set. With `None`,
+    /// [`Sink::concurrency_limit`] applies.
     pub default_concurrency: Option<NonZeroUsize>,
 }
 
 impl Guarantees {
-    /// No promise but durability.
+    /// Creates guarantees that declare only whether the sink is durable.
     #[must_use]
     pub const fn new(durable: bool) -> Self {
         Self {
@@ -228,14 +244,14 @@ impl Guarantees {
         }
     }
 
-    /// Sets the order promised.
+    /// Sets the ordering guarantee.
     #[must_use]
     pub const fn with_ordering(mut self, ordering: Ordering) -> Self {
         self.ordering = ordering;
         self
     }
 
-    /// Sets the time within which repeats are recognised.
+    /// Sets the deduplication window.
     #[must_use]
     pub const fn with_dedup_window(mut self, window: Duration) -> Self {
         self.dedup_window = Some(window);
@@ -278,14 +294,14 @@ impl Guarantees {
         self
     }
 
-    /// Sets the largest message.
+    /// Sets the maximum message size in bytes.
     #[must_use]
     pub const fn with_max_message_bytes(mut self, bytes: usize) -> Self {
         self.max_message_bytes = Some(bytes);
         self
     }
 
-    /// Sets how many pairs of metadata a message can carry.
+    /// Sets the maximum number of metadata pairs in a message.
     #[must_use]
     pub const fn with_max_attributes(mut self, count: usize) -> Self {
         self.max_attributes = Some(count);
@@ -293,34 +309,33 @@ impl Guarantees {
     }
 }
 
-/// In which order deliveries arrive.
+/// The order in which a sink's deliveries arrive at the destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Ordering {
-    /// None is promised.
+    /// No order is guaranteed.
     None,
-    /// Deliveries of one ordering key arrive in the order in which they were
-    /// answered `Ok`: a caller that awaits each before it starts the next has
-    /// its order kept.
+    /// Deliveries with the same ordering key arrive in the order in which they returned `Ok`. To
+    /// preserve order, the caller must await each delivery before it starts the next.
     PerKeyWhenAwaited,
-    /// Deliveries of one ordering key arrive in the order of their first poll,
-    /// also when they run concurrently.
+    /// Deliveries with the same ordering key arrive in the order in which they were first polled,
+    /// even if they run concurrently.
     PerKey,
 }
 
-/// Who bounds the number of deliveries that run at once.
+/// Whether the host or the sink limits the number of concurrent deliveries.
 ///
-/// Closed on purpose: a host has to act on each.
+/// This enum is exhaustive because a host must handle every variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConcurrencyLimit {
-    /// The host: at most `sink_concurrency`.
+    /// The host runs at most `sink_concurrency` deliveries at once.
     HostLimited,
-    /// The sink bounds itself and refuses what is too much with `RetryAfter`; the host
-    /// hands it deliveries freely, or no batch would ever fill.
+    /// The sink enforces its own limit, and rejects excess deliveries with `RetryAfter`. The host
+    /// does not apply its limit, which would keep batches from filling.
     SelfLimited,
 }
 
-/// Where a sink delivers to.
+/// A description of a sink's destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Description {
@@ -330,12 +345,12 @@ pub struct Description {
     pub server: String,
     /// The address at that server, such as the queue's name.
     pub address: String,
-    /// Further particulars.
+    /// Additional properties of the destination.
     pub properties: BTreeMap<String, String>,
 }
 
 impl Description {
-    /// A description without further particulars.
+    /// Creates a description without additional properties.
     pub fn new(
         protocol: impl Into<String>,
         server: impl Into<String>,
@@ -349,7 +364,7 @@ impl Description {
         }
     }
 
-    /// Adds a particular.
+    /// Adds a property.
     #[must_use]
     pub fn with_property(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.properties.insert(name.into(), value.into());
@@ -367,13 +382,13 @@ impl fmt::Display for Description {
     }
 }
 
-/// Delivers, and turns a panic of the sink into an error, so that the host lives on.
+/// Calls [`Sink::deliver`], and converts a panic in the sink into an error.
 ///
 /// # Errors
 ///
-/// What the sink answers; for a panic, `Transient` with outcome `Unknown` and code
-/// `SinkPanicked`. What the panic said is left to the panic hook, because it may
-/// hold a payload.
+/// Returns the sink's error. A panic becomes a `Transient` error with outcome `Unknown` and code
+/// `SinkPanicked`. The panic message may contain a payload, so it is left to the panic hook and
+/// omitted from the error.
 pub async fn deliver_contained(
     sink: &dyn Sink,
     envelope: &Envelope,
@@ -400,9 +415,10 @@ pub(crate) async fn contained<T>(
         })
 }
 
-/// Runs what only tells of a delivery, such as a count of it, and keeps a panic of whoever
-/// listens, such as a recorder of metrics, from the delivery: what the broker answered stays
-/// the answer.
+/// Runs a closure that only reports on a delivery, such as by updating a counter, and catches any
+/// panic in it.
+///
+/// A panic in a metrics recorder or another listener then cannot change the result of the delivery.
 pub fn catch_recorder_panic(tell: impl FnOnce()) {
     // What a panic leaves behind is the listener's.
     let _ = std::panic::catch_unwind(AssertUnwindSafe(tell));

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until};
 
-/// Asks a [`Consumer`](crate::consume::Consumer) or a [`Dispatcher`](crate::dispatch::Dispatcher)
-/// to stop. A clone asks the same; who runs with a `Stop` that nobody holds any more goes on.
+/// A shutdown signal for a [`Consumer`](crate::consume::Consumer) or a
+/// [`Dispatcher`](crate::dispatch::Dispatcher).
+///
+/// Clones share the same signal. Dropping them does not request a shutdown.
 #[derive(Clone, Debug)]
 pub struct Stop {
     deadline: Arc<watch::Sender<Option<Instant>>>,
@@ -15,7 +17,7 @@ pub struct Stop {
 }
 
 impl Stop {
-    /// Nobody asked yet.
+    /// Creates a signal on which no shutdown has been requested.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -24,8 +26,8 @@ impl Stop {
         }
     }
 
-    /// Asks to stop; what runs has until `deadline`. An earlier deadline than one given before
-    /// counts; a later one changes nothing.
+    /// Requests a shutdown, and gives running work until `deadline` to finish. If this method is
+    /// called more than once, the earliest deadline applies.
     pub fn by(&self, deadline: Instant) {
         self.deadline.send_if_modified(|known| match known {
             Some(known) if *known <= deadline => false,
@@ -37,13 +39,13 @@ impl Stop {
         self.changed.notify_waiters();
     }
 
-    /// Whether somebody asked, and until when what runs has.
+    /// Returns the deadline, or `None` if no shutdown has been requested.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         *self.deadline.borrow()
     }
 
-    /// Returns when somebody asks.
+    /// Waits until a shutdown is requested.
     pub async fn requested(&self) {
         let changed = self.changed.notified();
         if self.deadline().is_none() {
@@ -51,7 +53,7 @@ impl Stop {
         }
     }
 
-    /// Returns when somebody has asked and the deadline has come.
+    /// Waits until a shutdown has been requested and its deadline has passed.
     pub async fn deadline_passed(&self) {
         loop {
             let changed = self.changed.notified();

@@ -1,5 +1,4 @@
-//! Gathers deliveries into batches: many deliveries, few requests, one answer for each
-//! delivery.
+//! Batching: combines many deliveries into few requests, and returns one result per delivery.
 
 mod queue;
 mod reply;
@@ -30,44 +29,47 @@ const LOAD_REPORTED_EVERY: u64 = 16;
 
 /// Sends the requests of a [`Batcher`].
 pub trait BatchSender: Send + Sync + 'static {
-    /// What is sent for one delivery.
+    /// The data that is sent for one delivery.
     type Entry: Send + 'static;
 
-    /// Sends one request and answers its entries, by position. [`BatchReply`] helps
-    /// to be complete. An entry without an answer gets `Transient`, `Unknown`,
-    /// `BatchEntryMissing`; so do all of a request that panics, as `SinkPanicked`.
+    /// Sends one request, and returns one result per entry, in the order of `entries`.
     ///
-    /// The future is not dropped before it is done, unless the runtime ends. It has to
-    /// end on its own, by a timeout.
+    /// [`BatchReply`] helps to produce a complete list. An entry without a result fails with
+    /// `Transient`, outcome `Unknown` and code `BatchEntryMissing`. If this method panics, all its
+    /// entries fail in the same way, with code `SinkPanicked`.
+    ///
+    /// The future is never cancelled, unless the runtime shuts down. It must apply its own timeout.
     fn send(
         &self,
         entries: Vec<Self::Entry>,
         flush: Flush,
     ) -> impl Future<Output = Vec<Answer>> + Send;
 
-    /// Whether the sink that submitted this entry is closed, where several sinks share the
-    /// batcher: an entry that still waits is then answered `SinkClosed`. Called at admission
-    /// and by [`Batcher::withdraw`], under the batcher's lock: it has to be quick and must not
-    /// use the batcher.
+    /// Whether the sink that submitted this entry is closed, for a batcher that several sinks
+    /// share. If so, an entry that is still queued fails with `SinkClosed`.
+    ///
+    /// This method is called at admission and by [`Batcher::withdraw`], under the batcher's lock.
+    /// It must return quickly and must not use the batcher.
     fn is_withdrawn(&self, _entry: &Self::Entry) -> bool {
         false
     }
 
-    /// Reports, for gauges, how many entries are unanswered and how many requests are in
-    /// flight: when a request leaves or is answered, when entries begin to wait or are
+    /// Reports the number of unfinished entries and of requests in flight, for gauges.
+    ///
+    /// It is called when a request is sent or finishes, when entries start to queue or are
     /// cancelled, and at every sixteenth admission.
     fn load_changed(&self, _entries: usize, _requests: usize) {}
 }
 
-/// Why and when a request left, for telemetry.
+/// Why and when a batch was sent, for telemetry.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub struct Flush {
-    /// Why it left when it did.
+    /// The event that triggered the request.
     pub reason: FlushReason,
-    /// The bytes of its entries.
+    /// The total size of the entries in bytes.
     pub bytes: usize,
-    /// How long its oldest entry waited.
+    /// How long the oldest entry was queued.
     pub waited: Duration,
 }
 
@@ -75,22 +77,22 @@ pub struct Flush {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct BatchEntry<E> {
-    /// The tenant: tenants take turns.
+    /// The tenant. Tenants are served round-robin.
     pub tenant: Arc<str>,
-    /// Entries of one key leave in the order of their admission, with one request in
-    /// flight.
+    /// The ordering key. Entries with the same key are sent in order of admission, with at most one
+    /// request in flight.
     pub ordering_key: Option<Arc<str>>,
-    /// Its size in bytes.
+    /// The size of the entry in bytes.
     pub bytes: usize,
-    /// The latest moment at which its caller gets an answer.
+    /// The time by which the caller gets a result.
     pub deadline: Option<Instant>,
-    /// What is sent.
+    /// The data to send.
     pub entry: E,
     departure: Option<Departure>,
 }
 
 impl<E> BatchEntry<E> {
-    /// An entry without an ordering key and without a deadline.
+    /// Creates an entry without an ordering key or a deadline.
     pub fn new(tenant: impl Into<Arc<str>>, bytes: usize, entry: E) -> Self {
         Self {
             tenant: tenant.into(),
@@ -117,7 +119,7 @@ impl<E> BatchEntry<E> {
         self
     }
 
-    /// Sets when its caller has to have an answer.
+    /// Sets the time by which the caller must get a result.
     #[must_use]
     pub fn with_deadline(mut self, deadline: Instant) -> Self {
         self.deadline = Some(deadline);
@@ -125,36 +127,36 @@ impl<E> BatchEntry<E> {
     }
 }
 
-/// Gathers deliveries to one destination into requests.
+/// Combines deliveries to one destination into batch requests.
 ///
-/// A request leaves when a batch is full, by entries or by bytes, or when its first
-/// entry has lingered. Tenants are served round-robin; a turn is one entry, or as many entries of
-/// one ordering key as fit. [`BatchSettings`] bounds the queue; more is refused.
+/// A batch is sent when it reaches its limit of entries or bytes, or when the linger time of its
+/// first entry has elapsed. Tenants are served round-robin; a turn is one entry, or as many entries
+/// of one ordering key as fit. [`BatchSettings`] limits the queue, and entries beyond the limits
+/// are rejected.
 ///
 /// # Guarantees
 ///
-/// - Every admitted entry gets exactly one answer, whatever the request's reply looks
-///   like, and also when the sender panics or the runtime ends.
-/// - Entries of one ordering key are sent in the order of their admission; the next
-///   request with any of them leaves when the one before is answered.
-/// - An entry is sent once. A retry is another submission.
+/// - Every admitted entry gets exactly one result, whatever the response contains, even if the
+///   sender panics or the runtime shuts down.
+/// - Entries with the same ordering key are sent in order of admission. A request that contains any
+///   of them is sent only after the previous one has finished.
+/// - An entry is sent at most once. To retry it, submit it again.
 ///
-/// # How it runs
+/// # Implementation
 ///
-/// All state is behind one lock and changes only in short functions without an await;
-/// one task forms batches and drives their requests. It starts with the first
-/// submission, on that submission's runtime, and starts again if that runtime ends.
+/// One lock protects all state, which changes only in short functions that do not await. One task
+/// forms batches and drives their requests. The task starts with the first submission, on that
+/// submission's runtime, and starts again if that runtime shuts down.
 ///
-/// # How it is checked
+/// # Testing
 ///
-/// - What two threads can do to each other is checked by a model checker (shuttle), which
-///   runs this very code with its own lock, task and clock, and chooses at random who goes
-///   next (`tests/batcher_model`): submissions, deadlines, callers that go away, flushes,
-///   drains, withdrawals and a runtime that is over, against the task that forms batches.
-///   Two invariants of the lock carry all of it: an entry is in the queue, in a batch or
-///   taken out, and moves only under the lock; who moves it answers it.
-/// - What one thread can do in sequence is checked by 10,000 random cases
-///   (`tests/batcher_properties`), instants and all.
+/// - A model checker (shuttle) tests concurrent behavior in `tests/batcher_model`. It runs this
+///   code with its own lock, task and clock, under random schedules. Submissions, deadlines,
+///   cancelled callers, flushes, drains, withdrawals and runtime shutdown all race against the task
+///   that forms batches. Correctness rests on two invariants. An entry is queued, in a batch or
+///   removed, and moves between these states only under the lock. The code that moves an entry is
+///   responsible for its result.
+/// - 10,000 random cases in `tests/batcher_properties` test sequential behavior, including timing.
 pub struct Batcher<S: BatchSender> {
     shared: Arc<Shared<S>>,
 }
@@ -200,7 +202,7 @@ impl Caller {
 }
 
 impl<S: BatchSender> Batcher<S> {
-    /// A batcher that sends through `sender`. Nothing runs before the first submission.
+    /// Creates a batcher that sends through `sender`. No task runs before the first submission.
     pub fn new(sender: S, settings: BatchSettings) -> Self {
         Self {
             shared: Arc::new(Shared {
@@ -216,21 +218,23 @@ impl<S: BatchSender> Batcher<S> {
         }
     }
 
-    /// Admits an entry on the first poll, and returns when it is answered.
+    /// Admits an entry on the first poll, and waits for its result.
     ///
-    /// Must be polled within a tokio runtime. Dropping the future before the entry has
-    /// left takes the entry out; dropping it later leaves the entry to be sent. Nobody
-    /// else notices either.
+    /// The future must be polled within a Tokio runtime. Dropping it before the entry is sent
+    /// removes the entry from the queue; dropping it later does not stop the send. Neither affects
+    /// other entries.
     ///
-    /// Give a deadline to the entry, and no timeout to this future: whoever drops it
-    /// cannot know whether the entry had left.
+    /// Set a deadline on the entry instead of a timeout on this future: a caller that drops the
+    /// future cannot know whether the entry was sent.
     ///
     /// # Errors
     ///
-    /// What the sender answers; `full` when the entry would pass a ceiling; `Transient`
-    /// with code `SinkClosed` after [`Batcher::drain`] and for a withdrawn entry. At the entry's deadline
-    /// `Transient` with code `Timeout`: `NotStored` if the entry still waited, and then it
-    /// is never sent; `Unknown` if it was in a request.
+    /// - The sender's error for this entry.
+    /// - The error that `full` returns, if the entry would exceed a limit of the queue.
+    /// - `Transient` with code `SinkClosed`, after [`Batcher::drain`] or if the entry is withdrawn.
+    /// - `Transient` with code `Timeout`, at the entry's deadline. If the entry was still queued,
+    ///   the outcome is `NotStored` and the entry is never sent. If it was in a request, the
+    ///   outcome is `Unknown`.
     pub async fn submit(
         &self,
         entry: BatchEntry<S::Entry>,
@@ -310,23 +314,25 @@ impl<S: BatchSender> Batcher<S> {
         Ok(Ok(ticket))
     }
 
-    /// Sets other bounds, from now on, and returns those that held. Nothing that was
-    /// admitted is refused for it.
+    /// Replaces the settings, and returns the previous ones. Entries that are already admitted are
+    /// not rejected because of the change.
     pub fn reconfigure(&self, settings: BatchSettings) -> BatchSettings {
         let before = self.shared.state().queue.reconfigure(settings);
         self.shared.wake.notify_one();
         before
     }
 
-    /// Lets nothing that waits now linger any longer.
+    /// Ends the linger time of all entries that are currently queued.
     pub fn flush(&self) {
         self.shared.state().queue.flush();
         self.shared.wake.notify_one();
     }
 
-    /// Admits nothing more, sends what waits, and returns when all is answered or the
-    /// deadline has come. What still waits then is answered `Transient`, `NotStored`,
-    /// `SinkClosed`; what is in flight ends by the sender's own timeout.
+    /// Stops admitting entries, sends the queued ones, and waits until all have finished or the
+    /// deadline has passed.
+    ///
+    /// Entries that are still queued at the deadline fail with `Transient`, outcome `NotStored` and
+    /// code `SinkClosed`. Requests in flight end by the sender's own timeout.
     pub async fn drain(&self, deadline: Instant) -> DrainReport {
         let before = {
             let mut state = self.shared.state();
@@ -353,8 +359,10 @@ impl<S: BatchSender> Batcher<S> {
         DrainReport::new(before.saturating_sub(unanswered) as u64, unanswered as u64)
     }
 
-    /// Takes out what waits of those that [`BatchSender::is_withdrawn`], and answers it
-    /// `Transient`, `NotStored`, `SinkClosed`. Nobody else notices.
+    /// Removes the queued entries for which [`BatchSender::is_withdrawn`] is true.
+    ///
+    /// They fail with `Transient`, outcome `NotStored` and code `SinkClosed`. Other entries are not
+    /// affected.
     pub fn withdraw(&self) {
         self.refuse(|entry| self.shared.sender.is_withdrawn(entry));
     }
@@ -372,7 +380,7 @@ impl<S: BatchSender> Batcher<S> {
         }
     }
 
-    /// How many entries were admitted and are not answered, and how many requests are in
+    /// Returns the number of admitted entries without a result, and the number of requests in
     /// flight.
     #[must_use]
     pub fn load(&self) -> (usize, usize) {

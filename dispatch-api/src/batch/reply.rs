@@ -3,16 +3,16 @@
 use crate::error::{Outcome, SinkError};
 use crate::sink::Receipt;
 
-/// The answer to one delivery.
+/// The result of one delivery.
 pub type Answer = Result<Receipt, SinkError>;
 
-/// Collects what a reply says about the entries of one request.
+/// Collects the per-entry results from the response to one batch request.
 ///
-/// However the reply looks, [`BatchReply::finish`] gives exactly one answer to each
-/// entry that was sent: what was said of it, if that was said once; `Transient` and
-/// `Unknown` if nothing was said (`BatchEntryMissing`) or more than one thing
-/// (`BatchEntryContradicted`). What is said of entries that were not sent counts as
-/// foreign and harms nobody.
+/// Whatever the response contains, [`BatchReply::finish`] returns exactly one result for each entry
+/// that was sent. An entry that the response lists once gets that result. Any other entry fails
+/// with `Transient` and outcome `Unknown`: the code is `BatchEntryMissing` if it is not listed, and
+/// `BatchEntryContradicted` if it is listed more than once. Results for entries that were not sent
+/// are counted as foreign and otherwise ignored.
 #[derive(Debug)]
 pub struct BatchReply {
     said: Vec<Said>,
@@ -27,7 +27,7 @@ enum Said {
 }
 
 impl BatchReply {
-    /// Nothing was said yet about a request of this many entries.
+    /// Creates an empty collector for a request with this number of entries.
     #[must_use]
     pub fn new(entries: usize) -> Self {
         Self {
@@ -36,8 +36,7 @@ impl BatchReply {
         }
     }
 
-    /// Notes what the reply says of the entry at `index`; `None` for an id that no entry
-    /// has.
+    /// Records the result of the entry at `index`. Pass `None` for an id that matches no entry.
     pub fn note(&mut self, index: Option<usize>, answer: Answer) {
         match index.and_then(|index| self.said.get_mut(index)) {
             None => self.foreign += 1,
@@ -50,13 +49,13 @@ impl BatchReply {
         }
     }
 
-    /// How often the reply spoke of entries that were not sent.
+    /// Returns the number of results for entries that were not sent.
     #[must_use]
     pub fn foreign(&self) -> usize {
         self.foreign
     }
 
-    /// One answer an entry, in the order of the request.
+    /// Returns one result per entry, in the order of the request.
     #[must_use]
     pub fn finish(self) -> Vec<Answer> {
         self.said

@@ -5,26 +5,26 @@ use std::time::Duration;
 
 use crate::error::{Outcome, SinkError};
 
-/// The bounds of a batcher.
+/// The limits of a batcher.
 ///
-/// Entries count against the ceilings of the queue from their admission to their
-/// answer. An empty queue admits one entry whatever the ceilings are.
+/// An entry counts against the queue's limits from its admission until it has a result. An empty
+/// queue admits one entry regardless of the limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct BatchSettings {
     /// How long a batch waits to fill, from its first entry's admission. Default 20 ms.
     pub linger: Duration,
-    /// The most entries of a batch. Default 10.
+    /// The maximum number of entries in a batch. Default 10.
     pub max_entries: NonZeroUsize,
-    /// The most bytes of a batch. An entry that is larger goes alone. Default 262,144.
+    /// The maximum size of a batch in bytes. A larger entry is sent alone. Default 262,144.
     pub max_bytes: usize,
-    /// The most entries admitted and not yet answered. Default 4,096.
+    /// The maximum number of admitted entries without a result. Default 4,096.
     pub queue_max_entries: usize,
-    /// The most bytes admitted and not yet answered. Default 128 MiB.
+    /// The maximum total size of admitted entries without a result. Default 128 MiB.
     pub queue_max_bytes: usize,
-    /// The most entries of one tenant admitted and not yet answered. Default 1,024.
+    /// The maximum number of one tenant's admitted entries without a result. Default 1,024.
     pub queue_max_tenant_entries: usize,
-    /// The most requests in flight. Default 8.
+    /// The maximum number of requests in flight. Default 8.
     pub max_inflight: NonZeroUsize,
     /// Whether the number of requests in flight follows the destination's latency instead, as
     /// [`adaptive_concurrency`](crate::routes::DeliveryOptions::adaptive_concurrency) describes.
@@ -47,7 +47,7 @@ impl Default for BatchSettings {
     }
 }
 
-/// Which ceiling of the queue an entry would pass.
+/// The queue limit that an entry would exceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum QueueFull {
@@ -60,7 +60,7 @@ pub enum QueueFull {
 }
 
 impl QueueFull {
-    /// The ceiling as a label: `bytes`, `entries` or `tenant_entries`.
+    /// The limit as a label: `bytes`, `entries` or `tenant_entries`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -70,7 +70,8 @@ impl QueueFull {
         }
     }
 
-    /// The refusal as an answer: come back after `pause`. Code `BatchQueueFull`.
+    /// Converts the rejection to a `RetryAfter` error with the delay `pause` and the code
+    /// `BatchQueueFull`.
     #[must_use]
     pub fn into_error(self, pause: Duration) -> SinkError {
         let what = match self {
@@ -87,17 +88,17 @@ impl QueueFull {
     }
 }
 
-/// Why a batch left when it did.
+/// The event that caused a batch to be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum FlushReason {
-    /// The bytes of a batch were there.
+    /// The batch reached its size limit.
     Bytes,
-    /// The entries of a batch were there.
+    /// The batch reached its limit of entries.
     Entries,
-    /// Its first entry had lingered long enough.
+    /// The linger time of the first entry elapsed.
     Linger,
-    /// Somebody asked for it, such as a drain.
+    /// A flush was requested, for example by a drain.
     Requested,
 }
 

@@ -14,40 +14,44 @@ use super::settings::{ConsumerReport, ConsumerSettings};
 use super::source::{Source, Subscription, SubscriptionPlan};
 use crate::stop::Stop;
 
-/// Runs a handler over the deliveries of a subscription, and settles each by its answer.
+/// Runs a handler for each delivery of a subscription, and settles the delivery with the handler's
+/// result.
 ///
-/// # What it does
+/// # Behavior
 ///
-/// - At most [`concurrency`](ConsumerSettings::concurrency) handlers run at once, and no
-///   more is received than handlers are free. Settlements go on beside them: ten deliveries
-///   for each handler may be in hand.
-/// - Of an [ordered](Subscription::is_ordered) subscription, the deliveries of one group are
-///   handled one at a time and in order, and groups beside each other. When one of a group
-///   comes back, the rest of the group that is in hand goes back unhandled; where the broker
-///   [locks no groups](Subscription::locks_groups), also what a receive under way brings of it.
-/// - A message whose handler panics or times out comes back after a
-///   [pause that grows](ConsumerSettings::retry_later) with its deliveries.
-/// - A receive that fails is repeated after a pause that doubles up to
-///   [`max_pause`](ConsumerSettings::max_pause): begun with
-///   [`pause`](ConsumerSettings::pause), with five times that for `Config` and `Permanent`
-///   errors. One that brings nothing at once is repeated no sooner than after the first such
-///   pause. Only stopping ends the loop.
+/// - At most [`concurrency`](ConsumerSettings::concurrency) handlers run at once, and a receive
+///   requests no more deliveries than there are free handlers. Settlements run concurrently with
+///   the handlers. Up to ten deliveries per handler may be in flight.
+/// - For an [ordered](Subscription::is_ordered) subscription, the deliveries of one group are
+///   handled one at a time and in order, and different groups concurrently. When a delivery is to
+///   be redelivered, the other received deliveries of its group are released unhandled. If the
+///   broker [does not lock groups](Subscription::locks_groups), so are those that a receive in
+///   progress returns.
+/// - If a handler panics or times out, its message is redelivered after a
+///   [backoff](ConsumerSettings::retry_later) that grows with the delivery count.
+/// - A failed receive is retried after a backoff that doubles up to
+///   [`max_pause`](ConsumerSettings::max_pause). The backoff starts at
+///   [`pause`](ConsumerSettings::pause), or at five times that for `Config` and `Permanent` errors.
+///   After an empty receive, the next one starts no sooner than `pause` after the empty one
+///   started. Errors never end the loop.
 ///
-/// # How it stops
+/// # Shutdown
 ///
-/// No receive begins any more; one that is open is let finish, and what it brings is handled:
-/// to give it back would cost the message an attempt. (A log, whose messages have none, gets it
-/// back.) Deliveries that wait behind another of their group go back at once. Handlers have
-/// until the deadline, and are then dropped, their deliveries given back. A receive that is
-/// still open then is dropped too: allow for the source's own waiting time. Then the
-/// subscription is closed, and the report counts what happened to every delivery.
+/// The consumer starts no more receives. It lets a receive in progress finish and handles its
+/// deliveries, because releasing them would cost each message an attempt. With a log-based broker,
+/// which does not count attempts, it releases them instead. Deliveries that are waiting behind
+/// another of their group are released immediately.
+///
+/// At the deadline, running handlers are dropped and their deliveries are released. A receive that
+/// is still in progress is dropped too, so the deadline should allow for the source's own wait
+/// time. Finally, the subscription is closed. The report accounts for every delivery.
 pub struct Consumer {
     settings: ConsumerSettings,
     observer: Arc<dyn Observer>,
 }
 
 impl Consumer {
-    /// A consumer of these settings, which logs by a [`LogObserver`].
+    /// Creates a consumer that logs through a [`LogObserver`].
     #[must_use]
     pub fn new(settings: ConsumerSettings) -> Self {
         Self {
@@ -56,18 +60,19 @@ impl Consumer {
         }
     }
 
-    /// Tells of settlements and failures, instead of logging them.
+    /// Reports settlements and failures to `observer` instead of logging them.
     #[must_use]
     pub fn with_observer(mut self, observer: Arc<dyn Observer>) -> Self {
         self.observer = observer;
         self
     }
 
-    /// Consumes until it is stopped, or, with
-    /// [`until_empty`](ConsumerSettings::until_empty), until nothing is left.
+    /// Consumes until the consumer is stopped or, with
+    /// [`until_empty`](ConsumerSettings::until_empty), until the source is empty.
     ///
-    /// Dropping the future drops handlers and deliveries: use `stop`. To recover from a queue that
-    /// is deleted and created again, use [`run_source`](Self::run_source).
+    /// Dropping the future drops the running handlers and their deliveries. Use `stop` to shut down
+    /// gracefully. To recover from a queue that is deleted and created again, use
+    /// [`run_source`](Self::run_source).
     pub async fn run(
         &self,
         subscription: Arc<dyn Subscription>,
@@ -88,7 +93,8 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// Any other error of [`Source::open`] before the first subscription, such as denied access.
+    /// Returns any other error of [`Source::open`] before the first subscription, such as denied
+    /// access.
     pub async fn run_source(
         &self,
         source: Arc<dyn Source>,

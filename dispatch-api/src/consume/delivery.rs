@@ -16,20 +16,20 @@ use crate::message::{DecodeError, Message};
 use crate::plugin::services::HostServices;
 use crate::retry::throttle_after;
 
-/// What becomes of a delivery.
+/// How a delivery is settled.
 ///
-/// Closed on purpose: a broker has to carry out each, or refuse it.
+/// This enum is exhaustive because a source must carry out or reject every variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settlement {
-    /// It was handled: the message is gone.
+    /// The message was handled, and is removed.
     Ack,
-    /// It comes back at once, as the same message.
+    /// The same message is redelivered immediately.
     Retry,
-    /// It comes back no sooner than after this long, as the same message. The time is rounded
-    /// up to what the broker counts in; one longer than its maximum is shortened to that.
+    /// The same message is redelivered after at least this delay. The delay is rounded up to the
+    /// broker's resolution, and capped at the broker's maximum.
     RetryAfter(Duration),
-    /// It will never be handled: the message is gone, or goes to where the broker puts
-    /// such.
+    /// The message will never be handled. It is removed, or moved to the broker's destination for
+    /// such messages.
     Drop,
 }
 
@@ -52,7 +52,9 @@ impl Settlement {
     }
 }
 
-/// One delivery of one message, to be settled once: a second settlement does not compile.
+/// One delivery of one message.
+///
+/// A delivery can be settled only once. A second settlement does not compile:
 ///
 /// ```compile_fail,E0382
 /// # async fn settle(delivery: Box<dyn dispatch_api::consume::Delivery>) {
@@ -61,68 +63,71 @@ impl Settlement {
 /// # }
 /// ```
 ///
-/// Dropped unsettled it makes no call: its extension stops, and the message comes back when
-/// the hold ends. A redelivery is a delivery of its own, also when it comes before the
-/// answer to the settlement that caused it.
+/// Dropping an unsettled delivery makes no call to the broker. Its lease is no longer extended, and
+/// the message is redelivered when the lease expires. A redelivery is a separate delivery, even if
+/// it arrives before the response to the settlement that caused it.
 #[async_trait]
 pub trait Delivery: fmt::Debug + Send + 'static {
-    /// What was received.
+    /// Returns the received message.
     fn received(&self) -> &Received;
 
-    /// Settles it, and returns when the broker's answer is known. What extends the hold is
-    /// stopped first, so that the settlement's is the last word.
+    /// Settles the delivery, and returns when the broker's response is known.
     ///
-    /// Dropping the future after its first poll leaves open whether it takes effect.
+    /// Lease extension stops first, so that an extension cannot override the settlement.
+    ///
+    /// If the future is dropped after its first poll, the settlement may or may not take effect.
     ///
     /// # Errors
     ///
-    /// [`SettleError`]: it is not known to have taken effect.
+    /// Returns a [`SettleError`] if the settlement is not known to have taken effect.
     async fn settle(self: Box<Self>, settlement: Settlement) -> Result<(), SettleError>;
 
-    /// Gives it back unhandled: the message comes back at once. A source whose retries are
-    /// copies makes none here, and leaves the message where it is.
+    /// Releases the delivery unhandled, so that the message is redelivered immediately.
+    ///
+    /// A source that retries by publishing a copy publishes none here, and leaves the message in
+    /// place.
     ///
     /// # Errors
     ///
-    /// As [`Delivery::settle`].
+    /// See [`Delivery::settle`].
     async fn give_back(self: Box<Self>) -> Result<(), SettleError> {
         self.settle(Settlement::Retry).await
     }
 }
 
 impl dyn Delivery {
-    /// The message was handled.
+    /// Acknowledges the message as handled.
     ///
     /// # Errors
     ///
-    /// As [`Delivery::settle`].
+    /// See [`Delivery::settle`].
     pub async fn ack(self: Box<Self>) -> Result<(), SettleError> {
         self.settle(Settlement::Ack).await
     }
 
-    /// The message comes back at once.
+    /// Requests immediate redelivery of the message.
     ///
     /// # Errors
     ///
-    /// As [`Delivery::settle`].
+    /// See [`Delivery::settle`].
     pub async fn retry(self: Box<Self>) -> Result<(), SettleError> {
         self.settle(Settlement::Retry).await
     }
 
-    /// The message comes back after this long, and not before.
+    /// Requests redelivery of the message after at least `delay`.
     ///
     /// # Errors
     ///
-    /// As [`Delivery::settle`].
+    /// See [`Delivery::settle`].
     pub async fn retry_after(self: Box<Self>, delay: Duration) -> Result<(), SettleError> {
         self.settle(Settlement::RetryAfter(delay)).await
     }
 
-    /// The message is never handled.
+    /// Drops the message, so that it is never handled.
     ///
     /// # Errors
     ///
-    /// As [`Delivery::settle`].
+    /// See [`Delivery::settle`].
     pub async fn drop_message(self: Box<Self>) -> Result<(), SettleError> {
         self.settle(Settlement::Drop).await
     }
@@ -131,14 +136,15 @@ impl dyn Delivery {
 /// For how long a settlement is repeated at most.
 const REPEATED: Duration = Duration::from_secs(60);
 
-/// Makes a settlement, and repeats it while it fails in a way that time may heal: after pauses
-/// that grow, until `until`, when the message would be delivered again, and for a minute at
-/// most. One that may have taken effect is repeated only if it `is_idempotent`, as an
+/// Calls `settle`, and retries `Transient` and `RetryAfter` errors with a growing backoff.
+///
+/// Retries end at `until`, the time at which the message would be redelivered, and after one minute
+/// at most. A settlement that may have taken effect is retried only if it `is_idempotent`, as an
 /// acknowledgement is.
 ///
 /// # Errors
 ///
-/// That of the last try.
+/// Returns the error of the last attempt.
 pub async fn repeat_settlement<F>(
     until: Option<Instant>,
     services: &HostServices,
@@ -175,7 +181,7 @@ where
 /// Compiles only while a delivery can be a trait object.
 fn _delivery_is_object_safe(_: Box<dyn Delivery>) {}
 
-/// A received message, as a handler gets it. Cheap to clone.
+/// A received message, as it is passed to a handler. It is cheap to clone.
 ///
 /// `Debug` shows ids, names and sizes, never the body or a value.
 #[derive(Clone)]
@@ -195,8 +201,8 @@ struct Inner {
 }
 
 impl Received {
-    /// A message with the broker's id of it and its body, without attributes, group and
-    /// count.
+    /// Creates a message from the broker's message id and the body, without attributes, a group or
+    /// a delivery count.
     #[must_use]
     pub fn new(id: impl Into<String>, body: impl Into<Bytes>, lease: Lease) -> Self {
         Self {
@@ -216,54 +222,54 @@ impl Received {
         Arc::make_mut(&mut self.inner)
     }
 
-    /// Sets the metadata beside the body.
+    /// Sets the metadata that accompanies the body.
     #[must_use]
     pub fn with_attributes(mut self, attributes: Vec<(String, Bytes)>) -> Self {
         self.inner().attributes = attributes;
         self
     }
 
-    /// Sets what it is ordered by.
+    /// Sets the message group.
     #[must_use]
     pub fn with_group(mut self, group: Option<String>) -> Self {
         self.inner().group = group;
         self
     }
 
-    /// Sets how often it was delivered.
+    /// Sets the number of times that the message has been delivered.
     #[must_use]
     pub fn with_redelivery_count(mut self, count: Option<u32>) -> Self {
         self.inner().redelivery_count = count;
         self
     }
 
-    /// Sets when it was sent.
+    /// Sets the time at which the message was sent.
     #[must_use]
     pub fn with_sent_at(mut self, sent_at: Option<SystemTime>) -> Self {
         self.inner().sent_at = sent_at;
         self
     }
 
-    /// The broker's id of the message, the same over redeliveries.
+    /// Returns the broker's id of the message, which is the same in every redelivery.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.inner.id
     }
 
-    /// The body as it was stored: for foreign producers, and for what
-    /// [`Received::message`] does not understand.
+    /// Returns the raw body. Use it for messages from other producers, and for those that
+    /// [`Received::message`] cannot decode.
     #[must_use]
     pub fn body(&self) -> &Bytes {
         &self.inner.body
     }
 
-    /// The metadata beside the body.
+    /// Returns the metadata that accompanies the body.
     #[must_use]
     pub fn attributes(&self) -> &[(String, Bytes)] {
         &self.inner.attributes
     }
 
-    /// The value of an attribute, where it is there and is text.
+    /// Returns the value of an attribute, if it exists and is valid UTF-8.
     #[must_use]
     pub fn attribute(&self, name: &str) -> Option<&str> {
         let mut attributes = self.inner.attributes.iter();
@@ -271,36 +277,36 @@ impl Received {
         std::str::from_utf8(value).ok()
     }
 
-    /// What it is ordered by at the broker, or grouped by for fairness.
+    /// Returns the message group, which the broker uses for ordering or for fairness.
     #[must_use]
     pub fn group(&self) -> Option<&str> {
         self.inner.group.as_deref()
     }
 
-    /// How often the broker has delivered it, the first time being 1; `None` where the
-    /// broker did not say. It counts every receive, also those that nobody settled.
+    /// Returns how many times the broker has delivered the message, or `None` if the broker did not
+    /// report it. The count starts at 1, and includes receives that were never settled.
     #[must_use]
     pub fn redelivery_count(&self) -> Option<u32> {
         self.inner.redelivery_count
     }
 
-    /// When it was sent, by the broker's clock.
+    /// Returns the time at which the message was sent, by the broker's clock.
     #[must_use]
     pub fn sent_at(&self) -> Option<SystemTime> {
         self.inner.sent_at
     }
 
-    /// For how long it is one's own.
+    /// Returns the lease, which says how long this receiver has exclusive use of the message.
     #[must_use]
     pub fn lease(&self) -> &Lease {
         &self.inner.lease
     }
 
-    /// The body as a message of the wire format.
+    /// Decodes the body as a message in the wire format.
     ///
     /// # Errors
     ///
-    /// Why it is none.
+    /// Fails if the body is not a valid message.
     pub fn message(&self) -> Result<Message<'_>, DecodeError> {
         Message::decode(&self.inner.body)
     }

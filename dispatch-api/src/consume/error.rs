@@ -6,12 +6,12 @@ use std::fmt;
 
 use crate::error::{ErrorClass, Outcome, SinkError};
 
-/// A source that could not be opened, received from, or told of a settlement.
+/// An error in opening a source, receiving from it or settling a delivery.
 ///
-/// As in a [`SinkError`](crate::SinkError): the class says what the caller may do, the code
-/// names the fault in a stable word, [`Error::source`] leads to the cause, and the text
-/// never holds a payload or a credential. `Permanent` says that this very call can never
-/// succeed, `Config` that an operator has to change something.
+/// As in a [`SinkError`](crate::SinkError), the class says what the caller may do, the code is a
+/// stable name for the fault, and [`Error::source`] returns the cause. The text never contains a
+/// payload or a credential. `Permanent` means that this call can never succeed, and `Config` that
+/// an operator must change something.
 #[derive(Clone)]
 pub struct SourceError {
     /// A sink's error but for the outcome, which says nothing here.
@@ -19,7 +19,7 @@ pub struct SourceError {
 }
 
 impl SourceError {
-    /// An error of this class, code and text.
+    /// Creates an error with this class, code and text.
     pub fn new(
         class: ErrorClass,
         code: impl Into<Cow<'static, str>>,
@@ -28,12 +28,12 @@ impl SourceError {
         SinkError::new(class, Outcome::Unknown, code, text).into()
     }
 
-    /// Something that an operator has to change.
+    /// Creates a `Config` error, which an operator must fix.
     pub fn config(code: impl Into<Cow<'static, str>>, text: impl Into<Cow<'static, str>>) -> Self {
         Self::new(ErrorClass::Config, code, text)
     }
 
-    /// A fault that time may heal.
+    /// Creates a `Transient` error, which may clear by itself.
     pub fn transient(
         code: impl Into<Cow<'static, str>>,
         text: impl Into<Cow<'static, str>>,
@@ -41,7 +41,7 @@ impl SourceError {
         Self::new(ErrorClass::Transient, code, text)
     }
 
-    /// What a receive on a closed subscription answers: `Permanent`, with the code
+    /// Creates the error for a receive on a closed subscription: `Permanent`, with code
     /// `SubscriptionClosed`.
     #[must_use]
     pub fn subscription_closed() -> Self {
@@ -58,51 +58,51 @@ impl SourceError {
         self.error.with_source(source).into()
     }
 
-    /// Adds the HTTP status, or the like, of the answer.
+    /// Adds the response's HTTP status, or its equivalent.
     #[must_use]
     pub fn with_status(self, status: u16) -> Self {
         self.error.with_status(status).into()
     }
 
-    /// Adds the broker's own id of the request.
+    /// Adds the id that the broker assigned to the request.
     #[must_use]
     pub fn with_request_id(self, id: impl Into<String>) -> Self {
         self.error.with_request_id(id).into()
     }
 
-    /// What the caller may do next.
+    /// Returns the class, which says what the caller may do next.
     #[must_use]
     pub fn class(&self) -> ErrorClass {
         self.error.class()
     }
 
-    /// The stable name of the fault.
+    /// Returns the stable name of the fault.
     #[must_use]
     pub fn code(&self) -> &str {
         self.error.code()
     }
 
-    /// What happened and what to do, for people.
+    /// Returns a human-readable description of the fault and its remedy.
     #[must_use]
     pub fn text(&self) -> &str {
         self.error.text()
     }
 
-    /// The status of the answer, where there was one.
+    /// Returns the status of the response, if there was one.
     #[must_use]
     pub fn status(&self) -> Option<u16> {
         self.error.status()
     }
 
-    /// The broker's own id of the request, where it gave one.
+    /// Returns the id that the broker assigned to the request, if any.
     #[must_use]
     pub fn request_id(&self) -> Option<&str> {
         self.error.request_id()
     }
 }
 
-/// For sources and sinks that share a client: the class, the code, the words and the cause
-/// stay; the outcome is for the caller to judge.
+/// Converts the error of a client that a source shares with a sink. The class, code, text and cause
+/// are preserved. The caller must evaluate the outcome before the conversion.
 impl From<SinkError> for SourceError {
     fn from(error: SinkError) -> Self {
         Self { error }
@@ -134,20 +134,21 @@ impl Error for SourceError {
     }
 }
 
-/// A settlement that is not known to have taken effect. The broker delivers the message
-/// again, unless it did take effect after all.
+/// An error for a settlement that is not known to have taken effect. Unless it did take effect, the
+/// broker redelivers the message.
 ///
-/// Closed on purpose: what a caller can know about a settlement is one of these.
+/// This enum is exhaustive because its variants cover all that a caller can know about a failed
+/// settlement.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum SettleError {
-    /// The lease ended before the settlement: another receiver may have the message, or none
-    /// yet. Nothing was changed.
+    /// The lease expired before the settlement, and another receiver may have the message. Nothing
+    /// was changed.
     #[error("the lease on the message ended before the delivery was settled")]
     Lost(#[source] Option<SourceError>),
-    /// The broker refuses the settlement, or cannot do such a one. Nothing was changed.
+    /// The broker rejected the settlement, or does not support it. Nothing was changed.
     #[error("the settlement was rejected")]
     Refused(#[source] SourceError),
-    /// There is no answer: it may have taken effect.
+    /// No response arrived. The settlement may have taken effect.
     #[error("it is not known whether the settlement took effect")]
     Unknown(#[source] SourceError),
 }
@@ -163,8 +164,8 @@ impl SettleError {
         }
     }
 
-    /// The stable code of the cause; `HoldLost` where nobody but the source's own clock said
-    /// that the hold is lost.
+    /// Returns the stable code of the cause, or `HoldLost` if only the source's own clock showed
+    /// that the lease had expired.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
@@ -174,7 +175,7 @@ impl SettleError {
     }
 }
 
-/// A call that did not take effect is a refusal; one that may have is not known.
+/// Converts a call that did not take effect to `Refused`, and one that may have to `Unknown`.
 impl From<SinkError> for SettleError {
     fn from(error: SinkError) -> Self {
         match error.outcome() {

@@ -8,12 +8,14 @@ use super::error::{SettleError, SourceError};
 use crate::error::ErrorChain;
 use crate::rate_limited_log::RateLimitedLog;
 
-/// Handles one delivery. Every `Fn(Received) -> impl Future<Output = Settlement>` is one.
+/// Application code that handles deliveries.
+///
+/// This trait is implemented for every `Fn(Received) -> impl Future<Output = Settlement>`.
 pub trait Handler: Send + Sync + 'static {
-    /// Handles it and says what becomes of it.
+    /// Handles one delivery, and returns how to settle it.
     ///
-    /// The future is dropped when the handler times out and at the consumer's deadline,
-    /// without notice; [`Received::lease`] says when the lease is lost.
+    /// The future is dropped without notice when the handler times out and at the consumer's
+    /// shutdown deadline. Use [`Received::lease`] to detect a lost lease.
     fn handle(&self, received: Received) -> impl Future<Output = Settlement> + Send;
 }
 
@@ -27,10 +29,11 @@ where
     }
 }
 
-/// Is told what a consumer does, for logs and metrics. The methods return at once; one that
-/// panics is ignored.
+/// Receives a consumer's events, for logs and metrics.
+///
+/// The methods must return immediately. A panic in one of them is ignored.
 pub trait Observer: Send + Sync + 'static {
-    /// A delivery was settled, or its settlement is not known to have taken effect.
+    /// Called after each settlement, including one that is not known to have taken effect.
     fn settled(
         &self,
         _received: &Received,
@@ -39,32 +42,33 @@ pub trait Observer: Send + Sync + 'static {
     ) {
     }
 
-    /// A handler panicked; its delivery is a retry.
+    /// Called when a handler panics. The delivery is retried.
     fn handler_panicked(&self, _received: &Received) {}
 
-    /// A handler took longer than its time; its delivery is a retry.
+    /// Called when a handler times out. The delivery is retried.
     fn handler_timed_out(&self, _received: &Received) {}
 
-    /// A receive or an attempt to open the source failed, the `in_a_row`-th one; the next comes
-    /// after `pause`.
+    /// Called when a receive or an attempt to open the source fails. `in_a_row` counts consecutive
+    /// failures, and `pause` is the delay before the next attempt.
     fn receive_failed(&self, _error: &SourceError, _in_a_row: u64, _pause: Duration) {}
 
-    /// A receive succeeded after `failures` in a row had failed.
+    /// Called when a receive succeeds after `failures` consecutive failures.
     fn receive_recovered(&self, _failures: u64) {}
 
-    /// The consumer started or ceased to consume, for health checks. It starts when the source is
-    /// opened or a receive succeeds. It ceases at a `Config` or `Permanent` error, at the second
-    /// consecutive failure of any class, and when it ends.
+    /// Called when the consumer starts or stops consuming, for health checks.
+    ///
+    /// It starts when the source is opened or a receive succeeds. It stops at a `Config` or
+    /// `Permanent` error, at the second consecutive failure of any class, and when the consumer
+    /// ends.
     fn consuming(&self, _is_consuming: bool) {}
 }
 
-/// Logs what goes wrong, sparsely, through `tracing`: what a [`Consumer`](super::Consumer) does
-/// unless it is given another observer.
+/// The default observer of a [`Consumer`](super::Consumer), which logs failures through `tracing`
+/// at a limited rate.
 ///
-/// Failed receives are warnings at the first, second, fourth and so on in a row, and told again
-/// when they are over. Panics and time-outs of handlers, and settlements that are not known to
-/// have taken effect, are warnings at most once a minute each, with how many there were. No
-/// payload is shown.
+/// It logs a warning at the first, second, fourth (and so on) consecutive failed receive, and
+/// another when receiving recovers. Handler panics, handler timeouts and unconfirmed settlements
+/// are each logged as a warning at most once a minute, with a count. Payloads are never logged.
 #[derive(Debug, Default)]
 pub struct LogObserver {
     panicked: RateLimitedLog,
@@ -73,7 +77,7 @@ pub struct LogObserver {
 }
 
 impl LogObserver {
-    /// One that has logged nothing.
+    /// Creates an observer.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

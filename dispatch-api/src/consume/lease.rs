@@ -12,37 +12,37 @@ struct State {
     is_lost: bool,
 }
 
-/// The lease on a received message, as its handler sees it. Cheap to clone.
+/// The lease on a received message, as its handler sees it. It is cheap to clone.
 ///
-/// While it is held, the broker gives the message to nobody else. It is extended by the
-/// source, and can be lost all the same: the broker said so, or nobody could extend it in
-/// time, or the broker's own limit was reached. Then somebody else may have the message,
-/// and what the handler still does can be done twice.
+/// While the lease is held, the broker delivers the message to no other receiver. The source
+/// extends the lease, but it can still be lost: the broker reports it lost, an extension does not
+/// succeed in time, or the broker's own limit is reached. Another receiver may then have the
+/// message, and the handler's remaining work may be done twice.
 #[derive(Clone)]
 pub struct Lease {
     state: watch::Receiver<State>,
 }
 
 impl Lease {
-    /// A lease that never ends, for brokers without any.
+    /// Creates a lease that never expires, for brokers without leases.
     #[must_use]
     pub fn unlimited() -> Self {
         LeaseExtender::new(None).1
     }
 
-    /// When it ends unless it is extended; `None` where it has no end of its own.
+    /// Returns when the lease expires unless it is extended, or `None` if it does not expire.
     #[must_use]
     pub fn until(&self) -> Option<Instant> {
         self.state.borrow().until
     }
 
-    /// Whether it was lost.
+    /// Whether the lease was lost.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.state.borrow().is_lost
     }
 
-    /// Returns once it is lost; never, where that does not happen.
+    /// Waits until the lease is lost. If it is never lost, the future never completes.
     pub async fn lost(&self) {
         let mut state = self.state.clone();
         if state.wait_for(|state| state.is_lost).await.is_err() {
@@ -63,15 +63,15 @@ impl fmt::Debug for Lease {
 
 /// The source's side of a [`Lease`].
 ///
-/// Only [`lose`](LeaseExtender::lose) makes a lease lost: an end that has passed does not by
-/// itself. An extender that is dropped leaves the lease as it is, and [`Lease::lost`] of one
-/// that was not lost then never returns. Times are those of tokio's clock.
+/// A lease is lost only through [`lose`](LeaseExtender::lose), not because its expiry time has
+/// passed. Dropping the extender leaves the lease unchanged; if it was not lost, [`Lease::lost`]
+/// then never completes. All times are on Tokio's clock.
 pub struct LeaseExtender {
     state: watch::Sender<State>,
 }
 
 impl LeaseExtender {
-    /// A lease that ends at `until`, and its extender.
+    /// Creates an extender and its lease, which expires at `until`.
     #[must_use]
     pub fn new(until: Option<Instant>) -> (Self, Lease) {
         let (sender, receiver) = watch::channel(State {
@@ -81,8 +81,8 @@ impl LeaseExtender {
         (Self { state: sender }, Lease { state: receiver })
     }
 
-    /// The hold now ends at `until`, sooner or later than before. Has no effect once it is
-    /// lost.
+    /// Moves the expiry to `until`, which may be earlier or later than before. Has no effect once
+    /// the lease is lost.
     pub fn extend_to(&self, until: Instant) {
         self.state.send_if_modified(|state| {
             if state.is_lost {
@@ -93,18 +93,18 @@ impl LeaseExtender {
         });
     }
 
-    /// The hold is lost.
+    /// Marks the lease as lost.
     pub fn lose(&self) {
         self.state.send_modify(|state| state.is_lost = true);
     }
 
-    /// When it ends unless it is extended.
+    /// Returns when the lease expires unless it is extended.
     #[must_use]
     pub fn until(&self) -> Option<Instant> {
         self.state.borrow().until
     }
 
-    /// Whether it is lost.
+    /// Whether the lease was lost.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.state.borrow().is_lost

@@ -6,7 +6,7 @@ use metrics::{Label, SharedString, counter, describe_counter};
 
 use crate::sink::catch_recorder_panic;
 
-/// Counts what happens to the messages of one consumer group. Every metric has the labels
+/// Records the metrics of one consumer group. Every metric has the labels
 /// `messaging_destination_name` and `messaging_consumer_group_name`.
 #[derive(Clone, Debug)]
 pub struct SourceMeter {
@@ -16,7 +16,7 @@ pub struct SourceMeter {
 }
 
 impl SourceMeter {
-    /// A meter of this `messaging.system`, such as `nats`.
+    /// Creates a meter for this `messaging.system`, such as `nats`.
     #[must_use]
     pub fn new(system: &'static str, destination: &str, group: &str) -> Self {
         catch_recorder_panic(|| describe_metrics(system));
@@ -27,8 +27,8 @@ impl SourceMeter {
         }
     }
 
-    /// Counts received messages as `messaging_client_consumed_messages_total`; `code` is empty
-    /// where they can be handled.
+    /// Counts received messages in `messaging_client_consumed_messages_total`. `code` is empty if
+    /// the messages can be handled.
     pub fn received(&self, messages: usize, code: &'static str) {
         if messages > 0 {
             let labels = vec![
@@ -46,15 +46,14 @@ impl SourceMeter {
         self.count("receive_errors", &[("error_type", code)]);
     }
 
-    /// Counts a settlement as `ankusa_<system>_settlements_total`; `code` is empty where it
-    /// succeeded.
+    /// Counts a settlement in `ankusa_<system>_settlements_total`. `code` is empty if it succeeded.
     pub fn settled(&self, settlement: &'static str, code: &str) {
         let labels = [("settlement", settlement), ("error_type", code)];
         self.count("settlements", &labels);
     }
 
-    /// Counts a copy to the dead-letter destination as `ankusa_<system>_dead_letters_total`;
-    /// `code` is empty where it is stored.
+    /// Counts a copy to the dead-letter destination in `ankusa_<system>_dead_letters_total`. `code`
+    /// is empty if the copy was stored.
     pub fn dead_lettered(&self, code: &str) {
         self.count("dead_letters", &[("error_type", code)]);
     }

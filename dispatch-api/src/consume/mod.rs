@@ -1,4 +1,4 @@
-//! Consuming: sources, deliveries that are settled once, and a consumer that runs a handler.
+//! Consuming messages: queue sources, deliveries, and a consumer that runs a handler.
 
 mod consumer;
 mod delivery;

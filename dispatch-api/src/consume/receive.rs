@@ -9,18 +9,21 @@ use tokio::time::Instant;
 use super::delivery::Delivery;
 use super::error::SourceError;
 
-/// Receives for a [`Subscription`](super::Subscription) whose broker leases messages.
+/// Runs a receive in its own task, for a [`Subscription`](super::Subscription) whose broker leases
+/// messages.
 ///
-/// `receive_once` asks the broker once, and returns whether that brought nothing at all and the
-/// deliveries that can be handed out. Where all that came was damaged or spent, it is called
-/// again, until `patience` is over.
+/// `receive_once` makes one request to the broker. It returns whether the response was empty, and
+/// the usable deliveries. If all the messages in a response were corrupt or out of attempts, it is
+/// called again, until `patience` has elapsed.
 ///
-/// Runs in a task of its own, so it must be called within a tokio runtime: if the caller is gone
-/// when messages come, they are given back at once, and not held until their leases end.
+/// If the caller has dropped the future when messages arrive, the task releases them immediately,
+/// instead of holding them until their leases expire. This function must be called within a Tokio
+/// runtime.
 ///
 /// # Errors
 ///
-/// Those of `receive_once`; `Transient`, code `ReceiveStopped`, when the runtime ends first.
+/// Returns the errors of `receive_once`, or `Transient` with code `ReceiveStopped` if the task
+/// panics or the runtime shuts down first.
 pub async fn receive_detached<F>(
     patience: Duration,
     mut receive_once: impl FnMut() -> F + Send + 'static,

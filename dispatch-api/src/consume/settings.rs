@@ -7,34 +7,38 @@ use std::time::Duration;
 use super::delivery::{Received, Settlement};
 use crate::retry::{Draw, exponential, jittered};
 
-/// The bounds of a [`Consumer`](super::Consumer).
+/// The settings of a [`Consumer`](super::Consumer).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerSettings {
-    /// The most handlers that run at once; a settlement takes none's place. Default 8.
+    /// The maximum number of handlers that run at once. A settlement does not count, unless its
+    /// delivery belongs to an ordered group. Default 8.
     pub concurrency: NonZeroUsize,
-    /// How long a handler may take; after that its delivery is retried later. Default 5 minutes.
+    /// How long a handler may run. After a timeout, its delivery is retried later. Default 5
+    /// minutes.
     pub handler_timeout: Duration,
-    /// Stop once the source is empty: a receive that began after the last settlement, and after
-    /// the pauses of up to a minute that this run gave, brought nothing. Default false.
+    /// Whether to stop once the source is empty. Default false.
+    ///
+    /// The source counts as empty when a receive returns nothing, and that receive began after the
+    /// last settlement and after this run's retry delays of up to a minute had elapsed.
     pub until_empty: bool,
-    /// The pause after a first failed receive; it doubles up to
+    /// The backoff after the first failed receive. It doubles up to
     /// [`max_pause`](ConsumerSettings::max_pause). Default 200 ms.
     pub pause: Duration,
-    /// The longest pause after failed receives, also where the broker asks for a longer one.
-    /// Default 30 s.
+    /// The maximum backoff after failed receives, even if the broker requests a longer one. Default
+    /// 30 s.
     pub max_pause: Duration,
-    /// The pause before a message whose handler panicked or timed out comes again. It doubles
-    /// with each delivery up to [`max_retry_pause`](ConsumerSettings::max_retry_pause), and is
-    /// spread by up to a fifth. Default 1 s.
+    /// The delay before a message is redelivered after its handler panicked or timed out. It
+    /// doubles with each delivery up to [`max_retry_pause`](ConsumerSettings::max_retry_pause),
+    /// with up to 20% jitter. Default 1 s.
     pub retry_pause: Duration,
-    /// The longest such pause. Default 15 minutes.
+    /// The maximum delay before such a redelivery. Default 15 minutes.
     pub max_retry_pause: Duration,
 }
 
 impl ConsumerSettings {
-    /// The settlement of a delivery whose handler failed: a retry after a pause that grows with
-    /// the message's deliveries, so that an outage does not use up its attempts.
+    /// Returns the settlement for a delivery whose handler failed: a retry after a delay that grows
+    /// with the delivery count, so that an outage does not use up the message's attempts.
     #[must_use]
     pub fn retry_later(&self, received: &Received) -> Settlement {
         let attempt = received.redelivery_count().and_then(NonZeroU32::new);
@@ -63,26 +67,27 @@ impl Default for ConsumerSettings {
     }
 }
 
-/// What a consumer did with everything it received.
+/// The counts of a consumer's deliveries, by result.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConsumerReport {
     /// Deliveries received.
     pub received: u64,
-    /// Settled with `ack`.
+    /// Deliveries settled with `ack`.
     pub acked: u64,
-    /// Settled with `retry` or `retry_after`, by the handler's answer, panic or time-out.
+    /// Deliveries settled with `retry` or `retry_after`, because the handler returned it, panicked
+    /// or timed out.
     pub retried: u64,
-    /// Of all deliveries, those whose message comes back only after more than a minute:
+    /// Deliveries, with any result, whose message is redelivered only after more than a minute.
     /// [`until_empty`](super::ConsumerSettings::until_empty) does not wait for them.
     pub postponed: u64,
-    /// Settled with `drop`.
+    /// Deliveries settled with `drop`.
     pub dropped: u64,
-    /// Given back without having been handled.
+    /// Deliveries released without being handled.
     pub given_back: u64,
-    /// Given back because the handler still ran at the deadline.
+    /// Deliveries released because their handler was still running at the deadline.
     pub abandoned: u64,
-    /// Settlements that are not known to have taken effect, whatever they were.
+    /// Settlements of any kind that are not known to have taken effect.
     pub unsettled: u64,
     /// Receives that failed.
     pub failed_receives: u64,

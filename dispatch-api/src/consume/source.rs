@@ -11,32 +11,35 @@ use super::error::SourceError;
 use crate::error::ErrorClass;
 use crate::sink::Sink;
 
-/// Where deliveries come from: a queue, a stream, a topic. It describes; nothing is
-/// asked of the broker before [`Source::open`].
+/// A queue, a stream or a topic from which messages are consumed.
+///
+/// A source only describes the queue. It does not contact the broker before [`Source::open`].
 ///
 /// # What a source guarantees
 ///
-/// - What is not acknowledged or dropped comes back: when its lease ends, or, where a broker
-///   has no leases, to the next subscription.
-/// - The source extends the leases of what it has handed out, from the receive on and until a
-///   settlement begins or the delivery is dropped. A lease that ends anyway is reported by the
-///   delivery's [`Lease`](super::Lease).
-/// - A message that does not fit the digest that came with it is not handed out.
-/// - A plan that it cannot carry out keeps it from opening.
+/// - A message that is neither acknowledged nor settled with `Drop` is redelivered when its lease
+///   expires or, if the broker has no leases, to the next subscription.
+/// - The source extends the lease of each delivery from the receive until a settlement begins or
+///   the delivery is dropped. If the lease expires anyway, the delivery's [`Lease`](super::Lease)
+///   reports it.
+/// - A message that does not match its accompanying digest is not delivered.
+/// - The source fails to open if it cannot carry out the plan.
 ///
-/// # What may run at once
+/// # Concurrency
 ///
-/// A source may be opened several times, and its subscriptions share the messages of one
-/// group. Every call to the broker ends in a time of the source's own.
+/// A source may be opened several times. Its subscriptions form one group and share the messages.
+/// The source applies its own timeout to every call to the broker.
 #[async_trait]
 pub trait Source: fmt::Debug + Send + Sync + 'static {
-    /// Opens a subscription, and writes down at the broker what the plan says about spent
-    /// messages. Never creates a queue, a stream or a topic.
+    /// Opens a subscription, and applies the plan's dead-letter settings at the broker.
+    ///
+    /// This method never creates a queue, a stream or a topic, and it fails in bounded time.
+    /// Dropping the future has no effect other than the settings that were already applied.
     ///
     /// # Errors
     ///
-    /// `Config` for what an operator has to change, such as a missing queue or half a plan.
-    /// It fails in bounded time; dropping the future changes nothing but what the plan wrote.
+    /// Returns a `Config` error for a problem that an operator must fix, such as a missing queue or
+    /// an incomplete plan.
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError>;
 
     /// Whether this error of [`Source::open`] means that the broker is temporarily unavailable, so
@@ -57,20 +60,23 @@ pub trait Source: fmt::Debug + Send + Sync + 'static {
 
 /// An open subscription.
 ///
-/// All methods may be called at once.
+/// All methods may be called concurrently.
 #[async_trait]
 pub trait Subscription: fmt::Debug + Send + Sync + 'static {
-    /// Waits for deliveries, and returns at most `max` of them, or fewer where the broker hands
-    /// out fewer at a time; none, when none came in the source's own waiting time.
+    /// Waits for deliveries, and returns at most `max` of them.
     ///
-    /// It has an end of its own. Dropping the future can leave messages held until their
-    /// hold ends: let it finish where that matters.
+    /// The broker may have a lower limit per receive. The result is empty if no message arrived
+    /// within the source's own wait time.
+    ///
+    /// The future always completes by itself. Dropping it can leave messages unavailable until
+    /// their leases expire, so let it finish if that matters.
     ///
     /// # Errors
     ///
-    /// [`SourceError`]; another receive may succeed. On a closed subscription, `Permanent`
-    /// with the code `SubscriptionClosed`. A queue that no longer exists is a `Config` error, which
-    /// makes [`Consumer::run_source`](super::Consumer::run_source) open the source again.
+    /// Returns a [`SourceError`] if the receive fails; a later receive may succeed. On a closed
+    /// subscription, the error is `Permanent` with code `SubscriptionClosed`. A queue that no
+    /// longer exists is a `Config` error, which makes
+    /// [`Consumer::run_source`](super::Consumer::run_source) open the source again.
     async fn receive(&self, max: NonZeroUsize) -> Result<Vec<Box<dyn Delivery>>, SourceError>;
 
     /// Whether deliveries of one group have to be handled one at a time and in order.
@@ -78,55 +84,59 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
         false
     }
 
-    /// Of an ordered subscription: whether the broker hands out nothing of a group while a
-    /// delivery of it is out. A log, which hands on, says no: a consumer then gives back what
-    /// it receives of a group until those before are back.
+    /// Whether the broker of an ordered subscription withholds a group's messages while one of its
+    /// deliveries is in flight.
+    ///
+    /// A log-based broker keeps delivering, so its subscription returns `false`. A consumer then
+    /// releases the group's later deliveries until the earlier ones have been redelivered.
     fn locks_groups(&self) -> bool {
         true
     }
 
-    /// Whether a receive brings one delivery at most. A consumer then keeps several receives
-    /// open side by side.
+    /// Whether a receive returns at most one delivery. If so, a consumer runs several receives
+    /// concurrently.
     fn receives_singly(&self) -> bool {
         false
     }
 
-    /// The source's name, for logs. Never a credential.
+    /// Returns the source's name, for logs. It must not contain credentials.
     fn name(&self) -> &str;
 
-    /// Sends off settlements that wait to be gathered, and ends, within the time that the
-    /// source gives its calls. A second close does nothing. Deliveries that are out can still
-    /// be settled, and their settlement says whether it took effect.
+    /// Sends any buffered settlements and closes the subscription, within the source's timeout for
+    /// calls.
+    ///
+    /// Closing it again does nothing. Deliveries in flight can still be settled, and the result of
+    /// each settlement says whether it took effect.
     async fn close(&self);
 }
 
-/// What a registration says about retries and spent messages.
+/// The retry and dead-letter settings of a subscription.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct SubscriptionPlan {
-    /// After how many deliveries a message is spent.
+    /// The number of deliveries after which a message is dead-lettered.
     pub max_attempts: Option<u32>,
-    /// Where spent messages go.
+    /// The destination for dead-lettered messages.
     pub dead_letter: Option<String>,
-    /// Where copies for a later attempt are published, for sources that
+    /// The sink that publishes copies for a later attempt, for sources that
     /// [republish](RepublishesRetries).
     pub out_retry: Option<Arc<dyn Sink>>,
 }
 
 impl SubscriptionPlan {
-    /// Nothing is said.
+    /// Creates an empty plan.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// `max_attempts` and `dead_letter`, for a source that moves spent messages itself; `None`
-    /// where the plan has neither.
+    /// Returns `max_attempts` and `dead_letter`, or `None` if the plan has neither. For sources
+    /// that dead-letter messages themselves.
     ///
     /// # Errors
     ///
-    /// `Config`: `IncompleteRedrive` for one without the other, `MaxAttemptsOutOfRange` for 0
-    /// attempts.
+    /// Returns a `Config` error with code `IncompleteRedrive` if only one of the two is set, or
+    /// `MaxAttemptsOutOfRange` if `max_attempts` is 0.
     pub fn redrive(&self) -> Result<Option<(u32, &str)>, SourceError> {
         let (missing, set) = match (self.max_attempts, self.dead_letter.as_deref()) {
             (None, None) => return Ok(None),
@@ -149,11 +159,12 @@ impl SubscriptionPlan {
 
 /// A source whose broker cannot delay a retry, so that the source publishes a copy.
 ///
-/// The copy goes to the plan's `out_retry`, with the message's body and what is beside it, and
-/// counts as one delivery more. It is published before the original is done: when publishing
-/// fails, the settlement fails and the original stays. Without a sink a retry is refused.
+/// The copy is sent to the plan's `out_retry` sink with the message's body and metadata, and counts
+/// as one more delivery. It is published before the original is acknowledged: if publishing fails,
+/// the settlement fails and the original remains. Without an `out_retry` sink, retries are
+/// rejected.
 ///
-/// For any other source it does not compile:
+/// Calling `out_retry` on any other source does not compile:
 ///
 /// ```compile_fail,E0277
 /// # use std::sync::Arc;
@@ -178,7 +189,7 @@ pub struct Registration<S> {
 }
 
 impl<S: Source> Registration<S> {
-    /// A source without a plan.
+    /// Creates a registration with an empty plan.
     #[must_use]
     pub fn new(source: S) -> Self {
         Self {
@@ -187,21 +198,21 @@ impl<S: Source> Registration<S> {
         }
     }
 
-    /// After how many deliveries a message is spent, 1 and more.
+    /// Sets the number of deliveries, at least 1, after which a message is dead-lettered.
     #[must_use]
     pub fn max_attempts(mut self, attempts: u32) -> Self {
         self.plan.max_attempts = Some(attempts);
         self
     }
 
-    /// Where spent messages go, by the broker's name of it.
+    /// Sets the destination for dead-lettered messages, by its name at the broker.
     #[must_use]
     pub fn dead_letter(mut self, name: impl Into<String>) -> Self {
         self.plan.dead_letter = Some(name.into());
         self
     }
 
-    /// Where copies for a later attempt are published.
+    /// Sets the sink that publishes copies for a later attempt.
     #[must_use]
     pub fn out_retry(mut self, sink: Arc<dyn Sink>) -> Self
     where
@@ -211,7 +222,7 @@ impl<S: Source> Registration<S> {
         self
     }
 
-    /// The plan.
+    /// Returns the plan.
     #[must_use]
     pub fn plan(&self) -> &SubscriptionPlan {
         &self.plan
@@ -221,13 +232,13 @@ impl<S: Source> Registration<S> {
     ///
     /// # Errors
     ///
-    /// As [`Source::open`].
+    /// See [`Source::open`].
     pub async fn open(&self) -> Result<Arc<dyn Subscription>, SourceError> {
         self.source.open(&self.plan).await
     }
 }
 
-/// The convenience of a [`Registration`] on the source itself.
+/// Extension methods that start a [`Registration`] from a source.
 pub trait SourceExt: Source + Sized {
     /// See [`Registration::max_attempts`].
     #[must_use]

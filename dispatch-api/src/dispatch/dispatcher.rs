@@ -16,14 +16,15 @@ use crate::plugin::services::{HostServices, Lease};
 use crate::routes::TenantRoutes;
 use crate::stop::Stop;
 
-/// Delivers what an [`Outbox`] keeps, through the sinks of [`TenantRoutes`].
+/// Delivers the hooks in an [`Outbox`] through the sinks of [`TenantRoutes`].
 ///
-/// # What it does
+/// # Behavior
 ///
-/// - It claims no more than the sinks take: [`DispatchSettings`] bounds what is in flight, and no
-///   sink or tenant can have all of it.
-/// - A failed delivery goes back to the outbox, due again by the retry policy, and holds nothing
-///   while it waits. Errors of class `Permanent` and `Config` make it a dead letter at once.
+/// - The dispatcher claims no more deliveries than the sinks can accept. [`DispatchSettings`]
+///   limits the total in flight, and no sink or tenant can use all of it.
+/// - A failed delivery returns to the outbox, and uses no capacity until the retry policy makes it
+///   due again. A `Permanent` error dead-letters it immediately. So does a `Config` error, unless
+///   it has a grace period or the circuit breaker is open.
 /// - Five consecutive failures of distinct hooks open the circuit breaker of their tenant at that
 ///   sink. Deliveries then stay in the outbox. Probes follow after 1 second, and up to 1 minute
 ///   apart in a long outage.
@@ -32,15 +33,18 @@ use crate::stop::Stop;
 ///   other tenant then gets one request, and the first success closes it.
 /// - Tenants that are slow or hang get a limited share of the request slots and of the claims.
 /// - Waiting for a request slot, a batch or a rate limit is not an attempt.
-/// - A sink that orders gets the hooks of one key in the outbox's order. A retry after a failure is
-///   a later send, unless the sink has [strict order](crate::routes::DeliveryOptions::ordered).
-/// - Sinks can be swapped while it runs. A delivery whose sink has no route any more goes to those
-///   that took its place. After [`TenantRoutes::drain`] all wait for new routes.
+/// - A sink that preserves order receives the hooks of one key in the outbox's order. Later hooks
+///   can overtake a failed one, unless the sink has [strict
+///   order](crate::routes::DeliveryOptions::ordered).
+/// - Sinks can be replaced while the dispatcher runs. A delivery whose sink is no longer on its
+///   route moves to the sinks that replaced it. After [`TenantRoutes::drain`], all deliveries wait
+///   for new routes.
 ///
-/// # How it stops
+/// # Shutdown
 ///
-/// It claims nothing more, drains the sinks of its routes, and gives what it has not begun back to
-/// the outbox. What is still unanswered at the deadline goes back too: it may be stored.
+/// The dispatcher stops claiming, drains the sinks of its routes, and releases the deliveries that
+/// it has not started. Deliveries that are still in flight at the deadline are released too,
+/// although the destination may have stored them.
 pub struct Dispatcher<O: Outbox> {
     outbox: Arc<O>,
     routes: Arc<TenantRoutes>,
@@ -50,7 +54,7 @@ pub struct Dispatcher<O: Outbox> {
 }
 
 impl<O: Outbox> Dispatcher<O> {
-    /// A dispatcher over this outbox.
+    /// Creates a dispatcher for this outbox.
     ///
     /// If a sink requires strict order and the outbox does not support it, the dispatcher logs an
     /// error and leaves that sink's deliveries pending. [`Dispatcher::try_new`] rejects this.
@@ -78,7 +82,7 @@ impl<O: Outbox> Dispatcher<O> {
     ///
     /// # Errors
     ///
-    /// If a sink requires strict order and the outbox does not support it.
+    /// Fails if a sink requires strict order and the outbox does not support it.
     pub fn try_new(
         outbox: Arc<O>,
         routes: Arc<TenantRoutes>,
@@ -124,8 +128,8 @@ impl<O: Outbox> Dispatcher<O> {
         self.retry_at(sink, tenant, Some(Instant::now()));
     }
 
-    /// Applies what another dispatcher found: opens a breaker until then, or closes it with `None`.
-    /// At a shared sink, the tenant `""` stands for the breaker of the whole sink.
+    /// Applies the breaker state of another dispatcher: opens a breaker until `until`, or closes it
+    /// with `None`. At a shared sink, the tenant `""` stands for the breaker of the whole sink.
     pub fn retry_at(
         &self,
         sink: impl Into<Arc<str>>,
@@ -166,8 +170,11 @@ impl<O: Outbox> Dispatcher<O> {
         *self.controls.paused.borrow()
     }
 
-    /// Delivers until it is stopped, and reports what was in flight then. Dropping the future loses
-    /// nothing that the outbox keeps, but what is in flight may be delivered twice.
+    /// Delivers until the dispatcher is stopped, and reports on the deliveries that were in flight
+    /// at that time.
+    ///
+    /// Dropping the future loses nothing that is stored in the outbox, but deliveries in flight may
+    /// be delivered twice.
     pub async fn run(&self, stop: Stop) -> DrainReport {
         let outbox = Arc::downgrade(&self.outbox);
         let leased_until: Lease = Arc::new(move || outbox.upgrade()?.leased_until());

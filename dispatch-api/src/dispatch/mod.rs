@@ -1,4 +1,4 @@
-//! Sending: an outbox that keeps deliveries until they are due, and a dispatcher that makes them.
+//! Sending messages: an outbox that stores pending deliveries, and a dispatcher that delivers them.
 
 mod attempt;
 mod budget;

@@ -19,53 +19,57 @@ use crate::error::SinkError;
 use crate::routes::{Address, DeliveryOptions, OrderingKey, RouteSnapshot};
 use crate::sink::Receipt;
 
-/// Whatever went wrong in a store. The dispatcher logs it and tries again after a pause.
+/// An error from an outbox's store. The dispatcher logs it and retries after a delay.
 pub type OutboxError = Box<dyn Error + Send + Sync>;
 
-/// Where deliveries wait until they are due: a jobs table, a database, memory.
+/// Storage for pending deliveries, such as a jobs table, a database or memory.
 ///
 /// A delivery is one hook for one sink. It is written in the same transaction as its hook, and
-/// stays until it has ended.
+/// remains in the outbox until it has ended.
 ///
-/// One [`Dispatcher`](super::Dispatcher) calls these methods one after the other, and drops no
-/// future of `claim` or `settle` before its end: these have to end, by a timeout if need be.
+/// A [`Dispatcher`](super::Dispatcher) calls these methods sequentially, and never cancels `claim`
+/// or `settle`. Both must therefore finish, with a timeout if necessary.
 pub trait Outbox: Send + Sync + 'static {
-    /// What finds a delivery again when it is settled, such as the id of its row.
+    /// Identifies a delivery when it is settled, for example by the id of its row.
     type Key: Send + Sync + 'static;
 
-    /// Hands out deliveries that are due and not handed out yet, the older ones first, as long as
-    /// there is [capacity](Claim::left) for their sink and tenant.
+    /// Adds deliveries that are due and not yet claimed to `claim`, oldest first, as long as their
+    /// sink and tenant have [capacity](Claim::left).
     ///
-    /// For a fair outbox tenants take turns. Those of one sink, tenant and source have to come in
-    /// the order in which they were accepted, where a sink keeps an order.
+    /// A fair outbox serves tenants round-robin. If a sink preserves order, deliveries with the
+    /// same sink, tenant and source must be claimed in the order in which they were accepted.
     ///
     /// # Errors
     ///
-    /// Anything. What is in `claim` already is delivered.
+    /// May return any error. Deliveries that were already added to `claim` are still delivered.
     fn claim(
         &self,
         claim: &mut Claim<Self::Key>,
     ) -> impl Future<Output = Result<(), OutboxError>> + Send;
 
-    /// Writes down what became of deliveries. Each delivery that was handed out comes back here,
-    /// once.
+    /// Stores the results of deliveries. Each claimed delivery is settled once.
     ///
     /// # Errors
     ///
-    /// Anything. The same call is repeated until it succeeds, so that it may have taken effect
-    /// before.
+    /// May return any error. The dispatcher repeats the same call until it succeeds, so an earlier
+    /// call may already have taken effect.
     fn settle(
         &self,
         ended: &[Ended<Self::Key>],
     ) -> impl Future<Output = Result<(), OutboxError>> + Send;
 
-    /// Returns when something may be due: a time to poll, or a notification. One that comes while
-    /// nobody waits must not be lost. The future may be dropped at any time.
+    /// Waits until a delivery may be due, for example for a poll interval or a notification.
+    ///
+    /// A notification that arrives while no task is waiting must not be lost. The future may be
+    /// dropped at any time.
     fn wait(&self) -> impl Future<Output = ()> + Send;
 
-    /// Until when what was claimed is this dispatcher's alone, where others share the outbox.
-    /// Whoever renews that says so here. Once it is over, no attempt begins, and those that run end.
-    /// Default: for ever.
+    /// Returns the time until which this dispatcher has exclusive use of its claimed deliveries, if
+    /// several dispatchers share the outbox.
+    ///
+    /// An outbox that renews its lease returns the new expiry. Once the lease has expired, the
+    /// dispatcher starts no attempts and cancels those in flight. The default, `None`, never
+    /// expires.
     fn leased_until(&self) -> Option<Instant> {
         None
     }
@@ -73,14 +77,14 @@ pub trait Outbox: Send + Sync + 'static {
     /// Whether this outbox enforces strict order. Default: `false`.
     ///
     /// Of the pending deliveries with the same sink, tenant and [`Claim::strict_key`], such an
-    /// outbox hands out only the one accepted first, until it is delivered, dead-lettered or moved.
-    /// Other keys proceed, however long the backlog of a blocked key is.
+    /// outbox lets only the one accepted first be claimed, until it is delivered, dead-lettered or
+    /// moved. Other keys proceed, however long the backlog of a blocked key is.
     fn supports_strict_order(&self) -> bool {
         false
     }
 }
 
-/// What an [`Outbox`] is asked for, and what it hands out.
+/// A dispatcher's request for due deliveries, which an [`Outbox`] fills.
 #[derive(Debug)]
 pub struct Claim<K> {
     pub(super) capacity: Capacity,
@@ -114,7 +118,7 @@ fn new_order_revision() -> u64 {
     NEXT.fetch_add(1, atomic::Ordering::Relaxed)
 }
 
-/// Nothing is left, for anybody.
+/// Creates a claim without capacity for any sink or tenant.
 impl<K> Default for Claim<K> {
     fn default() -> Self {
         Self {
@@ -133,7 +137,7 @@ impl<K> Default for Claim<K> {
 }
 
 impl<K> Claim<K> {
-    /// An empty claim of a dispatcher that has just begun.
+    /// Creates an empty claim with the capacity of a newly started dispatcher.
     #[must_use]
     pub fn new(settings: &DispatchSettings) -> Self {
         Self {
@@ -143,25 +147,28 @@ impl<K> Claim<K> {
         }
     }
 
-    /// How many more deliveries for this sink and tenant can be handed out now. It shrinks with
-    /// each [`push`](Claim::push), by more than one where bodies are large: ask again before each.
+    /// Returns how many more deliveries can be claimed now for this sink and tenant.
+    ///
+    /// Each [`push`](Claim::push) reduces the number, by more than one if the body is large. Call
+    /// this method again before each push.
     #[must_use]
     pub fn left(&self, sink: &str, tenant: Option<&str>) -> usize {
         self.capacity.left(sink, tenant)
     }
 
-    /// How many more deliveries for this sink can be handed out now, to all tenants together. Where
-    /// it is 0, nobody's need be looked at.
+    /// Returns how many more deliveries can be claimed now for this sink, across all tenants. If it
+    /// is 0, the outbox can skip the sink.
     #[must_use]
     pub fn left_at(&self, sink: &str) -> usize {
         self.capacity.left_at(sink)
     }
 
-    /// Whether the oldest deliveries of this sink and tenant keep failing, at a sink that keeps no
-    /// order. The outbox should then hand out the newest deliveries that were never tried, if any.
+    /// Whether the oldest deliveries of this sink and tenant keep failing, at a sink that does not
+    /// preserve order. The outbox should then claim the newest deliveries that were never
+    /// attempted, if any.
     ///
-    /// An outbox may ignore this. Good hooks then wait until the dispatcher has tried all the bad
-    /// ones before them.
+    /// An outbox may ignore this. Deliverable hooks then wait until the dispatcher has attempted
+    /// all the failing ones before them.
     #[must_use]
     pub fn wants_newest(&self, sink: &str, tenant: Option<&str>) -> bool {
         // The lane may have learned this before its sink was replaced.
@@ -178,15 +185,17 @@ impl<K> Claim<K> {
             .restricted_room(sink, tenant.unwrap_or_default())
     }
 
-    /// Whether this sink may keep an order. If so, two dispatchers must not have deliveries of one
-    /// tenant and source at the same time. A template may until its first delivery shows otherwise.
+    /// Whether this sink may preserve order.
+    ///
+    /// If so, two dispatchers must not hold deliveries of the same tenant and source at the same
+    /// time. A template counts as ordered until its first delivery shows otherwise.
     #[must_use]
     pub fn is_ordered(&self, sink: &str) -> bool {
         self.is_strict(sink) || !self.unordered.contains(sink)
     }
 
-    /// While this value stays the same, [`is_ordered`](Claim::is_ordered) turns true for no sink. An
-    /// outbox that remembers unordered sinks need only check them again when it differs.
+    /// Returns a value that changes whenever [`is_ordered`](Claim::is_ordered) becomes true for a
+    /// sink. An outbox that caches the unordered sinks needs to check them again only then.
     #[must_use]
     pub fn order_revision(&self) -> u64 {
         self.order_revision
@@ -278,20 +287,20 @@ impl<K> Claim<K> {
         self.moves_backlogs = true;
     }
 
-    /// Hands out a delivery. It is delivered even if nothing was left.
+    /// Adds a delivery to the claim. It is delivered even if no capacity was left.
     pub fn push(&mut self, due: DueDelivery<K>) {
         let (tenant, body) = (due.envelope.tenant_id(), due.envelope.body().len());
         self.capacity.take(&due.sink, tenant, body);
         self.due.push(due);
     }
 
-    /// The deliveries handed out so far, for an outbox that wraps another.
+    /// Returns the deliveries claimed so far, for an outbox that wraps another.
     #[must_use]
     pub fn deliveries(&self) -> &[DueDelivery<K>] {
         &self.due
     }
 
-    /// What was handed out. Its capacity stays taken.
+    /// Removes and returns the claimed deliveries. Their capacity remains in use.
     pub fn take_due(&mut self) -> Vec<DueDelivery<K>> {
         std::mem::take(&mut self.due)
     }
@@ -301,15 +310,15 @@ impl<K> Claim<K> {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct DueDelivery<K> {
-    /// What finds it again.
+    /// The key that identifies the delivery in the outbox.
     pub key: K,
     /// The hook.
     pub envelope: Envelope,
     /// The name of the sink.
     pub sink: Arc<str>,
-    /// What was tried so far.
+    /// The record of earlier attempts.
     pub tries: Tries,
-    /// The replay that it is part of.
+    /// The id of the replay that the delivery belongs to, if any.
     pub replay_id: Option<String>,
     pub(super) destination: Option<Arc<str>>,
     pub(super) is_directed: bool,
@@ -318,7 +327,7 @@ pub struct DueDelivery<K> {
 }
 
 impl<K> DueDelivery<K> {
-    /// A delivery that was never tried.
+    /// Creates a delivery that has never been attempted.
     pub fn new(key: K, envelope: Envelope, sink: impl Into<Arc<str>>) -> Self {
         Self {
             key,
@@ -333,23 +342,25 @@ impl<K> DueDelivery<K> {
         }
     }
 
-    /// Sets what was tried so far, as it came back from the last attempt.
+    /// Sets the record of earlier attempts, as it was settled after the last attempt.
     #[must_use]
     pub fn with_tries(mut self, tries: Tries) -> Self {
         self.tries = tries;
         self
     }
 
-    /// Marks it as part of a replay: the destination stores it again.
+    /// Marks the delivery as part of a replay, so that the destination stores the message again.
     #[must_use]
     pub fn with_replay_id(mut self, replay_id: Option<String>) -> Self {
         self.replay_id = replay_id;
         self
     }
 
-    /// Sets the stored id of its sink, and whether it moved there from another destination. Both
-    /// determine its [deduplication id](crate::DeliveryContext::deduplication_id), so they must be
-    /// the same in every attempt, and the sinks of a route must have distinct ids.
+    /// Sets the stored id of the delivery's sink, and whether the delivery moved there from another
+    /// destination.
+    ///
+    /// Both determine its [deduplication id](crate::DeliveryContext::deduplication_id), so they
+    /// must be the same in every attempt, and the sinks of a route must have distinct ids.
     ///
     /// Without this call the id is the sink's name, and the dispatcher knows only of the
     /// [moves](End::Moved) that it made itself since it started.
@@ -387,16 +398,16 @@ impl<K> DueDelivery<K> {
     }
 }
 
-/// What was tried so far. The outbox keeps it with the delivery, from one attempt to the next.
+/// The record of a delivery's attempts. The outbox stores it with the delivery between attempts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[serde(default)]
 pub struct Tries {
-    /// How many attempts have ended.
+    /// The number of completed attempts.
     pub attempts: u32,
-    /// When the first began, in unix milliseconds.
+    /// When the first attempt began, in unix milliseconds.
     pub first_at: Option<u64>,
-    /// After one of them it was unknown whether the destination has the message.
+    /// Whether any attempt had an unknown outcome, so that the destination may have the message.
     pub maybe_stored: bool,
     /// When the current run of errors with a [grace period](SinkError::with_grace_period) began, in
     /// unix milliseconds, or 0 after any other error. If an outbox does not store this, the grace
@@ -405,15 +416,15 @@ pub struct Tries {
     pub grace_at: Option<u64>,
 }
 
-/// A delivery that was claimed, and what became of it.
+/// A claimed delivery and its result.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Ended<K> {
-    /// The delivery. Its `tries` are those to keep.
+    /// The delivery, with the updated `tries` that the outbox must store.
     pub delivery: DueDelivery<K>,
-    /// What became of it.
+    /// The result.
     pub end: End,
-    /// How long the attempt took; nothing if there was none.
+    /// The duration of the attempt, or zero if there was no attempt.
     pub took: Duration,
     /// With [`End::Delivered`]: nothing was sent, because the delivery was unrouted or its sink was
     /// replaced, and no filter selects the hook. An outbox may delete the delivery.
@@ -424,7 +435,7 @@ pub struct Ended<K> {
 }
 
 impl<K> Ended<K> {
-    /// A delivery with its end, as an attempt that took no time leaves it.
+    /// Creates a result whose attempt has a duration of zero.
     pub fn new(delivery: DueDelivery<K>, end: End) -> Self {
         Self {
             delivery,
@@ -436,22 +447,24 @@ impl<K> Ended<K> {
     }
 }
 
-/// What became of a delivery.
+/// The result of a claimed delivery.
 ///
-/// Closed on purpose: an outbox has to write down each.
+/// This enum is exhaustive because an outbox must handle every variant.
 #[derive(Clone, Debug)]
 pub enum End {
-    /// The destination has it.
+    /// The destination has the message.
     Delivered(Receipt),
-    /// The attempt failed, and the next one is due after this long; in its old place if that is
-    /// zero.
+    /// The attempt failed, and the next one is due after this delay. If the delay is zero, the
+    /// delivery keeps its position.
     Retry(Duration, SinkError),
-    /// It is given up: a dead letter.
+    /// The delivery is dead-lettered.
     Dead(SinkError),
-    /// Nothing was tried. It is due as before, in its old place.
+    /// No attempt was made. The delivery keeps its due time and its position.
     NotTried,
-    /// Its sink has left the hook's route. Add a delivery, at the same position, for each of these
-    /// sinks for which the hook has none in any state. If any was added, delete this delivery, so
-    /// that the hook can move back later. Otherwise dead-letter it with this error.
+    /// The delivery's sink is no longer on the hook's route.
+    ///
+    /// Add a delivery, at the same position, for each of these sinks for which the hook has none in
+    /// any state. If any was added, delete this delivery, so that the hook can move back later.
+    /// Otherwise dead-letter it with this error.
     Moved(Vec<Arc<str>>, SinkError),
 }

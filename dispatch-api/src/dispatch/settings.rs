@@ -11,29 +11,36 @@ const DEFAULT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lets a sink report its own timeout, which says more than the dispatcher's.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 
-/// The bounds of a [`Dispatcher`](super::Dispatcher).
+/// The settings of a [`Dispatcher`](super::Dispatcher).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct DispatchSettings {
-    /// The most deliveries claimed at once. A sink gets no more of them than are left for all
-    /// others, and a tenant at most 1,024 at each sink. Default 4,096.
+    /// The maximum number of deliveries claimed at once. Default 4,096.
+    ///
+    /// A sink gets no more of them than remain free for all other sinks, and a tenant gets at most
+    /// 1,024 at each sink.
     pub max_inflight: NonZeroUsize,
-    /// The most bytes of their hooks, shared likewise; a tenant gets a quarter at most at each sink.
-    /// A larger hook goes alone. Default 128 MiB.
+    /// The maximum total size in bytes of the claimed hooks. Default 128 MiB.
+    ///
+    /// It is shared in the same way as `max_inflight`, and a tenant gets at most a quarter at each
+    /// sink. A hook that exceeds the limit is claimed alone.
     pub max_inflight_bytes: NonZeroUsize,
-    /// When a failed delivery is tried again, unless its [source](crate::routes::RouteTable::with_retry)
-    /// says so.
+    /// The retry policy for failed deliveries, unless their
+    /// [source](crate::routes::RouteTable::with_retry) has its own.
     pub retry: RetryPolicy,
-    /// How long an attempt may take once its request has left. Default 30 s. A sink's longer
-    /// [timeout](crate::plugin::Guarantees::timeout) extends it, unless it is set below the default.
+    /// How long an attempt may take once its request has been sent. Default 30 s. A sink's longer
+    /// [timeout](crate::plugin::Guarantees::timeout) extends it, unless it is set below the
+    /// default.
     pub attempt_timeout: Duration,
-    /// Whether failures open circuit breakers and throttles pause a sink. Off, each delivery
-    /// is tried by the retry policy alone: for a run that somebody waits for. Default on.
+    /// Whether failures open circuit breakers and throttles pause a sink. Default `true`.
+    ///
+    /// With `false`, only the retry policy schedules attempts, which suits a run whose caller waits
+    /// for it to finish.
     pub breaker: bool,
-    /// For so long after its receipt a hook waits for a route that it lacks: where dispatchers share an
-    /// outbox, another may have the new routes already. Default: not at all.
+    /// How long after it was received a hook waits for a missing route. If dispatchers share an
+    /// outbox, another one may already have the new routes. Default zero.
     pub route_patience: Duration,
-    /// What every message says of its origin.
+    /// The origin that is included in every message.
     pub origin: Option<Arc<Origin>>,
     /// Whether the dispatcher starts [paused](super::Dispatcher::set_paused). Default `false`.
     pub paused: bool,

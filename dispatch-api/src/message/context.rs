@@ -26,12 +26,12 @@ const SINK_MARK_DIGITS: usize = 16;
 pub struct Origin {
     /// The instance's name.
     pub instance: String,
-    /// The region it runs in, where it has one.
+    /// The region that the instance runs in, if any.
     pub region: Option<String>,
 }
 
 impl Origin {
-    /// An instance, with its region where it has one.
+    /// Creates an origin from an instance name and an optional region.
     pub fn new(instance: impl Into<String>, region: Option<String>) -> Self {
         Self {
             instance: instance.into(),
@@ -40,7 +40,7 @@ impl Origin {
     }
 }
 
-/// What a sink is told about one attempt to deliver an envelope.
+/// The parameters of one attempt to deliver an envelope.
 #[derive(Clone, Debug)]
 pub struct DeliveryContext {
     attempt: NonZeroU32,
@@ -63,8 +63,10 @@ pub struct DeliveryContext {
 }
 
 impl DeliveryContext {
-    /// An attempt by a dispatcher, counted from 1. No replay, no claim, headers
-    /// by [`HeaderForwarding::Default`], no deadline.
+    /// Creates the context of a dispatcher's attempt, counted from 1.
+    ///
+    /// It has no replay id, claim-check reference or deadline, and forwards headers according to
+    /// [`HeaderForwarding::Default`].
     #[must_use]
     pub fn attempt(attempt: NonZeroU32) -> Self {
         Self {
@@ -85,8 +87,8 @@ impl DeliveryContext {
         }
     }
 
-    /// A delivery outside a dispatcher: its caller waits for this one answer. A
-    /// batching sink sends it alone and at once.
+    /// Creates the context of a delivery outside a dispatcher, whose caller waits for its result. A
+    /// batching sink sends such a delivery immediately, in its own request.
     #[must_use]
     pub fn direct() -> Self {
         Self {
@@ -95,22 +97,23 @@ impl DeliveryContext {
         }
     }
 
-    /// Marks the delivery as part of a replay. A replay gets a deduplication id
-    /// of its own, so that the destination stores the message again.
+    /// Marks the delivery as part of a replay. A replay has its own deduplication id, so that the
+    /// destination stores the message again.
     #[must_use]
     pub fn with_replay_id(mut self, replay_id: impl Into<String>) -> Self {
         self.replay_id = Some(replay_id.into());
         self
     }
 
-    /// Sets where the body is already stored, so that the sink does not store it again.
+    /// Sets the claim-check reference of a body that is already stored, so that the sink does not
+    /// store it again.
     #[must_use]
     pub fn with_claim(mut self, claim: ClaimRef) -> Self {
         self.claim = Some(claim);
         self
     }
 
-    /// Sets which headers travel with the message.
+    /// Sets which headers are forwarded with the message.
     #[must_use]
     pub fn with_forward_headers(mut self, forwarding: impl Into<Arc<HeaderForwarding>>) -> Self {
         self.forward_headers = forwarding.into();
@@ -124,16 +127,15 @@ impl DeliveryContext {
         self
     }
 
-    /// Marks the delivery as a copy that a source publishes for a later attempt. It gets a
-    /// deduplication id of its own, so that the destination stores it beside the original.
+    /// Marks the delivery as a copy that a queue source publishes for a later attempt. The copy has
+    /// its own deduplication id, so that the destination stores it in addition to the original.
     #[must_use]
     pub fn with_redelivery(mut self, redelivery: impl Into<Arc<Redelivery>>) -> Self {
         self.redelivery = Some(redelivery.into());
         self
     }
 
-    /// Sets the moment by which the sink has to answer. A sink whose own timeout
-    /// is shorter answers sooner.
+    /// Sets the time by which the sink must return. A sink with a shorter timeout returns sooner.
     #[must_use]
     pub fn with_deadline(mut self, deadline: Instant) -> Self {
         self.deadline = Some(deadline);
@@ -207,37 +209,37 @@ impl DeliveryContext {
         self.departure.clone().inspect(Departure::mark_queued)
     }
 
-    /// Which attempt this is, counted from 1.
+    /// Returns the attempt number, counted from 1.
     #[must_use]
     pub fn attempt_number(&self) -> NonZeroU32 {
         self.attempt
     }
 
-    /// The replay this delivery belongs to.
+    /// Returns the id of the replay that this delivery belongs to, if any.
     #[must_use]
     pub fn replay_id(&self) -> Option<&str> {
         self.replay_id.as_deref()
     }
 
-    /// Where the body is stored.
+    /// Returns the claim-check reference, if the body is already stored.
     #[must_use]
     pub fn claim(&self) -> Option<&ClaimRef> {
         self.claim.as_ref()
     }
 
-    /// Which headers travel with the message.
+    /// Returns which headers are forwarded with the message.
     #[must_use]
     pub fn forward_headers(&self) -> &HeaderForwarding {
         &self.forward_headers
     }
 
-    /// The publishing instance.
+    /// Returns the publishing instance.
     #[must_use]
     pub fn origin(&self) -> Option<&Origin> {
         self.origin.as_deref()
     }
 
-    /// What is said of the message as a copy for a later attempt.
+    /// Returns the redelivery metadata, if the message is a copy for a later attempt.
     #[must_use]
     pub fn redelivery(&self) -> Option<&Redelivery> {
         self.redelivery.as_deref()
@@ -247,8 +249,8 @@ impl DeliveryContext {
         self.redelivery.as_ref()
     }
 
-    /// What tells this delivery from the envelope's first to a destination that deduplicates:
-    /// the envelope's id alone, or with the replay's or the copy's mark behind it.
+    /// Returns the id by which a destination deduplicates this delivery: the envelope's id, with a
+    /// suffix for a replay or a retry copy.
     ///
     /// For a sink with a [scope](crate::plugin::Guarantees::dedup_scope), a dispatcher appends
     /// `:sink:` and 16 hex digits if another sink of the hook's route has the same scope, or if the
@@ -259,18 +261,18 @@ impl DeliveryContext {
         deduplication_id(id.to_string(), replay_id, redelivery, self.sink_mark)
     }
 
-    /// The moment by which the sink has to answer.
+    /// Returns the time by which the sink must return.
     #[must_use]
     pub fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
 
-    /// The moment by which a delivery that starts now has to be answered: after the sink's own
+    /// Returns the time by which a delivery that starts now must finish: after the sink's own
     /// `timeout`, or at [`DeliveryContext::deadline`] if that is sooner.
     ///
     /// # Errors
     ///
-    /// `Transient` with code `DeadlinePassed` if the deadline has passed.
+    /// Returns `Transient` with code `DeadlinePassed` if the deadline has passed.
     pub fn deadline_within(&self, timeout: Duration) -> Result<Instant, SinkError> {
         let now = Instant::now();
         match self.deadline {
@@ -284,7 +286,7 @@ impl DeliveryContext {
         }
     }
 
-    /// Whether the caller waits for this one answer, outside a dispatcher.
+    /// Whether the delivery is made outside a dispatcher, by a caller that waits for its result.
     #[must_use]
     pub fn is_direct(&self) -> bool {
         self.direct

@@ -15,14 +15,14 @@ use crate::claim::ClaimRef;
 use crate::encoding::sha256_hex;
 use crate::envelope::Verification;
 
-/// The bytes are not a message. The same bytes never decode: do not retry.
+/// An error for bytes that are not a valid message. The same bytes always fail, so do not retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code}{}", self.field.map(|field| format!(": {field}")).unwrap_or_default())]
 #[non_exhaustive]
 pub struct DecodeError {
     /// Which check failed.
     pub code: DecodeErrorCode,
-    /// The key at fault, with [`DecodeErrorCode::InvalidField`] only.
+    /// The invalid key. It is set only with [`DecodeErrorCode::InvalidField`].
     pub field: Option<&'static str>,
 }
 
@@ -30,11 +30,11 @@ pub struct DecodeError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum DecodeErrorCode {
-    /// Not one JSON text in UTF-8.
+    /// The input is not a single JSON value in UTF-8.
     InvalidJson,
-    /// JSON, but no object.
+    /// The input is JSON, but not an object.
     NotAnObject,
-    /// `v` is missing, no integer, or neither 1 nor 2.
+    /// `v` is missing, not an integer, or neither 1 nor 2.
     UnsupportedVersion,
     /// A field is missing or has the wrong type or form.
     InvalidField,
@@ -44,16 +44,16 @@ pub enum DecodeErrorCode {
     MissingBody,
     /// The inline body is not strict base64.
     InvalidBodyBase64,
-    /// The inline body is not as long as `size` says.
+    /// The length of the inline body differs from `size`.
     SizeMismatch,
     /// The inline body does not match `sha256`.
     Integrity,
-    /// The claim belongs to another tenant than the message.
+    /// The claim-check reference and the message have different tenants.
     TenantMismatch,
 }
 
 impl DecodeErrorCode {
-    /// The code as consumers in every language know it, such as `invalid_json`.
+    /// The code as a language-independent label, such as `invalid_json`.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -78,14 +78,14 @@ impl fmt::Display for DecodeErrorCode {
 }
 
 impl<'a> Message<'a> {
-    /// Reads a message, borrowing what needs no unescaping.
+    /// Decodes a message, and borrows the strings that need no unescaping.
     ///
-    /// Unknown keys are ignored; of a repeated key the last one counts. Versions
-    /// 1 and 2 are read alike.
+    /// Unknown keys are ignored. If a key is repeated, its last value is used. Versions 1 and 2 are
+    /// decoded in the same way.
     ///
     /// # Errors
     ///
-    /// [`DecodeError`] with the first check that fails.
+    /// Returns a [`DecodeError`] for the first check that fails.
     pub fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         match serde_json::from_slice(bytes) {
             Err(_) => Err(DecodeErrorCode::InvalidJson.into()),
@@ -94,7 +94,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// The message with nothing borrowed.
+    /// Converts the message to one that owns all its data.
     #[must_use]
     pub fn into_owned(self) -> Message<'static> {
         fn own(text: Cow<'_, str>) -> Cow<'static, str> {

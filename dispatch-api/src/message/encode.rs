@@ -25,15 +25,14 @@ macro_rules! key {
 }
 
 impl Message<'_> {
-    /// The message as JSON text, keys in one fixed order.
+    /// Encodes the message as JSON, with the keys in a fixed order.
     ///
-    /// Every character of it may stand in the body of an SQS message: U+FFFE and
-    /// U+FFFF are escaped beside those that JSON escapes anyway. The body form
-    /// that is not used is left out, as are an absent `sha256`, `traceparent`,
-    /// `tracestate`, `event_type` and `ordering_key`; every other absent field is `null`.
+    /// The result is valid as the body of an SQS message: U+FFFE and U+FFFF are escaped, in
+    /// addition to the characters that JSON requires. The unused body form is omitted, and so are
+    /// `sha256`, `traceparent`, `tracestate`, `event_type` and `ordering_key` if they are absent.
+    /// Every other absent field is `null`.
     ///
-    /// `version` is written as 1 whatever was decoded: this is what the writer
-    /// speaks.
+    /// The version is always written as 1, even if the message was decoded from another version.
     #[must_use]
     pub fn encode(&self) -> String {
         let mut text = String::with_capacity(self.encoded_capacity());
@@ -41,9 +40,10 @@ impl Message<'_> {
         text
     }
 
-    /// Appends what [`Message::encode`] gives to `text`, and the same as a JSON string,
-    /// quotes included, to `quoted`: for a destination whose requests are JSON and hold
-    /// messages as text. Both are written in one pass.
+    /// Appends the output of [`Message::encode`] to `text`, and the same output as a quoted JSON
+    /// string to `quoted`, in one pass.
+    ///
+    /// Use it for a destination whose requests are JSON and contain messages as strings.
     pub fn encode_quoted_into(&self, text: &mut String, quoted: &mut String) {
         /// Quotes of the keys and of the strings, each with a backslash in front.
         const ESCAPES: usize = 192;

@@ -43,23 +43,27 @@ pub const HOPS_HEADER: &str = "x-ankusa-hops";
 /// Always forwarded, because the body cannot be read without it (RFC 9110, section 8.4).
 const CONTENT_ENCODING: &str = "content-encoding";
 
-/// Which headers are forwarded. `content-encoding` always is, because it belongs to the body.
+/// Selects the headers that are forwarded with a message. `content-encoding` is always forwarded,
+/// because it belongs to the body.
 ///
-/// Whatever the choice, `authorization`, `proxy-authorization`, `cookie`, `set-cookie`,
-/// `x-api-key`, `x-auth-token`, `x-gitlab-token`, `x-hook-secret`,
-/// `x-telegram-bot-api-secret-token`, the headers of one connection (`host`, `connection`,
-/// `keep-alive`, `transfer-encoding`, `te`, `trailer`, `upgrade`, `expect`),
-/// `content-length`, `content-type` (a field of its own in the message), every name
-/// that begins with `x-ankusa-`, and every name that is no token (RFC 9110, section
-/// 5.1) and so may be one of these in disguise, stay behind.
+/// These headers are never forwarded:
+///
+/// - Credentials: `authorization`, `proxy-authorization`, `cookie`, `set-cookie`, `x-api-key`,
+///   `x-auth-token`, `x-gitlab-token`, `x-hook-secret` and `x-telegram-bot-api-secret-token`.
+/// - Connection headers: `host`, `connection`, `keep-alive`, `transfer-encoding`, `te`, `trailer`,
+///   `upgrade` and `expect`.
+/// - `content-length`, and `content-type`, which has its own field in the message.
+/// - Names that begin with `x-ankusa-`.
+/// - Names that are not valid tokens (RFC 9110, section 5.1), which could disguise one of the
+///   above.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HeaderForwarding {
-    /// All headers but those that never are.
+    /// All headers, except those that are never forwarded.
     #[default]
     Default,
-    /// These names, in any letter case, less those that never are. An empty
-    /// list selects nothing. A trailing `*` matches any suffix, as in `X-GitHub-*`.
+    /// The listed names, compared case-insensitively, except those that are never forwarded. An
+    /// empty list selects nothing. A trailing `*` matches any suffix, as in `X-GitHub-*`.
     Only(Vec<String>),
 }
 
@@ -70,8 +74,8 @@ impl HeaderForwarding {
         Self::Only(Vec::new())
     }
 
-    /// The headers to forward: names in lower case, values of a repeated name
-    /// joined by `, ` in order of arrival.
+    /// Returns the headers to forward. Names are in lower case, and the values of a repeated name
+    /// are joined by `, ` in order of arrival.
     #[must_use]
     pub fn apply<'a>(&self, headers: &'a [HeaderField]) -> Vec<(Cow<'a, str>, Cow<'a, str>)> {
         let mut forwarded: Vec<(Cow<'a, str>, Cow<'a, str>)> = Vec::new();

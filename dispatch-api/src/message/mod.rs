@@ -35,8 +35,8 @@ use crate::message::context::DeliveryContext;
 /// The format version that [`Message::encode`] writes.
 pub const MESSAGE_VERSION: u64 = 1;
 
-/// A body up to this many bytes travels inside its message, unless a sink is
-/// configured otherwise or takes only smaller messages: 64 KiB.
+/// The default size of the largest body that is sent inside its message: 64 KiB. A sink may be
+/// configured otherwise, or accept only smaller messages.
 pub const DEFAULT_INLINE_MAX_BYTES: NonZeroUsize =
     NonZeroUsize::new(65_536).expect("65,536 is not zero");
 
@@ -45,47 +45,45 @@ const MAX_ATTRIBUTES: usize = 10;
 /// The longest event type or ordering key that is sent as an attribute.
 const MAX_LABEL_BYTES: usize = 256;
 
-/// One message, on its way out (borrowing from its [`Envelope`]) or decoded.
+/// A message, either outgoing (borrowed from its [`Envelope`]) or decoded.
 ///
-/// The same envelope and context give the same bytes at every sink. `Debug`
-/// shows names and sizes, never the body or a header's value.
+/// The same envelope and context produce the same bytes at every sink. `Debug` shows names and
+/// sizes, never the body or a header's value.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Message<'a> {
-    /// The format version it was written in: 1, or 2 when decoded from a later
-    /// producer.
+    /// The format version: 1, or 2 if the message was decoded from a newer producer.
     pub version: u64,
     /// The envelope's id. Never empty.
     pub id: Cow<'a, str>,
-    /// The source of capture.
+    /// The id of the webhook source that captured the hook.
     pub source_id: Cow<'a, str>,
     /// The tenant.
     pub tenant_id: Option<Cow<'a, str>>,
-    /// Unix milliseconds.
+    /// When the hook was received, in unix milliseconds.
     pub received_at: i64,
     /// The hook's content type, as its sender wrote it.
     pub content_type: Option<Cow<'a, str>>,
     /// The body's length in bytes.
     pub size: u64,
-    /// The sender's key of the event.
+    /// The sender's key for the event.
     pub dedupe_key: Option<Cow<'a, str>>,
     /// The replay this delivery belongs to.
     pub replay_id: Option<Cow<'a, str>>,
-    /// The key as written by the producer; read it through
-    /// [`Message::idempotency_key`].
+    /// The idempotency key as the producer wrote it. Read it through [`Message::idempotency_key`].
     pub shipped_idempotency_key: Option<Cow<'a, str>>,
     /// The forwarded headers: lower-case names, each once, in order of arrival.
     pub headers: Vec<(Cow<'a, str>, Cow<'a, str>)>,
-    /// SHA-256 of the body, 64 lower-case hex digits. Only messages of old
-    /// producers have none, and only with the body inline.
+    /// The SHA-256 of the body, as 64 lower-case hex digits. It is absent only in messages from old
+    /// producers, and only if the body is inline.
     pub sha256: Option<Cow<'a, str>>,
-    /// The body, or where it is stored.
+    /// The body, or a reference to it.
     pub content: Content,
     /// How the hook was verified.
     pub verification: Option<Verification>,
-    /// W3C trace context.
+    /// The W3C `traceparent`.
     pub traceparent: Option<Cow<'a, str>>,
-    /// W3C trace context.
+    /// The W3C `tracestate`.
     pub tracestate: Option<Cow<'a, str>>,
     /// The name of the publishing instance.
     pub instance: Option<Cow<'a, str>>,
@@ -95,8 +93,8 @@ pub struct Message<'a> {
     pub event_type: Option<Cow<'a, str>>,
     /// The hook's [ordering key](DeliveryContext::ordering_key), if the sink has one. Never empty.
     pub ordering_key: Option<Cow<'a, str>>,
-    /// What is said of it as a copy for a later attempt. It travels beside the message, so
-    /// that a decoded one has none: see [`Redelivery::from_attribute`].
+    /// The redelivery metadata, if the message is a copy for a later attempt. It is sent as an
+    /// attribute, so a decoded message has none; see [`Redelivery::from_attribute`].
     pub redelivery: Option<Arc<Redelivery>>,
     /// Selects what [`Message::payload`] returns.
     pub format: Format,
@@ -118,19 +116,21 @@ pub enum Format {
 
 /// How a message carries its body.
 ///
-/// Closed on purpose: the wire format has these two.
+/// This enum is exhaustive because the wire format has only these two forms.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Content {
-    /// Inside the message.
+    /// The body is inside the message.
     Inline(Bytes),
-    /// In a claim store.
+    /// The body is in a claim-check store.
     Claim(ClaimRef),
 }
 
 impl<'a> Message<'a> {
-    /// The message of one delivery: the body inline up to and including
-    /// `inline_max_bytes`, by `ctx.claim` above it. A larger body without a claim is inline
-    /// too: whether the message is too large is the sink's to say.
+    /// Creates the message for one delivery.
+    ///
+    /// A body of at most `inline_max_bytes` is inline, and a larger one is replaced by the
+    /// reference in `ctx.claim`. Without a reference, a larger body is inline too, and the sink
+    /// decides whether the message is too large.
     #[must_use]
     pub fn for_delivery(
         envelope: &'a Envelope,
@@ -203,8 +203,10 @@ impl<'a> Message<'a> {
             .unwrap_or("application/octet-stream")
     }
 
-    /// The key by which to recognise a repeat: the one the producer shipped,
-    /// else [`idempotency_key`] of the fields, else the id. Opaque.
+    /// Returns the opaque key by which a consumer deduplicates.
+    ///
+    /// This is the key that the producer supplied, if any. Otherwise it is the [`idempotency_key`]
+    /// of the message's fields or, failing that, the id.
     ///
     /// [`idempotency_key`]: crate::message::idempotency_key
     #[must_use]
@@ -224,8 +226,8 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// The key for a consumer that wants replays processed again: as
-    /// [`Message::idempotency_key`], with `#replay:<replay id>` behind it on a replay.
+    /// Like [`Message::idempotency_key`], but appends `#replay:<replay id>` for a replay. Use it in
+    /// a consumer that should process replays again.
     #[must_use]
     pub fn idempotency_key_with_replay(&self) -> Cow<'_, str> {
         let key = self.idempotency_key();
@@ -235,7 +237,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// As [`DeliveryContext::deduplication_id`], of the message itself.
+    /// Returns the message's deduplication id; see [`DeliveryContext::deduplication_id`].
     #[must_use]
     pub fn deduplication_id(&self) -> String {
         let id = self.id.clone().into_owned();
@@ -247,8 +249,8 @@ impl<'a> Message<'a> {
         )
     }
 
-    /// Whether the hook is known to come from its sender. A message that says
-    /// nothing about it is untrusted.
+    /// Whether the hook is known to come from its sender. A message without a verification result
+    /// is untrusted.
     #[must_use]
     pub fn is_trusted(&self) -> bool {
         self.verification
@@ -280,13 +282,12 @@ impl fmt::Debug for Content {
 }
 
 impl Message<'_> {
-    /// The one list of metadata names and values that every queue sink sends, in
-    /// this order: as message attributes, as record headers, or the like.
+    /// Returns the metadata that every queue sink sends, in order, as message attributes, record
+    /// headers or their equivalent.
     ///
-    /// `ankusa_tenant_id` is the empty string without a tenant; a destination
-    /// that refuses empty values leaves it out. `ankusa_dedupe_key` and
-    /// `ankusa_replay_id` are there only when the message has them, and
-    /// [`Redelivery::ATTRIBUTE`] only for a copy.
+    /// `ankusa_tenant_id` is empty if there is no tenant; a sink whose destination rejects empty
+    /// values omits it. `ankusa_dedupe_key` and `ankusa_replay_id` are present only if the message
+    /// has them, and [`Redelivery::ATTRIBUTE`] only for a retry copy.
     ///
     /// `ankusa_ordering_key` and `ankusa_event_type` follow, as far as the total stays within ten
     /// pairs. Each is omitted if a broker could reject or alter it: if it exceeds 256 bytes, has a

@@ -7,32 +7,32 @@ use bytes::Bytes;
 
 use crate::encoding::sha256_hex;
 
-/// What a source says of a copy that it publishes in place of a retry.
+/// The metadata of a copy that a queue source publishes to retry a message.
 ///
-/// Every queue sink sends [`Redelivery::to_attribute`] beside the message, under the name
-/// [`Redelivery::ATTRIBUTE`], and makes it a part of its deduplication id. A sink that can
-/// carry them also sends the [`attributes`](Redelivery::attributes) and the
-/// [`key`](Redelivery::key) of the original.
+/// Every queue sink sends [`Redelivery::to_attribute`] as the attribute [`Redelivery::ATTRIBUTE`],
+/// and makes the copy's deduplication id depend on it. A sink also sends the original's
+/// [`attributes`](Redelivery::attributes) and [`key`](Redelivery::key) if its destination supports
+/// them.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Redelivery {
-    /// Which delivery of the message the copy is to be, the first being 1.
+    /// The delivery count of the copy. The first delivery of a message is 1.
     pub count: NonZeroU32,
-    /// The moment before which no source hands it out, in unix milliseconds.
+    /// The earliest time at which a source delivers the copy, in unix milliseconds.
     pub not_before: Option<u64>,
-    /// The only group of subscribers that is to have it; `None` for all.
+    /// The only consumer group that should receive the copy, or `None` for all groups.
     pub group: Option<String>,
-    /// What the original is ordered by, as it was stored: not every broker's keys are text.
+    /// The original's ordering key, as raw bytes because some brokers allow binary keys.
     pub key: Option<Bytes>,
-    /// What is beside the original, without [`Redelivery::ATTRIBUTE`].
+    /// The original's attributes, without [`Redelivery::ATTRIBUTE`].
     pub attributes: Vec<(String, Bytes)>,
 }
 
 impl Redelivery {
-    /// The name of the attribute that makes a message a copy.
+    /// The name of the attribute that marks a message as a copy.
     pub const ATTRIBUTE: &'static str = "dispatch_redelivery";
 
-    /// A copy for everyone, to be handed out at once.
+    /// Creates the metadata of a copy that all groups receive immediately.
     #[must_use]
     pub const fn new(count: NonZeroU32) -> Self {
         Self {
@@ -44,8 +44,8 @@ impl Redelivery {
         }
     }
 
-    /// What travels beside the message: `count`, `not_before` and `group`, as far as they are
-    /// there, such as `count=2;not_before=1767225600123;group=workers`.
+    /// Formats the attribute value from `count` and, if set, `not_before` and `group`. An example
+    /// is `count=2;not_before=1767225600123;group=workers`.
     #[must_use]
     pub fn to_attribute(&self) -> String {
         let mut text = format!("count={}", self.count);
@@ -59,7 +59,7 @@ impl Redelivery {
         text
     }
 
-    /// Reads what [`Redelivery::to_attribute`] wrote; `None` for anything else.
+    /// Parses the output of [`Redelivery::to_attribute`]. Returns `None` for any other text.
     #[must_use]
     pub fn from_attribute(text: &str) -> Option<Self> {
         let (text, group) = match text.split_once(";group=") {

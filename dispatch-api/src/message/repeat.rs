@@ -9,19 +9,21 @@ use crate::error::SinkError;
 use crate::message::context::{DeliveryContext, Origin};
 
 impl Message<'_> {
-    /// The envelope and the context that make this message at any sink, for a source that
-    /// publishes a copy, or a program that passes messages on: id, source, tenant, time, keys,
-    /// event type, headers, verification, trace context, replay and origin are the message's, and a claim
-    /// is the context's.
+    /// Rebuilds the envelope and the context that produce this message at any sink.
     ///
-    /// `body` is the hook's body: that of the message, or what its claim was
-    /// [redeemed](crate::claim::redeem) for. The request's method and path are in no message. Headers
-    /// that never travel (see [`HeaderForwarding`](crate::message::HeaderForwarding)) are left out.
+    /// Use it in a source that publishes a retry copy, or in a program that forwards messages. The
+    /// id, source, tenant, time, keys, event type, headers, verification, trace context, replay id
+    /// and origin are taken from the message. A claim-check reference is set on the context.
+    ///
+    /// `body` is the hook's body: either the message's inline body, or the result of
+    /// [redeeming](crate::claim::redeem) its reference. Messages do not contain the request's
+    /// method and path. Headers that are never forwarded (see
+    /// [`HeaderForwarding`](crate::message::HeaderForwarding)) are omitted.
     ///
     /// # Errors
     ///
-    /// `Permanent`, code `NotRepeatable`: an id that is no UUID, or a body that is not the
-    /// message's.
+    /// Returns `Permanent` with code `NotRepeatable` if the id is not a UUID, or if `body` does not
+    /// match the message.
     pub fn to_delivery(&self, body: Bytes) -> Result<(Envelope, DeliveryContext), SinkError> {
         let id = self
             .id

@@ -1,4 +1,4 @@
-//! What the author of a plugin works with, and how a host builds plugins by name.
+//! Tools for writing sink plugins, and the registry through which a host builds them by name.
 //!
 //! | Reader | Task | Items |
 //! |---|---|---|

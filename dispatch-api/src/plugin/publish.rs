@@ -36,9 +36,10 @@ use crate::sink::{
     ConcurrencyLimit, Description, Guarantees, Ordering, Receipt, Sink, catch_recorder_panic,
 };
 
-/// Sends one message: all that is particular to a destination which takes messages one by one.
+/// The destination-specific part of a sink that sends messages one at a time.
 ///
-/// [`ManagedSink`] makes a [`Sink`] of it, and [`SinkPlugin::of`] a plugin.
+/// [`ManagedSink`] turns an implementation into a [`Sink`], and [`SinkPlugin::of`] turns it into a
+/// plugin.
 ///
 /// ```
 /// use async_trait::async_trait;
@@ -81,50 +82,52 @@ use crate::sink::{
 /// ```
 #[async_trait]
 pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
-    /// What a user writes. Derives `Default`, `Deserialize` and `JsonSchema`, with
-    /// `#[serde(default)]`: see [`read_options`].
+    /// The options that a user configures. The type derives `Default`, `Deserialize` and
+    /// `JsonSchema`, with `#[serde(default)]`; see [`read_options`].
     type Options: DeserializeOwned + Default + JsonSchema;
 
-    /// A message as the destination takes it.
+    /// A message in the form that the destination accepts.
     type Record: Send;
 
-    /// The operation in metrics and spans, in the destination's own word.
+    /// The destination's own name for the operation, used in metrics and spans.
     const OPERATION: &'static str = "send";
 
     /// Whether the sink has the `format` option. Set it if [`Publish::encode`] publishes
     /// [`Message::payload`].
     const SUPPORTS_RAW: bool = false;
 
-    /// Checks the options, without a network. `problems` are those that reading them found; the
-    /// options in question have their defaults.
+    /// Validates the options and creates the publisher, without network access.
+    ///
+    /// `problems` contains the problems that were found in reading the options. The affected
+    /// options have their default values.
     ///
     /// # Errors
     ///
-    /// Every problem at once.
+    /// Returns all problems at once.
     fn new(
         options: Self::Options,
         services: &HostServices,
         problems: Problems,
     ) -> Result<Self, Problems>;
 
-    /// Where messages go. Protocol and address are labels of metrics: the address names no
-    /// tenant.
+    /// Describes the destination. The protocol and the address become metric labels, so the address
+    /// must not name a tenant.
     fn describe(&self) -> Description;
 
-    /// The message as the destination takes it. Needs no network.
+    /// Converts a message to the form that the destination accepts, without network access.
     ///
     /// # Errors
     ///
-    /// `Permanent` for what the destination can never take. A message with an event type or an
-    /// ordering key is then offered once more without them.
+    /// Returns a `Permanent` error if the destination can never accept the message. If the message
+    /// has an event type or an ordering key, this method is then called once more without them.
     fn encode(&self, message: &Message<'_>) -> Result<Self::Record, SinkError>;
 
-    /// As [`Publish::encode`], which it calls unless overridden, for a record that depends on more
-    /// than the message, such as the delivery's ordering key.
+    /// Like [`Publish::encode`], which it calls by default. Override it if the record depends on
+    /// more than the message, such as on the delivery's ordering key.
     ///
     /// # Errors
     ///
-    /// Those of [`Publish::encode`].
+    /// See [`Publish::encode`].
     fn encode_delivery(
         &self,
         envelope: &Envelope,
@@ -137,29 +140,30 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
         ))
     }
 
-    /// Sends one message, and returns when the destination has confirmed that it is stored, at
-    /// the latest at `deadline`.
+    /// Sends one message, and returns when the destination has confirmed that it is stored, or at
+    /// `deadline` at the latest.
     ///
     /// A publisher that guarantees [`Ordering::PerKey`] must fix the message's position in the
     /// first poll of this future.
     ///
     /// # Errors
     ///
-    /// What went wrong, with the outcome: see [`Sink`]. `RetryAfter` with a delay of zero stands
-    /// for a destination that names none: it becomes that of [`throttle_after`].
+    /// Returns an error with its class and outcome, as [`Sink`] describes. If the destination
+    /// throttles without specifying a delay, return `RetryAfter` with a delay of zero, which is
+    /// replaced by the backoff of [`throttle_after`].
     async fn send(&self, record: Self::Record, deadline: Instant) -> Result<Receipt, SinkError>;
 
-    /// How long a delivery may take: the option `timeout_ms`. 5 seconds unless overridden.
+    /// Returns how long a delivery may take, which is the option `timeout_ms`. Default: 5 seconds.
     fn timeout(&self) -> Duration {
         Duration::from_secs(5)
     }
 
-    /// See [`Sink::inline_max_bytes`]: the option of that name. 64 KiB unless overridden.
+    /// Returns the option `inline_max_bytes`; see [`Sink::inline_max_bytes`]. Default: 64 KiB.
     fn inline_max_bytes(&self) -> NonZeroUsize {
         DEFAULT_INLINE_MAX_BYTES
     }
 
-    /// See [`Sink::guarantees`]. Only that `Ok` means stored, unless overridden.
+    /// See [`Sink::guarantees`]. The default guarantees only that `Ok` means stored.
     fn guarantees(&self) -> Guarantees {
         Guarantees::new(true)
     }
@@ -174,13 +178,15 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
         None
     }
 
-    /// Sends by the deadline what a client of the destination still holds back. Called when the
-    /// sink is drained, while deliveries end.
+    /// Sends the messages that the destination's client still buffers, by the deadline. It is
+    /// called when the sink is drained, while deliveries in flight finish.
     async fn flush(&self, _deadline: Instant) {}
 }
 
-/// A [`Sink`] around one [`Publish`]: adds the claim check, the deadline, the count of deliveries in flight, the
-/// drain, the pause after a throttle, and OpenTelemetry's span and metrics of each message.
+/// A [`Sink`] that wraps a [`Publish`] implementation.
+///
+/// It adds the claim check, the deadline, the count of deliveries in flight, draining, the backoff
+/// after a throttle, and an OpenTelemetry span and metrics for each message.
 ///
 /// If the publisher guarantees [`Ordering::PerKey`], a dispatcher's deliveries have at most 2 MiB
 /// of bodies in flight. The others wait in order, and their timeout starts when they are sent.
@@ -199,11 +205,11 @@ pub struct ManagedSink<P> {
 }
 
 impl<P: Publish> ManagedSink<P> {
-    /// Checks the options. Needs neither a network nor a runtime.
+    /// Validates the options and creates the sink. It needs neither network access nor a runtime.
     ///
     /// # Errors
     ///
-    /// Every problem at once, each with its key.
+    /// Returns all problems at once, each with its key.
     pub fn new(options: P::Options, services: &HostServices) -> Result<Self, Problems>
     where
         P::Options: Serialize,
@@ -211,11 +217,11 @@ impl<P: Publish> ManagedSink<P> {
         Self::from_options(&serde_json::json!(options), services)
     }
 
-    /// As [`ManagedSink::new`], from options as they stand in a configuration file.
+    /// Like [`ManagedSink::new`], for options as they appear in a configuration file.
     ///
     /// # Errors
     ///
-    /// Every problem at once, each with its key.
+    /// Returns all problems at once, each with its key.
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
         let WithFormat { options, format } = if P::SUPPORTS_RAW {
@@ -243,7 +249,8 @@ impl<P: Publish> ManagedSink<P> {
         })
     }
 
-    /// The JSON schema of the options. Their descriptions are the reference.
+    /// Returns the JSON schema of the options, whose descriptions are their reference
+    /// documentation.
     #[must_use]
     pub fn options_schema() -> Value {
         if P::SUPPORTS_RAW {
@@ -437,8 +444,8 @@ impl<P: fmt::Debug> fmt::Debug for ManagedSink<P> {
 }
 
 impl SinkPlugin {
-    /// The plugin whose sinks are [`ManagedSink`]s of `P`. `kind` is the name used in
-    /// configurations, `summary` one line for people who choose.
+    /// Defines a plugin whose sinks are [`ManagedSink`]s of `P`. `kind` is the name used in
+    /// configurations, and `summary` is a one-line description.
     #[must_use]
     pub const fn of<P: Publish>(kind: &'static str, summary: &'static str) -> Self {
         Self::new(

@@ -14,8 +14,7 @@ use crate::plugin::schema::OptionsSchema;
 use crate::plugin::services::HostServices;
 use crate::sink::Sink;
 
-/// Builds a sink from its options. It needs no network, and reports everything
-/// wrong with the options at once.
+/// Builds a sink from its options, without network access. Reports all problems at once.
 pub type BuildSink = fn(&Value, &HostServices) -> Result<Arc<dyn Sink>, Problems>;
 
 /// One kind of sink, as a plugin crate registers it.
@@ -24,18 +23,19 @@ pub type BuildSink = fn(&Value, &HostServices) -> Result<Arc<dyn Sink>, Problems
 pub struct SinkPlugin {
     /// The name used in configurations, such as `sqs`.
     pub kind: &'static str,
-    /// One line for people who choose.
+    /// A one-line description.
     pub summary: &'static str,
     /// The JSON schema of the options.
     pub schema: fn() -> Value,
     /// Builds a sink.
     pub build: BuildSink,
-    /// The credentials that the options leave to the host's surroundings.
+    /// Computes the fingerprint of the credentials that come from the host's environment instead of
+    /// the options.
     pub credentials: fn(&Value, &HostServices) -> Fingerprint,
 }
 
 impl SinkPlugin {
-    /// A plugin whose credentials, if any, are all in its options.
+    /// Defines a plugin whose credentials, if any, are all in its options.
     #[must_use]
     pub const fn new(
         kind: &'static str,
@@ -52,8 +52,8 @@ impl SinkPlugin {
         }
     }
 
-    /// Adds the fingerprint of credentials that come from outside the options,
-    /// such as the environment, so that a rotated key makes another sink.
+    /// Adds the fingerprint of credentials that come from outside the options, such as from the
+    /// environment, so that rotating them results in a new sink.
     #[must_use]
     pub const fn with_credentials(
         mut self,
@@ -73,9 +73,9 @@ pub static LINKED_SINKS: [&'static SinkPlugin];
 /// Registers a plugin at link time:
 /// `dispatch_api::register_sink!(pub static REGISTRATION = PLUGIN);`
 ///
-/// `PLUGIN` is a `static` [`SinkPlugin`]. The registration is there when the
-/// program links the crate, which takes a mention: `use sink_example as _;`.
-/// Where a linker drops unreferenced sections, hosts use [`Registry::with`].
+/// `PLUGIN` is a `static` [`SinkPlugin`]. The registration takes effect if the program links the
+/// crate, which requires a reference to it, such as `use sink_example as _;`. If the linker drops
+/// unreferenced sections, use [`Registry::with`] instead.
 #[macro_export]
 macro_rules! register_sink {
     ($visibility:vis static $name:ident = $plugin:path) => {
@@ -99,20 +99,20 @@ struct Entry {
 }
 
 impl Registry {
-    /// The plugins linked into this program.
+    /// Creates a registry of the plugins that are linked into this program.
     ///
     /// # Errors
     ///
-    /// [`DuplicateKind`] when two of them have the same kind.
+    /// Returns [`DuplicateKind`] if two plugins have the same kind.
     pub fn linked() -> Result<Self, DuplicateKind> {
         Self::with(LINKED_SINKS.iter().copied())
     }
 
-    /// These plugins and no others; needs no help of the linker.
+    /// Creates a registry of exactly these plugins, without relying on the linker.
     ///
     /// # Errors
     ///
-    /// [`DuplicateKind`] when two of them have the same kind.
+    /// Returns [`DuplicateKind`] if two plugins have the same kind.
     pub fn with(
         plugins: impl IntoIterator<Item = &'static SinkPlugin>,
     ) -> Result<Self, DuplicateKind> {
@@ -131,7 +131,7 @@ impl Registry {
         })
     }
 
-    /// The plugins, by kind.
+    /// The plugins, sorted by kind.
     pub fn plugins(&self) -> impl Iterator<Item = &'static SinkPlugin> {
         self.entries.values().map(|entry| entry.plugin)
     }
@@ -142,12 +142,14 @@ impl Registry {
         self.entries.get(kind).map(|entry| &entry.schema)
     }
 
-    /// Builds a sink. Two builds with the same [`SinkKey`] deliver to the same
-    /// place in the same way. The sink uses the services' [claim check](HostServices::with_claim_check).
+    /// Builds a sink.
+    ///
+    /// Two sinks with the same [`SinkKey`] deliver to the same destination in the same way. The
+    /// sink uses the services' [claim check](HostServices::with_claim_check).
     ///
     /// # Errors
     ///
-    /// [`BuildError`], with all that is wrong at once.
+    /// Returns a [`BuildError`] that lists all problems at once.
     pub fn build(
         &self,
         kind: &str,
@@ -208,20 +210,20 @@ impl Registry {
     }
 }
 
-/// A sink and what identifies it.
+/// A sink and its key.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct BuiltSink {
-    /// What identifies it.
+    /// The key that identifies the sink.
     pub key: SinkKey,
     /// The sink.
     pub sink: Arc<dyn Sink>,
 }
 
-/// Identifies a sink by its kind, its canonical options and the fingerprint of its
-/// credentials. The order of keys does not matter; a rotated secret does.
+/// Identifies a sink by its kind, its canonical options and the fingerprint of its credentials.
+/// Reordering the options does not change the key, but rotating a secret does.
 ///
-/// It holds digests only, never the options.
+/// The key contains only digests, never the options.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SinkKey {
     kind: String,
@@ -230,7 +232,7 @@ pub struct SinkKey {
 }
 
 impl SinkKey {
-    /// The key of these options and credentials.
+    /// Computes the key for these options and credentials.
     #[must_use]
     pub fn new(kind: &str, options: &Value, credentials: Fingerprint) -> Self {
         let mut canonical = String::new();
@@ -288,11 +290,11 @@ pub struct DuplicateKind {
     pub(crate) kind: &'static str,
 }
 
-/// A sink cannot be built.
+/// An error in building a sink.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum BuildError {
-    /// The options are wrong.
+    /// The options are invalid.
     #[error("{0}")]
     Options(Problems),
     /// No plugin of this kind is linked.
@@ -301,15 +303,15 @@ pub enum BuildError {
         unknown("kind", kind, known.iter().copied())
     )]
     UnknownKind {
-        /// The kind asked for.
+        /// The requested kind.
         kind: String,
-        /// The kinds that are there.
+        /// The available kinds.
         known: Vec<&'static str>,
     },
 }
 
 impl BuildError {
-    /// The error as problems of a configuration, the kind at the key `kind`.
+    /// Converts the error to configuration problems. An unknown kind is reported at the key `kind`.
     #[must_use]
     pub fn into_problems(self) -> Problems {
         match self {

@@ -34,9 +34,9 @@ type Environment = dyn Fn(&str) -> Option<String> + Send + Sync;
 /// Until when deliveries are this host's alone, where several share an outbox.
 pub(crate) type Lease = Arc<dyn Fn() -> Option<Instant> + Send + Sync>;
 
-/// What a host gives to every plugin it builds. Cheap to clone.
+/// The services that a host provides to every plugin it builds. It is cheap to clone.
 ///
-/// There is no process-wide state beside it: two hosts in one process share nothing.
+/// There is no process-wide state, so two hosts in one process share nothing.
 #[derive(Clone)]
 pub struct HostServices {
     claim_check: Option<Arc<dyn ClaimCheck>>,
@@ -58,8 +58,8 @@ impl Default for HostServices {
 }
 
 impl HostServices {
-    /// No claim check, 8 deliveries at once, the system's clock, random numbers
-    /// and the environment of the process.
+    /// Creates the default services: no claim check, 8 concurrent deliveries per sink, the system
+    /// clock, unseeded random numbers and the process environment.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -76,16 +76,18 @@ impl HostServices {
         }
     }
 
-    /// Sets where bodies over a sink's [`inline_max_bytes`](crate::Sink::inline_max_bytes) are
-    /// stored. A dispatcher uses the claim check of its own services, and any other caller that of
-    /// the services that the sink was built with.
+    /// Sets the store for bodies that exceed a sink's
+    /// [`inline_max_bytes`](crate::Sink::inline_max_bytes).
+    ///
+    /// A dispatcher uses the claim check of its own services. Any other caller uses that of the
+    /// services that the sink was built with.
     #[must_use]
     pub fn with_claim_check(mut self, claim_check: Arc<dyn ClaimCheck>) -> Self {
         self.claim_check = Some(claim_check);
         self
     }
 
-    /// Sets how many deliveries run at once for a sink that does not bound itself.
+    /// Sets the number of concurrent deliveries for a sink that has no limit of its own.
     #[must_use]
     pub fn with_sink_concurrency(mut self, concurrency: NonZeroUsize) -> Self {
         self.sink_concurrency = concurrency;
@@ -99,21 +101,21 @@ impl HostServices {
         self
     }
 
-    /// Sets the clock of wall time.
+    /// Sets the wall clock.
     #[must_use]
     pub fn with_clock(mut self, clock: Arc<dyn Clock>) -> Self {
         self.clock = clock;
         self
     }
 
-    /// Makes every random number follow from `seed`, for a run that can be repeated.
+    /// Seeds the random number generator, to make a run reproducible.
     #[must_use]
     pub fn with_seed(mut self, seed: u64) -> Self {
         self.entropy = Arc::new(Mutex::new(fastrand::Rng::with_seed(seed)));
         self
     }
 
-    /// Sets what stands for the environment of the process.
+    /// Replaces the process environment with a lookup function.
     #[must_use]
     pub fn with_environment(
         mut self,
@@ -152,13 +154,13 @@ impl HostServices {
             .map_or_else(|| "other".into(), Arc::clone)
     }
 
-    /// Where bodies too large for a message are stored.
+    /// Returns the store for bodies that are too large for a message.
     #[must_use]
     pub fn claim_check(&self) -> Option<&Arc<dyn ClaimCheck>> {
         self.claim_check.as_ref()
     }
 
-    /// How many deliveries run at once for a sink that does not bound itself.
+    /// Returns the number of concurrent deliveries for a sink that has no limit of its own.
     #[must_use]
     pub fn sink_concurrency(&self) -> NonZeroUsize {
         self.sink_concurrency
@@ -172,13 +174,13 @@ impl HostServices {
         self.adaptive_concurrency
     }
 
-    /// The wall time.
+    /// Returns the wall-clock time.
     #[must_use]
     pub fn now(&self) -> SystemTime {
         self.clock.now()
     }
 
-    /// The wall time in unix milliseconds, 0 before 1970.
+    /// Returns the wall-clock time in unix milliseconds, or 0 before 1970.
     #[must_use]
     pub fn unix_ms(&self) -> u64 {
         self.now()
@@ -187,14 +189,16 @@ impl HostServices {
             .unwrap_or(0)
     }
 
-    /// A value of the environment; one that is blank counts as absent.
+    /// Returns the value of an environment variable. A blank value counts as absent.
     #[must_use]
     pub fn env(&self, name: &str) -> Option<String> {
         (self.environment)(name).filter(|value| !value.trim().is_empty())
     }
 
-    /// Changes when the files of the system's root certificates do, without reading them. Put it
-    /// in the [`Pool`] key of a shared TLS client, so that a rebuilt sink sees new roots.
+    /// Returns a fingerprint that changes when the system's root certificate files change, without
+    /// reading them.
+    ///
+    /// Put it in the [`Pool`] key of a shared TLS client, so that a rebuilt sink sees new roots.
     #[must_use]
     pub fn system_roots_fingerprint(&self) -> Fingerprint {
         let configured = ["SSL_CERT_FILE", "SSL_CERT_DIR"].map(|name| self.env(name));
@@ -209,13 +213,13 @@ impl HostServices {
         Fingerprint::of(stamps.iter().map(String::as_bytes))
     }
 
-    /// A fresh draw for jitter.
+    /// Returns a new random number for jitter.
     #[must_use]
     pub fn draw(&self) -> Draw {
         Draw::new(self.rng(fastrand::Rng::f64))
     }
 
-    /// A new envelope id of this moment.
+    /// Generates an envelope id for the current time.
     #[must_use]
     pub fn new_envelope_id(&self) -> EnvelopeId {
         let mut random = [0; 10];
@@ -223,20 +227,20 @@ impl HostServices {
         EnvelopeId::v7(self.unix_ms(), &random)
     }
 
-    /// An envelope of `body` with a new id, received from `source_id` at this moment.
+    /// Creates an envelope for `body` with a new id, received from `source_id` at the current time.
     #[must_use]
     pub fn new_envelope(&self, source_id: impl Into<String>, body: impl Into<Bytes>) -> Envelope {
         let now = i64::try_from(self.unix_ms()).unwrap_or(i64::MAX);
         Envelope::new(self.new_envelope_id(), source_id, now, body)
     }
 
-    /// A new claim id of this moment, in position 0.
+    /// Generates a claim id for the current time, with position 0.
     #[must_use]
     pub fn new_claim_id(&self) -> ClaimId {
         ClaimId::new(self.unix_ms(), self.rng(|rng| rng.u64(..)), 0)
     }
 
-    /// What plugins share by type and key.
+    /// Returns the pool of resources that plugins share.
     #[must_use]
     pub fn pool(&self) -> &Pool {
         &self.pool
@@ -246,8 +250,10 @@ impl HostServices {
         *self.lease.lock().unwrap_or_else(PoisonError::into_inner) = Some(lease);
     }
 
-    /// Whether another host may have by now what this one was delivering. A sink that gathers
-    /// deliveries asks before it sends them: those that are late would come behind later ones.
+    /// Whether the host's lease has expired, so that another host may have claimed its deliveries.
+    ///
+    /// A sink that buffers deliveries checks this before it sends them, because they could
+    /// otherwise arrive after later deliveries from the other host.
     #[must_use]
     pub fn is_lease_over(&self) -> bool {
         let lease = self.lease.lock().unwrap_or_else(PoisonError::into_inner);
@@ -270,9 +276,9 @@ impl fmt::Debug for HostServices {
     }
 }
 
-/// A source of wall time.
+/// A source of wall-clock time.
 pub trait Clock: Send + Sync + 'static {
-    /// The time now.
+    /// Returns the current time.
     fn now(&self) -> SystemTime;
 }
 
@@ -290,24 +296,25 @@ impl Clock for SystemClock {
     }
 }
 
-/// Things that plugins share, found by type and key, such as the batcher that
-/// two sinks with the same queue and credentials send through.
+/// Resources that plugins share, indexed by type and key.
 ///
-/// An entry lives as long as somebody holds it. A key never holds a secret: put
-/// a fingerprint in its place.
+/// For example, two sinks with the same queue and credentials can send through one batcher.
+///
+/// An entry lives as long as a reference to it exists. A key must not contain a secret; use its
+/// fingerprint instead.
 #[derive(Default)]
 pub struct Pool {
     entries: Mutex<HashMap<(TypeId, String), Weak<dyn Any + Send + Sync>>>,
 }
 
 impl Pool {
-    /// The entry of this type and key, made now if nobody holds one.
+    /// Returns the entry with this type and key, and creates it with `make` if it does not exist.
     ///
-    /// `make` runs under the pool's lock: it must not use the pool.
+    /// `make` runs under the pool's lock, so it must not use the pool.
     ///
     /// # Errors
     ///
-    /// Those of `make`; then nothing is shared.
+    /// Returns the error of `make`, in which case no entry is added.
     pub fn get_or_try_create<T, E>(
         &self,
         key: &str,

@@ -2,16 +2,17 @@
 
 use super::options::unknown;
 
-/// A text with placeholders, for options such as a subject or a message group.
+/// A string with placeholders, for options such as a subject or a message group.
 ///
-/// `{tenant_id}` and `{source_id}` stand for what the message says, `{{` and `}}` for braces.
+/// `{tenant_id}` and `{source_id}` expand to the message's tenant and source. `{{` and `}}` are
+/// literal braces.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Template(Vec<Piece>);
 
 /// A part of a [`Template`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Piece {
-    /// The same for every message; never empty, and never beside another.
+    /// Literal text. It is never empty, and never adjacent to another literal.
     Literal(String),
     /// `{tenant_id}`.
     TenantId,
@@ -20,11 +21,11 @@ pub enum Piece {
 }
 
 impl Template {
-    /// Reads a template.
+    /// Parses a template.
     ///
     /// # Errors
     ///
-    /// What is wrong with it.
+    /// Returns a description of an unmatched brace or an unknown placeholder.
     pub fn parse(text: &str) -> Result<Self, String> {
         const LONE: &str = "unmatched brace: write `{tenant_id}` or `{source_id}`, or `{{` and `}}` for literal \
              braces";
@@ -62,14 +63,15 @@ impl Template {
         Ok(Self(pieces))
     }
 
-    /// Its parts, in order.
+    /// Returns the parts of the template, in order.
     #[must_use]
     pub fn pieces(&self) -> &[Piece] {
         &self.0
     }
 
-    /// The text for a message without a tenant or with this one. `push` appends what a placeholder
-    /// stands for, escaped where that is needed.
+    /// Expands the template for a message. An absent tenant counts as an empty string.
+    ///
+    /// `push` appends the value of a placeholder, and escapes it if necessary.
     pub fn expand(
         &self,
         tenant_id: Option<&str>,

@@ -1,4 +1,4 @@
-//! Routes hooks to sinks by source and tenant; sinks are swapped while in use.
+//! Routes hooks to sinks by source and tenant. Sinks can be replaced while they are in use.
 //!
 //! For host authors. Build each [`NamedSink`], declare a [`RouteTable`], and put it into
 //! [`TenantRoutes`]. Then call [`TenantRoutes::deliver`], or pass the routes to a
@@ -50,10 +50,10 @@ use crate::plugin::registry::SinkKey;
 use crate::plugin::shown;
 use crate::retry::RetryPolicy;
 
-/// The routes of a host, in use.
+/// The active routes of a host.
 ///
-/// [`TenantRoutes::select`] takes no lock. A swap takes effect at once for later
-/// look-ups; deliveries that hold a [`SinkGuard`] finish on the sink they chose.
+/// [`TenantRoutes::select`] takes no lock. A swap takes effect immediately for later lookups;
+/// deliveries that hold a [`SinkGuard`] finish on the sink that they selected.
 #[derive(Debug)]
 pub struct TenantRoutes {
     table: ArcSwap<RouteSnapshot>,
@@ -64,7 +64,7 @@ pub struct TenantRoutes {
 }
 
 impl TenantRoutes {
-    /// Routes by this table. Sinks of equal key become one.
+    /// Creates routes from a table. Sinks with equal keys share one instance.
     #[must_use]
     pub fn new(table: RouteTable) -> Self {
         let mut snapshot = RouteSnapshot::default();
@@ -107,7 +107,7 @@ impl TenantRoutes {
         self.table.load().is_of_removed_tenant(tenant_id, sink)
     }
 
-    /// The routes as they are now.
+    /// Returns a snapshot of the current routes.
     #[must_use]
     pub fn snapshot(&self) -> Arc<RouteSnapshot> {
         self.table.load_full()
@@ -167,18 +167,18 @@ impl TenantRoutes {
         self.table.load().is_drained
     }
 
-    /// The sinks for a hook of this source and tenant, held until the selection is
-    /// dropped. `None` when nobody receives this source's hooks.
+    /// Returns the sinks for a hook of this source and tenant, and holds them until the selection
+    /// is dropped. Returns `None` if there is no route.
     ///
-    /// Hold it for one attempt, not over the pause to the next: a swap waits
-    /// for it.
+    /// A swap waits for the selection, so hold it for one attempt only, and not during the backoff
+    /// before the next.
     #[must_use]
     pub fn select(&self, source_id: &str, tenant_id: Option<&str>) -> Option<Selection> {
         self.take(source_id, tenant_id, |_| true)
     }
 
-    /// As [`TenantRoutes::select`], for the one sink of this name: the others are not
-    /// held. The selection is empty when no route leads to it (any more).
+    /// Like [`TenantRoutes::select`], but holds only the sink with this name. The selection is
+    /// empty if that sink is not on the route.
     #[must_use]
     pub fn select_one(
         &self,
@@ -207,7 +207,7 @@ impl TenantRoutes {
         )
     }
 
-    /// The sinks that any route leads to, each name once, in their order.
+    /// Returns the sinks of all routes, one per name, sorted by name.
     #[must_use]
     pub fn sinks(&self) -> Vec<NamedSink> {
         let table = self.table.load();
@@ -250,15 +250,16 @@ impl TenantRoutes {
         retired.drain(deadline).await
     }
 
-    /// Replaces one tenant's sinks, or with `None` lets the sources' sinks serve it
-    /// again.
+    /// Replaces one tenant's sinks. With `None`, the tenant uses its sources' sinks again.
     ///
-    /// Deliveries in flight finish on the sink they hold, later ones use the new. Those
-    /// that wait for others in a batch wait no longer ([`crate::Sink::flush`]).
-    /// A sink whose key is in the new routes is kept as it is; one that no route
-    /// leads to any more is drained, until the deadline at the latest. A drained sink
-    /// takes nothing any more: routed to again, it answers every delivery `SinkClosed` until
-    /// it is built anew. Dropping the future leaves the new routes in place and the drain undone.
+    /// Deliveries in flight finish on the sink that they hold, and later ones use the new sinks.
+    /// Buffered deliveries are flushed ([`crate::Sink::flush`]).
+    ///
+    /// A sink whose key is in the new routes keeps running. A sink that is no longer on any route
+    /// is drained, until the deadline at the latest. If a drained sink is routed again, it fails
+    /// every delivery with `SinkClosed` until it is rebuilt.
+    ///
+    /// Dropping the future leaves the new routes in place and the drain unfinished.
     pub async fn swap_tenant(
         &self,
         tenant_id: &str,
@@ -273,7 +274,7 @@ impl TenantRoutes {
         retired.drain(deadline).await
     }
 
-    /// Drains every sink in use, and leaves no routes.
+    /// Removes all routes, and drains their sinks.
     pub async fn drain(&self, deadline: Instant) -> SwapReport {
         let retired = self.edit(|routes| {
             let retired = routes.apply(&RouteChange::replace_all(RouteTable::new()));
@@ -328,7 +329,7 @@ impl Retired {
     }
 }
 
-/// The error of a hook whose source and tenant no sink receives.
+/// Returns the error for a hook whose source and tenant have no route.
 #[must_use]
 pub fn no_route(source: &str) -> SinkError {
     let source = shown(source, 64);
@@ -340,16 +341,16 @@ pub fn no_route(source: &str) -> SinkError {
     )
 }
 
-/// What a swap drained.
+/// The result of draining the sinks that a swap removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SwapReport {
-    /// The sinks that no route leads to any more, by name.
+    /// The name and drain report of each sink that is no longer on any route.
     pub drained: Vec<(String, DrainReport)>,
 }
 
 impl SwapReport {
-    /// The reports of all drained sinks together.
+    /// Returns the sum of the reports of all drained sinks.
     #[must_use]
     pub fn total(&self) -> DrainReport {
         self.drained
@@ -360,12 +361,12 @@ impl SwapReport {
     }
 }
 
-/// The sinks of one hook.
+/// The sinks selected for one hook.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Selection {
     /// The sinks, in the order of the configuration.
     pub sinks: Vec<SinkGuard>,
-    /// Which headers travel.
+    /// The headers to forward.
     pub forward_headers: Arc<HeaderForwarding>,
 }

@@ -92,12 +92,13 @@ pub enum Reroute {
     Stay,
     /// Its route is suspended or its sink unavailable, so it stays pending.
     Suspended,
-    /// These sinks took its sink's place. The hook gets a delivery for each that it has none for.
+    /// These sinks replaced the delivery's sink. The hook gets a delivery for each one that it does
+    /// not already have a delivery for.
     Replace(Vec<Arc<str>>),
-    /// The sinks that took its sink's place do not select the hook. The delivery is deleted.
+    /// The sinks that replaced the delivery's sink do not select the hook. The delivery is deleted.
     Filtered,
-    /// No sink took its sink's place. It moves to those of these sinks that the hook has no
-    /// delivery for, or else is dead-lettered with this error.
+    /// No sink replaced the delivery's sink. The delivery moves to those of these sinks for which
+    /// the hook has no delivery. If there are none, it is dead-lettered with this error.
     Orphaned(Vec<Arc<str>>, SinkError),
 }
 

@@ -44,13 +44,16 @@ impl NamedSink {
         Self::in_slot(name.into(), built, None)
     }
 
-    /// Names a template: each tenant has a sink of its own, built at its first hook and drained
-    /// when it was idle for ten minutes. Hooks without a tenant count as those of `default`.
+    /// Creates a named template, from which each tenant gets its own sink.
     ///
-    /// `key` identifies the template: over a swap to one of the same key the sinks stay. `build` is
-    /// given the tenant; what it refuses is the error of that delivery, of class `Config`.
+    /// A tenant's sink is built for its first hook, and drained after ten idle minutes. Hooks
+    /// without a tenant belong to the tenant `default`.
     ///
-    /// Use it within a tokio runtime.
+    /// `key` identifies the template: a swap to a template with the same key keeps the existing
+    /// sinks. `build` receives the tenant id. If it fails, the delivery fails with a `Config`
+    /// error.
+    ///
+    /// The template must be used within a Tokio runtime.
     pub fn per_tenant(
         name: impl Into<Arc<str>>,
         key: SinkKey,
@@ -62,7 +65,8 @@ impl NamedSink {
         Self::in_slot(name.into(), BuiltSink { key, sink }, Some(template))
     }
 
-    /// Stands in for a sink that cannot be built. A dispatcher leaves its deliveries pending.
+    /// Creates a placeholder for a sink that cannot be built. A dispatcher leaves its deliveries
+    /// pending.
     pub fn unavailable(name: impl Into<Arc<str>>) -> Self {
         let built = BuiltSink {
             key: SinkKey::new("(unavailable)", &Value::Null, Fingerprint::of([])),
@@ -186,7 +190,7 @@ impl Deref for NamedSink {
     }
 }
 
-/// A sink held for a delivery: a swap waits until it is dropped.
+/// A guard that holds a sink during a delivery. A swap waits until the guard is dropped.
 pub struct SinkGuard {
     pub(crate) named: NamedSink,
     /// The tenant's own, of a template.

@@ -75,8 +75,8 @@ impl RouteSnapshot {
         self.profile(name).is_some()
     }
 
-    /// Whether it was left by [`TenantRoutes::drain`](super::TenantRoutes::drain). A missing route
-    /// then says nothing about where a delivery belongs.
+    /// Whether this snapshot is the result of [`TenantRoutes::drain`](super::TenantRoutes::drain).
+    /// If so, a missing route says nothing about where a delivery belongs.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.is_drained

@@ -31,7 +31,8 @@ impl TenantSink {
     }
 }
 
-/// Who receives what: sinks by source, replaced for a tenant that has its own.
+/// A declaration of routes: the sinks of each source, and the sinks that replace them for
+/// individual tenants.
 #[derive(Clone, Debug, Default)]
 pub struct RouteTable {
     pub(super) sources: BTreeMap<String, SourceRoute>,
@@ -69,13 +70,13 @@ impl TenantRoute {
 }
 
 impl RouteTable {
-    /// No routes.
+    /// Creates an empty table.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Routes the hooks of a source, and says which of their headers travel.
+    /// Routes the hooks of a source to these sinks, and sets which of their headers are forwarded.
     #[must_use]
     pub fn with_source(
         mut self,
@@ -98,7 +99,7 @@ impl RouteTable {
         self
     }
 
-    /// Gives a source that is routed a retry policy of its own.
+    /// Sets the retry policy of a source that is already in the table.
     #[must_use]
     pub fn with_retry(mut self, source_id: &str, retry: RetryPolicy) -> Self {
         if let Some(route) = self.sources.get_mut(source_id) {
@@ -107,7 +108,8 @@ impl RouteTable {
         self
     }
 
-    /// Sets where the hooks of a routed source have their event type. The first field with a value wins.
+    /// Sets the fields that hold the event type, for a source that is already in the table. The
+    /// first field with a value is used.
     #[must_use]
     pub fn with_event_type(
         mut self,
@@ -120,7 +122,7 @@ impl RouteTable {
         self
     }
 
-    /// Lets a source that is routed keep its sinks for every tenant.
+    /// Makes a source that is already in the table use its own sinks for every tenant.
     #[must_use]
     pub fn with_own_sinks(mut self, source_id: &str) -> Self {
         if let Some(route) = self.sources.get_mut(source_id) {
@@ -129,7 +131,8 @@ impl RouteTable {
         self
     }
 
-    /// Gives the hooks of a source that is routed no route where they are of another tenant.
+    /// Restricts a source that is already in the table to one tenant. Hooks of other tenants have
+    /// no route.
     #[must_use]
     pub fn with_only_tenant(mut self, source_id: &str, tenant_id: impl Into<String>) -> Self {
         if let Some(route) = self.sources.get_mut(source_id) {
@@ -138,8 +141,8 @@ impl RouteTable {
         self
     }
 
-    /// Replaces the sinks of every source for one tenant, but for
-    /// [those that keep theirs](RouteTable::with_own_sinks).
+    /// Replaces the sinks of every source for one tenant, except for [sources that keep their
+    /// own](RouteTable::with_own_sinks).
     #[must_use]
     pub fn with_tenant(
         mut self,

@@ -23,20 +23,20 @@ use crate::message::DEFAULT_INLINE_MAX_BYTES;
 
 /// Reads options into a struct whose fields all have defaults.
 ///
-/// Unknown keys are reported at every depth, with the nearest known one; of the
-/// rest every value of a wrong type is reported and read as its default, so that
-/// one run shows every error. Values never appear in a problem.
+/// Unknown keys are reported at every depth, with the closest known key. Each value of a wrong type
+/// is reported and replaced by its default, so that one run shows every error. Problems never
+/// contain values.
 ///
 /// Values are first [normalized](normalize), so that a field `timeout_ms: u64` also accepts `"5s"`.
 ///
-/// The struct's JSON schema says which keys are known, and what is checked further:
+/// The struct's JSON schema defines the known keys and these further checks:
 ///
 /// | Attribute | Problem |
 /// |---|---|
 /// | `#[schemars(range(min = 1, max = 60_000))]` | `expected 1 to 60000` |
-/// | `#[schemars(length(min = 1, max = 255))]`, of a text or a list | `expected 1 to 255 characters` or `entries` |
-/// | `#[schemars(extend("required" = ["path"]))]`, of the struct | `missing`, for what is absent, blank or an empty list |
-/// | `#[schemars(example = "/var/log/hooks")]`, of a required field | `missing: set it, such as "/var/log/hooks"` |
+/// | `#[schemars(length(min = 1, max = 255))]` on a string or a list | `expected 1 to 255 characters` or `entries` |
+/// | `#[schemars(extend("required" = ["path"]))]` on the struct | `missing`, if the value is absent, blank or an empty list |
+/// | `#[schemars(example = "/var/log/hooks")]` on a required field | `missing: set it, such as "/var/log/hooks"` |
 pub fn read_options<T>(options: &Value, problems: &mut Problems) -> T
 where
     T: DeserializeOwned + Default + JsonSchema,
@@ -88,9 +88,10 @@ where
     T::default()
 }
 
-/// The option `inline_max_bytes` of a sink: 64 KiB unless it is set, or half of
-/// `max_message_bytes` if that is less. Adds a problem where a body of that size would not fit
-/// its message.
+/// Resolves a sink's `inline_max_bytes` option.
+///
+/// The default is 64 KiB, or half of `max_message_bytes` if that is less. Adds a problem if a body
+/// of the configured size would not fit in a message.
 pub fn inline_limit(
     inline_max_bytes: Option<u64>,
     max_message_bytes: Option<u64>,

@@ -6,15 +6,15 @@ use std::fmt;
 /// Errors beyond this number are dropped, which bounds the cost of rejecting a large input.
 pub(super) const MAX_ERRORS: usize = 1_000;
 
-/// One thing wrong with a configuration.
+/// One problem in a configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Problem {
-    /// Where: keys joined by dots, such as `sinks.main.queue_url`. Empty for the
-    /// whole.
+    /// The location, as keys joined by dots, such as `sinks.main.queue_url`. Empty if the problem
+    /// concerns the whole configuration.
     pub path: String,
-    /// What is wrong, and what is accepted. Never the value itself, which may be
-    /// a secret.
+    /// A description of the problem and of the accepted values. It never contains the value itself,
+    /// which may be a secret.
     pub text: String,
     /// Whether it is about a value that cannot be read.
     is_unreadable: bool,
@@ -60,13 +60,13 @@ pub fn shown(text: &str, max: usize) -> String {
 }
 
 impl Problems {
-    /// None so far.
+    /// Creates an empty list.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds one, unless it follows from a value that [cannot be read](Self::add_unreadable).
+    /// Adds a problem, unless it follows from a value that [cannot be read](Self::add_unreadable).
     pub fn add(&mut self, path: impl Into<String>, text: impl Into<String>) {
         self.push(Problem {
             path: path.into(),
@@ -75,9 +75,10 @@ impl Problems {
         });
     }
 
-    /// Adds one about a value that cannot be read, such as one of a wrong type. Problems added
-    /// later for the same place, inside it or around it, are dropped: the value is not missing
-    /// as well.
+    /// Adds a problem about a value that cannot be read, such as one of a wrong type.
+    ///
+    /// Later problems at the same path, below it or above it are dropped, so that the value is not
+    /// also reported as missing.
     pub fn add_unreadable(&mut self, path: impl Into<String>, text: impl Into<String>) {
         self.push(Problem {
             path: path.into(),
@@ -100,7 +101,7 @@ impl Problems {
         }
     }
 
-    /// The value, or `None` after adding what is wrong with it.
+    /// Returns the value, or adds its error as a problem at `path` and returns `None`.
     pub fn ok_at<T>(
         &mut self,
         path: impl Into<String>,
@@ -109,7 +110,7 @@ impl Problems {
         value.map_err(|problem| self.add(path, problem)).ok()
     }
 
-    /// Adds those of a part that stands at `prefix`.
+    /// Adds the problems and warnings of a nested part, with `prefix` prepended to their paths.
     pub fn add_all_under(&mut self, prefix: &str, part: Self) {
         for problem in part.errors {
             self.push(Problem {
@@ -163,8 +164,8 @@ impl Problems {
             .retain(|problem| problem.path != path || !std::mem::replace(&mut found, true));
     }
 
-    /// Replaces whatever was found at `path` and below it by one problem with this text,
-    /// if anything was.
+    /// Replaces the problems at and below `path`, if there are any, with one problem that has this
+    /// text.
     pub fn explain(&mut self, path: &str, text: impl Into<String>) {
         let before = self.errors.len();
         self.errors
@@ -174,22 +175,22 @@ impl Problems {
         }
     }
 
-    /// Whether there are none.
+    /// Whether there are no problems.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.errors.is_empty()
     }
 
-    /// Goes through them.
+    /// Iterates over the problems.
     pub fn iter(&self) -> impl Iterator<Item = &Problem> {
         self.errors.iter()
     }
 
-    /// `value`, if there are no problems.
+    /// Returns `value` if there are no problems.
     ///
     /// # Errors
     ///
-    /// The problems, if there are any.
+    /// Returns the problems if there are any.
     pub fn into_result<T>(self, value: T) -> Result<T, Self> {
         if self.is_empty() {
             Ok(value)
@@ -213,7 +214,8 @@ impl fmt::Display for Problems {
 
 impl std::error::Error for Problems {}
 
-/// Says that `word` is unknown, which is the nearest known one, and what is known.
+/// Formats a message that reports `word` as unknown, suggests the closest known word, and lists the
+/// known words.
 pub fn unknown<'a>(what: &str, word: &str, known: impl IntoIterator<Item = &'a str>) -> String {
     const LONGEST_SHOWN: usize = 64;
     let known: BTreeSet<&str> = known.into_iter().collect();
