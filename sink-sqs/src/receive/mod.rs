@@ -28,11 +28,11 @@ use crate::telemetry::QueueTelemetry;
 /// much, and their attributes.
 const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 
-/// A queue to consume: a description, until it is opened.
+/// A queue source that consumes one SQS queue. It does not contact SQS until it is opened.
 ///
 /// With [`max_attempts`](dispatch_api::consume::SourceExt::max_attempts) and
-/// [`dead_letter`](dispatch_api::consume::SourceExt::dead_letter) it is registered with a redrive
-/// policy. `Debug` shows no credential.
+/// [`dead_letter`](dispatch_api::consume::SourceExt::dead_letter), opening it sets the queue's
+/// redrive policy. `Debug` omits credentials.
 #[derive(Clone)]
 pub struct SqsQueue {
     config: Arc<QueueConfig>,
@@ -41,20 +41,21 @@ pub struct SqsQueue {
 }
 
 impl SqsQueue {
-    /// Checks the options and reads the configured certificates. Needs no network.
+    /// Validates the options, reads the configured certificates and creates the source, without
+    /// network access.
     ///
     /// # Errors
     ///
-    /// Every problem at once, each with its key.
+    /// Returns all problems at once, each with its key.
     pub fn new(options: QueueOptions, services: &HostServices) -> Result<Self, Problems> {
         Self::from_options(&json!(options), services)
     }
 
-    /// As [`SqsQueue::new`], from options as they stand in a configuration file.
+    /// Like [`SqsQueue::new`], for options as they appear in a configuration file.
     ///
     /// # Errors
     ///
-    /// Every problem at once, each with its key.
+    /// Returns all problems at once, each with its key.
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
         let options: QueueOptions = read_options(options, &mut problems);
@@ -66,7 +67,8 @@ impl SqsQueue {
         })
     }
 
-    /// The JSON schema of the options. Their descriptions are the reference.
+    /// Returns the JSON schema of the options, whose descriptions are their reference
+    /// documentation.
     #[must_use]
     pub fn options_schema() -> Value {
         schemars::schema_for!(QueueOptions).to_value()
@@ -90,7 +92,8 @@ impl SqsQueue {
         self.config.wait
     }
 
-    /// The visibility timeout of a received message, in whole seconds; `None` for the queue's own.
+    /// The visibility timeout of a received message, in whole seconds, or `None` if the queue's own
+    /// setting applies.
     #[must_use]
     pub fn visibility(&self) -> Option<Duration> {
         self.config.visibility_timeout

@@ -44,8 +44,10 @@ const MAX_ATTRIBUTES: usize = 10;
 /// Room for everything in a message except its body, chiefly the forwarded headers.
 const METADATA_ALLOWANCE: usize = 64 * 1_024;
 
-/// Sends deliveries to one queue: in batches unless the option `batch` is false, and direct ones
-/// alone.
+/// A sink that sends deliveries to one SQS queue.
+///
+/// It sends them in batches, unless the option `batch` is false. A direct delivery is always sent
+/// in its own request.
 pub struct SqsSink {
     config: SinkConfig,
     dedup_scope: Fingerprint,
@@ -61,11 +63,12 @@ pub struct SqsSink {
 }
 
 impl SqsSink {
-    /// Checks the options and reads the configured certificates. Needs no network.
+    /// Validates the options, reads the configured certificates and creates the sink, without
+    /// network access.
     ///
     /// # Errors
     ///
-    /// Every problem at once, each with its key.
+    /// Returns all problems at once, each with its key.
     pub fn new(options: SinkOptions, services: &HostServices) -> Result<Self, Problems> {
         let (plain, group) = compat::split_group(&options);
         let mut sink = Self::from_options(&json!(plain), services)?;
@@ -74,11 +77,11 @@ impl SqsSink {
         Ok(sink)
     }
 
-    /// As [`SqsSink::new`], from options as they stand in a configuration file.
+    /// Like [`SqsSink::new`], for options as they appear in a configuration file.
     ///
     /// # Errors
     ///
-    /// Every problem at once, each with its key.
+    /// Returns all problems at once, each with its key.
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
         let WithFormat {
@@ -112,15 +115,17 @@ impl SqsSink {
         })
     }
 
-    /// The JSON schema of the options. Their descriptions are the reference.
+    /// Returns the JSON schema of the options, whose descriptions are their reference
+    /// documentation.
     #[must_use]
     pub fn options_schema() -> Value {
         WithFormat::<SinkOptions>::schema()
     }
 
-    /// Sets the message group to what `group` makes of an envelope, in place of the option
-    /// `message_group_id`. An id that SQS refuses fails that delivery; an empty one means none on a
-    /// standard queue.
+    /// Computes each message's group id with `group`, instead of the option `message_group_id`.
+    ///
+    /// An id that is not valid in SQS fails that delivery. On a standard queue, an empty id means
+    /// no group.
     #[must_use]
     pub fn with_message_group(
         mut self,
@@ -130,13 +135,15 @@ impl SqsSink {
         self
     }
 
-    /// The size of this delivery's message in bytes, as the service counts it. Sends no request,
-    /// and does not use the claim check: a large body counts as inline unless `ctx` has its claim.
+    /// Returns the size in bytes of this delivery's message, as SQS counts it.
+    ///
+    /// It sends no request and does not use the claim check: a large body counts as inline unless
+    /// `ctx` has its claim-check reference.
     ///
     /// # Errors
     ///
-    /// Those that a delivery meets before its request: `MessageTooLarge`, `InvalidCharacters`,
-    /// `InvalidGroupId` and `InvalidDeduplicationId`.
+    /// Returns the errors that a delivery can fail with before its request is sent:
+    /// `MessageTooLarge`, `InvalidCharacters`, `InvalidGroupId` and `InvalidDeduplicationId`.
     pub fn preflight(
         &self,
         envelope: &Envelope,
