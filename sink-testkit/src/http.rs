@@ -1,4 +1,4 @@
-//! Plays the suite of sinks on HTTP endpoints: `examples/sink-http` is tested so.
+//! Runs the sink conformance suite against HTTP endpoints. `examples/sink-http` uses it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,29 +16,32 @@ use crate::conformance::{
     Nowhere, Profile, ProxyRequest, StoredMessage, Unreachable, Wire,
 };
 
-/// A sink that posts each hook to a URL, under test: an [`Adapter`] with endpoints on a port of this
-/// machine, each with a path of its own. An unknown path is answered 404. Its faults are those for
-/// which HTTP has a status.
+/// A sink under test that posts each hook to a URL.
+///
+/// Every implementation is an [`Adapter`] whose endpoints are paths on a local port. An unknown
+/// path returns 404. Its faults are those for which HTTP has a status.
 pub trait PostingSink: Clone + Send + Sync + 'static {
     /// The adapter's name, such as `sink-http`.
     const NAME: &'static str;
 
-    /// All secrets in the options, to be looked for where they must not be. The first is that of
-    /// most sinks, the second that of sinks with other credentials.
+    /// All secrets in the options, which the suite checks for leaks. Most sinks use the first, and
+    /// sinks with other credentials use the second.
     const SECRETS: &'static [&'static str];
 
-    /// The plugin under test, and what it declares.
+    /// Returns the profile of the plugin under test.
     fn profile(&self) -> Profile;
 
-    /// The least options of a sink that posts to this URL with this secret.
+    /// Returns the minimal options of a sink that posts to this URL with this secret.
     fn options(&self, url: &str, secret: &str) -> Value;
 
-    /// What an endpoint stores of a request; [`sent_by`](StoredMessage::sent_by) is the secret. Its
-    /// attributes are what proves that secret on the wire, such as a signature.
+    /// Converts a request to the message that the endpoint stores.
+    ///
+    /// [`sent_by`](StoredMessage::sent_by) is the secret. The attributes are the values that prove
+    /// the secret in the request, such as a signature.
     ///
     /// # Errors
     ///
-    /// The status with which the endpoint refuses the request.
+    /// Returns the status with which the endpoint rejects the request.
     fn store(&self, request: &Request<Bytes>) -> Result<StoredMessage, u16>;
 }
 

@@ -1,4 +1,4 @@
-//! The conformance suite of outboxes: what a [`Dispatcher`] relies on, whatever the store.
+//! The conformance suite for outboxes, which tests what a [`Dispatcher`] relies on with any store.
 //!
 //! Implement [`OutboxFixture`], and run the cases in a test:
 //!
@@ -31,7 +31,7 @@
 //! # }
 //! ```
 //!
-//! The sinks are called `a`, `b` and `c`. Nothing here needs a paused clock.
+//! The sinks are named `a`, `b` and `c`. The suite does not need a paused clock.
 //!
 //! [`Dispatcher`]: dispatch_api::dispatch::Dispatcher
 
@@ -52,19 +52,22 @@ use crate::conformance::{Checked, Failure, check, check_eq};
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(300);
 
-/// An outbox to be tested.
+/// An outbox under test.
 pub trait OutboxFixture: Sized {
-    /// The outbox.
+    /// The type of the outbox.
     type Outbox: Outbox;
 
-    /// The outbox, open.
+    /// Returns the open outbox.
     fn outbox(&self) -> &Self::Outbox;
 
-    /// Accepts a hook for these sinks, as a host does. It is due when this returns.
+    /// Accepts a hook for these sinks, as a host does. Its deliveries must be due when this method
+    /// returns.
     fn push(&self, hook: &Envelope, sinks: &[&str]) -> impl Future<Output = ()>;
 
-    /// Lets go of the outbox as a killed process does, and opens it again: what was claimed is free
-    /// when this returns. `None` where everything is forgotten.
+    /// Abandons the outbox as a killed process would, and opens it again.
+    ///
+    /// Claimed deliveries must be available again when this method returns. Returns `None` if the
+    /// outbox is not persistent.
     fn reopen(self) -> impl Future<Output = Option<Self>>;
 }
 
@@ -77,7 +80,7 @@ type Due<F> = DueDelivery<<<F as OutboxFixture>::Outbox as Outbox>::Key>;
 ///
 /// # Errors
 ///
-/// One failure that lists all failed cases. Its step begins with the name of the first.
+/// Returns one failure that lists all failed cases. Its step begins with the name of the first.
 pub async fn play<F: OutboxFixture>(make: impl AsyncFn() -> F) -> Checked {
     let mut failures = Vec::new();
     macro_rules! play {

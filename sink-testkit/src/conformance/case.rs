@@ -11,7 +11,7 @@ use super::profile::{Capability, Profile};
 /// How a case is played.
 pub(super) type CaseFn = for<'a> fn(&'a Context<'_>) -> Pin<Box<dyn Future<Output = Checked> + 'a>>;
 
-/// One rule, played against a fixture.
+/// A test of one rule against a fixture.
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub struct Case {
@@ -19,11 +19,11 @@ pub struct Case {
     pub id: &'static str,
     /// The rule as a sentence.
     pub rule: &'static str,
-    /// What an adapter has to declare for the rule to hold.
+    /// The capabilities that an adapter must declare for the rule to apply.
     pub capabilities: &'static [Capability],
-    /// At which requests it plays faults.
+    /// The operation into whose requests the case injects faults.
     pub operation: Operation,
-    /// What the fixture has to be able to play there.
+    /// The faults that the fixture must be able to inject into those requests.
     pub faults: &'static [FaultKind],
     run: CaseFn,
     /// What holds where a capability is not declared.
@@ -73,7 +73,7 @@ impl Case {
         self.inverse.is_some()
     }
 
-    /// Whether this mode plays the inverse of the rule.
+    /// Whether a mode with this profile runs the inverse of the rule.
     #[must_use]
     pub fn is_inverted(&self, profile: &Profile) -> bool {
         self.has_inverse() && self.missing(profile).is_some()

@@ -3,13 +3,13 @@
 use std::error::Error;
 use std::fmt;
 
-/// What a case, or a step of it, comes to.
+/// The result of a case, or of one of its steps.
 pub type Checked<T = ()> = Result<T, Failure>;
 
-/// A broken rule: at which step, what was expected, and what was seen instead.
+/// A violated rule, with the step, the expected behavior and the observed behavior.
 ///
-/// Neither text may hold a payload or a secret; a case compares those and says where
-/// they differ.
+/// The texts must not contain a payload or a secret. A case compares such values and reports only
+/// where they differ.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
     kind: FailureKind,
@@ -18,21 +18,21 @@ pub struct Failure {
     observed: String,
 }
 
-/// Whose failure it is.
+/// The origin of a failure.
 ///
-/// Closed on purpose: only the subject's failures say something about the subject.
+/// This enum is exhaustive. Only `Subject` failures say anything about the plugin under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureKind {
-    /// The subject broke the rule.
+    /// The plugin under test violated the rule.
     Subject,
-    /// The case could not be played: the fixture or the suite failed.
+    /// The case could not run, because the fixture or the suite failed.
     Kit,
-    /// Nobody's: what the rule is about is not there.
+    /// The rule does not apply to this adapter.
     NotApplicable,
 }
 
 impl Failure {
-    /// The subject did something else than expected.
+    /// Creates a failure for unexpected behavior of the plugin under test.
     pub fn new(
         step: impl Into<String>,
         expected: impl Into<String>,
@@ -46,7 +46,7 @@ impl Failure {
         }
     }
 
-    /// The case could not be played.
+    /// Creates a failure for a case that could not run.
     pub fn of_kit(step: impl Into<String>, observed: impl Into<String>) -> Self {
         Self {
             kind: FailureKind::Kit,
@@ -56,11 +56,11 @@ impl Failure {
         }
     }
 
-    /// The rule is about something that this adapter does not have, as the case finds out while
-    /// it runs: `the schema has no table`. The case is then ignored, with this reason.
+    /// Reports that the rule does not apply to this adapter, for a case that discovers this while
+    /// it runs. The case is ignored with this reason, such as `the schema has no table`.
     ///
-    /// For what an adapter may be without. What its profile declares and its fixture lacks is
-    /// [`Failure::of_kit`].
+    /// Use it only for optional features. If the fixture lacks something that the profile declares,
+    /// use [`Failure::of_kit`].
     pub fn not_applicable(reason: impl Into<String>) -> Self {
         Self {
             kind: FailureKind::NotApplicable,
@@ -82,13 +82,13 @@ impl Failure {
         self
     }
 
-    /// Whose failure it is.
+    /// Returns the origin of the failure.
     #[must_use]
     pub fn kind(&self) -> FailureKind {
         self.kind
     }
 
-    /// Where it failed.
+    /// Returns the step that failed.
     #[must_use]
     pub fn step(&self) -> &str {
         &self.step
@@ -114,7 +114,7 @@ impl fmt::Display for Failure {
 
 impl Error for Failure {}
 
-/// Fails unless `holds`.
+/// Returns a failure unless `holds` is true.
 pub fn check(
     holds: bool,
     step: &str,
@@ -128,7 +128,8 @@ pub fn check(
     }
 }
 
-/// Fails unless both are equal. For values without payloads.
+/// Returns a failure unless the two values are equal. The failure shows both, so they must not
+/// contain payloads.
 pub fn check_eq<T: fmt::Debug + PartialEq>(step: &str, expected: &T, observed: &T) -> Checked {
     check(
         expected == observed,

@@ -7,102 +7,104 @@ use dispatch_api::message::EnvelopeId;
 use super::stored::Destination;
 use crate::sqs::Gate;
 
-/// What a request of a plugin is for.
+/// The purpose of a plugin's request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Operation {
     /// A sink stores messages.
     #[default]
     Send,
-    /// A source asks for messages.
+    /// A source requests messages.
     Receive,
-    /// A source consumes messages for good.
+    /// A source acknowledges messages, which consumes them permanently.
     Ack,
-    /// A source gives messages back, at once or later.
+    /// A source releases messages for immediate or delayed redelivery.
     Nack,
     /// A source extends the leases of messages.
     Extend,
 }
 
 impl Operation {
-    /// Those of a source.
+    /// The operations of a source.
     pub const OF_SOURCES: [Self; 4] = [Self::Receive, Self::Ack, Self::Nack, Self::Extend];
 }
 
-/// One fault, played at a request.
+/// A fault that is injected into a request.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Fault {
     /// The request waits at the gate of a [`Hold`](super::Hold) before anything is stored.
     HoldRequest(Arc<Gate>),
-    /// The request is carried out; the reply waits at the gate.
+    /// The request is executed, and the response waits at the gate.
     HoldReply(Arc<Gate>),
-    /// The connection ends before anything is stored.
+    /// The connection closes before anything is stored.
     LoseRequest,
-    /// The request is carried out, and the connection ends without a reply.
+    /// The request is executed, and the connection closes without a response.
     LoseReply,
-    /// Nothing is stored, and no reply ever comes.
+    /// Nothing is stored, and no response is ever sent.
     Silence,
-    /// Nothing is stored, and the reply is this row of the profile's error table.
+    /// Nothing is stored, and the response is the error with this name in the profile's error
+    /// table.
     Row(String),
-    /// Nothing is stored, and the reply is an error whose code nobody has seen before,
-    /// with this status or the like: 400 the caller's fault, 500 the destination's.
+    /// Nothing is stored, and the response is an error with an unknown code and this status, or its
+    /// equivalent: 400 for a client error, 500 for a server error.
     UnknownError(u16),
-    /// Nothing is stored: a throttle, with this hint of when to come back, as the
-    /// destination's protocol writes hints.
+    /// Nothing is stored, and the response is a throttle with this retry hint, in the format of the
+    /// destination's protocol.
     Throttle(Option<String>),
-    /// The request is carried out; the reply says success and is not to be understood.
+    /// The request is executed, and the response indicates success but is malformed.
     Garbage(Garbage),
-    /// Nothing is stored; the reply is an error of something in between, such as a
-    /// proxy's page.
+    /// Nothing is stored, and the response is an error from an intermediary, such as a proxy's
+    /// error page.
     ForeignError(u16, String),
-    /// Nothing is stored; the reply points to another host.
+    /// Nothing is stored, and the response redirects to another host.
     Redirect,
-    /// The request is carried out; the reply has a wrong digest of each body.
+    /// The request is executed, and the response has a wrong digest for each body.
     WrongBodyDigest,
-    /// The request is carried out; the reply has a wrong digest of the attributes.
+    /// The request is executed, and the response has a wrong digest for the attributes.
     WrongAttributesDigest,
-    /// The request is carried out; the reply has no digests.
+    /// The request is executed, and the response has no digests.
     MissingDigests,
-    /// These messages of a request have an answer of their own; the rest is carried out.
+    /// These messages in a request each get their own fault. The others are processed normally.
     Entries(Vec<(EnvelopeId, EntryFault)>),
-    /// The request is carried out; its results come in reverse, failures first.
+    /// The request is executed, and its results are in reverse order, with failures first.
     ReversedResults,
-    /// The request is carried out; the reply has a result for an entry that nobody sent.
+    /// The request is executed, and the response has a result for an entry that was not sent.
     ForeignResult,
-    /// Nothing is changed, and the reply is: another consumer has the message now.
+    /// Nothing is changed, and the response says that another consumer now has the message.
     Gone,
 }
 
-/// A success that is not to be understood.
+/// A kind of malformed success response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Garbage {
-    /// No bytes at all.
+    /// An empty response.
     Empty,
     /// A web page.
     Html,
-    /// The right syntax with the wrong types.
+    /// Valid syntax with wrong types.
     WrongTypes,
-    /// No id of the stored message.
+    /// A response without the id of the stored message.
     NoMessageId,
-    /// Half of the right reply.
+    /// Half of the correct response.
     Truncated,
 }
 
-/// What happens to one message of a request.
+/// A fault that affects one message in a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EntryFault {
-    /// Not carried out, and reported with this row of the profile's error table.
+    /// The message is not processed, and fails with the error of this name in the profile's error
+    /// table.
     Row(String),
-    /// Stored, and not mentioned in the reply.
+    /// The message is stored, but omitted from the response.
     Unmentioned,
-    /// Stored, and reported both as stored and as failed.
+    /// The message is stored, and reported as both stored and failed.
     InBothLists,
-    /// Stored, and reported twice.
+    /// The message is stored, and reported twice.
     Twice,
-    /// Stored, and reported with a wrong digest of the body.
+    /// The message is stored, and reported with a wrong body digest.
     WrongBodyDigest,
 }
 
@@ -126,7 +128,7 @@ pub enum FaultKind {
     UnknownError,
     /// [`Fault::Throttle`] without a hint.
     Throttle,
-    /// [`Fault::Throttle`] with a hint of seconds or a date, as HTTP writes it.
+    /// [`Fault::Throttle`] with a hint in seconds or as a date, in HTTP's format.
     ThrottleHint,
     /// [`Fault::Garbage`].
     Garbage,
@@ -146,7 +148,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// All of them.
+    /// All kinds of fault.
     pub const ALL: [Self; 16] = [
         Self::HoldRequest,
         Self::HoldReply,
@@ -167,22 +169,22 @@ impl FaultKind {
     ];
 }
 
-/// At which requests a fault is played.
+/// A fault, and the requests into which it is injected.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Rule {
-    /// What the requests are for.
+    /// The operation of the affected requests.
     pub operation: Operation,
     /// The fault.
     pub fault: Fault,
-    /// Requests that pass first.
+    /// The number of matching requests that pass before the first injection.
     pub after: u64,
-    /// At how many requests it is played; `None`: until cleared.
+    /// The number of requests that get the fault, or `None` for all until the rules are cleared.
     pub times: Option<u64>,
 }
 
 impl Rule {
-    /// The fault once, at the next request of this operation.
+    /// Creates a rule that injects the fault once, into the next request of this operation.
     #[must_use]
     pub const fn new(operation: Operation, fault: Fault) -> Self {
         Self {
@@ -193,21 +195,21 @@ impl Rule {
         }
     }
 
-    /// Plays it at every request until it is cleared.
+    /// Injects the fault into every matching request until the rules are cleared.
     #[must_use]
     pub const fn always(mut self) -> Self {
         self.times = None;
         self
     }
 
-    /// Plays it at this many requests.
+    /// Injects the fault into this number of requests.
     #[must_use]
     pub const fn times(mut self, requests: u64) -> Self {
         self.times = Some(requests);
         self
     }
 
-    /// Lets this many requests pass first.
+    /// Lets this number of matching requests pass first.
     #[must_use]
     pub const fn after(mut self, requests: u64) -> Self {
         self.after = requests;
@@ -215,39 +217,40 @@ impl Rule {
     }
 }
 
-/// A transport that plays faults between a plugin and its broker, and records the requests.
+/// A transport that injects faults between a plugin and its broker, and records the requests.
 pub trait FaultScript: Send + Sync {
-    /// Adds a rule for requests to this destination. Rules are tried in the order in
-    /// which they were added; one request plays at most one. A rule of
-    /// [`Fault::Entries`] waits for a request that holds one of its messages.
+    /// Adds a rule for requests to this destination.
+    ///
+    /// Rules are tried in the order in which they were added, and at most one applies to a request.
+    /// A rule with [`Fault::Entries`] applies only to a request that contains one of its messages.
     fn add(&self, destination: &Destination, rule: Rule);
 
-    /// Removes all rules. What is held goes on.
+    /// Removes all rules. Requests and responses that are already held are not affected.
     fn clear(&self);
 
-    /// How many times a fault was played.
+    /// Returns the number of faults injected so far.
     fn played(&self) -> u64;
 
-    /// The requests of this operation so far, also those that a fault lost.
+    /// Returns the requests of this operation so far, including those that a fault discarded.
     fn requests(&self, destination: &Destination, operation: Operation) -> Vec<SeenRequest>;
 
-    /// Requests that arrived at the host that [`Fault::Redirect`] points to.
+    /// Returns the number of requests that reached the host to which [`Fault::Redirect`] points.
     fn strayed(&self) -> usize {
         0
     }
 }
 
-/// One request as it was on the wire. Of a source's, cases look at none of the fields.
+/// A request as it was sent. For a source's requests, the cases do not read any of the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SeenRequest {
     /// The envelope ids of its messages, in order.
     pub envelopes: Vec<String>,
-    /// The entries' own ids, in order; empty where requests have one message.
+    /// The ids of its batch entries, in order. Empty if the protocol sends one message per request.
     pub entry_ids: Vec<String>,
     /// Its size, as the destination counts it.
     pub bytes: usize,
-    /// Whose credentials signed it.
+    /// The name of the credentials that signed it.
     pub signed_by: Option<String>,
     /// The deduplication ids of its messages, in order.
     pub dedup_ids: Vec<Option<String>>,
@@ -256,7 +259,7 @@ pub struct SeenRequest {
 }
 
 impl SeenRequest {
-    /// A request of no messages and no bytes.
+    /// Creates a request with no messages and a size of zero.
     #[must_use]
     pub fn new() -> Self {
         Self::default()

@@ -22,108 +22,116 @@ pub trait Adapter: Send + Sync + 'static {
     /// The adapter's name, such as `sink-sqs`.
     fn name(&self) -> &str;
 
-    /// What each mode declares.
+    /// Returns the profile of each mode.
     fn profiles(&self) -> Vec<Profile>;
 
-    /// A fixture for one case in this mode. Called within the runtime of the case, and dropped
-    /// with it.
+    /// Creates a fixture for one case in this mode. It is called within the case's runtime, and the
+    /// fixture is dropped with that runtime.
     async fn fixture(&self, profile: &Profile) -> Result<Box<dyn Fixture>, FixtureError>;
 
-    /// The cases that fail in this mode because the server under the adapter does otherwise
-    /// than the service that it stands for, with the reason of each. Such a case has to
-    /// fail, and is then ignored.
+    /// Returns the cases that fail in this mode because the test server behaves differently from
+    /// the service that it emulates, each with its reason. Such a case must fail, and is then
+    /// reported as ignored.
     fn divergences(&self, _profile: &Profile) -> Vec<Divergence> {
         Vec::new()
     }
 
-    /// Why nothing of this adapter can run here, such as a server that is not there; then
-    /// every case is ignored, with this line printed. Default: everything can.
+    /// Returns the reason why this adapter cannot run here, such as a missing server. The suite
+    /// then prints the reason and runs no cases. The default, `None`, means that it can run.
     fn unavailable(&self) -> Option<String> {
         None
     }
 }
 
-/// Where a server does otherwise than the service that it stands for.
+/// A known difference between a test server and the service that it emulates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Divergence {
-    /// The case that fails for it.
+    /// The case that fails because of the difference.
     pub case: &'static str,
-    /// What the server does, and what the service does.
+    /// A description of the server's behavior and the service's.
     pub reason: &'static str,
 }
 
-/// The surroundings of one case: destinations, a way to read them that shares no code with the
-/// plugin, and faults. Where one of its methods fails, the case cannot be played.
+/// The environment of one case: its destinations, a way to read them that shares no code with the
+/// plugin, and fault injection.
 ///
-/// For a sink, [`Fixture::options`] is required too; for a source [`Fixture::source`],
-/// [`Fixture::put`] and [`Fixture::unsettled`]. Each of the others is for the capability that its
-/// description names.
+/// If one of its methods fails, the case cannot run.
+///
+/// A fixture for a sink must also implement [`Fixture::options`]. One for a source must also
+/// implement [`Fixture::source`], [`Fixture::put`] and [`Fixture::unsettled`]. Each other method is
+/// needed only for the capability that its description names.
 #[async_trait]
 pub trait Fixture: Send + Sync {
-    /// Creates a destination that nobody else uses. `name` is made of lower-case letters, digits
-    /// and hyphens, and no other destination of the case has it. It is part of the destination's
-    /// own name, so that a name which begins like another still does.
+    /// Creates a destination for the exclusive use of this case.
+    ///
+    /// `name` consists of lower-case letters, digits and hyphens, and is unique within the case. It
+    /// must be part of the destination's own name, so that if one `name` is a prefix of another,
+    /// the same holds for their destinations.
     async fn create(&self, name: &str) -> Result<Destination, FixtureError>;
 
-    /// A destination that is well formed and does not exist.
+    /// Returns a destination that has a valid name but does not exist.
     fn missing(&self) -> Destination;
 
-    /// Everything the destination accepted so far, in its order, read past the plugin
-    /// and without taking it away. A destination that is missing has nothing.
+    /// Returns all messages that the destination has accepted so far, in its order.
+    ///
+    /// It must read them without using the plugin and without removing them. A missing destination
+    /// has no messages.
     async fn stored(&self, destination: &Destination) -> Result<Vec<StoredMessage>, FixtureError>;
 
-    /// Every destination there is, by name, so that one created by the plugin is seen.
+    /// Returns the names of all existing destinations, so that the suite can detect one that the
+    /// plugin created.
     async fn destinations(&self) -> Result<Vec<String>, FixtureError>;
 
-    /// Faults, where the fixture can play any.
+    /// Returns the fault injector, if the fixture has one.
     fn faults(&self) -> Option<&dyn FaultScript> {
         None
     }
 
-    /// Ends every connection and lets the broker begin anew with what it stored:
+    /// Closes every connection and restarts the broker with its stored messages. Required for
     /// [`Capability::Restart`](super::Capability::Restart).
     async fn restart(&self) -> Result<(), FixtureError> {
         Err(FixtureError::new("this fixture cannot restart its broker"))
     }
 
-    /// The secrets that the plugin is given, to be looked for. Each has 12 bytes or more, so that
-    /// it occurs nowhere by accident.
+    /// Returns the secrets that the plugin is given, which the suite checks for leaks. Each must
+    /// have at least 12 bytes, so that it cannot occur by accident.
     fn secrets(&self) -> Vec<String> {
         Vec::new()
     }
 
     // Sinks.
 
-    /// The least options of a sink that delivers there.
+    /// Returns the minimal options of a sink that delivers to this destination.
     fn options(&self, _destination: &Destination) -> Value {
         Value::Null
     }
 
-    /// The host that sinks are built in.
+    /// Returns the host services with which sinks are built.
     fn services(&self) -> HostServices {
         HostServices::new()
     }
 
-    /// A fixture in the same mode on a separate server. Its options must work with the services of
-    /// this one: [`Capability::OtherServer`](super::Capability::OtherServer).
+    /// Creates a fixture in the same mode on a separate server. Its options must work with the
+    /// services of this one. Required for
+    /// [`Capability::OtherServer`](super::Capability::OtherServer).
     async fn other_server(&self, _profile: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
         Err(FixtureError::new("this fixture has only one server"))
     }
 
-    /// The options of a sink whose credentials may not deliver there:
-    /// [`Capability::Forbidden`](super::Capability::Forbidden).
+    /// Returns the options of a sink whose credentials are not allowed to deliver to this
+    /// destination. Required for [`Capability::Forbidden`](super::Capability::Forbidden).
     fn forbidden(&self, _destination: &Destination) -> Option<Value> {
         None
     }
 
-    /// The options with other credentials that may deliver there too, and the name under
-    /// which the destination records them:
+    /// Returns options with a second set of valid credentials, and the name under which the
+    /// destination records them. Required for
     /// [`Capability::Credentials`](super::Capability::Credentials).
     fn other_credentials(&self, _destination: &Destination) -> Option<(Value, String)> {
         None
     }
 
-    /// The options with `user:password@` in the address of the server:
+    /// Returns options with `user:password@` in the server's address. Required for
     /// [`Capability::ServerAddress`](super::Capability::ServerAddress).
     fn with_userinfo(
         &self,
@@ -134,22 +142,22 @@ pub trait Fixture: Send + Sync {
         None
     }
 
-    /// The options of a sink that finds its credentials in the fixture's source, which has
-    /// some from the beginning:
+    /// Returns the options of a sink that gets its credentials from the fixture's credential
+    /// source, which initially has valid ones. Required for
     /// [`Capability::CredentialSource`](super::Capability::CredentialSource).
     fn sourced(&self, _destination: &Destination) -> Option<Value> {
         None
     }
 
-    /// Takes what the source of credentials has.
+    /// Removes the credentials from the credential source.
     async fn take_credentials(&self) -> Result<(), FixtureError> {
         Err(FixtureError::new(
             "this fixture has no source of credentials",
         ))
     }
 
-    /// Puts other credentials into the source and ends those before them, which the destination
-    /// refuses from now on. Returns the name under which the destination records the new ones.
+    /// Puts new credentials into the credential source and revokes the previous ones, which the
+    /// destination then rejects. Returns the name under which the destination records the new ones.
     async fn replace_credentials(&self) -> Result<String, FixtureError> {
         Err(FixtureError::new(
             "this fixture has no source of credentials",
@@ -162,39 +170,42 @@ pub trait Fixture: Send + Sync {
         Vec::new()
     }
 
-    /// Options that each read well alone and contradict each other, to be merged over
-    /// those of [`Fixture::options`], with the two keys that are in conflict:
+    /// Returns sets of options that are valid individually but conflict with each other, each with
+    /// its two conflicting keys.
+    ///
+    /// The suite merges each set over [`Fixture::options`]. Required for
     /// [`Capability::Conflicts`](super::Capability::Conflicts).
     fn conflicts(&self) -> Vec<(Value, [&'static str; 2])> {
         Vec::new()
     }
 
-    /// Creates a destination that takes messages of at most `bytes`:
+    /// Creates a destination that accepts messages of at most `bytes`. Required for
     /// [`Capability::DestinationLimit`](super::Capability::DestinationLimit).
     async fn create_limited(&self, name: &str, _bytes: usize) -> Result<Destination, FixtureError> {
         self.create(name).await
     }
 
-    /// Closes every connection that nobody uses, unannounced:
+    /// Closes every idle connection without notice. Required for
     /// [`Capability::IdleClose`](super::Capability::IdleClose).
     async fn close_idle(&self) -> Result<(), FixtureError> {
         Err(FixtureError::new("this fixture closes no idle connections"))
     }
 
-    /// Options of sinks whose server cannot be reached, each in a way of its own:
-    /// [`Capability::Unreachable`](super::Capability::Unreachable). A
-    /// [`Nowhere`](super::Nowhere) has addresses for them. What needs another protocol, such as
-    /// encryption that the server does not speak, is the fixture's to add.
+    /// Returns the options of sinks whose servers are unreachable, each in a different way.
+    /// Required for [`Capability::Unreachable`](super::Capability::Unreachable).
+    ///
+    /// [`Nowhere`](super::Nowhere) provides addresses for them. The fixture adds any
+    /// protocol-specific failures, such as encryption that the server does not support.
     fn unreachable(&self, _destination: &Destination) -> Result<Vec<Unreachable>, FixtureError> {
         Ok(Vec::new())
     }
 
-    /// Moves the destination's clock:
+    /// Advances the destination's clock. Required for
     /// [`Capability::MovableClock`](super::Capability::MovableClock).
     fn advance(&self, _by: Duration) {}
 
-    /// How many bytes the destination counts for a message of this body and these
-    /// attributes: [`Capability::MessageLimit`](super::Capability::MessageLimit).
+    /// Returns the size in bytes of this message's body and attributes, as the destination counts
+    /// it. Used with [`Capability::MessageLimit`](super::Capability::MessageLimit).
     fn accounted(&self, message: &StoredMessage) -> usize {
         message.body.len()
             + message
@@ -206,7 +217,8 @@ pub trait Fixture: Send + Sync {
 
     // Sources.
 
-    /// A source of this destination, not opened, or why these options make none.
+    /// Builds an unopened source for this destination, or returns the reason why the options are
+    /// invalid.
     fn source(
         &self,
         _destination: &Destination,
@@ -215,7 +227,7 @@ pub trait Fixture: Send + Sync {
         Err("this fixture has no source".to_owned())
     }
 
-    /// Stores messages past the plugin, in order: body, attributes and key of each.
+    /// Stores the body, attributes and key of each message, in order, without using the plugin.
     async fn put(
         &self,
         _destination: &Destination,
@@ -224,7 +236,8 @@ pub trait Fixture: Send + Sync {
         Err(FixtureError::new("this fixture puts no messages"))
     }
 
-    /// How many messages the group has not consumed for good, whether they are leased or not.
+    /// Returns the number of messages that the group has not permanently consumed, whether or not
+    /// they are leased.
     async fn unsettled(
         &self,
         _destination: &Destination,
@@ -233,7 +246,7 @@ pub trait Fixture: Send + Sync {
         Err(FixtureError::new("this fixture counts no messages"))
     }
 
-    /// How many messages of the group are leased:
+    /// Returns the number of the group's messages that are leased. Required for
     /// [`Capability::InFlight`](super::Capability::InFlight).
     async fn in_flight(
         &self,
@@ -243,38 +256,39 @@ pub trait Fixture: Send + Sync {
         Err(FixtureError::new("this fixture counts no leases"))
     }
 
-    /// Ends every lease behind the back of who has it:
+    /// Expires every lease without notifying its holder. Required for
     /// [`Capability::Expire`](super::Capability::Expire).
     async fn expire(&self, _destination: &Destination) -> Result<(), FixtureError> {
         Err(FixtureError::new("this fixture cannot end a lease"))
     }
 
     /// Deletes a destination with its messages and groups, so that [`Fixture::create`] can create
-    /// it again: [`Capability::Deletion`](super::Capability::Deletion).
+    /// it again. Required for [`Capability::Deletion`](super::Capability::Deletion).
     async fn delete(&self, _destination: &Destination) -> Result<(), FixtureError> {
         Err(FixtureError::new(
             "this fixture cannot delete a destination",
         ))
     }
 
-    /// A sink to this destination, for the copies of retries:
+    /// Returns a sink that publishes retry copies to this destination. Required for
     /// [`Capability::Copies`](super::Capability::Copies).
     fn sink(&self, _destination: &Destination) -> Option<Arc<dyn Sink>> {
         None
     }
 }
 
-/// How a source is built for a case.
+/// The options with which a case builds a source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SourceOptions {
-    /// Sources of one group compete; each group gets every message, where there are groups.
+    /// The consumer group. Sources in one group compete for messages. If the broker supports
+    /// groups, each group gets every message.
     pub group: String,
     /// How long a delivery is leased without an extension.
     pub lease: Duration,
     /// How long a receive waits for a first message.
     pub wait: Duration,
-    /// Whether its credentials may not receive, with
+    /// Whether the source uses credentials that are not allowed to receive. Used with
     /// [`Capability::Forbidden`](super::Capability::Forbidden).
     pub is_forbidden: bool,
 }
@@ -292,12 +306,12 @@ impl SourceOptions {
     }
 }
 
-/// What keeps a fixture from doing its part.
+/// An error in a fixture, as opposed to the plugin under test.
 #[derive(Debug)]
 pub struct FixtureError(Box<dyn Error + Send + Sync>);
 
 impl FixtureError {
-    /// An error of this text or cause.
+    /// Creates an error from a message or a cause.
     pub fn new(cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
         Self(cause.into())
     }

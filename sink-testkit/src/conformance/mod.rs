@@ -1,16 +1,17 @@
-//! The conformance suites of sinks and of sources: what a host may rely on, whatever the broker.
+//! The conformance suites for sinks and queue sources, which test what a host may rely on with any
+//! broker.
 //!
-//! An adapter's author implements [`Adapter`] and [`Fixture`], writes down what the plugin
-//! promises as a [`Profile`] of each mode, and calls [`main`] from a test target with
-//! `harness = false`. Every case becomes a test of its own in cargo's output, once for
-//! each mode. `docs/plugins.md` in the repository is the guide.
+//! To test a plugin, implement [`Adapter`] and [`Fixture`], declare the plugin's guarantees in one
+//! [`Profile`] per mode, and call [`main`] from a test target with `harness = false`. Each case
+//! appears in cargo's output as a separate test, once per mode. `docs/plugins.md` in the repository
+//! is the guide.
 //!
 //! # Rules
 //!
-//! - The subject runs bare: nothing here retries a delivery or puts a time limit on it.
-//! - What arrived is read back past the plugin, by [`Fixture::stored`].
-//! - The expected value is the suite's. A fixture can declare what a plugin does; it
-//!   cannot judge.
+//! - The suite calls the plugin directly, without retrying a delivery or applying a timeout to it.
+//! - [`Fixture::stored`] reads the delivered messages without going through the plugin.
+//! - The suite defines the expected values. A fixture can declare what a plugin does, but cannot
+//!   decide whether a case passes.
 //! - A case that does not apply is ignored, with the reason. A minimum number of cases must run.
 
 mod case;
@@ -54,8 +55,8 @@ pub use script::{ProxyRequest, Stage};
 
 pub use crate::sqs::{Gate, Hold};
 
-/// The cases for a mode of this profile, in the order of the reports. Those that do not apply are
-/// among them.
+/// Returns the cases for a mode with this profile, in report order, including those that do not
+/// apply to it.
 #[must_use]
 pub fn cases_of(profile: &Profile) -> Vec<Case> {
     match profile.plugin {

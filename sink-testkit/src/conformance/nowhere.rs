@@ -15,16 +15,16 @@ const NAMELESS: &str = "nobody.invalid:9";
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Unreachable {
-    /// What is wrong, in words.
+    /// A description of why the server is unreachable.
     pub what: &'static str,
     /// The options. The case sets `timeout_ms` in them.
     pub options: Value,
-    /// What a delivery has to say of its message.
+    /// The outcome that a delivery's error must have.
     pub outcome: Outcome,
 }
 
 impl Unreachable {
-    /// A server to which no message can leave.
+    /// Describes a server to which no message can be sent. The expected outcome is `NotStored`.
     #[must_use]
     pub const fn new(what: &'static str, options: Value) -> Self {
         Self {
@@ -34,7 +34,8 @@ impl Unreachable {
         }
     }
 
-    /// One to which a message may have left, so that the sink cannot know what became of it.
+    /// Changes the expected outcome to `Unknown`, for a server to which the message may have been
+    /// sent.
     #[must_use]
     pub const fn after_a_request(mut self) -> Self {
         self.outcome = Outcome::Unknown;
@@ -51,8 +52,8 @@ impl fmt::Debug for Unreachable {
     }
 }
 
-/// Addresses of this machine at which no server can be reached, for
-/// [`Fixture::unreachable`](super::Fixture::unreachable). They stay so until it is
+/// Local addresses at which no server can be reached, for
+/// [`Fixture::unreachable`](super::Fixture::unreachable). They stay reserved until this value is
 /// dropped.
 #[derive(Debug)]
 pub struct Nowhere {
@@ -66,11 +67,12 @@ pub struct Nowhere {
 }
 
 impl Nowhere {
-    /// Takes the addresses. Called within a runtime, as fixtures are built.
+    /// Reserves the addresses. It must be called within a Tokio runtime, as is the case when a
+    /// fixture is built.
     ///
     /// # Errors
     ///
-    /// When the machine has no ports left.
+    /// Fails if no ports are available.
     pub fn open() -> io::Result<Self> {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let bound = || {
@@ -87,14 +89,15 @@ impl Nowhere {
         })
     }
 
-    /// The servers to which no connection comes about: a port that nobody listens at, a host
-    /// without an address and, on Linux, a listener with no room for another connection, so
-    /// that connecting never ends. `options` are those of a sink whose server is at the address
-    /// that it is given.
+    /// Returns servers to which a connection cannot be established.
+    ///
+    /// These are a closed port, an unresolvable host and, on Linux, a listener whose backlog is
+    /// full, so that connecting never completes. `options` returns the options of a sink whose
+    /// server is at the given address.
     ///
     /// # Errors
     ///
-    /// When the system does not say which ports they are.
+    /// Fails if the system cannot report the sockets' addresses.
     pub fn without_a_connection(
         &self,
         options: impl Fn(&str) -> Value,
@@ -112,12 +115,14 @@ impl Nowhere {
         Ok(all)
     }
 
-    /// A server that takes what it is sent and never says anything. Where the client speaks
-    /// first, a message may have left: [`Unreachable::after_a_request`].
+    /// Returns a server that accepts data and never responds.
+    ///
+    /// If the client sends first in its protocol, the message may have been sent; use
+    /// [`Unreachable::after_a_request`].
     ///
     /// # Errors
     ///
-    /// When the system does not say which port it is.
+    /// Fails if the system cannot report the socket's address.
     pub fn silent(&self, options: impl Fn(&str) -> Value) -> io::Result<Unreachable> {
         let address = self.silent.local_addr()?.to_string();
         let what = "a server that accepts data and never responds";

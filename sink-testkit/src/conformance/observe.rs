@@ -17,10 +17,10 @@ pub(super) const SENT: &str = "messaging_client_sent_messages_total";
 /// Its label for the code of a failure; empty for a success.
 pub(super) const ERROR: &str = "error_type";
 
-/// What was measured and told while something ran on this thread.
+/// Captures the metrics, spans and log records of code that runs on this thread.
 ///
-/// Metrics are taken while [`Observer::metrics`]'s guard lives, spans and records of all
-/// levels and targets from [`Observer::listen`] on.
+/// It captures metrics while [`Observer::metrics`] is installed as the thread's recorder. It
+/// captures spans and log records of all levels and targets after [`Observer::listen`].
 #[derive(Debug, Default)]
 pub struct Observer {
     recorder: DebuggingRecorder,
@@ -30,13 +30,13 @@ pub struct Observer {
 }
 
 impl Observer {
-    /// Nothing was observed yet.
+    /// Creates an observer that has captured nothing.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Leaves out records of level trace of targets that begin like one of these: see
+    /// Ignores trace-level records whose target starts with one of these prefixes. See
     /// [`Profile::wire_logs`](super::Profile::wire_logs).
     #[must_use]
     pub fn without_wire_logs(mut self, targets: &'static [&'static str]) -> Self {
@@ -49,13 +49,14 @@ impl Observer {
         &self.recorder
     }
 
-    /// Takes spans and records of this thread until the guard is dropped. The first call in
-    /// a process installs the subscriber that does it.
+    /// Captures this thread's spans and log records until the guard is dropped. The first call in a
+    /// process installs the global subscriber.
     ///
     /// # Panics
     ///
-    /// When another subscriber is installed already, or a feature of `tracing` leaves levels
-    /// out: nothing would be heard, and every case about what is told would pass.
+    /// Panics if another subscriber is already installed, or if a `tracing` feature disables some
+    /// levels. Records would otherwise be missed, and the cases that check logs would pass without
+    /// testing anything.
     #[must_use]
     pub fn listen(&self) -> Listening {
         static INSTALLED: Once = Once::new();
@@ -90,7 +91,7 @@ impl Observer {
         }
     }
 
-    /// What a counter has counted since this was last asked, by the value of one of its labels.
+    /// Returns a counter's increments since it was last read, grouped by the value of one label.
     pub fn counter_by(&self, name: &str, label: &str) -> BTreeMap<String, u64> {
         let mut values = BTreeMap::new();
         for (key, _, _, value) in self.recorder.snapshotter().snapshot().into_vec() {
@@ -106,7 +107,7 @@ impl Observer {
         values
     }
 
-    /// Every series of every metric, name and labels.
+    /// Returns the name and labels of every series of every metric.
     pub fn series(&self) -> Vec<String> {
         let all = self.recorder.snapshotter().snapshot().into_vec();
         let series = all.iter().map(|(key, ..)| {
@@ -116,7 +117,7 @@ impl Observer {
         series.collect()
     }
 
-    /// Everything that was told, a line a record.
+    /// Returns the captured log, with one line per record.
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&lock(&self.text)).into_owned()
     }
@@ -133,7 +134,7 @@ impl Observer {
         lines.map(str::to_owned).collect()
     }
 
-    /// Everything that was measured or told.
+    /// Returns the captured log, followed by the metric series.
     #[must_use]
     pub fn everything(&self) -> String {
         format!("{}\n{}", self.text(), self.series().join("\n"))
@@ -166,7 +167,7 @@ impl Heard {
     }
 }
 
-/// Somebody listens on this thread until it is dropped.
+/// A guard that captures this thread's spans and log records until it is dropped.
 #[derive(Debug)]
 pub struct Listening {
     before: Option<Heard>,

@@ -8,90 +8,92 @@ use dispatch_api::{ErrorClass, Outcome};
 
 use super::fault::{FaultKind, Operation};
 
-/// What one mode of a plugin's sink or source declares: its capabilities and limits, and what
-/// its fixture can play.
+/// The declaration of one mode of a plugin's sink or source: its capabilities, its limits, and the
+/// faults that its fixture can inject.
 ///
-/// What is declared has to be there. Where a capability is not declared and a case has an
-/// inverse, that is played instead; the others are ignored.
+/// Everything that is declared must be implemented. If a case needs a capability that is not
+/// declared, the suite runs the case's inverse, or ignores the case if it has none.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Profile {
     /// The mode, such as `fifo-batched`.
     pub mode: String,
-    /// The sink under test; `None`: it is the fixture's source.
+    /// The sink under test, or `None` to test the fixture's source.
     pub plugin: Option<&'static SinkPlugin>,
-    /// What [`Sink::guarantees`](dispatch_api::Sink::guarantees) has to say. Of a source only the
-    /// order and the largest message count.
+    /// The value that [`Sink::guarantees`](dispatch_api::Sink::guarantees) must return. For a
+    /// source, only the ordering and the maximum message size are used.
     pub guarantees: Guarantees,
-    /// What it can do.
+    /// The declared capabilities.
     pub capabilities: BTreeSet<Capability>,
-    /// The faults that the fixture can play.
+    /// The faults that the fixture can inject.
     pub faults: BTreeSet<(Operation, FaultKind)>,
-    /// The errors of the broker, and what the plugin has to make of each: a sink when it sends, a
-    /// source when it receives, whose outcomes say nothing.
+    /// The broker's errors, and how the plugin must classify each. They apply to a sink's sends and
+    /// to a source's receives; for a source, the outcome is ignored.
     pub error_table: Vec<ErrorRow>,
-    /// The time limit of one delivery by configuration of the fixture, without a deadline of the
-    /// host, and of one request of a source beside its wait. Default 5 s.
+    /// The timeout that the fixture configures. It limits one delivery that has no deadline from
+    /// the host, and one request of a source in addition to its wait time. Default 5 s.
     pub timeout: Duration,
-    /// Whether a test's clock runs on its own. Default [`Clock::Real`].
+    /// Whether the cases run on a real or a paused clock. Default [`Clock::Real`].
     pub clock: Clock,
 
     // Sinks.
-    /// How deliveries are batched; `None`: each is one request.
+    /// How deliveries are batched, or `None` if each has its own request.
     pub batching: Option<Batching>,
-    /// How many requests one delivery may take when the destination fails each time.
-    /// Default 1.
+    /// How many requests one delivery may make if the destination fails each of them. Default 1.
     pub requests_per_delivery: usize,
-    /// What the key at the destination is made of, with [`Capability::Key`]. Default
+    /// The parts of a message's key at the destination, with [`Capability::Key`]. Default
     /// [`KeyParts::TenantAndSource`].
     pub key: KeyParts,
-    /// For how long after a connection failed or fell silent deliveries may go on to fail, with
-    /// errors that are retried. Default zero: the next delivery succeeds.
+    /// How long deliveries may keep failing with retryable errors after a connection failed or
+    /// stopped responding. Default zero: the next delivery must succeed.
     pub recovery: Duration,
     /// A shorter `timeout_ms` for the cases that break a connection. Set it if the client retries
     /// until its timeout, so that [`Profile::timeout`] can be generous. Default none.
     pub fault_timeout: Option<Duration>,
-    /// Whether an attribute without a value is carried (`true`) or left out. Default
-    /// `true`.
+    /// Whether an attribute with an empty value is sent (`true`) or omitted. Default `true`.
     pub carries_empty_attributes: bool,
-    /// Whether attribute values beyond ASCII are carried (`true`) or refused before anything
-    /// is sent. Default `true`.
+    /// Whether non-ASCII attribute values are sent (`true`) or rejected before anything is sent.
+    /// Default `true`.
     pub carries_text_beyond_ascii: bool,
-    /// Whether hooks' own bodies are carried, always whole, in the place of messages. The fixture
-    /// then reads back [`StoredMessage::of_hook`](super::StoredMessage::of_hook); the sink's own
-    /// tests say how the other fields travel, and it has no option `inline_max_bytes`. Default
+    /// Whether the sink sends each hook's own body, always in full, instead of a message. Default
     /// `false`.
+    ///
+    /// If so, the fixture returns stored hooks as
+    /// [`StoredMessage::of_hook`](super::StoredMessage::of_hook), and the sink has no option
+    /// `inline_max_bytes`. The sink's own tests must cover how the other fields are sent.
     pub carries_own_bodies: bool,
-    /// Targets, by how they begin, of a client whose records of level trace show what it
-    /// sends and receives, and whose documentation or the adapter's says so: the suite does
-    /// not look for payloads there, nor for a secret that a server sends back. For secrets
-    /// that are sent it looks everywhere. Default none.
+    /// Prefixes of the log targets on which a client logs its traffic at trace level. Default none.
+    ///
+    /// The client's or the adapter's documentation must mention this logging. The suite does not
+    /// search these records for payloads, or for secrets that a server echoes. It still searches
+    /// them for the secrets that the client sends.
     pub wire_logs: &'static [&'static str],
     /// How many messages the suite leaves unconsumed to detect a sink that trims its destination.
     /// Zero skips that case. Default 1,500.
     pub backlog: usize,
 
     // Sources.
-    /// The lease of a delivery in the suite: the shortest that is safe on a busy machine. Default
-    /// 30 s.
+    /// The lease duration that the suite uses, which should be the shortest that is safe on a busy
+    /// machine. Default 30 s.
     pub lease: Duration,
     /// The longest lease that the source accepts.
     pub max_lease: Option<Duration>,
     /// How long a receive waits for a first message in the suite. Default 1 s.
     pub wait: Duration,
-    /// What a delay is rounded up to; zero where it is not rounded.
+    /// The step to which a retry delay is rounded up, or zero if it is not rounded.
     pub delay_step: Duration,
-    /// The longest delay that is kept to; a longer one is shortened to it.
+    /// The longest supported retry delay. A longer one is shortened to it.
     pub max_delay: Option<Duration>,
-    /// The highest cap of attempts that is accepted, with [`Capability::Redrive`]; every cap
-    /// where there is none.
+    /// The highest `max_attempts` that the source accepts, with [`Capability::Redrive`]. `None`
+    /// means no limit.
     pub max_attempts: Option<u32>,
-    /// How many messages may be leased beyond those that were asked for. Default 0.
+    /// How many more messages than requested may be leased. Default 0.
     pub prefetch: usize,
 }
 
 impl Profile {
-    /// A mode of this plugin's sink that promises nothing but `guarantees`, on a real clock.
+    /// Creates the profile of a mode of this plugin's sink. It declares only `guarantees`, and uses
+    /// a real clock.
     pub fn sink(
         mode: impl Into<String>,
         plugin: &'static SinkPlugin,
@@ -104,8 +106,8 @@ impl Profile {
         }
     }
 
-    /// A mode of a source that promises nothing but that what is not acked comes back, on a real
-    /// clock.
+    /// Creates the profile of a mode of a source. It declares only that unacknowledged messages are
+    /// redelivered, and uses a real clock.
     pub fn source(mode: impl Into<String>) -> Self {
         Self {
             mode: mode.into(),
@@ -143,7 +145,7 @@ impl Profile {
         self
     }
 
-    /// Adds faults that the fixture can play at requests of this operation.
+    /// Adds faults that the fixture can inject into requests of this operation.
     #[must_use]
     pub fn with_faults(
         mut self,
@@ -155,7 +157,7 @@ impl Profile {
         self
     }
 
-    /// Whether it is declared.
+    /// Whether the profile declares this capability.
     #[must_use]
     pub fn has(&self, capability: Capability) -> bool {
         match capability {
@@ -170,13 +172,13 @@ impl Profile {
         }
     }
 
-    /// Whether the fixture plays this fault.
+    /// Whether the fixture can inject this fault.
     #[must_use]
     pub fn plays(&self, operation: Operation, kind: FaultKind) -> bool {
         self.faults.contains(&(operation, kind))
     }
 
-    /// How long to watch before nothing is taken for nothing.
+    /// Returns how long a case waits before it concludes that an event did not happen.
     #[must_use]
     pub fn margin(&self) -> Duration {
         let linger = self.batching.as_ref().map(|batching| batching.linger);
@@ -188,7 +190,7 @@ impl Profile {
         base + linger.unwrap_or_default() * 2
     }
 
-    /// How long to wait for what has to come, counted from what came last.
+    /// Returns how long a case waits for an expected event, counted from the previous one.
     #[must_use]
     pub fn patience(&self) -> Duration {
         match self.clock {
@@ -198,73 +200,73 @@ impl Profile {
     }
 }
 
-/// What a sink or a source can do.
+/// An optional feature of a sink, a source or their fixture.
 ///
-/// Those that follow from other fields of the profile are declared there: `Durable`, `Order`,
+/// Some capabilities are declared by other fields of the profile: `Durable`, `Order`,
 /// `PipelinedOrder`, `Dedup` and `MessageLimit` by [`Profile::guarantees`], `Batching` by
 /// [`Profile::batching`], and `TextBeyondAscii` by [`Profile::carries_text_beyond_ascii`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Capability {
     // Both.
-    /// Of a sink: deliveries of one key keep their order when each is awaited. Of a source:
-    /// messages of one key come in order, one at a time.
+    /// A sink preserves the order of deliveries with the same key if each is awaited. A source
+    /// delivers messages with the same key in order, one at a time.
     Order,
-    /// There is a largest message.
+    /// Messages have a maximum size.
     MessageLimit,
-    /// The broker answers with digests, and what does not fit them is noticed.
+    /// The broker's responses contain digests, and the plugin detects a mismatch.
     Digests,
-    /// The fixture can restart the broker, which keeps what it stored.
+    /// The fixture can restart the broker without losing stored messages.
     Restart,
-    /// The fixture has credentials that this destination refuses.
+    /// The fixture has credentials that the destination rejects.
     Forbidden,
 
     // Sinks.
-    /// Deliveries share requests.
+    /// The sink sends several deliveries per request.
     Batching,
     /// `Ok` means stored.
     Durable,
-    /// Deliveries of one key keep the order of their first poll.
+    /// Deliveries with the same key arrive in the order in which they were first polled.
     PipelinedOrder,
-    /// A request without a reply holds up no other request of the sink.
+    /// A request that gets no response does not block the sink's other requests.
     ParallelRequests,
-    /// Repeats are recognised within a window.
+    /// The destination deduplicates deliveries within a window.
     Dedup,
-    /// Attribute values beyond ASCII are carried.
+    /// The sink sends non-ASCII attribute values.
     TextBeyondAscii,
-    /// The receipt names the stored message.
+    /// The receipt identifies the stored message.
     Receipt,
-    /// Attribute values with control characters are refused before anything is sent.
+    /// The sink rejects attribute values with control characters before it sends anything.
     RefusesControlCharacters,
-    /// The destination can be given a smaller limit than the service's.
+    /// A destination can have a lower size limit than the service.
     DestinationLimit,
-    /// The fixture plays a destination that closes connections which nobody uses.
+    /// The fixture can simulate a destination that closes idle connections.
     IdleClose,
-    /// The sink finds its credentials in a source of the fixture's.
+    /// The sink gets its credentials from a credential source that the fixture controls.
     CredentialSource,
-    /// The fixture knows servers that cannot be reached.
+    /// The fixture provides unreachable servers.
     Unreachable,
-    /// The options hold credentials, and the destination records whose request it was.
+    /// The options contain credentials, and the destination records which ones each request used.
     Credentials,
-    /// The options name a server, by an address that has room for credentials:
+    /// The options contain a server address that can include credentials. See
     /// [`Fixture::with_userinfo`](super::Fixture::with_userinfo).
     ServerAddress,
-    /// The ordering key, or the group for fairness, is seen at the destination.
+    /// The ordering key, or the fairness group, is visible at the destination.
     Key,
-    /// A key has a length and an alphabet, and what does not fit is refused.
+    /// Keys have a maximum length and a restricted alphabet, and invalid keys are rejected.
     BoundedKey,
-    /// The fixture moves the destination's clock.
+    /// The fixture can advance the destination's clock.
     MovableClock,
-    /// The sink bounds what waits in it, and refuses more with `RetryAfter`.
+    /// The sink limits its queue, and rejects excess deliveries with `RetryAfter`.
     Ceilings,
-    /// The sink bounds what waits in it by means of its own, and not by the options that
-    /// [`Capability::Ceilings`] stands for.
+    /// The sink limits its queue by its own mechanism, instead of the options that
+    /// [`Capability::Ceilings`] implies.
     OwnBounds,
     /// Requests are counted by metrics and spans with OpenTelemetry's messaging names.
     Telemetry,
     /// The sink describes its destination.
     Description,
-    /// The fixture knows options that contradict each other.
+    /// The fixture provides conflicting options.
     Conflicts,
 
     // Sources.
@@ -272,33 +274,34 @@ pub enum Capability {
     Compete,
     /// Each group gets every message.
     Groups,
-    /// Names and values beside the body.
+    /// Messages have named attributes in addition to the body.
     Attributes,
     /// The fixture counts the messages that are leased.
     InFlight,
-    /// A message comes back when its lease has ended, while its subscription lives.
+    /// A message is redelivered when its lease expires, even while its subscription is open.
     Lease,
-    /// A lease is extended while the delivery lives.
+    /// The source extends a lease as long as the delivery exists.
     Extension,
-    /// The fixture ends leases behind the source's back.
+    /// The fixture can expire leases without notifying the source.
     Expire,
-    /// A late settlement of a message that another consumer has now is noticed.
+    /// The source detects a late settlement of a message that another consumer now holds.
     NoticesLoss,
-    /// A message of its own comes back without the others.
+    /// One message can be redelivered without the others.
     SingleRetry,
     /// The broker delays a retry.
     Delay,
-    /// A retry is a copy, published by a sink.
+    /// A retry is a copy that a sink publishes.
     Copies,
     /// The broker counts deliveries.
     Count,
-    /// Settlements travel many in one request.
+    /// The source sends several settlements per request.
     BatchedSettlement,
-    /// A settlement is answered by the broker.
+    /// The broker confirms each settlement.
     Confirmed,
-    /// A cap of attempts, and a dead-letter queue for what reaches it.
+    /// The source supports a maximum number of attempts, and a dead-letter queue for messages that
+    /// reach it.
     Redrive,
-    /// A message that is dropped at the cap is a dead letter too.
+    /// A message that is dropped on its last attempt is dead-lettered too.
     DropAtCapIsDead,
 
     // Destinations and servers.
@@ -309,19 +312,19 @@ pub enum Capability {
     OtherServer,
 }
 
-/// What a key is made of.
+/// The parts of a message's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeyParts {
     /// Tenant and source: `acme/github`, and `/github` without a tenant.
     TenantAndSource,
-    /// The tenant alone, so that its messages are told from those of others: `acme`, and no
-    /// key without a tenant.
+    /// Only the tenant, to distinguish its messages from those of other tenants: `acme`, and no key
+    /// without a tenant.
     Tenant,
 }
 
 impl KeyParts {
-    /// The key of a message.
+    /// Returns the key of a message with this tenant and source.
     #[must_use]
     pub fn key(self, tenant: Option<&str>, source: &str) -> Option<String> {
         match self {
@@ -333,22 +336,23 @@ impl KeyParts {
     }
 }
 
-/// How deliveries share requests.
+/// The batching limits of a sink.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Batching {
-    /// How long a batch waits to fill, by the fixture's configuration.
+    /// How long a batch waits to fill, as the fixture configures it.
     pub linger: Duration,
-    /// The most messages of a request.
+    /// The maximum number of messages in a request.
     pub max_entries: usize,
-    /// The most bytes of a request, as the destination counts them; `None`: not bounded.
+    /// The maximum size of a request in bytes, as the destination counts it, or `None` for no
+    /// limit.
     pub max_bytes: Option<usize>,
-    /// The most requests at once.
+    /// The maximum number of requests in flight.
     pub max_inflight: usize,
 }
 
 impl Batching {
-    /// Batches of these bounds, with at most 8 requests at once.
+    /// Creates batching limits with at most 8 requests in flight.
     #[must_use]
     pub const fn new(linger: Duration, max_entries: usize) -> Self {
         Self {
@@ -359,14 +363,14 @@ impl Batching {
         }
     }
 
-    /// Sets the most bytes of a request.
+    /// Sets the maximum size of a request in bytes.
     #[must_use]
     pub const fn with_max_bytes(mut self, bytes: usize) -> Self {
         self.max_bytes = Some(bytes);
         self
     }
 
-    /// Sets the most requests at once.
+    /// Sets the maximum number of requests in flight.
     #[must_use]
     pub const fn with_max_inflight(mut self, requests: usize) -> Self {
         self.max_inflight = requests;
@@ -374,21 +378,20 @@ impl Batching {
     }
 }
 
-/// One error of the broker, and what the plugin has to make of it.
+/// One of the broker's errors, and how the plugin must classify it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ErrorRow {
-    /// The broker's name of it; the fixture plays it as
+    /// The broker's name for the error. The fixture injects it as
     /// [`Fault::Row`](super::Fault::Row).
     pub name: String,
-    /// The class that the request has to fail with. Of `RetryAfter` only the kind
-    /// counts here.
+    /// The class that the request must fail with. For `RetryAfter`, the delay is not compared.
     pub class: ErrorClass,
-    /// Whether the destination may hold the message.
+    /// Whether the destination may have stored the message.
     pub outcome: Outcome,
 }
 
 impl ErrorRow {
-    /// An error of this name.
+    /// Creates a row for the error with this name.
     pub fn new(name: impl Into<String>, class: ErrorClass, outcome: Outcome) -> Self {
         Self {
             name: name.into(),
@@ -400,12 +403,12 @@ impl ErrorRow {
 
 /// The clock of a fixture's tests.
 ///
-/// Closed on purpose: a test's time either passes or is moved.
+/// This enum is exhaustive because a test's clock either runs or is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Clock {
-    /// Everything is in memory: tokio's clock stands still, and jumps when nothing else
-    /// can happen.
+    /// Tokio's clock is paused, and advances when all tasks are idle. For fixtures that are
+    /// entirely in memory.
     Paused,
-    /// Sockets are involved: time passes.
+    /// The clock runs in real time. For fixtures that use sockets.
     Real,
 }

@@ -17,63 +17,71 @@ use tokio::task::JoinHandle;
 use super::script::{Play, ProxyRequest, Script};
 use super::{Fault, FaultScript, Gate};
 
-/// What a [`Wire`] reads frames from.
+/// The reader from which a [`Wire`] reads frames.
 pub type FrameReader = BufReader<OwnedReadHalf>;
 
-/// A protocol, as far as a [`FaultProxy`] has to know it. Each connection has a clone of its own,
-/// which may remember what came by, such as who logged in.
+/// The parts of a protocol that a [`FaultProxy`] needs to know.
 ///
-/// A protocol with one request at a time on a connection needs `read`, `request` and `answer`.
+/// Each connection has its own clone, which may keep state, such as the user that logged in.
+///
+/// A protocol with one request at a time per connection needs only `read`, `request` and `answer`.
 pub trait Wire: Clone + Send + 'static {
-    /// Which frames of a connection wait behind one that is held.
+    /// Which frames of a connection wait behind a held frame.
     const ORDER: FrameOrder = FrameOrder::Free;
 
-    /// Reads the next frame of either side as it is; `None` at the end of the connection.
+    /// Reads the next frame from either side, unchanged. Returns `None` at the end of the
+    /// connection.
     fn read(from: &mut FrameReader) -> impl Future<Output = io::Result<Option<Bytes>>> + Send;
 
-    /// What a frame of the client asks for, if faults are played at it. Every frame comes by here.
+    /// Parses a client frame, and returns its request if faults can be injected into it. It is
+    /// called for every client frame.
     fn request(&mut self, frame: &Bytes) -> Option<ProxyRequest>;
 
-    /// Which request a frame of the server answers, by [`ProxyRequest::key`].
+    /// Returns the [`ProxyRequest::key`] of the request that a server frame responds to.
     fn answered(&mut self, _frame: &Bytes) -> String {
         String::new()
     }
 
-    /// What the proxy says by itself where no fault is played, such as to a login that the server
-    /// does not know. `None`: the frame goes to the server.
+    /// Returns the proxy's own response to a frame without a fault, such as a login that the server
+    /// does not support. With `None`, the frame is forwarded to the server.
     fn own_answer(&mut self, _frame: &Bytes) -> Option<Bytes> {
         None
     }
 
-    /// A frame of the server as clients get it, such as with the proxy's address in the place of
-    /// the server's. Every frame comes by here.
+    /// Rewrites a server frame for the client, for example to replace the server's address with the
+    /// proxy's. It is called for every server frame.
     fn relayed(&mut self, frame: Bytes) -> Bytes {
         frame
     }
 
-    /// What a frame of the server brings to a client that asks ahead: see [`Stage::Reply`](super::Stage::Reply).
+    /// Describes the messages that a server frame carries, for a client that prefetches. See
+    /// [`Stage::Reply`](super::Stage::Reply).
     fn brought(&mut self, _frame: &Bytes) -> Option<ProxyRequest> {
         None
     }
 
-    /// The frame that the client gets because of a fault. `reply` is the server's own, where the
-    /// request was carried out: [`Fault::Garbage`] and the like put something in its place.
+    /// Builds the frame that the client receives because of a fault.
+    ///
+    /// `reply` is the server's own response, if the request was executed. Faults such as
+    /// [`Fault::Garbage`] replace it.
     fn answer(&mut self, fault: &Fault, request: &Bytes, reply: Option<&Bytes>) -> Bytes;
 }
 
-/// Which frames of a connection wait behind one that is held.
+/// Which frames of a connection wait behind a held frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FrameOrder {
-    /// None: others overtake it.
+    /// No frames wait. Later ones overtake the held frame.
     Free,
-    /// Requests behind a request.
+    /// Requests wait behind a held request.
     Requests,
-    /// Requests behind a request, replies behind a reply, and everything behind silence.
+    /// Requests wait behind a held request, and responses behind a held response. A silence blocks
+    /// all later requests.
     Both,
 }
 
-/// A port that leads to a server, until it is dropped. It goes on while the runtime of a case stands
-/// still.
+/// A proxy that injects faults between a plugin and its server, until it is dropped.
+///
+/// It has its own runtime, so it keeps running while a case's runtime is blocked.
 pub struct FaultProxy {
     address: SocketAddr,
     script: Arc<Script>,
@@ -89,11 +97,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl FaultProxy {
-    /// Opens a port of this machine that leads to `server`, such as `127.0.0.1:4222`.
+    /// Starts a proxy on a local port that forwards to `server`, such as `127.0.0.1:4222`.
     ///
     /// # Errors
     ///
-    /// If there is no free port, or no thread to run on.
+    /// Fails if no port is free, or if the proxy's runtime cannot be started.
     pub fn start(server: impl Into<String>, wire: impl Wire) -> io::Result<Self> {
         let server = server.into();
         let runtime = Builder::new_multi_thread()
@@ -124,13 +132,13 @@ impl FaultProxy {
         })
     }
 
-    /// `host:port`, for the plugin's options.
+    /// Returns the proxy's address as `host:port`, for the plugin's options.
     #[must_use]
     pub fn address(&self) -> String {
         self.address.to_string()
     }
 
-    /// Ends every connection, and returns when they have ended: for
+    /// Closes every connection, and waits until all are closed. Use it for
     /// [`Fixture::close_idle`](super::Fixture::close_idle).
     pub async fn cut(&self) {
         let connections = std::mem::take(&mut *lock(&self.connections));
@@ -141,13 +149,13 @@ impl FaultProxy {
         }
     }
 
-    /// What plays the faults, for [`Fixture::faults`](super::Fixture::faults).
+    /// Returns the fault injector, for [`Fixture::faults`](super::Fixture::faults).
     #[must_use]
     pub fn script(&self) -> &dyn FaultScript {
         &*self.script
     }
 
-    /// Whose request was the first to carry this envelope: for
+    /// Returns the name of the credentials of the first request that carried this envelope, for
     /// [`StoredMessage::sent_by`](super::StoredMessage::sent_by).
     #[must_use]
     pub fn sender(&self, envelope_id: &str) -> Option<String> {

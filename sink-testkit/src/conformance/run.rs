@@ -18,10 +18,11 @@ use super::fixture::Adapter;
 use super::profile::{Clock, Profile};
 use super::progress::Progress;
 
-/// Plays a case in a mode of an adapter, on a runtime and a thread of its own.
+/// Runs a case in one mode of an adapter, on its own runtime and thread.
 ///
-/// A case that hangs fails with the step at which it did: after a minute of real time on a
-/// paused clock, after a minute and a half on a real one, and its thread is left behind.
+/// A case that hangs fails with the step at which it hung. It fails after at most 60 s of real time
+/// on a paused clock, or 90 s on a real clock. If it is still running then, its thread is
+/// abandoned.
 pub fn run_case(adapter: &Arc<dyn Adapter>, profile: &Profile, case: &Case, seed: u64) -> Checked {
     // A paused clock or a thread that blocks does not end the time on the case's own clock.
     let limit = match profile.clock {

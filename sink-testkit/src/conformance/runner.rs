@@ -25,7 +25,9 @@ pub(super) struct Play {
     pub(super) run: Box<dyn Fn(u64) -> Checked + Send>,
 }
 
-/// The main function of a conformance test: `harness = false` in `Cargo.toml`, and
+/// Runs the conformance suite as the main function of a test target.
+///
+/// Set `harness = false` for the target in `Cargo.toml`, and call it like this:
 ///
 /// ```no_run
 /// use sink_testkit::reference::ReferenceAdapter;
@@ -43,10 +45,10 @@ pub(super) struct Play {
 /// The run stops early if a simple delivery cannot be read back. It ends with a list of the
 /// reasons why rules were not proved in any mode.
 ///
-/// | Variable | |
+/// | Variable | Effect |
 /// |---|---|
-/// | `CONFORMANCE_SEED` | the seed of random numbers; every failure prints its own |
-/// | `REQUIRE_LIVE=1`, `<ADAPTER>_REQUIRE_LIVE=1` | an adapter that cannot run fails; without it the run says so and succeeds |
+/// | `CONFORMANCE_SEED` | Sets the random seed. Every failure prints the seed that it used. |
+/// | `REQUIRE_LIVE=1`, `<ADAPTER>_REQUIRE_LIVE=1` | Fails the run if the adapter is unavailable. Otherwise the run prints the reason and succeeds. |
 pub fn main(adapter: impl Adapter, minimum: usize) -> ExitCode {
     let adapter: Arc<dyn Adapter> = Arc::new(adapter);
     let arguments = Arguments::from_args();

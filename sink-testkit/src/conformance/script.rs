@@ -10,42 +10,46 @@ use super::{
     Destination, EntryFault, Fault, FaultScript, Gate, Operation, Rule, SeenRequest, StoredMessage,
 };
 
-/// When faults are played at a request.
+/// The point in a request at which faults are injected, which determines the faults that apply.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Stage {
-    /// When it is made.
+    /// All faults are injected when the request is made.
     #[default]
     Request,
-    /// All but errors when it is made. For a client that always has a request under way.
+    /// All faults except error responses are injected when the request is made. For a client that
+    /// always has a request in flight.
     Ahead,
-    /// Errors, in the place of what its reply brings.
+    /// Only error responses are injected, in place of the messages that the response carries.
     Reply,
-    /// It only leads to requests, such as joining a group: a silence that lasts.
+    /// The request only prepares for later ones, for example by joining a group. Only a silence
+    /// that lasts until the rules are cleared is injected.
     Before,
 }
 
-/// A request at which faults are played.
+/// A request into which faults can be injected.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ProxyRequest {
-    /// The name of the destination it is for.
+    /// The name of the request's destination.
     pub destination: String,
-    /// What it is for. Default: a sink stores messages.
+    /// The request's operation. Default: `Send`.
     pub operation: Operation,
-    /// By what its reply is known. Empty where a connection has one request at a time.
+    /// The key that matches the response to the request. Empty if a connection has one request at a
+    /// time.
     pub key: String,
-    /// By what it is known when the client sends it again by itself: then the fault that it met is
-    /// played again, until the rules are cleared. Empty where clients do not.
+    /// Identifies the request if the client resends it automatically. A resent request gets the
+    /// same fault again, until the rules are cleared. Empty if the client does not resend.
     pub identity: String,
-    /// When faults are played at it.
+    /// The point at which faults are injected.
     pub stage: Stage,
-    /// What it holds. Of a source's request, the ids of the envelopes that it settles or extends.
+    /// The request's contents. For a source, these are the ids of the envelopes that it settles or
+    /// whose leases it extends.
     pub seen: SeenRequest,
 }
 
 impl ProxyRequest {
-    /// A sink's request that carries one message with this body.
+    /// Creates a sink's request that carries one message with this body.
     #[must_use]
     pub fn with_message(destination: impl Into<String>, body: impl Into<Bytes>) -> Self {
         let body = body.into();
@@ -60,7 +64,7 @@ impl ProxyRequest {
         }
     }
 
-    /// A source's request about the messages of these envelopes, or a receive.
+    /// Creates a source's request: a receive, or an operation on the messages of these envelopes.
     #[must_use]
     pub fn of_source(
         destination: impl Into<String>,

@@ -7,48 +7,48 @@ use bytes::Bytes;
 use dispatch_api::message::{EnvelopeId, Message};
 use dispatch_api::{DeliveryContext, Envelope};
 
-/// A destination of a fixture: a queue, a subject, a topic.
+/// A fixture's destination, such as a queue, a subject or a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Destination {
     name: String,
 }
 
 impl Destination {
-    /// The destination of this name.
+    /// Creates a handle for the destination with this name.
     pub fn new(name: impl Into<String>) -> Self {
         Self { name: name.into() }
     }
 
-    /// Its name at the server.
+    /// Returns the destination's name at the server.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 }
 
-/// One message as the destination holds it.
+/// A message as the destination stores it.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredMessage {
     /// The body.
     pub body: Bytes,
-    /// Its metadata, in the destination's order: what the sink set beside the message,
-    /// without what the destination's protocol adds.
+    /// The metadata that the sink set, in the destination's order. It excludes metadata that the
+    /// destination's protocol adds.
     pub attributes: Vec<(String, Bytes)>,
-    /// What it is ordered or grouped by.
+    /// The key by which the message is ordered or grouped.
     pub key: Option<String>,
-    /// What a repeat is recognised by.
+    /// The deduplication id.
     pub dedup_id: Option<String>,
-    /// The destination's id of it, as a receipt names it.
+    /// The id that the destination assigned, as it appears in a receipt.
     pub provider_id: Option<String>,
-    /// Its place in the destination's order, as a receipt names it.
+    /// The position in the destination's order, as it appears in a receipt.
     pub sequence: Option<String>,
-    /// Whose credentials sent it.
+    /// The name of the credentials that sent the message.
     pub sent_by: Option<String>,
 }
 
 impl StoredMessage {
-    /// A message of this body and nothing else.
+    /// Creates a message that has only a body.
     pub fn new(body: impl Into<Bytes>) -> Self {
         Self {
             body: body.into(),
@@ -61,21 +61,21 @@ impl StoredMessage {
         }
     }
 
-    /// With this key.
+    /// Sets the key.
     #[must_use]
     pub fn with_key(mut self, key: impl Into<String>) -> Self {
         self.key = Some(key.into());
         self
     }
 
-    /// With an attribute more.
+    /// Adds an attribute.
     #[must_use]
     pub fn with_attribute(mut self, name: &str, value: impl Into<Bytes>) -> Self {
         self.attributes.push((name.to_owned(), value.into()));
         self
     }
 
-    /// A hook whose own body was stored, with the id that came beside it: see
+    /// Creates a message for a hook whose own body was stored, with the id that accompanied it. See
     /// [`Profile::carries_own_bodies`](super::Profile::carries_own_bodies).
     #[must_use]
     pub fn of_hook(id: EnvelopeId, body: impl Into<Bytes>) -> Self {
@@ -83,12 +83,13 @@ impl StoredMessage {
         Self::new(Message::for_delivery(&envelope, &ctx, NonZeroUsize::MAX).encode())
     }
 
-    /// The body as a message of the wire format.
+    /// Decodes the body as a message in the wire format.
     pub fn message(&self) -> Result<Message<'_>, String> {
         Message::decode(&self.body).map_err(|error| error.to_string())
     }
 
-    /// The id of the envelope that it carries; empty where the body is no message.
+    /// Returns the id of the envelope in the message, or an empty string if the body cannot be
+    /// decoded.
     #[must_use]
     pub fn envelope_id(&self) -> String {
         self.message()

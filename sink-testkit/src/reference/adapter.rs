@@ -49,20 +49,20 @@ const OF_SINK: [&str; 8] = [
 /// order, and `log` commits in order and retries by copy.
 const OF_SOURCE: [&str; 3] = [ORDERED, PLAIN, LOG];
 
-/// The reference adapter, honest or broken in one way.
+/// The adapter for the reference plugin, either correct or with one defect.
 #[derive(Debug, Default)]
 pub struct ReferenceAdapter {
     seam: Option<Seam>,
 }
 
 impl ReferenceAdapter {
-    /// The honest one.
+    /// Creates the adapter for the correct plugin.
     #[must_use]
     pub const fn honest() -> Self {
         Self { seam: None }
     }
 
-    /// One that is broken in this way.
+    /// Creates the adapter for the plugin with this mutant's defect.
     #[must_use]
     pub const fn broken(mutant: &Mutant) -> Self {
         Self {

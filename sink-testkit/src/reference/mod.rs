@@ -1,8 +1,8 @@
-//! An honest plugin in memory, and ways to break it.
+//! A correct in-memory plugin, and deliberately broken variants of it.
 //!
-//! The broker takes and hands out messages like a queue's service or a log; the reference sink
-//! and source on it pass every case that their profiles claim, also in modes that promise little.
-//! [`mutants`] break them one rule at a time, to prove that a case notices.
+//! The broker stores and delivers messages like a queue service or a log. The reference sink and
+//! source pass every case that their profiles declare, including in modes with few guarantees. Each
+//! of the [`mutants`] breaks one rule, to prove that a case detects the violation.
 
 mod adapter;
 mod broker;

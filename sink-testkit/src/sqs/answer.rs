@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 /// `x-amzn-query-error` carries.
 macro_rules! error_codes {
     ($($(#[$doc:meta])* $code:ident $status:literal $type_name:literal $older:literal)*) => {
-        /// An error code of the service.
+        /// An SQS error code. The description of each variant ends with its HTTP status.
         #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
         #[non_exhaustive]
         pub enum ErrorCode {
@@ -29,25 +29,25 @@ macro_rules! error_codes {
 }
 
 error_codes! {
-    /// No credentials, or a policy that refuses: 403.
+    /// Credentials are missing, or a policy denies the request: 403.
     AccessDenied 403 "com.amazon.coral.service#AccessDeniedException" "AccessDenied"
     /// Two entries of a batch share an `Id`: 400.
     BatchEntryIdsNotDistinct 400 "com.amazonaws.sqs#BatchEntryIdsNotDistinct"
         "AWS.SimpleQueueService.BatchEntryIdsNotDistinct"
-    /// The entries of a batch are too large together: 400.
+    /// The total size of a batch's entries is too large: 400.
     BatchRequestTooLong 400 "com.amazonaws.sqs#BatchRequestTooLong"
         "AWS.SimpleQueueService.BatchRequestTooLong"
     /// A batch without entries: 400.
     EmptyBatchRequest 400 "com.amazonaws.sqs#EmptyBatchRequest"
         "AWS.SimpleQueueService.EmptyBatchRequest"
-    /// A session token past its end: 403.
+    /// The session token has expired: 403.
     ExpiredToken 403 "com.amazon.coral.service#ExpiredTokenException" "ExpiredToken"
-    /// An `authorization` header that cannot be read: 400.
+    /// The `authorization` header is malformed: 400.
     IncompleteSignature 400 "com.amazon.coral.service#IncompleteSignatureException"
         "IncompleteSignature"
-    /// The service's own fault: 500.
+    /// An internal error in the service: 500.
     InternalFailure 500 "com.amazon.coral.service#InternalFailure" "InternalFailure"
-    /// A queue URL that is not of this endpoint: 404.
+    /// The queue URL does not belong to this endpoint: 404.
     InvalidAddress 404 "com.amazonaws.sqs#InvalidAddress" "InvalidAddress"
     /// An attribute that does not exist or cannot be set: 400.
     InvalidAttributeName 400 "com.amazonaws.sqs#InvalidAttributeName" "InvalidAttributeName"
@@ -58,23 +58,23 @@ error_codes! {
         "AWS.SimpleQueueService.InvalidBatchEntryId"
     /// The old name for a bad receipt handle: 400.
     InvalidIdFormat 400 "com.amazonaws.sqs#InvalidIdFormat" "InvalidIdFormat"
-    /// A character in a body that the service does not take: 400.
+    /// The body contains a character that SQS does not allow: 400.
     InvalidMessageContents 400 "com.amazonaws.sqs#InvalidMessageContents" "InvalidMessageContents"
     /// A parameter out of its range or not allowed here: 400.
     InvalidParameterValue 400 "com.amazon.coral.service#InvalidParameterValueException"
         "InvalidParameterValue"
     /// A request that is not secure enough: 403.
     InvalidSecurity 403 "com.amazonaws.sqs#InvalidSecurity" "InvalidSecurity"
-    /// A signature that does not match, or too old, or too young: 403.
+    /// The signature does not match, has expired or is dated in the future: 403.
     InvalidSignature 403 "com.amazon.coral.service#InvalidSignatureException"
         "SignatureDoesNotMatch"
     /// The caller may not use the queue's key: 400.
     KmsAccessDenied 400 "com.amazonaws.sqs#KmsAccessDenied" "KMS.AccessDeniedException"
     /// The queue's key is disabled: 400.
     KmsDisabled 400 "com.amazonaws.sqs#KmsDisabled" "KMS.DisabledException"
-    /// The queue's key is not made for this: 400.
+    /// The queue's key does not support this usage: 400.
     KmsInvalidKeyUsage 400 "com.amazonaws.sqs#KmsInvalidKeyUsage" "KMS.InvalidKeyUsageException"
-    /// The queue's key is in a state that does not allow it: 400.
+    /// The state of the queue's key does not allow the request: 400.
     KmsInvalidState 400 "com.amazonaws.sqs#KmsInvalidState" "KMS.InvalidStateException"
     /// The queue's key does not exist: 400.
     KmsNotFound 400 "com.amazonaws.sqs#KmsNotFound" "KMS.NotFoundException"
@@ -101,12 +101,12 @@ error_codes! {
         "AWS.SimpleQueueService.NonExistentQueue"
     /// A queue of this name exists with other attributes: 400.
     QueueNameExists 400 "com.amazonaws.sqs#QueueNameExists" "QueueAlreadyExists"
-    /// A receipt handle that this queue never gave: 404.
+    /// The receipt handle was not issued by this queue: 404.
     ReceiptHandleIsInvalid 404 "com.amazonaws.sqs#ReceiptHandleIsInvalid" "ReceiptHandleIsInvalid"
-    /// The request body is larger than the service reads: 413.
+    /// The request body exceeds the service's limit: 413.
     RequestEntityTooLarge 413 "com.amazon.coral.service#RequestEntityTooLargeException"
         "RequestEntityTooLarge"
-    /// Too many requests, in the service's own name for it: 403.
+    /// Too many requests, as SQS itself reports it: 403.
     RequestThrottled 403 "com.amazonaws.sqs#RequestThrottled" "RequestThrottled"
     /// The source of a message move does not exist: 404.
     ResourceNotFound 404 "com.amazonaws.sqs#ResourceNotFoundException" "ResourceNotFoundException"
@@ -114,22 +114,22 @@ error_codes! {
     Serialization 400 "com.amazon.coral.service#SerializationException" "MalformedInput"
     /// The service is not available: 503.
     ServiceUnavailable 503 "com.amazon.coral.service#ServiceUnavailable" "ServiceUnavailable"
-    /// Too many requests, in the framework's name for it: 400.
+    /// Too many requests, as the AWS service framework reports it: 400.
     Throttling 400 "com.amazon.coral.availability#ThrottlingException" "ThrottlingException"
     /// More than ten entries in a batch: 400.
     TooManyEntriesInBatchRequest 400 "com.amazonaws.sqs#TooManyEntriesInBatchRequest"
         "AWS.SimpleQueueService.TooManyEntriesInBatchRequest"
     /// An unknown operation: 400.
     UnknownOperation 400 "com.amazon.coral.service#UnknownOperationException" "InvalidAction"
-    /// An access key or a session token that nobody knows: 403.
+    /// The access key or session token is unknown: 403.
     UnrecognizedClient 403 "com.amazon.coral.service#UnrecognizedClientException"
         "InvalidClientTokenId"
-    /// Something that the service's model names but the service does not do: 400.
+    /// The service's model defines the action, but the service does not support it: 400.
     UnsupportedOperation 400 "com.amazonaws.sqs#UnsupportedOperation"
         "AWS.SimpleQueueService.UnsupportedOperation"
 }
 
-/// A refusal by the service, as an answer carries it.
+/// An error response from the service.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub struct ServiceError {
     code: ErrorCode,
@@ -150,7 +150,7 @@ impl ServiceError {
         self.code
     }
 
-    /// The text for people. It is no contract, here or at the service.
+    /// The human-readable message. Its wording is not stable, either here or in SQS.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message
@@ -207,7 +207,7 @@ pub(crate) fn failed_entry(code: &str, sender_fault: bool, message: &str) -> Map
     ])
 }
 
-/// An HTTP answer to play in place of the service's own.
+/// An HTTP response that a fault sends instead of the service's own.
 #[derive(Clone, Debug)]
 pub struct Answer {
     pub(crate) status: StatusCode,
@@ -221,7 +221,7 @@ pub struct Answer {
 pub(crate) const SCRIPTED: &str = "scripted by a test";
 
 impl Answer {
-    /// An answer without body.
+    /// Creates a response without a body.
     #[must_use]
     pub fn new(status: StatusCode) -> Self {
         Self {
@@ -232,26 +232,26 @@ impl Answer {
         }
     }
 
-    /// An answer of the service, with a JSON body and a request id.
+    /// Creates a service response with a JSON body and a request id.
     #[must_use]
     pub fn json(status: StatusCode, body: &Value) -> Self {
         Self::of_service(status).with_body(body.to_string())
     }
 
-    /// An error as the service sends it.
+    /// Creates an error response in the format of SQS.
     #[must_use]
     pub fn error(code: ErrorCode) -> Self {
         Self::from(&ServiceError::new(code, SCRIPTED))
     }
 
-    /// An error with any text in `__type`: codes that [`ErrorCode`] does not list, and the spellings of
-    /// emulators.
+    /// Creates an error response with any text in `__type`. Use it for codes that [`ErrorCode`]
+    /// does not list, and for the spellings that emulators use.
     #[must_use]
     pub fn error_named(name: &str, status: StatusCode) -> Self {
         Self::json(status, &json!({ "__type": name, "message": SCRIPTED }))
     }
 
-    /// A page for people, as a proxy between sends it.
+    /// Creates an HTML error page, such as a proxy sends.
     #[must_use]
     pub fn html(status: StatusCode) -> Self {
         Self::new(status)
@@ -281,7 +281,7 @@ impl Answer {
     }
 }
 
-/// What an operation returned. Null is an answer of zero bytes.
+/// Converts an operation's output to a response. Null becomes an empty body.
 impl From<&Value> for Answer {
     fn from(output: &Value) -> Self {
         match output {

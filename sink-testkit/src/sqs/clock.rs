@@ -6,11 +6,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The wall clock that a server lives by.
+/// The wall clock of a server.
 ///
-/// Everything the server decides by time uses it: visibility timeouts, delays, retention, deduplication, the
-/// age of a signature, the `Date` header. It runs on with tokio's time, so a paused tokio clock stops it, and
-/// a test moves it by hand. A receive that is waiting wakes when the clock is moved.
+/// The server uses it for all time-dependent behavior: visibility timeouts, delays, retention,
+/// deduplication, signature age and the `Date` header. It advances with Tokio's clock, so pausing
+/// that clock stops it. A test can also move it explicitly, which wakes any waiting receive.
 ///
 /// Clones share one clock, so two servers can be given the same one.
 #[derive(Clone)]
@@ -30,7 +30,7 @@ impl Anchor {
 }
 
 impl Clock {
-    /// A clock that starts at the machine's time.
+    /// Creates a clock that starts at the system time.
     #[must_use]
     pub fn system() -> Self {
         #[expect(
@@ -41,7 +41,7 @@ impl Clock {
         Self::starting_at(now)
     }
 
-    /// A clock that starts at `start`.
+    /// Creates a clock that starts at `start`.
     #[must_use]
     pub fn starting_at(start: SystemTime) -> Self {
         Self(watch::Sender::new(Anchor {
@@ -50,7 +50,7 @@ impl Clock {
         }))
     }
 
-    /// The time it is on this clock.
+    /// Returns the current time on this clock.
     #[must_use]
     pub fn now(&self) -> SystemTime {
         self.timestamp().to_system()
@@ -62,7 +62,7 @@ impl Clock {
             .send_modify(|anchor| anchor.wall = anchor.wall.plus(by));
     }
 
-    /// Sets the clock, backwards too. A time before 1970 counts as 1970.
+    /// Sets the clock, which may move it backward. A time before 1970 counts as 1970.
     pub fn set(&self, to: SystemTime) {
         self.0.send_replace(Anchor {
             wall: Timestamp::from_system(to),

@@ -10,11 +10,11 @@ use tokio::sync::watch;
 use super::answer::{Answer, SCRIPTED, failed_entry};
 use super::record::Operation;
 
-/// Something that goes wrong with one request, the next one unless said otherwise.
+/// A fault that the server injects into a request, by default only into the next one.
 ///
-/// A fault that takes the answer away says whether the operation was carried out first: it was not, unless
-/// [`after_storing`](Self::after_storing) is called. Faults that change a good answer are always of an
-/// operation that was carried out.
+/// If a fault replaces or suppresses the response, the operation is not executed unless
+/// [`after_storing`](Self::after_storing) is called. If a fault modifies a successful response, the
+/// operation is always executed.
 #[derive(Clone)]
 #[must_use = "a fault does nothing until it is given to a server"]
 pub struct Fault {
@@ -55,86 +55,87 @@ pub(crate) enum Delivery {
     Silence,
 }
 
-/// What becomes of an entry of a batch.
+/// A fault that affects one entry of a batch.
 #[derive(Clone, Debug)]
 pub enum EntryFault {
-    /// Carried out; the function changes its result.
+    /// The entry is executed, and the function modifies its result.
     Changed(fn(&mut Map<String, Value>)),
-    /// Not carried out, and listed as failed with this code, such as `InternalError`, and `SenderFault`.
+    /// The entry is not executed, and is listed as failed with this code, such as `InternalError`,
+    /// and this `SenderFault` value.
     Failed(String, bool),
-    /// Carried out, and listed both as successful and as failed.
+    /// The entry is executed, and listed as both successful and failed.
     InBothLists,
-    /// Not carried out, and in neither list.
+    /// The entry is not executed, and is in neither list.
     Missing,
-    /// Carried out, and in neither list.
+    /// The entry is executed, but is in neither list.
     MissingAfterStoring,
-    /// Carried out, and listed twice.
+    /// The entry is executed, and listed twice.
     Repeated,
 }
 
 impl Fault {
-    /// Another answer.
+    /// Replaces the response.
     pub const fn answer(answer: Answer) -> Self {
         Self::new(Delivery::Replaced(answer), false)
     }
 
-    /// The connection is reset, and no answer comes.
+    /// Resets the connection without a response.
     pub const fn reset() -> Self {
         Self::new(Delivery::Reset, false)
     }
 
-    /// No answer ever comes, and the connection stays open.
+    /// Never responds, and leaves the connection open.
     pub const fn silence() -> Self {
         Self::new(Delivery::Silence, false)
     }
 
-    /// The operation is carried out, and the connection closed after half of its answer.
+    /// Executes the operation, and closes the connection after half of the response.
     pub const fn truncated() -> Self {
         Self::new(Delivery::Cut, true)
     }
 
-    /// The operation is carried out and answered, and then the connection is closed without notice.
+    /// Executes the operation, responds, and then closes the connection without notice.
     pub const fn close_after_answer() -> Self {
         Self::new(Delivery::CloseAfter, true)
     }
 
-    /// The operation is carried out late.
+    /// Executes the operation after a delay.
     pub fn delay_before_storing(delay: Duration) -> Self {
         let mut fault = Self::normal();
         fault.before = Some(Pause::For(delay));
         fault
     }
 
-    /// The operation is carried out at once and answered late.
+    /// Executes the operation immediately, and responds after a delay.
     pub fn delay_after_storing(delay: Duration) -> Self {
         let mut fault = Self::normal();
         fault.after = Some(Pause::For(delay));
         fault
     }
 
-    /// The operation waits at the gate of a [`Hold`] before it is carried out.
+    /// Waits at the gate of a [`Hold`] before executing the operation.
     pub fn wait_before_storing(gate: Arc<Gate>) -> Self {
         let mut fault = Self::normal();
         fault.before = Some(Pause::Until(gate));
         fault
     }
 
-    /// The operation is carried out, and its answer waits at the gate of a [`Hold`].
+    /// Executes the operation, and waits at the gate of a [`Hold`] before responding.
     pub fn wait_after_storing(gate: Arc<Gate>) -> Self {
         let mut fault = Self::normal();
         fault.after = Some(Pause::Until(gate));
         fault
     }
 
-    /// The JSON of a good answer is changed.
+    /// Modifies the JSON of a successful response.
     pub fn changed(change: impl Fn(&mut Map<String, Value>) + Send + Sync + 'static) -> Self {
         let mut fault = Self::normal();
         fault.change = Some(Arc::new(change));
         fault
     }
 
-    /// Each result in a good answer is changed: that of a single send, those of the successful entries of a
-    /// batch, the messages of a receive.
+    /// Modifies each result in a successful response: the result of a single send, the successful
+    /// entries of a batch, or the messages of a receive.
     pub fn results(change: impl Fn(&mut Map<String, Value>) + Send + Sync + 'static) -> Self {
         Self::changed(move |answer| {
             if answer.contains_key("MessageId") {
@@ -146,14 +147,15 @@ impl Fault {
         })
     }
 
-    /// The answer is a good one of more than so many bytes, in a member that no client knows.
+    /// Pads a successful response to more than `bytes` bytes, with a member that clients do not
+    /// know.
     pub fn padded(bytes: usize) -> Self {
         Self::changed(move |answer| {
             answer.insert("Padding".to_owned(), "x".repeat(bytes).into());
         })
     }
 
-    /// The answer to a batch also lists an id as successful that was not in the request.
+    /// Adds a successful entry to a batch response, with an id that was not in the request.
     pub fn foreign_entry(id: impl Into<String>) -> Self {
         let id = id.into();
         Self::changed(move |answer| {
@@ -165,8 +167,10 @@ impl Fault {
         })
     }
 
-    /// Something becomes of entries of a batch, by their place in the request, from 0, and the body of their
-    /// message. The fault waits for a request with such an entry.
+    /// Injects faults into individual entries of a batch.
+    ///
+    /// `fault_of` receives each entry's zero-based position and its message body. The fault applies
+    /// only to a request in which `fault_of` selects an entry.
     pub fn entries(
         fault_of: impl Fn(usize, &str) -> Option<EntryFault> + Send + Sync + 'static,
     ) -> Self {
@@ -175,31 +179,31 @@ impl Fault {
         fault
     }
 
-    /// Lets the operation be carried out before the fault takes its answer away.
+    /// Executes the operation before the fault replaces or suppresses its response.
     pub const fn after_storing(mut self) -> Self {
         self.stores = true;
         self
     }
 
-    /// Is for requests only of which this is true, as JSON.
+    /// Applies the fault only to requests whose JSON body satisfies `condition`.
     pub fn when(mut self, condition: impl Fn(&Value) -> bool + Send + Sync + 'static) -> Self {
         self.condition = Some(Arc::new(condition));
         self
     }
 
-    /// Lets `count` of its requests pass first.
+    /// Lets `count` matching requests pass first.
     pub const fn after(mut self, count: u64) -> Self {
         self.passing = count;
         self
     }
 
-    /// Is for `count` requests.
+    /// Applies the fault to `count` requests.
     pub const fn times(mut self, count: u64) -> Self {
         self.left = Some(count);
         self
     }
 
-    /// Is for every request, until the server's faults are cleared.
+    /// Applies the fault to every matching request, until the server's faults are cleared.
     pub const fn always(mut self) -> Self {
         self.left = None;
         self
@@ -256,7 +260,8 @@ impl fmt::Debug for Fault {
 }
 
 impl EntryFault {
-    /// Not carried out, and listed as failed: [`Failed`](Self::Failed).
+    /// Creates a [`Failed`](Self::Failed) fault: the entry is not executed, and is listed as
+    /// failed.
     pub fn failed(code: impl Into<String>, sender_fault: bool) -> Self {
         Self::Failed(code.into(), sender_fault)
     }
@@ -299,7 +304,8 @@ impl EntryFault {
 /// A digest that nothing has.
 const NO_DIGEST: &str = "00000000000000000000000000000000";
 
-/// Gives a result the digest of another body, for [`Fault::results`] and [`EntryFault::Changed`].
+/// Replaces a result's body digest with a wrong one. Use it with [`Fault::results`] or
+/// [`EntryFault::Changed`].
 pub fn wrong_body_digest(result: &mut Map<String, Value>) {
     for name in ["MD5OfMessageBody", "MD5OfBody"] {
         if let Some(digest) = result.get_mut(name) {
@@ -308,7 +314,7 @@ pub fn wrong_body_digest(result: &mut Map<String, Value>) {
     }
 }
 
-/// Gives a result the digest of other message attributes, even where it has none.
+/// Sets a wrong digest of the message attributes in a result, even if it had none.
 pub fn wrong_attributes_digest(result: &mut Map<String, Value>) {
     result.insert("MD5OfMessageAttributes".to_owned(), NO_DIGEST.into());
 }
@@ -330,15 +336,15 @@ fn list_of<'a>(answer: &'a mut Map<String, Value>, name: &str) -> &'a mut Vec<Va
     list.as_array_mut().expect("the lists of answers are lists")
 }
 
-/// A gate that requests wait at, to be built into a [`Fault`].
+/// Controls a gate at which a [`Fault`] makes requests wait.
 ///
-/// Releasing it, or dropping it, lets all through, those that arrive later too.
+/// Releasing or dropping the hold lets all requests through, including those that arrive later.
 #[derive(Debug, Default)]
 pub struct Hold {
     gate: Arc<Gate>,
 }
 
-/// What requests wait at: the [`Hold`]'s side of a fault.
+/// The gate of a [`Hold`], at which a fault makes requests wait.
 #[derive(Debug, Default)]
 pub struct Gate {
     arrivals: watch::Sender<usize>,
@@ -346,30 +352,30 @@ pub struct Gate {
 }
 
 impl Hold {
-    /// A closed gate.
+    /// Creates a hold whose gate is closed.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Returns once a request waits, or waited, at the gate.
+    /// Waits until a request has arrived at the gate.
     pub async fn arrived(&self) {
         self.arrivals(1).await;
     }
 
-    /// Returns once this many requests have come to the gate.
+    /// Waits until `count` requests have arrived at the gate.
     pub async fn arrivals(&self, count: usize) {
         let mut arrivals = self.gate.arrivals.subscribe();
         // The sender lives in the gate that is borrowed here, so the wait cannot fail.
         let _ = arrivals.wait_for(|arrived| *arrived >= count).await;
     }
 
-    /// Opens the gate for good.
+    /// Opens the gate permanently.
     pub fn release(&self) {
         self.gate.is_open.send_replace(true);
     }
 
-    /// What a fault lets requests wait at.
+    /// Returns the gate, for use in a fault.
     #[must_use]
     pub fn gate(&self) -> Arc<Gate> {
         Arc::clone(&self.gate)
@@ -383,7 +389,7 @@ impl Drop for Hold {
 }
 
 impl Gate {
-    /// Arrives, and returns once the gate is open.
+    /// Records an arrival, and waits until the gate is open.
     pub async fn pass(&self) {
         self.arrivals.send_modify(|count| *count += 1);
         let mut is_open = self.is_open.subscribe();

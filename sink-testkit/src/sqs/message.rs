@@ -91,29 +91,30 @@ impl StoredMessage {
     }
 }
 
-/// A stored message, read past the protocol: looking changes nothing.
+/// A snapshot of a stored message, read directly from the server without changing it.
 #[derive(Clone, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct PeekedMessage {
-    /// The id that the send answered with.
+    /// The id that the send returned.
     pub message_id: String,
     /// The text as it was sent.
     pub body: String,
-    /// The message attributes as they are kept; numbers are trimmed.
+    /// The message attributes as they are stored. Numbers are trimmed.
     pub attributes: BTreeMap<String, AttributeValue>,
-    /// The system attributes that a receive would show now, all of them.
+    /// All system attributes that a receive would return now.
     pub system_attributes: BTreeMap<String, String>,
     /// The message group id.
     pub group_id: Option<String>,
-    /// The deduplication id, given or made from the content.
+    /// The deduplication id, either supplied or derived from the content.
     pub deduplication_id: Option<String>,
     /// The sequence number, 20 digits; FIFO queues only.
     pub sequence_number: Option<String>,
-    /// How often it was received, in this queue and in those it came from.
+    /// The number of times that the message was received, including in the queues that it came
+    /// from.
     pub receive_count: u32,
-    /// Whether a receive could take it.
+    /// Whether the message can be received.
     pub visibility: Visibility,
-    /// When it becomes visible, or became so.
+    /// When the message becomes or became visible.
     pub visible_at: SystemTime,
     /// When it was sent.
     pub sent_at: SystemTime,
@@ -123,10 +124,10 @@ pub struct PeekedMessage {
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum Visibility {
-    /// Sent with a delay that has not passed.
+    /// The message was sent with a delay that has not elapsed.
     Delayed,
-    /// Received, and hidden from other receives.
+    /// The message was received, and is hidden from other receives.
     InFlight,
-    /// There to be received; on a FIFO queue its group may still be locked.
+    /// The message can be received, unless its group on a FIFO queue is locked.
     Visible,
 }

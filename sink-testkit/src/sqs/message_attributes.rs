@@ -28,7 +28,7 @@ impl AttributeValue {
         &self.data_type
     }
 
-    /// The value of a `String` or a `Number`; nothing for a `Binary`.
+    /// The value of a `String` or a `Number`, or `None` for a `Binary`.
     #[must_use]
     pub fn as_str(&self) -> Option<&str> {
         let text = std::str::from_utf8(&self.bytes).ok();

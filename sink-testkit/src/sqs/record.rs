@@ -10,7 +10,7 @@ use serde_json::Value;
 
 macro_rules! operations {
     ($($name:ident)*) => {
-        /// An operation of the service, as `x-amz-target` names it.
+        /// An SQS operation, as the `x-amz-target` header names it.
         #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
         #[non_exhaustive]
         pub enum Operation {
@@ -18,10 +18,10 @@ macro_rules! operations {
         }
 
         impl Operation {
-            /// Every operation, by name.
+            /// All operations, sorted by name.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
-            /// The name that the service gives it.
+            /// Returns the operation's name in SQS.
             #[must_use]
             pub const fn name(self) -> &'static str {
                 match self {
@@ -63,45 +63,46 @@ impl fmt::Display for Operation {
     }
 }
 
-/// One request that came in.
+/// A request that the server received.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct RecordedRequest {
-    /// What it asked for; nothing when that was no operation of this server.
+    /// The requested operation, or `None` if the server does not support it.
     pub operation: Option<Operation>,
     /// The method and path, such as `POST /`.
     pub line: String,
-    /// All headers, the signature and a session token among them.
+    /// All headers, including the signature and any session token.
     pub headers: HeaderMap,
     /// The body, byte for byte.
     pub body: Bytes,
-    /// The status of the answer; nothing while there is none, and when a fault took it away.
+    /// The response status, or `None` if there is no response yet or a fault suppressed it.
     pub status: Option<u16>,
-    /// Whether the operation was carried out, whatever the client was told.
+    /// Whether the operation was executed, regardless of the response.
     pub carried_out: bool,
-    /// Whether a fault was played.
+    /// Whether a fault was injected.
     pub faulted: bool,
-    /// The connection, counted from 1 in the order in which they were opened.
+    /// The number of the connection. Connections are numbered from 1 in the order in which they
+    /// were opened.
     pub connection: u64,
-    /// The server's clock when the request had come in whole.
+    /// The time on the server's clock when the request had been received completely.
     pub at: SystemTime,
 }
 
 impl RecordedRequest {
-    /// The body as JSON; null when it is none.
+    /// Returns the body as JSON, or null if it is not valid JSON.
     #[must_use]
     pub fn json(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 
-    /// The text of a header.
+    /// Returns the value of a header as text.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 }
 
-/// Shows neither headers nor the body: both can hold secrets.
+/// Omits the headers and the body, because both can contain secrets.
 impl fmt::Debug for RecordedRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RecordedRequest")
@@ -115,18 +116,19 @@ impl fmt::Debug for RecordedRequest {
     }
 }
 
-/// How much a server remembers of its requests.
+/// The limits on the requests that a server records.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 #[non_exhaustive]
 pub struct RecordLimit {
-    /// Requests to keep.
+    /// The maximum number of requests.
     pub requests: usize,
-    /// Bytes of request bodies to keep.
+    /// The maximum total size of request bodies in bytes.
     pub body_bytes: usize,
 }
 
 impl RecordLimit {
-    /// Keeps up to this many requests and this many bytes of their bodies. Zero requests keep none.
+    /// Creates a limit on the number of requests and the total size of their bodies. A limit of
+    /// zero requests disables recording.
     #[must_use]
     pub const fn new(requests: usize, body_bytes: usize) -> Self {
         Self {

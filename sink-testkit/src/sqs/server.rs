@@ -26,9 +26,9 @@ use super::shared::{DateHeader, Shared, lock};
 use super::signature::Credentials;
 use super::state::State;
 
-/// An SQS server in this process, on a port of its own.
+/// An in-process SQS server on its own port.
 ///
-/// It stops when it is dropped; [`shutdown`](Self::shutdown) also waits until it has.
+/// It stops when it is dropped. [`shutdown`](Self::shutdown) also waits until it has stopped.
 pub struct SqsServer {
     shared: Arc<Shared>,
     accepting: JoinHandle<()>,
@@ -39,17 +39,17 @@ impl SqsServer {
     ///
     /// # Errors
     ///
-    /// When no port can be bound.
+    /// Fails if no port can be bound.
     pub async fn start() -> io::Result<Self> {
         Self::builder().start().await
     }
 
-    /// Settings to change before the start.
+    /// Returns a builder for a server with other settings.
     pub fn builder() -> SqsServerBuilder {
         SqsServerBuilder::new()
     }
 
-    /// Where it listens.
+    /// Returns the address that the server listens on.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.shared.site.address
@@ -61,29 +61,30 @@ impl SqsServer {
         self.shared.site.endpoint()
     }
 
-    /// The URL of a queue of this name, whether there is one or not.
+    /// Returns the URL of the queue with this name, whether or not it exists.
     #[must_use]
     pub fn queue_url(&self, name: &str) -> String {
         self.shared.site.queue_url(name)
     }
 
-    /// The ARN of a queue of this name, whether there is one or not.
+    /// Returns the ARN of the queue with this name, whether or not it exists.
     #[must_use]
     pub fn queue_arn(&self, name: &str) -> String {
         self.shared.site.queue_arn(name)
     }
 
-    /// The clock it lives by.
+    /// Returns the server's clock.
     #[must_use]
     pub fn clock(&self) -> &Clock {
         &self.shared.clock
     }
 
-    /// Makes a queue, or finds the one that has these attributes already, and returns its URL.
+    /// Creates a queue and returns its URL. If the queue already exists with these attributes,
+    /// returns its URL.
     ///
     /// # Errors
     ///
-    /// What CreateQueue answers to such a name or such attributes.
+    /// Returns the error of `CreateQueue` for this name and these attributes.
     pub async fn create_queue<'a>(
         &self,
         name: &str,
@@ -97,11 +98,12 @@ impl SqsServer {
         operations::create_queue(&mut self.shared.state(), name, &attributes, now)
     }
 
-    /// Carries an operation out without HTTP, signature, faults or record. What answers with no body gives null.
+    /// Executes an operation directly, without HTTP, signature verification, faults or recording.
+    /// An operation without a response body returns null.
     ///
     /// # Errors
     ///
-    /// What the operation answers to such a request.
+    /// Returns the operation's error for this request.
     pub async fn call(&self, operation: Operation, request: Value) -> Result<Value, ServiceError> {
         let request = match request {
             Value::Object(request) => request,
@@ -121,12 +123,12 @@ impl SqsServer {
         operations::run(&self.shared, operation, call, request).await
     }
 
-    /// Everything that a queue holds, in the order in which it came, without touching it. The queue is named
-    /// by its name or its URL.
+    /// Returns all messages in a queue, in order of arrival, without changing them. `queue` is the
+    /// queue's name or URL.
     ///
     /// # Errors
     ///
-    /// When there is no such queue.
+    /// Fails if the queue does not exist.
     pub fn messages(&self, queue: &str) -> Result<Vec<PeekedMessage>, ServiceError> {
         let now = self.shared.now();
         let state = &mut *self.shared.state();
@@ -136,12 +138,12 @@ impl SqsServer {
         Ok(messages.map(|message| message.peek(now, &sender)).collect())
     }
 
-    /// Ends the visibility timeout of every message of a queue that is in flight, as its time would. The
-    /// queue is named by its name or its URL.
+    /// Expires the visibility timeout of every in-flight message in a queue. `queue` is the queue's
+    /// name or URL.
     ///
     /// # Errors
     ///
-    /// When there is no such queue.
+    /// Fails if the queue does not exist.
     pub fn end_holds(&self, queue: &str) -> Result<(), ServiceError> {
         let now = self.shared.now();
         {
@@ -153,24 +155,26 @@ impl SqsServer {
         Ok(())
     }
 
-    /// Plays a fault at the next request of an operation, or of any with `None`, unless the fault says
-    /// otherwise. Faults are tried in the order in which they were given.
+    /// Injects a fault into the next request of an operation, or of any operation with `None`.
+    ///
+    /// The fault can select other requests instead. Faults are tried in the order in which they
+    /// were added.
     pub fn fault(&self, operation: impl Into<Option<Operation>>, fault: Fault) {
         lock(&self.shared.faults).push(operation.into(), fault);
     }
 
-    /// Forgets all faults that were not played.
+    /// Removes all pending faults.
     pub fn clear_faults(&self) {
         lock(&self.shared.faults).clear();
     }
 
-    /// How many faults are still to be played. Those that play always do not count.
+    /// Returns the number of pending faults, excluding those that apply to every request.
     #[must_use]
     pub fn pending_faults(&self) -> usize {
         lock(&self.shared.faults).pending()
     }
 
-    /// Holds the next request of an operation before it is carried out.
+    /// Holds the next request of an operation before it is executed.
     #[must_use = "a hold that is dropped holds nothing"]
     pub fn hold(&self, operation: Operation) -> Hold {
         let hold = Hold::new();
@@ -178,7 +182,7 @@ impl SqsServer {
         hold
     }
 
-    /// Holds the answer to the next request of an operation after it was carried out.
+    /// Holds the response to the next request of an operation after it is executed.
     #[must_use = "a hold that is dropped holds nothing"]
     pub fn hold_answer(&self, operation: Operation) -> Hold {
         let hold = Hold::new();
@@ -186,13 +190,13 @@ impl SqsServer {
         hold
     }
 
-    /// The requests that came in, the oldest first, as far back as they are kept.
+    /// Returns the recorded requests, oldest first, up to the record limit.
     #[must_use]
     pub fn requests(&self) -> Vec<RecordedRequest> {
         lock(&self.shared.records).all().cloned().collect()
     }
 
-    /// The requests of one operation.
+    /// Returns the recorded requests of one operation.
     #[must_use]
     pub fn requests_of(&self, operation: Operation) -> Vec<RecordedRequest> {
         let records = lock(&self.shared.records);
@@ -203,46 +207,49 @@ impl SqsServer {
             .collect()
     }
 
-    /// Forgets the requests so far.
+    /// Clears the recorded requests.
     pub fn clear_requests(&self) {
         lock(&self.shared.records).clear();
     }
 
-    /// How many connections were opened since the start.
+    /// Returns the number of connections opened since the server started.
     #[must_use]
     pub fn connections(&self) -> u64 {
         self.shared.connections.load(Ordering::Relaxed)
     }
 
-    /// Returns once no connection is open.
+    /// Waits until no connection is open.
     pub async fn all_connections_closed(&self) {
         let mut open = self.shared.open_connections.subscribe();
         // The sender lives in what is borrowed here, so the wait cannot fail.
         let _ = open.wait_for(|count| *count == 0).await;
     }
 
-    /// Closes connections, without notice, that have been idle for so long; `None` leaves them open.
+    /// Closes connections without notice once they have been idle for `limit`. `None` leaves them
+    /// open.
     pub fn close_idle_after(&self, limit: Option<Duration>) {
         self.shared.idle_limit.send_replace(limit);
     }
 
-    /// Closes every connection that is open, without notice and with whatever is under way on it, as a
-    /// restart does. A receive that waits takes nothing; other requests that have come in are carried out.
+    /// Closes every open connection without notice, as a restart does, even if a request is in
+    /// flight on it.
+    ///
+    /// A waiting receive takes no messages. Other requests that have already arrived are executed.
     pub fn cut_connections(&self) {
         self.shared.cuts.send_replace(());
     }
 
-    /// Says what the `Date` header shows from now on.
+    /// Sets the `Date` header of later responses.
     pub fn set_date_header(&self, date: DateHeader) {
         *lock(&self.shared.date_header) = date;
     }
 
-    /// Replaces all that may call, as a rotation of keys does.
+    /// Replaces all accepted credentials, as a key rotation does.
     pub fn set_credentials(&self, credentials: impl IntoIterator<Item = Credentials>) {
         *lock(&self.shared.credentials) = credentials.into_iter().collect();
     }
 
-    /// Stops to listen, closes all connections, and returns once that is done.
+    /// Stops listening, closes all connections, and waits until they are closed.
     pub async fn shutdown(mut self) {
         self.shared.stop.send_replace(true);
         // The task ends by itself; that it was aborted or panicked changes nothing about its end.
@@ -289,7 +296,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     connections.shutdown().await;
 }
 
-/// Settings of a server, each with a default.
+/// A builder for a server. Every setting has a default.
 #[derive(Clone, Debug)]
 #[must_use = "the settings do nothing until a server is started with them"]
 pub struct SqsServerBuilder {
@@ -319,69 +326,72 @@ impl SqsServerBuilder {
         }
     }
 
-    /// Where to listen. The default is a free port of the loopback address; port 0 is any free one.
+    /// Sets the address to listen on. Port 0 selects a free port. The default is a free port on the
+    /// loopback address.
     ///
-    /// On a loopback address, queue URLs with `127.0.0.1`, `localhost` and `[::1]` and the port are its own;
-    /// on the unspecified address also those with the `Host` that a request came with.
+    /// On a loopback address, the server accepts queue URLs with its port and the host `127.0.0.1`,
+    /// `localhost` or `[::1]`. On the unspecified address, it also accepts URLs that match the
+    /// request's `Host` header.
     pub const fn address(mut self, address: SocketAddr) -> Self {
         self.address = address;
         self
     }
 
-    /// Who may call, in place of the key `test` with the secret `test`.
+    /// Sets the accepted credentials. The default is the key `test` with the secret `test`.
     pub fn credentials(mut self, credentials: impl IntoIterator<Item = Credentials>) -> Self {
         self.credentials = credentials.into_iter().collect();
         self
     }
 
-    /// The region that requests must be signed for and that ARNs show. The default is `us-east-1`.
+    /// Sets the region that requests must be signed for and that appears in ARNs. The default is
+    /// `us-east-1`.
     pub fn region(mut self, region: impl Into<String>) -> Self {
         self.region = region.into();
         self
     }
 
-    /// The account in queue URLs and ARNs. The default is `000000000000`.
+    /// Sets the account in queue URLs and ARNs. The default is `000000000000`.
     pub fn account(mut self, account: impl Into<String>) -> Self {
         self.account = account.into();
         self
     }
 
-    /// Whether to refuse requests that are not signed well. The default is to.
+    /// Sets whether requests without a valid signature are rejected. The default is `true`.
     pub const fn verify_signatures(mut self, verify: bool) -> Self {
         self.verify_signatures = verify;
         self
     }
 
-    /// The clock to live by. The default is one of its own that starts at the machine's time.
+    /// Sets the server's clock. The default is a new clock that starts at the system time.
     pub fn clock(mut self, clock: Clock) -> Self {
         self.clock = Some(clock);
         self
     }
 
-    /// How many messages of one queue may be in flight. The default is the service's 120,000.
+    /// Sets the maximum number of in-flight messages per queue. The default is 120,000, as in SQS.
     pub const fn in_flight_limit(mut self, messages: usize) -> Self {
         self.in_flight_limit = messages;
         self
     }
 
-    /// How many bytes the messages of a batch may have together. The default is the service's 1,048,576; some
-    /// emulators still have the 262,144 of before.
+    /// Sets the maximum total size in bytes of the messages in a batch. The default is 1,048,576,
+    /// as in SQS. Some emulators still use the former limit of 262,144.
     pub const fn batch_limit(mut self, bytes: usize) -> Self {
         self.batch_limit = bytes;
         self
     }
 
-    /// How many requests to remember. The default is enough for any test.
+    /// Sets how many requests are recorded. The default is enough for any test.
     pub const fn record_limit(mut self, limit: RecordLimit) -> Self {
         self.record_limit = limit;
         self
     }
 
-    /// Starts to listen.
+    /// Starts the server.
     ///
     /// # Errors
     ///
-    /// When the address cannot be bound.
+    /// Fails if the address cannot be bound.
     pub async fn start(self) -> io::Result<SqsServer> {
         let listener = TcpListener::bind(self.address).await?;
         let site = Site {

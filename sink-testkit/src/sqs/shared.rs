@@ -33,11 +33,11 @@ pub(crate) struct Shared {
     pub(crate) stop: watch::Sender<bool>,
 }
 
-/// What the `Date` header of answers says.
+/// The value of the `Date` header in responses.
 #[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
 #[non_exhaustive]
 pub enum DateHeader {
-    /// There is none.
+    /// The header is omitted.
     Absent,
     /// Always this time.
     Fixed(SystemTime),

@@ -19,7 +19,7 @@ use super::limits::CLOCK_SKEW;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
-/// An access key that the server accepts, with what a caller must hold beside it.
+/// An access key that the server accepts, with its secret and an optional session token.
 #[derive(Clone, Eq, PartialEq)]
 pub struct Credentials {
     pub(crate) access_key: String,
@@ -29,7 +29,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// A long-term key: requests signed with it must not carry a session token.
+    /// Creates a long-term key. Requests signed with it must not carry a session token.
     #[must_use]
     pub fn new(access_key: impl Into<String>, secret: impl Into<String>) -> Self {
         Self {
@@ -47,7 +47,7 @@ impl Credentials {
         self
     }
 
-    /// The time on the server's clock from which on the key is answered with an expired token.
+    /// Sets the time on the server's clock from which the key is rejected as an expired token.
     #[must_use]
     pub const fn expiring_at(mut self, time: SystemTime) -> Self {
         self.expires_at = Some(time);

@@ -1,7 +1,8 @@
-//! Ways to break the reference plugin, each for one case to notice.
+//! Broken variants of the reference plugin, each of which one case must detect.
 //!
-//! A mutant is a row: what it does wrong, the case for it, what that case's failure says, and one
-//! `Seam` with the fault. The honest sink, source and broker know nothing of it.
+//! A mutant is a table row: its defect, the case that detects it, the expected failure text, and
+//! one `Seam` that injects the defect. The correct sink, source and broker contain no code for
+//! mutants.
 
 mod answers;
 mod broken_sink;
@@ -38,15 +39,15 @@ pub(super) use broken_source::broken;
 use link::Later;
 pub(super) use link::Link;
 
-/// One way to break the reference plugin.
+/// One broken variant of the reference plugin.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Mutant {
-    /// What it does wrong.
+    /// A description of the defect.
     pub fault: &'static str,
-    /// The case that has to notice.
+    /// The case that must detect the defect.
     pub case: &'static str,
-    /// What that case's failure has to say.
+    /// The text that the case's failure must contain.
     pub says: &'static str,
     /// The mode in which it runs.
     pub mode: &'static str,
@@ -147,7 +148,7 @@ pub(super) enum Seam {
     Closing(Option<Settlement>),
 }
 
-/// Every mutant.
+/// Returns all mutants.
 pub fn all() -> impl Iterator<Item = &'static Mutant> {
     [
         carried::MUTANTS,
