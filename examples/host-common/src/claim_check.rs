@@ -1,4 +1,4 @@
-//! Bodies too large for their message: in a folder, or in S3, GCS or Azure.
+//! Stores bodies that are too large for a message in a folder, S3, GCS or Azure.
 
 #[cfg(feature = "cloud")]
 mod cloud;
@@ -43,13 +43,15 @@ pub struct ObjectClaimCheck {
 }
 
 impl ObjectClaimCheck {
-    /// Keeps bodies below `file:///folder`, `s3://bucket/prefix`, `gs://bucket/prefix` or
-    /// `az://container/prefix`. A folder is made when the first body comes. Credentials and endpoint are those
-    /// of the environment of the process. No network is needed.
+    /// Creates a store under `file:///folder`, `s3://bucket/prefix`, `gs://bucket/prefix` or
+    /// `az://container/prefix`, without network access.
+    ///
+    /// A folder is created when the first body is stored. The credentials and the endpoint come
+    /// from the process environment.
     ///
     /// # Errors
     ///
-    /// What is wrong with the URL or the environment.
+    /// Returns a description of the problem if the URL or the environment is invalid.
     pub fn at_url(url: &str) -> Result<Self, String> {
         let expected = || {
             "expected file:///folder, s3://bucket/prefix, gs://bucket/prefix or az://container/prefix"
@@ -166,7 +168,7 @@ impl fmt::Debug for ObjectClaimCheck {
     }
 }
 
-/// A body's name in its store.
+/// Returns the path of a body in its store: `<tenant>/<claim id>`.
 pub fn path(claim: &ClaimRef) -> String {
     format!("{}/{}", claim.tenant(), claim.id())
 }

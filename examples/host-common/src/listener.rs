@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use axum::Router;
 use tokio::net::TcpListener;
 
-/// Serves this from now until the process ends. Returns the address.
+/// Serves `router` in the background until the process exits, and returns the bound address.
 ///
 /// # Errors
 ///
-/// When nothing can listen there.
+/// Fails if the address cannot be bound.
 pub async fn listen(address: SocketAddr, router: Router) -> Result<SocketAddr, String> {
     let failed = |error| format!("cannot listen at {address}: {error}");
     let listener = TcpListener::bind(address).await.map_err(failed)?;

@@ -1,4 +1,4 @@
-//! Requests to stop: Ctrl-C, SIGTERM, and SIGHUP of a terminal that closes.
+//! Shutdown signals: Ctrl-C, SIGTERM, and the SIGHUP of a closing terminal.
 
 use std::io;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::terminal::tell;
 
-/// Listens from its making on, so that no request is missed.
+/// A listener for shutdown signals. It listens from its creation, so that no signal is missed.
 #[derive(Debug)]
 pub struct Signals {
     interrupt: Signal,
@@ -19,11 +19,11 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Listens from now on.
+    /// Starts listening for shutdown signals.
     ///
     /// # Errors
     ///
-    /// When the system takes no handler.
+    /// Fails if a signal handler cannot be installed.
     pub fn listen() -> io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
@@ -35,8 +35,8 @@ impl Signals {
         })
     }
 
-    /// As [`Signals::listen`] for a service, which SIGHUP does not stop: that asks it to read its
-    /// configuration again.
+    /// Like [`Signals::listen`], for a service that reloads its configuration on SIGHUP instead of
+    /// stopping. The second value receives SIGHUP.
     pub fn of_service() -> io::Result<(Self, Signal)> {
         let mut signals = Self::listen()?;
         signals.hang_up = None;
@@ -55,7 +55,7 @@ impl Signals {
         std::process::exit(130);
     }
 
-    /// Returns when the process is asked to stop.
+    /// Waits for the next shutdown signal.
     pub async fn next(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

@@ -1,4 +1,4 @@
-//! Writes to standard output and standard error; a closed stream is no error.
+//! Writes to standard output and standard error. A closed stream is not an error.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -27,15 +27,15 @@ pub enum LogFormat {
     Json,
 }
 
-/// How a command ended.
+/// The exit status of a command.
 ///
-/// Closed on purpose: these are the exit statuses that scripts rely on. Status 2, wrong
-/// usage, comes from the parser of the command line.
+/// This enum is exhaustive because scripts rely on these statuses. Status 2, for a usage error,
+/// comes from the command-line parser.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// 0: everything was done.
+    /// 0: the command succeeded.
     Done,
-    /// 1: it could not start.
+    /// 1: the command could not start.
     CouldNotStart,
     /// 3: some hooks were not delivered.
     SomeNotDelivered,
@@ -88,7 +88,7 @@ pub fn log(format: LogFormat) {
         .try_init();
 }
 
-/// The problems of a file, a line each, which begins with the file's name.
+/// Formats the problems of a file, one per line, each prefixed with the file's name.
 #[must_use]
 pub fn problems_in(file: &Path, problems: &Problems) -> String {
     let lines = problems.iter();
@@ -96,7 +96,7 @@ pub fn problems_in(file: &Path, problems: &Problems) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// Writes to standard output. A reader that has gone away has seen enough.
+/// Writes to standard output. A broken pipe counts as success.
 pub fn print(text: &dyn Display) -> Exit {
     let mut out = io::stdout().lock();
     match write!(out, "{text}").and_then(|()| out.flush()) {

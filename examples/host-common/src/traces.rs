@@ -1,7 +1,7 @@
-//! Traces: spans below the sender's `traceparent`, by OTLP over HTTP.
+//! Exports spans by OTLP over HTTP, as children of the sender's `traceparent`.
 //!
-//! On where `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is set. The SDK
-//! reads the other `OTEL_*` variables.
+//! Tracing is enabled if `OTEL_EXPORTER_OTLP_ENDPOINT` or `OTEL_EXPORTER_OTLP_TRACES_ENDPOINT` is
+//! set. The SDK reads the other `OTEL_*` variables.
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -77,7 +77,7 @@ fn provider() -> Option<&'static SdkTracerProvider> {
     provider.as_ref()
 }
 
-/// Exports what is left, for up to five seconds. Later spans are lost.
+/// Exports the remaining spans, waiting up to five seconds. Later spans are lost.
 pub async fn flush() {
     if let Some(Some(provider)) = PROVIDER.get() {
         let flushed = tokio::task::spawn_blocking(|| provider.shutdown_with_timeout(FLUSH_TIME));
@@ -107,13 +107,14 @@ impl trace::SpanExporter for Exporter {
     }
 }
 
-/// A part of a trace; nothing where tracing is off. Dropped before its end, it counts as failed.
+/// A span of a trace, which does nothing if tracing is disabled. A span that is dropped without
+/// being ended counts as failed.
 #[derive(Debug)]
 #[must_use]
 pub struct Span(Option<trace::Span>);
 
 impl Span {
-    /// Ends it, with the code of the error if there was one.
+    /// Ends the span, with the error code if the operation failed.
     pub fn end(mut self, error: Option<&str>) {
         if let Some(error) = error {
             self.set("error.type", error.to_owned());
@@ -164,13 +165,13 @@ fn begin_with(span: SpanBuilder, hook: Envelope) -> (Span, Envelope) {
     }
 }
 
-/// Begins the span of the request that a hook came in with.
+/// Starts the span of the request in which a hook was received.
 pub fn ingest(hook: Envelope, began: SystemTime) -> (Span, Envelope) {
     let span = SpanBuilder::from_name("ankusa.ingest").with_kind(SpanKind::Server);
     begin_with(span.with_start_time(began), hook)
 }
 
-/// Begins the span of a received message, whose context becomes that of the message.
+/// Starts the span of a received message, and replaces the message's trace context with the span's.
 pub fn process(message: &mut Message<'_>) -> Span {
     let span = SpanBuilder::from_name("ankusa.process").with_kind(SpanKind::Consumer);
     let (parent, state) = (&message.traceparent, &message.tracestate);
@@ -184,7 +185,7 @@ pub fn process(message: &mut Message<'_>) -> Span {
     }
 }
 
-/// Makes a span of each attempt at this sink, if tracing is on.
+/// Wraps a sink so that each attempt gets a span, if tracing is enabled.
 pub fn traced(mut built: BuiltSink) -> BuiltSink {
     if provider().is_some() {
         built.sink = Arc::new(Traced(built.sink));

@@ -3,8 +3,8 @@
 use dispatch_api::plugin::Problems;
 use serde_json::Value;
 
-/// Parses TOML. A fault is named by line and column, never by the line's text, which
-/// may hold a secret.
+/// Parses TOML. An error gives the line and column, but never the line's text, which may contain a
+/// secret.
 pub fn parse(text: &str) -> Result<Value, Problems> {
     let table: toml::Table = toml::from_str(text).map_err(|error: toml::de::Error| {
         let place = error.span().map_or_else(String::new, |span| {

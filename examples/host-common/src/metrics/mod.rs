@@ -1,4 +1,4 @@
-//! Metrics as Prometheus text.
+//! Exposes metrics in the Prometheus text format.
 
 mod catalog;
 
@@ -24,12 +24,13 @@ const BYTES: [f64; 6] = [1024.0, 4096.0, 16384.0, 65536.0, 262_144.0, 1_048_576.
 /// How often what was recorded is summed up, so that it takes no more and more memory.
 const UPKEEP: Duration = Duration::from_secs(5);
 
-/// Records metrics from now until the process ends. Each names the instance, if there is one. What a store or a
-/// sink made before is not recorded: call this first.
+/// Installs the global metrics recorder. If `instance` is set, every metric has it as a label.
+///
+/// Call this function first: metrics that a store or a sink created earlier are not recorded.
 ///
 /// # Errors
 ///
-/// When something records them already.
+/// Fails if a recorder is already installed.
 pub fn record(instance: Option<&str>) -> Result<PrometheusHandle, BuildError> {
     let mut metrics = PrometheusBuilder::new();
     if let Some(instance) = instance {
@@ -54,7 +55,7 @@ pub fn record(instance: Option<&str>) -> Result<PrometheusHandle, BuildError> {
     Ok(metrics)
 }
 
-/// The response to a scrape.
+/// Renders the response to a scrape.
 #[must_use]
 pub fn render(metrics: &PrometheusHandle) -> Response {
     (
@@ -64,7 +65,7 @@ pub fn render(metrics: &PrometheusHandle) -> Response {
         .into_response()
 }
 
-/// Serves `/metrics`.
+/// Returns a router that serves `/metrics`.
 pub fn router(metrics: PrometheusHandle) -> Router {
     Router::new().route("/metrics", get(async move || render(&metrics)))
 }
