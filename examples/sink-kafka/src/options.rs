@@ -103,7 +103,7 @@ options_with_client! {
 }
 
 impl SinkOptions {
-    /// The two options without a default.
+    /// Creates options from the two required values. All others have their defaults.
     pub fn new(
         brokers: impl IntoIterator<Item = impl Into<String>>,
         topic: impl Into<String>,
@@ -117,7 +117,7 @@ impl SinkOptions {
 }
 
 impl SourceOptions {
-    /// The three options without a default.
+    /// Creates options from the three required values. All others have their defaults.
     pub fn new(
         brokers: impl IntoIterator<Item = impl Into<String>>,
         topic: impl Into<String>,

@@ -21,10 +21,10 @@ use crate::producer::{Producers, Record};
 /// ahead. Retention counts from the timestamp, so an old one can expire the record before it is read.
 const MAX_TIMESTAMP_SKEW_MS: u64 = 3_600_000;
 
-/// Sends deliveries to one topic, and waits for the brokers' acknowledgement of each.
+/// A sink that sends each delivery to one topic, and waits for the brokers' acknowledgement.
 pub type KafkaSink = ManagedSink<KafkaPublisher>;
 
-/// What a [`KafkaSink`] sends with. `Debug` shows the names of the further properties and none of
+/// The publisher behind a [`KafkaSink`]. `Debug` shows the names of additional properties, but not
 /// their values.
 #[derive(Debug)]
 pub struct KafkaPublisher {

@@ -149,7 +149,7 @@ options_with_connection! {
 }
 
 impl SinkOptions {
-    /// The two options without a default.
+    /// Creates options from the two required values. All others have their defaults.
     pub fn new(
         servers: impl IntoIterator<Item = impl Into<String>>,
         subject: impl Into<String>,
@@ -163,7 +163,7 @@ impl SinkOptions {
 }
 
 impl SourceOptions {
-    /// The three options without a default.
+    /// Creates options from the three required values. All others have their defaults.
     pub fn new(
         servers: impl IntoIterator<Item = impl Into<String>>,
         stream: impl Into<String>,

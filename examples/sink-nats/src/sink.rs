@@ -27,11 +27,11 @@ pub(crate) const MESSAGE_ID: &str = "Nats-Msg-Id";
 /// Unacknowledged messages per sink.
 const DEFAULT_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(128).expect("128 is not zero");
 
-/// Publishes deliveries to one subject, or one of a template, and waits for the stream's
-/// acknowledgement of each.
+/// A sink that publishes each delivery to a fixed or templated subject, and waits for the stream's
+/// acknowledgement.
 pub type NatsSink = ManagedSink<NatsPublisher>;
 
-/// What a [`NatsSink`] sends with. `Debug` shows no credential.
+/// The publisher behind a [`NatsSink`]. `Debug` omits credentials.
 #[derive(Debug)]
 pub struct NatsPublisher {
     subject: SubjectTemplate,

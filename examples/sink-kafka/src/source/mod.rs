@@ -34,22 +34,27 @@ use crate::client_config::{Start, TopicClient};
 use crate::options::SourceOptions;
 use crate::producer::Producers;
 
-/// A topic to consume as a member of a consumer group: a description, until it is opened.
+/// A queue source that consumes a topic as a member of a consumer group. It does not contact the
+/// brokers until it is opened.
 ///
-/// From options, as a host reads them, or from [`KafkaSource::new`]. Opening it never
+/// A host builds it from configuration options, or with [`KafkaSource::new`]. Opening it never
 /// creates a topic.
 ///
-/// Offsets are committed as far as every record before them is settled. Kafka gives nothing
-/// back, so that a retry is a copy: [`out_retry`](dispatch_api::consume::SourceExt::out_retry) names
-/// the sink that publishes it, and the original is committed once the copy is stored. Without
-/// it a retry is refused, and so is a [`max_attempts`](dispatch_api::consume::SourceExt::max_attempts)
-/// above 1. With that and [`dead_letter`](dispatch_api::consume::SourceExt::dead_letter), an existing
-/// topic, it moves a message there that was delivered so many times, its copies counted.
+/// An offset is committed once every record before it is settled. Kafka cannot redeliver a single
+/// record, so a retry publishes a copy through the
+/// [`out_retry`](dispatch_api::consume::SourceExt::out_retry) sink, and the original is committed
+/// once the copy is stored. Without that sink, a source that a registry built appends the copy to
+/// the consumed topic. Any other source rejects retries, and also a
+/// [`max_attempts`](dispatch_api::consume::SourceExt::max_attempts) above 1.
 ///
-/// The group of a delivery is the record's key, and records of one key are handled in their
-/// order, one at a time; a copy comes after those that were there before it. An id is
-/// `<topic>/<partition>/<offset>`, as in the receipt of a [`KafkaSink`](crate::KafkaSink); the
-/// attributes are the headers. `Debug` shows no credential.
+/// With `max_attempts` and [`dead_letter`](dispatch_api::consume::SourceExt::dead_letter), the
+/// source moves a message to the dead-letter topic after that number of deliveries, including those
+/// of its copies. The topic must exist.
+///
+/// A delivery's group is the record's key. Records with the same key are handled in order, one at a
+/// time, and a copy follows the records that were in the topic before it. A message's id is
+/// `<topic>/<partition>/<offset>`, as in the receipt of a [`KafkaSink`](crate::KafkaSink), and its
+/// attributes are its headers. `Debug` omits credentials.
 #[derive(Clone)]
 pub struct KafkaSource {
     pub(crate) settings: Arc<Settings>,
@@ -91,20 +96,20 @@ struct Shared {
 }
 
 impl KafkaSource {
-    /// Checks the options. Needs no network.
+    /// Validates the options and creates the source, without network access.
     ///
     /// # Errors
     ///
-    /// Every problem at once, each with its key.
+    /// Returns all problems at once, each with its key.
     pub fn new(options: &SourceOptions, services: &HostServices) -> Result<Self, Problems> {
         Self::from_options(&serde_json::json!(options), services)
     }
 
-    /// As [`KafkaSource::new`], from options as they stand in a configuration file.
+    /// Like [`KafkaSource::new`], for options as they appear in a configuration file.
     ///
     /// # Errors
     ///
-    /// Every problem at once, each with its key.
+    /// Returns all problems at once, each with its key.
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
         let mut options: SourceOptions = read_options(options, &mut problems);
@@ -128,7 +133,8 @@ impl KafkaSource {
         })
     }
 
-    /// The JSON schema of the options. Their descriptions are the reference.
+    /// Returns the JSON schema of the options, whose descriptions are their reference
+    /// documentation.
     #[must_use]
     pub fn options_schema() -> Value {
         schemars::schema_for!(SourceOptions).to_value()

@@ -29,19 +29,21 @@ use crate::link::Link;
 use crate::options::SourceOptions;
 use crate::subject::check_filter;
 
-/// A stream to consume through a durable pull consumer: a description, until it is opened.
+/// A queue source that consumes a stream through a durable pull consumer. It does not contact the
+/// server until it is opened.
 ///
-/// From options, as a host reads them, or from [`NatsSource::new`]. Opening it never
-/// creates a stream. The durable consumer belongs to its subscribers: it is created where there
-/// is none of the name, and one that is there is used as it is, or refused.
+/// A host builds it from configuration options, or with [`NatsSource::new`]. Opening it never
+/// creates a stream. The durable consumer belongs to its subscribers: it is created if it does not
+/// exist, and an existing one is either used unchanged or rejected.
 ///
 /// With [`max_attempts`](dispatch_api::consume::SourceExt::max_attempts) and
-/// [`dead_letter`](dispatch_api::consume::SourceExt::dead_letter), the subject of an existing stream,
-/// it moves a message there that was delivered so many times.
+/// [`dead_letter`](dispatch_api::consume::SourceExt::dead_letter), the source moves a message to
+/// the dead-letter subject after that number of deliveries. The subject must belong to an existing
+/// stream.
 ///
-/// Deliveries come in no order that is kept over retries, and have no group. An id is
-/// `<stream>/<sequence>`, as in the receipt of a [`NatsSink`](crate::NatsSink); the attributes
-/// are the headers. `Debug` shows no credential.
+/// Order is not preserved across retries, and deliveries have no group. A message's id is
+/// `<stream>/<sequence>`, as in the receipt of a [`NatsSink`](crate::NatsSink), and its attributes
+/// are its headers. `Debug` omits credentials.
 #[derive(Clone)]
 pub struct NatsSource {
     pub(crate) settings: Arc<Settings>,
@@ -65,20 +67,21 @@ pub(crate) struct Settings {
 }
 
 impl NatsSource {
-    /// Checks the options. Reads the files that they name, and needs no network.
+    /// Validates the options, reads the files that they name and creates the source, without
+    /// network access.
     ///
     /// # Errors
     ///
-    /// Every problem at once, each with its key.
+    /// Returns all problems at once, each with its key.
     pub fn new(options: &SourceOptions, services: &HostServices) -> Result<Self, Problems> {
         Self::from_options(&serde_json::json!(options), services)
     }
 
-    /// As [`NatsSource::new`], from options as they stand in a configuration file.
+    /// Like [`NatsSource::new`], for options as they appear in a configuration file.
     ///
     /// # Errors
     ///
-    /// Every problem at once, each with its key.
+    /// Returns all problems at once, each with its key.
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
         let options: SourceOptions = read_options(options, &mut problems);
@@ -107,7 +110,8 @@ impl NatsSource {
         })
     }
 
-    /// The JSON schema of the options. Their descriptions are the reference.
+    /// Returns the JSON schema of the options, whose descriptions are their reference
+    /// documentation.
     #[must_use]
     pub fn options_schema() -> Value {
         schemars::schema_for!(SourceOptions).to_value()
