@@ -8,14 +8,12 @@ use std::sync::Arc;
 use dispatch_api::Envelope;
 
 use super::figures::{Figures, LastError, LastHour, Overview, PendingLanes, SinkState, Tally};
+use super::newest::Searches;
 use crate::routing::{Gate, Holdings, Lane, Place, Scope};
 use crate::tenant::TenantKey;
 
 /// The most deliveries that a lane hands out before the next lane's turn.
 pub(super) const LONGEST_TURN: usize = 64;
-/// How many retries a claim passes to find the newest delivery that was never tried. One burst
-/// at the highest adaptive limit leaves a thousand of them.
-pub(super) const MAX_SKIPPED_RETRIES: usize = 10_000;
 
 /// When each paused sink and tenant was paused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,6 +48,7 @@ pub(super) struct Lanes {
     holds: HashSet<Scope>,
     /// Since the last claim.
     recalls: HashSet<Recall>,
+    pub(super) searches: Searches,
     pub(super) accepted: LastHour,
     pub(super) died: LastHour,
     /// What is handed out and not settled, by hook and sink.

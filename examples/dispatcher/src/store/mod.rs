@@ -18,6 +18,7 @@ mod figures;
 mod jobs;
 mod lanes;
 pub(crate) mod monitor;
+mod newest;
 #[cfg(feature = "postgres")]
 mod postgres;
 pub(crate) mod report;

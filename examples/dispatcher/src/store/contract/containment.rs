@@ -20,9 +20,11 @@ use super::fixture::{
 use super::swaps::named;
 use crate::database::values;
 use crate::model::{NewReplay, QuarantineLimits, Quarantined, ReplayKind, ReplayStart};
+use crate::store::newest::MAX_RETRIES_READ;
 
 on_both_stores!(
     good_hooks_pass_a_run_of_poison_hooks,
+    good_hooks_are_found_behind_any_number_of_retries,
     a_pause_does_not_count_as_retry_time,
     a_grace_period_is_stored_and_outlasts_a_pause,
     a_claimed_delivery_has_an_age,
@@ -57,9 +59,27 @@ impl Sink for Picky {
 }
 
 async fn good_hooks_pass_a_run_of_poison_hooks(store: Fixture) {
-    for (body, count) in [("poison", 1_000), ("good", 50)] {
-        join_all((0..count).map(|_| store.add(hook_of("acme", "github", body, &["main"])))).await;
-    }
+    add_hooks(&store, "poison", 1_000).await;
+    add_hooks(&store, "good", 50).await;
+    expect_good_hooks(&store, 50).await;
+}
+
+async fn good_hooks_are_found_behind_any_number_of_retries(store: Fixture) {
+    let retries = MAX_RETRIES_READ * 5 / 2;
+    add_hooks(&store, "poison", retries).await;
+    let tried = store.claim(retries).await;
+    add_hooks(&store, "poison", 1_000).await;
+    add_hooks(&store, "good", 20).await;
+    store.settle(tried, retry(Duration::from_millis(100))).await;
+    expect_good_hooks(&store, 20).await;
+}
+
+async fn add_hooks(store: &Fixture, body: &str, count: usize) {
+    join_all((0..count).map(|_| store.add(hook_of("acme", "github", body, &["main"])))).await;
+}
+
+/// They must arrive without most of the poison hooks having been tried.
+async fn expect_good_hooks(store: &Fixture, count: usize) {
     let sink = Arc::new(Picky::default());
     let sinks = [named(Arc::<Picky>::clone(&sink), "main", "picky")];
     let routes = RouteTable::new().with_source("github", sinks, HeaderForwarding::Default);
@@ -71,7 +91,7 @@ async fn good_hooks_pass_a_run_of_poison_hooks(store: Fixture) {
     );
     tokio::select! {
         _ = dispatcher.run(Stop::new()) => unreachable!("it was not stopped"),
-        () = eventually("the good hooks arrive", async || sink.0.lock().unwrap().1 == 50) => {}
+        () = eventually("the good hooks arrive", async || sink.0.lock().unwrap().1 == count) => {}
     }
     let (requests, _) = *sink.0.lock().unwrap();
     assert!(requests < 500, "{requests} requests");

@@ -17,7 +17,8 @@ use super::query::{Commit, Query, json};
 use super::state::{FromRow as _, NodeState, Ordering, Reconciliation};
 use crate::model::{Key, Result, Transition, corrupt, request};
 use crate::routing::{Cursor, Delivery, Gate, Lane, Origin, Outcome, Place, Router, Target};
-use crate::store::lanes::{LONGEST_TURN, MAX_SKIPPED_RETRIES};
+use crate::store::lanes::LONGEST_TURN;
+use crate::store::newest::MAX_RETRIES_READ;
 
 /// The most lanes that one claim reads.
 const MAX_LANES: usize = 256;
@@ -69,6 +70,15 @@ pub(super) struct LaneRead {
     /// Whether the lane may have more due deliveries than were found.
     #[serde(skip)]
     has_more: bool,
+}
+
+/// A search for the newest untried deliveries of a lane.
+#[derive(Serialize)]
+struct Search {
+    #[serde(flatten)]
+    first_skipped: Cursor,
+    last_skipped_due: i64,
+    max_rows: usize,
 }
 
 /// A delivery that the database has assigned to this node.
@@ -239,10 +249,20 @@ impl Postgres {
         if wanted.is_empty() {
             return Ok(Vec::new());
         }
-        let (lanes, limit) = (
-            json(&Vec::from_iter(wanted.values())),
-            MAX_SKIPPED_RETRIES as i64,
-        );
+        let now = self.state().clock.now();
+        let searches = wanted.iter().map(|(lane, read)| {
+            let skip = self.state().lanes.searches.skip(lane, now);
+            Search {
+                first_skipped: Cursor {
+                    lane: lane.clone(),
+                    due: skip.first.due,
+                    hook: skip.first.hook,
+                },
+                last_skipped_due: skip.last_due,
+                max_rows: read.max_rows,
+            }
+        });
+        let (lanes, limit) = (json(&Vec::from_iter(searches)), MAX_RETRIES_READ as i64);
         let rows = self
             .query(include_str!("queries/newest.sql"), &[&lanes, &limit])
             .await?;
@@ -250,8 +270,11 @@ impl Postgres {
         for row in &rows {
             let cursor = Cursor::from_row(row)?;
             if row.try_get::<_, i32>("attempts")? > 0 {
-                // The run of untried deliveries ends here.
-                wanted.remove(&cursor.lane);
+                // The run of untried deliveries ends here, or the search before it found one.
+                if wanted.remove(&cursor.lane).is_some() && !passed.contains_key(&cursor.lane) {
+                    let first = cursor.place();
+                    self.state().lanes.searches.stopped(cursor.lane, first, now);
+                }
             } else if let Some(read) = wanted.get_mut(&cursor.lane) {
                 passed.entry(cursor.lane.clone()).or_insert_with(|| {
                     read.max_rows = 0;

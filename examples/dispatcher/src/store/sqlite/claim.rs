@@ -12,7 +12,8 @@ use crate::model::DeliveryState::Pending;
 use crate::model::{BLOCKED, corrupt, request};
 use crate::routing::{Delivery, Gate, Lane, Origin, Place, Target};
 use crate::store::Key;
-use crate::store::lanes::{Claimed, LONGEST_TURN, MAX_SKIPPED_RETRIES};
+use crate::store::lanes::{Claimed, LONGEST_TURN};
+use crate::store::newest::MAX_RETRIES_READ;
 
 /// The most deliveries that one claim hands out, and that it enters in key queues. Ingest waits
 /// meanwhile.
@@ -29,12 +30,12 @@ static LANE: LazyLock<String> = LazyLock::new(|| {
     )
 });
 
-/// The last due deliveries of a lane, newest first.
+/// The deliveries of a lane that are due after `?3` and come before a position, newest first.
 static NEWEST: LazyLock<String> = LazyLock::new(|| {
     format!(
         "SELECT due, hook, attempts FROM deliveries INDEXED BY due
-         WHERE state = {Pending} AND sink = ?1 AND tenant = ?2 AND due <= ?3
-         ORDER BY due DESC, hook DESC LIMIT {MAX_SKIPPED_RETRIES}"
+         WHERE state = {Pending} AND sink = ?1 AND tenant = ?2 AND due > ?3 AND (due, hook) < (?4, ?5)
+         ORDER BY due DESC, hook DESC"
     )
 });
 
@@ -221,25 +222,40 @@ impl Writer {
 
     /// The lane's last run of unclaimed deliveries that were never tried, newest first.
     fn newest_untried(
-        &self,
-        Lane { sink, tenant }: &Lane,
+        &mut self,
+        lane: &Lane,
         limit: usize,
         now: i64,
     ) -> rusqlite::Result<Vec<Place>> {
+        let Lane { sink, tenant } = lane;
+        let skip = self.lanes.searches.skip(lane, now);
         let mut statement = self.db.prepare_cached(&NEWEST)?;
-        let mut rows = statement.query(params![sink, tenant, now])?;
-        let mut run = Vec::new();
-        while run.len() < limit
-            && let Some(row) = rows.next()?
-        {
-            let (due, hook, attempts): (i64, i64, u32) = row.try_into()?;
-            if self.lanes.claimed.contains_key(&(hook, Arc::clone(sink))) {
-                continue;
+        let (mut run, mut retries) = (Vec::new(), 0);
+        for part in [
+            params![sink, tenant, skip.last_due, now, i64::MAX],
+            params![sink, tenant, i64::MIN, skip.first.due, skip.first.hook],
+        ] {
+            let mut rows = statement.query(part)?;
+            while run.len() < limit
+                && let Some(row) = rows.next()?
+            {
+                let (due, hook, attempts): (i64, i64, u32) = row.try_into()?;
+                if self.lanes.claimed.contains_key(&(hook, Arc::clone(sink))) {
+                    continue;
+                }
+                match attempts {
+                    0 => run.push(Place { due, hook }),
+                    _ if run.is_empty() => retries += 1,
+                    _ => break,
+                }
+                if retries == MAX_RETRIES_READ {
+                    let first = Place { due, hook };
+                    self.lanes.searches.stopped(lane.clone(), first, now);
+                    return Ok(run);
+                }
             }
-            match attempts {
-                0 => run.push(Place { due, hook }),
-                _ if run.is_empty() => {}
-                _ => break,
+            if !run.is_empty() {
+                break;
             }
         }
         Ok(run)
