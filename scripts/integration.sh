@@ -60,8 +60,8 @@ step "the admin API against its OpenAPI document"
 .venv/bin/pip install --quiet --disable-pip-version-check --requirement scripts/integration/openapi-requirements.txt
 .venv/bin/python scripts/integration/openapi.py "$dispatcher"
 
-step "provider vectors against the official SDKs"
-scripts/integration/providers.sh
+step "provider vectors and test hooks against the official SDKs"
+scripts/integration/providers.sh "$dispatcher"
 
 # The test programs of a package by name, as `cargo test --workspace` builds them: asked for by
 # package they would be built a second time, with other features of what they share.

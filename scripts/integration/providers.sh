@@ -1,7 +1,9 @@
 #!/usr/bin/env bash
-# Has the providers' official SDKs validate the vectors that the ingest tests use.
+# Has the providers' official SDKs validate the vectors that the ingest tests use, and the hooks
+# that `dispatcher trigger` sends: providers.sh DISPATCHER
 # Only the installation needs a network.
 set -euo pipefail
+dispatcher=$(realpath "${1:?the path of the dispatcher program is missing}")
 cd "$(dirname "$0")/../.."
 
 here=scripts/integration/providers
@@ -13,4 +15,4 @@ work=.integration/providers
 cp "$here/package.json" "$here/sdks.mjs" "$work"
 npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$work"
 
-"$work/bin/python" "$here/sdks.py" examples/dispatcher/src/ingest/tests/vectors.toml "$work/sdks.mjs"
+"$work/bin/python" "$here/sdks.py" examples/dispatcher/src/ingest/tests/vectors.toml "$work/sdks.mjs" "$dispatcher"

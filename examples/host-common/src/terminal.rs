@@ -62,18 +62,26 @@ static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 
 /// Like [`log_to_standard_error`], in the given format.
 pub fn log(format: LogFormat) {
+    let default = Targets::new()
+        .with_default(Level::WARN)
+        // The store reports the pool's failures itself.
+        .with_target("deadpool", Level::ERROR)
+        .with_target("dispatcher", Level::INFO)
+        .with_target("worker", Level::INFO);
+    log_with_default(format, default);
+}
+
+/// Like [`log`], but only errors unless `RUST_LOG` is set.
+pub fn log_errors(format: LogFormat) {
+    log_with_default(format, Targets::new().with_default(Level::ERROR));
+}
+
+fn log_with_default(format: LogFormat, default: Targets) {
     let _ = FORMAT.set(format);
     let filter = std::env::var("RUST_LOG")
         .ok()
         .and_then(|spec| spec.parse::<Targets>().ok())
-        .unwrap_or_else(|| {
-            Targets::new()
-                .with_default(Level::WARN)
-                // What it warns of, the store says in its own words.
-                .with_target("deadpool", Level::ERROR)
-                .with_target("dispatcher", Level::INFO)
-                .with_target("worker", Level::INFO)
-        });
+        .unwrap_or(default);
     let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr);
     let layer = match format {
         LogFormat::Json => lines.json().flatten_event(true).boxed(),

@@ -7,8 +7,6 @@ import "@shopify/shopify-api/adapters/web-api";
 import { LogSeverity, shopifyApi } from "@shopify/shopify-api";
 import { AwsLambdaReceiver } from "@zoom/rivet/chatbot";
 
-// The time of the vectors.
-Date.now = () => Date.UTC(2026, 0, 1);
 // Zoom's SDK logs every request to standard output.
 console.debug = () => {};
 
@@ -46,6 +44,9 @@ const sdks = {
   },
 };
 
-const requests = await json(process.stdin);
-const verdicts = await Promise.all(requests.map((request) => sdks[request.provider](request)));
+const verdicts = [];
+for (const request of await json(process.stdin)) {
+  Date.now = () => request.sent_at_ms;
+  verdicts.push(await sdks[request.provider](request));
+}
 console.log(JSON.stringify(verdicts));

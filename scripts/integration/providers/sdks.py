@@ -1,6 +1,7 @@
-"""Checks that each official SDK accepts our vectors and rejects them when tampered with.
+"""Checks that each official SDK accepts our vectors and rejects them when tampered with,
+and that it accepts what `dispatcher trigger` sends.
 
-Usage: sdks.py VECTORS NODE_SCRIPT
+Usage: sdks.py VECTORS NODE_SCRIPT DISPATCHER
 """
 
 # The SDKs are installed only in the environment of providers.sh.
@@ -11,10 +12,14 @@ import io
 import json
 import subprocess
 import sys
+import tempfile
+import threading
+import time
 import tomllib
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from urllib.parse import parse_qsl
 
@@ -32,6 +37,9 @@ from svix.webhooks import Webhook as SvixWebhook
 from twilio.request_validator import RequestValidator, get_signature_algorithm
 from werkzeug.datastructures import MultiDict
 
+PUBLIC_URL = "https://hooks.example.com"
+TIME_OF_VECTORS_MS = 1_767_225_600_000
+
 
 @dataclass(frozen=True)
 class Request:
@@ -43,6 +51,7 @@ class Request:
     # The body of the expected response, or its last header if it has no body.
     handshake_response: str | None
     is_genuine: bool = True
+    sent_at_ms: int = TIME_OF_VECTORS_MS
 
 
 def adyen(request: Request) -> object:
@@ -110,8 +119,8 @@ def standard_webhooks(request: Request) -> object:
         return request.handshake_response == f"webhook-challenge-response: {value}"
     sdk = SvixWebhook if request.provider == "svix" else StandardWebhook
     prefix = "svix" if "svix-id" in headers else "webhook"
-    time = datetime.fromtimestamp(int(headers[f"{prefix}-timestamp"]), UTC)
-    signature = sdk(request.key).sign(headers[f"{prefix}-id"], time, request.body)
+    signed_at = datetime.fromtimestamp(int(headers[f"{prefix}-timestamp"]), UTC)
+    signature = sdk(request.key).sign(headers[f"{prefix}-id"], signed_at, request.body)
     return signature == headers[f"{prefix}-signature"]
 
 
@@ -161,7 +170,7 @@ def read_requests(path: Path, providers: list[str]) -> Iterator[Request]:
             if body.startswith("ssl_check"):
                 # Slack does not sign this handshake.
                 continue
-            url = f"https://hooks.example.com/webhooks/{provider}"
+            url = f"{PUBLIC_URL}/webhooks/{provider}"
             if "query" in vector:
                 url += f"?{vector['query']}"
             response = None
@@ -176,13 +185,66 @@ def read_requests(path: Path, providers: list[str]) -> Iterator[Request]:
                 yield replace(request, body=tampered, is_genuine=False)
 
 
+def trigger_requests(
+    dispatcher: Path, path: Path, providers: list[str]
+) -> Iterator[Request]:
+    """Captures each provider's sample, and a body that the user supplies."""
+    captured: list[Request] = []
+
+    class Listener(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            body = self.rfile.read(int(self.headers["content-length"])).decode()
+            headers = {name.lower(): value for name, value in self.headers.items()}
+            captured.append(Request("", "", PUBLIC_URL + self.path, headers, body, None))
+            self.send_response(204)
+            self.end_headers()
+
+        def log_message(self, format: str, *args: object) -> None:
+            pass
+
+    vectors = tomllib.loads(path.read_text(encoding="utf-8"))
+    with (
+        HTTPServer(("127.0.0.1", 0), Listener) as server,
+        tempfile.TemporaryDirectory() as folder,
+    ):
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        Path(folder, "body.json").write_text('{"type": "tëst"}\n', encoding="utf-8")
+        for provider in providers:
+            secret = vectors[provider]["keys"].get("secret")
+            if secret is None:
+                continue
+            Path(folder, "dispatcher.toml").write_text(
+                f'http = {{ port = {server.server_port}, public_url = "{PUBLIC_URL}" }}\n'
+                f'sources.{provider} = {{ provider = "{provider}", secret = "{secret}" }}\n'
+            )
+            for flags in ([], ["--body", "body.json"]):
+                subprocess.run(
+                    [dispatcher, "trigger", provider, "--no-wait", *flags],
+                    cwd=folder,
+                    env={},
+                    stdout=subprocess.DEVNULL,
+                    check=True,
+                    timeout=120,
+                )
+                now = int(time.time() * 1000)
+                yield replace(
+                    captured.pop(), provider=provider, key=secret, sent_at_ms=now
+                )
+        server.shutdown()
+
+
 def main() -> None:
-    vectors, node_script = map(Path, sys.argv[1:])
-    requests = list(read_requests(vectors, NODE_SDKS))
+    vectors, node_script, dispatcher = map(Path, sys.argv[1:])
+
+    def requests_of(providers: list[str]) -> list[Request]:
+        triggered = trigger_requests(dispatcher, vectors, providers)
+        return [*read_requests(vectors, providers), *triggered]
+
+    requests = requests_of(NODE_SDKS)
     encoded = json.dumps([asdict(request) for request in requests]).encode()
     output = subprocess.check_output(["node", node_script], input=encoded, timeout=120)
     verdicts = json.loads(output)
-    for request in read_requests(vectors, list(PYTHON_SDKS)):
+    for request in requests_of(list(PYTHON_SDKS)):
         requests.append(request)
         verdicts.append(PYTHON_SDKS[request.provider](request))
 

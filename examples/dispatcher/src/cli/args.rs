@@ -1,6 +1,11 @@
 //! The command line.
 
+pub(crate) mod added;
+mod help;
 pub(crate) mod operate;
+pub(crate) mod parser;
+#[cfg(test)]
+mod tests;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -9,6 +14,9 @@ use clap::{Parser, Subcommand};
 use host_common::terminal::LogFormat;
 
 pub use self::operate::Operate;
+
+/// The file that `serve`, `check` and `trigger` read without `--config`.
+pub(crate) const DEFAULT_CONFIG: &str = "dispatcher.toml";
 
 /// Receive webhooks, store them, and deliver them to queues and HTTP endpoints.
 #[derive(Debug, Parser)]
@@ -32,7 +40,7 @@ pub enum Command {
     /// Run the service: receive hooks over HTTP, store them and deliver them
     Serve {
         /// The TOML configuration file; SIGHUP reloads it
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, short, value_name = "FILE", default_value = DEFAULT_CONFIG)]
         config: PathBuf,
     },
     /// Deliver hooks from a file or a pipe; exits with status 3 if some were not delivered
@@ -40,7 +48,7 @@ pub enum Command {
     /// Validate a configuration and print all errors and warnings
     Check {
         /// The TOML configuration file
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, short, value_name = "FILE", default_value = DEFAULT_CONFIG)]
         config: PathBuf,
         /// Also connect to every destination and to PostgreSQL
         #[arg(long)]
@@ -61,7 +69,8 @@ pub enum Command {
     /// Act on a running `serve`.
     #[command(flatten)]
     Operate(Operate),
-    /// List the linked plugins and their options
+    /// List the linked plugins and their options; `sinks` is another name for this command
+    #[command(name = "plugins", alias = "sinks")]
     Sinks {
         /// Print JSON: a list of kind, summary and the JSON schema of the options
         #[arg(long)]
@@ -106,7 +115,7 @@ pub enum Command {
 #[group(required = true, multiple = false)]
 pub struct StoreArgs {
     /// The configuration; only its store.url is read, and store.secrets_key by `restore`
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, short, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// The store's file, or for `restore` a PostgreSQL URL
     #[arg(long, value_name = "FILE")]
@@ -117,7 +126,7 @@ pub struct StoreArgs {
 #[derive(Debug, clap::Args)]
 pub struct SendArgs {
     /// The TOML configuration file
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, short, value_name = "FILE")]
     pub config: PathBuf,
     /// The hooks, one JSON object per line; `-` reads standard input
     #[arg(long, value_name = "FILE", default_value = "-")]

@@ -6,6 +6,7 @@ mod check;
 mod client;
 #[cfg(feature = "dev-tools")]
 mod dev;
+mod environment;
 mod explain;
 pub(crate) mod send;
 mod serve;
@@ -13,12 +14,13 @@ mod sinks;
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
 use dispatch_api::plugin::Registry;
-use host_common::terminal::{Exit, could_not_start, log, print};
+use host_common::terminal::{Exit, LogFormat, could_not_start, log, print};
 use host_common::traces;
 use serde_json::json;
 
+use self::args::added::Added;
+use self::args::parser::{self, Invocation};
 use self::args::{Cli, Command};
 use crate::{config, store};
 
@@ -31,12 +33,16 @@ use crate::{config, store};
 /// ```
 #[must_use]
 pub fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let command = parser::command();
+    let invocation = Invocation::read(&command.get_matches()).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => return could_not_start(&format!("cannot start: {error}")).into(),
     };
-    let exit = runtime.block_on(run(cli));
+    let exit = match invocation {
+        Invocation::Public(cli) => runtime.block_on(run(cli)),
+        Invocation::Added { log, command } => runtime.block_on(run_added(log, command)),
+    };
     // A blocked read of standard input must not keep the process alive.
     runtime.shutdown_background();
     exit.into()
@@ -77,6 +83,22 @@ pub async fn run(cli: Cli) -> Exit {
         Command::Sinks { json } => sinks::list(&registry, json),
         #[cfg(feature = "dev-tools")]
         Command::Sqs { addr, queues } => dev::sqs::serve(addr, &queues).await,
+    };
+    traces::flush().await;
+    exit
+}
+
+async fn run_added(format: LogFormat, command: Added) -> Exit {
+    log(format);
+    let exit = match command {
+        Added::Trigger(args) => client::trigger(args).await,
+        Added::Resend(args) => client::resend(args).await,
+        Added::Source { admin, command } => client::source(admin, command).await,
+        Added::Completions { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut parser::command(), "dispatcher", &mut script);
+            print(&String::from_utf8_lossy(&script))
+        }
     };
     traces::flush().await;
     exit

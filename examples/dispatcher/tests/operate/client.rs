@@ -1,6 +1,7 @@
 //! The command line's errors and output.
 
 use axum::Router;
+use serde_json::Value;
 
 use crate::support::service::Service;
 use crate::support::{self, CANARY, Ran, Workplace, has, run, server_with};
@@ -22,6 +23,15 @@ async fn a_failed_command_names_the_cause() {
         (CANARY, "replay --sink mian", 1, "no sink named `mian`"),
         (CANARY, "replay --source gihub", 1, "no source named"),
         (CANARY, "replay --tenant amce", 1, "no tenant named"),
+        (CANARY, "hooks --source gihub", 1, "no source named `gihub`"),
+        (CANARY, "dead-letters --tenant amce", 1, "no tenant named"),
+        (CANARY, "quarantine list --source g", 1, "no source named"),
+        (CANARY, "hooks --source github", 0, "nothing matches"),
+        (CANARY, "hooks --since yesterday", 1, "an age such as 2h"),
+        (CANARY, "hooks --since 22:00", 1, "2026-01-01T22:00:00Z"),
+        (CANARY, "resend evt_1", 1, "no stored hook"),
+        // The misspelled replays have not started.
+        (CANARY, "replays", 0, "nothing matches"),
         (CANARY, "replay --sink main --source github", 0, "nothing"),
     ] {
         let words: Vec<&str> = line.split(' ').chain(["--url", without_scheme]).collect();
@@ -31,6 +41,40 @@ async fn a_failed_command_names_the_cause() {
         assert_eq!(ran.status, status, "{line}: {}", ran.stderr);
         has(&ran.stderr, message);
     }
+}
+
+#[tokio::test]
+async fn defaults_come_from_the_folder_and_the_environment() {
+    let server = server_with(&["hooks"]).await;
+    let (workplace, service) = serve_with(&server, |config| config).await;
+    let with_flag = format!("tenants --url {} list", service.admin);
+    for (variable, line, status) in [
+        (&*service.admin, "check", 0),
+        (&service.admin, "check -c missing.toml", 1),
+        (&service.admin, "tenants list", 0),
+        (
+            &service.admin,
+            "explain -c dispatcher.toml --source github",
+            0,
+        ),
+        (&service.admin, "explain -c a --source github --url b", 2),
+        ("ftp://unused", &with_flag, 0),
+        ("ftp://unused", "status", 1),
+    ] {
+        let mut command = workplace.command(&line.split(' ').collect::<Vec<_>>());
+        command.env("DISPATCHER_URL", variable);
+        let ran = Ran::from(command.output().await.unwrap());
+        assert_eq!(ran.status, status, "{line}: {}", ran.stderr);
+    }
+
+    let printed: Value = serde_json::from_str(&Api(&service, support::client()).get("/openapi.json").await.to_string()).unwrap();
+    let api = Api(&service, support::client());
+    assert_eq!(printed, api.get("/openapi.json").await);
+    let replay = &printed["components"]["schemas"]["ReplayRequest"];
+    for field in ["kind", "to", "code", "event_type", "since", "rate"] {
+        assert!(replay["properties"][field].is_object(), "{field}");
+    }
+    has(&run(&["completions", "bash"]).await.stdout, "--event-type");
 }
 
 #[tokio::test]

@@ -15,6 +15,7 @@ mod status;
 #[path = "../support/mod.rs"]
 mod support;
 mod tenants;
+mod trigger;
 
 use std::collections::HashSet;
 

@@ -2,8 +2,8 @@
 
 use dispatch_api::message::EnvelopeId;
 use serde::{Deserialize, Serialize};
-use utoipa::openapi::schema::AnyOfBuilder;
-use utoipa::openapi::{RefOr, Schema};
+use serde_json::json;
+use utoipa::openapi::{ObjectBuilder, RefOr, Schema};
 use utoipa::{IntoParams, PartialSchema, ToSchema};
 
 use super::scalars::{self, Time};
@@ -72,19 +72,7 @@ pub(crate) enum ReplayFilter {
     Hooks(RangeFilter),
 }
 
-impl ToSchema for ReplayFilter {}
-
-/// The derived schema would be `oneOf`, but the alternatives overlap.
-impl PartialSchema for ReplayFilter {
-    fn schema() -> RefOr<Schema> {
-        let filters = AnyOfBuilder::new()
-            .item(DeliveryFilter::schema())
-            .item(RangeFilter::schema());
-        Schema::AnyOf(filters.build()).into()
-    }
-}
-
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
 pub(crate) struct ReplayRequest {
     #[serde(flatten)]
     pub(crate) filter: ReplayFilter,
@@ -92,8 +80,40 @@ pub(crate) struct ReplayRequest {
     pub(crate) options: ReplayMode,
 }
 
+impl ToSchema for ReplayRequest {
+    fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+        DeliveryFilter::schemas(schemas);
+        ReplayOptions::schemas(schemas);
+    }
+}
+
+/// One object with the fields of all variants: client generators fail on `allOf` of alternatives.
+impl PartialSchema for ReplayRequest {
+    fn schema() -> RefOr<Schema> {
+        let mut request = ObjectBuilder::new().description(Some(
+            "Requires either `kind` or `to`. `code` and `error_class` apply only to the kind `dlq`, \
+             and `event_type` only to `delivered`, `filtered` and `to`. Those three require \
+             `since`; with `to`, an id, tenant, source or event type may replace it.",
+        ));
+        // A later description of a field replaces an earlier one.
+        for variant in [
+            RangeFilter::schema(),
+            DeliveryFilter::schema(),
+            ReplayToOptions::schema(),
+            ReplayOptions::schema(),
+        ] {
+            if let RefOr::T(Schema::Object(object)) = variant {
+                for (name, property) in object.properties {
+                    request = request.property(name, property);
+                }
+            }
+        }
+        request.examples([json!({"kind": "dlq"})]).into()
+    }
+}
+
 /// A replay has either a `kind` or a sink in `to`.
-#[derive(Debug, Serialize, ToSchema)]
+#[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum ReplayMode {
     Kind(ReplayOptions),

@@ -18,10 +18,15 @@ pub(crate) enum Time {
 }
 
 impl Time {
-    pub(super) fn unix_ms(&self, now: i64) -> Result<i64, ValueError> {
+    pub(super) fn unix_ms(&self, now: i64) -> Result<i64, String> {
+        const EXPECTED: &str = "expected an age such as 2h or 1d, a date such as 2026-01-01, a \
+                                time such as 2026-01-01T22:00:00Z, or unix milliseconds";
         match self {
-            Self::UnixMs(time) => value::unix_ms(*time),
-            Self::Text(text) => value::time_or_ago(text, now),
+            Self::UnixMs(time) => Ok(value::unix_ms(*time)?),
+            Self::Text(text) => value::time_or_ago(text, now).map_err(|error| match error {
+                ValueError::Time => EXPECTED.to_owned(),
+                other => other.to_string(),
+            }),
         }
     }
 }

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use dispatch_api::message::EnvelopeId;
 
+pub(crate) const DEFAULT_URL: &str = "http://127.0.0.1:4002";
+
 /// The commands that use the admin API.
 #[derive(Debug, Subcommand)]
 #[non_exhaustive]
@@ -307,7 +309,9 @@ pub struct AdminArgs {
         long,
         global = true,
         value_name = "URL",
-        default_value = "http://127.0.0.1:4002"
+        env = "DISPATCHER_URL",
+        hide_env_values = true,
+        default_value = DEFAULT_URL
     )]
     pub url: String,
     /// Print the response as JSON
@@ -382,7 +386,7 @@ pub struct ReplayArgs {
 #[derive(Debug, clap::Args)]
 pub struct SampleArgs {
     /// Use the routes of this configuration file instead of a running service
-    #[arg(long, value_name = "FILE", conflicts_with = "url")]
+    #[arg(long, short, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// The source that receives the hook
     #[arg(long, value_name = "ID")]

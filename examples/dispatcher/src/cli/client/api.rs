@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use dispatch_api::value;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue};
 use reqwest::{Client, Method, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
+use url::Host;
 
 use crate::admin::types::{ErrorBody, Filtered, Identity, Page, Paging, Status, StatusQuery};
 
@@ -58,7 +60,8 @@ impl Api {
             .no_proxy();
         Ok(Self {
             client: client.build().context("cannot create an HTTP client")?,
-            base: parse_url(url).context("--url: expected a URL such as http://127.0.0.1:4002")?,
+            base: parse_url(url)
+                .context("--url or DISPATCHER_URL: expected a URL such as http://127.0.0.1:4002")?,
             authorization: authorization()?,
         })
     }
@@ -90,13 +93,30 @@ impl Api {
         self.request(Method::POST, segments)
     }
 
-    /// Starts a request for the OpenAPI document, which is not below `/v1`.
-    pub(super) fn openapi(&self) -> Request<'_> {
+    /// An older release ignores `dry_run` in some operations, and would apply the request.
+    pub(super) async fn ensure_dry_run(&self, path: &str, method: &str) -> Result<()> {
+        // The OpenAPI document is not below `/v1`.
         let mut request = self.get(&[]);
         if let Ok(mut path) = request.url.path_segments_mut() {
             path.pop().push("openapi.json");
         }
-        request
+        let document: Value = request.send().await?;
+        let parameters = &document["paths"][path][method]["parameters"];
+        let mut parameters = parameters.as_array().into_iter().flatten();
+        ensure!(
+            parameters.any(|parameter| parameter["name"] == "dry_run"),
+            "the service is of an older release, which has no dry run of this command"
+        );
+        Ok(())
+    }
+
+    /// The service's host, unless it is this machine.
+    pub(super) fn remote_host(&self) -> Option<Host<&str>> {
+        self.base.host().filter(|host| match host {
+            Host::Domain(name) => *name != "localhost",
+            Host::Ipv4(ip) => !ip.is_loopback(),
+            Host::Ipv6(ip) => !ip.is_loopback(),
+        })
     }
 
     /// The status of the service, with at most `limit` entries in each list.
@@ -229,7 +249,7 @@ impl Request<'_> {
 }
 
 /// Like curl, assumes `http://` if there is no scheme.
-fn parse_url(text: &str) -> Option<Url> {
+pub(super) fn parse_url(text: &str) -> Option<Url> {
     let url = match text.contains("://") {
         true => Url::parse(text),
         false => Url::parse(&format!("http://{}", text.trim())),

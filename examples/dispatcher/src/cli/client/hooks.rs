@@ -1,31 +1,62 @@
 //! `resend` and `explain`.
 
-use std::collections::BTreeMap;
-
-use anyhow::{Context as _, Result};
-use dispatch_api::message::EnvelopeId;
+use anyhow::{Result, bail};
 
 use super::api::Api;
+use super::attempts::Attempts;
 use super::output::{Output, optional};
-use super::{history, read_input};
-use crate::admin::types::{Explanation, HookRecord, Resend, Sample};
+use super::{names, parse_header, read_input};
+use crate::admin::types::{Explanation, HookFilter, HookRecord, Page, Resend, Sample};
+use crate::cli::args::added::ResendArgs;
 use crate::cli::args::operate::SampleArgs;
 use crate::cli::explain;
 
-pub(super) async fn resend(api: &Api, id: EnvelopeId, sink: Option<String>) -> Result<Output> {
-    let request = api.post(&["hooks", &id.to_string(), "resend"]);
+/// How many hooks with the same event id an error lists.
+const MAX_CANDIDATES: usize = 5;
+
+pub(super) async fn resend(api: &Api, args: ResendArgs) -> Result<Output> {
+    let id = hook_id(api, args.id.trim()).await?;
+    let before: HookRecord = api.get(&["hooks", &id]).send().await?;
+    let attempts = Attempts {
+        before: &before.deliveries,
+        sink: args.sink.as_deref(),
+    };
+    let sink = args.sink.clone();
+    let request = api.post(&["hooks", &id, "resend"]);
     let hook: HookRecord = request.json(&Resend { sink })?.send().await?;
-    Ok(Output::lines(&hook, history::deliveries(&hook)))
+    if args.no_wait {
+        return Ok(Output::lines(&hook, attempts.table(&hook)));
+    }
+    let hook = attempts.wait(api, hook).await?;
+    Ok(attempts.judge(&hook, Output::lines(&hook, attempts.table(&hook))))
+}
+
+/// Resolves a hook's id, or the id of an event that only one hook has.
+async fn hook_id(api: &Api, id: &str) -> Result<String> {
+    if names::is_hook(api, id).await? {
+        return Ok(id.to_owned());
+    }
+    let filter = HookFilter {
+        search: Some(id.to_owned()),
+        ..HookFilter::default()
+    };
+    let found: Page<HookRecord> = api.list("hooks", &filter, None, MAX_CANDIDATES).await?;
+    match &found.entries[..] {
+        [] => bail!("no stored hook has the id or key `{id}` (hook_not_found)"),
+        [only] => Ok(optional(only.summary.id)),
+        several => {
+            let ids: Vec<_> = several.iter().map(|it| optional(it.summary.id)).collect();
+            bail!(
+                "several hooks have the key `{id}`; give one of their ids, newest first: {}",
+                ids.join(", ")
+            )
+        }
+    }
 }
 
 pub(super) async fn explain(api: &Api, args: SampleArgs) -> Result<Output> {
-    let mut headers = BTreeMap::new();
-    for header in &args.headers {
-        let (name, value) = header
-            .split_once(':')
-            .context("--header: expected NAME: VALUE")?;
-        headers.insert(name.trim().to_owned(), value.trim().to_owned());
-    }
+    let headers = args.headers.iter().map(|header| parse_header(header));
+    let headers = headers.collect::<Result<_>>()?;
     let body = args.body.as_deref().map(read_input).transpose()?;
     let sample = Sample {
         source: args.source,

@@ -1,6 +1,7 @@
 //! The commands that use the admin API.
 
 mod api;
+mod attempts;
 mod dead_letters;
 mod history;
 mod hooks;
@@ -11,32 +12,64 @@ mod quarantine;
 mod replays;
 mod search;
 mod sinks;
+mod sources;
 mod status;
 mod tenants;
+mod trigger;
 
+use std::io::Read as _;
 use std::path::Path;
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use host_common::terminal::{Exit, could_not_start, escape};
 use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
 
 use self::api::Api;
+use self::names::Names;
 use self::output::Output;
-use super::args::operate::{Operate, WhichArgs};
+use super::args::added::{ResendArgs, SourceCommand, TriggerArgs};
+use super::args::operate::{AdminArgs, Operate, WhichArgs};
 use crate::admin::types::{
     DeliveryFilter, LaneQuery, OutageQuery, RejectionQuery, SourceFilter, Time,
 };
 
 pub(crate) async fn run(command: Operate) -> Exit {
-    let as_json = command.admin().json;
-    match execute(command).await {
+    let (as_json, names) = (command.admin().json, Names::of(&command));
+    let result = async {
+        let api = &Api::new(&command.admin().url)?;
+        let output = execute(api, command).await?;
+        if output.has_no_match {
+            names.check(api).await?;
+        }
+        Ok(output)
+    };
+    finish(as_json, result.await)
+}
+
+pub(super) async fn resend(args: ResendArgs) -> Exit {
+    let as_json = args.admin.json;
+    let result = async { hooks::resend(&Api::new(&args.admin.url)?, args).await };
+    finish(as_json, result.await)
+}
+
+pub(super) async fn source(admin: AdminArgs, command: SourceCommand) -> Exit {
+    let result = async { sources::run(&Api::new(&admin.url)?, command).await };
+    finish(admin.json, result.await)
+}
+
+pub(super) async fn trigger(args: TriggerArgs) -> Exit {
+    finish(args.json, trigger::run(args).await)
+}
+
+fn finish(as_json: bool, result: Result<Output>) -> Exit {
+    match result {
         Ok(output) => output.print(as_json),
         Err(error) => could_not_start(&escape(&format!("{error:#}"))),
     }
 }
 
-async fn execute(command: Operate) -> Result<Output> {
-    let api = &Api::new(&command.admin().url)?;
+async fn execute(api: &Api, command: Operate) -> Result<Output> {
     match command {
         Operate::DeadLetters { which, .. } => dead_letters::list(api, which.into()).await,
         Operate::Replay { which, rate, .. } => replays::run(api, which, rate).await,
@@ -116,7 +149,15 @@ async fn execute(command: Operate) -> Result<Output> {
         Operate::Discard { which, id, .. } => {
             dead_letters::discard(api, DeliveryFilter { id, ..which.into() }).await
         }
-        Operate::Resend { id, sink, .. } => hooks::resend(api, id, sink).await,
+        Operate::Resend { admin, sink, id } => {
+            let args = ResendArgs {
+                admin,
+                sink,
+                no_wait: false,
+                id: id.to_string(),
+            };
+            hooks::resend(api, args).await
+        }
         Operate::Explain { sample, .. } => hooks::explain(api, sample).await,
         Operate::Tenants { command, .. } => tenants::run(api, command).await,
         Operate::Quarantine { command, .. } => quarantine::run(api, command).await,
@@ -142,10 +183,39 @@ fn variant_of<T: DeserializeOwned>(name: Option<String>) -> Result<Option<T>> {
     Ok(serde_json::from_value(name.into())?)
 }
 
+fn parse_header(header: &str) -> Result<(String, String)> {
+    let (name, value) = header
+        .split_once(':')
+        .context("--header: expected NAME: VALUE")?;
+    Ok((name.trim().to_owned(), value.trim().to_owned()))
+}
+
 /// Reads a file, or standard input for `-`.
-fn read_input(path: &Path) -> Result<String> {
-    if path == Path::new("-") {
-        return std::io::read_to_string(std::io::stdin()).context("cannot read standard input");
+fn read_bytes(path: &Path) -> Result<Vec<u8>> {
+    if path != Path::new("-") {
+        return std::fs::read(path).with_context(|| format!("cannot read {}", path.display()));
     }
-    std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
+    let mut bytes = Vec::new();
+    let read = std::io::stdin().read_to_end(&mut bytes);
+    read.context("cannot read standard input")?;
+    Ok(bytes)
+}
+
+fn read_input(path: &Path) -> Result<String> {
+    String::from_utf8(read_bytes(path)?).with_context(|| format!("cannot read {}", path.display()))
+}
+
+/// Reads the definition of a tenant or source.
+fn read_object(file: &Path) -> Result<Map<String, Value>> {
+    let text = read_input(file)?;
+    let expected = format!(
+        r#"{}: expected JSON such as {{"sinks":[…]}}"#,
+        file.display()
+    );
+    // Parsed as any JSON first, because a type error would quote the input.
+    let parsed = serde_json::from_str(text.trim_start_matches('\u{feff}'));
+    match parsed.with_context(|| expected.clone())? {
+        Value::Object(definition) => Ok(definition),
+        _ => bail!(expected),
+    }
 }

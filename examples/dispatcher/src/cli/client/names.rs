@@ -7,6 +7,39 @@ use serde_json::Value;
 
 use super::api::{Api, Rejection};
 use crate::admin::types::{HookFilter, HookRecord, Page};
+use crate::cli::args::operate::{Operate, QuarantineCommand};
+
+/// The source and tenant by which a command filters.
+#[derive(Default)]
+pub(super) struct Names {
+    source: Option<String>,
+    tenant: Option<String>,
+}
+
+impl Names {
+    pub(super) fn of(command: &Operate) -> Self {
+        let (source, tenant) = match command {
+            Operate::Hooks { which, .. } => (&which.source, &which.tenant),
+            Operate::DeadLetters { which, .. } | Operate::Blocked { which, .. } => {
+                (&which.source, &which.tenant)
+            }
+            Operate::Quarantine {
+                command: QuarantineCommand::List { which, .. },
+                ..
+            } => (&which.source, &which.tenant),
+            _ => return Self::default(),
+        };
+        Self {
+            source: source.clone(),
+            tenant: tenant.clone(),
+        }
+    }
+
+    pub(super) async fn check(&self, api: &Api) -> Result<()> {
+        check_source(api, self.source.as_deref()).await?;
+        check_tenant(api, self.tenant.as_deref()).await
+    }
+}
 
 pub(super) async fn is_hook(api: &Api, id: &str) -> Result<bool> {
     Ok(id.parse::<EnvelopeId>().is_ok() && exists(api, &["hooks", id]).await?)
@@ -31,7 +64,10 @@ pub(super) async fn check_source(api: &Api, source: Option<&str>) -> Result<()> 
     if !is_known && let Some((tenant, name)) = source.split_once('.') {
         is_known = exists(api, &["tenants", tenant, "sources", name]).await?;
     }
-    ensure!(is_known, "--source: there is no source named `{source}`");
+    ensure!(
+        is_known,
+        "--source: there is no source named `{source}`; `dispatcher sources` lists them"
+    );
     Ok(())
 }
 

@@ -9,6 +9,8 @@ use host_common::terminal::{Exit, escape, print, tell};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+pub(super) const DRY_RUN: &str = "dry run, nothing was changed";
+
 const MAX_CELL_CHARS: usize = 2_000;
 /// The end of the year 9999 in unix milliseconds. An HTTP date cannot express a later time.
 const MAX_DATE_MS: u64 = 253_402_300_799_999;
@@ -20,6 +22,8 @@ pub(super) struct Output {
     /// Printed to standard error after the text.
     notes: Vec<String>,
     pub(super) exit: Exit,
+    /// It is a list of search results, and has none.
+    pub(super) has_no_match: bool,
 }
 
 impl Output {
@@ -37,6 +41,7 @@ impl Output {
             text,
             notes: Vec::new(),
             exit: Exit::Done,
+            has_no_match: false,
         }
     }
 
@@ -54,8 +59,12 @@ impl Output {
         header: [&str; N],
         rows: impl ExactSizeIterator<Item = [String; N]>,
     ) -> Self {
-        let note = (rows.len() == 0).then_some("nothing matches");
-        Self::table(response, header, rows).with_notes(note)
+        let has_no_match = rows.len() == 0;
+        let list = Self {
+            has_no_match,
+            ..Self::table(response, header, rows)
+        };
+        list.with_notes(has_no_match.then_some("nothing matches"))
     }
 
     pub(super) fn with_json(mut self, response: &impl Serialize) -> Self {

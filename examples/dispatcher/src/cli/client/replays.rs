@@ -35,25 +35,22 @@ pub(super) async fn run(api: &Api, which: WhichArgs<ReplayArgs>, rate: u32) -> R
     };
     let dry_run = which.more.dry_run;
     let request = request(which, (!dry_run).then_some(rate.into()));
+    let preview = async || {
+        let preview = api.post(&["replays", "preview"]).json(&request)?;
+        preview.send::<ReplayPreview>().await
+    };
+    // A name that is no longer configured may still select hooks.
+    if let Err(unknown) = check_names().await
+        && preview().await?.total == 0
+    {
+        return Err(unknown);
+    }
     if dry_run {
-        let preview: ReplayPreview = api
-            .post(&["replays", "preview"])
-            .json(&request)?
-            .send()
-            .await?;
-        if preview.total == 0 {
-            check_names().await?;
-        }
-        return Ok(Output::table(
-            &preview,
-            ["MATCHED"],
-            [[preview.total.to_string()]],
-        ));
+        let preview = preview().await?;
+        let row = [preview.total.to_string()];
+        return Ok(Output::table(&preview, ["MATCHED"], [row]));
     }
     let replay = submit(api, &request, rate).await?;
-    if replay.total == 0 {
-        check_names().await?;
-    }
     Ok(report(&follow(api, replay).await?))
 }
 

@@ -2,21 +2,18 @@
 
 use std::path::Path;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, ensure};
 use host_common::terminal::Exit;
 use reqwest::Method;
-use serde_json::Value;
 
 use super::api::Api;
-use super::output::{Output, joined, optional, variant};
-use super::{names, read_input};
+use super::output::{DRY_RUN, Output, joined, optional, variant};
+use super::{names, read_object};
 use crate::admin::types::{
     CheckStatus, DeleteTenant, DryRun, Filtered, Page, PendingDeliveries, Removed, Sources,
     TenantChange, TenantDefinition, TenantPause, TenantSummary, TenantView,
 };
 use crate::cli::args::operate::TenantCommand;
-
-const DRY_RUN: &str = "dry run, nothing was changed";
 
 pub(super) async fn run(api: &Api, command: TenantCommand) -> Result<Output> {
     match command {
@@ -109,7 +106,7 @@ async fn set(api: &Api, tenant: &str, file: &Path, dry_run: bool) -> Result<Outp
     let change: TenantChange = api
         .request(Method::PUT, &["tenants", tenant, "sinks"])
         .query(&DryRun { dry_run })?
-        .json(&read_definition(file)?)?
+        .json(&TenantDefinition(read_object(file)?))?
         .send()
         .await?;
     let result = match (change.dry_run, change.created) {
@@ -154,41 +151,16 @@ async fn set(api: &Api, tenant: &str, file: &Path, dry_run: bool) -> Result<Outp
     Ok(output.with_notes(warnings.map(|warning| format!("warning: {warning}"))))
 }
 
-fn read_definition(file: &Path) -> Result<TenantDefinition> {
-    let text = read_input(file)?;
-    let expected = format!(
-        r#"{}: expected JSON such as {{"sinks":[…]}}"#,
-        file.display()
-    );
-    // Parsed as any JSON first, because a type error would quote the input.
-    let parsed = serde_json::from_str(text.trim_start_matches('\u{feff}'));
-    match parsed.with_context(|| expected.clone())? {
-        Value::Object(definition) => Ok(TenantDefinition(definition)),
-        _ => bail!(expected),
-    }
-}
-
 async fn pause_or_resume(api: &Api, tenant: &str, action: &str, dry_run: bool) -> Result<Output> {
     if dry_run {
-        ensure_dry_runs(api).await?;
+        api.ensure_dry_run("/v1/tenants/{tenant}/pause", "post")
+            .await?;
     }
     let request = api.post(&["tenants", tenant, action]);
     let state: TenantPause = request.query(&DryRun { dry_run })?.send().await?;
     let row = [state.tenant.clone(), state.paused.to_string()];
     Ok(Output::table(&state, ["TENANT", "PAUSED"], [row])
         .with_notes(state.dry_run.then_some(DRY_RUN)))
-}
-
-/// An older release ignores `dry_run` in a pause or resume, and would apply the request.
-async fn ensure_dry_runs(api: &Api) -> Result<()> {
-    let document: Value = api.openapi().send().await?;
-    let parameters = &document["paths"]["/v1/tenants/{tenant}/pause"]["post"]["parameters"];
-    let mut parameters = parameters.as_array().into_iter().flatten();
-    ensure!(
-        parameters.any(|parameter| parameter["name"] == "dry_run"),
-        "the service is of an older release, which has no dry run of this command"
-    );
-    Ok(())
 }
 
 async fn delete(api: &Api, tenant: &str, options: DeleteTenant, dry_run: bool) -> Result<Output> {

@@ -8,6 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Reason;
 use super::options::RawVerify;
+use crate::ingest::draft::{ComposeError, Draft};
 use crate::ingest::request::{Request, Selector};
 use crate::ingest::template::{Part, Template};
 
@@ -72,6 +73,21 @@ impl Content {
         urls.insert(0, url);
         urls.dedup();
         urls
+    }
+
+    /// Adds the digest by which the URL's signature covers a body that is not a form.
+    pub(super) fn add_digest(
+        &self,
+        draft: &mut Draft<'_>,
+        body: &[u8],
+    ) -> Result<(), ComposeError> {
+        match &self.body_digest_param {
+            Some(name) if !draft.is_form() => {
+                let digest = hex::encode(Sha256::digest(body));
+                draft.set(&Selector::Query(name.clone()), digest)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The signed content in pieces, so that the body is not copied.

@@ -64,13 +64,30 @@ impl SignatureFormat {
         }
     }
 
-    /// The values of the pairs with this key.
-    pub(super) fn values<'a>(&self, header: &'a str, key: &str) -> impl Iterator<Item = &'a str> {
-        let separator = match self.parse {
+    /// The header from which [`Self::signatures`] reads `signature`.
+    pub(super) fn render(&self, signature: &[u8], time_pair: Option<String>) -> String {
+        let (marker, signature) = (&self.marker, self.encoding.encode(signature));
+        let entry = match self.parse {
+            Parse::Whole => format!("{marker}{signature}"),
+            Parse::CsvPairs | Parse::SemicolonPairs => format!("{marker}={signature}"),
+            Parse::SpaceVersions => format!("{},{signature}", marker.trim_end_matches(',')),
+        };
+        match time_pair {
+            Some(pair) => format!("{pair}{}{entry}", self.separator()),
+            None => entry,
+        }
+    }
+
+    fn separator(&self) -> char {
+        match self.parse {
             Parse::SemicolonPairs => ';',
             _ => ',',
-        };
-        header.split(separator).filter_map(move |pair| {
+        }
+    }
+
+    /// The values of the pairs with this key.
+    pub(super) fn values<'a>(&self, header: &'a str, key: &str) -> impl Iterator<Item = &'a str> {
+        header.split(self.separator()).filter_map(move |pair| {
             let (name, value) = pair.trim().split_once('=')?;
             (name == key).then_some(value)
         })

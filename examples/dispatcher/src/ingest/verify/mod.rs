@@ -19,7 +19,7 @@ use hyper::header::HeaderName;
 use self::options::Mechanism;
 pub(super) use self::options::RawVerify;
 use self::signature::Scheme;
-pub(super) use self::signature::Signer;
+pub(super) use self::signature::{Expiry, Signer};
 pub(super) use self::token::{Token, TokenDigest};
 use super::options::under;
 use super::request::{Request, Selector};

@@ -1,5 +1,7 @@
 //! Verification by a signature: HMAC, Ed25519 or ECDSA.
 
+mod sign;
+
 use std::borrow::Cow;
 
 use dispatch_api::Field;
@@ -9,6 +11,7 @@ use dispatch_api::plugin::Problems;
 use hyper::header::HeaderName;
 use sha2::{Digest as _, Sha256};
 
+pub(crate) use self::sign::Expiry;
 use super::content::Content;
 use super::format::SignatureFormat;
 use super::key::{HmacKey, Keys};

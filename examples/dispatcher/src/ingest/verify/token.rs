@@ -12,6 +12,7 @@ use subtle::ConstantTimeEq as _;
 
 use super::options::{Location, RawVerify};
 use super::{Reason, batch, key};
+use crate::ingest::draft::{ComposeError, Draft};
 use crate::ingest::options::{check_dependent, header_name};
 use crate::ingest::request::{Request, Selector};
 
@@ -106,6 +107,18 @@ impl Token {
             .iter()
             .filter(|secret| secret.matches(presented));
         (matches.count() > 0).then_some(()).ok_or(Reason::NoMatch)
+    }
+
+    /// Puts `secret` where [`Self::presented`] reads it.
+    pub(super) fn present(&self, draft: &mut Draft<'_>, secret: &str) -> Result<(), ComposeError> {
+        let value = match self.location {
+            Location::Bearer => format!("Bearer {secret}"),
+            Location::Basic => format!("Basic {}", STANDARD.encode(secret)),
+            Location::Header | Location::Query | Location::Json => secret.to_owned(),
+        };
+        draft.each(self.each.as_deref(), |item| {
+            item.set(&self.selector, value.as_str())
+        })
     }
 
     pub(in crate::ingest) fn presented(

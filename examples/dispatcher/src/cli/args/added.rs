@@ -1,0 +1,130 @@
+//! The commands that the public enums cannot hold, because their variants are fixed.
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+
+use super::operate::AdminArgs;
+
+/// A command here replaces the public one with its name.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Added {
+    /// Send a test hook, signed as the source's provider would, and print its deliveries
+    Trigger(TriggerArgs),
+    /// Deliver one hook again and wait for the result; a filtered hook meets the current filters
+    Resend(ResendArgs),
+    /// Create, show or delete a tenant's API-managed source
+    Source {
+        #[command(flatten)]
+        admin: AdminArgs,
+        #[command(subcommand)]
+        command: SourceCommand,
+    },
+    /// Print a completion script for a shell
+    Completions {
+        /// The shell
+        shell: clap_complete::Shell,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Environment:
+  DISPATCHER_SECRET  The source's secret, instead of the one in the file
+  DISPATCHER_TOKEN   The token of the admin API, if it requires one")]
+pub(crate) struct TriggerArgs {
+    /// The source that receives the hook
+    pub(crate) source: String,
+    /// The file that defines the source; by default dispatcher.toml, unless DISPATCHER_SECRET is
+    /// set. Without a file, the running service is asked
+    #[arg(long, short, value_name = "FILE")]
+    pub(crate) config: Option<PathBuf>,
+    /// The tenant in the hook's URL
+    #[arg(long, value_name = "ID")]
+    pub(crate) tenant: Option<String>,
+    /// The event type, instead of the sample's
+    #[arg(long, value_name = "TYPE")]
+    pub(crate) event_type: Option<String>,
+    /// The file with the body, instead of a sample; `-` reads standard input
+    #[arg(long, value_name = "FILE")]
+    pub(crate) body: Option<PathBuf>,
+    /// A request header; may be repeated
+    #[arg(long = "header", short = 'H', value_name = "NAME: VALUE")]
+    pub(crate) headers: Vec<String>,
+    /// The admin listener; by default that of the file, or http://127.0.0.1:4002
+    #[arg(long, env = "DISPATCHER_URL", hide_env_values = true)]
+    pub(crate) url: Option<String>,
+    /// The webhook listener, if it is not reachable at its configured address
+    #[arg(long, value_name = "URL")]
+    pub(crate) listener: Option<String>,
+    /// Print only the listener's response
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    /// Print the result as JSON
+    #[arg(long)]
+    pub(crate) json: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ResendArgs {
+    #[command(flatten)]
+    pub(crate) admin: AdminArgs,
+    /// Only to this sink
+    #[arg(long, value_name = "NAME")]
+    pub(crate) sink: Option<String>,
+    /// Return once the hook is queued
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+    /// The hook's id, or the sender's id of the event
+    pub(crate) id: String,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SourceCommand {
+    /// Create a source; the provider's secret or public key comes from DISPATCHER_SECRET
+    Create(NewSourceArgs),
+    /// Show a source, with secrets redacted
+    Show(SourceName),
+    /// Delete a source; by default, pending hooks prevent this
+    Delete {
+        #[command(flatten)]
+        source: SourceName,
+        /// Turn pending hooks into dead letters
+        #[arg(long)]
+        dead_letter: bool,
+        /// Show what would be dead-lettered, but change nothing
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SourceName {
+    /// The tenant that owns the source
+    pub(crate) tenant: String,
+    /// The name of the source
+    pub(crate) name: String,
+}
+
+#[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("route").required(true).multiple(true)
+    .args(["sinks", "to", "file"]))]
+pub(crate) struct NewSourceArgs {
+    #[command(flatten)]
+    pub(crate) source: SourceName,
+    /// Verify hooks as this provider signs them
+    #[arg(long, value_name = "NAME")]
+    pub(crate) provider: Option<String>,
+    /// Deliver to this sink of the configuration file; may be repeated
+    #[arg(long = "sink", value_name = "NAME")]
+    pub(crate) sinks: Vec<String>,
+    /// Deliver to this HTTP endpoint; DISPATCHER_SINK_SECRET signs the requests
+    #[arg(long, value_name = "URL")]
+    pub(crate) to: Option<String>,
+    /// A JSON object with further keys of the source; `-` reads standard input
+    #[arg(long, value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+    /// Validate the source and check its destinations, but change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
