@@ -20,6 +20,12 @@ pub(crate) fn is_private_literal(host: Option<&str>) -> bool {
         .is_ok_and(|address| !is_public(address))
 }
 
+/// Whether a URL's host is a name that always means this machine (RFC 6761).
+pub(crate) fn is_localhost(host: Option<&str>) -> bool {
+    let name = bare_host(host).trim_end_matches('.');
+    name.rsplit('.').next() == Some("localhost")
+}
+
 /// Whether an address is on the internet, and not of this machine, its networks or a special use.
 pub(crate) fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {

@@ -9,14 +9,15 @@ use bytes::Bytes;
 use dispatch_api::plugin::{Fingerprint, HostServices};
 use http::header::{HeaderValue, PROXY_AUTHORIZATION};
 use http::uri::Scheme;
-use http::{Extensions, Request, Response};
+use http::{Extensions, Request, Response, Uri};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use tokio::time::Instant;
+use tower_service::Service as _;
 
-use crate::connector::{Connector, Route, SharedStatusLine};
+use crate::connector::{BoxError, Connector, Route, SharedStatusLine};
 use crate::proxy::Proxy;
 use crate::tls::{Tls, TlsFiles};
 
@@ -111,6 +112,11 @@ impl SharedClient {
             Ok(response) => Ok(Reply::Parsed(response)),
             Err(error) => status_despite(&error).map(Reply::Status).ok_or(error),
         }
+    }
+
+    /// Opens a connection as a request would, and closes it.
+    pub(crate) async fn connect(&self, endpoint: Uri) -> Result<(), BoxError> {
+        self.connector.clone().call(endpoint).await.map(drop)
     }
 
     fn client(&self) -> Arc<Client<Connector, Full<Bytes>>> {

@@ -23,7 +23,7 @@ use crate::proxy::{Proxy, TunnelError};
 use crate::status_line::StatusLine;
 use crate::tls::Tls;
 
-type BoxError = Box<dyn Error + Send + Sync>;
+pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 

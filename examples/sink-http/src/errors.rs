@@ -9,6 +9,7 @@ use dispatch_api::SinkError;
 use dispatch_api::retry::RETRY_AFTER_CEILING;
 use rustls::{AlertDescription, CertificateError};
 
+use crate::connector::BoxError;
 use crate::proxy::TunnelError;
 use crate::tls::is_ca_used_by_server;
 
@@ -52,18 +53,26 @@ pub(crate) fn unanswered(error: hyper_util::client::legacy::Error) -> SinkError 
     let advice = tls_cause(&error).and_then(tls_advice);
     // In TLS 1.3, the rejection of the client's certificate arrives after the request was written.
     let failure = match error.is_connect() || advice.is_some() {
-        true => {
-            let option = match error.source().and_then(|cause| cause.downcast_ref()) {
-                None | Some(TunnelError::InvalidHost(_)) => "check url",
-                Some(TunnelError::Rejected(_)) => "check url and proxy",
-                Some(_) => "check proxy",
-            };
-            let text = format!("cannot connect: {}", advice.unwrap_or(option));
-            SinkError::transient(NotStored, "ConnectFailed", text)
-        }
+        true => connect_failed(error.source(), advice),
         false => SinkError::transient(Unknown, "NoAnswer", "no response from the endpoint"),
     };
     failure.with_source(error)
+}
+
+/// Why a connection without a request has failed.
+pub(crate) fn unreachable(error: BoxError) -> SinkError {
+    let advice = tls_cause(&*error).and_then(tls_advice);
+    connect_failed(Some(&*error), advice).with_source(error)
+}
+
+fn connect_failed(cause: Option<&(dyn Error + 'static)>, advice: Option<&str>) -> SinkError {
+    let option = match cause.and_then(|cause| cause.downcast_ref()) {
+        None | Some(TunnelError::InvalidHost(_)) => "check url",
+        Some(TunnelError::Rejected(_)) => "check url and proxy",
+        Some(_) => "check proxy",
+    };
+    let text = format!("cannot connect: {}", advice.unwrap_or(option));
+    SinkError::transient(NotStored, "ConnectFailed", text)
 }
 
 pub(crate) fn timed_out() -> SinkError {

@@ -20,9 +20,9 @@ use hyper::body::Incoming;
 use tokio::time::{Instant, timeout, timeout_at};
 use url::Url;
 
-use crate::addresses::is_private_literal;
+use crate::addresses::{is_localhost, is_private_literal};
 use crate::client::{ClientSettings, Reply, SharedClient};
-use crate::errors::{rejected, retry_after, timed_out, unanswered};
+use crate::errors::{rejected, retry_after, timed_out, unanswered, unreachable};
 use crate::forwarding::{HeaderFilter, next_hop};
 use crate::options::{EXPECTED_URL, HttpOptions};
 use crate::proxy::{IgnoredVariables, Proxy};
@@ -101,6 +101,13 @@ impl Publish for HttpPublisher {
         if !options.allow_private && is_private_literal(url.host_str()) {
             problems.add("allow_private", "expected true, or a public address in url");
         }
+        if !options.allow_private && is_localhost(url.host_str()) {
+            tracing::warn!(
+                endpoint = redacted(&url),
+                "every delivery of an HTTP sink will fail, because its url names this machine: \
+                 set allow_private = true"
+            );
+        }
         let is_direct = options.proxy.is_none();
         let ignored_variables = is_direct.then(|| IgnoredVariables::warn(&uri, services));
         let settings = ClientSettings {
@@ -147,6 +154,14 @@ impl Publish for HttpPublisher {
 
     fn describe(&self) -> Description {
         Description::new("http", self.endpoint(), self.endpoint())
+            .with_property("check", "connected, but sent no request")
+    }
+
+    /// A connection proves neither the path nor the credentials, so success is `None`.
+    async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
+        let connecting = timeout_at(deadline, self.client.connect(self.uri.clone()));
+        let result = connecting.await.unwrap_or_else(|_| Err("timed out".into()));
+        result.err().map(|error| Err(unreachable(error)))
     }
 
     fn timeout(&self) -> Duration {
