@@ -50,6 +50,7 @@ stop -
 rate_limited_log -
 END
     allowed examples/dispatcher <<'END'
+notify admin config store
 admin config health http ingest model reload routing store
 reload config http ingest model routing store
 config claim_check http ingest model routing store

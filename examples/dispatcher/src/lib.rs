@@ -20,6 +20,7 @@ mod ingest;
 mod location;
 pub mod log_sink;
 mod model;
+mod notify;
 mod reload;
 mod replay;
 mod routing;
@@ -35,6 +36,9 @@ use sink_kafka as _;
 #[cfg(feature = "nats")]
 use sink_nats as _;
 use sink_sqs as _;
+
+/// The cargo features above, each of which links the plugin of the same name.
+const PLUGIN_FEATURES: [&str; 2] = ["kafka", "nats"];
 
 pub use host_common::claim_check::ObjectClaimCheck;
 pub use host_common::document::Document;

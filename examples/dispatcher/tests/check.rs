@@ -4,7 +4,8 @@
 mod support;
 
 use serde_json::Value;
-use support::{CANARY, Workplace, has, run, server_with, sqs_sink};
+use support::service::free_port;
+use support::{CANARY, Workplace, has, run, server_with, sqs_sink, stored_bodies};
 
 /// The kinds that are linked.
 const KINDS: &[&str] = match cfg!(feature = "kafka") {
@@ -48,6 +49,15 @@ rate_limit = 5
 [sinks.four]
 kind = 5
 
+[sinks.five]
+kind = "sqs"
+queue_url = "https://sqs.us-east-1.amazonaws.com/123456789012/{tenant}"
+
+[notify]
+sinks = ["fiv"]
+level = "info"
+after = "0s"
+
 [sources.github]
 sinks = ["tow", { name = "one", filtr = {} }]
 forward_heders = "default"
@@ -82,7 +92,7 @@ sinks = []
         "sinks.three.http.porxy: unknown key `porxy`, did you mean `proxy`?",
         "sinks.three.orderd: unknown key `orderd`, did you mean `ordered`?",
         "sinks.three.rate_limit: expected a table such as { rate = 50, burst = 100 }",
-        "sources.github.sinks: unknown sink `tow`, did you mean `two`? known: four, one, three, two",
+        "sources.github.sinks: unknown sink `tow`, did you mean `two`? known: five, four, one, three, two",
         "sources.github.forward_heders: unknown key `forward_heders`, did you mean `forward_headers`?",
         "sources.github.tenant: expected 1 to 64 letters, digits, `_` or `-`",
         "sources.github.verify.type: unknown type `githb`, did you mean `github`?",
@@ -91,6 +101,10 @@ sinks = []
         "sources.github.dedupe: expected one of `header` and `json`",
         "sources.github.accepted_status: expected 200, 201",
         "sources.github.sinks[1].filtr: unknown key `filtr`, did you mean `filter`?",
+        "sinks.five.queue_url: has braces that are not expanded: the only placeholder here is `{tenant_id}`",
+        "notify.sinks: unknown sink `fiv`, did you mean `five`?",
+        "notify.level: ",
+        "notify.after: expected a duration from 1s to 1d",
         "http.ip: expected an IP address",
         "http.prefix: expected a path such as /webhooks",
         "http.max_body_bytes: expected 1 to 134217728",
@@ -151,6 +165,7 @@ region = "${REGION:-eu-west-1}"
 kind = "log"
 
 [sources.github]
+verify.type = "none"
 sinks = ["main", "journal"]
 forward_headers = ["X-GitHub-Event"]
 "#,
@@ -171,6 +186,8 @@ sinks.main = { kind = "http", url = "http://127.0.0.1:9/{tenant_id}", allow_priv
 sinks.queue = { kind = "sqs", queue_url = "https://sqs.us-east-1.amazonaws.com/123456789012/q.fifo", message_group_id = "{{tenant}}" }
 sinks.strict = { kind = "log", ordering_key = { json = "id" }, ordered = true }
 sources."acme.shop" = { tenant = "acme", sinks = ["strict"] }
+sources.pay = { provider = "stripe", secret = "sk_test_1", forward_headers = [], sinks = ["typo"] }
+sinks.typo = { kind = "http", url = "http://localhost:9/{tenant}" }
 tenants."acme.com" = {}
 
 [sources."my shop"]
@@ -191,13 +208,59 @@ forward_headers = ["X-GitHub-*", "Authorization"]
         "dispatch.max_retrying_per_sink",
         "sinks.main.ordering_key",
         "sinks.queue.message_group_id",
+        "sinks.typo.url",
+        "sources.acme.shop.verify",
         "sources.acme.shop.sinks",
         "sources.my shop",
+        "sources.my shop.verify",
         "sources.my shop.sinks[0].filter",
         "sources.my shop.forward_headers",
+        "sources.pay.secret",
         "tenants.acme.com",
     ];
     assert_eq!(keys, expected, "{}", ran.stderr);
+    has(&ran.stderr, "set allow_private = true");
+}
+
+#[tokio::test]
+async fn a_live_check_connects_expands_templates_and_tests_notifications() {
+    let server = server_with(&["acme-hooks", "ops"]).await;
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let (open, closed) = (listener.local_addr().unwrap().port(), free_port());
+    let workplace = Workplace::new(&format!(
+        r#"
+notify.sinks = ["ops", "closed"]
+sources.shop.sinks = ["open", "closed", "local", "queues"]
+tenants = {{ acme = {{}}, globex = {{}} }}
+sinks.open = {{ kind = "http", url = "http://127.0.0.1:{open}", allow_private = true }}
+sinks.closed = {{ kind = "http", url = "http://127.0.0.1:{closed}", allow_private = true }}
+sinks.local = {{ kind = "http", url = "http://localhost:{open}" }}
+[sinks.queues]
+{}
+[sinks.ops]
+{}"#,
+        sqs_sink(&server.queue_url("{tenant_id}-hooks")),
+        sqs_sink(&server.queue_url("ops")),
+    ));
+    let ran = workplace
+        .run(&["check", "--live", "--config", "dispatcher.toml"])
+        .await;
+    assert_eq!(ran.status, 1, "{}", ran.stderr);
+    let expected = [
+        "dispatcher.toml: valid",
+        "closed: ConnectFailed: cannot connect",
+        "local: ConnectFailed: cannot connect",
+        "open: ok (connected, but sent no request)",
+        "queues (tenant acme): ok",
+        "queues (tenant globex): QueueDoesNotExist",
+        "notify ops: ok (sent a test notification)",
+        "notify closed: ConnectFailed: cannot connect",
+    ];
+    assert_eq!(ran.stdout.lines().count(), expected.len(), "{}", ran.stdout);
+    for (line, expected) in ran.stdout.lines().zip(expected) {
+        assert!(line.starts_with(expected), "{}", ran.stdout);
+    }
+    has(&stored_bodies(&server, "ops")[0], "notification.test");
 }
 
 #[tokio::test]

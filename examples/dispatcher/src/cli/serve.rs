@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Error, Result, anyhow};
 use dispatch_api::dispatch::{Dispatcher, Stop};
 use dispatch_api::plugin::{HostServices, Registry};
+use futures_util::future::join;
 use host_common::metrics;
 use host_common::signals::Signals;
 use host_common::terminal::{Exit, could_not_start, problems_in, tell};
@@ -22,8 +23,8 @@ use crate::config::{Config, ConfigFile, SinkFactory, default_store};
 use crate::health::Health;
 use crate::ingest::Capture;
 use crate::reload::Live;
-use crate::replay;
 use crate::store::{self, Settings, Store};
+use crate::{notify, replay};
 
 /// How long requests and deliveries may take after the listener has closed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
@@ -85,6 +86,7 @@ pub(crate) async fn close(store: &Store) {
 /// A service whose listeners are bound.
 struct Service {
     operator: Arc<Operator>,
+    instance: String,
     capture: Capture,
     stop: Stop,
     drain_delay: Duration,
@@ -142,6 +144,7 @@ impl Service {
         }
         Ok(Self {
             operator,
+            instance: instance.to_owned(),
             capture,
             stop,
             drain_delay: config.http.drain_delay,
@@ -180,11 +183,15 @@ impl Service {
         ));
         background.spawn(reload_on_hangup(Arc::clone(operator), hangups));
         let dispatcher = Arc::clone(&operator.dispatcher);
+        let serving = join(
+            ingest_and_deliver(self.capture, dispatcher, &self.stop, self.drain_delay),
+            notify::run(operator, &self.instance, &self.stop),
+        );
         tokio::select! {
             // The node's part of a rate limit is set before it delivers.
             biased;
             () = share_reports(operator) => {}
-            () = ingest_and_deliver(self.capture, dispatcher, &self.stop, self.drain_delay) => {}
+            ((), ()) = serving => {}
             () = replay::run(operator.store.backend(), release) => {}
             // These tasks never end, but this propagates their panics.
             _ = background.join_all() => {}

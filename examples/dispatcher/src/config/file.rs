@@ -15,6 +15,7 @@ use serde_json::Value;
 use super::concurrency::Concurrency;
 use super::dispatch::RawDispatch;
 use super::listeners::{RawAdmin, RawClaimCheck, overlap};
+use super::notify::{NotifySettings, RawNotify};
 use super::restrictions::{ManagedServices, RawRestrictions};
 use super::routes::{FileRoutes, RawTenant, SourceDefaults};
 use super::sinks::{SinkDefinition, SinkFactory};
@@ -55,6 +56,8 @@ pub(super) struct RawConfig {
     quarantine: RawQuarantine,
     /// The resources of this host that sinks created through the admin API may use.
     managed_sinks: RawRestrictions,
+    /// Sends a notification when a problem of the status opens or resolves. Default: none.
+    notify: Option<RawNotify>,
     /// The destinations, by name. Required; the table may be empty if the admin API creates all
     /// sinks.
     sinks: Option<BTreeMap<String, Value>>,
@@ -77,6 +80,7 @@ pub(crate) struct ConfigFile {
 pub(crate) struct Definitions {
     pub(crate) registry: Registry,
     pub(crate) routes: FileRoutes,
+    pub(crate) notify: Option<NotifySettings>,
     pub(super) managed: ManagedServices,
     pub(super) services: HostServices,
     pub(super) sinks: BTreeMap<String, SinkDefinition>,
@@ -180,6 +184,7 @@ impl ConfigFile {
         let definitions = Definitions {
             registry: factory.registry.clone(),
             routes,
+            notify: raw.notify.map(|notify| notify.validate(&built, problems)),
             managed: raw
                 .managed_sinks
                 .validate(sinks.values(), &services, problems),
@@ -232,6 +237,13 @@ fn fingerprint(section: &Value) -> Fingerprint {
 }
 
 impl Definitions {
+    /// Whether each tenant gets its own instance of this sink.
+    pub(crate) fn is_template(&self, sink: &str) -> bool {
+        self.sinks
+            .get(sink)
+            .is_some_and(SinkDefinition::is_template)
+    }
+
     /// Whether API-managed sinks may still use every endpoint that `earlier` allowed.
     pub(crate) fn allows_all_of(&self, earlier: &Self) -> bool {
         let now = self.managed.for_stored.restrictions();

@@ -4,6 +4,7 @@ mod references;
 mod sink_list;
 #[cfg(test)]
 mod tests;
+mod unchanged;
 
 use std::sync::Arc;
 
@@ -14,6 +15,7 @@ use serde_json::Value;
 pub(crate) use self::sink_list::CONFIGURED;
 use self::sink_list::SinkList;
 pub(super) use self::sink_list::kind_of;
+pub(crate) use self::unchanged::restore_sinks;
 use super::routes::{route_source, warn_of_expiry};
 use super::{Definitions, SinkFactory, SinkInfo};
 use crate::ingest::{RawSource, Source};
@@ -183,7 +185,8 @@ fn reject_redacted(value: &Value, path: &str, problems: &mut Problems) {
     match value {
         Value::String(text) if text.contains("REDACTED") => problems.add(
             path,
-            "contains \"REDACTED\"; replace the placeholder with the real secret",
+            "contains \"REDACTED\"; replace the placeholder with the real secret, or set \
+             keep_unchanged and change nothing but filters and delivery options",
         ),
         Value::Array(items) => {
             for (index, item) in items.iter().enumerate() {

@@ -10,6 +10,7 @@ mod dispatch;
 mod file;
 mod listeners;
 pub(crate) mod managed;
+mod notify;
 pub(crate) mod redact;
 mod restrictions;
 mod routes;
@@ -29,6 +30,7 @@ use serde_json::Value;
 
 pub(crate) use self::file::{ConfigFile, Definitions};
 pub(crate) use self::listeners::is_exposed;
+pub(crate) use self::notify::{NotifyLevel, NotifySettings};
 pub(crate) use self::schema::{schema, sink_options_schema};
 pub(crate) use self::sinks::SinkFactory;
 pub(crate) use self::store::{DEFAULT_STORE, default_store, store_keys, store_url};
@@ -146,7 +148,7 @@ impl Config {
 fn affects_routing(problem: &Problem) -> bool {
     let keys: Vec<&str> = problem.path.split(['.', '[']).collect();
     match &keys[..] {
-        ["admin", ..] | ["claim_check", "auth" | "ip", ..] => false,
+        ["admin" | "notify", ..] | ["claim_check", "auth" | "ip", ..] => false,
         // The name of a source may contain dots.
         ["sources", _, rest @ ..] => !rest.iter().any(|key| VERIFICATION_KEYS.contains(key)),
         _ => true,

@@ -11,6 +11,7 @@ use crate::model::Spec;
 /// The keys outside of sinks whose text is shown.
 const SHOWN: &[&str] = &[
     "accepted_status",
+    "after",
     "allow_endpoints",
     "allow_proxies",
     "allow_paths",
@@ -30,6 +31,7 @@ const SHOWN: &[&str] = &[
     "jitter",
     "json",
     "keep",
+    "level",
     "location",
     "max_attempts",
     "mode",

@@ -266,16 +266,18 @@ fn resolve_sinks(
             Some(configured) => resolved.push(with_filter(configured.sink.clone(), filter)),
         }
     }
-    let is_volatile = |sink: &NamedSink| {
-        let configured = sinks.get(sink.name());
-        configured.is_some_and(|it| it.info.durable == Some(false))
-    };
-    if !resolved.is_empty() && resolved.iter().all(is_volatile) {
+    let durable = |sink: &NamedSink| sinks.get(sink.name())?.info.durable;
+    warn_if_volatile(&Vec::from_iter(resolved.iter().map(durable)), problems);
+    resolved
+}
+
+/// `durable` has the [`SinkInfo::durable`](super::SinkInfo::durable) of each sink of a route.
+pub(super) fn warn_if_volatile(durable: &[Option<bool>], problems: &mut Problems) {
+    if !durable.is_empty() && durable.iter().all(|it| *it == Some(false)) {
         let text = "none of these sinks is durable, so hooks count as delivered although no \
                     destination has stored them: add a sink that stores them, such as a queue";
         problems.warn("sinks", text);
     }
-    resolved
 }
 
 fn read_reference(entry: &Value, problems: &mut Problems) -> RawSinkReference {

@@ -13,9 +13,12 @@ use host_common::traces::traced;
 use serde_json::Value;
 
 use super::{SinkInfo, delivery};
+use crate::PLUGIN_FEATURES;
 
 /// A template is built once for this tenant, so that its problems show before the first hook.
 const SAMPLE_TENANT: &str = "tenant";
+const UNKNOWN_PLACEHOLDER: &str =
+    "has braces that are not expanded: the only placeholder here is `{tenant_id}`";
 
 /// Everything that is needed to build one sink.
 #[derive(Clone)]
@@ -83,6 +86,9 @@ impl SinkFactory {
             let text = "`{{…}}` is literal text, the same for every hook: write `{tenant_id}` or \
                         `{source_id}`";
             problems.warn(path, text);
+        }
+        for option in unknown_placeholders(schema, &options) {
+            problems.warn(option, UNKNOWN_PLACEHOLDER);
         }
         // A sink that batches takes its request limit from the services.
         let concurrency = delivery.concurrency.unwrap_or(services.sink_concurrency());
@@ -196,7 +202,7 @@ impl SinkDefinition {
         options.any(|(name, schema)| schema["x-signs"] == true && self.options[name].is_null())
     }
 
-    fn is_template(&self) -> bool {
+    pub(super) fn is_template(&self) -> bool {
         self.schema()
             .is_some_and(|schema| schema.is_per_tenant(&self.options))
     }
@@ -229,12 +235,20 @@ impl SinkDefinition {
     fn report(&self, error: BuildError, problems: &mut Problems) {
         if let BuildError::UnknownKind { kind, known } = error {
             let text = unknown("kind", &kind, known);
-            let hint = "an optional plugin needs the cargo feature of the same name";
+            let hint = match PLUGIN_FEATURES.contains(&&*kind) {
+                true => format!("build the program with `--features {kind}`"),
+                false => "`dispatcher sinks` describes them".to_owned(),
+            };
             return problems.add("kind", format!("{text}; {hint}"));
         }
         let mut found = error.into_problems();
         if let Some(schema) = self.schema() {
             delivery::suggest_keys(schema, &mut found);
+            for option in unknown_placeholders(schema, &self.options) {
+                if found.iter().any(|problem| problem.path == option) {
+                    found.explain(option, UNKNOWN_PLACEHOLDER);
+                }
+            }
         }
         problems.add_all_under("", found);
     }
@@ -263,6 +277,25 @@ impl SinkDefinition {
             );
         }
     }
+}
+
+/// The options that expand `{tenant_id}`, and have something else in braces, such as `{tenant}`.
+fn unknown_placeholders<'a>(schema: &'a OptionsSchema, options: &Value) -> Vec<&'a str> {
+    let has_other = |text: &str| {
+        let mut names = text
+            .split('{')
+            .skip(1)
+            .filter_map(|rest| rest.split_once('}'));
+        names.any(|(name, _)| name != "tenant_id")
+    };
+    let properties = schema.as_json()["properties"].as_object();
+    properties
+        .into_iter()
+        .flatten()
+        .filter(|(_, schema)| schema["x-template"] == "tenant")
+        .map(|(name, _)| name.as_str())
+        .filter(|name| options[name].as_str().is_some_and(has_other))
+        .collect()
 }
 
 /// One tenant's stored options must not be able to stop the host.

@@ -22,6 +22,36 @@ use super::response::{RawRule, Rule, success_status};
 use super::settings::HttpSettings;
 use super::verify::{RawVerify, Token, Verifier};
 
+/// Credentials of a provider that are easily mistaken for its signing secret.
+struct WrongSecret {
+    provider: &'static str,
+    prefixes: &'static [&'static str],
+    expected: &'static str,
+}
+
+const WRONG_SECRETS: [WrongSecret; 4] = [
+    WrongSecret {
+        provider: "paddle",
+        prefixes: &["pdl_live_apikey_", "pdl_sdbx_apikey_", "ntfset_"],
+        expected: "the notification destination's secret key, which starts with `pdl_ntfset_`",
+    },
+    WrongSecret {
+        provider: "shopify",
+        prefixes: &["shpat_", "shpca_"],
+        expected: "the app's client secret, or the store's signing secret for webhooks",
+    },
+    WrongSecret {
+        provider: "slack",
+        prefixes: &["xoxb-", "xoxp-", "xapp-"],
+        expected: "the app's signing secret",
+    },
+    WrongSecret {
+        provider: "stripe",
+        prefixes: &["sk_", "rk_", "pk_", "we_"],
+        expected: "the endpoint's signing secret, which starts with `whsec_`",
+    },
+];
+
 /// A webhook source: one URL that receives hooks.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -266,6 +296,10 @@ impl RawSource {
                 problems.add("verify.type", "required unless `provider` is set");
             } else if has_key {
                 problems.add("provider", "required with `secret` or `public_key`");
+            } else {
+                let text = "is not set, so anyone who knows the URL can post hooks: set `provider` \
+                            and `secret`, or confirm this with verify.type = \"none\"";
+                problems.warn("verify", text);
             }
             return None;
         };
@@ -302,20 +336,26 @@ impl RawSource {
             };
             problems.add(path, &problem.text);
         }
-        let mut secrets = raw.secret.iter().flat_map(OneOrMany::as_slice);
-        if verifier.as_ref().is_some_and(|it| it.token().is_some())
-            && secrets.any(|secret| secret.expose_secret().starts_with("whsec_"))
-        {
+        let secret_path = match is_key_at_top {
+            true => "secret",
+            false => "verify.secret",
+        };
+        let has_prefix = |prefix: &str| {
+            let mut secrets = raw.secret.iter().flat_map(OneOrMany::as_slice);
+            secrets.any(|secret| secret.expose_secret().trim_start().starts_with(prefix))
+        };
+        for wrong in WRONG_SECRETS {
+            if preset.is_some_and(|(name, _)| name == wrong.provider)
+                && wrong.prefixes.iter().any(|prefix| has_prefix(prefix))
+            {
+                let text = "looks like an API key or an id, so every hook would be rejected: use";
+                problems.warn(secret_path, format!("{text} {}", wrong.expected));
+            }
+        }
+        if verifier.as_ref().is_some_and(|it| it.token().is_some()) && has_prefix("whsec_") {
             let text = "is compared with a token in the request, but looks like a signing secret: \
                         if the sender signs with it, set verify.type = \"standard_webhooks\"";
-            problems.warn(
-                if is_key_at_top {
-                    "secret"
-                } else {
-                    "verify.secret"
-                },
-                text,
-            );
+            problems.warn(secret_path, text);
         }
         verifier
     }

@@ -14,6 +14,7 @@ mod sources;
 mod tenants;
 mod update;
 mod views;
+mod warnings;
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -32,7 +33,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 use self::catalog::Catalog;
-pub(crate) use self::checks::check_sinks;
+pub(crate) use self::checks::{check_labelled, check_sinks};
 pub(crate) use self::directory::SourceSummary;
 pub(crate) use self::explain::{Explanation, Sample, explain};
 use self::file::Listener;
@@ -40,10 +41,10 @@ pub(crate) use self::removal::Removal;
 use self::removal::Removals;
 pub(crate) use self::views::*;
 use crate::config::managed::Compiler;
-use crate::config::{Config, Definitions, SinkFactory, SinkInfo};
+use crate::config::{Config, Definitions, NotifySettings, SinkFactory, SinkInfo};
 use crate::http::auth::Access;
 use crate::ingest::Sources;
-use crate::model::{Backlog, Revision};
+use crate::model::{Backlog, ConfigKey, Revision, Spec};
 use crate::routing::{Change, Renames, Router};
 use crate::store::{Store, StoreError};
 
@@ -197,6 +198,10 @@ impl Live {
         self.catalog().sinks.get(name).cloned()
     }
 
+    pub(crate) fn notify_settings(&self) -> Option<NotifySettings> {
+        self.catalog().file.notify.clone()
+    }
+
     /// The stored tenants and sources that this node cannot build.
     pub(crate) fn broken(&self) -> Vec<Broken> {
         self.catalog().broken()
@@ -223,6 +228,10 @@ impl Live {
 
     fn definitions(&self) -> Arc<Definitions> {
         Arc::clone(&self.catalog().file)
+    }
+
+    fn stored_spec(&self, key: &ConfigKey) -> Option<Spec> {
+        self.catalog().entries().get(key)?.spec().cloned()
     }
 
     /// A compiler for the next change.

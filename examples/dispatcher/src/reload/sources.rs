@@ -5,10 +5,13 @@ use serde_json::{Value, json};
 
 use super::catalog::Entry;
 use super::feed::Writer;
-use super::{ChangeError, Live, SourceChange, SourceView, check_sinks, check_tenant, detached};
-use crate::config::managed::{CONFIGURED, Compiled, source_id};
+use super::{
+    ChangeError, Live, SourceChange, SourceView, check_sinks, check_tenant, detached, warnings,
+};
+use crate::config::managed::{CONFIGURED, Compiled, restore_sinks, source_id};
 use crate::config::redact;
 use crate::model::{ConfigKey, Expect, Spec};
+use crate::routing::BacklogMove;
 
 /// The fields of a [`SourceView`] that a request may send back, and that are ignored.
 const READ_ONLY: [&str; 6] = [
@@ -19,6 +22,16 @@ const READ_ONLY: [&str; 6] = [
     "tenant",
     "warnings",
 ];
+
+/// A validated change of a source.
+struct Plan {
+    /// As it would be stored.
+    spec: Spec,
+    compiled: Compiled,
+    moves: Vec<BacklogMove>,
+    /// Warnings about the change itself, which the definition alone does not show.
+    consequences: Vec<String>,
+}
 
 impl Live {
     pub(crate) async fn sources_of(&self, tenant: &str) -> Result<Vec<SourceView>, ChangeError> {
@@ -69,12 +82,11 @@ impl Live {
         let (live, key) = (self.clone(), source_key(tenant, name)?);
         let plan = detached(async move {
             let writer = live.writer().await?;
-            let (spec, compiled) = live.validate_source(&writer, &key, spec, expect).await?;
-            let source = live.view_of(&key, spec, compiled.warnings());
-            let source = source.ok_or(ChangeError::SourceNotFound)?;
-            let change = writer.change(&key, compiled.routes);
-            let moves = live.router().preview(&change).await?;
-            Ok::<_, ChangeError>((source, compiled.sinks, moves))
+            let plan = live.plan_source(&writer, &key, spec, expect).await?;
+            let source = live.view_of(&key, plan.spec, plan.compiled.warnings());
+            let mut source = source.ok_or(ChangeError::SourceNotFound)?;
+            source.warnings.extend(plan.consequences);
+            Ok::<_, ChangeError>((source, plan.compiled.sinks, plan.moves))
         });
         let (source, sinks, moves) = plan.await?;
         Ok(SourceChange {
@@ -92,23 +104,24 @@ impl Live {
         expect: Expect,
     ) -> Result<SourceView, ChangeError> {
         let mut writer = self.writer().await?;
-        let (spec, compiled) = self.validate_source(&writer, &key, spec, expect).await?;
-        if !writer.put(&key, &spec, compiled, expect).await? {
+        let plan = self.plan_source(&writer, &key, spec, expect).await?;
+        if !writer.put(&key, &plan.spec, plan.compiled, expect).await? {
             return Err(unmet(expect));
         }
         let (id, created) = (source_id(&key), expect == Expect::Absent);
         tracing::info!(source = id, created, "stored a source");
-        self.find_source(&key)
+        let mut source = self.find_source(&key)?;
+        source.warnings.extend(plan.consequences);
+        Ok(source)
     }
 
-    /// Returns the specification as it would be stored.
-    async fn validate_source(
+    async fn plan_source(
         &self,
         writer: &Writer<'_>,
         key: &ConfigKey,
         spec: Spec,
         expect: Expect,
-    ) -> Result<(Spec, Compiled), ChangeError> {
+    ) -> Result<Plan, ChangeError> {
         let id = source_id(key).unwrap_or_default();
         let is_stored = self.catalog().entries().contains_key(key);
         if !is_stored && self.sources().load().has(&id) {
@@ -117,10 +130,41 @@ impl Live {
         if is_stored == (expect == Expect::Absent) {
             return Err(unmet(expect));
         }
-        let spec = for_storage(spec);
+        let (mut spec, stored) = (for_storage(spec), self.stored_spec(key));
+        if spec.remove("keep_unchanged") == Some(Value::Bool(true))
+            && let Some(stored) = &stored
+        {
+            self.restore_source(key, &mut spec, stored);
+        }
         let compiled = writer.validate(key, &spec).await?;
         self.0.removals.check(key)?;
-        Ok((spec, compiled))
+        let change = writer.change(key, compiled.routes.clone());
+        let moves = self.router().preview(&change).await?;
+        let verification = stored.and_then(|stored| warnings::of_verification(&stored, &spec));
+        let consequences = verification.into_iter().chain(warnings::of_backlog(&moves));
+        Ok(Plan {
+            consequences: consequences.collect(),
+            spec,
+            compiled,
+            moves,
+        })
+    }
+
+    /// The source keeps its own secrets only if nothing but its sinks differs. Otherwise a new
+    /// handshake, for example, could sign with a secret that the caller does not know.
+    fn restore_source(&self, key: &ConfigKey, request: &mut Spec, stored: &Spec) {
+        restore_sinks(request, stored, &self.0.initial.registry);
+        let Some(sinks) = request.get("sinks") else {
+            return;
+        };
+        let with_new_sinks = |mut spec: Spec| {
+            spec.insert("sinks".to_owned(), sinks.clone());
+            spec
+        };
+        let shown = self.view_of(key, stored.clone(), Vec::new());
+        if shown.is_some_and(|shown| with_new_sinks(shown.spec) == *request) {
+            *request = with_new_sinks(stored.clone());
+        }
     }
 
     pub(super) fn find_source(&self, key: &ConfigKey) -> Result<SourceView, ChangeError> {

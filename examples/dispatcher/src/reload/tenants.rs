@@ -9,9 +9,9 @@ use super::catalog::Catalog;
 use super::feed::Writer;
 use super::{
     ChangeError, Live, ManagedBy, TenantChange, TenantPage, TenantSummary, TenantView, check_sinks,
-    check_tenant, detached,
+    check_tenant, detached, warnings,
 };
-use crate::config::managed::Compiled;
+use crate::config::managed::{Compiled, restore_sinks};
 use crate::config::redact;
 use crate::model::{ConfigKey, Expect, Spec};
 
@@ -165,19 +165,23 @@ impl Live {
             return Err(ChangeError::DefinedInFile);
         }
         spec.retain(|field, _| !READ_ONLY.contains(&field.as_str()));
-        if spec.remove("keep_unchanged") == Some(Value::Bool(true)) {
-            self.restore_unchanged(key, &mut spec);
+        if spec.remove("keep_unchanged") == Some(Value::Bool(true))
+            && let Some(stored) = self.stored_spec(key)
+        {
+            restore_sinks(&mut spec, &stored, &self.0.initial.registry);
         }
         let compiled = writer.validate(key, &spec).await?;
         self.0.removals.check(key)?;
         let change = writer.change(key, compiled.routes.clone());
         let moves = self.router().preview(&change).await?;
+        let mut warnings = compiled.warnings();
+        warnings.extend(warnings::of_backlog(&moves));
         let report = TenantChange {
             tenant: key.tenant.clone(),
             dry_run: false,
             created: !self.catalog().has_tenant(&key.tenant),
             sinks: self.redacted_sinks(&spec),
-            warnings: compiled.warnings(),
+            warnings,
             checks: Vec::new(),
             moves,
         };
@@ -186,25 +190,6 @@ impl Live {
             compiled,
             report,
         })
-    }
-
-    /// Replaces each sink that equals the redacted form of exactly one stored sink with that sink.
-    /// An edited sink gets no stored secret, which could otherwise reach another destination.
-    fn restore_unchanged(&self, key: &ConfigKey, spec: &mut Spec) -> Option<()> {
-        let catalog = self.catalog();
-        let stored = catalog.entries().get(key)?.spec()?;
-        let redacted = self.redacted_sinks(stored)?;
-        let originals = stored.get("sinks")?.as_array()?;
-        for sink in spec.get_mut("sinks")?.as_array_mut()? {
-            let mut matches = redacted
-                .iter()
-                .zip(originals)
-                .filter(|(shown, _)| **shown == *sink);
-            if let (Some((_, original)), None) = (matches.next(), matches.next()) {
-                *sink = original.clone();
-            }
-        }
-        Some(())
     }
 
     fn redacted_sinks(&self, spec: &Spec) -> Option<Vec<Value>> {

@@ -74,7 +74,7 @@ pub(crate) struct TenantChange {
 pub(crate) struct SinkCheck {
     pub(crate) sink: String,
     pub(crate) status: CheckStatus,
-    /// Why the check failed or was skipped.
+    /// Why the check failed or was skipped, or the limits of a check that passed.
     pub(crate) detail: Option<String>,
 }
 
@@ -90,7 +90,8 @@ impl fmt::Display for SinkCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (sink, detail) = (&self.sink, self.detail.as_deref().unwrap_or_default());
         match self.status {
-            CheckStatus::Ok => write!(f, "{sink}: ok"),
+            CheckStatus::Ok if detail.is_empty() => write!(f, "{sink}: ok"),
+            CheckStatus::Ok => write!(f, "{sink}: ok ({detail})"),
             CheckStatus::Skipped => write!(f, "{sink}: skipped ({detail})"),
             CheckStatus::Failed => write!(f, "{sink}: {detail}"),
         }

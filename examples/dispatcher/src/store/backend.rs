@@ -39,6 +39,7 @@ pub(crate) trait Backend:
     + Quarantine
     + Bodies
     + Activity
+    + Notifications
     + Send
     + Sync
 {
@@ -319,4 +320,19 @@ pub(crate) trait Bodies {
     async fn bodies_to_delete(&self, grace: Duration) -> Result<Vec<String>>;
 
     async fn forget_body(&self, path: &str) -> Result<()>;
+}
+
+/// What the nodes have sent to the sinks of `[notify]`.
+#[async_trait]
+pub(crate) trait Notifications {
+    async fn notification_state(&self) -> Result<NotificationState>;
+
+    /// Returns false, and changes nothing, if the state no longer has this revision.
+    async fn replace_notification_state(&self, revision: i64, json: &str) -> Result<bool>;
+}
+
+pub(crate) struct NotificationState {
+    pub(crate) revision: i64,
+    /// `None` until the first notification.
+    pub(crate) json: Option<String>,
 }

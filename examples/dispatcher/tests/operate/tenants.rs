@@ -196,6 +196,8 @@ async fn only_an_unchanged_sink_keeps_its_secrets() {
     let mut redacted = put(&sink, false).await.1["sinks"][0].clone();
     assert_eq!(put(&redacted, false).await.0, 400);
     assert_eq!(put(&redacted, true).await.0, 200);
+    redacted["filter"] = json!({"event_type": "paid"});
+    assert_eq!(put(&redacted, true).await.0, 200);
     redacted["queue_url"] = json!(server.queue_url("other"));
     assert_eq!(put(&redacted, true).await.0, 400);
 }

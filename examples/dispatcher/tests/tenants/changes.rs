@@ -228,8 +228,66 @@ async fn a_source_that_shadows_one_of_the_file_gets_a_warning() {
     let source = host
         .create_source(json!({"name": "shop", "sinks": ["main"]}))
         .await;
-    let warning = source["warnings"][0].as_str().unwrap();
-    assert!(warning.contains("/webhooks/acme/shop"), "{warning}");
+    has(&source["warnings"].to_string(), "/webhooks/acme/shop");
+}
+
+/// The keys that the warnings of a response are about.
+fn warned(response: &Value) -> Vec<&str> {
+    let warnings = response["warnings"].as_array().into_iter().flatten();
+    let keys = warnings.map(|warning| warning.as_str().unwrap().split(':').next().unwrap());
+    keys.collect()
+}
+
+#[tokio::test]
+async fn an_edit_keeps_the_secrets_and_reports_what_it_gives_up() {
+    const SOURCE: &str = "/v1/tenants/acme/sources/pay";
+    let host = Host::start("").await;
+    let created = host
+        .create_source(json!({
+            "name": "pay", "event_type": {"json": "type"}, "sinks": [host.sink("out", "old")],
+            "verify": {"type": "token", "location": "query", "param": "t", "secret": CANARY},
+        }))
+        .await;
+    assert_eq!(warned(&created), [""; 0]);
+    let put =
+        async |body: &Value, status| host.call(Method::PUT, SOURCE, body.clone(), status).await;
+    let url = format!("acme/pay?t={CANARY}");
+
+    let mut edited = with(created, "keep_unchanged", true);
+    edited["sinks"][0]["filter"] = json!({"event_type": "invoice.paid"});
+    edited["sinks"][0]["concurrency"] = json!(1);
+    put(&with(edited.clone(), "keep_unchanged", false), 400).await;
+    put(&with(edited.clone(), "accepted_status", 200), 400).await;
+    assert_eq!(warned(&put(&edited, 200).await), [""; 0]);
+    host.send(&url, ORDER).await;
+    host.send(&url, INVOICE).await;
+    host.expect("old", &[INVOICE]).await;
+
+    host.post("/v1/tenants/acme/pause").await;
+    host.send(&url, INVOICE).await;
+    edited["verify"]["secret"] = json!(CANARY);
+    let lenient = with(edited.clone(), "on_verify_failure", "accept_flag");
+    assert_eq!(warned(&put(&lenient, 200).await), ["on_verify_failure"]);
+    edited["verify"] = json!({"type": "none"});
+    edited["sinks"][0] = with(
+        host.sink("out", "new"),
+        "filter",
+        json!({"event_type": "x"}),
+    );
+    let dry_run = format!("{SOURCE}?dry_run=true");
+    let preview = host.call(Method::PUT, &dry_run, edited.clone(), 200).await;
+    for response in [preview, put(&edited, 200).await] {
+        assert_eq!(warned(&response), ["verify", "sinks"]);
+        has(&response.to_string(), "a backlog of 1 at `acme.pay.out`");
+    }
+    assert_eq!(warned(&host.get(SOURCE).await), [""; 0]);
+
+    host.put_sinks(ACME, json!([host.sink("out", "old")])).await;
+    host.send("acme/shop", ORDER).await;
+    let volatile = json!([{"name": "out", "kind": "log", "filter": {"event_type": "x"}}]);
+    let warnings = host.put_sinks(ACME, volatile).await["warnings"].to_string();
+    has(&warnings, "none of these sinks is durable");
+    has(&warnings, "a backlog of 1 at `acme:out`");
 }
 
 #[tokio::test]

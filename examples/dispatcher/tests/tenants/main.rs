@@ -6,6 +6,7 @@ mod broken;
 mod changes;
 mod embedder;
 mod fixture;
+mod notifications;
 mod references;
 mod reload;
 mod removal;

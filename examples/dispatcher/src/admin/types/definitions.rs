@@ -22,7 +22,8 @@ impl PartialSchema for TenantDefinition {
             .description(Some(
                 "With `null`, the tenant uses the sinks of each source.",
             ));
-        let keep = "Keeps the stored secrets of each sink that is sent exactly as it was read.";
+        let keep = "Keeps the stored secrets of each sink that is sent as it was read, apart from its \
+                    filter and delivery options.";
         described(
             Type::Object,
             "The sinks that receive all hooks of a tenant.",
@@ -45,9 +46,12 @@ impl PartialSchema for SourceDefinition {
         let source = "The keys of `[sources.NAME]` in the configuration, with inline sinks.";
         let name = "Required for creation, and ignored otherwise.";
         let name = described(Type::String, name).pattern(Some("^[A-Za-z0-9_-]{1,64}$"));
+        let keep = "Keeps the stored secrets of each sink that is sent as it was read, apart from its \
+                    filter and delivery options, and those of the source if only its sinks differ.";
         described(Type::Object, source)
             .property("name", name)
             .property("sinks", sinks())
+            .property("keep_unchanged", described(Type::Boolean, keep))
             .required("sinks")
             .into()
     }

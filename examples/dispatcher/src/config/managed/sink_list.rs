@@ -10,7 +10,7 @@ use dispatch_api::value;
 use serde_json::{Map, Value};
 
 use super::{Compiler, source_id};
-use crate::config::routes::{NO_SINKS, read_filter, with_filter};
+use crate::config::routes::{NO_SINKS, read_filter, warn_if_volatile, with_filter};
 use crate::config::sinks::SinkDefinition;
 use crate::config::{SinkInfo, under};
 use crate::model::ConfigKey;
@@ -27,6 +27,7 @@ pub(super) struct SinkList<'a> {
     pub(super) own_sinks: Vec<SinkInfo>,
     /// The names of the sinks that could sign their requests, but do not.
     pub(super) unsigned: Vec<String>,
+    durable: Vec<Option<bool>>,
     /// Each of these makes one sink unavailable, and leaves the rest of the route working.
     pub(super) build_problems: Problems,
 }
@@ -59,6 +60,7 @@ impl<'a> SinkList<'a> {
             sinks: Vec::new(),
             own_sinks: Vec::new(),
             unsigned: Vec::new(),
+            durable: Vec::new(),
             build_problems: Problems::new(),
         }
     }
@@ -89,6 +91,7 @@ impl<'a> SinkList<'a> {
             self.check_unique(&entry, problems);
             self.add(entry);
         }
+        warn_if_volatile(&self.durable, problems);
         self.sinks.clone()
     }
 
@@ -174,12 +177,14 @@ impl<'a> SinkList<'a> {
             let built = factory.build(&definition, &mut problems);
             self.unsigned
                 .extend(built.is_unsigned.then_some(definition.name));
+            self.durable.push(built.info.durable);
             self.own_sinks.push(built.info);
             built.sink
         } else if let Some(definition) = file.sinks.get(&entry.name) {
             let built = factory.build(definition, &mut problems);
             self.unsigned
                 .extend(built.is_unsigned.then_some(entry.name));
+            self.durable.push(built.info.durable);
             built.sink
         } else {
             let name = shown(&entry.name, 200);
@@ -187,6 +192,7 @@ impl<'a> SinkList<'a> {
                 "name",
                 format!("the configuration file has no sink `{name}`"),
             );
+            self.durable.push(None);
             NamedSink::unavailable(entry.name)
         };
         self.build_problems.add_all_under(&entry.path, problems);

@@ -14,6 +14,7 @@ on_both_stores!(
     a_follower_misses_no_concurrent_write,
     a_lost_revision_gets_a_snapshot,
     a_replacement_loses_against_another_write,
+    the_state_of_notifications_has_one_writer_per_revision,
 );
 
 async fn a_write_happens_only_if_its_expectation_is_met(store: Fixture) {
@@ -119,4 +120,18 @@ async fn a_replacement_loses_against_another_write(store: Fixture) {
         assert_eq!(result.unwrap(), is_replaced);
         assert_eq!(stored(&*store, &key).await, Present(spec(expected)));
     }
+}
+
+async fn the_state_of_notifications_has_one_writer_per_revision(store: Fixture) {
+    assert_eq!(store.notification_state().await.unwrap().json, None);
+    for json in ["1", "2"] {
+        let revision = store.notification_state().await.unwrap().revision;
+        let writes = join_all((0..4).map(|_| store.replace_notification_state(revision, json)));
+        let winners = writes.await.into_iter().filter(|it| *it.as_ref().unwrap());
+        assert_eq!(winners.count(), 1);
+        store.expire_activity().await.unwrap();
+        let state = store.notification_state().await.unwrap();
+        assert_eq!(state.json.as_deref(), Some(json));
+    }
+    assert!(store.maintenance_failures().await.unwrap().is_empty());
 }

@@ -6,6 +6,7 @@ mod dead_letters;
 pub(super) mod encryption;
 mod erase;
 mod hooks;
+mod notifications;
 mod pause_time;
 pub(super) mod quarantine;
 mod queues;

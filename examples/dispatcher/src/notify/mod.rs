@@ -1,0 +1,271 @@
+//! Sends the problems of the status to the sinks of `[notify]`.
+//!
+//! Notifications bypass the store and the dispatcher. So they can report the store's failure, and
+//! their own failures are not problems of the status.
+
+mod machine;
+mod notice;
+#[cfg(test)]
+mod tests;
+mod watch;
+
+use std::time::Duration;
+
+use dispatch_api::dispatch::Stop;
+use dispatch_api::plugin::{HostServices, RateLimitedLog};
+use dispatch_api::routes::NamedSink;
+use dispatch_api::{DeliveryContext, Envelope, ErrorClass, Outcome, SinkError, deliver_contained};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::machine::{Attempt, Machine, Round};
+use self::notice::{Sender, Subject};
+use self::watch::{Book, Context, Rules};
+use crate::admin::Operator;
+use crate::admin::types::{Level, ProblemKind};
+use crate::config::{NotifyLevel, NotifySettings};
+use crate::store::{StoreError, reason};
+
+const MIN_INTERVAL: Duration = Duration::from_millis(250);
+const MAX_INTERVAL: Duration = Duration::from_secs(5);
+const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
+const SEND_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a node that shuts down waits for the notifications in flight, and then for the store.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Returns after `stop`, once the store knows which notifications were sent.
+pub(crate) async fn run(operator: &Operator, instance: &str, stop: &Stop) {
+    let mut notifier = Notifier {
+        operator,
+        sender: Sender::new(instance, &operator.services),
+        started: Instant::now(),
+        machine: Machine::default(),
+        in_flight: JoinSet::new(),
+        has_attempted: false,
+        store_log: RateLimitedLog::new(),
+        sink_log: RateLimitedLog::new(),
+    };
+    tokio::select! {
+        () = notifier.watch() => {}
+        () = stop.requested() => {}
+    }
+    notifier.drain().await;
+}
+
+/// Sends one test notification, for `check --live`.
+pub(crate) async fn send_test(
+    sink: &NamedSink,
+    instance: &str,
+    services: &HostServices,
+) -> Result<(), SinkError> {
+    send(sink, &Sender::new(instance, services).test_hook(services)).await
+}
+
+async fn send(sink: &NamedSink, hook: &Envelope) -> Result<(), SinkError> {
+    let context = DeliveryContext::direct();
+    match timeout(SEND_TIMEOUT, deliver_contained(&**sink, hook, &context)).await {
+        Ok(result) => result.map(drop),
+        Err(_) => Err(SinkError::transient(
+            Outcome::Unknown,
+            "NoAnswer",
+            "no response from the destination: timed out",
+        )),
+    }
+}
+
+struct Notifier<'a> {
+    operator: &'a Operator,
+    sender: Sender,
+    started: Instant,
+    machine: Machine,
+    in_flight: JoinSet<(Attempt, Result<(), SinkError>)>,
+    has_attempted: bool,
+    store_log: RateLimitedLog,
+    sink_log: RateLimitedLog,
+}
+
+impl Notifier<'_> {
+    /// Never returns.
+    async fn watch(&mut self) {
+        loop {
+            let interval = match self.operator.live.notify_settings() {
+                Some(settings) => {
+                    self.run_round(&settings).await;
+                    (settings.after / 10).clamp(MIN_INTERVAL, MAX_INTERVAL)
+                }
+                None => Duration::from_secs(1),
+            };
+            tokio::select! {
+                () = sleep(interval) => {}
+                Some(Ok((attempt, result))) = self.in_flight.join_next() => {
+                    self.finish(&attempt, result);
+                }
+            }
+        }
+    }
+
+    async fn run_round(&mut self, settings: &NotifySettings) {
+        let rules = Rules {
+            sinks: Vec::from_iter(settings.sinks.iter().map(|sink| sink.name().to_owned())),
+            level: match settings.level {
+                NotifyLevel::Warning => Level::Warning,
+                NotifyLevel::Critical => Level::Critical,
+            },
+            after: settings.after,
+        };
+        let round = match timeout(ROUND_TIMEOUT, self.consult_store(&rules)).await {
+            Ok(Ok(round)) => round,
+            Ok(Err(error)) => {
+                if let Some(count) = self.store_log.due() {
+                    tracing::warn!(%error, count, "cannot read or write the state of notifications");
+                }
+                Round::StoreFailed(unresponsive_store())
+            }
+            Err(_) => Round::StoreFailed(unresponsive_store()),
+        };
+        let attempts = self.decide(&rules, |machine, context| machine.conclude(context, round));
+        for attempt in attempts {
+            let mut sinks = settings.sinks.iter();
+            let sink = sinks.find(|sink| sink.name() == attempt.sink);
+            let sink = sink.expect("the rules name only these sinks").clone();
+            let hook = self.sender.hook(&attempt.notice);
+            self.in_flight
+                .spawn(async move { (attempt, send(&sink, &hook).await) });
+        }
+    }
+
+    fn decide<T>(
+        &mut self,
+        rules: &Rules,
+        decide: impl FnOnce(&mut Machine, &Context<'_>) -> T,
+    ) -> T {
+        let services = &self.operator.services;
+        let context = Context {
+            rules,
+            now: self.started.elapsed(),
+            unix_ms: services.unix_ms() as i64,
+            new_id: &|| services.new_envelope_id(),
+        };
+        decide(&mut self.machine, &context)
+    }
+
+    async fn consult_store(&mut self, rules: &Rules) -> Result<Round, StoreError> {
+        let store = self.operator.store.backend();
+        let is_leader = store.cluster().is_none_or(|cluster| cluster.is_leader());
+        if !is_leader && store.fault().is_none() {
+            return Ok(Round::Followed);
+        }
+        let problems = self.operator.problems().await?;
+        let problems = Vec::from_iter(problems.into_iter().map(Subject::from));
+        let mut kinds = problems.iter();
+        if let Some(failure) = kinds.find(|it| it.kind == ProblemKind::StoreUnavailable) {
+            return Ok(Round::StoreFailed(failure.clone()));
+        }
+        if !is_leader {
+            return Ok(Round::Followed);
+        }
+        let stored = self.load().await?;
+        let book = self.decide(rules, |machine, context| {
+            machine.plan(context, problems, &stored.book)
+        });
+        Ok(match self.save(&stored, &book).await? {
+            true => Round::Led(book),
+            false => Round::Followed,
+        })
+    }
+
+    async fn load(&self) -> Result<StoredBook, StoreError> {
+        let state = self.operator.store.backend().notification_state().await?;
+        let book = state.json.as_deref().map(serde_json::from_str);
+        let book = book.transpose().unwrap_or_else(|error| {
+            if self.store_log.due().is_some() {
+                tracing::warn!(%error, "the state of notifications is corrupt; starting over");
+            }
+            None
+        });
+        Ok(StoredBook {
+            revision: state.revision,
+            book: book.unwrap_or_default(),
+        })
+    }
+
+    /// Returns false if another node has changed the book.
+    async fn save(&self, stored: &StoredBook, book: &Book) -> Result<bool, StoreError> {
+        if *book == stored.book {
+            return Ok(true);
+        }
+        let json = serde_json::to_string(book).expect("the book has only string keys");
+        let store = self.operator.store.backend();
+        store
+            .replace_notification_state(stored.revision, &json)
+            .await
+    }
+
+    fn finish(&mut self, attempt: &Attempt, result: Result<(), SinkError>) {
+        let (sink, notice) = (&*attempt.sink, &attempt.notice);
+        match &result {
+            Ok(()) => {
+                let (event, kind) = (notice.event, notice.subject.kind);
+                tracing::info!(sink, ?event, ?kind, "sent a notification");
+            }
+            Err(error) if error.class() == ErrorClass::Permanent => {
+                let (code, reason) = (error.code(), reason(error));
+                tracing::error!(sink, code, reason, "a sink rejected a notification");
+            }
+            Err(error) => {
+                if let Some(count) = self.sink_log.due() {
+                    let (code, reason) = (error.code(), reason(error));
+                    tracing::warn!(
+                        sink,
+                        code,
+                        reason,
+                        count,
+                        "cannot send a notification; retrying"
+                    );
+                }
+            }
+        }
+        self.has_attempted = true;
+        let result = result.map_err(|error| error.class());
+        self.machine.finish(self.started.elapsed(), attempt, result);
+    }
+
+    /// Keeps the next leader from sending the last notifications again.
+    async fn drain(&mut self) {
+        let finishing = async {
+            while let Some(Ok((attempt, result))) = self.in_flight.join_next().await {
+                self.finish(&attempt, result);
+            }
+        };
+        let _ = timeout(DRAIN_TIMEOUT, finishing).await;
+        if !self.has_attempted || self.operator.store.backend().fault().is_some() {
+            return;
+        }
+        let recording = async {
+            loop {
+                let stored = self.load().await?;
+                let book = self.machine.with_sent(&stored.book);
+                if self.save(&stored, &book).await? {
+                    return Ok::<_, StoreError>(());
+                }
+            }
+        };
+        if !matches!(timeout(DRAIN_TIMEOUT, recording).await, Ok(Ok(()))) {
+            tracing::warn!("cannot record the last notifications; they may be sent again");
+        }
+    }
+}
+
+struct StoredBook {
+    revision: i64,
+    book: Book,
+}
+
+fn unresponsive_store() -> Subject {
+    Subject::new(
+        ProblemKind::StoreUnavailable,
+        Level::Critical,
+        "The store does not respond.",
+        "Check the database. This server's log has the cause.",
+    )
+}

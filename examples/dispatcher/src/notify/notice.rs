@@ -1,0 +1,211 @@
+//! A notification, and the hook that carries it.
+
+use dispatch_api::Envelope;
+use dispatch_api::message::EnvelopeId;
+use dispatch_api::plugin::HostServices;
+use serde::{Deserialize, Serialize};
+
+use crate::admin::types::{Level, Problem, ProblemKind as Kind};
+
+/// The source of these hooks in messages and templates.
+const SOURCE_ID: &str = "dispatcher";
+const TEST_EVENT_TYPE: &str = "notification.test";
+
+/// A problem of the status. It is stored, so a new field needs a default.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Subject {
+    pub(super) kind: Kind,
+    pub(super) level: Level,
+    pub(super) summary: String,
+    pub(super) advice: String,
+    pub(super) command: Option<String>,
+    pub(super) count: i64,
+    pub(super) sink: Option<String>,
+    pub(super) source_id: Option<String>,
+    pub(super) tenant_id: Option<String>,
+}
+
+/// The problems that have one cause, and therefore share a notification.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Topic(pub(super) Kind);
+
+impl Subject {
+    pub(super) fn new(kind: Kind, level: Level, summary: &str, advice: &str) -> Self {
+        Self {
+            kind,
+            level,
+            summary: summary.to_owned(),
+            advice: advice.to_owned(),
+            command: None,
+            count: 1,
+            sink: None,
+            source_id: None,
+            tenant_id: None,
+        }
+    }
+
+    pub(super) fn topic(&self) -> Topic {
+        match self.kind {
+            // One outage passes through several of these.
+            Kind::SinkFailing | Kind::TenantsFailing | Kind::NodeFailing | Kind::BlockedKeys => {
+                Topic(Kind::SinkDown)
+            }
+            kind => Topic(kind),
+        }
+    }
+
+    /// Whether `current` shows that this problem is not over.
+    pub(super) fn is_continued_by(&self, current: &Self) -> bool {
+        if self.topic() != Topic(Kind::SinkDown) {
+            return self.topic() == current.topic();
+        }
+        let is_same_sink = self.sink == current.sink;
+        match current.kind {
+            Kind::SinkDown => true,
+            Kind::SinkPaused | Kind::SinkThrottled => is_same_sink,
+            // After a restart, a sink that is down shows as one of these.
+            Kind::SinkFailing | Kind::BlockedKeys => is_same_sink || self.kind != Kind::SinkDown,
+            // A tenant that always fails must not hide that its sink has recovered.
+            Kind::TenantsFailing | Kind::NodeFailing => self.kind != Kind::SinkDown,
+            _ => false,
+        }
+    }
+}
+
+impl From<Problem> for Subject {
+    fn from(problem: Problem) -> Self {
+        Self {
+            kind: problem.kind,
+            level: problem.level,
+            summary: problem.summary,
+            advice: problem.advice,
+            command: problem.command,
+            count: problem.count,
+            sink: problem.sink,
+            source_id: problem.source_id,
+            tenant_id: problem.tenant_id,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Event {
+    Opened,
+    Resolved,
+}
+
+/// One notification for one sink.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Notice {
+    /// The id of the hook, in every attempt of every node.
+    pub(super) id: EnvelopeId,
+    /// The id of the notice that first reported the problem.
+    pub(super) problem_id: EnvelopeId,
+    pub(super) event: Event,
+    /// When it was decided, in unix milliseconds.
+    pub(super) at: i64,
+    pub(super) subject: Subject,
+    pub(super) is_sent: bool,
+}
+
+#[derive(Serialize)]
+struct Body<'a> {
+    text: String,
+    event_type: &'static str,
+    id: EnvelopeId,
+    at: i64,
+    instance: &'a str,
+    host: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    problem_id: Option<EnvelopeId>,
+    #[serde(flatten)]
+    subject: Option<&'a Subject>,
+}
+
+/// Who sends the notifications.
+pub(super) struct Sender {
+    instance: String,
+    host: Option<String>,
+}
+
+impl Sender {
+    pub(super) fn new(instance: &str, services: &HostServices) -> Self {
+        Self {
+            instance: instance.to_owned(),
+            host: services.env("HOSTNAME"),
+        }
+    }
+
+    pub(super) fn hook(&self, notice: &Notice) -> Envelope {
+        let Subject {
+            summary, advice, ..
+        } = &notice.subject;
+        let (event_type, text) = match notice.event {
+            Event::Opened => {
+                let level = match notice.subject.level {
+                    Level::Critical => "Critical",
+                    _ => "Warning",
+                };
+                let mut text = format!("{level}: {summary}\n{advice}");
+                if let Some(command) = &notice.subject.command {
+                    text += &format!("\nNext: `{command}`");
+                }
+                ("problem.opened", text)
+            }
+            Event::Resolved => ("problem.resolved", format!("Resolved. It was: {summary}")),
+        };
+        // Every node reports the store for itself.
+        let host = match notice.subject.kind {
+            Kind::StoreUnavailable => self.host.as_deref(),
+            _ => None,
+        };
+        Body {
+            text,
+            event_type,
+            id: notice.id,
+            at: notice.at,
+            instance: &self.instance,
+            host,
+            problem_id: Some(notice.problem_id),
+            subject: Some(&notice.subject),
+        }
+        .into_hook()
+    }
+
+    pub(super) fn test_hook(&self, services: &HostServices) -> Envelope {
+        Body {
+            text: "This is a test from `dispatcher check --live`.".to_owned(),
+            event_type: TEST_EVENT_TYPE,
+            id: services.new_envelope_id(),
+            at: services.unix_ms() as i64,
+            instance: &self.instance,
+            host: None,
+            problem_id: None,
+            subject: None,
+        }
+        .into_hook()
+    }
+}
+
+impl Body<'_> {
+    fn into_hook(mut self) -> Envelope {
+        let origin = match self.host {
+            Some(host) => format!("{} on {host}", self.instance),
+            None => self.instance.to_owned(),
+        };
+        self.text = escape_for_slack(&format!("[{origin}] {}", self.text));
+        let body = serde_json::to_vec(&self).expect("the body has only string keys");
+        Envelope::new(self.id, SOURCE_ID, self.at, body)
+            .with_content_type("application/json")
+            .with_event_type(self.event_type)
+    }
+}
+
+/// A problem may quote a destination's error or a request's path, and Slack reads `<…>` as a link
+/// or a mention.
+fn escape_for_slack(text: &str) -> String {
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
+}

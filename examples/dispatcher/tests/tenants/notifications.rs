@@ -1,0 +1,161 @@
+//! `[notify]` on one node with SQLite, or on three with PostgreSQL.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use axum::http::StatusCode;
+use axum::routing::post;
+use axum::{Json, Router};
+use serde_json::{Value, json};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use url::Url;
+
+use crate::support::service::{Service, store_url, until};
+use crate::support::{Workplace, client, has, postgres, signal};
+
+const TENANTS: usize = 100;
+
+/// The application at `/app`, and the receiver of notifications at `/ops`.
+#[derive(Default)]
+struct Endpoints {
+    is_up: AtomicBool,
+    received: Mutex<Vec<Value>>,
+}
+
+impl Endpoints {
+    async fn serve(self: &Arc<Self>) -> String {
+        let (app, ops) = (Arc::clone(self), Arc::clone(self));
+        let deliver = async move || match app.is_up.load(Ordering::SeqCst) {
+            true => StatusCode::OK,
+            false => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        let notify = async move |Json(body)| ops.received.lock().unwrap().push(body);
+        let router = Router::new()
+            .route("/app", post(deliver))
+            .route("/ops", post(notify));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(axum::serve(listener, router).into_future());
+        url
+    }
+
+    /// Waits for these further notifications, and requires that there are no others.
+    async fn expect(&self, count: usize, event_type: &str, kind: &str) -> Vec<Value> {
+        until(event_type, || self.received.lock().unwrap().len() >= count).await;
+        let received = std::mem::take(&mut *self.received.lock().unwrap());
+        let events = received
+            .iter()
+            .map(|it| json!([it["event_type"], it["kind"]]));
+        let expected = vec![json!([event_type, kind]); count];
+        assert_eq!(Vec::from_iter(events), expected, "{received:?}");
+        received
+    }
+}
+
+/// Stands between the nodes and the database, which the other tests share.
+async fn relay(database: &str, is_stopped: Arc<AtomicBool>) -> String {
+    let mut url = Url::parse(database).unwrap();
+    let server = url.socket_addrs(|| Some(5432)).unwrap()[0];
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    url.set_host(Some("127.0.0.1")).unwrap();
+    url.set_port(Some(listener.local_addr().unwrap().port()))
+        .unwrap();
+    tokio::spawn(async move {
+        let mut connections = JoinSet::new();
+        loop {
+            let has_stopped = until("a stop", || is_stopped.load(Ordering::SeqCst));
+            let (mut node, _) = tokio::select! {
+                accepted = listener.accept() => accepted.unwrap(),
+                () = has_stopped, if !connections.is_empty() => {
+                    connections.shutdown().await;
+                    continue;
+                }
+            };
+            if !is_stopped.load(Ordering::SeqCst) {
+                connections.spawn(async move {
+                    let mut server = TcpStream::connect(server).await?;
+                    node.set_nodelay(true)?;
+                    server.set_nodelay(true)?;
+                    copy_bidirectional(&mut node, &mut server).await
+                });
+            }
+        }
+    });
+    url.into()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outage_is_reported_once_and_resolved_after_a_restart() {
+    let (endpoints, is_stopped) = (Arc::<Endpoints>::default(), Arc::<AtomicBool>::default());
+    let (url, mut store) = (endpoints.serve().await, store_url());
+    let is_cluster = !store.starts_with("sqlite:");
+    if is_cluster {
+        store = relay(&store, Arc::clone(&is_stopped)).await;
+    }
+    let config = format!(
+        r#"
+http = {{ ip = "127.0.0.1", port = 0, drain_delay_ms = 0 }}
+admin.port = 0
+store.url = "{store}"
+dispatch.retry = {{ base_ms = 100, max_ms = 500, max_attempts = 10000 }}
+sources.github = {{ trust_url_tenant = true, sinks = ["app"] }}
+sinks.app = {{ kind = "http", url = "{url}/app", allow_private = true }}
+"#
+    );
+    let workplace = Workplace::new(&config);
+    let mut nodes = Vec::new();
+    for _ in 0..if is_cluster { 3 } else { 1 } {
+        nodes.push(Service::start(&workplace, &[]).await);
+    }
+    // A slow machine causes warnings of its own.
+    let notify = format!(
+        r#"
+sinks.ops = {{ kind = "http", url = "{url}/ops", allow_private = true }}
+notify = {{ sinks = ["ops"], level = "critical", after = "2s" }}
+"#
+    );
+    workplace.write("dispatcher.toml", &(config + &notify));
+    for node in &mut nodes {
+        signal(&node.child, "-HUP");
+        node.says("configuration reloaded").await;
+    }
+
+    let client = client();
+    for (tenant, node) in (0..TENANTS).zip(nodes.iter().cycle()) {
+        let url = node.url.replace("github", &format!("t{tenant}/github"));
+        assert_eq!(client.post(url).send().await.unwrap().status(), 201);
+    }
+    let opened = endpoints.expect(1, "problem.opened", "sink_down").await;
+    has(opened[0]["text"].as_str().unwrap(), "is down: app.");
+
+    // The oldest node leads.
+    let mut leader = nodes.remove(0);
+    signal(&leader.child, "-TERM");
+    leader.child.wait().await.unwrap();
+    nodes.push(Service::start(&workplace, &[]).await);
+    endpoints.is_up.store(true, Ordering::SeqCst);
+    let resume = format!("{}/v1/sinks/app/resume", nodes[0].admin);
+    assert_eq!(client.post(resume).send().await.unwrap().status(), 200);
+    let resolved = endpoints.expect(1, "problem.resolved", "sink_down").await;
+    assert_eq!(resolved[0]["problem_id"], opened[0]["id"]);
+
+    if is_cluster {
+        // Otherwise the next leader would rightly send it again.
+        let database = postgres::connect(&store).await;
+        let unsent = "SELECT FROM dispatch.maintenance_failures WHERE error LIKE '%is_sent%'";
+        while !database.query(unsent, &[]).await.unwrap().is_empty() {
+            tokio::task::yield_now().await;
+        }
+        let mut problems = Vec::new();
+        for (stopped, event_type) in [(true, "problem.opened"), (false, "problem.resolved")] {
+            is_stopped.store(stopped, Ordering::SeqCst);
+            let received = endpoints.expect(3, event_type, "store_unavailable").await;
+            let ids = received.iter().map(|it| it["problem_id"].to_string());
+            problems.push(BTreeSet::from_iter(ids));
+        }
+        assert_eq!((problems[0].len(), &problems[0]), (3, &problems[1]));
+    }
+}
