@@ -7,15 +7,15 @@ Needs both programs on the PATH, and PostgreSQL.
 import asyncio
 import resource
 import sys
-from contextlib import suppress
 from pathlib import Path
 
 import trustme
 from scenarios.harness.checks import STALL_TIMEOUT, poll, require
 from scenarios.harness.destination import Destination, SinkKind, http_sink
 from scenarios.harness.ledger import EVENT_HEADER, Hook, Ledger
-from scenarios.harness.node import Config, Node, configuration
+from scenarios.harness.node import Node, configuration
 from scenarios.harness.senders import HttpSender
+from scenarios.harness.servers import start_nginx, start_server
 from scenarios.harness.store import StoreKind, create_store
 from scenarios.harness.testbed import HOST, Testbed, testbed
 
@@ -23,45 +23,6 @@ from scenarios.harness.testbed import HOST, Testbed, testbed
 PROXY_ADDRESS = "127.0.0.2"
 MAX_CONNECTIONS = 2_000
 MAX_KIB_PER_IDLE_CONNECTION = 16
-
-
-class TunedNode(Node):
-    """Keeps the `[http]` keys of its configuration."""
-
-    def configure(self, config: Config) -> None:
-        self._listeners["http"] |= config.get("http", {})
-        super().configure(config)
-
-
-async def start_server(bed: Testbed, port: int, *command: str | Path) -> None:
-    with (bed.directory / f"{command[0]}.log").open("ab") as log:
-        process = await asyncio.create_subprocess_exec(*command, stdout=log, stderr=log)
-
-    async def stop() -> None:
-        with suppress(ProcessLookupError):
-            process.terminate()
-        await process.wait()
-
-    bed.cleanup.push_async_callback(stop)
-    async for _ in poll(f"{command[0]} to listen"):
-        require(process.returncode is None, f"{command[0]} exited")
-        with suppress(ConnectionError):
-            _, writer = await asyncio.open_connection(HOST, port)
-            writer.close()
-            return
-
-
-async def start_nginx(bed: Testbed, port: int, servers: str) -> None:
-    kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-    temporary = "".join(f"{kind}_temp_path {kind};" for kind in kinds)
-    config = bed.directory / "nginx.conf"
-    config.write_text(f"""
-        daemon off; master_process off; pid nginx.pid;
-        events {{}}
-        http {{ access_log off; {temporary} {servers} }}
-    """)
-    options: list[str | Path] = ["-e", "stderr", "-p", bed.directory, "-c", config]
-    await start_server(bed, port, "nginx", *options)
 
 
 async def start_proxy(bed: Testbed) -> str:
@@ -138,7 +99,7 @@ async def deliver_through_a_proxy(bed: Testbed, dispatcher: Path) -> None:
     require("sesame" not in node.log.read_text(), "the log has the proxy's password")
 
 
-async def start_balancer(bed: Testbed, nodes: list[TunedNode]) -> str:
+async def start_balancer(bed: Testbed, nodes: list[Node]) -> str:
     """Leaves out a node while the file NAME.out exists. It repeats no request."""
     pools = {"all": nodes} | {
         f"without-{out.name}": [node for node in nodes if node is not out]
@@ -187,7 +148,7 @@ async def restart_three_nodes(bed: Testbed, dispatcher: Path) -> None:
     destination = await Destination.start(bed, ledger)
     store = await create_store(bed, StoreKind.POSTGRES, dispatcher)
     config = configuration(store.url, main=destination.sink(SinkKind.HTTP))
-    nodes = [await TunedNode.start(bed, dispatcher, config, name) for name in "abc"]
+    nodes = [await Node.start(bed, dispatcher, config, name) for name in "abc"]
     url = await start_balancer(bed, nodes)
     done = asyncio.Event()
 
@@ -221,7 +182,7 @@ async def fill_with_idle_connections(bed: Testbed, dispatcher: Path) -> None:
     store = await create_store(bed, StoreKind.SQLITE, dispatcher)
     config = configuration(store.url, main=destination.sink(SinkKind.HTTP))
     config["http"] = {"max_connections": MAX_CONNECTIONS}
-    node = await TunedNode.start(bed, dispatcher, config)
+    node = await Node.start(bed, dispatcher, config)
     port = node.ingest_url.split("/")[2].rpartition(":")[2]
     await HttpSender(bed, ledger, node).send(Hook("acme"))
     await ledger.verify()

@@ -67,7 +67,11 @@ class Node:
 
     def configure(self, config: Config) -> None:
         """Writes the file that the next reload or restart reads."""
-        self._config.write_text(tomli_w.dumps(config | self._listeners))
+        listeners = {
+            table: config.get(table, {}) | address
+            for table, address in self._listeners.items()
+        }
+        self._config.write_text(tomli_w.dumps(config | listeners))
 
     async def kill(self) -> None:
         with suppress(ProcessLookupError):

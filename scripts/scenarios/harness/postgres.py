@@ -48,10 +48,8 @@ class Server:
         bed.cleanup.push_async_callback(self.crash)
 
     @classmethod
-    async def primary(
-        cls, bed: Testbed, dispatcher: Path, name: str = "primary"
-    ) -> Self:
-        """Starts a server with the schema of `dispatcher` and an application table."""
+    async def empty(cls, bed: Testbed, name: str = "postgres") -> Self:
+        """Starts a new server, whose only role is the owner."""
         server = cls(bed, name)
         await server._run(
             "initdb",
@@ -61,6 +59,14 @@ class Server:
             f"--username={OWNER_ROLE}",
         )
         await server._start()
+        return server
+
+    @classmethod
+    async def primary(
+        cls, bed: Testbed, dispatcher: Path, name: str = "primary"
+    ) -> Self:
+        """Starts a server with the schema of `dispatcher` and an application table."""
+        server = await cls.empty(bed, name)
         await server.query(f"""
             CREATE ROLE {NODE_ROLE} LOGIN;
             CREATE ROLE {APPLICATION_ROLE} LOGIN;
@@ -91,6 +97,11 @@ class Server:
     async def configure(self, **settings: str) -> None:
         for name, value in settings.items():
             await self.query(f"ALTER SYSTEM SET {name} = '{value}'")
+        await self.query("SELECT pg_reload_conf()")
+
+    async def require_password(self, role: str) -> None:
+        rules = self._data / "pg_hba.conf"
+        rules.write_text(f"host all {role} all scram-sha-256\n{rules.read_text()}")
         await self.query("SELECT pg_reload_conf()")
 
     async def migrate(self, dispatcher: Path) -> None:
