@@ -89,6 +89,13 @@ stage_integration() {
     scripts/integration.sh
 }
 
+stage_samples() {
+    step samples
+    # The subshell keeps the programs off the PATH of later stages.
+    (build_programs)
+    scripts/integration/samples.sh "$(target_dir)/debug/dispatcher"
+}
+
 stage_compile() {
     step .ci/compile.sh
     .ci/compile.sh

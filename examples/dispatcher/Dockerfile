@@ -15,5 +15,9 @@ USER 10001
 WORKDIR /var/lib/dispatcher
 VOLUME /var/lib/dispatcher
 EXPOSE 4000
+# Set HEALTH_PORT if http.port differs. The image has bash, but no HTTP client.
+ENV HEALTH_PORT=4000
+HEALTHCHECK --interval=10s --timeout=5s --start-period=70s \
+    CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/$HEALTH_PORT && printf 'GET /ready HTTP/1.0\\r\\n\\r\\n' >&3 && read -r _ status _ <&3 && [ \"$status\" = 200 ]"]
 ENTRYPOINT ["dispatcher"]
 CMD ["serve", "--config", "/etc/dispatcher.toml"]

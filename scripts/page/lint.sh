@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs eslint on the dashboard and its browser test, and tsc on the dashboard.
+# Runs eslint on the dashboard, its browser test and the Node recipe, and tsc on the dashboard.
 # Files of release 1e6cff7 are exempt.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -18,7 +18,7 @@ mapfile -t tests < <(files scripts/page/*.mjs)
 npm ci --prefix scripts/page --silent --no-audit --no-fund
 PATH=$PWD/scripts/page/node_modules/.bin:$PATH
 
-eslint --config scripts/page/eslint.config.mjs --max-warnings 0 "${sources[@]}" "${tests[@]}"
+eslint --config scripts/page/eslint.config.mjs --max-warnings 0 "${sources[@]}" "${tests[@]}" examples/recipes/*.mjs
 
 # `@ts-check` turns on checkJs for one file. The global option would include the exempt imports.
 for source in "${sources[@]}"; do

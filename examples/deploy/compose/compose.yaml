@@ -1,0 +1,71 @@
+# The dispatcher with PostgreSQL, behind nginx with TLS. See docs/deployment.md.
+name: dispatcher
+
+services:
+  postgres:
+    image: postgres:18
+    restart: unless-stopped
+    environment:
+      POSTGRES_PASSWORD: ${OWNER_PASSWORD:?}
+      NODE_PASSWORD: ${NODE_PASSWORD:?}
+    volumes:
+      - postgres:/var/lib/postgresql
+      - ./roles.sql:/docker-entrypoint-initdb.d/roles.sql:ro
+    healthcheck:
+      # Over TCP, because the server that runs roles.sql listens only on a socket.
+      test: [CMD, pg_isready, --host=127.0.0.1, --username=postgres]
+      interval: 5s
+      start_period: 1m
+
+  # Installs or migrates the schema, and exits.
+  schema:
+    build: ../../..
+    command:
+      - schema
+      - --url=postgres://postgres@postgres:5432/postgres?sslmode=disable
+      - --serve=dispatcher
+    environment:
+      PGPASSWORD: ${OWNER_PASSWORD:?}
+    healthcheck:
+      disable: true
+    depends_on:
+      postgres:
+        condition: service_healthy
+
+  dispatcher:
+    build: ../../..
+    command: [serve, --config=/etc/dispatcher.toml]
+    restart: unless-stopped
+    # http.drain_delay_ms plus 35 seconds.
+    stop_grace_period: 40s
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: ["no-new-privileges:true"]
+    environment:
+      PGPASSWORD: ${NODE_PASSWORD:?}
+      ADMIN_TOKEN: ${ADMIN_TOKEN:?}
+      GITHUB_SECRET: ${GITHUB_SECRET:?}
+      HOOKS_URL: ${HOOKS_URL:?}
+      HOOKS_SECRET: ${HOOKS_SECRET:?}
+    volumes:
+      - ./dispatcher.toml:/etc/dispatcher.toml:ro
+    ports:
+      - "127.0.0.1:4002:4002"
+    depends_on:
+      schema:
+        condition: service_completed_successfully
+
+  proxy:
+    image: nginx:stable
+    restart: unless-stopped
+    volumes:
+      - ./nginx.conf:/etc/nginx/conf.d/default.conf:ro
+      - ./tls:/etc/nginx/tls:ro
+    ports:
+      - "443:443"
+    depends_on:
+      dispatcher:
+        condition: service_healthy
+
+volumes:
+  postgres:

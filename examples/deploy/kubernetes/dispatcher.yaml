@@ -1,0 +1,177 @@
+# Three nodes on PostgreSQL, which deliver to SQS. See docs/deployment.md.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: dispatcher
+data:
+  dispatcher.toml: |
+    [http]
+    # Time for the ingress controller to stop routing to a terminating pod.
+    drain_delay_ms = "10s"
+
+    [admin]
+    # Prometheus scrapes /metrics here. No Service exposes this port.
+    ip = "0.0.0.0"
+    auth.tokens = [{ id = "ops", token = "${ADMIN_TOKEN}" }]
+
+    [store]
+    # The password is in PGPASSWORD.
+    url = "postgres://dispatcher@db.example.com/hooks?sslmode=verify-full"
+
+    [claim_check]
+    url = "s3://example-hooks/claims"
+
+    [sources.github]
+    provider = "github"
+    secret = "${GITHUB_SECRET}"
+    on_verify_failure = "quarantine"
+    sinks = ["main"]
+
+    [sinks.main]
+    kind = "sqs"
+    queue_url = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks"
+---
+# Bind this account to an AWS role with the policy in docs/security.md.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: dispatcher
+automountServiceAccountToken: false
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: dispatcher
+spec:
+  replicas: 3
+  strategy:
+    rollingUpdate:
+      maxSurge: 1
+      maxUnavailable: 0
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: dispatcher
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: dispatcher
+    spec:
+      serviceAccountName: dispatcher
+      enableServiceLinks: false
+      # http.drain_delay_ms plus 35 seconds.
+      terminationGracePeriodSeconds: 45
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        seccompProfile:
+          type: RuntimeDefault
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: dispatcher
+      containers:
+        - name: dispatcher
+          image: registry.example.com/dispatcher:0.1.0
+          args: [serve, --config=/etc/dispatcher/dispatcher.toml]
+          env:
+            - name: AWS_REGION
+              value: us-east-1
+          envFrom:
+            # PGPASSWORD, ADMIN_TOKEN and GITHUB_SECRET.
+            - secretRef:
+                name: dispatcher
+          ports:
+            - name: webhooks
+              containerPort: 4000
+            - name: admin
+              containerPort: 4002
+          # `serve` waits up to 60 seconds for the database before it listens.
+          startupProbe:
+            httpGet:
+              path: /health
+              port: webhooks
+            periodSeconds: 2
+            failureThreshold: 45
+          readinessProbe:
+            httpGet:
+              path: /ready
+              port: webhooks
+            periodSeconds: 3
+            timeoutSeconds: 2
+            failureThreshold: 3
+          # Not /ready: a restart does not fix a database outage.
+          livenessProbe:
+            httpGet:
+              path: /health
+              port: webhooks
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 6
+          resources:
+            requests:
+              cpu: 250m
+              memory: 256Mi
+            limits:
+              memory: 1Gi
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          volumeMounts:
+            - name: config
+              mountPath: /etc/dispatcher
+              readOnly: true
+      volumes:
+        - name: config
+          configMap:
+            name: dispatcher
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: dispatcher
+spec:
+  maxUnavailable: 1
+  # During a database outage no pod is ready, which would otherwise block node drains.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: dispatcher
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: dispatcher
+spec:
+  selector:
+    app.kubernetes.io/name: dispatcher
+  ports:
+    - name: webhooks
+      port: 80
+      targetPort: webhooks
+---
+# Raise your controller's limit on request bodies to http.max_body_bytes, by default 8 MB.
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata:
+  name: dispatcher
+spec:
+  tls:
+    - hosts: [hooks.example.com]
+      secretName: dispatcher-tls
+  rules:
+    - host: hooks.example.com
+      http:
+        paths:
+          - path: /webhooks
+            pathType: Prefix
+            backend:
+              service:
+                name: dispatcher
+                port:
+                  name: webhooks

@@ -1,0 +1,83 @@
+"""Consumes hooks from SQS, and applies each one to PostgreSQL once.
+
+Environment: QUEUE_URL, DATABASE_URL, CLAIMS_URL (the claim gateway), CLAIMS_TOKEN,
+and the AWS SDK's region and credentials.
+"""
+
+import base64
+import hashlib
+import json
+import logging
+import os
+import urllib.request
+from typing import Any
+
+import boto3
+import psycopg
+
+QUEUE_URL = os.environ["QUEUE_URL"]
+DATABASE_URL = os.environ["DATABASE_URL"]
+CLAIMS_URL = os.environ["CLAIMS_URL"]
+CLAIMS_TOKEN = os.environ["CLAIMS_TOKEN"]
+
+log = logging.getLogger(__name__)
+
+
+def apply(db: psycopg.Connection, event: dict[str, Any]) -> None:
+    """Replace this with your own logic. An exception causes a retry."""
+    invoice = event["data"]["object"]
+    updated = db.execute(
+        "UPDATE customers SET paid = paid + %s WHERE id = %s",
+        [invoice["amount_paid"], invoice["customer"]],
+    )
+    if updated.rowcount == 0:
+        raise LookupError("unknown customer")
+
+
+def read_body(hook: dict[str, Any]) -> bytes:
+    if "claim" in hook:
+        tenant, claim_id = hook["claim"].split(":")[4:6]
+        request = urllib.request.Request(
+            f"{CLAIMS_URL}/v1/claims/{tenant}/{claim_id}",
+            headers={"Authorization": f"Bearer {CLAIMS_TOKEN}"},
+        )
+        with urllib.request.urlopen(request, timeout=20) as response:
+            body: bytes = response.read()
+    else:
+        body = base64.b64decode(hook["body_base64"])
+    if hashlib.sha256(body).hexdigest() != hook["sha256"]:
+        raise ValueError("the body does not match its digest")
+    return body
+
+
+def handle(hook: dict[str, Any]) -> None:
+    if hook.get("event_type") != "invoice.paid":
+        return
+    event = json.loads(read_body(hook))
+    # One transaction: the key is stored if and only if the hook is applied.
+    with psycopg.connect(DATABASE_URL) as db:
+        inserted = db.execute(
+            "INSERT INTO handled_hooks (idempotency_key) VALUES (%s) ON CONFLICT DO NOTHING",
+            [hook["idempotency_key"]],
+        )
+        if inserted.rowcount == 1:
+            apply(db, event)
+
+
+def main() -> None:
+    sqs = boto3.client("sqs")
+    while True:
+        received = sqs.receive_message(QueueUrl=QUEUE_URL, WaitTimeSeconds=20)
+        for message in received.get("Messages", []):
+            try:
+                handle(json.loads(message["Body"]))
+                sqs.delete_message(
+                    QueueUrl=QUEUE_URL, ReceiptHandle=message["ReceiptHandle"]
+                )
+            except Exception:
+                # SQS delivers the message again after its visibility timeout.
+                log.exception("message %s failed", message["MessageId"])
+
+
+if __name__ == "__main__":
+    main()

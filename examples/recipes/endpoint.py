@@ -1,0 +1,55 @@
+"""Receives hooks from the HTTP sink, and applies each one to PostgreSQL once.
+
+Environment: HOOKS_SECRET (the sink's `secret`, with `whsec_`) and DATABASE_URL.
+Run it with `flask --app endpoint run`, or in any WSGI server.
+"""
+
+import os
+from typing import Any
+
+import psycopg
+from flask import Flask, request
+from standardwebhooks.webhooks import Webhook, WebhookVerificationError
+
+DATABASE_URL = os.environ["DATABASE_URL"]
+
+webhook = Webhook(os.environ["HOOKS_SECRET"])
+app = Flask(__name__)
+# At least the dispatcher's http.max_body_bytes.
+app.config["MAX_CONTENT_LENGTH"] = 25_000_000
+
+
+def apply(db: psycopg.Connection, event: dict[str, Any]) -> None:
+    """Replace this with your own logic. An exception causes a 500 and a retry."""
+    invoice = event["data"]["object"]
+    updated = db.execute(
+        "UPDATE customers SET paid = paid + %s WHERE id = %s",
+        [invoice["amount_paid"], invoice["customer"]],
+    )
+    if updated.rowcount == 0:
+        raise LookupError("unknown customer")
+
+
+@app.post("/hooks")
+def receive() -> tuple[str, int]:
+    try:
+        # The signature covers the exact bytes. `verify` also checks the timestamp.
+        event = webhook.verify(request.get_data(), dict(request.headers))
+    except WebhookVerificationError:
+        return "invalid signature", 401
+    if event["type"] != "invoice.paid":
+        return "", 204
+    # One transaction: the keys are stored if and only if the hook is applied.
+    with psycopg.connect(DATABASE_URL) as db:
+        # A replay has the same idempotency key, but only `webhook-id` is signed.
+        inserted = db.execute(
+            "INSERT INTO handled_hooks (idempotency_key, webhook_id) VALUES (%s, %s)"
+            " ON CONFLICT DO NOTHING",
+            [
+                request.headers["x-ankusa-idempotency-key"],
+                request.headers["webhook-id"],
+            ],
+        )
+        if inserted.rowcount == 1:
+            apply(db, event)
+    return "", 204

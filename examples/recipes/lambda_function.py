@@ -1,0 +1,83 @@
+"""An AWS Lambda handler for an SQS trigger, which applies each hook to DynamoDB once.
+
+The event source mapping must have ReportBatchItemFailures. Without it, Lambda deletes
+the messages that failed.
+
+Environment: CLAIMS_URL (the dispatcher's claim_check.url, s3://BUCKET/PREFIX).
+Tables: handled_hooks and customers, each with the string partition key `id`.
+"""
+
+import base64
+import hashlib
+import json
+import logging
+import os
+import posixpath
+from typing import Any
+
+import boto3
+
+BUCKET, _, PREFIX = os.environ["CLAIMS_URL"].removeprefix("s3://").partition("/")
+
+log = logging.getLogger(__name__)
+s3 = boto3.client("s3")
+dynamodb = boto3.client("dynamodb")
+
+
+def writes(event: dict[str, Any]) -> list[Any]:
+    """Replace this with your own logic. An exception or a failed write causes a retry."""
+    invoice = event["data"]["object"]
+    update = {
+        "TableName": "customers",
+        "Key": {"id": {"S": invoice["customer"]}},
+        "ConditionExpression": "attribute_exists(id)",
+        "UpdateExpression": "ADD paid :amount",
+        "ExpressionAttributeValues": {":amount": {"N": str(invoice["amount_paid"])}},
+    }
+    return [{"Update": update}]
+
+
+def read_body(hook: dict[str, Any]) -> bytes:
+    if "claim" in hook:
+        tenant, claim_id = hook["claim"].split(":")[4:6]
+        key = posixpath.join(PREFIX, tenant, claim_id)
+        body: bytes = s3.get_object(Bucket=BUCKET, Key=key)["Body"].read()
+    else:
+        body = base64.b64decode(hook["body_base64"])
+    if hashlib.sha256(body).hexdigest() != hook["sha256"]:
+        raise ValueError("the body does not match its digest")
+    return body
+
+
+def handle(hook: dict[str, Any]) -> None:
+    if hook.get("event_type") != "invoice.paid":
+        return
+    event = json.loads(read_body(hook))
+    put_key = {
+        "TableName": "handled_hooks",
+        "Item": {"id": {"S": hook["idempotency_key"]}},
+        "ConditionExpression": "attribute_not_exists(id)",
+    }
+    try:
+        # One transaction: the key is stored if and only if the hook is applied.
+        dynamodb.transact_write_items(TransactItems=[{"Put": put_key}, *writes(event)])
+    except dynamodb.exceptions.TransactionCanceledException as error:
+        key_result = error.response["CancellationReasons"][0]["Code"]
+        is_duplicate = key_result == "ConditionalCheckFailed"
+        if not is_duplicate:
+            raise
+
+
+def lambda_handler(event: dict[str, Any], context: object) -> dict[str, Any]:
+    failed: list[str] = []
+    for record in event["Records"]:
+        if failed and record["eventSourceARN"].endswith(".fifo"):
+            # Later messages must not overtake the one that failed.
+            failed.append(record["messageId"])
+            continue
+        try:
+            handle(json.loads(record["body"]))
+        except Exception:
+            log.exception("message %s failed", record["messageId"])
+            failed.append(record["messageId"])
+    return {"batchItemFailures": [{"itemIdentifier": message} for message in failed]}
