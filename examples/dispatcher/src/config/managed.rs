@@ -4,7 +4,6 @@ mod references;
 mod sink_list;
 #[cfg(test)]
 mod tests;
-mod unchanged;
 
 use std::sync::Arc;
 
@@ -15,7 +14,6 @@ use serde_json::Value;
 pub(crate) use self::sink_list::CONFIGURED;
 use self::sink_list::SinkList;
 pub(super) use self::sink_list::kind_of;
-pub(crate) use self::unchanged::restore_sinks;
 use super::routes::{route_source, warn_of_expiry};
 use super::{Definitions, SinkFactory, SinkInfo};
 use crate::ingest::{RawSource, Source};

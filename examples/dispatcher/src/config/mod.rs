@@ -17,6 +17,7 @@ mod routes;
 mod schema;
 mod sinks;
 mod store;
+mod unchanged;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -34,6 +35,7 @@ pub(crate) use self::notify::{NotifyLevel, NotifySettings};
 pub(crate) use self::schema::{schema, sink_options_schema};
 pub(crate) use self::sinks::SinkFactory;
 pub(crate) use self::store::{DEFAULT_STORE, default_store, store_keys, store_url};
+pub(crate) use self::unchanged::restore_sinks;
 use crate::claim_check::ClaimSettings;
 use crate::http::auth::Access;
 use crate::ingest::{HttpSettings, Sources};

@@ -8,8 +8,8 @@ use super::feed::Writer;
 use super::{
     ChangeError, Live, SourceChange, SourceView, check_sinks, check_tenant, detached, warnings,
 };
-use crate::config::managed::{CONFIGURED, Compiled, restore_sinks, source_id};
-use crate::config::redact;
+use crate::config::managed::{CONFIGURED, Compiled, source_id};
+use crate::config::{redact, restore_sinks};
 use crate::model::{ConfigKey, Expect, Spec};
 use crate::routing::BacklogMove;
 

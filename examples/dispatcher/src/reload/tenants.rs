@@ -11,8 +11,8 @@ use super::{
     ChangeError, Live, ManagedBy, TenantChange, TenantPage, TenantSummary, TenantView, check_sinks,
     check_tenant, detached, warnings,
 };
-use crate::config::managed::{Compiled, restore_sinks};
-use crate::config::redact;
+use crate::config::managed::Compiled;
+use crate::config::{redact, restore_sinks};
 use crate::model::{ConfigKey, Expect, Spec};
 
 /// The fields of a [`TenantView`] that a request may send back, and that are ignored.

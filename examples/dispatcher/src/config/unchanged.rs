@@ -3,8 +3,8 @@
 use dispatch_api::plugin::Registry;
 use serde_json::Value;
 
-use super::kind_of;
-use crate::config::{delivery, redact};
+use super::managed::kind_of;
+use super::{delivery, redact};
 use crate::model::Spec;
 
 /// A sink's table, split by what a change could do with its secrets.
