@@ -17,10 +17,9 @@ use crate::routing::{Cursor, Lane};
 use crate::store::figures::Tally;
 
 const RELEASE_LANES: &str = "
-    UPDATE owners o SET node = -o.node
-    FROM json_to_recordset($1::text::json) AS lane(sink text, tenant text)
-    WHERE o.sink = lane.sink AND o.tenant = lane.tenant
-        AND o.node = (SELECT id FROM nodes WHERE id = $2 AND may_claim(nodes))";
+    UPDATE owners SET node = -node
+    WHERE node = (SELECT id FROM nodes WHERE id = $2 AND may_claim(nodes)) AND ctid = ANY(ARRAY(
+        SELECT row_id FROM json_to_recordset($1::text::json) AS lane(sink text, tenant text), owner_of(sink, tenant)))";
 
 const ANNOTATE_HOOKS: &str = "
     SELECT annotate_hook(hook, annotations)

@@ -19,7 +19,7 @@ lane AS MATERIALIZED (
             sink text, tenant text, due bigint, hook bigint, max_rows bigint, retry_delay bigint, is_restricted boolean, max_bytes bigint, ordering text,
             is_acquiring boolean, skipped text[])
     ) WITH ORDINALITY AS l(sink, tenant, due, hook, max_rows, retry_delay, is_restricted, max_bytes, ordering, is_acquiring, skipped, number)
-    LEFT JOIN owners o ON o.sink = l.sink AND o.tenant = l.tenant
+    LEFT JOIN owner_of(l.sink, l.tenant) o ON true
     WHERE nodes.id = $2 AND may_claim(nodes) AND (ordering = 'none' OR o.node = $2)),
 due AS MATERIALIZED (
     SELECT number, ordering = 'strict' AS is_strict, is_restricted, max_bytes, d.* FROM lane CROSS JOIN LATERAL (

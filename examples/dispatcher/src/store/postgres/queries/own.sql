@@ -4,12 +4,12 @@ WITH wanted AS MATERIALIZED (
     SELECT sink, tenant FROM nodes, json_to_recordset($1::text::json) AS lane(sink text, tenant text, ordering text)
     WHERE nodes.id = $2 AND may_claim(nodes) AND ordering <> 'none'),
 existing AS MATERIALIZED (
-    SELECT sink, tenant, (SELECT node FROM owners o WHERE o.sink = w.sink AND o.tenant = w.tenant) FROM wanted w),
+    SELECT * FROM wanted LEFT JOIN owner_of(sink, tenant) ON true),
 taken AS (
     UPDATE owners SET node = $2, is_back = (node = -$2)
     WHERE ctid = ANY(ARRAY(
         SELECT free.ctid FROM existing e CROSS JOIN LATERAL (
-            SELECT ctid FROM owners o WHERE o.sink = e.sink AND o.tenant = e.tenant AND o.node < 0 FOR UPDATE SKIP LOCKED) free
+            SELECT ctid FROM owners o WHERE o.ctid = e.row_id AND o.node < 0 FOR UPDATE SKIP LOCKED) free
         WHERE e.node < 0))
     RETURNING sink, tenant),
 created AS (

@@ -57,3 +57,31 @@ async fn a_delivery_is_not_parked_behind_a_head_that_is_being_removed() {
     });
     assert_eq!(bodies(&claimed), ["2"]);
 }
+
+#[tokio::test]
+async fn the_oldest_waiting_hook_becomes_the_head_even_if_it_returned_later() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let node = db.node().await;
+    insert(&node, &["1", "2", "3", "4", "5"]).await;
+    settle(&node, &claim(&node, strict()).await, delivered()).await;
+    let head = claim(&node, strict()).await;
+    assert_eq!(bodies(&head), ["2"]);
+
+    db.run("UPDATE deliveries SET state = 0, due = now_ms() - 1 WHERE state = 1")
+        .await;
+    assert!(claim(&node, strict()).await.is_empty());
+    assert_eq!(db.count("key_queue WHERE is_newer = 1").await, 4);
+    // As an older node would have entered it.
+    db.run(
+        "UPDATE key_queue SET is_newer = 0 WHERE hook = (SELECT seq FROM hooks WHERE body = '4')",
+    )
+    .await;
+    settle(&node, &head, delivered()).await;
+    for body in ["1", "3", "4", "5"] {
+        let head = claim(&node, strict()).await;
+        assert_eq!(bodies(&head), [body]);
+        settle(&node, &head, delivered()).await;
+    }
+}
