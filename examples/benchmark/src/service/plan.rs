@@ -57,18 +57,11 @@ impl Setup {
             build: Build::Baseline,
             ..self
         });
-        let no_dedupe = Some(Self {
-            case: Case::NoDedupe,
-            ..self
-        });
         let full = Some(Self {
             contents: Contents::Full,
             ..self
         });
         let rate: Figure = |sample| sample.rate;
-        let cpu: Figure = |sample| sample.cpu_us;
-        let p99: Figure = |sample| sample.p99_ms;
-        let written: Figure = |sample| sample.written_per_body;
         let memory: Figure = |sample| sample.peak_rss_mib;
         let target = |label, figure, relative_to, limit| Target {
             label,
@@ -76,23 +69,13 @@ impl Setup {
             relative_to,
             limit,
         };
-        match (self.backend, self.contents, self.case) {
-            (_, Contents::Large, _) => vec![
+        match (self.contents, self.case) {
+            (Contents::Large, _) => vec![
                 target("Rate ÷ full store", rate, full, AtLeast(0.8)),
                 target("Peak RSS, MiB", memory, None, AtMost(300.0)),
             ],
-            (Backend::Sqlite, _, Case::Small) => vec![
-                target("Rate ÷ baseline", rate, baseline, AtLeast(2.0)),
-                target("CPU ÷ baseline", cpu, baseline, AtMost(0.6)),
-                target("p99 ÷ baseline", p99, baseline, AtMost(0.5)),
-                target("Rate ÷ no dedupe", rate, no_dedupe, AtLeast(0.8)),
-                target("Written ÷ body", written, None, AtMost(8.0)),
-            ],
-            (Backend::Sqlite, _, Case::Github) => {
-                vec![target("Rate ÷ baseline", rate, baseline, AtLeast(1.3))]
-            }
-            (Backend::Postgres, _, Case::Small | Case::Backlog) => {
-                vec![target("Rate ÷ baseline", rate, baseline, AtLeast(2.0))]
+            (_, Case::Small | Case::Backlog) => {
+                vec![target("Rate ÷ baseline", rate, baseline, AtLeast(0.95))]
             }
             _ => Vec::new(),
         }

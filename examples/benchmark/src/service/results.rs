@@ -193,7 +193,7 @@ mod tests {
         for (round, build, rate) in [
             (1, Build::Current, 900.0),
             (2, Build::Baseline, 100.0),
-            (2, Build::Current, 250.0),
+            (2, Build::Current, 50.0),
             (3, Build::Baseline, 400.0),
             (3, Build::Current, 400.0),
         ] {
@@ -214,6 +214,6 @@ mod tests {
         }
         let tables = results.to_string();
         assert!(tables.contains("| full | small | 3 | 400 (250) |"));
-        assert!(tables.contains("| ≥ 2 | **1.75** (missed) | 1.00 to 2.50 |"));
+        assert!(tables.contains("| ≥ 0.95 | **0.75** (missed) | 0.50 to 1.00 |"));
     }
 }
