@@ -153,10 +153,14 @@ async fn lease_extension_refused_is_lost(context: &Context<'_>) -> Checked {
 }
 
 async fn lease_extension_failure_is_tried_again(context: &Context<'_>) -> Checked {
-    let (queue, _, delivery) = context.received().await?;
+    // The retry has only a fraction of the lease, and may need a new connection.
+    let options = context.long_lease();
+    let lease = options.lease;
+    let (queue, ids) = context.queue_with(options, 1).await?;
+    let delivery = queue.next_is(&ids[0]).await?;
     queue.play(Operation::Extend, Fault::LoseRequest)?;
     let other = queue.another().await?;
-    other.nothing_comes(context.profile.lease * 5 / 2).await?;
+    other.nothing_comes(lease * 3 / 2).await?;
     is_kept("after a failed extension", delivery.received().lease())?;
     context.settle_ok(delivery, Settlement::Ack).await?;
     queue.left(0).await
