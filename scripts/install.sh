@@ -62,6 +62,7 @@ run() {
     cd "$work"
     for installation in "$installed"/*; do
         "$installation/bin/dispatcher" demo
+        "$installation/bin/dispatcher" --version | grep -E '^dispatcher [^ ]+ \([0-9a-f]{7,}\)$'
     done
 }
 

@@ -49,6 +49,8 @@ pub use host_common::{listen, traces};
 
 pub use crate::claim_check::ClaimSettings;
 pub use crate::cli::args::{Cli, Command, Operate, SendArgs};
+#[doc(hidden)]
+pub use crate::cli::main_at_commit;
 pub use crate::cli::send::hook::Hook;
 pub use crate::cli::send::input::Input;
 pub use crate::cli::{main, run};

@@ -6,6 +6,13 @@ use std::process::ExitCode;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// From the build's environment, from `build.rs`, or else from the checkout.
+fn commit() -> &'static str {
+    let checkout = git_version::git_version!(args = ["--always", "--exclude=*"], fallback = "");
+    let given = option_env!("DISPATCHER_COMMIT").filter(|commit| !commit.is_empty());
+    given.unwrap_or(checkout)
+}
+
 fn main() -> ExitCode {
-    dispatcher::main()
+    dispatcher::main_at_commit(commit())
 }

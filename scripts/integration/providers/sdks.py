@@ -195,7 +195,9 @@ def trigger_requests(
         def do_POST(self) -> None:
             body = self.rfile.read(int(self.headers["content-length"])).decode()
             headers = {name.lower(): value for name, value in self.headers.items()}
-            captured.append(Request("", "", PUBLIC_URL + self.path, headers, body, None))
+            captured.append(
+                Request("", "", PUBLIC_URL + self.path, headers, body, None)
+            )
             self.send_response(204)
             self.end_headers()
 
@@ -208,7 +210,9 @@ def trigger_requests(
         tempfile.TemporaryDirectory() as folder,
     ):
         threading.Thread(target=server.serve_forever, daemon=True).start()
-        Path(folder, "body.json").write_text('{"type": "tëst"}\n', encoding="utf-8")
+        # Zoom's SDK requires these fields, and verifies compact JSON.
+        body = '{"event":"tëst","payload":{}}'
+        Path(folder, "body.json").write_text(body, encoding="utf-8")
         for provider in providers:
             secret = vectors[provider]["keys"].get("secret")
             if secret is None:

@@ -21,6 +21,7 @@ use dispatch_api::plugin::HostServices;
 use host_common::listen;
 use metrics_exporter_prometheus::PrometheusHandle;
 
+pub(crate) use self::routes::openapi_document;
 pub(crate) use self::status::UnresolvedRejections;
 use self::types::{Problem, StatusQuery};
 use crate::health::Health;

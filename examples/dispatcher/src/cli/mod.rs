@@ -8,6 +8,7 @@ mod client;
 mod dev;
 mod environment;
 mod explain;
+mod listen;
 pub(crate) mod send;
 mod serve;
 mod sinks;
@@ -15,14 +16,14 @@ mod sinks;
 use std::process::ExitCode;
 
 use dispatch_api::plugin::Registry;
-use host_common::terminal::{Exit, LogFormat, could_not_start, log, print};
+use host_common::terminal::{Exit, LogFormat, could_not_start, log, log_errors, print};
 use host_common::traces;
 use serde_json::json;
 
 use self::args::added::Added;
 use self::args::parser::{self, Invocation};
 use self::args::{Cli, Command};
-use crate::{config, store};
+use crate::{admin, config, store};
 
 /// Runs the `dispatcher` command line with every plugin that is linked into the program.
 ///
@@ -33,7 +34,18 @@ use crate::{config, store};
 /// ```
 #[must_use]
 pub fn main() -> ExitCode {
-    let command = parser::command();
+    main_at_commit("")
+}
+
+/// Like [`main`], with the commit that `--version` prints unless it is empty.
+#[doc(hidden)]
+#[must_use]
+pub fn main_at_commit(commit: &str) -> ExitCode {
+    let mut command = parser::command();
+    if !commit.is_empty() {
+        let version = format!("{} ({commit})", env!("CARGO_PKG_VERSION"));
+        command = command.version(&*version.leak());
+    }
     let invocation = Invocation::read(&command.get_matches()).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
@@ -89,11 +101,20 @@ pub async fn run(cli: Cli) -> Exit {
 }
 
 async fn run_added(format: LogFormat, command: Added) -> Exit {
-    log(format);
+    match command {
+        // It prints failures and rejections itself.
+        Added::Listen(_) => log_errors(format),
+        _ => log(format),
+    }
     let exit = match command {
+        Added::Listen(args) => match Registry::linked() {
+            Ok(registry) => listen::run(args, &registry).await,
+            Err(error) => could_not_start(&error),
+        },
         Added::Trigger(args) => client::trigger(args).await,
         Added::Resend(args) => client::resend(args).await,
         Added::Source { admin, command } => client::source(admin, command).await,
+        Added::Openapi => print(&format!("{:#}\n", json!(admin::openapi_document()))),
         Added::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut parser::command(), "dispatcher", &mut script);

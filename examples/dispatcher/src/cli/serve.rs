@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Error, Result, anyhow};
 use dispatch_api::dispatch::{Dispatcher, Stop};
-use dispatch_api::plugin::{HostServices, Registry};
+use dispatch_api::plugin::{HostServices, Problems, Registry};
 use futures_util::future::join;
 use host_common::metrics;
 use host_common::signals::Signals;
@@ -42,15 +42,60 @@ pub(crate) async fn run(path: &Path, registry: &Registry) -> Exit {
 
 async fn serve(path: &Path, registry: &Registry) -> Result<()> {
     // First, because a container's first process ignores the signals that it does not handle.
-    let (mut signals, hangups) = Signals::of_service().context("cannot listen for signals")?;
+    let (signals, hangups) = Signals::of_service().context("cannot listen for signals")?;
     let invalid = |problems| Error::msg(problems_in(path, &problems));
-    let file = ConfigFile::read(path, HostServices::new()).map_err(invalid)?;
-    let instance = file.instance().to_owned();
-    // Sinks register their metrics when they are built.
-    let metrics = metrics::record(Some(&instance))?;
-    let config = file.build(&SinkFactory::new(registry)).map_err(invalid)?;
-    config.warn(path);
+    let loaded = Loaded::read(path, registry, invalid)?;
+    loaded.config.warn(path);
+    let announce = |started: Started| tell(&started.banner);
+    run_loaded(path, loaded, signals, Some(hangups), announce).await
+}
 
+/// A valid configuration, and the recorder of its metrics.
+pub(super) struct Loaded {
+    pub(super) config: Config,
+    instance: String,
+    metrics: PrometheusHandle,
+}
+
+impl Loaded {
+    pub(super) fn read(
+        path: &Path,
+        registry: &Registry,
+        invalid: impl Fn(Problems) -> Error,
+    ) -> Result<Self> {
+        let file = ConfigFile::read(path, HostServices::new()).map_err(&invalid)?;
+        let instance = file.instance().to_owned();
+        // Sinks register their metrics when they are built.
+        let metrics = metrics::record(Some(&instance))?;
+        Ok(Self {
+            config: file.build(&SinkFactory::new(registry)).map_err(&invalid)?,
+            instance,
+            metrics,
+        })
+    }
+}
+
+/// Where a service listens.
+pub(super) struct Started {
+    /// The URL of a source, without its name.
+    pub(super) ingest_url: String,
+    pub(super) admin: SocketAddr,
+    banner: String,
+}
+
+/// Runs the service until a signal stops it. Each of `hangups` reloads the file.
+pub(super) async fn run_loaded(
+    path: &Path,
+    loaded: Loaded,
+    mut signals: Signals,
+    hangups: Option<Signal>,
+    announce: impl FnOnce(Started),
+) -> Result<()> {
+    let Loaded {
+        config,
+        instance,
+        metrics,
+    } = loaded;
     let settings = config.store.clone().unwrap_or_else(default_store);
     let store = tokio::select! {
         store = open_store(&settings, &config.services) => store?,
@@ -63,7 +108,11 @@ async fn serve(path: &Path, registry: &Registry) -> Result<()> {
             return Ok(());
         }
     };
-    tell(&service.banner(&settings));
+    announce(Started {
+        ingest_url: service.ingest_url.clone(),
+        admin: service.admin,
+        banner: service.banner(&settings),
+    });
     service.run(signals, hangups).await;
     close(&store).await;
     Ok(())
@@ -169,7 +218,7 @@ impl Service {
     }
 
     /// Returns after a shutdown signal, once the deliveries in flight have ended.
-    async fn run(self, signals: Signals, hangups: Signal) {
+    async fn run(self, signals: Signals, hangups: Option<Signal>) {
         let operator = &self.operator;
         let ingest = &self.capture.ingest();
         let release =
@@ -181,7 +230,9 @@ impl Service {
             operator.store.clone(),
             Arc::clone(&operator.dispatcher),
         ));
-        background.spawn(reload_on_hangup(Arc::clone(operator), hangups));
+        if let Some(hangups) = hangups {
+            background.spawn(reload_on_hangup(Arc::clone(operator), hangups));
+        }
         let dispatcher = Arc::clone(&operator.dispatcher);
         let serving = join(
             ingest_and_deliver(self.capture, dispatcher, &self.stop, self.drain_delay),

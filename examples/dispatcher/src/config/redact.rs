@@ -35,6 +35,7 @@ const SHOWN: &[&str] = &[
     "location",
     "max_attempts",
     "mode",
+    "nonce_json",
     "on_verify_failure",
     "param",
     "parse",

@@ -67,7 +67,7 @@ async fn defaults_come_from_the_folder_and_the_environment() {
         assert_eq!(ran.status, status, "{line}: {}", ran.stderr);
     }
 
-    let printed: Value = serde_json::from_str(&Api(&service, support::client()).get("/openapi.json").await.to_string()).unwrap();
+    let printed: Value = serde_json::from_str(&run(&["openapi"]).await.stdout).unwrap();
     let api = Api(&service, support::client());
     assert_eq!(printed, api.get("/openapi.json").await);
     let replay = &printed["components"]["schemas"]["ReplayRequest"];

@@ -4,6 +4,7 @@
 mod client;
 mod dry_runs;
 mod lanes;
+mod listen;
 mod quarantine;
 mod rendering;
 mod requests;

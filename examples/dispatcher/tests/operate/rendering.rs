@@ -57,6 +57,8 @@ async fn a_replay_to_a_sink_has_no_kind_and_shows_its_sink() {
         "id": "r", "kind": "delivered", "to": "acme:out", "state": "done", "filter": {}, "rate": 5,
         "max_lag_ms": 2000, "created_at": 0, "updated_at": 0, "total": 3, "moved": 2, "scanned": 3,
         "skipped": 1, "delivered": 2, "dead": 0,
+        // The command first looks its source up in the configuration.
+        "sources": {"shop": {}},
     });
     let line = format!(
         "replay --to acme:out --since 2h --until 1h --tenant acme --source shop --event-type paid --id {ID} --rate 5"

@@ -1,5 +1,6 @@
 //! `trigger`, and the commands around a test hook: `resend` and `source`.
 
+use futures_util::{StreamExt as _, stream};
 use serde_json::Value;
 
 use crate::shop::Shop;
@@ -75,14 +76,14 @@ async fn every_provider_with_a_shared_secret_accepts_its_test_hook() {
     let workplace = Workplace::new(&config(&sources.collect::<String>()));
     let service = Service::start(&workplace, &[]).await;
 
-    for (name, row) in &providers {
+    let check = async |(name, row): (&String, &toml::Value)| {
         let line = format!("trigger {name} --json");
         let from_file = run_in(&workplace, &service, "", &line);
         let Some(secret) = vectors[name]["keys"].get("secret") else {
             let ran = from_file.await;
             assert_eq!(ran.status, 1, "{name}");
             has(&ran.stderr, "signs with its private key");
-            continue;
+            return;
         };
         assert!(samples.contains_key(name), "{name} has no sample");
         let sample = delivered_hook(&from_file.await, name);
@@ -108,7 +109,10 @@ async fn every_provider_with_a_shared_secret_accepts_its_test_hook() {
         let second = delivered_hook(&ran, name);
         assert_ne!(second["id"], sample["id"], "{name}");
         assert_eq!(second["event_type"].as_str(), event_type, "{name}");
-    }
+    };
+    stream::iter(&providers)
+        .for_each_concurrent(4, &check)
+        .await;
 }
 
 #[tokio::test]

@@ -21,6 +21,7 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Json, Router};
+use utoipa::openapi::OpenApi;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter, UtoipaMethodRouterExt as _};
 use utoipa_axum::routes;
 
@@ -95,7 +96,7 @@ fn operations() -> Vec<(Rule, UtoipaMethodRouter<Arc<Operator>>)> {
     ]
 }
 
-pub(super) fn api(operator: Arc<Operator>) -> Router {
+fn described_routes() -> (Router<Arc<Operator>>, OpenApi) {
     let mut router = OpenApiRouter::default();
     for (rule, (schemas, mut paths, handler)) in operations() {
         openapi::describe_rule(&mut paths, rule);
@@ -106,9 +107,17 @@ pub(super) fn api(operator: Arc<Operator>) -> Router {
         router = router.routes((schemas, paths, handler));
     }
     let (router, described) = router.split_for_parts();
-    let document = Json(Arc::new(openapi::document(described)));
+    (router, openapi::document(described))
+}
+
+pub(crate) fn openapi_document() -> OpenApi {
+    described_routes().1
+}
+
+pub(super) fn api(operator: Arc<Operator>) -> Router {
+    let (router, document) = described_routes();
     router
-        .route("/openapi.json", get(document))
+        .route("/openapi.json", get(Json(Arc::new(document))))
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .with_state(operator)
 }

@@ -9,6 +9,8 @@ use super::operate::AdminArgs;
 /// A command here replaces the public one with its name.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Added {
+    /// Forward hooks to a local handler and print each attempt; needs no configuration file
+    Listen(ListenArgs),
     /// Send a test hook, signed as the source's provider would, and print its deliveries
     Trigger(TriggerArgs),
     /// Deliver one hook again and wait for the result; a filtered hook meets the current filters
@@ -20,11 +22,40 @@ pub(crate) enum Added {
         #[command(subcommand)]
         command: SourceCommand,
     },
+    /// Print the OpenAPI document of the admin API
+    Openapi,
     /// Print a completion script for a shell
     Completions {
         /// The shell
         shell: clap_complete::Shell,
     },
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Environment:
+  DISPATCHER_SECRET        The provider's secret, or its public key
+  DISPATCHER_VERIFY_TOKEN  The token of Meta's handshake
+  DISPATCHER_SINK_SECRET   Signs each attempt for the handler, as in Standard Webhooks")]
+pub(crate) struct ListenArgs {
+    /// The handler: a URL, or a port of localhost
+    #[arg(long, value_name = "URL")]
+    pub(crate) to: String,
+    /// Verify hooks as this provider signs them; without it, every request is accepted
+    #[arg(long, value_name = "NAME")]
+    pub(crate) provider: Option<String>,
+    /// The port for hooks; by default 4000, or a free one if that is in use
+    #[arg(long, value_name = "N")]
+    pub(crate) port: Option<u16>,
+    /// The port of the dashboard and the admin API; by default 4002, or a free one
+    #[arg(long, value_name = "N")]
+    pub(crate) admin_port: Option<u16>,
+    /// The address of your tunnel; required if the provider's signature covers the URL
+    #[arg(long, value_name = "URL")]
+    pub(crate) public_url: Option<String>,
+    /// Print the equivalent configuration for `serve`, and exit
+    #[arg(long)]
+    pub(crate) print_config: bool,
 }
 
 #[derive(Debug, Args)]

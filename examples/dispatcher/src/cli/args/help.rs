@@ -81,6 +81,7 @@ dispatcher completions fish > ~/.config/fish/completions/dispatcher.fish";
 
 const FIRST_STEPS: &str = "\
 Examples:
+  DISPATCHER_SECRET=whsec_test dispatcher listen --provider stripe --to localhost:3000/hooks
   DISPATCHER_SECRET=whsec_test dispatcher trigger stripe
   dispatcher help replay";
 

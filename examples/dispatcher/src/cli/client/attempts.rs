@@ -34,6 +34,13 @@ impl Attempts<'_> {
             sleep(POLL_INTERVAL).await;
             hook = api.get(&["hooks", &id]).send().await?;
         }
+        // The API reads a delivery before its failures, so its state may predate the last of them.
+        if self
+            .deliveries(&hook)
+            .any(|it| it.state == DeliveryState::Pending)
+        {
+            hook = api.get(&["hooks", &id]).send().await?;
+        }
         Ok(hook)
     }
 

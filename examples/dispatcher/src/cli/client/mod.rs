@@ -14,6 +14,7 @@ mod search;
 mod sinks;
 mod sources;
 mod status;
+pub(super) mod tail;
 mod tenants;
 mod trigger;
 

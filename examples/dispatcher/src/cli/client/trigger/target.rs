@@ -117,8 +117,11 @@ pub(super) async fn resolve(args: &TriggerArgs, file: Option<&File>) -> Result<T
         let found = async { ask_service(&admin_api(args, file)?, args).await };
         return match (found.await, file) {
             (Ok(found), _) => from_service(found),
-            (Err(error), Some(file)) => Err(error.context(file.unknown_source(&args.source))),
-            (Err(error), None) => Err(error),
+            (Err(error), Some(file)) if !error.is::<UnknownSource>() => bail!(
+                "{}; the service cannot be asked for an API-managed one: {error:#}",
+                file.unknown_source(&args.source)
+            ),
+            (Err(error), _) => Err(error),
         };
     };
 
@@ -155,6 +158,11 @@ pub(super) async fn resolve(args: &TriggerArgs, file: Option<&File>) -> Result<T
         secret_origin,
     })
 }
+
+/// The running service has no such source.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct UnknownSource(String);
 
 /// A source as the admin API describes it.
 struct Found {
@@ -215,10 +223,10 @@ async fn find_source(api: &Api, args: &TriggerArgs) -> Result<SourceSummary> {
     let others = list(None, MAX_SUGGESTIONS).await?;
     let names = others.iter().map(|source| source.source_id.as_str());
     let problem = unknown("source", &args.source, names);
-    match &args.tenant {
-        Some(tenant) => bail!("for the tenant `{tenant}`, the service reports: {problem}"),
-        None => bail!("the service reports: {problem}"),
-    }
+    bail!(UnknownSource(match &args.tenant {
+        Some(tenant) => format!("tenant `{tenant}`: {problem}"),
+        None => problem,
+    }))
 }
 
 fn from_service(found: Found) -> Result<Target> {
