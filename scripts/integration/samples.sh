@@ -17,11 +17,13 @@ PATH=$PATH:/usr/sbin
 require_program nginx
 require_program systemd-analyze systemd
 scripts/with_postgres.sh true
-[ -x .venv/bin/python ] || python3 -m venv .venv
-.venv/bin/pip install --quiet --disable-pip-version-check --no-compile --requirement "$here/requirements.txt"
 mkdir -p "$node_project"
 cp examples/recipes/{package.json,consumer.mjs} "$node_project"
-npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$node_project"
+npm install --silent --no-audit --no-fund --ignore-scripts --prefix "$node_project" &
+npm=$!
+[ -x .venv/bin/python ] || python3 -m venv .venv
+.venv/bin/pip install --quiet --disable-pip-version-check --no-compile --requirement "$here/requirements.txt"
+wait "$npm"
 
 step "the recipes and the deployment samples"
 export PYTHONPATH=scripts
