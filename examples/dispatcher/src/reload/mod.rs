@@ -5,6 +5,7 @@
 
 mod catalog;
 mod checks;
+mod destinations;
 mod directory;
 mod explain;
 mod feed;

@@ -139,7 +139,8 @@ impl Live {
         let compiled = writer.validate(key, &spec).await?;
         self.0.removals.check(key)?;
         let change = writer.change(key, compiled.routes.clone());
-        let moves = self.router().preview(&change).await?;
+        let mut moves = self.router().preview(&change).await?;
+        self.add_destinations(&mut moves, &compiled.own_sinks);
         let verification = stored.and_then(|stored| warnings::of_verification(&stored, &spec));
         let consequences = verification.into_iter().chain(warnings::of_backlog(&moves));
         Ok(Plan {

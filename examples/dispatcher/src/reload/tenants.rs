@@ -173,7 +173,8 @@ impl Live {
         let compiled = writer.validate(key, &spec).await?;
         self.0.removals.check(key)?;
         let change = writer.change(key, compiled.routes.clone());
-        let moves = self.router().preview(&change).await?;
+        let mut moves = self.router().preview(&change).await?;
+        self.add_destinations(&mut moves, &compiled.own_sinks);
         let mut warnings = compiled.warnings();
         warnings.extend(warnings::of_backlog(&moves));
         let report = TenantChange {

@@ -29,6 +29,12 @@ pub(crate) struct BacklogMove {
     pub(crate) from: String,
     /// Their new sinks. This is the current sink if it keeps its name and gets other options.
     pub(crate) to: Vec<String>,
+    /// The plugin and destination of `from` before the change, without secrets.
+    #[serde(default)]
+    pub(crate) from_destination: Option<String>,
+    /// The same for each of `to`, after the change.
+    #[serde(default)]
+    pub(crate) to_destinations: Vec<String>,
     pub(crate) outcome: MoveOutcome,
     /// The number of pending deliveries.
     pub(crate) pending: u64,
@@ -129,6 +135,8 @@ impl Router<'_> {
             .map(|((outcome, to), [pending, dead_letters])| BacklogMove {
                 from: self.state.label(&scope.sink).to_string(),
                 to,
+                from_destination: None,
+                to_destinations: Vec::new(),
                 outcome,
                 pending,
                 dead_letters,

@@ -63,6 +63,9 @@ async fn a_dry_run_checks_the_destinations_and_previews_the_backlog() {
             json!([moved["from"], moved["to"], moved["pending"]]),
             json!(["acme:out", ["acme:next"], 1])
         );
+        let (old, new) = (&moved["from_destination"], &moved["to_destinations"][0]);
+        assert!(old.as_str().unwrap().starts_with("sqs old"), "{old}");
+        assert!(new.is_string() && new != old, "{new}");
     }
     host.post("/v1/tenants/acme/resume").await;
     host.expect("old", &["pending"]).await;

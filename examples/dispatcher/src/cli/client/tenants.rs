@@ -123,10 +123,13 @@ async fn set(api: &Api, tenant: &str, file: &Path, dry_run: bool) -> Result<Outp
         });
     }
     for backlog in &change.moves {
-        let target = match backlog.to.is_empty() {
+        let mut target = match backlog.to.is_empty() {
             true => variant(&backlog.outcome),
             false => joined(&backlog.to),
         };
+        if let (Some(old), [_, ..]) = (&backlog.from_destination, &backlog.to_destinations[..]) {
+            target += &format!(" (from {old} to {})", joined(&backlog.to_destinations));
+        }
         let (from, pending) = (&backlog.from, backlog.pending);
         let or_more = if backlog.truncated { " or more" } else { "" };
         let dead = backlog.dead_letters;
