@@ -43,7 +43,7 @@ impl Entry for Observation {
              seen_at = excluded.seen_at,
              is_open = excluded.is_open,
              is_throttled = CASE WHEN excluded.code IS NULL THEN o.is_throttled ELSE excluded.is_throttled END,
-             code = coalesce(excluded.code, o.code)"
+             code = coalesce(o.code, excluded.code)"
             .to_owned()
     }
 
@@ -59,10 +59,13 @@ impl Entry for Observation {
         ]
     }
 
-    fn merge(&mut self, other: Self) {
+    fn merge(&mut self, mut other: Self) {
         if other.seen_at >= self.seen_at {
-            *self = other;
+            std::mem::swap(self, &mut other);
         }
+        // `other` is now the earlier one, whose code is the first cause.
+        self.is_throttled |= self.code.is_none() && other.is_throttled;
+        self.code = other.code.or(self.code.take());
     }
 }
 
@@ -148,7 +151,10 @@ pub(super) async fn read(
         if let Some(later) = earliest.get(&breaker).map(|index| &mut outages[*index])
             && later.started_at - seen_at <= MAX_GAP_MS
         {
-            later.started_at = later.started_at.min(started_at);
+            if started_at < later.started_at {
+                later.started_at = started_at;
+                later.code = row.get::<Option<String>>("code")?.or(later.code.take());
+            }
             continue;
         }
         let is_latest = earliest.insert(breaker.clone(), outages.len()).is_none();
