@@ -6,6 +6,7 @@
 mod buffer;
 mod maintenance;
 mod outages;
+mod samples;
 mod series;
 mod sources;
 
@@ -23,8 +24,8 @@ pub(crate) use self::series::{Events, last_hour};
 use crate::database::row::first;
 use crate::database::{BULK_BATCH, Database, Statement, Value, values};
 use crate::model::{
-    BreakerId, Eviction, MaintenanceFailure, Outage, OutageCause, Period, Rejection, Rejections,
-    Result, Series,
+    BreakerId, Eviction, MaintenanceFailure, Outage, OutageCause, Period, Rejection,
+    RejectionSample, Rejections, Result, Series,
 };
 
 const MINUTE_MS: i64 = 60_000;
@@ -42,6 +43,7 @@ pub(crate) struct Recorder {
     sinks: Buffer<Events>,
     rejections: Buffer<sources::Rejected>,
     rejection_keys: Mutex<sources::KeyBudget>,
+    samples: samples::Samples,
     last_hooks: Buffer<sources::LastHook>,
     outages: Buffer<outages::Observation>,
     breakers: Mutex<outages::Tracker>,
@@ -59,6 +61,8 @@ impl fmt::Debug for Recorder {
 pub(crate) trait Recording: Database {
     /// Selects the counts that have not reached the table `activity` yet, if the database has any.
     const RECENT_ACTIVITY: Option<&str>;
+    /// Selects the `key` and `sample` of the rejection samples that nodes have published.
+    const PUBLISHED_SAMPLES: Option<&str> = None;
 
     fn recorder(&self) -> &Recorder;
 }
@@ -69,7 +73,7 @@ pub(crate) trait Activity {
     /// Records that a source accepted a hook or a duplicate.
     fn record_hook(&self, source: &str, tenant: &str);
 
-    fn record_rejection(&self, rejection: Rejection);
+    fn record_rejection(&self, rejection: Rejection, sample: Option<RejectionSample>);
 
     fn record_maintenance_failure(&self, step: &'static str, error: &dyn fmt::Display);
 
@@ -110,8 +114,8 @@ impl<D: Recording> Activity for D {
             .hook(source.to_owned(), tenant.to_owned(), self.now());
     }
 
-    fn record_rejection(&self, rejection: Rejection) {
-        self.recorder().rejection(rejection, self.now());
+    fn record_rejection(&self, rejection: Rejection, sample: Option<RejectionSample>) {
+        self.recorder().rejection(rejection, sample, self.now());
     }
 
     fn record_maintenance_failure(&self, step: &'static str, error: &dyn fmt::Display) {

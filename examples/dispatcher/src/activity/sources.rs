@@ -5,10 +5,10 @@ use std::sync::PoisonError;
 
 use super::buffer::Entry;
 use super::series::Events;
-use super::{MAX_LISTED, MINUTE_MS, REJECTIONS, Recorder, Recording};
+use super::{MAX_LISTED, MINUTE_MS, REJECTIONS, Recorder, Recording, samples};
 use crate::database::filter::and;
 use crate::database::{Row, Statement, Value, values, with_rows};
-use crate::model::{Rejection, Rejections, Result};
+use crate::model::{Rejection, RejectionSample, Rejections, Result};
 
 /// How many distinct rejections a node stores per minute with their tenant, with their source alone,
 /// and with the name of a source that does not exist. Any others are stored by reason.
@@ -142,13 +142,22 @@ impl Recorder {
         }
     }
 
-    pub(super) fn rejection(&self, rejection: Rejection, now: i64) {
+    pub(super) fn rejection(
+        &self,
+        rejection: Rejection,
+        sample: Option<RejectionSample>,
+        now: i64,
+    ) {
         let minute = now / MINUTE_MS;
         let rejection = self
             .rejection_keys
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .fit(rejection, minute);
+        if let Some(sample) = sample {
+            let sample = RejectionSample { at: now, ..sample };
+            self.samples.add(&rejection, sample);
+        }
         let rejected = Rejected {
             count: 1,
             first_at: now,
@@ -188,7 +197,9 @@ pub(super) async fn rejections(
          ORDER BY total DESC, source, tenant, reason LIMIT {MAX_LISTED}"
     );
     let rows = db.read(Statement::new(sql, values)).await?;
-    rows.iter().map(decode).collect()
+    let mut groups: Vec<Rejections> = rows.iter().map(decode).collect::<Result<_>>()?;
+    samples::attach(db, &mut groups).await?;
+    Ok(groups)
 }
 
 fn decode(row: &Row) -> Result<Rejections> {
@@ -202,6 +213,8 @@ fn decode(row: &Row) -> Result<Rejections> {
         first_at: row.get("first_at")?,
         last_at: row.get("last_at")?,
         last_hook_at: row.get("last_hook_at")?,
+        advice: String::new(),
+        sample: None,
     })
 }
 

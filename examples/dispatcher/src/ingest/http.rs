@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::body::{RequestBody, discard};
 use super::meters::{Outcome, count_refused};
-use super::rejections::Cause;
+use super::rejections::{Cause, with_diagnosis};
 use super::request::Request;
 use super::response::{Response, empty};
 use super::service::Intake;
@@ -99,9 +99,7 @@ impl Intake {
     pub(super) async fn respond(&self, request: hyper::Request<impl RequestBody>) -> Response {
         let (head, body) = request.into_parts();
         let mut response = self.receive(&head, body).await;
-        if let Some(cause) = response.extensions_mut().remove::<Cause>() {
-            self.report_rejection(head.uri.path(), response.status(), cause);
-        }
+        self.report_response(&head, &mut response);
         response
     }
 
@@ -195,6 +193,8 @@ impl Intake {
             .as_ref()
             .filter(|_| verified == Some(Ok(())));
         let signed_id = verifier.and_then(|it| it.hook_id(&request, &source.id));
+        let failed = source.verifier.as_ref().filter(|_| verifier.is_none());
+        let diagnosis = failed.map(|verifier| verifier.diagnose(&request));
         request.drop_fields();
 
         let verification = match verified {
@@ -204,7 +204,9 @@ impl Intake {
                 self.meters
                     .count_failure(endpoint, reason, source.on_failure);
                 if source.on_failure != OnFailure::AcceptFlag {
-                    return self.reject(endpoint, &request, body, reason, custom).await;
+                    let rejecting = self.reject(endpoint, &request, body, reason, custom);
+                    let (outcome, response) = rejecting.await?;
+                    return Ok((outcome, with_diagnosis(response, diagnosis)));
                 }
                 Verification::new("failed", true)
             }
@@ -253,7 +255,12 @@ impl Intake {
             Err(reason) => {
                 self.meters
                     .count_failure(endpoint, reason, OnFailure::Reject);
-                (Outcome::Rejected, unauthorized(source, reason))
+                // Only a handshake that is posted is signed like a hook.
+                let verifier = source.verifier.as_ref();
+                let verifier = verifier.filter(|_| request.head.method == Method::POST);
+                let diagnosis = verifier.map(|verifier| verifier.diagnose(request));
+                let response = with_diagnosis(unauthorized(source, reason), diagnosis);
+                (Outcome::Rejected, response)
             }
         })
     }

@@ -35,6 +35,7 @@ mod verify;
 
 pub(crate) use self::draft::ComposeError;
 pub use self::fuzz::fuzz_verify;
+pub(crate) use self::providers::{ProviderSummary, provider_summaries};
 pub(crate) use self::quarantine::body_holds_token;
 pub(crate) use self::quota::RawRateLimits;
 pub(crate) use self::sender::{Preset, Sender, SenderKeys, TestHook};

@@ -1,14 +1,22 @@
 //! Reports every request that does not become a hook: in the store, the metrics and the log.
 
-use hyper::StatusCode;
+use dispatch_api::plugin::shown;
+use hyper::header::USER_AGENT;
+use hyper::http::request::Parts;
+use hyper::{HeaderMap, StatusCode};
 
+use super::providers::resembling;
+use super::request::header_text;
 use super::response::Response;
 use super::service::Intake;
 use super::sources::NoEndpoint;
 use super::verify::Reason;
-use crate::model::Rejection;
+use crate::model::{Rejection, RejectionSample};
 
 const MAX_NAME_BYTES: usize = 130;
+const MAX_SAMPLED_HEADERS: usize = 40;
+const MAX_HEADER_NAME_CHARS: usize = 64;
+const MAX_USER_AGENT_CHARS: usize = 200;
 
 /// Why a request was rejected. It travels with the response until it is reported.
 #[derive(Clone, Copy)]
@@ -35,8 +43,52 @@ impl Cause {
     }
 }
 
+/// Attaches the description of a failed verification, which becomes part of the request's sample.
+pub(super) fn with_diagnosis(
+    mut response: Response,
+    diagnosis: Option<RejectionSample>,
+) -> Response {
+    if let Some(diagnosis) = diagnosis {
+        response.extensions_mut().insert(diagnosis);
+    }
+    response
+}
+
+fn sample(headers: &HeaderMap, mut diagnosis: RejectionSample) -> RejectionSample {
+    // A request that has the expected header does not indicate another provider.
+    let is_elsewhere = |expected: &String| !expected.starts_with("header:");
+    if diagnosis.lacks_signature_header() || diagnosis.expected.as_ref().is_some_and(is_elsewhere) {
+        diagnosis.resembles = resembling(headers);
+    }
+    let names = headers.keys().take(MAX_SAMPLED_HEADERS);
+    RejectionSample {
+        user_agent: headers
+            .get(USER_AGENT)
+            .map(|value| shown(&header_text(value), MAX_USER_AGENT_CHARS)),
+        headers: names
+            .map(|name| shown(name.as_str(), MAX_HEADER_NAME_CHARS))
+            .collect(),
+        ..diagnosis
+    }
+}
+
 impl Intake {
-    pub(super) fn report_rejection(&self, path: &str, status: StatusCode, cause: Cause) {
+    /// Reports the request if its response has a [`Cause`].
+    pub(super) fn report_response(&self, head: &Parts, response: &mut Response) {
+        if let Some(cause) = response.extensions_mut().remove::<Cause>() {
+            let diagnosis = response.extensions_mut().remove().unwrap_or_default();
+            let sample = sample(&head.headers, diagnosis);
+            self.report_rejection(head.uri.path(), response.status(), cause, Some(sample));
+        }
+    }
+
+    fn report_rejection(
+        &self,
+        path: &str,
+        status: StatusCode,
+        cause: Cause,
+        sample: Option<RejectionSample>,
+    ) {
         let found = self.find(path);
         let (source, tenant) = match &found {
             Ok(endpoint) => (endpoint.source.id.clone(), endpoint.tenant.clone()),
@@ -52,13 +104,14 @@ impl Intake {
         if let (Some(count), Cause::Error(_)) = (unlogged, cause) {
             tracing::warn!(source = known, reason, status, count, "rejected requests");
         }
-        self.store.backend().record_rejection(Rejection {
+        let rejection = Rejection {
             source,
             tenant,
             reason,
             status,
             is_quarantined: matches!(cause, Cause::Quarantined(_)),
-        });
+        };
+        self.store.backend().record_rejection(rejection, sample);
     }
 
     /// Reports a request that the HTTP parser rejected, and whose path is therefore unknown.
@@ -68,12 +121,14 @@ impl Intake {
                 "",
                 StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
                 Cause::Error("headers_too_large"),
+                None,
             );
         } else if error.is_parse() {
             self.report_rejection(
                 "",
                 StatusCode::BAD_REQUEST,
                 Cause::Error("malformed_request"),
+                None,
             );
         }
     }

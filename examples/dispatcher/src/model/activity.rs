@@ -59,7 +59,7 @@ pub(crate) struct Outage {
     pub(crate) ended_at: Option<i64>,
     /// The destination asked for a delay.
     pub(crate) throttled: bool,
-    /// The last error code of the tenant, or else of the sink.
+    /// The error code with which it began.
     pub(crate) code: Option<String>,
 }
 
@@ -92,6 +92,43 @@ pub(crate) struct Rejections {
     pub(crate) last_at: i64,
     /// When this source last accepted a hook of this tenant.
     pub(crate) last_hook_at: Option<i64>,
+    /// The cause and the remedy. The wording may change.
+    #[serde(default)]
+    pub(crate) advice: String,
+    /// The last of these requests that a running node has seen.
+    #[serde(default)]
+    pub(crate) sample: Option<RejectionSample>,
+}
+
+/// A rejected request, without its body, its query or any header value but the user agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub(crate) struct RejectionSample {
+    pub(crate) at: i64,
+    /// The first 200 characters. It is untrusted text.
+    pub(crate) user_agent: Option<String>,
+    /// Up to 40 of its header names, each cut after 64 characters.
+    pub(crate) headers: Vec<String>,
+    /// The source's provider or mechanism. This and the remaining fields describe a failed verification.
+    pub(crate) verification: Option<String>,
+    /// Where the source reads the signature or token: `header:NAME`, `query:NAME` or `json:PATH`.
+    pub(crate) expected: Option<String>,
+    /// The headers that verification requires and the request lacks.
+    pub(crate) missing_headers: Vec<String>,
+    /// The other providers whose signature header it has instead.
+    pub(crate) resembles: Vec<String>,
+    /// The time that it claims to be signed at, minus the time of receipt. Negative for the past.
+    pub(crate) clock_offset_ms: Option<i64>,
+    /// The largest offset that the source accepts.
+    pub(crate) tolerance_ms: Option<i64>,
+}
+
+impl RejectionSample {
+    pub(crate) fn lacks_signature_header(&self) -> bool {
+        let expected = self.expected.as_deref().unwrap_or_default();
+        let header = expected.strip_prefix("header:");
+        self.missing_headers.iter().any(|it| header == Some(it))
+    }
 }
 
 /// A background task of the store that has failed recently.

@@ -13,7 +13,7 @@ pub(crate) mod request;
 
 pub(crate) use self::activity::{
     BreakerId, Eviction, MaintenanceFailure, Outage, OutageCause, OverQuota, Period, Rejection,
-    Rejections, Series,
+    RejectionSample, Rejections, Series,
 };
 pub(crate) use self::config::{ConfigChanges, ConfigKey, ConfigRow, Expect, Feature, Spec, Stored};
 pub(crate) use self::delivery::DeliveryState;
@@ -27,8 +27,8 @@ pub(crate) use self::quarantine::{
 pub(crate) use self::query::{DeadLetterCursor, DeadLetterRef, Filter, HookQuery, Order, Page};
 pub(crate) use self::records::{
     Backlog, BlockedKey, DeadLetter, DeadLetterGroup, DeadLettered, DeliveryRecord, Erased,
-    FailureRecord, HookPage, HookRecord, HookSummary, RequestRecord, RerouteRecord, RerouteState,
-    ResponseText, ScanProgress,
+    Excerpt, FailureRecord, HookPage, HookRecord, HookSummary, RequestRecord, RerouteRecord,
+    RerouteState, ResponseText, ScanProgress,
 };
 pub(crate) use self::replay::{
     NewReplay, Replay, ReplayChange, ReplayKind, ReplayStart, ReplayState, Replayable,

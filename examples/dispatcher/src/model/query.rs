@@ -67,6 +67,8 @@ pub(crate) struct HookQuery {
     pub(crate) key: Option<String>,
     /// A text in the body. ASCII case is ignored.
     pub(crate) text: Option<String>,
+    /// Only hooks in which `text` is a whole value.
+    pub(crate) whole: bool,
     /// `next` of the previous page.
     pub(crate) cursor: Option<i64>,
     pub(crate) limit: usize,

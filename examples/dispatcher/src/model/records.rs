@@ -47,10 +47,32 @@ pub(crate) struct HookRecord {
     /// No sink's filter selected the hook, so it has no deliveries.
     #[serde(default)]
     pub(crate) filtered: bool,
+    /// Where the body matches. Present in the results of a search with `text`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) excerpt: Option<Excerpt>,
     /// Absent in lists.
     #[serde(flatten)]
     #[schema(value_type = RequestRecord)]
     pub(crate) request: Option<RequestRecord>,
+}
+
+/// A match in a body, with each run of white space as one space. It is untrusted text.
+#[derive(Clone, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Excerpt {
+    /// Up to 40 characters, after `…` if the body has more.
+    pub(crate) before: String,
+    /// The match as the body spells it, up to 200 characters.
+    pub(crate) text: String,
+    /// Up to 40 characters, before `…` if the body has more.
+    pub(crate) after: String,
+    /// The match is not part of a longer word, number or id. If false, the body has no such match.
+    pub(crate) whole: bool,
+}
+
+impl fmt::Debug for Excerpt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Excerpt").finish_non_exhaustive()
+    }
 }
 
 /// A delivery that a route change ended.

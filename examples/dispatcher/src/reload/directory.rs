@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use dispatch_api::filter::Filter;
 use dispatch_api::plugin::Registry;
+use dispatch_api::routes::RouteId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -29,6 +31,25 @@ pub(crate) struct SourceSummary {
     pub(crate) last_hook_at: Option<i64>,
     /// Why this node cannot build the source or one of its sinks.
     pub(crate) error: Option<String>,
+    /// Where the hooks at `path` go. Null if that is unknown, or the token may not read it.
+    #[serde(default)]
+    pub(crate) route: Option<SourceRoute>,
+}
+
+/// The sinks of a source, for one tenant.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct SourceRoute {
+    pub(crate) sinks: Vec<RoutedSink>,
+    /// The tenant whose own sinks replace those of the source, if any.
+    pub(crate) of_tenant: Option<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct RoutedSink {
+    pub(crate) name: String,
+    /// Null if the sink receives every hook.
+    #[schema(value_type = Option<Object>)]
+    pub(crate) filter: Option<Filter>,
 }
 
 /// A source as the catalog records it.
@@ -71,6 +92,9 @@ impl Live {
                 None => format!("{prefix}/{}", source.id),
             };
             let endpoint = self.sources().load().find(None, &source.id).ok();
+            let route = endpoint
+                .as_ref()
+                .and_then(|it| self.route_of(&source.id, tenant.unwrap_or(&it.tenant)));
             SourceSummary {
                 url: format!("{base}{path}"),
                 path,
@@ -80,10 +104,29 @@ impl Live {
                 managed_by: source.managed_by,
                 tenant: source.owner,
                 error: source.error,
+                route,
             }
         };
         let entries = sources.into_iter().map(summarize).collect();
         Ok(Page { entries, next })
+    }
+
+    fn route_of(&self, source_id: &str, tenant: &str) -> Option<SourceRoute> {
+        let routes = self.routes().snapshot();
+        let source = routes.outline(&RouteId::Source(source_id.to_owned()))?;
+        let own = routes.outline(&RouteId::Tenant(tenant.to_owned()));
+        let own = own.filter(|own| own.sinks.is_some() && !source.keeps_sinks);
+        let of_tenant = own.as_ref().map(|_| tenant.to_owned());
+        let route = own.unwrap_or(source);
+        let sinks = route.sinks.filter(|_| !route.is_suspended)?.into_iter();
+        let sinks = sinks.map(|sink| RoutedSink {
+            name: sink.name.to_string(),
+            filter: sink.filter,
+        });
+        Some(SourceRoute {
+            sinks: sinks.collect(),
+            of_tenant,
+        })
     }
 
     /// The tenant's API-managed sinks. Unlike those of the file, they never serve another tenant.

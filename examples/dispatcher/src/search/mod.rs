@@ -1,10 +1,12 @@
 //! Finds hooks with a bounded scan of the ranges that the index cannot rule out.
 
+mod excerpt;
 pub(super) mod index;
 mod summary;
 mod text;
 mod window;
 
+use std::collections::HashMap;
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
@@ -16,7 +18,7 @@ use self::summary::{BLOCK_HOOKS, Range, RecentBlocks};
 use crate::activity::Recording;
 use crate::database::row::first;
 use crate::database::{Statement, sequence_number, values};
-use crate::model::{HookQuery, Order, Result, ScanProgress};
+use crate::model::{Excerpt, HookQuery, Order, Result, ScanProgress};
 
 /// A page ends at any of these limits.
 const MAX_HOOKS: usize = 20 * BLOCK_HOOKS;
@@ -60,6 +62,8 @@ pub(super) enum Pacing {
 pub(super) struct Found {
     /// Sequence numbers, in the order of the scan.
     pub(super) hooks: Vec<i64>,
+    /// The match in each hook, if the query has a text.
+    pub(super) excerpts: HashMap<i64, Excerpt>,
     pub(super) next: Option<i64>,
     pub(super) progress: ScanProgress,
 }
@@ -97,7 +101,8 @@ pub(super) async fn scan(
             if pacing == Pacing::YieldToIngest && (hooks_read > BLOCK_HOOKS || bytes_read > 0) {
                 yield_to_ingest(db, started.elapsed()).await?;
             }
-            for hook in &window.hooks {
+            let count = window.hooks.len();
+            for hook in window.hooks {
                 found.add(hook);
                 if found.hooks.len() >= query.limit {
                     return Ok(found);
@@ -106,7 +111,7 @@ pub(super) async fn scan(
             if window.ends_range {
                 break;
             }
-            size = (4 * window.hooks.len()).min(BLOCK_HOOKS);
+            size = (4 * count).min(BLOCK_HOOKS);
         }
     }
     found.next = None;
@@ -115,7 +120,7 @@ pub(super) async fn scan(
 }
 
 impl Found {
-    fn add(&mut self, hook: &window::Examined) {
+    fn add(&mut self, hook: window::Examined) {
         self.next = Some(hook.seq);
         if hook.is_of_tenant {
             self.progress.examined += 1;
@@ -123,6 +128,7 @@ impl Found {
         }
         if hook.is_match {
             self.hooks.push(hook.seq);
+            self.excerpts.extend(hook.excerpt.map(|it| (hook.seq, it)));
         }
     }
 }

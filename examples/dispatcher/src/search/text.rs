@@ -1,45 +1,96 @@
 //! Searches bodies for a text.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashMap};
 use std::io::Read as _;
+use std::ops::Range;
 
 use flate2::read::MultiGzDecoder;
 
+use super::excerpt::{excerpt, is_whole};
 use crate::database::{Database, Statement, list};
-use crate::model::{Result, StoreError};
+use crate::model::{Excerpt, Result, StoreError};
 
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 /// A compressed body is searched up to this multiple of its size, and up to this size.
 const MAX_INFLATION: u64 = 100;
 const MAX_INFLATED_BYTES: u64 = 32 << 20;
 
-/// Those of these hooks whose body contains the text, ignoring ASCII case.
+/// JSON allows white space around these.
+const PUNCTUATION: [char; 6] = [':', ',', '{', '}', '[', ']'];
+
+/// The best match in each of these hooks whose body contains the text, ignoring ASCII case.
 pub(super) async fn search(
     db: &impl Database,
     hooks: Vec<i64>,
     text: &str,
-) -> Result<HashSet<i64>> {
+) -> Result<HashMap<i64, Excerpt>> {
     if hooks.is_empty() {
-        return Ok(HashSet::new());
+        return Ok(HashMap::new());
     }
     let sql = format!("SELECT seq, body FROM hooks WHERE seq IN ({})", list(hooks));
     let rows = db.read(Statement::new(sql, Vec::new())).await?;
     let spellings = spellings(text);
     let searching = tokio::task::spawn_blocking(move || {
-        let matches = rows
-            .iter()
-            .filter(|row| contains(row.get("body").unwrap_or_default(), &spellings));
-        matches
-            .map(|row| row.get("seq"))
-            .collect::<Result<HashSet<i64>>>()
+        let mut matches = HashMap::new();
+        for row in &rows {
+            if let Some(excerpt) = find(row.get("body").unwrap_or_default(), &spellings) {
+                matches.insert(row.get("seq")?, excerpt);
+            }
+        }
+        Ok(matches)
     });
     searching
         .await
         .map_err(|_| StoreError::Unavailable("the search was aborted".into()))?
 }
 
-/// The text in lower case: as it is, in a form, and as JSON encoders may escape it.
-fn spellings(text: &str) -> HashSet<String> {
+/// One way to write the text, in lower case.
+struct Spelling {
+    first: String,
+    /// Each of these may follow after white space.
+    rest: Vec<String>,
+}
+
+impl Spelling {
+    fn new(text: &str) -> Self {
+        // Without a quote the text is not taken for JSON, so that `12:30` matches only itself.
+        let mut tokens = match text.contains('"') {
+            true => json_tokens(text),
+            false => vec![text],
+        }
+        .into_iter();
+        Self {
+            first: tokens.next().unwrap_or_default().to_owned(),
+            rest: tokens.map(str::to_owned).collect(),
+        }
+    }
+
+    fn matches(&self, body: &str) -> impl Iterator<Item = Range<usize>> {
+        body.match_indices(&self.first)
+            .filter_map(|(start, first)| {
+                let mut unread = &body[start + first.len()..];
+                for token in &self.rest {
+                    unread = unread.trim_ascii_start().strip_prefix(token)?;
+                }
+                Some(start..body.len() - unread.len())
+            })
+    }
+}
+
+/// The punctuation marks, and the trimmed texts between them.
+fn json_tokens(text: &str) -> Vec<&str> {
+    let (mut tokens, mut start) = (Vec::new(), 0);
+    for (index, mark) in text.match_indices(PUNCTUATION) {
+        tokens.extend([text[start..index].trim_ascii(), mark]);
+        start = index + mark.len();
+    }
+    tokens.push(text[start..].trim_ascii());
+    tokens.retain(|token| !token.is_empty());
+    tokens
+}
+
+/// The text as it is, in a form, and as JSON encoders may escape it.
+fn spellings(text: &str) -> Vec<Spelling> {
     let mut escaped = String::new();
     for unit in text.encode_utf16() {
         match u8::try_from(unit) {
@@ -48,11 +99,13 @@ fn spellings(text: &str) -> HashSet<String> {
         }
     }
     let form: String = form_urlencoded::byte_serialize(text.as_bytes()).collect();
-    let spellings = [text, &form, &escaped, &escaped.replace('/', "\\/")];
-    spellings.map(str::to_ascii_lowercase).into()
+    let texts = [text, &form, &escaped, &escaped.replace('/', "\\/")];
+    let distinct = BTreeSet::from(texts.map(str::to_ascii_lowercase));
+    distinct.iter().map(|text| Spelling::new(text)).collect()
 }
 
-fn contains(mut body: Vec<u8>, spellings: &HashSet<String>) -> bool {
+/// A match that is a whole value, or else any match.
+fn find(mut body: Vec<u8>, spellings: &[Spelling]) -> Option<Excerpt> {
     if body.starts_with(GZIP_MAGIC) {
         let limit = (body.len() as u64 * MAX_INFLATION).min(MAX_INFLATED_BYTES);
         let mut inflated = Vec::new();
@@ -62,9 +115,18 @@ fn contains(mut body: Vec<u8>, spellings: &HashSet<String>) -> bool {
             .read_to_end(&mut inflated);
         body = inflated;
     }
-    body.make_ascii_lowercase();
     let body = String::from_utf8_lossy(&body);
-    spellings.iter().any(|text| body.contains(text))
+    let lowered = body.to_ascii_lowercase();
+    // Most bodies do not match, and `contains` is much faster than a search for positions.
+    let candidates = spellings.iter().filter(|it| lowered.contains(&it.first));
+    let mut partial = None;
+    for found in candidates.flat_map(|text| text.matches(&lowered)) {
+        if is_whole(&body, &found) {
+            return Some(excerpt(&body, &found));
+        }
+        partial.get_or_insert(found);
+    }
+    partial.map(|found| excerpt(&body, &found))
 }
 
 #[cfg(test)]
@@ -74,6 +136,18 @@ mod tests {
 
     use super::*;
 
+    /// A whole value is marked `«so»`, and a part of one `‹so›`.
+    fn marked(body: &[u8], text: &str) -> Option<String> {
+        let found = find(body.to_vec(), &spellings(text))?;
+        let (open, close) = if found.whole {
+            ('«', '»')
+        } else {
+            ('‹', '›')
+        };
+        let (before, text, after) = (found.before, found.text, found.after);
+        Some(format!("{before}{open}{text}{close}{after}"))
+    }
+
     #[test]
     fn a_text_is_found_however_the_sender_encoded_it() {
         let mut gzip = Vec::new();
@@ -81,18 +155,54 @@ mod tests {
             .read_to_end(&mut gzip)
             .unwrap();
         let escaped = format!(r"M\u{:04X}ller\/7", u32::from('ü'));
+        let escaped_match = format!("«{escaped}»");
         for (body, text, expected) in [
-            (&b"\xff\0 Order 4711"[..], "oRDER 4711", true),
-            (&gzip, "4711", true),
-            (escaped.as_bytes(), "Müller/7", true),
-            (b"to=ann%40example.com", "ann@example.com", true),
-            (b"order 4711", "47%1", false),
+            (
+                &b"\xff\0 Order 4711"[..],
+                "oRDER 4711",
+                Some("\u{fffd}\0 «Order 4711»"),
+            ),
+            (&gzip, "4711", Some("order «4711»")),
+            (escaped.as_bytes(), "Müller/7", Some(&escaped_match)),
+            (b"to=a%40b.com", "a@b.com", Some("to=«a%40b.com»")),
+            (b"order 4711", "47%1", None),
+            (br#"{"n": 47}"#, r#""n":47"#, Some(r#"{«"n": 47»}"#)),
+            (br#"{"n":47}"#, r#""n" : 47"#, Some(r#"{«"n":47»}"#)),
+            (b"{\n\t\"n\":\n\t[ 1", r#"{"n":[1"#, Some(r#"«{ "n": [ 1»"#)),
+            (br#"{"n": 471}"#, r#""n":47"#, Some(r#"{‹"n": 47›1}"#)),
+            (br#"{"n": 1, "m": 47}"#, r#""n":47"#, None),
+            (b"12: 30", "12:30", None),
         ] {
-            assert_eq!(
-                contains(body.to_vec(), &spellings(text)),
-                expected,
-                "{text}"
-            );
+            assert_eq!(marked(body, text).as_deref(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_whole_value_is_preferred_to_a_part_of_one() {
+        for expected in [
+            r#"{"id":"a4711b","order":«4711»}"#,
+            "‹4711›0 and 14711",
+            "0199-‹4711›-7b2e",
+            "12.‹4711›",
+            "evt_‹4711›",
+            "é‹4711›",
+            "Order #«4711».",
+            "„«4711»“",
+            r"Order:\n«4711»",
+            "note=Order%20«4711»&n=1",
+        ] {
+            let body = expected.replace(['«', '»', '‹', '›'], "");
+            assert_eq!(marked(body.as_bytes(), "4711").unwrap(), expected);
+        }
+    }
+
+    #[test]
+    fn an_excerpt_is_short_and_splits_no_character() {
+        for filler in ["x", "é", "€", "😀"] {
+            let (long, short) = (filler.repeat(500), filler.repeat(39));
+            let body = format!("{long} 4711 {long}");
+            let expected = format!("…{short} «4711» {short}…");
+            assert_eq!(marked(body.as_bytes(), "4711").unwrap(), expected);
         }
     }
 }

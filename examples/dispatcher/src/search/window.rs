@@ -5,7 +5,7 @@ use super::text;
 use crate::database::filter::{and, and_sink};
 use crate::database::{Database, Row, Statement, Value};
 use crate::model::request::SearchFields;
-use crate::model::{HookQuery, Order, Result};
+use crate::model::{Excerpt, HookQuery, Order, Result};
 use crate::routing::SinkId;
 
 /// A window of a text search ends with the body that reaches this size.
@@ -28,6 +28,7 @@ pub(super) struct Examined {
     /// Also true if the query names no tenant.
     pub(super) is_of_tenant: bool,
     pub(super) is_match: bool,
+    pub(super) excerpt: Option<Excerpt>,
 }
 
 pub(super) async fn read<D: Database>(
@@ -68,9 +69,11 @@ pub(super) async fn read<D: Database>(
                 .filter(|hook| hook.is_match)
                 .map(|hook| hook.seq),
         );
-        let matches = text::search(db, candidates, text).await?;
+        let mut matches = text::search(db, candidates, text).await?;
         for hook in &mut window.hooks {
-            hook.is_match = matches.contains(&hook.seq);
+            let found = matches.remove(&hook.seq);
+            hook.excerpt = found.filter(|excerpt| excerpt.whole || !query.whole);
+            hook.is_match = hook.excerpt.is_some();
         }
     }
     Ok(window)
@@ -153,6 +156,7 @@ fn examine(row: &Row, query: &HookQuery, sink: &[SinkId]) -> Result<Examined> {
         received_at: row.get("kept_at")?,
         is_of_tenant: row.get::<i64>("is_of_tenant")? != 0,
         is_match: false,
+        excerpt: None,
     };
     if let Some(request) = row.get::<Option<String>>("request")? {
         let (fields, filter) = (SearchFields::parse(&request), &query.filter);

@@ -58,6 +58,7 @@ const ROUTES: &str = "
     POST   /v1/tenants/{tenant}/resume         routes:write tenant:*
     DELETE /v1/tenants/{tenant}                routes:write sources:write tenant:*
     DELETE /v1/tenants/{tenant}?erase=true     routes:write sources:write dlq:write quarantine:write tenant:*
+    GET    /v1/providers                       sources:read
     GET    /v1/sources                         sources:read
     GET    /v1/tenants/{tenant}/sources        sources:read
     POST   /v1/tenants/{tenant}/sources        sources:write tenant:*
@@ -219,7 +220,11 @@ async fn seed(shop: &Shop, tenant: &str) -> impl Fn(&str) -> String + use<> {
 async fn a_tenant_limited_token_reads_only_its_tenants() {
     let one = format!("{TENANT_SCOPES} tenant:acme");
     let two = format!("{one} tenant:initech");
-    let shop = Shop::start(&tokens("admin", &["", &one, &two, "dlq:read"])).await;
+    let shop = Shop::start(&tokens(
+        "admin",
+        &["", &one, &two, "dlq:read", "sources:read"],
+    ))
+    .await;
     let (own, foreign) = (seed(&shop, "acme").await, seed(&shop, "globex").await);
     let (full, limited, several) = (api(&shop, ""), api(&shop, &one), api(&shop, &two));
 
@@ -278,6 +283,7 @@ async fn a_tenant_limited_token_reads_only_its_tenants() {
         ("/v1/dlq?tenant=globex", "/scope", json!("tenant:globex")),
         ("/v1/hooks?text=globex", "/scan/examined", json!(3)),
         (&foreign_id, "/entries", json!([])),
+        ("/v1/sources?search=shop", "/entries/0/route", Value::Null),
         ("/v1/series", "/field", json!("sink")),
         ("/v1/sinks/rejecting", "/error", json!("forbidden")),
         ("/v1/sinks", "/accepted", json!([])),
@@ -309,6 +315,11 @@ async fn a_tenant_limited_token_reads_only_its_tenants() {
         event.contains("acme") && !event.contains("globex"),
         "{event}"
     );
+
+    for (api, has_route) in [(&full, true), (&api(&shop, "sources:read"), false)] {
+        let page = api.get("/v1/sources?search=shop").await;
+        assert_eq!(page["entries"][0]["route"].is_object(), has_route);
+    }
 
     // The destination's response quotes the body.
     has(&limited.get("/v1/dlq").await.to_string(), "Order of");

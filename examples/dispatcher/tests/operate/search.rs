@@ -53,6 +53,36 @@ async fn a_hook_is_found_by_id_key_type_time_or_text() {
 }
 
 #[tokio::test]
+async fn a_text_search_shows_each_match_and_whole_values_first() {
+    let shop = Shop::start("").await;
+    let api = Api(&shop.service, support::client());
+    for key in ["4711", "a4711", "47110"] {
+        shop.send("shop", "paid\u{9b}", key).await;
+    }
+    let page = api.get("/v1/hooks?text=4711&whole=true&limit=1").await;
+    let excerpt = &page["entries"][0]["excerpt"];
+    assert_eq!(
+        json!([excerpt["before"], excerpt["text"], excerpt["whole"]]),
+        json!([r#"{"id":""#, "4711", true])
+    );
+    assert_eq!(page["scan"]["examined"], 3);
+    assert!(
+        api.get("/v1/hooks").await["entries"][0]
+            .get("excerpt")
+            .is_none()
+    );
+    assert_eq!(api.get("/v1/hooks?whole=true").await["field"], "whole");
+
+    let table = api.command("hooks --text 4711", 0).await.stdout;
+    let rows = Vec::from_iter(table.lines().skip(1));
+    has(rows[0], r#"whole    {"id":"4711","#);
+    has(rows[1], r#"partial  {"id":"47110","#);
+    assert!(!table.contains('\u{9b}'));
+    let whole = api.command("hooks --text 4711 --whole", 0).await;
+    has(&whole.stderr, "1 of 3 hooks matched");
+}
+
+#[tokio::test]
 async fn the_history_shows_the_response_and_escape_codes_stay_text() {
     let shop = Shop::start("").await;
     let api = Api(&shop.service, support::client());

@@ -4,7 +4,7 @@ use axum::Json;
 
 use super::{ApiResult, Caller, Context};
 use crate::admin::extract::Query;
-use crate::admin::status::REJECTION_WINDOW_MS;
+use crate::admin::status::{REJECTION_WINDOW_MS, advise};
 use crate::admin::types::{
     Assessment, Chart, ErrorBody, List, Outage, OutageQuery, Period, RejectionQuery, Rejections,
     SeriesQuery, StatusQuery, TenantQuery, resolve_time,
@@ -105,6 +105,9 @@ pub(super) async fn list_rejections(
     let now = operator.now();
     let since = resolve_time("since", query.since, now)?.unwrap_or(now - REJECTION_WINDOW_MS);
     let store = operator.store.backend();
-    let entries = store.rejections(since, tenant.as_deref()).await?;
+    let mut entries = store.rejections(since, tenant.as_deref()).await?;
+    for entry in &mut entries {
+        entry.advice = advise(entry);
+    }
     Ok(Json(List { entries }))
 }

@@ -28,12 +28,16 @@ pub(super) async fn list_hooks(
     let mut query = HookQuery {
         key: request.filter.key.take(),
         text: request.filter.text.take(),
+        whole: request.filter.whole,
         filter: restrict(&operator, &caller, request.filter.resolve(operator.now())?)?,
         state: state.and_then(HookState::of_delivery),
         filtered: state == Some(HookState::Filtered),
         cursor: request.options.sequence_cursor()?,
         limit: request.options.limit(),
     };
+    if query.whole && query.text.is_none() {
+        return Err(ApiError::field("whole", "requires `text`"));
+    }
     if let Some(search) = search.as_deref().map(str::trim) {
         if query.key.is_some() {
             return Err(ApiError::field("search", "cannot be combined with `key`"));

@@ -87,6 +87,7 @@ fn operations() -> Vec<(Rule, UtoipaMethodRouter<Arc<Operator>>)> {
         (Global(&[RoutesWrite]), routes!(tenants::pause_tenant)),
         (Global(&[RoutesWrite]), routes!(tenants::resume_tenant)),
         (Global(&[RoutesWrite, SourcesWrite]), routes!(tenants::delete_tenant)),
+        (PerTenant(&[SourcesRead]), routes!(sources::list_providers)),
         (PerTenant(&[SourcesRead]), routes!(sources::list_all_sources)),
         (PerTenant(&[SourcesRead]), routes!(sources::list_sources)),
         (PerTenant(&[SourcesRead]), routes!(sources::get_source)),

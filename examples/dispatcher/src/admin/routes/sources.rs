@@ -8,12 +8,24 @@ use serde_json::Value;
 use super::{ApiResult, Caller, Context};
 use crate::admin::extract::{JsonBody, Path, Query, QueryAndDryRun};
 use crate::admin::types::{
-    DeleteSource, DryRun, ErrorBody, Filtered, Page, Paging, Removed, SourceChange,
+    DeleteSource, DryRun, ErrorBody, Filtered, List, Page, Paging, Removed, SourceChange,
     SourceDefinition, SourceFilter, SourceSummary, SourceView, Sources,
 };
 use crate::http::error::ApiError;
+use crate::http::grant::Scope;
+use crate::ingest::{ProviderSummary, provider_summaries};
 use crate::model::Expect;
 use crate::reload::Removal;
+
+/// List the providers that a source can name
+#[utoipa::path(get, path = "/v1/providers", tag = "sources", responses(
+    (status = 200, description = "The providers by name.", body = List<ProviderSummary>),
+))]
+pub(super) async fn list_providers() -> Json<List<ProviderSummary>> {
+    Json(List {
+        entries: provider_summaries(),
+    })
+}
 
 /// List the sources of the file and the API
 #[utoipa::path(get, path = "/v1/sources", tag = "sources", params(SourceFilter, Paging), responses(
@@ -28,10 +40,18 @@ pub(super) async fn list_all_sources(
     let search = request.filter.search.unwrap_or_default().to_lowercase();
     let after = request.options.cursor.as_deref().unwrap_or_default();
     let matches = |id: &str| id > after && id.to_lowercase().contains(&search);
-    let page = operator
+    let mut page = operator
         .live
         .all_sources(tenant.as_deref(), matches, request.options.limit())
         .await?;
+    for source in &mut page.entries {
+        // The sinks and filters of a shared source may name other tenants.
+        let is_shared = source.tenant.is_none();
+        source.route = source.route.take().filter(|route| {
+            caller.scopes().contains(&Scope::RoutesRead)
+                && (caller.tenants().is_none() || !is_shared || route.of_tenant.is_some())
+        });
+    }
     Ok(Json(page.into()))
 }
 

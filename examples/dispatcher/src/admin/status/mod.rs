@@ -1,5 +1,6 @@
 //! Computes the one status that the API, the dashboard and the command line show.
 
+mod advice;
 mod lanes;
 mod problems;
 mod rejections;
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+pub(super) use self::advice::advise;
 use self::sinks::Assessed;
 pub(crate) use self::unresolved::UnresolvedRejections;
 use super::Operator;
@@ -109,7 +111,8 @@ impl Operator {
     async fn query_store(&self, status: &mut Status) -> Result<Vec<Problem>, StoreError> {
         let store = self.store.backend();
         let usage = store.quarantine_usage().await?;
-        status.quarantined = Some(usage.iter().map(|source| source.entries).sum());
+        let quarantined = usage.iter().map(|source| source.entries).sum();
+        status.quarantined = Some(quarantined);
         let rejected = self.rejections(status.at, None).await?;
         let failures = store.maintenance_failures().await?;
 
@@ -122,7 +125,7 @@ impl Operator {
         let (undeclared, rejected): (Vec<_>, Vec<_>) = rejected
             .into_iter()
             .partition(|rejected| rejections::names_unknown_tenant(rejected, &sources));
-        let mut found = rejections::problems(&rejected, has_quarantined, status.at);
+        let mut found = rejections::problems(&rejected, quarantined, has_quarantined, status.at);
         found.extend(rejections::unknown_tenants(&undeclared));
         found.extend(problems::replays(&store.list_replays(None).await?, status));
         found.extend(failures.iter().map(problems::maintenance));
@@ -178,7 +181,8 @@ impl Operator {
         status.broken.retain(|broken| broken.tenant == tenant);
         status.paused_tenants.retain(|paused| paused == tenant);
 
-        let mut found = rejections::problems(&rejected, |_| quarantined > 0, status.at);
+        let mut found =
+            rejections::problems(&rejected, quarantined, |_| quarantined > 0, status.at);
         let mut evictions = store.evictions().await?;
         evictions.retain(|eviction| eviction.is_undelivered);
         found.extend(problems::retention(&evictions, status.at));

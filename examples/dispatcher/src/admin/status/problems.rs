@@ -39,7 +39,6 @@ pub(super) fn of_status(status: &Status) -> impl Iterator<Item = Problem> {
         broken(&status.broken),
         paused_tenants(&status.paused_tenants, status.waiting),
         dead_letters(status),
-        quarantine(status.quarantined.unwrap_or(0)),
         status.waiting_is_lower_bound.then(large_inbox),
     ];
     general.into_iter().flatten()
@@ -244,16 +243,5 @@ fn dead_letters(status: &Status) -> Option<Problem> {
         command: Some("dispatcher dead-letters".to_owned()),
         count,
         ..Problem::new(Kind::DeadLetters, Level::Warning, summary, advice)
-    })
-}
-
-fn quarantine(count: i64) -> Option<Problem> {
-    let (requests, verb) = (counted(count, "request"), is_or_are(count));
-    let summary = format!("{requests} failed verification and {verb} quarantined.");
-    let advice = "If a secret is wrong, correct it and release them. Otherwise discard them.";
-    (count > 0).then(|| Problem {
-        command: Some("dispatcher quarantine list".to_owned()),
-        count,
-        ..Problem::new(Kind::Quarantine, Level::Warning, summary, advice)
     })
 }

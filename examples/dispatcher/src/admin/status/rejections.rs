@@ -4,9 +4,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::REJECTION_WINDOW_MS;
-use super::text::{counted, names};
+use super::advice::{Advice, explain};
+use super::text::{counted, is_or_are, names};
 use crate::admin::types::{Level, Problem, ProblemKind, Rejections};
 use crate::ingest::Sources;
+use crate::model::RejectionSample;
 
 pub(super) const DAY_MS: i64 = 24 * 3_600_000;
 const COMMAND: &str = "dispatcher rejections --since 24h";
@@ -16,10 +18,11 @@ const REPEATED: i64 = 5;
 /// One accepted hook does not prove a recovery: a source may reject only some of its hooks.
 const QUIET_MS: i64 = 5 * 60_000;
 
-/// One problem per source and reason. `has_quarantined` tells whether a source still has requests
-/// in the quarantine.
+/// One problem per source and reason, and one for the whole quarantine, which has `quarantine_size`
+/// requests. `has_quarantined` tells whether a source still has some there.
 pub(super) fn problems(
     all: &[Rejections],
+    quarantine_size: i64,
     has_quarantined: impl Fn(&str) -> bool,
     now: i64,
 ) -> Vec<Problem> {
@@ -34,10 +37,13 @@ pub(super) fn problems(
             }
         }
     }
-    let mut found = Vec::new();
+    let (mut found, mut held) = (Vec::new(), Vec::new());
     for ((source, _, quarantined), group) in groups {
         let level = match quarantined {
-            true if source.is_some_and(&has_quarantined) => Level::Warning,
+            true if source.is_some_and(&has_quarantined) => {
+                held.push(group);
+                continue;
+            }
             true => Level::Info,
             false => group
                 .iter()
@@ -50,6 +56,7 @@ pub(super) fn problems(
     let rest = found.split_off(found.len().min(MAX_PROBLEMS));
     found.extend(describe_rest(&rest));
     found.extend(describe_strays(&strays));
+    found.extend(describe_quarantine(quarantine_size, &held));
     found
 }
 
@@ -130,38 +137,110 @@ fn level(rejected: &Rejections, now: i64) -> Level {
 
 fn describe(group: &[&Rejections], level: Level, now: i64) -> Problem {
     let first = group[0];
-    let count = group.iter().map(|rejected| rejected.count).sum();
-    let subject = match &first.source_id {
-        Some(source) => format!("Source {source}"),
-        None => "Other sources".to_owned(),
-    };
+    let (count, subject, senders) = (total(group), subject(group), of_tenants(group));
     let verb = if first.quarantined {
         "quarantined"
     } else {
         "rejected"
     };
     let (requests, reason) = (counted(count, "request"), &first.reason);
-    let (cause, remedy) = explain(reason);
+    let Advice { cause, remedy } = advice(group);
     let is_recent = group
         .iter()
         .all(|rejected| now - rejected.last_at < REJECTION_WINDOW_MS);
     let period = if is_recent { "hour" } else { "24 hours" };
-    let summary = format!("{subject} {verb} {requests} in the last {period}: {cause} ({reason}).");
+    let summary =
+        format!("{subject} {verb} {requests}{senders} in the last {period}: {cause} ({reason}).");
+    let is_misdirected = last_sample(group).is_some_and(|sample| !sample.resembles.is_empty());
     let advice = match (level, first.quarantined) {
-        (Level::Info, true) => "None of them is still in the quarantine.".to_owned(),
+        (_, true) => "None of them is still in the quarantine.".to_owned(),
+        (Level::Info, false) if is_misdirected => remedy,
         (Level::Info, false) if reason == "missing_signature" => {
             "It accepts signed hooks, so these are probably not from its sender.".to_owned()
         }
         (Level::Info, false) => "It has accepted hooks since.".to_owned(),
-        (_, true) => format!("{remedy} Then release the requests."),
         (_, false) => format!("{remedy} Then request a redelivery if the sender does not retry."),
     };
     Problem {
         command: Some(COMMAND.to_owned()),
         count,
         source_id: first.source_id.clone(),
-        tenant_id: first.tenant_id.clone().filter(|_| group.len() == 1),
+        tenant_id: only_tenant(group),
         ..Problem::new(ProblemKind::Rejections, level, summary, advice)
+    }
+}
+
+/// `held` has the recent rejections of the sources that still have requests in the quarantine.
+fn describe_quarantine(count: i64, held: &[Vec<&Rejections>]) -> Option<Problem> {
+    let (requests, verb) = (counted(count, "request"), is_or_are(count));
+    let summary = format!("{requests} failed verification and {verb} quarantined.");
+    let advice = match held.iter().max_by_key(|group| total(group)) {
+        None => "If a secret is wrong, correct it and release them. Otherwise discard them.".into(),
+        Some(group) => {
+            let Advice { cause, remedy } = advice(group);
+            let (subject, reason) = (subject(group), &group[0].reason);
+            let requests = counted(total(group), "request") + &of_tenants(group);
+            let others = match held.len() {
+                1 => "",
+                _ => " Others have another source or reason.",
+            };
+            format!(
+                "{subject} quarantined {requests} in the last hour: {cause} ({reason}). {remedy} \
+                 Then release them, or discard them if they are not genuine.{others}"
+            )
+        }
+    };
+    // Older requests in the quarantine may have another source or tenant.
+    let only = held
+        .first()
+        .filter(|group| held.len() == 1 && total(group) >= count);
+    (count > 0).then(|| Problem {
+        command: Some("dispatcher quarantine list".to_owned()),
+        count,
+        source_id: only.and_then(|group| group[0].source_id.clone()),
+        tenant_id: only.and_then(|group| only_tenant(group)),
+        ..Problem::new(ProblemKind::Quarantine, Level::Warning, summary, advice)
+    })
+}
+
+fn total(group: &[&Rejections]) -> i64 {
+    group.iter().map(|rejected| rejected.count).sum()
+}
+
+fn last_sample<'a>(group: &[&'a Rejections]) -> Option<&'a RejectionSample> {
+    let samples = group.iter().filter_map(|rejected| rejected.sample.as_ref());
+    samples.max_by_key(|sample| sample.at)
+}
+
+fn advice(group: &[&Rejections]) -> Advice {
+    explain(&group[0].reason, last_sample(group))
+}
+
+fn subject(group: &[&Rejections]) -> String {
+    match &group[0].source_id {
+        Some(source) => format!("Source {source}"),
+        None => "Other sources".to_owned(),
+    }
+}
+
+/// `None` if some requests were counted without their tenant.
+fn tenants<'a>(group: &[&'a Rejections]) -> Option<BTreeSet<&'a str>> {
+    let tenants = group.iter().map(|rejected| rejected.tenant_id.as_deref());
+    tenants.collect()
+}
+
+fn only_tenant(group: &[&Rejections]) -> Option<String> {
+    let tenants = tenants(group).filter(|tenants| tenants.len() == 1)?;
+    tenants.first().map(|tenant| (*tenant).to_owned())
+}
+
+/// ` of tenant acme`, or nothing if that would not tell which requests are meant.
+fn of_tenants(group: &[&Rejections]) -> String {
+    let tenants = Vec::from_iter(tenants(group).unwrap_or_default());
+    match tenants[..] {
+        [] | ["default"] => String::new(),
+        [tenant] => format!(" of tenant {tenant}"),
+        _ => format!(" of tenants {}", names(&tenants, tenants.len())),
     }
 }
 
@@ -199,35 +278,6 @@ fn describe_strays(strays: &[&Rejections]) -> Option<Problem> {
     })
 }
 
-/// The cause and the remedy.
-fn explain(reason: &str) -> (&'static str, &'static str) {
-    match reason {
-        "no_match" => ("the signature does not match", "Check the secret."),
-        "missing_signature" => ("the signature is missing", "Set the secret at the sender."),
-        "malformed_signature" => ("the signature is malformed", "Check the source's provider."),
-        "timestamp_out_of_tolerance" => ("the timestamp is out of range", "Check the clock."),
-        "invalid_handshake" => ("the handshake is invalid", "Check the source's provider."),
-        "unknown_source" => ("it no longer exists", "Restore it, or update the sender."),
-        "source_unavailable" => ("it cannot be loaded", "Repair its definition."),
-        "payload_too_large" => ("the body is too large", "Raise http.max_body_bytes."),
-        "loop_detected" => (
-            "a sink sends them back to this service",
-            "Correct the sink's url.",
-        ),
-        "rate_limited" => ("a tenant is over its rate limit", "Raise the limit."),
-        "tenant_overload" => ("a tenant is over quota", "Reduce its backlog."),
-        "quarantine_full" | "quarantine_rate_limited" => (
-            "verification failed and the quarantine is at its limit",
-            "Check the secret.",
-        ),
-        "overload" | "store_unavailable" => ("the store cannot take them", "Check the store."),
-        _ => (
-            "the request is unreadable",
-            "Check the sender and any proxy.",
-        ),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -252,6 +302,8 @@ mod tests {
             first_at: NOW - age * 60_000,
             last_at: NOW - age * 60_000,
             last_hook_at: hook_age.map(|age| NOW - age * 60_000),
+            advice: String::new(),
+            sample: None,
         }
     }
 
@@ -274,7 +326,28 @@ mod tests {
             ("unknown_source", 404, 999, 0, Some(2_000), Level::Info),
         ] {
             let all = [rejected(reason, status, count, age, hook_age)];
-            assert_eq!(problems(&all, |_| false, NOW)[0].level, expected, "{all:?}");
+            assert_eq!(
+                problems(&all, 0, |_| false, NOW)[0].level,
+                expected,
+                "{all:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_affected_tenants_are_named() {
+        for (tenants, expected) in [
+            (&[Some("globex")][..], "1 request of tenant globex in"),
+            (&[Some("a"), Some("b")], "2 requests of tenants a and b in"),
+            (&[Some("globex"), None], "2 requests in"),
+            (&[Some("default")], "1 request in"),
+        ] {
+            let all = Vec::from_iter(tenants.iter().map(|tenant| Rejections {
+                tenant_id: tenant.map(str::to_owned),
+                ..rejected("no_match", 401, 1, 0, None)
+            }));
+            let summary = &problems(&all, 0, |_| false, NOW)[0].summary;
+            assert!(summary.contains(expected), "{summary}");
         }
     }
 
@@ -285,7 +358,7 @@ mod tests {
             ..rejected("no_match", 401, 2, 0, None)
         };
         let all: Vec<_> = (0..MAX_PROBLEMS + 501).map(of_source).collect();
-        let found = problems(&all, |_| false, NOW);
+        let found = problems(&all, 0, |_| false, NOW);
         assert_eq!(found.len(), MAX_PROBLEMS + 1);
         assert!(found[MAX_PROBLEMS].summary.starts_with("1,002 more"));
     }

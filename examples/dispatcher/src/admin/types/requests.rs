@@ -113,8 +113,13 @@ pub(crate) struct HookFilter {
     pub(crate) search: Option<String>,
     /// The sender's id of the event, as in `dedupe_key`.
     pub(crate) key: Option<String>,
-    /// A text in the body, ignoring ASCII case. Each page scans a bounded number of hooks.
+    /// A text in the body, ignoring ASCII case. If it contains a double quote, white space around
+    /// JSON's punctuation is ignored too. Each page scans a bounded number of hooks.
     pub(crate) text: Option<String>,
+    /// Only hooks in which `text` is not part of a longer word, number or id.
+    #[serde(default, deserialize_with = "scalars::flag")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) whole: bool,
 }
 
 impl HookFilter {

@@ -354,6 +354,9 @@ pub struct SearchArgs {
     /// Only hooks whose body contains this text, ignoring ASCII case; scans from the newest
     #[arg(long)]
     pub(crate) text: Option<String>,
+    /// Skip hooks in which --text is only part of a longer word, number or id
+    #[arg(long, requires = "text")]
+    pub(crate) whole: bool,
     /// Print only the hook's body, as text with control characters escaped
     #[arg(long, requires = "id")]
     pub(crate) body: bool,

@@ -15,6 +15,15 @@ use crate::admin::types::{
 use crate::cli::args::operate::{SearchArgs, WhichArgs};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+const HEADER: [&str; 7] = [
+    "ID",
+    "SOURCE_ID",
+    "TENANT_ID",
+    "RECEIVED_AT",
+    "DELIVERIES",
+    "EVENT_TYPE",
+    "KEY",
+];
 
 pub(super) async fn run(
     api: &Api,
@@ -33,6 +42,7 @@ pub(super) async fn run(
         state: serde_json::from_value(state.into()).context("--state")?,
         event_type: which.more.event_type,
         text: which.more.text,
+        whole: which.more.whole,
         search: id,
         key: None,
     };
@@ -68,7 +78,10 @@ pub(super) async fn run(
                 !which.more.body,
                 "--body: several hooks have this key; give a hook id"
             );
-            Ok(table(&found).with_notes(filter.text.is_some().then(|| result(&found))))
+            Ok(match filter.text {
+                Some(_) => matches(&found).with_notes([result(&found)]),
+                None => table(&found),
+            })
         }
     }
 }
@@ -126,32 +139,70 @@ fn result(found: &FoundHooks) -> String {
             "{}; the search is complete (quarantined requests are not searched)",
             progress(found)
         ),
-        false => format!("{}; raise --limit to search further", progress(found)),
+        false if found.entries.iter().all(is_whole) => {
+            format!("{}; raise --limit to search further", progress(found))
+        }
+        false => format!(
+            "{}; raise --limit to search further, or add --whole to skip partial matches",
+            progress(found)
+        ),
     }
 }
 
-fn table(found: &FoundHooks) -> Output {
-    let header = [
-        "ID",
-        "SOURCE_ID",
-        "TENANT_ID",
-        "RECEIVED_AT",
-        "DELIVERIES",
-        "EVENT_TYPE",
-        "KEY",
-    ];
-    let rows = found.entries.iter().map(|hook| {
+fn is_whole(hook: &HookRecord) -> bool {
+    hook.excerpt.as_ref().is_none_or(|excerpt| excerpt.whole)
+}
+
+/// The results of a text search, whole values first.
+fn matches(found: &FoundHooks) -> Output {
+    let mut hooks = Vec::from_iter(&found.entries);
+    hooks.sort_by_key(|hook| !is_whole(hook));
+    let rows = hooks.into_iter().map(|hook| {
+        let [id, source, tenant, received_at, deliveries, event_type, key] = cells(hook);
+        let kind = if is_whole(hook) { "whole" } else { "partial" }.to_owned();
+        let excerpt = hook.excerpt.as_ref();
+        let text = optional(excerpt.map(|it| format!("{}{}{}", it.before, it.text, it.after)));
         [
-            optional(hook.summary.id),
-            hook.summary.source_id.clone(),
-            optional(hook.summary.tenant_id.as_ref()),
-            time(hook.summary.received_at),
-            summarize_deliveries(hook),
-            optional(hook.summary.event_type.as_ref()),
-            optional(hook.summary.dedupe_key.as_ref()),
+            id,
+            source,
+            tenant,
+            received_at,
+            deliveries,
+            event_type,
+            key,
+            kind,
+            text,
         ]
     });
+    let [id, source, tenant, received_at, deliveries, event_type, key] = HEADER;
+    let header = [
+        id,
+        source,
+        tenant,
+        received_at,
+        deliveries,
+        event_type,
+        key,
+        "MATCH",
+        "TEXT",
+    ];
     Output::list(found, header, rows)
+}
+
+fn table(found: &FoundHooks) -> Output {
+    Output::list(found, HEADER, found.entries.iter().map(cells))
+}
+
+fn cells(hook: &HookRecord) -> [String; HEADER.len()] {
+    [
+        optional(hook.summary.id),
+        hook.summary.source_id.clone(),
+        optional(hook.summary.tenant_id.as_ref()),
+        time(hook.summary.received_at),
+        summarize_deliveries(hook),
+        optional(hook.summary.event_type.as_ref()),
+        optional(hook.summary.dedupe_key.as_ref()),
+    ]
 }
 
 fn summarize_deliveries(hook: &HookRecord) -> String {

@@ -11,6 +11,9 @@ use crate::admin::types::{
     SeriesQuery, SourceFilter, SourceSummary, Status, StatusQuery,
 };
 
+/// The largest groups of rejections get an explanation below the table.
+const MAX_EXPLAINED: usize = 5;
+
 pub(super) async fn show(
     api: &Api,
     tenant: Option<String>,
@@ -90,7 +93,35 @@ pub(super) async fn rejections(api: &Api, query: RejectionQuery) -> Result<Outpu
             time(rejected.last_at),
         ]
     });
-    Ok(Output::list(&list, header, rows))
+    let explained = list.entries.iter().take(MAX_EXPLAINED).flat_map(explain);
+    let more = (list.entries.len() > MAX_EXPLAINED).then_some("--json explains every row");
+    Ok(Output::list(&list, header, rows)
+        .with_notes(explained)
+        .with_notes(more))
+}
+
+/// The advice and the sample of a row.
+fn explain(rejected: &Rejections) -> Vec<String> {
+    let source = optional(rejected.source_id.as_ref());
+    let tenant = optional(rejected.tenant_id.as_ref());
+    let mut lines = vec![
+        format!("{source}, tenant {tenant}, {}:", rejected.reason),
+        format!("  {}", rejected.advice),
+    ];
+    if let Some(sample) = &rejected.sample {
+        let offset = sample
+            .clock_offset_ms
+            .map(|ms| format!("{:+} s", ms / 1_000));
+        let facts = [
+            ("expected", sample.expected.clone()),
+            ("clock offset", offset),
+            ("user agent", sample.user_agent.clone()),
+            ("headers", Some(joined(&sample.headers))),
+        ];
+        let line = |(name, value): (&str, Option<String>)| Some(format!("  {name}: {}", value?));
+        lines.extend(facts.into_iter().filter_map(line));
+    }
+    lines
 }
 
 pub(super) async fn activity(
@@ -167,6 +198,7 @@ pub(super) async fn sources(api: &Api, filter: SourceFilter, limit: usize) -> Re
         "LAST_HOOK_AT",
         "URL",
         "ERROR",
+        "SINKS",
     ];
     let rows = page.entries.iter().map(|source| {
         [
@@ -176,6 +208,7 @@ pub(super) async fn sources(api: &Api, filter: SourceFilter, limit: usize) -> Re
             optional(source.last_hook_at.map(time)),
             source.url.clone(),
             optional(source.error.as_ref()),
+            optional(sinks_of(source)),
         ]
     });
     let more = page
@@ -183,6 +216,15 @@ pub(super) async fn sources(api: &Api, filter: SourceFilter, limit: usize) -> Re
         .is_some()
         .then_some("there are more; raise --limit");
     Ok(Output::list(&page, header, rows).with_notes(more))
+}
+
+fn sinks_of(source: &SourceSummary) -> Option<String> {
+    let sinks = source.route.as_ref()?.sinks.iter();
+    let sinks = sinks.map(|sink| match &sink.filter {
+        Some(filter) => format!("{} if {}", sink.name, serde_json::json!(filter)),
+        None => sink.name.clone(),
+    });
+    Some(joined(&sinks.collect::<Vec<_>>()))
 }
 
 pub(super) async fn whoami(api: &Api) -> Result<Output> {

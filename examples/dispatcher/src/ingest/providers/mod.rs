@@ -1,5 +1,7 @@
 //! The providers that are known by name. Each is a row of `providers.toml`.
 
+mod catalog;
+
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
@@ -8,6 +10,8 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+pub(super) use self::catalog::resembling;
+pub(crate) use self::catalog::{ProviderSummary, provider_summaries};
 use super::event::{RawDedupe, RawEventType};
 use super::handshake::RawHandshake;
 use super::response::RawRule;

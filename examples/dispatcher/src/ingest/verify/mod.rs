@@ -2,6 +2,7 @@
 
 mod batch;
 mod content;
+mod diagnosis;
 mod format;
 mod key;
 mod options;

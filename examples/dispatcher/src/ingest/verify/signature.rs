@@ -172,6 +172,18 @@ impl Scheme {
         }
     }
 
+    /// The unix seconds at which a request claims to be signed.
+    pub(super) fn signed_at(&self, request: &Request<'_>) -> Option<u64> {
+        let parse = |text: &str| self.timestamp_format.unix_seconds(text);
+        match self.timestamp.as_ref()? {
+            Timestamp::At(selector) => parse(&request.text(selector)?),
+            Timestamp::Pair(key) => {
+                let header = request.text(&self.signature)?;
+                self.format.values(&header, key).next().and_then(parse)
+            }
+        }
+    }
+
     /// An id that only requests with the same nonce and source have, so that the store keeps one.
     pub(super) fn hook_id(&self, request: &Request<'_>, source: &str) -> Option<EnvelopeId> {
         let nonce = request
@@ -198,6 +210,7 @@ impl Scheme {
         }
     }
 
+    /// The values that it reads, beginning with the signature.
     pub(super) fn selectors(&self) -> impl Iterator<Item = &Selector> {
         let timestamp = match &self.timestamp {
             Some(Timestamp::At(selector)) => Some(selector),

@@ -62,7 +62,7 @@ async fn series_survive_a_restart_age_and_expire(mut store: Fixture) {
     store.add_ended(hook(), retry(HOUR)).await;
     store.flush_activity().await.unwrap();
     store.add_ended(hook(), dead()).await;
-    store.record_rejection(wrong_secret("acme"));
+    store.record_rejection(wrong_secret("acme"), None);
     store.restart(|_| {}).await;
     eventually("the overview has the last hour", async || {
         let overview = store.overview().await.unwrap();
@@ -90,13 +90,13 @@ async fn series_survive_a_restart_age_and_expire(mut store: Fixture) {
 }
 
 async fn an_outage_continues_across_a_restart_ends_and_expires(mut store: Fixture) {
-    let open = || {
+    let open = |code: &str| {
         let sink = BreakerId {
             sink: "main".into(),
             tenant: None,
         };
         let cause = OutageCause {
-            code: "SlowDown".to_owned(),
+            code: code.to_owned(),
             is_throttle: true,
         };
         BTreeMap::from([(sink, Some(cause))])
@@ -113,14 +113,17 @@ async fn an_outage_continues_across_a_restart_ends_and_expires(mut store: Fixtur
         overview.sinks[0].is_throttled(overview.now)
     })
     .await;
-    let first = observe(&store, open()).await.remove(0);
+    let first = observe(&store, open("SlowDown")).await.remove(0);
     assert!(first.throttled && first.ended_at.is_none());
     assert_eq!(first.code.as_deref(), Some("SlowDown"));
 
     store.restart(|_| {}).await;
-    observe(&store, open()).await;
+    observe(&store, open("Later")).await;
+    observe(&store, BTreeMap::new()).await;
+    observe(&store, open("Latest")).await;
     let outages = observe(&store, BTreeMap::new()).await;
     assert_eq!(outages.len(), 1);
+    assert_eq!(outages[0].code.as_deref(), Some("SlowDown"));
     assert!(outages[0].started_at <= first.started_at && outages[0].ended_at.is_some());
 
     // The row of a process that crashed long ago.
@@ -133,12 +136,12 @@ async fn an_outage_continues_across_a_restart_ends_and_expires(mut store: Fixtur
 }
 
 async fn the_facts_of_all_processes_add_up(mut store: Fixture) {
-    store.record_rejection(wrong_secret("acme"));
+    store.record_rejection(wrong_secret("acme"), None);
     store.record_maintenance_failure("bodies", &"first");
     store.record_hook("github", "globex");
     store.restart(|_| {}).await;
-    store.record_rejection(wrong_secret("acme"));
-    store.record_rejection(wrong_secret("globex"));
+    store.record_rejection(wrong_secret("acme"), None);
+    store.record_rejection(wrong_secret("globex"), None);
     store.record_maintenance_failure("bodies", &"second");
 
     for (tenant, expected) in [
@@ -174,7 +177,7 @@ async fn the_facts_of_all_processes_add_up(mut store: Fixture) {
 }
 
 async fn activity_that_cannot_be_written_is_written_later(store: Fixture) {
-    store.record_rejection(wrong_secret("acme"));
+    store.record_rejection(wrong_secret("acme"), None);
     store.rows("ALTER TABLE rejections RENAME TO missing").await;
     store.flush_activity().await.unwrap_err();
     store.rows("ALTER TABLE missing RENAME TO rejections").await;
@@ -185,11 +188,14 @@ async fn a_removed_source_keeps_its_last_hook_under_its_path(store: Fixture) {
     store.record_hook("acme.own", "acme");
     store.record_hook("shared", "acme");
     for path in ["acme/own", "acme/shared", "globex/shared"] {
-        store.record_rejection(Rejection {
-            source: path.to_owned(),
-            status: 404,
-            ..wrong_secret("")
-        });
+        store.record_rejection(
+            Rejection {
+                source: path.to_owned(),
+                status: 404,
+                ..wrong_secret("")
+            },
+            None,
+        );
     }
     let groups = store.rejections(0, None).await.unwrap();
     let had_hooks = Vec::from_iter(groups.iter().map(|group| group.last_hook_at.is_some()));

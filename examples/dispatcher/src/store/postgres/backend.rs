@@ -204,6 +204,7 @@ impl Database for Postgres {
 impl Recording for Postgres {
     const RECENT_ACTIVITY: Option<&str> =
         Some("SELECT minute, accepted, 0, delivered, 0, died FROM tallies");
+    const PUBLISHED_SAMPLES: Option<&str> = Some(super::reports::SAMPLES);
 
     fn recorder(&self) -> &Recorder {
         &self.0.recorder

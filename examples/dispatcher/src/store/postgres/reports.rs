@@ -40,6 +40,12 @@ const PEERS: &str = "
     SELECT process, sink, tenant, report FROM nodes n JOIN reports r ON r.node = n.id
     WHERE n.id <> $1 AND n.leased_until > now_ms() AND r.tenant <= CASE WHEN $2 THEN '~' ELSE '' END";
 
+/// The `tenant` of a row that holds a rejection sample. It sorts after the rows that `PEERS` reads.
+const SAMPLE: &str = "~sample";
+pub(super) const SAMPLES: &str = "
+    SELECT sink AS key, report AS sample FROM nodes n JOIN reports r ON r.node = n.id
+    WHERE r.tenant = '~sample'";
+
 #[derive(Serialize)]
 struct ReportRow<'a> {
     #[serde(flatten)]
@@ -150,6 +156,11 @@ impl Postgres {
                 let sink = Arc::clone(sink);
                 rows.insert(Lane { sink, tenant }, self.0.encoding.escape(&text));
             }
+        }
+        for (sink, sample) in self.0.recorder.samples() {
+            let text = self.0.encoding.escape(&json(&sample));
+            let tenant = SAMPLE.into();
+            rows.insert(Lane { sink, tenant }, text);
         }
         let (node, process) = {
             let state = self.state();

@@ -14,8 +14,8 @@ use crate::database::{Row, Statement, Value, list, sequence_number, values};
 use crate::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
 use crate::model::request::{self, Fields};
 use crate::model::{
-    BLOCKED, DeliveryRecord, FailureRecord, HookPage, HookQuery, HookRecord, HookSummary, Order,
-    RequestRecord, RerouteRecord, RerouteState, ResponseText, Result,
+    BLOCKED, DeliveryRecord, Excerpt, FailureRecord, HookPage, HookQuery, HookRecord, HookSummary,
+    Order, RequestRecord, RerouteRecord, RerouteState, ResponseText, Result,
 };
 use crate::routing::{Origin, SinkId};
 use crate::search::{Pacing, index, scan};
@@ -33,7 +33,7 @@ impl<D: Storage> Hooks for D {
             None => Pacing::YieldToIngest,
         };
         let found = scan(self, query, Order::NewestFirst, pacing).await?;
-        let mut entries = load(self, found.hooks).await?;
+        let mut entries = load(self, found.hooks, found.excerpts).await?;
         entries.iter_mut().for_each(|hook| hook.request = None);
         Ok(HookPage {
             entries,
@@ -54,7 +54,7 @@ impl<D: Storage> Hooks for D {
         let Some(seq) = sequence_number(self, id).await? else {
             return Ok(None);
         };
-        let Some(mut hook) = load(self, vec![seq]).await?.pop() else {
+        let Some(mut hook) = load(self, vec![seq], HashMap::new()).await?.pop() else {
             return Ok(None);
         };
         let sql = "SELECT * FROM failures WHERE hook = $1 ORDER BY at, attempt";
@@ -124,7 +124,11 @@ impl<D: Storage> Hooks for D {
 }
 
 /// These hooks with their deliveries, newest first.
-async fn load(db: &impl Storage, hooks: Vec<i64>) -> Result<Vec<HookRecord>> {
+async fn load(
+    db: &impl Storage,
+    hooks: Vec<i64>,
+    mut excerpts: HashMap<i64, Excerpt>,
+) -> Result<Vec<HookRecord>> {
     if hooks.is_empty() {
         return Ok(Vec::new());
     }
@@ -169,6 +173,7 @@ async fn load(db: &impl Storage, hooks: Vec<i64>) -> Result<Vec<HookRecord>> {
             filtered: deliveries.is_empty(),
             deliveries,
             reroutes: reroutes.remove(&number).unwrap_or_default(),
+            excerpt: excerpts.remove(&number),
             ..hook
         })
     });
@@ -195,6 +200,7 @@ pub(super) fn decode_hook(row: &Row) -> Result<HookRecord> {
         reroutes: Vec::new(),
         deliveries: Vec::new(),
         filtered: false,
+        excerpt: None,
         request: Some(RequestRecord {
             method: request.method,
             path: request.path.as_deref().map(request::without_credentials),
