@@ -7,7 +7,7 @@ import { MARKUP, TOKENS } from './shop.mjs';
 import { hasFocus } from './user.mjs';
 
 export const QUESTIONS = [recoverFromWrongSecret, findOrder, readResponse, reviewLastNight, addDestination];
-export const EDGE_CASES = [...ROLLOUT, clickOutage, showNestedBody, deleteForgery, useScopedTokens];
+export const EDGE_CASES = [...ROLLOUT, clickOutage, showNestedBody, deleteForgery];
 
 /** The vocabulary of the steps. */
 export function session({ page, user, shop, picture }) {
@@ -43,9 +43,13 @@ async function recoverFromWrongSecret({ page, user, shop, picture, link, see, ro
   for (const order of [4710, 4711, 4712]) await shop.order(order);
   await page.goto(shop.urls()[1]);
   await signIn(TOKENS.ops);
-  await see(/shop \w+ 3 requests.*no_match/);
+  await see('3 requests failed verification');
+  await user.press(page.locator('#first summary'));
+  await see(/shop quarantined 3 requests.*no_match/);
+  await see(/^1 problem$/);
+  await page.locator('nav b', { hasText: '3 quarantined' }).waitFor();
   await user.press(link('Show the quarantine'));
-  await row(/shop.*no_match quarantined/).waitFor();
+  await row(/shop.*no_match.* quarantined/).waitFor();
   await picture('wrong-secret');
 
   await shop.correctSecret();
@@ -81,6 +85,7 @@ async function readResponse({ page, user, shop, picture, button, see, row, press
   await enter('Search hooks', '4713');
   await user.press(row(MARKUP).getByRole('link'));
   await see('Status 422');
+  await see('refused by the destination');
   assert.ok(await hasFocus(page.locator('main')), 'opening a hook moves the focus to it');
   await see(`customer_id is missing ${MARKUP}\\u001b[31m`);
   await see('/webhooks/shop?region=eu');
@@ -146,27 +151,31 @@ async function addDestination(tools) {
   await user.press(page.getByText('More options'));
   await user.choose(field('allow_private'), 'true');
   await press('Test');
-  await see('acme:out: the options are valid');
+  await see('acme:out: the destination is reachable');
   await picture('sink-form');
   await confirm('Add the sink');
-  await button('Swap out').waitFor();
+  await button('Edit or swap out').waitFor();
 
   // Adding a second sink keeps the first one's URL, which the dashboard cannot read.
   await press('Add a sink');
   await user.choose(page.getByLabel('Plugin'), 'log');
   await enter('name', 'audit');
   await confirm('Add the sink');
-  await button('Swap audit').waitFor();
+  await button('Edit or swap audit').waitFor();
   await shop.order(4730, 'acme/shop');
   await received('/first 4730');
   await see('no hooks pending');
 
   await shop.api('POST', 'tenants/acme/pause');
   await shop.order(4731, 'acme/shop');
-  await press('Swap out');
+  await press('Edit or swap out');
+  const otherHost = shop.endpoint.url.replace('127.0.0.1', 'localhost');
+  await enter('url', otherHost);
+  await see(`of acme:out (http ${shop.endpoint.url}) will go to acme:out (http ${otherHost})`);
+  await picture('swap');
   await enter('url', `${shop.endpoint.url}/second`);
-  await see(/pending hooks? of acme:out will go to acme:out/);
-  await confirm('Swap the sink');
+  await see(/pending hooks? of acme:out .* will be sent with its new options/);
+  await confirm('Save the sink');
   await press('Resume: acme');
   await confirm('Resume');
   await received('/second 4731');
@@ -180,6 +189,8 @@ async function addDestination(tools) {
 
 async function clickOutage({ page, row, openView }) {
   await openView('Activity');
+  const { width } = await page.locator('.outage .band').last().boundingBox();
+  assert.ok(width < 10, 'an outage of seconds is drawn to scale');
   await page.locator('.outage').last().click();
   await row(/order\.paid 4720/).waitFor();
 }
@@ -194,9 +205,9 @@ async function showNestedBody({ page, shop, press }) {
   assert.equal(shown.replace(/\s/g, ''), body);
 }
 
-async function deleteForgery({ shop, picture, see, press, confirm, openView }) {
+async function deleteForgery({ page, shop, picture, see, press, confirm, openView }) {
   await fetch(`${shop.urls()[0]}/webhooks/shop`, { method: 'POST', body: MARKUP });
-  await see('1 request failed verification');
+  await page.locator('nav b', { hasText: '1 quarantined' }).waitFor();
   await openView('Rejected');
   await press('Show body');
   await see(MARKUP);
@@ -207,10 +218,10 @@ async function deleteForgery({ shop, picture, see, press, confirm, openView }) {
   await see('No quarantined requests.');
 }
 
-async function useScopedTokens({ page, picture, field, see, row, press, openView, signIn }) {
+export async function useScopedTokens({ page, picture, field, see, row, press, openView, signIn }) {
   const refused = [];
   page.on('response', (response) => [400, 403].includes(response.status()) && refused.push(response.url()));
-  const changes = page.getByRole('button', { name: /^(Add|Discard|Pause:|Remove|Replay|Resend|Retry|Swap)/ });
+  const changes = page.getByRole('button', { name: /^(Add|Discard|Edit|Pause:|Remove|Replay|Resend|Retry)/ });
 
   await press('Sign out');
   await signIn(TOKENS.desk);
@@ -222,7 +233,7 @@ async function useScopedTokens({ page, picture, field, see, row, press, openView
 
   await press('Sign out');
   await signIn(TOKENS.tenant);
-  await see('Found 2 hooks.');
+  await see('Found 3 hooks.');
   for (const view of ['Sinks', 'Activity', 'Dead letters', 'Rejected', 'Sources', 'Tenants']) {
     await openView(view);
     assert.equal(await changes.count(), 0, view);

@@ -76,9 +76,9 @@ export async function startShop(start, folder) {
     return (await fetch(`${server.urls[0]}/webhooks/${path}`, { method: 'POST', headers, body })).json();
   }
 
-  async function api(method, path) {
+  async function api(method, path, body) {
     const headers = { authorization: `Bearer ${TOKENS.ops}` };
-    const response = await fetch(`${server.urls[1]}/v1/${path}`, { method, headers });
+    const response = await fetch(`${server.urls[1]}/v1/${path}`, { method, headers, body: JSON.stringify(body) });
     assert.ok(response.ok, `${method} ${path}: ${response.status}`);
     return response.json();
   }

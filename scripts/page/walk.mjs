@@ -7,7 +7,8 @@ import { join, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { chromium } from 'playwright-core';
-import { EDGE_CASES, QUESTIONS, session } from './questions.mjs';
+import { DIAGNOSIS } from './diagnosis.mjs';
+import { EDGE_CASES, QUESTIONS, session, useScopedTokens } from './questions.mjs';
 import { startShop } from './shop.mjs';
 import { walkTenants } from './tenants.mjs';
 import { keyboard, mouse } from './user.mjs';
@@ -104,6 +105,7 @@ secret_access_key = "test"
   }
   for (let waiting = 1; waiting <= 4; waiting++) await send();
   await firstLine('1 of 1 sink is down: main. 4 hooks');
+  await page.locator('#first summary').click();
   await page.locator('#first').getByText('Create the queue').waitFor();
   await picture('sinks');
 
@@ -116,6 +118,7 @@ secret_access_key = "test"
   await page.getByText('main delivered').nth(3).waitFor();
   await picture('hooks');
 
+  await page.locator('#first summary').click();
   await page.getByText('Show the dead letters').click();
   await page.getByText('Replay …').waitFor();
   await picture('dead-letters');
@@ -181,8 +184,8 @@ const browser = await chromium.launch({ executablePath: '/usr/bin/chromium', arg
 try {
   await Promise.all([
     inBrowser('queue', 1440, walk),
-    inBrowser('desktop', 1280, answer([...QUESTIONS, ...EDGE_CASES], mouse)),
-    inBrowser('phone', 375, answer(QUESTIONS, keyboard)),
+    inBrowser('desktop', 1280, answer([...QUESTIONS, ...EDGE_CASES, ...DIAGNOSIS, useScopedTokens], mouse)),
+    inBrowser('phone', 375, answer([...QUESTIONS, ...DIAGNOSIS], keyboard)),
   ]);
 } finally {
   started.forEach((child) => child.kill('SIGKILL'));

@@ -10,7 +10,15 @@ import { filters } from './filters.js';
 import { duration, empty, h, link, table, time, url } from './parts.js';
 
 const PERIODS = { '1h': '1 hour', '24h': '24 hours', '3d': '3 days' };
-const COLUMNS = { Sink: 'name', Tenant: '', State: '', From: '', Duration: 'number', Error: 'rest', Hooks: 'actions' };
+const COLUMNS = {
+  Sink: 'name',
+  Tenant: '',
+  State: '',
+  From: '',
+  Duration: 'number',
+  'First error': 'rest',
+  Hooks: 'actions',
+};
 
 /** @param {Query} query */
 export function activity(query) {

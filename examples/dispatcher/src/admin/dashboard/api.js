@@ -13,13 +13,14 @@ const MEANINGS = {
   hook_filtered: 'The current filters do not select this hook.',
   hook_not_found: 'There is no such hook. Delivered hooks are deleted after store.keep.',
   replay_finished: 'This replay has finished.',
+  source_exists: 'This tenant already has a source with this name.',
   sink_not_found: 'This sink no longer exists.',
   store_unavailable: 'The store is unavailable. Try again in a moment.',
   too_many_replays: 'Too many replays are unfinished. Cancel one, or wait.',
 };
 
 /** The lists for which a token with several tenants must name one. */
-const PER_TENANT = /^(blocked-keys|dlq\/groups|hooks|outages|quarantine|rejections|series|sinks|sources)$/;
+const PER_TENANT = /^(blocked-keys|dlq\/groups|hooks|lanes|outages|quarantine|rejections|series|sinks|sources)$/;
 
 let asking = null;
 

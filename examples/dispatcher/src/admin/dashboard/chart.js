@@ -18,14 +18,16 @@ const LABELS = {
 
 /** The hooks that opened a circuit breaker arrived before it opened. */
 const OUTAGE_LEAD_MS = 60_000;
-/** The share of the width that keeps a short outage clickable. */
-const MIN_OUTAGE_WIDTH = 0.025;
+/** An outage is drawn to scale. An invisible target of this share of the width keeps it clickable. */
+const MIN_TARGET_WIDTH = 0.025;
+/** A rectangle without width would not even get its outline. */
+const MIN_DRAWN_WIDTH = 0.0001;
 const MAX_MARKED_OUTAGES = 100;
 /** The share of the height for bars. Outage markers are above them. */
 const BAR_AREA = 0.8;
 
 /** @param {number} share */
-const percent = (share) => `${(share * 100).toFixed(2)}%`;
+const percent = (share) => `${(share * 100).toFixed(3)}%`;
 
 /** @type {(view: string, query: object) => string | false} */
 const target = (view, query) => mayOpen(view) && url(view, query);
@@ -112,16 +114,19 @@ function chart(series, measures, filter, outages = []) {
 function marker(outage, series) {
   const end = outage.ended_at ?? now();
   const from = Math.max(0, (outage.started_at - series.start) / spanOf(series));
-  const width = Math.max(MIN_OUTAGE_WIDTH, (end - series.start) / spanOf(series) - from);
+  const width = Math.max(MIN_DRAWN_WIDTH, (end - series.start) / spanOf(series) - from);
   const box = { x: percent(Math.min(from, 1 - width)), width: percent(width) };
+  const margin = Math.max(0, MIN_TARGET_WIDTH - width) / 2;
+  const hitBox = { x: percent(from - margin), width: percent(width + 2 * margin) };
   const state = outage.throttled ? 'throttled' : 'down';
   const when = `from ${time(outage.started_at).textContent} for ${duration(end - outage.started_at)}`;
   return h(
     'svg:a',
     { class: `outage ${state}`, href: target('hooks', outageFilter(outage)), tabindex: -1 },
     h('svg:title', null, `${outage.sink} ${state} ${when}`),
+    h('svg:rect', { ...hitBox, class: 'target', height: '100%' }),
     h('svg:rect', { ...box, class: 'band', height: '100%' }),
-    h('svg:rect', { ...box, height: 4 }),
+    h('svg:rect', { ...box, class: 'cap', height: 6 }),
   );
 }
 

@@ -9,6 +9,8 @@ import { h, url } from './parts.js';
 
 /** @type {Record<string, number>} */
 const UNITS = { s: 1000, m: 60_000, min: 60_000, h: 3_600_000, d: 86_400_000 };
+/** @type {Record<string, string>} */
+const STATE_LABELS = { waiting: 'pending' };
 const TIME_HELP = 'Enter a local time such as 22:00, 2026-03-01 or 2026-03-01 22:00, or an age such as 12h.';
 
 /** @param {number} ms */
@@ -81,7 +83,7 @@ function control(name, value, choices) {
   if (name === 'since' || name === 'until') return timeInput(name, value);
   if (!choices) return h('input', { name, value, placeholder: 'all' });
   const options = [...new Set(['', ...choices, value])].map((choice) =>
-    h('option', { value: choice, selected: choice === value }, choice || 'all'),
+    h('option', { value: choice, selected: choice === value }, (name === 'state' && STATE_LABELS[choice]) || choice || 'all'),
   );
   return h('select', { name, value }, options);
 }

@@ -7,13 +7,13 @@ import { may } from './access.js';
 import { get, now, request } from './api.js';
 import { abandon } from './blocked-keys.js';
 import { curl, readBody, readable } from './body.js';
-import { ask, button, duration, errorCode, h, link, number, showCommand, size, table, time } from './parts.js';
+import { ask, button, duration, errorCode, facts, h, link, number, showCommand, size, table, time } from './parts.js';
 
 const COLUMNS = { Sink: 'name', State: '', At: '', Attempt: 'number', Took: 'number', Result: 'rest', Actions: 'actions' };
 
 const STATES = {
   delivered: { dot: 'ok delivered', label: 'delivered' },
-  waiting: { dot: 'lagging', label: 'waiting' },
+  waiting: { dot: 'lagging', label: 'pending' },
   dead: { dot: 'down', label: 'dead letter' },
   discarded: { dot: 'paused', label: 'discarded' },
   moved: { dot: 'info', label: 'moved' },
@@ -68,7 +68,7 @@ export function hook({ id = '' }, { redraw, signal }) {
       ];
       return [
         h('h2', null, 'Hook ', h('span', { class: 'id' }, record.id)),
-        facts(record),
+        requestFacts(record),
         h('h2', null, 'Deliveries'),
         record.filtered && h('p', null, 'No sink selected this hook. ', routeAgain(id)),
         rows.length > 0 && table('Deliveries and their failed attempts', COLUMNS, rows),
@@ -93,8 +93,8 @@ export function hook({ id = '' }, { redraw, signal }) {
 }
 
 /** @param {Hook} record */
-function facts(record) {
-  const all = {
+function requestFacts(record) {
+  return facts({
     Received: time(record.received_at),
     Path: record.path,
     Source: record.source_id,
@@ -105,10 +105,7 @@ function facts(record) {
     Size: size(record.size),
     'Content type': record.content_type,
     Trace: record.traceparent?.split('-')[1],
-  };
-  const known = Object.entries(all).filter(([, value]) => value);
-  const items = known.map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value)));
-  return h('dl', null, items);
+  });
 }
 
 /**
@@ -137,6 +134,12 @@ function rerouteRow({ sink, state, at, successors }) {
   return { cells: [sink, deliveryState(state), time(at), '', '', result, ''] };
 }
 
+/** @param {Failure} failure */
+function outcomeOf({ outcome, status, response }) {
+  if (outcome === 'unknown') return 'the destination may have it';
+  return status != null || response ? 'refused by the destination' : 'not delivered';
+}
+
 /** @type {(failure: Failure, sink: string) => object} */
 const failureRow = (failure, sink) => ({
   cells: [
@@ -148,7 +151,7 @@ const failureRow = (failure, sink) => ({
     [
       failure.status != null && h('b', null, `Status ${failure.status} `),
       errorCode(failure),
-      failure.outcome === 'unknown' ? ', may have been stored' : ', not stored',
+      `, ${outcomeOf(failure)}`,
       failure.response && h('pre', { class: 'response' }, failure.response),
     ],
     '',

@@ -32,14 +32,15 @@ const COLUMNS = {
  * @param {Frame} frame
  */
 export function hooks(query, { redraw, signal }) {
-  const { q, within, ...filter } = query;
+  const { q, within, whole, ...filter } = query;
   let inBodies = Boolean(q) && within === 'bodies';
   let isScanning = false;
   /** @type {HookPage} */
   let found;
 
   /** @type {(cursor: string | null | undefined, limit: number) => Promise<HookPage>} */
-  const fetchPage = (cursor, limit) => get('hooks', { ...filter, [inBodies ? 'text' : 'search']: q, cursor, limit });
+  const fetchPage = (cursor, limit) =>
+    get('hooks', { ...filter, ...(inBodies ? { text: q, whole } : { search: q }), cursor, limit });
 
   async function fillPage() {
     isScanning = true;
@@ -70,10 +71,12 @@ export function hooks(query, { redraw, signal }) {
     if (!q && entries.length >= PAGE) return `Showing ${PAGE} hooks, newest first.`;
     const rest = hasMore ? 'Older hooks were not searched.' : 'The search is complete. Quarantined requests are not searched.';
     return [
-      q ? `${matches} with “${q}” in the body. ` : `${matches}. `,
+      q ? `${matches} with “${q}” ${whole ? 'as a whole value ' : ''}in the body. ` : `${matches}. `,
       `Examined ${count(scan.examined, 'hook')}`,
       scan.reached_at && [', back to ', time(scan.reached_at)],
-      `. ${isScanning ? 'Searching …' : rest}`,
+      `. ${isScanning ? 'Searching …' : rest} `,
+      entries.some(isPartial) && link('Only whole values', 'hooks', { ...query, within: 'bodies', whole: 'true' }),
+      whole && link('Partial matches too', 'hooks', { ...query, whole: null }),
     ];
   }
 
@@ -106,7 +109,7 @@ export function hooks(query, { redraw, signal }) {
           code: ['Error'],
         }),
         h('div', { class: 'toolbar' }, h('p', { role: 'status' }, progress()), widen || replay),
-        entries.length ? table('Hooks, newest first', COLUMNS, entries.map(row)) : !cursor && notListed(),
+        entries.length ? hookTable(entries) : !cursor && notListed(),
         cursor && !isScanning && link('Older hooks', 'hooks', older),
       ];
     },
@@ -118,6 +121,24 @@ const notListed = () =>
     'Delivered hooks are deleted after store.keep. Rejected and quarantined requests are not searched. ',
     mayOpen('rejected') && link('Show rejected requests', 'rejected'),
   );
+
+/** @param {Hook} hook */
+const isPartial = (hook) => hook.excerpt?.whole === false;
+
+/** @param {Hook[]} entries */
+function hookTable(entries) {
+  const sorted = entries.toSorted((one, other) => Number(isPartial(one)) - Number(isPartial(other)));
+  const rows = sorted.flatMap((hook) => [row(hook), ...excerptRow(hook)]);
+  return table(entries.some(isPartial) ? 'Hooks, whole values first' : 'Hooks, newest first', COLUMNS, rows);
+}
+
+/** @param {Hook} hook */
+function excerptRow({ id, excerpt }) {
+  if (!excerpt) return [];
+  const { before, text, after, whole } = excerpt;
+  const note = [!whole && 'Part of a value: ', h('code', null, before, h('mark', null, text), after)];
+  return [{ key: `${id} excerpt`, is: whole ? 'excerpt' : 'excerpt partial', note }];
+}
 
 /** @param {Hook} hook */
 function row(hook) {

@@ -8,7 +8,7 @@ import { deadLetters } from './dead-letters.js';
 import { hook } from './hook.js';
 import { hooks } from './hooks.js';
 import { lanes } from './lanes.js';
-import { ask, button, draw, duration, empty, h, number, time, url } from './parts.js';
+import { ask, button, count, draw, duration, empty, h, number, time, url } from './parts.js';
 import { rejected } from './quarantine.js';
 import { replays } from './replays.js';
 import { sinks } from './sinks.js';
@@ -73,6 +73,8 @@ async function open() {
   main.ariaBusy = 'false';
   if (view && view.name !== name) {
     main.replaceChildren();
+    // An open list of problems would push the new view off the screen.
+    $('#first details')?.removeAttribute('open');
     scrollTo(0, 0);
     if (document.activeElement !== $('#search input')) main.focus({ preventScroll: true });
   }
@@ -106,13 +108,14 @@ function redraw() {
   if (!view) return;
   const error = view.error && !live.lost && h('p', { class: 'bad error', role: 'alert' }, view.error);
   draw(main, error, view.drawable ? view.draw() : h('p', null, button('Back', () => history.back())));
-  const badges = { dead: live.state?.dead_letters, rejected: live.state?.quarantined };
+  const { dead_letters: dead, quarantined } = live.state ?? {};
+  const badges = { dead: dead > 0 && number(dead), rejected: quarantined > 0 && `${number(quarantined)} quarantined` };
   const tab = (name) =>
     h(
       'a',
       { href: url(name), 'aria-current': (PARENTS[view.name] ?? view.name) === name && 'page' },
       NAMES[name],
-      badges[name] > 0 && [' ', h('b', null, number(badges[name]))],
+      badges[name] && [' ', h('b', null, badges[name])],
     );
   draw($('nav'), tabs().map(tab));
 }
@@ -146,24 +149,31 @@ function connection({ state, lost, error }) {
   return { level: 'bad', say, todo: [from, error, ' Retrying every second.'] };
 }
 
+const needsAction = ({ level }) => level === 'warn' || level === 'bad';
+
 let spoken = '';
 
 function drawFirstLine() {
   const { state, lost, paused } = live;
   if (!state && !lost) return;
-  const found = state ? notices(state).filter(({ level }) => !lost || level === 'warn' || level === 'bad') : [];
+  const found = state ? notices(state).filter((notice) => !lost || needsAction(notice)) : [];
   if (lost) found.unshift(connection(live));
   const [first, ...others] = found;
   const dot = (level) => h('i', { class: `dot ${level}` });
   const since = paused && state && ['At ', time(state.at), ': '];
   const more = others.map(({ level, say, todo }) => h('li', null, dot(level), say, ' ', todo));
-  $('#first').className = first.level;
-  draw(
-    $('#first'),
-    h('p', { class: 'say' }, dot(first.level), since, first.say),
-    h('p', null, first.todo),
+  const problems = found.filter(needsAction).length;
+  const line = h('p', { class: 'say' }, dot(first.level), since, first.say);
+  const total = problems ? count(problems, 'problem') : count(others.length, 'note');
+  const details = h(
+    'details',
+    null,
+    h('summary', null, line, h('span', { class: 'total' }, total)),
+    first.todo && h('p', null, first.todo),
     more.length > 0 && h('ul', null, more),
   );
+  $('#first').className = first.level;
+  draw($('#first'), problems || others.length ? details : line);
 
   document.title = `${first.say.split(/\.( |$)/)[0]} – dispatcher`;
   // Numbers change every second: a screen reader speaks only when the words do.
@@ -184,7 +194,7 @@ $('#search').onsubmit = (event) => {
   event.preventDefault();
   const { name, query } = route();
   const q = $('#search input').value.trim();
-  const target = url('hooks', { ...(name === 'hooks' && query), q, cursor: null, within: null });
+  const target = url('hooks', { ...(name === 'hooks' && query), q, cursor: null, within: null, whole: null });
   if (target === location.hash) open();
   else location.hash = target;
 };

@@ -34,13 +34,16 @@ const FILES: &[(&str, &str, &str)] = &[
     file!("nodes.js", SCRIPT),
     file!("parts.js", SCRIPT),
     file!("quarantine.js", SCRIPT),
+    file!("rejections.js", SCRIPT),
     file!("replay-dialog.js", SCRIPT),
     file!("replays.js", SCRIPT),
     file!("schema-form.js", SCRIPT),
     file!("sink-editor.js", SCRIPT),
     file!("sinks.js", SCRIPT),
+    file!("source-editor.js", SCRIPT),
     file!("sources.js", SCRIPT),
     file!("status.js", SCRIPT),
+    file!("tenant-health.js", SCRIPT),
     file!("tenants.js", SCRIPT),
 ];
 

@@ -136,9 +136,19 @@ export const button = (text, onclick, label) => h('button', { onclick, 'aria-lab
 
 export const empty = (...text) => h('p', { class: 'quiet' }, text);
 
+/** A list of the values that are present, by name. */
+export function facts(all) {
+  const known = Object.entries(all).filter(([, value]) => value);
+  const items = known.map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value)));
+  return h('dl', null, items);
+}
+
+/** The attributes of an input for the name of a tenant or source. */
+export const NAME_INPUT = { required: true, pattern: '[\\w\\-]{1,64}', title: '1 to 64 letters, digits, _ or -' };
+
 /**
  * A table of rows `{ key, is, cells }`, or `{ key, same: true }` for one that stays as it is drawn.
- * `columns` has the class of each column by its heading.
+ * `columns` has the class of each column by its heading. A row with `note` has one cell for all columns.
  */
 export function table(caption, columns, rows) {
   const names = Object.keys(columns);
@@ -148,9 +158,10 @@ export function table(caption, columns, rows) {
     return at || none ? h('td', props, content) : h('th', { scope: 'row', ...props }, content);
   };
   const headings = names.map((name) => h('th', { scope: 'col', class: columns[name] }, name));
-  const body = rows.map(({ key, is, same, cells }) =>
-    h('tr', { 'data-key': key, 'data-same': same, class: is }, cells?.map(cell)),
-  );
+  const body = rows.map(({ key, is, same, cells, note }) => {
+    const content = note ? h('td', { colspan: names.length }, note) : cells?.map(cell);
+    return h('tr', { 'data-key': key, 'data-same': same, class: is }, content);
+  });
   return h(
     'table',
     null,
@@ -209,7 +220,8 @@ document.addEventListener('keydown', (event) => {
   if (ARROWS[key] && row) {
     const [x, y] = ARROWS[key];
     const stops = (row) => [...(row?.querySelectorAll('a, button') ?? [])];
-    const there = stops(row.parentElement.rows[row.sectionRowIndex + y]);
+    const rows = [...row.parentElement.querySelectorAll('tr:not(.excerpt)')];
+    const there = stops(rows[rows.indexOf(row) + y]);
     next = there[stops(row).indexOf(target) + x] ?? (y ? there.at(-1) : null);
   }
   if (!next) return;
@@ -296,7 +308,7 @@ const CLASSES = {
 };
 
 const OUTCOMES = {
-  not_stored: 'The destination has not stored the hook.',
+  not_stored: 'The destination did not take the hook.',
   unknown: 'The destination may have stored the hook, so a retry can create a duplicate.',
 };
 

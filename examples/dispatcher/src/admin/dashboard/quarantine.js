@@ -8,19 +8,10 @@ import { get, now, send } from './api.js';
 import { readBody, readable } from './body.js';
 import { filters } from './filters.js';
 import { ask, button, count, empty, h, link, number, size, table, time } from './parts.js';
+import { rejectionList } from './rejections.js';
 import { countReplay, startReplay } from './replay-dialog.js';
 
 const PAGE = 50;
-const REJECTION_COLUMNS = {
-  Source: 'name text',
-  Tenant: '',
-  Reason: '',
-  Response: '',
-  Requests: 'number',
-  First: 'labelled',
-  Last: 'labelled',
-  'Last accepted hook': 'rest labelled',
-};
 const QUARANTINE_COLUMNS = { Received: '', Source: '', Tenant: '', Size: 'number', Reason: 'rest', Actions: 'actions' };
 
 /** @param {Query} query */
@@ -44,30 +35,6 @@ export function rejected(query) {
       quarantined && h('section', null, quarantineList(quarantined, filter)),
     ],
   };
-}
-
-/**
- * @param {Rejections[]} entries
- * @param {Query} filter
- */
-function rejectionList(entries, { source_id, since }) {
-  const shown = entries.filter((entry) => !source_id || entry.source_id === source_id);
-  const rows = shown.map((entry) => ({
-    cells: [
-      entry.source_id ?? 'unknown',
-      entry.tenant_id ?? '–',
-      entry.reason,
-      entry.quarantined ? 'quarantined' : String(entry.status),
-      number(entry.count),
-      time(entry.first_at),
-      time(entry.last_at),
-      entry.last_hook_at ? time(entry.last_hook_at) : '–',
-    ],
-  }));
-  return [
-    h('h2', null, since ? 'Rejections' : 'Rejections in the last 3 days'),
-    rows.length ? table('Rejections by source and reason', REJECTION_COLUMNS, rows) : empty('No rejections.'),
-  ];
 }
 
 /**

@@ -81,14 +81,14 @@ function control(schema) {
 function field(name, schema, value, isRequired) {
   const { input, format, parse, hint } = control(schema);
   const isSecret = isRedacted(value);
-  Object.assign(input, { id: `option-${name}`, required: isRequired || isSecret, spellcheck: false });
+  Object.assign(input, { id: `option-${name}`, required: isRequired && !isSecret, spellcheck: false });
   input.setAttribute('aria-describedby', `help-${name}`);
   if (schema.examples) input.placeholder = format(schema.examples[0]);
-  if (isSecret) input.placeholder = 'The stored value is secret. Enter it again.';
+  if (isSecret) input.placeholder = 'Leave empty to keep the stored secret';
   else if (value != null) input.value = format(value);
   const initial = input.value;
 
-  // An empty field must not drop a stored secret unnoticed.
+  // An empty field keeps a stored secret, so removing one is a separate choice.
   const drop = h('input', { type: 'checkbox', onchange: () => (input.disabled = drop.checked) });
   const help = (schema.description ?? '').split('`').map((part, index) => (index % 2 ? h('code', null, part) : part));
   return {

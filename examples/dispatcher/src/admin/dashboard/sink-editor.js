@@ -1,8 +1,9 @@
 // @ts-check
-// Adds, swaps and removes a tenant's sinks. A dry run precedes every change.
+// Adds, edits and removes a tenant's sinks. A dry run precedes every change.
 
-/** @import { Plugin, Schema, SinkDefinition, SinkEntry, Tenant, TenantChange } from './types.js' */
+/** @import { BacklogMove, Change, Plugin, Schema, SinkDefinition, SinkEntry, Tenant } from './types.js' */
 
+import { may } from './access.js';
 import { get, send } from './api.js';
 import { ask, count, h } from './parts.js';
 import { isRedacted, schemaForm } from './schema-form.js';
@@ -17,7 +18,15 @@ const CONFIGURED = { kind: 'configured', summary: 'a sink of the configuration f
 const HOST_OPTIONS = {
   name: { type: 'string', description: 'Identifies the sink. A sink that keeps its name keeps its pending hooks.' },
   filter: { description: 'Selects the hooks that the sink receives.', examples: [{ event_type: 'order.paid' }] },
+  ordered: { type: 'boolean', description: 'Strict order: a failing hook blocks its ordering key.' },
+  ordering_key: { description: 'The field whose values are ordered independently.', examples: [{ json: 'order.id' }] },
+  concurrency: { type: ['integer', 'string'], description: 'The limit on requests in flight, or `auto`.' },
+  rate_limit: { description: 'The limit on deliveries per second.', examples: [{ rate: 50 }] },
 };
+
+const KEEPS_SECRETS =
+  'Stored secrets are kept if only filter, ordered, ordering_key, concurrency or rate_limit changes. ' +
+  'For any other change, enter them again.';
 
 const CHECKS = {
   ok: { level: 'ok', text: 'the destination is reachable' },
@@ -51,7 +60,7 @@ export function definitionOf(entry) {
  * @param {Tenant} tenant
  * @param {SinkEntry[]} sinks
  * @param {{ dry_run?: boolean }} [query]
- * @returns {Promise<TenantChange>}
+ * @returns {Promise<Change>}
  */
 async function putSinks(tenant, sinks, query) {
   // The request replaces the whole list, which would undo a change made since the dialog opened.
@@ -63,27 +72,63 @@ async function putSinks(tenant, sinks, query) {
   return send('PUT', pathOf(tenant.tenant), { query, body });
 }
 
-/** @param {TenantChange} change */
+/**
+ * Saves the sinks, and shows the warnings that the preview did not have.
+ * @param {Tenant} tenant
+ * @param {SinkEntry[]} sinks
+ * @param {Change} preview
+ */
+async function saveSinks(tenant, sinks, preview) {
+  const { warnings = [] } = await putSinks(tenant, sinks);
+  const unseen = warnings.filter((warning) => !preview.warnings?.includes(warning));
+  if (unseen.length) ask({ title: 'Saved with warnings', fields: warningLines(unseen), close: 'Close' });
+}
+
+/** @type {(level: string, ...text: unknown[]) => unknown} */
+const line = (level, ...text) => h('p', null, h('i', { class: `dot ${level}` }), text);
+
+/** @param {string[]} [warnings] */
+export const warningLines = (warnings = []) => warnings.map((warning) => line('warn', warning));
+
+/** @param {BacklogMove} move */
+function moveLines(move) {
+  const { from, to, outcome, pending, dead_letters: dead, truncated } = move;
+  /** @type {(name: string, destination?: string | null) => string} */
+  const describe = (name, destination) => (destination ? `${name} (${destination})` : name);
+  const old = describe(from, move.from_destination);
+  const successors = to.map((name, index) => describe(name, move.to_destinations[index])).join(', ');
+  // A destination omits what may be secret, such as the path of a URL, so a new one can look the same.
+  const moved = successors === old ? 'be sent with its new options' : `go to ${successors}`;
+  const fate = { moved, filtered: 'be filtered out', dead_lettered: 'be dead-lettered' };
+  /** @param {string} text */
+  const effect = (text) => line(outcome === 'moved' ? 'info' : 'warn', truncated && 'At least ', text);
+  const replayed = outcome === 'dead_lettered' ? 'have no sink' : fate[outcome];
+  return [
+    (pending > 0 || !dead) && effect(`${count(pending, 'pending hook')} of ${old} will ${fate[outcome]}.`),
+    dead ? effect(`${count(dead, 'dead letter')} of ${old} will ${replayed} when replayed.`) : null,
+  ];
+}
+
+/** @param {Change} change */
 function report({ checks, warnings, moves }) {
-  /** @type {(level: string, ...text: unknown[]) => unknown} */
-  const line = (level, ...text) => h('p', null, h('i', { class: `dot ${level}` }), text);
-  const backlog = moves.map(({ from, to, outcome, pending, dead_letters: dead, truncated }) => {
-    const fate = { moved: `go to ${to.join(', ')}`, filtered: 'be filtered out', dead_lettered: 'be dead-lettered' };
-    /** @param {string} text */
-    const effect = (text) => line(outcome === 'moved' ? 'info' : 'warn', truncated && 'At least ', text);
-    const replayed = outcome === 'dead_lettered' ? 'have no sink' : fate[outcome];
-    return [
-      (pending > 0 || !dead) && effect(`${count(pending, 'pending hook')} of ${from} will ${fate[outcome]}.`),
-      dead ? effect(`${count(dead, 'dead letter')} of ${from} will ${replayed} when replayed.`) : null,
-    ];
-  });
   return [
     checks.map(({ sink, status, detail }) =>
       line(CHECKS[status].level, `${sink}: ${CHECKS[status].text}`, detail && ` (${detail})`, '.'),
     ),
-    warnings.map((warning) => line('warn', warning)),
-    backlog.length ? backlog : line('info', 'No pending hooks are affected.'),
+    warningLines(warnings),
+    moves && (moves.length ? moves.map(moveLines) : line('info', 'No pending hooks are affected.')),
   ];
+}
+
+/**
+ * The step of a dialog that follows a dry run.
+ * @param {Change} change
+ * @param {string} verb
+ * @param {string} object
+ */
+export function confirmation(change, verb, object) {
+  const danger = change.checks.some(({ status }) => status === 'failed');
+  return { text: report(change), go: `${verb} ${danger ? 'anyway' : object}`, danger };
 }
 
 /**
@@ -99,21 +144,22 @@ function pluginForm(plugins, chosen, { kind, ...values }) {
     for (const option of Object.keys(schemaOf(kind).properties ?? {})) delete values[option];
   }
   const schema = schemaOf(chosen);
-  const properties = { ...HOST_OPTIONS, ...schema.properties };
-  return schemaForm({ ...schema, properties, required: ['name', ...(schema.required ?? [])] }, values);
+  // A sink of the file has its delivery options there.
+  const { name: nameOption, filter } = HOST_OPTIONS;
+  const hostOptions = chosen === CONFIGURED.kind ? { name: nameOption, filter } : HOST_OPTIONS;
+  const properties = { ...hostOptions, ...schema.properties };
+  // Naming an unnamed sink would be a change that needs its secrets.
+  const name = chosen === kind && values.name === undefined ? [] : ['name'];
+  return schemaForm({ ...schema, properties, required: [...name, ...(schema.required ?? [])] }, values);
 }
 
 /**
- * @param {Tenant} tenant
- * @param {number} [index] The sink to swap. By default, one is added.
+ * The choice of a plugin, with the form for its options.
+ * @param {SinkDefinition} current
  */
-export async function editSink(tenant, index = tenant.sinks?.length ?? 0) {
+export async function sinkPicker(current) {
   /** @type {Plugin[]} */
-  const plugins = [...(await get('plugins')).entries, CONFIGURED];
-  const sinks = tenant.sinks ?? [];
-  const current = sinks[index] ? definitionOf(sinks[index]) : {};
-  const verb = sinks[index] ? 'Swap' : 'Add';
-
+  const plugins = [...(may('routes:read') ? (await get('plugins')).entries : []), CONFIGURED];
   const choices = plugins.map(({ kind, summary }) =>
     h('option', { value: kind, selected: kind === current.kind }, `${kind}: ${summary}`),
   );
@@ -124,18 +170,30 @@ export async function editSink(tenant, index = tenant.sinks?.length ?? 0) {
     form = pluginForm(plugins, kind.value, current);
     previous.replaceWith(form.node);
   };
+  return { fields: [h('label', null, 'Plugin', kind), form.node], read: () => ({ ...form.read(), kind: kind.value }) };
+}
 
+/**
+ * @param {Tenant} tenant
+ * @param {number} [index] The sink to edit. By default, one is added.
+ */
+export async function editSink(tenant, index = tenant.sinks?.length ?? 0) {
+  const sinks = tenant.sinks ?? [];
+  const current = sinks[index];
+  const picker = await sinkPicker(current ? definitionOf(current) : {});
   ask({
-    title: `${verb} a sink of ${tenant.tenant}`,
-    text: !tenant.sinks && !tenant.isNew && "For this tenant, it replaces the sinks of the configuration file's sources.",
-    fields: [h('label', null, 'Plugin', kind), form.node],
+    title: `${current ? 'Edit or swap' : 'Add'} a sink of ${tenant.tenant}`,
+    text: [
+      !tenant.sinks && !tenant.isNew && "For this tenant, it replaces the sinks of the configuration file's sources.",
+      isRedacted(current) && KEEPS_SECRETS,
+    ],
+    fields: picker.fields,
     go: 'Test',
     async preview() {
-      const changed = sinks.toSpliced(index, 1, { ...form.read(), kind: kind.value });
+      const changed = sinks.toSpliced(index, 1, picker.read());
       const change = await putSinks(tenant, changed, { dry_run: true });
-      const danger = change.checks.some(({ status }) => status === 'failed');
-      const go = danger ? `${verb} anyway` : `${verb} the sink`;
-      return { text: report(change), go, danger, run: () => putSinks(tenant, changed) };
+      const run = () => saveSinks(tenant, changed, change);
+      return { ...confirmation(change, current ? 'Save' : 'Add', 'the sink'), run };
     },
   });
 }
@@ -154,6 +212,6 @@ export async function removeSink(tenant, index) {
     fields: report({ ...change, checks: [] }),
     go: 'Remove the sink',
     danger: true,
-    run: () => putSinks(tenant, remaining),
+    run: () => saveSinks(tenant, remaining, change),
   });
 }

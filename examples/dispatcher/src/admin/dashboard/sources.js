@@ -1,17 +1,20 @@
 // @ts-check
-// Sources, each with its URL and its last hook.
+// Sources, each with its URL, its route and its last hook.
 
-/** @import { Page, Query, Source } from './types.js' */
+/** @import { Page, Query, Source, SourceRoute } from './types.js' */
 
+import { may } from './access.js';
 import { get } from './api.js';
 import { shellQuote } from './body.js';
 import { filters } from './filters.js';
 import { button, empty, h, link, showCommand, table, time } from './parts.js';
+import { addSource } from './source-editor.js';
 
 const COLUMNS = {
   Source: 'name',
   Tenant: 'labelled',
-  URL: 'rest',
+  URL: 'half wide',
+  Sinks: 'half wide labelled',
   Verification: 'labelled',
   'Managed by': 'labelled',
   'Last hook': 'labelled',
@@ -26,9 +29,21 @@ export function sources(query) {
     async load() {
       page = await get('sources', query);
     },
-    draw: () => [filters('sources', query, { search: ['Source'], tenant: ['Tenant'] }), sourceList(page, query)],
+    draw() {
+      const bar = filters('sources', query, { search: ['Source'], tenant: ['Tenant'] });
+      const hasShared = !query.tenant && page.entries.some(({ tenant, route }) => !tenant && route);
+      return [
+        h('div', { class: 'toolbar' }, bar, addSourceButton(query.tenant)),
+        sourceList(page, query),
+        hasShared && empty("A tenant's own sinks replace those of a shared source. Filter by tenant to see its routes."),
+      ];
+    },
   };
 }
+
+/** @param {string} [tenant] */
+export const addSourceButton = (tenant) =>
+  may('sources:read', 'sources:write') && button('Add a source', () => addSource(tenant));
 
 /**
  * @param {Page<Source>} page
@@ -57,19 +72,38 @@ function row(source, tenant) {
         h('code', null, source.url),
         source.error && h('div', { class: 'bad error' }, source.error),
       ],
+      source.route ? routeOf(source.route) : '–',
       source.verification ?? '–',
       source.managed_by === 'api' ? 'API' : 'file',
       last ? link(time(last), 'hooks', { source_id, tenant }) : 'none',
-      source.verification === 'none' && button('Test hook', () => testHook(source), `Test hook: ${source_id}`),
+      source.verification && button('Test hook', () => testHook(source, tenant), `Test hook: ${source_id}`),
     ],
   };
 }
 
+/** @param {SourceRoute} route */
+function routeOf({ sinks, of_tenant: tenant }) {
+  const lines = sinks.map(({ name, filter }) =>
+    h('div', null, link(name, 'sinks', { find: name }), filter && [' if ', h('code', null, condition(filter))]),
+  );
+  return [lines, tenant && h('small', null, 'The sinks of tenant ', link(tenant, 'tenant', { tenant }))];
+}
+
+/**
+ * A filter on one line, with spaces at which it can wrap.
+ * @param {object} filter
+ */
+const condition = (filter) => JSON.stringify(filter, null, 1).replace(/\n */g, ' ');
+
 /**
  * Shows a command, because the content security policy forbids requests to the ingest listener.
  * @param {Source} source
+ * @param {string} [tenant]
  */
-function testHook(source) {
-  const command = `curl ${shellQuote(source.url)} \\\n  -H 'content-type: application/json' -d '{"test":true}'`;
-  return showCommand(`Send a test hook to ${source.source_id}`, command);
+function testHook(source, tenant) {
+  const unsigned = `curl ${shellQuote(source.url)} \\\n  -H 'content-type: application/json' -d '{"test":true}'`;
+  const secret = source.managed_by === 'api' ? "DISPATCHER_SECRET='the secret' " : '';
+  const ofTenant = tenant && !source.tenant ? ` --tenant ${shellQuote(tenant)}` : '';
+  const signed = `${secret}dispatcher trigger ${shellQuote(source.source_id)}${ofTenant}`;
+  return showCommand(`Send a test hook to ${source.source_id}`, source.verification === 'none' ? unsigned : signed);
 }

@@ -1,28 +1,37 @@
 // @ts-check
 // The list of tenants, and one tenant with its sinks and sources.
 
-/** @import { Page, Query, Sink, SinkEntry, Source, Tenant, TenantSummary } from './types.js' */
+/** @import { Lane, Page, Query, Sink, SinkEntry, Source, Status, Tenant, TenantSummary } from './types.js' */
 
-import { may, mayOpen } from './access.js';
-import { get, request } from './api.js';
-import { ask, button, empty, h, link, number, table, url } from './parts.js';
+import { caller, may, mayOpen, ownTenant } from './access.js';
+import { get, live, request } from './api.js';
+import { NAME_INPUT, ask, button, empty, h, link, number, table, url } from './parts.js';
 import { definitionOf, editSink, readTenant, removeSink } from './sink-editor.js';
-import { sourceList } from './sources.js';
+import { addSourceButton, sourceList } from './sources.js';
+import { badge, tenantState } from './tenant-health.js';
 
+/** The server lists the most urgent lanes first. */
+const MAX_LANES = 1000;
 const TENANT_COLUMNS = { Tenant: 'name', State: '', 'Managed by': 'labelled', 'Own sources': 'number', Sinks: 'rest' };
 const SINK_COLUMNS = { Sink: 'name', To: '', State: '', Options: 'id rest quiet', Actions: 'actions' };
+
+/** @type {(tenant?: string) => Promise<Lane[]>} */
+const readLanes = async (tenant) => (may('metrics:read') ? (await get('lanes', { tenant, limit: MAX_LANES })).entries : []);
 
 /** @param {Query} query */
 export function tenants({ cursor }) {
   /** @type {Page<TenantSummary>} */
   let page;
+  /** @type {Lane[]} */
+  let lanes;
+  const rows = () => page.entries.map((summary) => tenantRow(summary, lanes));
   return {
     async load() {
-      page = await get('tenants', { cursor });
+      [page, lanes] = await Promise.all([get('tenants', { cursor }), readLanes()]);
     },
     draw: () => [
       nameForm(),
-      page.entries.length ? table('Tenants', TENANT_COLUMNS, page.entries.map(tenantRow)) : empty('No tenants yet.'),
+      page.entries.length ? table('Tenants', TENANT_COLUMNS, rows()) : empty('No tenants yet.'),
       page.next_cursor && link('More tenants', 'tenants', { cursor: page.next_cursor }),
     ],
   };
@@ -34,26 +43,23 @@ function nameForm() {
     event.preventDefault();
     location.hash = url('tenant', Object.fromEntries(new FormData(event.target)));
   }
-  const input = { name: 'tenant', required: true, pattern: '[\\w\\-]{1,64}', title: '1 to 64 letters, digits, _ or -' };
+  const input = { ...NAME_INPUT, name: 'tenant' };
   const submit = h('button', null, may('routes:write') ? 'Open or add' : 'Open');
   return h('form', { class: 'filters', onsubmit }, h('label', null, 'Tenant name', h('input', input)), submit);
 }
 
-/** @type {(dot: string, label?: string) => unknown[]} */
-const badge = (dot, label = dot) => [h('i', { class: `dot ${dot}` }), label];
+/**
+ * A tenant-limited token follows the status of one tenant at a time.
+ * @param {string} name
+ */
+const liveStatusOf = (name) => (!caller.tenants || name === ownTenant() ? live.state : null);
 
-/** @param {Tenant | TenantSummary} record */
-function tenantState({ error, paused }) {
-  if (error) return badge('broken');
-  return paused ? badge('paused') : badge('info', 'active');
-}
-
-/** @param {TenantSummary} summary */
-const tenantRow = (summary) => ({
+/** @type {(summary: TenantSummary, lanes: Lane[]) => object} */
+const tenantRow = (summary, lanes) => ({
   key: summary.tenant,
   cells: [
     link(summary.tenant, 'tenant', { tenant: summary.tenant }),
-    tenantState(summary),
+    tenantState(summary, liveStatusOf(summary.tenant), lanes, summary.sinks),
     summary.managed_by === 'api' ? 'API' : 'file',
     number(summary.sources.length),
     [summary.sinks.join(', ') || 'those of each source', summary.error && h('div', { class: 'bad error' }, summary.error)],
@@ -66,18 +72,21 @@ export function tenant({ tenant: name = '' }) {
   let record;
   /** @type {Page<Source> | false} */
   let sources;
-  /** @type {{ sinks: Sink[] } | false} */
+  /** @type {Status | null} */
   let status;
+  /** @type {Lane[]} */
+  let lanes;
   return {
     async load() {
-      [record, sources, status] = await Promise.all([
+      [record, sources, status, lanes] = await Promise.all([
         readTenant(name),
         may('sources:read') && get('sources', { tenant: name }),
-        may('metrics:read') && get('sinks', { tenant: name }),
+        may('metrics:read') ? get('sinks', { tenant: name }) : null,
+        readLanes(name),
       ]);
     },
     draw() {
-      const rows = record.sinks?.map((entry, index) => sinkRow(record, entry, index, status ? status.sinks : []));
+      const rows = record.sinks?.map((entry, index) => sinkRow(record, entry, index, status?.sinks ?? []));
       const noSinks = record.isNew
         ? 'This tenant does not exist. Adding a sink creates it.'
         : 'This tenant uses the sinks of each source.';
@@ -87,9 +96,10 @@ export function tenant({ tenant: name = '' }) {
           'div',
           { class: 'buttons' },
           isEditable(record) && button('Add a sink', () => editSink(record)),
+          addSourceButton(name),
           !record.isNew && [
             may('routes:write') && pauseButton(record),
-            h('span', null, tenantState(record)),
+            h('span', null, tenantState(record, status, lanes)),
             mayOpen('hooks') && link('Show its hooks', 'hooks', { tenant: name }),
           ],
         ),
@@ -126,7 +136,7 @@ function sinkRow(record, entry, index, states) {
       state ? badge(state.state) : '–',
       settings.join(', '),
       isEditable(record) && [
-        button('Swap …', () => editSink(record, index), `Swap ${name}`),
+        button('Edit or swap …', () => editSink(record, index), `Edit or swap ${name}`),
         button('Remove', () => removeSink(record, index), `Remove ${name}`),
       ],
     ],

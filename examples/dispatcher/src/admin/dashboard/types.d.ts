@@ -20,6 +20,7 @@ export interface Sink {
   to: string;
   durable: boolean | null;
   state: string;
+  lagging: boolean;
   waiting: number;
 }
 
@@ -117,6 +118,7 @@ export interface Hook {
   skipped_sinks?: string[];
   earlier_failures?: Failure[];
   reroutes?: Reroute[];
+  excerpt?: { before: string; text: string; after: string; whole: boolean };
 }
 
 export interface HookPage extends Page<Hook> {
@@ -150,6 +152,19 @@ export interface Rejections {
   first_at: number;
   last_at: number;
   last_hook_at: number | null;
+  advice: string;
+  sample: RejectionSample | null;
+}
+
+export interface RejectionSample {
+  at: number;
+  user_agent: string | null;
+  headers: string[];
+  verification: string | null;
+  expected: string | null;
+  missing_headers: string[];
+  clock_offset_ms: number | null;
+  tolerance_ms: number | null;
 }
 
 export interface Quarantined {
@@ -169,6 +184,17 @@ export interface Source {
   verification: string | null;
   last_hook_at: number | null;
   error: string | null;
+  route: SourceRoute | null;
+}
+
+export interface SourceRoute {
+  sinks: { name: string; filter: object | null }[];
+  of_tenant: string | null;
+}
+
+export interface Provider {
+  name: string;
+  requires: string[];
 }
 
 export interface SinkDefinition {
@@ -198,16 +224,25 @@ export interface TenantSummary extends Tenant {
 export interface BacklogMove {
   from: string;
   to: string[];
+  from_destination: string | null;
+  to_destinations: string[];
   outcome: 'moved' | 'filtered' | 'dead_lettered';
   pending: number;
   dead_letters?: number;
   truncated: boolean;
 }
 
-export interface TenantChange {
-  warnings: string[];
+/** The response to a write of a tenant or source. */
+export interface Change {
+  warnings?: string[];
   checks: { sink: string; status: 'ok' | 'skipped' | 'failed'; detail: string | null }[];
-  moves: BacklogMove[];
+  moves?: BacklogMove[];
+}
+
+export interface SourceChange extends Change {
+  tenant: string;
+  source_id: string;
+  ingest_path: string;
 }
 
 export interface Schema {

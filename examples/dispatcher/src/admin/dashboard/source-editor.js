@@ -1,0 +1,100 @@
+// @ts-check
+// Creates an API-managed source with its first sink. A dry run precedes the change.
+
+/** @import { Page, Provider, Source, SourceChange } from './types.js' */
+
+import { get, send } from './api.js';
+import { NAME_INPUT, ask, h } from './parts.js';
+import { confirmation, sinkPicker, warningLines } from './sink-editor.js';
+
+const NO_PROVIDER = 'none';
+const SECRET_INPUT = { type: 'password', autocomplete: 'new-password' };
+
+/** @type {Record<string, { label: string, help: string }>} */
+const CREDENTIALS = {
+  secret: { label: 'Signing secret', help: "The secret or token in the provider's webhook settings." },
+  public_key: { label: 'Public key', help: "The verification key in the provider's webhook settings." },
+  verify_token: { label: 'Verify token', help: 'The token that the provider presents when it verifies the URL.' },
+};
+
+/**
+ * @param {string} label
+ * @param {HTMLInputElement} input
+ * @param {string} [help]
+ */
+function field(label, input, help) {
+  input.id = `source-${input.name}`;
+  return h('div', { class: 'field' }, h('label', { for: input.id }, label), input, help && h('small', null, help));
+}
+
+/** @param {Provider} provider */
+function verificationFields({ requires }) {
+  const credentials = requires.map((name) => {
+    const props = { name, required: true, spellcheck: 'false' };
+    const input = name === 'public_key' ? h('textarea', props) : h('input', { ...props, ...SECRET_INPUT });
+    return field(CREDENTIALS[name].label, input, CREDENTIALS[name].help);
+  });
+  const onFailure = h(
+    'select',
+    { name: 'on_verify_failure' },
+    h('option', { value: 'reject' }, 'Reject the request'),
+    h('option', { value: 'quarantine' }, 'Quarantine it, to verify it again later'),
+  );
+  return [credentials, field('If verification fails', onFailure)];
+}
+
+/** @param {Provider[]} providers */
+function providerFields(providers) {
+  const select = h(
+    'select',
+    { name: 'provider', required: true },
+    h('option', { value: '' }, 'Select …'),
+    providers.map(({ name }) => h('option', { value: name }, name)),
+    h('option', { value: NO_PROVIDER }, 'none: accept every request'),
+  );
+  const dependent = h('div', null);
+  select.onchange = () => {
+    const provider = providers.find(({ name }) => name === select.value);
+    dependent.replaceChildren(h('div', null, provider && verificationFields(provider)));
+  };
+  return [field('Provider', select), dependent];
+}
+
+/** @param {string} [tenant] The suggested tenant. */
+export async function addSource(tenant) {
+  const [providers, sink] = await Promise.all([get('providers'), sinkPicker({ name: 'out' })]);
+  ask({
+    title: 'Add a source',
+    fields: [
+      field('Tenant', h('input', { ...NAME_INPUT, name: 'tenant', value: tenant }), 'It is created if necessary.'),
+      field('Source name', h('input', { ...NAME_INPUT, name: 'name' }), 'It becomes part of the URL.'),
+      providerFields(providers.entries),
+      h('h2', null, 'Its sink'),
+      sink.fields,
+    ],
+    go: 'Test',
+    async preview(form) {
+      const { tenant: owner, provider, ...keys } = Object.fromEntries(new FormData(form));
+      const path = `tenants/${encodeURIComponent(String(owner))}/sources`;
+      const body = { ...keys, provider: provider === NO_PROVIDER ? undefined : provider, sinks: [sink.read()] };
+      /** @type {SourceChange} */
+      const change = await send('POST', path, { query: { dry_run: true }, body });
+      const run = async () => showCreated(await send('POST', path, { body }));
+      return { ...confirmation({ ...change, moves: undefined }, 'Add', 'the source'), run };
+    },
+  });
+}
+
+/** @param {SourceChange} source */
+async function showCreated({ source_id: id, tenant, ingest_path: path, warnings }) {
+  // The source exists, so a failure to read its URL must not look like a failure to create it.
+  /** @type {Page<Source> | null} */
+  const page = await get('sources', { tenant, search: id }).catch(() => null);
+  const url = page?.entries.find((source) => source.source_id === id)?.url ?? path;
+  ask({
+    title: `Source ${id} accepts hooks`,
+    text: 'Enter this URL at the sender:',
+    fields: [h('pre', { tabindex: 0 }, url), warningLines(warnings)],
+    close: 'Close',
+  });
+}
