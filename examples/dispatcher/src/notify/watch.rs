@@ -95,8 +95,11 @@ impl Watch {
             *self = Self::default();
         }
         self.observed_at = context.now;
-        self.announced
-            .retain(|id, _| book.notices().any(|notice| notice.id == *id));
+        // Nothing keeps the timers of a sink current while a reload has removed it.
+        let watched = context.rules.sinks.iter().filter_map(|it| book.0.get(it));
+        let watched = watched.flat_map(BTreeMap::values).map(|notice| notice.id);
+        let watched = HashSet::<EnvelopeId>::from_iter(watched);
+        self.announced.retain(|id, _| watched.contains(id));
 
         let mut problems = Vec::from_iter(problems.iter().filter(|it| it.level >= Level::Warning));
         problems.sort_by_key(|problem| (Reverse(problem.level), problem.kind));

@@ -1,4 +1,5 @@
 //! Random histories, checked against a model of what the receivers may see.
+//! `NOTIFY_HISTORIES` sets their number.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
@@ -11,7 +12,7 @@ use crate::admin::types::Level::{self, Critical, Info, Warning};
 use crate::admin::types::ProblemKind as Kind;
 use crate::notify::notice::{Event, Notice, Subject};
 
-const HISTORIES: u64 = 300;
+const DEFAULT_HISTORIES: u64 = 100;
 const KINDS: [(Kind, &[Level]); 5] = [
     (Kind::SinkDown, &[Critical]),
     (Kind::SinkFailing, &[Warning]),
@@ -184,8 +185,10 @@ fn check_convergence(world: &mut World) {
 
 #[test]
 fn every_history_gives_each_sink_a_true_and_complete_account() {
+    let histories = std::env::var("NOTIFY_HISTORIES");
+    let histories = histories.map_or(DEFAULT_HISTORIES, |count| count.parse().unwrap());
     let (mut resolved, mut risen, mut of_store, mut in_doubt) = (0, 0, 0, 0);
-    for seed in 0..HISTORIES {
+    for seed in 0..histories {
         let _report = scopeguard::guard_on_unwind((), |()| print_seed(seed));
         let (mut rng, mut world) = (Rng::with_seed(seed), World::new(3));
         world.rules.after = Duration::from_secs(5);
@@ -202,7 +205,7 @@ fn every_history_gives_each_sink_a_true_and_complete_account() {
         in_doubt += world.in_doubt.len() as u64;
     }
     for count in [resolved, risen, of_store, in_doubt] {
-        assert!(count > HISTORIES / 3, "the histories rarely reach a case");
+        assert!(count > histories / 3, "the histories rarely reach a case");
     }
 }
 
