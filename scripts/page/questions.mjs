@@ -223,6 +223,7 @@ export async function useScopedTokens({ page, picture, field, see, row, press, o
   page.on('response', (response) => [400, 403].includes(response.status()) && refused.push(response.url()));
   const changes = page.getByRole('button', { name: /^(Add|Discard|Edit|Pause:|Remove|Replay|Resend|Retry)/ });
 
+  await openView('Rejected');
   await press('Sign out');
   await signIn(TOKENS.desk);
   await see('The status requires a token with the scope metrics:read');
