@@ -41,6 +41,7 @@ pub(crate) struct Sample {
 #[derive(Debug)]
 pub(crate) struct AdaptiveLimit {
     limit: f64,
+    floor: f64,
     /// The limit in the last period whose latency met the target.
     good_limit: f64,
     baseline: Option<Duration>,
@@ -101,6 +102,7 @@ impl AdaptiveLimit {
     pub(crate) fn new(now: Instant) -> Self {
         Self {
             limit: INITIAL_LIMIT as f64,
+            floor: 1.0,
             good_limit: INITIAL_LIMIT as f64,
             baseline: None,
             measured_at: now,
@@ -112,6 +114,12 @@ impl AdaptiveLimit {
 
     pub(crate) fn limit(&self) -> usize {
         self.limit.round() as usize
+    }
+
+    /// Keeps the limit at or above `floor`.
+    pub(crate) fn set_floor(&mut self, floor: usize) {
+        self.floor = floor as f64;
+        self.limit = self.limit.max(self.floor);
     }
 
     /// Records that a request had to wait because of the limit.
@@ -242,7 +250,7 @@ impl AdaptiveLimit {
     fn set_limit(&mut self, limit: f64, now: Instant) {
         let overload = self.overload.filter(|last| now - last.at < CEILING_TIME);
         let ceiling = overload.map_or(MAX_LIMIT, |overload| overload.ceiling);
-        self.limit = limit.min(ceiling).max(1.0);
+        self.limit = limit.min(ceiling).max(self.floor);
     }
 }
 

@@ -252,3 +252,41 @@ async fn only_a_shared_rate_limit_is_divided() {
         assert_eq!(report.limited_by, Some(Limit::Rate));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_occasional_fast_tenant_does_not_hold_an_adaptive_limit_down() {
+    const BACKLOG: u64 = 6_000;
+    let sink = Scripted::new(|call| match call.number < BACKLOG {
+        true => (200 * MILLI, stored()),
+        false => (10 * MILLI, stored()),
+    });
+    let mut options = DeliveryOptions::default();
+    options.adaptive_concurrency = true;
+    let sinks = table([named("main", &sink).with_options(options)]);
+    let running = start(outbox(0..BACKLOG, "acme", "main"), settings(), sinks);
+    for number in BACKLOG..BACKLOG + 4 {
+        running.outbox.push(&hook(number, "globex"), ["main"]);
+        sleep(5 * SECOND).await;
+    }
+    assert_eq!(running.outbox.len(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_of_new_tenants_does_not_keep_out_a_backlog() {
+    const BACKLOG: u64 = 100;
+    let sink = Scripted::new(|_| (MILLI, stored()));
+    let mut options = DeliveryOptions::default();
+    options.rate_limit = RateLimit::new(10.0, NonZeroU32::MIN);
+    let sinks = table([named("main", &sink).with_options(options)]);
+    let running = start(outbox(0..BACKLOG, "acme", "main"), settings(), sinks);
+    let mut sent = Vec::new();
+    for number in BACKLOG..BACKLOG + 1_000 {
+        let tenant = number.to_string();
+        running.outbox.push(&hook(number, &tenant), ["main"]);
+        sleep(100 * MILLI).await;
+        if number % 250 == 0 {
+            sent.push(sink.numbers().iter().filter(|n| **n < BACKLOG).count());
+        }
+    }
+    assert!(sent.is_sorted_by(|a, b| a < b), "{sent:?}");
+}

@@ -19,7 +19,7 @@ use crate::dispatch::report::Limit;
 /// A request is overdue after this multiple of the best lane's latency, plus the margin.
 const OVERDUE_FACTOR: u32 = 4;
 const OVERDUE_MARGIN: Duration = Duration::from_millis(100);
-/// A lane that has hung, or takes or fails for longer than this, claims as a slow lane even if there
+/// A lane that has hung, or takes longer than this, claims as a slow lane even if there
 /// is no better one at its destination: claims are shared with all other destinations.
 const SLOW_TO_CLAIM: Duration = Duration::from_millis(750);
 /// A latency is long beyond the timeout divided by this, whatever the other lanes take.
@@ -47,6 +47,8 @@ struct Yardstick {
     best_latency: Option<Duration>,
     /// When a lane that has not hung last succeeded.
     clean_success: Option<Instant>,
+    /// When a lane that is not slow last succeeded.
+    fast_success: Option<Instant>,
     has_several_lanes: bool,
 }
 
@@ -62,6 +64,11 @@ impl Yardstick {
 
     fn is_slow<T>(self, lane: &Lane<T>, now: Instant) -> bool {
         self.has_several_lanes && lane.is_slower_than(self.overdue_if_known(), now)
+    }
+
+    /// A slow lane's request says something about the destination only if no faster one ran beside it.
+    fn is_representative(self, is_slow: bool, departed: Instant) -> bool {
+        !is_slow || self.fast_success < Some(departed)
     }
 
     fn class<T>(self, lane: &Lane<T>, now: Instant) -> Class {
@@ -133,8 +140,11 @@ impl<T> Destination<T> {
                 self.slots.dequeue(turn);
             }
             let latency = lane.latency.unwrap_or_default();
-            // While all known lanes take long, only a new one can show that they are slow.
-            let has_credit = lane.failing_since.is_none() && latency <= long;
+            let has_credit = match class {
+                Some(Class::Hanging) => !lane.keeps_failing,
+                // While all known lanes take long, only a new one can show that they are slow.
+                _ => lane.failing_since.is_none() && latency <= long,
+            };
             let enqueue = |class| {
                 let tenant = Arc::clone(tenant);
                 self.slots
@@ -263,7 +273,7 @@ impl<T> Destination<T> {
     ) -> Option<Started<T>> {
         let lane = self.lanes.get_mut(tenant)?;
         let turn = lane.turn?;
-        let is_typical = lane.failing_since.is_none() && !self.yardstick.is_slow(lane, now);
+        let is_working = lane.failing_since.is_none();
         let (Ready { job, end }, lane_admission) = lane.start(now)?;
         let gate = lane.gate.clone();
         lane.turn = None;
@@ -284,7 +294,7 @@ impl<T> Destination<T> {
                 class: turn.class,
                 end,
                 started: now,
-                sample: is_typical.then(|| Sample {
+                sample: is_working.then(|| Sample {
                     departed: now,
                     in_flight: self.slots.running(),
                 }),
@@ -332,18 +342,21 @@ impl<T> Destination<T> {
                 self.outage.succeeded(&permit.tenant, departed, now);
                 let best = self.yardstick.best_latency;
                 self.yardstick.best_latency = best.into_iter().chain(lane.latency).min();
-                if self.yardstick.has_several_lanes && best > Some(self.yardstick.overdue()) {
-                    // The limit was learned from lanes that now turn out to be slow.
-                    self.limiter.restart(now);
+                let is_slow = self.yardstick.is_slow(lane, now);
+                if !is_slow {
+                    self.yardstick.fast_success = Some(now);
                 }
                 if !lane.has_hung(now) {
                     self.yardstick.clean_success = Some(now);
                 }
-                // A lane that has turned out slower than the others shows no queue.
                 if let (Some(adaptive), Some(sample)) = (&mut self.limiter.adaptive, permit.sample)
-                    && !self.yardstick.is_slow(lane, now)
+                    && self.yardstick.is_representative(is_slow, departed)
                 {
                     adaptive.succeeded(sample, now);
+                }
+                let was_best_slow = best > Some(self.yardstick.overdue());
+                if is_slow || (was_best_slow && self.yardstick.has_several_lanes) {
+                    self.set_has_slow_lane(true);
                 }
             }
             Verdict::HookFailed { took } => {
@@ -374,6 +387,13 @@ impl<T> Destination<T> {
         }
     }
 
+    /// The latencies of slow lanes look like a queue, and must not take the slots of the others.
+    fn set_has_slow_lane(&mut self, has_slow_lane: bool) {
+        if let Some(adaptive) = &mut self.limiter.adaptive {
+            adaptive.set_floor(if has_slow_lane { INITIAL_LIMIT } else { 1 });
+        }
+    }
+
     /// Learns from the time that a failed request took.
     fn record_failure(
         &mut self,
@@ -394,7 +414,7 @@ impl<T> Destination<T> {
         // A later request that has succeeded says more than this one.
         let has_recovered = lane.breaker.has_succeeded_since(evidence.departed);
         lane.is_hanging = is_late && !has_recovered;
-        if is_late {
+        if is_timeout || (is_late && took > SLOW_TO_CLAIM) {
             lane.hung_at = Some(evidence.departed);
         }
         if lane.is_hanging && lane.queued() > 1 {
@@ -402,6 +422,7 @@ impl<T> Destination<T> {
         }
         if let (Some(adaptive), Some(sample)) = (&mut self.limiter.adaptive, permit.sample)
             && (is_throttle || is_timeout)
+            && (self.yardstick).is_representative(permit.class != Class::Fast, evidence.departed)
         {
             // One tenant's trouble must not take the slots of the others.
             let floor = match self.yardstick.has_several_lanes {
@@ -468,11 +489,13 @@ impl<T> Destination<T> {
             let Some(lane) = self.lanes.get_mut(tenant) else {
                 return false;
             };
-            let is_suspect = lane.has_hung(now)
-                || lane.is_slower_than(SLOW_TO_CLAIM, now)
-                || lane
-                    .failing_since
-                    .is_some_and(|at| now - at > SLOW_TO_CLAIM);
+            // The failures of an outage return together, and may be the lanes' own.
+            let has_failed_in_outage = lane
+                .failing_since
+                .is_some_and(|at| is_open || self.outage.breaker.has_closed_since(at));
+            let is_suspect = has_failed_in_outage
+                || lane.has_hung(now)
+                || lane.is_slower_than(SLOW_TO_CLAIM, now);
             let least = match is_suspect {
                 true => Class::Slow,
                 false => Class::Fast,
@@ -529,6 +552,8 @@ impl<T> Destination<T> {
         let best_latency = healthy.filter_map(|lane| lane.latency).min();
         self.yardstick.best_latency = best_latency.or(self.yardstick.best_latency);
         self.yardstick.has_several_lanes = self.lanes.len() > 1;
+        let is_slow = |lane| self.yardstick.is_slow(lane, now);
+        self.set_has_slow_lane(self.lanes.values().any(is_slow));
         !self.lanes.is_empty() || is_down || now < self.limiter.bucket_full_at
     }
 }

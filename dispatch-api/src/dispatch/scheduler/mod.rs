@@ -103,7 +103,7 @@ pub(super) struct Permit {
     class: Class,
     end: End,
     started: Instant,
-    /// Absent if the lane is too slow or failing to say anything about the concurrency limit.
+    /// Absent if the lane is failing, and says nothing about the concurrency limit.
     sample: Option<Sample>,
 }
 

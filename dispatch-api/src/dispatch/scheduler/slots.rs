@@ -2,6 +2,7 @@
 //!
 //! A request cannot be preempted, so the lanes that may hold a slot for long get only some of them.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +33,8 @@ pub(in crate::dispatch) enum Class {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn {
     pub(super) class: Class,
+    /// Set for a hanging lane with credit. The latest goes first.
+    precedence: Reverse<Option<u64>>,
     /// The slot time that the lane will have had after its next request.
     service_after: Duration,
     number: u64,
@@ -86,7 +89,8 @@ impl Slots {
     /// Queues a lane behind its `last` turn, so that the lanes of a class get equal service.
     ///
     /// A fast lane that `has_credit` keeps some of the service that it did not use. Its next few
-    /// hooks therefore do not wait for a round of all the lanes that have a backlog.
+    /// hooks therefore do not wait for a round of all the lanes that have a backlog. A hanging
+    /// lane with credit goes first: one timeout must not cost a round of all the lanes that hang.
     pub(super) fn enqueue(
         &mut self,
         tenant: Arc<str>,
@@ -114,6 +118,7 @@ impl Slots {
         let service_before = last.map_or(earliest, |last| last.service_after.max(earliest));
         let turn = Turn {
             class,
+            precedence: Reverse((class == Class::Hanging && has_credit).then_some(number)),
             service_after: service_before + cost,
             number,
             service_before,
@@ -227,6 +232,10 @@ impl Slots {
         let queue = self.queue(turn.class);
         queue.running += 1;
         queue.started_at = Some(now);
+        if turn.class == Class::Fast {
+            // Otherwise a stream of new lanes, each with its credit, would keep out all others.
+            queue.service += FAST_COST / (queue.lanes.len() as u32 + 1);
+        }
         queue.service = queue.service.max(turn.service_before);
     }
 

@@ -17,21 +17,32 @@ const MEMORY: Duration = Duration::from_secs(600);
 /// The number of failing lanes that opens the circuit breaker of a sink.
 const THRESHOLD: usize = 5;
 
-/// Returns the first violation of each rule.
-pub(super) fn check(scenario: &Scenario, trace: &Trace, reference: &Trace) -> Vec<String> {
+#[derive(Default)]
+pub(super) struct Findings {
+    /// The first violation of each rule.
+    pub(super) violations: Vec<String>,
+    /// The healthy hooks whose delay was compared with the run without faults.
+    pub(super) compared_hooks: usize,
+    /// Those for which only the learning time applied.
+    pub(super) excused_hooks: usize,
+}
+
+pub(super) fn check(scenario: &Scenario, trace: &Trace, reference: &Trace) -> Findings {
     let checker = Checker::new(scenario, trace, reference);
+    let mut findings = Findings::default();
     let results = [
-        ("bad tenants", checker.bad_tenants()),
+        ("bad tenants", checker.bad_tenants(&mut findings)),
         ("poison", checker.poison()),
         ("bad node", checker.bad_node()),
         ("outage", checker.outage()),
         ("probes", checker.bad_tenants_are_tried_again()),
         ("status", checker.status()),
     ];
-    results
+    findings.violations = results
         .into_iter()
         .filter_map(|(name, result)| Some(format!("{name}: {}", result.err()?)))
-        .collect()
+        .collect();
+    findings
 }
 
 struct Checker<'a> {
@@ -152,7 +163,7 @@ impl<'a> Checker<'a> {
     }
 
     /// A hook waits for the first tries of the bad tenants at most, and for no later request.
-    fn bad_tenants(&self) -> Checked {
+    fn bad_tenants(&self, findings: &mut Findings) -> Checked {
         if self.scenario.outage.is_some() || self.has_bad_node() {
             return Ok(());
         }
@@ -184,7 +195,9 @@ impl<'a> Checker<'a> {
             if is_faultless && !is_disturbed {
                 undisturbed.push(wait);
             }
+            findings.excused_hooks += usize::from(is_faultless && is_disturbed);
         }
+        findings.compared_hooks = undisturbed.len();
         let (delay, allowed) = (
             p99(undisturbed.iter().map(|wait| wait.delay)),
             self.allowed_delay(),

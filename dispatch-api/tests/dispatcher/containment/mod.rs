@@ -13,12 +13,11 @@ use crate::support::{block_on_paused, seeds};
 
 /// Seeds beyond the default range that have found a fault.
 const REGRESSIONS: [u64; 5] = [
-    // The retries of a run of poison hooks follow a good hook.
-    2_288, // A slow tenant is the first to use an adaptive limit.
-    2_295, // Tenants of a template recover, and hang again with large bodies.
-    5_276, // Timeouts beside slow tenants only.
-    4_375, // Failing tenants with large bodies return after what looked like an outage.
-    4_393,
+    2_288, // The retries of a run of poison hooks follow a good hook.
+    2_295, // A slow tenant is the first to use an adaptive limit.
+    4_375, // Timeouts beside slow tenants only.
+    4_393, // Failing tenants with large bodies return after what looked like an outage.
+    5_276, // Tenants of a template recover, and hang again with large bodies.
 ];
 
 #[test]
@@ -29,7 +28,7 @@ fn faults_delay_nobody_else() {
         scenarios.retain(|scenario| scenario.bad_tenants() * scenario.nodes.len() <= 100);
         scenarios.extend(REGRESSIONS.map(Scenario::draw));
     }
-    let mut failed = 0;
+    let (mut failed, mut compared, mut excused) = (0, 0, 0);
     for scenario in &scenarios {
         let seed = scenario.seed;
         let reference = block_on_paused(world::run(scenario.without_faults()));
@@ -37,11 +36,18 @@ fn faults_delay_nobody_else() {
         if scenarios.len() == 1 {
             println!("{trace}");
         }
-        let violations = checker::check(scenario, &trace, &reference);
+        let findings = checker::check(scenario, &trace, &reference);
+        let violations = findings.violations;
+        compared += findings.compared_hooks;
+        excused += findings.excused_hooks;
         for violation in &violations {
             println!("SIMULATION_SEEDS={seed}: {violation}\n    {scenario}");
         }
         failed += usize::from(!violations.is_empty());
     }
     assert_eq!(failed, 0, "seeds that violate a rule");
+    assert!(
+        scenarios.len() < 100 || compared > 3 * excused,
+        "only {compared} hooks were compared, and {excused} met a bad tenant's first try"
+    );
 }

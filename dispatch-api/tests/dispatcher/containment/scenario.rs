@@ -67,6 +67,7 @@ pub(super) struct Scenario {
     pub(super) poisoned: Option<usize>,
     /// The healthy tenant that has an occasional error.
     pub(super) unlucky: Option<usize>,
+    pub(super) occasional_error: Behavior,
     /// When every request fails or hangs.
     pub(super) outage: Option<(Range<Duration>, Behavior)>,
     pub(super) restart_at: Option<Duration>,
@@ -102,6 +103,7 @@ impl Scenario {
             nodes: vec![Behavior::Healthy; pick(rng, [1, 1, 1, 3])],
             poisoned: None,
             unlucky: None,
+            occasional_error: Behavior::Failing,
             outage: None,
             restart_at: None,
             hooks: Vec::new(),
@@ -200,6 +202,11 @@ impl Scenario {
         self.add_healthy_traffic(rng, start..end);
         if self.tenants.len() - count > 1 && one_in(rng, 2) {
             self.add_occasional_errors(rng, start..end);
+            // A first timeout is told from a hanging tenant only by coming after theirs.
+            let are_all_known = start > ONSET && self.restart_at.is_none() && self.nodes.len() == 1;
+            if are_all_known && common == Some(Behavior::Hanging) && one_in(rng, 2) {
+                self.occasional_error = Behavior::Hanging;
+            }
         }
     }
 

@@ -238,7 +238,7 @@ impl Sink for Endpoint {
         let hook = &scenario.hooks[number];
         let is_retry = || (self.world.trace().requests.iter()).any(|it| it.hook == number);
         let behavior = match hook.fails_once && !is_retry() {
-            true => Behavior::Failing,
+            true => scenario.occasional_error,
             false => scenario.behavior(hook, self.process.node, now),
         };
         let (took, answer) = match behavior {

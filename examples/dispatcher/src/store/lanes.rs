@@ -77,6 +77,7 @@ pub(super) struct Claimed {
 impl Lanes {
     /// A delivery waits at this place.
     pub(super) fn wake(&mut self, sink: &Arc<str>, tenant: &str, place: Place) {
+        self.searches.added(sink, tenant, place);
         let first = self
             .sinks
             .get(sink)

@@ -12,8 +12,8 @@ use crate::routing::{Lane, Place};
 pub(super) const MAX_RETRIES_READ: usize = if cfg!(test) { 100 } else { 10_000 };
 /// The most recent rows are read again, because more may still be committed among them.
 const RECENT_MS: i64 = 2_000;
-/// The search then starts again, because a release or a move can add to the rows that it skips.
-const SKIP_MS: i64 = 300_000;
+/// The search then starts again, because another node can add to the rows that it skips.
+const SKIP_MS: i64 = 60_000;
 
 /// A part of a lane that held only retries.
 #[derive(Clone, Copy, Debug)]
@@ -45,6 +45,14 @@ impl Searches {
     pub(super) fn skip(&self, lane: &Lane, now: i64) -> Skip {
         let skip = self.0.get(lane).filter(|skip| skip.is_current(now));
         skip.copied().unwrap_or(Skip::NOTHING)
+    }
+
+    /// Records that a delivery is pending at `place`, where a search may already have passed.
+    pub(super) fn added(&mut self, sink: &str, tenant: &str, place: Place) {
+        self.0.retain(|lane, skip| {
+            let is_skipped = skip.first < place && place.due <= skip.last_due;
+            !(is_skipped && *lane.sink == *sink && *lane.tenant == *tenant)
+        });
     }
 
     /// Records that a search reached its bound at the retry `first`.
