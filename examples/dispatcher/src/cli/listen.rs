@@ -7,6 +7,7 @@ use dispatch_api::plugin::{Problems, Registry};
 use host_common::signals::Signals;
 use host_common::terminal::{Exit, could_not_start, print, tell, warn};
 use tokio::sync::oneshot;
+use url::{Host, Url};
 
 use super::args::added::ListenArgs;
 use super::client::tail;
@@ -74,6 +75,8 @@ async fn listen(plan: &Plan, registry: &Registry) -> Result<()> {
 struct Plan {
     args: ListenArgs,
     handler: String,
+    /// The handler's port, if it is on this machine. It is free while the handler is stopped.
+    handler_port: Option<u16>,
     provider: Option<Preset>,
     signs_attempts: bool,
 }
@@ -81,8 +84,17 @@ struct Plan {
 impl Plan {
     fn new(args: ListenArgs) -> Result<Self> {
         let provider = args.provider.as_deref().map(Preset::find).transpose();
+        let handler = handler_url(&args.to)?;
+        let handler_port = local_port(&handler);
+        for (flag, port) in [("--port", args.port), ("--admin-port", args.admin_port)] {
+            ensure!(
+                port.is_none() || port != handler_port,
+                "{flag}: must differ from the handler's port in --to"
+            );
+        }
         Ok(Self {
-            handler: handler_url(&args.to)?,
+            handler,
+            handler_port,
             provider: provider.map_err(|error| anyhow!("--provider: {error}"))?,
             signs_attempts: environment::get(SINK_SECRET).is_some(),
             args,
@@ -113,7 +125,11 @@ impl Plan {
 
     /// Secrets appear as placeholders. `choose` decides about a default port.
     fn config(&self, choose: fn(u16) -> u16) -> String {
-        let port = |given: Option<u16>, default| given.unwrap_or_else(|| choose(default));
+        let port = |given: Option<u16>, default| match given {
+            Some(port) => port,
+            None if self.handler_port == Some(default) => 0,
+            None => choose(default),
+        };
         let mut lines = vec![
             "[http]".to_owned(),
             r#"ip = "127.0.0.1""#.to_owned(),
@@ -202,12 +218,22 @@ fn handler_url(text: &str) -> Result<String> {
     } else {
         format!("http://{text}")
     };
-    let parsed = url::Url::parse(&url).ok().filter(|_| !first.is_empty());
+    let parsed = Url::parse(&url).ok().filter(|_| !first.is_empty());
     ensure!(
         parsed.is_some_and(|url| matches!(url.scheme(), "http" | "https")),
         "--to: expected a URL such as http://localhost:3000/hooks, or a port"
     );
     Ok(url)
+}
+
+fn local_port(url: &str) -> Option<u16> {
+    let url = Url::parse(url).ok()?;
+    let is_local = match url.host()? {
+        Host::Domain(name) => name == "localhost" || name.ends_with(".localhost"),
+        Host::Ipv4(ip) => ip.is_loopback() || ip.is_unspecified(),
+        Host::Ipv6(ip) => ip.is_loopback() || ip.is_unspecified(),
+    };
+    url.port_or_known_default().filter(|_| is_local)
 }
 
 /// The port, or 0 if it is in use.

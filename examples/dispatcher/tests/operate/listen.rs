@@ -89,6 +89,7 @@ async fn the_printed_configuration_is_valid_and_holds_no_secret() {
     let key = "47a808bbcd794e9373d76dc422835e4007ab4b7e094777bc9e3893060715cb8c";
     for (flags, expected) in [
         ("--to 3000", r#"url = "http://localhost:3000""#),
+        ("--to 4000", "port = 0"),
         ("--to :3000/${a} --provider Meta", "3000/$${a}"),
         ("--to [::1]:3000 --provider discord", "public_key ="),
         (
@@ -122,6 +123,7 @@ async fn a_mistake_is_named_by_its_flag_or_variable() {
             "--to 1 --provider adyen",
             "DISPATCHER_SECRET: expected a key in hex",
         ),
+        ("s", "--to localhost:0", "--port: must differ"),
         ("s", "--to /hooks", "--to: expected a URL"),
     ] {
         let line = format!("listen --port 0 --admin-port 0 {flags}");

@@ -150,6 +150,8 @@ async fn trigger_and_resend_exit_by_the_result_of_their_attempt() {
         .write("paid.json", r#"{"id":"evt_1","type":"paid"}"#);
     shop.workplace
         .write("dead.json", r#"{"id":"evt_2","type":"dead"}"#);
+    shop.workplace
+        .write("late.json", r#"{"id":"evt_3","type":"blocked"}"#);
     shop.workplace.write("text", "not JSON");
     for (secret, line, status, message) in [
         ("", "trigger shop --body paid.json", 0, "main  delivered"),
@@ -163,7 +165,6 @@ async fn trigger_and_resend_exit_by_the_result_of_their_attempt() {
         ),
         ("", "resend evt_1", 1, "several hooks have the key"),
         ("", "trigger shop --body dead.json", 3, "cannot use {"),
-        ("", "resend evt_2 --no-wait", 0, "rejecting"),
         ("", "resend evt_2", 3, "HTTP 422"),
         ("", "resend evt_2 --sink rejecting", 3, "rejecting  dead"),
         (
@@ -172,6 +173,13 @@ async fn trigger_and_resend_exit_by_the_result_of_their_attempt() {
             3,
             "will be retried",
         ),
+        (
+            "",
+            "trigger shop --body late.json --tenant b",
+            3,
+            "failing waiting 1",
+        ),
+        ("", "resend evt_3", 3, "failing waiting 2"),
         ("", "trigger shop", 3, "no sink selected"),
         (
             "",
@@ -194,6 +202,16 @@ async fn trigger_and_resend_exit_by_the_result_of_their_attempt() {
             "the secret in DISPATCHER_SECRET",
         ),
         (CANARY, "trigger held -c dispatcher.toml", 3, "quarantined"),
+        ("", "tenants pause default", 0, "true"),
+        ("", "resend evt_2", 0, "delivery is paused"),
+        ("", "pause main", 0, "paused"),
+        (
+            "",
+            "trigger shop --tenant acme --event-type paid",
+            0,
+            "delivery is paused",
+        ),
+        ("", "resend evt_2 --no-wait", 0, "rejecting"),
     ] {
         let ran = run_in(&shop.workplace, &shop.service, secret, line).await;
         // Tables pad their cells.

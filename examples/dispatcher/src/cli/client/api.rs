@@ -110,6 +110,10 @@ impl Api {
         Ok(())
     }
 
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.base.scheme() == "https"
+    }
+
     /// The service's host, unless it is this machine.
     pub(super) fn remote_host(&self) -> Option<Host<&str>> {
         self.base.host().filter(|host| match host {

@@ -4,13 +4,15 @@ use std::time::Duration;
 
 use anyhow::Result;
 use host_common::terminal::Exit;
+use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::api::Api;
 use super::output::{Output, optional, table_lines, variant};
-use crate::admin::types::HookRecord;
+use crate::admin::types::{HookRecord, SinkStatus, Status, StatusQuery};
 use crate::ingest::Preset;
 use crate::model::{DeliveryRecord, DeliveryState, FailureRecord};
+use crate::tenant::DEFAULT_TENANT;
 
 /// Longer than the default timeout of an HTTP sink, and than the delay of a circuit breaker.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -23,14 +25,23 @@ pub(super) struct Attempts<'a> {
     pub(super) before: &'a [DeliveryRecord],
     /// The only sink that the command named.
     pub(super) sink: Option<&'a str>,
+    /// The service's time just before the command's request.
+    pub(super) requested_at: i64,
+    /// The sinks at which no attempt can be expected. [`Attempts::wait`] finds them.
+    pub(super) paused: Vec<String>,
 }
 
 impl Attempts<'_> {
-    /// Returns the hook once each of the deliveries has ended or failed anew, or at the timeout.
-    pub(super) async fn wait(&self, api: &Api, mut hook: HookRecord) -> Result<HookRecord> {
+    /// Returns the hook once each delivery has ended, failed anew or is paused, or at the timeout.
+    pub(super) async fn wait(&mut self, api: &Api, mut hook: HookRecord) -> Result<HookRecord> {
         let (id, deadline) = (optional(hook.summary.id), Instant::now() + TIMEOUT);
-        while self.deliveries(&hook).any(|it| self.is_unattempted(it)) && Instant::now() < deadline
-        {
+        for delivery in &hook.deliveries {
+            if self.is_unattempted(delivery) && is_paused(api, &hook, &delivery.sink).await {
+                self.paused.push(delivery.sink.clone());
+            }
+        }
+        let is_awaited = |it: &DeliveryRecord| self.is_unattempted(it) && !self.is_paused(it);
+        while self.deliveries(&hook).any(is_awaited) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
             hook = api.get(&["hooks", &id]).send().await?;
         }
@@ -72,8 +83,14 @@ impl Attempts<'_> {
             if delivery.state == DeliveryState::Delivered {
                 continue;
             }
-            output.exit = Exit::SomeNotDelivered;
             let sink = &delivery.sink;
+            if self.is_paused(delivery) {
+                notes.push(format!(
+                    "{sink}: delivery is paused; the hook stays pending"
+                ));
+                continue;
+            }
+            output.exit = Exit::SomeNotDelivered;
             if self.is_unattempted(delivery) {
                 notes.push(format!(
                     "{sink}: no attempt has ended yet, and the hook stays pending; \
@@ -102,16 +119,45 @@ impl Attempts<'_> {
     }
 
     fn new_failure<'h>(&self, delivery: &'h DeliveryRecord) -> Option<&'h FailureRecord> {
-        let known = self.earlier(delivery).and_then(last_failure);
-        last_failure(delivery).filter(|failure| {
-            delivery.state != DeliveryState::Delivered
-                && known.is_none_or(|known| known.at != failure.at)
+        let earlier = self.earlier(delivery);
+        let was_pending = earlier.is_some_and(|earlier| earlier.replay_id == delivery.replay_id);
+        last_failure(delivery).filter(|failure| match delivery.state {
+            DeliveryState::Delivered => false,
+            DeliveryState::Dead | DeliveryState::Discarded => true,
+            DeliveryState::Pending if was_pending => failure.at >= self.requested_at,
+            // A new or requeued delivery counts its attempts from zero.
+            DeliveryState::Pending => delivery.attempts > 0,
         })
+    }
+
+    fn is_paused(&self, delivery: &DeliveryRecord) -> bool {
+        self.is_unattempted(delivery) && self.paused.contains(&delivery.sink)
     }
 
     fn is_unattempted(&self, delivery: &DeliveryRecord) -> bool {
         delivery.state == DeliveryState::Pending && self.new_failure(delivery).is_none()
     }
+}
+
+/// Whether the sink, the hook's tenant or the node is paused, as far as the token may know.
+async fn is_paused(api: &Api, hook: &HookRecord, sink: &str) -> bool {
+    let tenant = hook.summary.tenant_id.as_deref().unwrap_or(DEFAULT_TENANT);
+    let status = async {
+        let query = StatusQuery {
+            search: None,
+            tenant: Some(tenant.to_owned()),
+            limit: Some(1),
+        };
+        api.get(&["sinks"]).query(&query)?.send::<Status>().await
+    };
+    let (sink, status, config) = tokio::join!(
+        api.get(&["sinks", sink]).send::<SinkStatus>(),
+        status,
+        api.get(&["config"]).send::<Value>(),
+    );
+    sink.is_ok_and(|sink| sink.paused_at.is_some())
+        || status.is_ok_and(|status| status.paused_tenants.iter().any(|it| it == tenant))
+        || config.is_ok_and(|config| config["dispatch"]["paused"] == true)
 }
 
 fn last_failure(delivery: &DeliveryRecord) -> Option<&FailureRecord> {

@@ -17,9 +17,11 @@ const MAX_CANDIDATES: usize = 5;
 pub(super) async fn resend(api: &Api, args: ResendArgs) -> Result<Output> {
     let id = hook_id(api, args.id.trim()).await?;
     let before: HookRecord = api.get(&["hooks", &id]).send().await?;
-    let attempts = Attempts {
+    let mut attempts = Attempts {
         before: &before.deliveries,
         sink: args.sink.as_deref(),
+        requested_at: api.identity().await?.at,
+        paused: Vec::new(),
     };
     let sink = args.sink.clone();
     let request = api.post(&["hooks", &id, "resend"]);

@@ -22,7 +22,7 @@ use std::io::Read as _;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
-use host_common::terminal::{Exit, could_not_start, escape};
+use host_common::terminal::{Exit, could_not_start, escape, warn};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
@@ -40,8 +40,11 @@ pub(crate) async fn run(command: Operate) -> Exit {
     let result = async {
         let api = &Api::new(&command.admin().url)?;
         let output = execute(api, command).await?;
-        if output.has_no_match {
-            names.check(api).await?;
+        // Only a warning: scripts rely on the empty list and its exit status.
+        if output.has_no_match
+            && let Err(unknown) = names.check(api).await
+        {
+            warn(&escape(&format!("{unknown:#}")));
         }
         Ok(output)
     };
@@ -154,7 +157,7 @@ async fn execute(api: &Api, command: Operate) -> Result<Output> {
             let args = ResendArgs {
                 admin,
                 sink,
-                no_wait: false,
+                no_wait: true,
                 id: id.to_string(),
             };
             hooks::resend(api, args).await

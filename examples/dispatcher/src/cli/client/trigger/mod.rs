@@ -76,7 +76,14 @@ pub(super) async fn run(args: TriggerArgs) -> Result<Output> {
     let Some(observer) = observer else {
         return Ok(Output::lines(&report, report.lines()));
     };
-    let followed = async { observer?.follow(&target, receipt.id, &body).await };
+    let mut attempts = Attempts::default();
+    let followed = async {
+        let observer = observer?;
+        match observer.find(&target, receipt.id, &body).await? {
+            Some(hook) => attempts.wait(&observer.api, hook).await.map(Some),
+            None => Ok(None),
+        }
+    };
     let hook = match followed.await {
         Ok(Some(hook)) => hook,
         Ok(None) => {
@@ -90,7 +97,6 @@ pub(super) async fn run(args: TriggerArgs) -> Result<Output> {
         }
     };
 
-    let attempts = Attempts::default();
     let mut lines = report.lines();
     lines.push(format!("hook {}", optional(hook.summary.id)));
     lines.extend(attempts.table(&hook));
@@ -177,7 +183,7 @@ impl Observer {
         Ok(Self { api, started_at })
     }
 
-    async fn follow(
+    async fn find(
         &self,
         target: &Target,
         id: Option<String>,
@@ -190,8 +196,7 @@ impl Observer {
         let Some(id) = id else {
             return Ok(None);
         };
-        let hook = self.api.get(&["hooks", &id]).send().await?;
-        Attempts::default().wait(&self.api, hook).await.map(Some)
+        self.api.get(&["hooks", &id]).send().await.map(Some)
     }
 
     async fn find_by_body(&self, target: &Target, body: &[u8]) -> Result<Option<String>> {

@@ -196,6 +196,10 @@ async fn ask_service(api: &Api, args: &TriggerArgs) -> Result<Found> {
     let listener = match (api.remote_host(), public_url) {
         (None, _) => local_url(ip.unwrap_or(Ipv4Addr::LOCALHOST.into()), port),
         (Some(_), Some(url)) => url.to_owned(),
+        (Some(_), None) if api.is_encrypted() && args.listener.is_none() => bail!(
+            "the service has no http.public_url, and its listener's own address is not encrypted; \
+             give --listener"
+        ),
         (Some(host), None) => format!("http://{host}:{port}"),
     };
     Ok(Found {
