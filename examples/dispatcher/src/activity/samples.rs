@@ -11,29 +11,39 @@ use super::{Recorder, Recording};
 use crate::database::Statement;
 use crate::model::{Rejection, RejectionSample, Rejections, Result};
 
-/// A further sample replaces the oldest.
+/// A further sample replaces the oldest. Those of unknown sources, which scanners cause, go first.
 const MAX_SAMPLES: usize = 200;
 
 /// By [`key`].
 type ByGroup = BTreeMap<Arc<str>, Arc<RejectionSample>>;
 
 #[derive(Default)]
-pub(super) struct Samples(Mutex<ByGroup>);
+pub(super) struct Samples(Mutex<BTreeMap<Arc<str>, Entry>>);
+
+struct Entry {
+    is_source_known: bool,
+    sample: Arc<RejectionSample>,
+}
 
 impl Samples {
     pub(super) fn add(&self, rejection: &Rejection, sample: RejectionSample) {
         let key = key(&rejection.source, &rejection.tenant, rejection.reason);
         let mut samples = self.lock();
-        samples.insert(key, Arc::new(sample));
+        let entry = Entry {
+            is_source_known: rejection.reason != "unknown_source",
+            sample: Arc::new(sample),
+        };
+        samples.insert(key, entry);
         if samples.len() > MAX_SAMPLES {
-            let oldest = samples.iter().min_by_key(|(_, sample)| sample.at);
+            let entries = samples.iter();
+            let oldest = entries.min_by_key(|(_, entry)| (entry.is_source_known, entry.sample.at));
             if let Some(key) = oldest.map(|(key, _)| Arc::clone(key)) {
                 samples.remove(&key);
             }
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, ByGroup> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Entry>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -46,7 +56,11 @@ fn key(source: &str, tenant: &str, reason: &str) -> Arc<str> {
 
 impl Recorder {
     pub(crate) fn samples(&self) -> ByGroup {
-        self.samples.lock().clone()
+        let samples = self.samples.lock();
+        let entries = samples.iter();
+        entries
+            .map(|(key, entry)| (Arc::clone(key), Arc::clone(&entry.sample)))
+            .collect()
     }
 }
 
@@ -82,13 +96,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_latest_samples_are_kept() {
+    fn the_latest_samples_of_known_sources_are_kept() {
         let samples = Samples::default();
         for at in 0..1_000 {
             let rejection = Rejection {
                 source: "shared".to_owned(),
                 tenant: at.to_string(),
-                reason: "no_match",
+                reason: if at < 900 {
+                    "no_match"
+                } else {
+                    "unknown_source"
+                },
                 status: 401,
                 is_quarantined: false,
             };
@@ -98,8 +116,8 @@ mod tests {
             };
             samples.add(&rejection, sample);
         }
-        let mut kept = Vec::from_iter(samples.lock().values().map(|sample| sample.at));
+        let mut kept = Vec::from_iter(samples.lock().values().map(|entry| entry.sample.at));
         kept.sort_unstable();
-        assert_eq!(kept, Vec::from_iter(800..1_000));
+        assert_eq!(kept, Vec::from_iter(700..900));
     }
 }

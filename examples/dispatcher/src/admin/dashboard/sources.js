@@ -102,8 +102,8 @@ const condition = (filter) => JSON.stringify(filter, null, 1).replace(/\n */g, '
  */
 function testHook(source, tenant) {
   const unsigned = `curl ${shellQuote(source.url)} \\\n  -H 'content-type: application/json' -d '{"test":true}'`;
-  const secret = source.managed_by === 'api' ? "DISPATCHER_SECRET='the secret' " : '';
+  const secret = source.managed_by === 'api' ? "DISPATCHER_SECRET='the secret' " : '# Without ./dispatcher.toml, set DISPATCHER_SECRET.\n';
   const ofTenant = tenant && !source.tenant ? ` --tenant ${shellQuote(tenant)}` : '';
-  const signed = `${secret}dispatcher trigger ${shellQuote(source.source_id)}${ofTenant}`;
+  const signed = `${secret}dispatcher trigger ${shellQuote(source.source_id)}${ofTenant} --url ${shellQuote(location.origin)}`;
   return showCommand(`Send a test hook to ${source.source_id}`, source.verification === 'none' ? unsigned : signed);
 }
