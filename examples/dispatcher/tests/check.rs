@@ -53,8 +53,12 @@ kind = 5
 kind = "sqs"
 queue_url = "https://sqs.us-east-1.amazonaws.com/123456789012/{tenant}"
 
+[sinks.six]
+kind = "http"
+url = "https://example.com/{tenant_id}"
+
 [notify]
-sinks = ["fiv"]
+sinks = ["fiv", "six"]
 level = "info"
 after = "0s"
 
@@ -92,7 +96,7 @@ sinks = []
         "sinks.three.http.porxy: unknown key `porxy`, did you mean `proxy`?",
         "sinks.three.orderd: unknown key `orderd`, did you mean `ordered`?",
         "sinks.three.rate_limit: expected a table such as { rate = 50, burst = 100 }",
-        "sources.github.sinks: unknown sink `tow`, did you mean `two`? known: five, four, one, three, two",
+        "sources.github.sinks: unknown sink `tow`, did you mean `two`? known: five, four, one, six, three, two",
         "sources.github.forward_heders: unknown key `forward_heders`, did you mean `forward_headers`?",
         "sources.github.tenant: expected 1 to 64 letters, digits, `_` or `-`",
         "sources.github.verify.type: unknown type `githb`, did you mean `github`?",
@@ -103,6 +107,7 @@ sinks = []
         "sources.github.sinks[1].filtr: unknown key `filtr`, did you mean `filter`?",
         "sinks.five.queue_url: has braces that are not expanded: the only placeholder here is `{tenant_id}`",
         "notify.sinks: unknown sink `fiv`, did you mean `five`?",
+        "notify.sinks: `six` is a template, but a notification has no tenant",
         "notify.level: ",
         "notify.after: expected a duration from 1s to 1d",
         "http.ip: expected an IP address",

@@ -22,8 +22,7 @@ use host_common::listen;
 use metrics_exporter_prometheus::PrometheusHandle;
 
 pub(crate) use self::routes::openapi_document;
-pub(crate) use self::status::UnresolvedRejections;
-use self::types::{Problem, StatusQuery};
+pub(crate) use self::status::{ScopedProblem, UnresolvedRejections};
 use crate::health::Health;
 use crate::http::auth::{self, Access};
 use crate::http::error::{ApiError, json_text_response};
@@ -47,16 +46,6 @@ impl Operator {
     /// The time that ages such as `2h` refer to, in unix milliseconds.
     fn now(&self) -> i64 {
         self.services.unix_ms() as i64
-    }
-
-    /// The problems of `/v1/status`.
-    pub(crate) async fn problems(&self) -> Result<Vec<Problem>, StoreError> {
-        let query = StatusQuery {
-            tenant: None,
-            search: None,
-            limit: None,
-        };
-        Ok(self.status(&query).await?.problems)
     }
 
     /// Makes every node probe these lanes now, even if they are throttled.

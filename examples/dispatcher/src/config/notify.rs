@@ -1,6 +1,6 @@
 //! `[notify]`: where the problems of the status are sent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -42,6 +42,8 @@ pub(crate) struct NotifySettings {
     pub(crate) sinks: Vec<NamedSink>,
     pub(crate) level: NotifyLevel,
     pub(crate) after: Duration,
+    /// The names of all sinks under `[sinks]`.
+    pub(crate) file_sinks: BTreeSet<String>,
 }
 
 impl RawNotify {
@@ -63,6 +65,10 @@ impl RawNotify {
                 Some(_) if sinks.iter().any(|sink| sink.name() == name) => {
                     problems.add("notify.sinks", format!("names `{name}` twice"));
                 }
+                Some(found) if found.is_template => {
+                    let text = format!("`{name}` is a template, but a notification has no tenant");
+                    problems.add("notify.sinks", text);
+                }
                 Some(found) => sinks.push(found.sink.clone()),
             }
         }
@@ -76,6 +82,7 @@ impl RawNotify {
             sinks,
             level: self.level,
             after,
+            file_sinks: configured.keys().cloned().collect(),
         }
     }
 }

@@ -49,7 +49,7 @@ pub(crate) fn sink_options_schema() -> Value {
     let mut schema = schema_for!(RawOptions).to_value();
     schema["properties"]["kind"] = json!({
         "type": "string",
-        "description": "The name of the plugin, as listed by `dispatcher sinks`. Required.",
+        "description": "The name of the plugin, as listed by `dispatcher plugins`. Required.",
     });
     schema["required"] = json!(["kind"]);
     schema

@@ -40,6 +40,7 @@ pub(super) struct ConfiguredSink {
     pub(super) info: SinkInfo,
     /// Whether it could sign its requests, but does not.
     pub(super) is_unsigned: bool,
+    pub(super) is_template: bool,
 }
 
 /// Builds the sinks of one configuration change.
@@ -159,6 +160,7 @@ impl SinkFactory {
         }
         ConfiguredSink {
             is_unsigned: definition.is_unsigned(),
+            is_template: definition.is_template(),
             sink: sink.with_options(definition.delivery.clone()),
             info: SinkInfo {
                 name: name.clone(),
@@ -237,7 +239,7 @@ impl SinkDefinition {
             let text = unknown("kind", &kind, known);
             let hint = match PLUGIN_FEATURES.contains(&&*kind) {
                 true => format!("build the program with `--features {kind}`"),
-                false => "`dispatcher sinks` describes them".to_owned(),
+                false => "`dispatcher plugins` describes them".to_owned(),
             };
             return problems.add("kind", format!("{text}; {hint}"));
         }

@@ -16,8 +16,7 @@ use crate::admin::types::{Level, ProblemKind as Kind};
 
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
-/// The status reports these for some minutes after an outage of the store.
-const AFTERMATH: [Topic; 2] = [Topic(Kind::Maintenance), Topic(Kind::Rejections)];
+/// The status reports failed maintenance for some minutes after an outage of the store.
 const AFTERMATH_DURATION: Duration = Duration::from_secs(6 * 60);
 
 /// How a round ended.
@@ -65,12 +64,12 @@ impl Machine {
         let is_aftermath = self
             .outage_at
             .is_some_and(|at| context.now - at < AFTERMATH_DURATION);
-        let is_muted = |topic| is_aftermath && AFTERMATH.contains(&topic);
-        problems.retain(|problem| !is_muted(problem.topic()));
+        let is_muted = |kind| is_aftermath && kind == Kind::Maintenance;
+        problems.retain(|problem| !is_muted(problem.kind));
         let is_complete = !problems
             .iter()
             .any(|it| it.kind == Kind::StatusIncomplete && it.level >= Level::Warning);
-        let is_known = |topic| is_complete && !is_muted(topic);
+        let is_known = |topic: &Topic| is_complete && !is_muted(topic.kind);
 
         let mut book = self.with_sent(stored);
         self.shared.observe(context, &problems, is_known, &mut book);
@@ -102,10 +101,11 @@ impl Machine {
         shared.mark_sent(&self.sent);
         self.store
             .observe(context, failure.as_slice(), |_| true, &mut self.store_book);
-        if self
-            .store
-            .has_lasted(context, Topic(Kind::StoreUnavailable), Level::Warning)
-        {
+        let outage = Topic {
+            kind: Kind::StoreUnavailable,
+            scope: None,
+        };
+        if self.store.has_lasted(context, &outage, Level::Warning) {
             self.outage_at = Some(context.now);
         }
 

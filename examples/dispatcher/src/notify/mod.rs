@@ -7,6 +7,7 @@ mod machine;
 mod notice;
 #[cfg(test)]
 mod tests;
+mod turn;
 mod watch;
 
 use std::time::Duration;
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::machine::{Attempt, Machine, Round};
 use self::notice::{Sender, Subject};
+use self::turn::Turn;
 use self::watch::{Book, Context, Rules};
 use crate::admin::Operator;
 use crate::admin::types::{Level, ProblemKind};
@@ -40,6 +42,7 @@ pub(crate) async fn run(operator: &Operator, instance: &str, stop: &Stop) {
         sender: Sender::new(instance, &operator.services),
         started: Instant::now(),
         machine: Machine::default(),
+        turn: Turn::default(),
         in_flight: JoinSet::new(),
         has_attempted: false,
         store_log: RateLimitedLog::new(),
@@ -78,6 +81,7 @@ struct Notifier<'a> {
     sender: Sender,
     started: Instant,
     machine: Machine,
+    turn: Turn,
     in_flight: JoinSet<(Attempt, Result<(), SinkError>)>,
     has_attempted: bool,
     store_log: RateLimitedLog,
@@ -113,7 +117,7 @@ impl Notifier<'_> {
             },
             after: settings.after,
         };
-        let round = match timeout(ROUND_TIMEOUT, self.consult_store(&rules)).await {
+        let round = match timeout(ROUND_TIMEOUT, self.consult_store(settings, &rules)).await {
             Ok(Ok(round)) => round,
             Ok(Err(error)) => {
                 if let Some(count) = self.store_log.due() {
@@ -123,6 +127,10 @@ impl Notifier<'_> {
             }
             Err(_) => Round::StoreFailed(unresponsive_store()),
         };
+        if matches!(round, Round::StoreFailed(_)) {
+            // Nobody can write during an outage, so that says nothing about the leader.
+            self.turn = Turn::default();
+        }
         let attempts = self.decide(&rules, |machine, context| machine.conclude(context, round));
         for attempt in attempts {
             let mut sinks = settings.sinks.iter();
@@ -149,29 +157,48 @@ impl Notifier<'_> {
         decide(&mut self.machine, &context)
     }
 
-    async fn consult_store(&mut self, rules: &Rules) -> Result<Round, StoreError> {
+    async fn consult_store(
+        &mut self,
+        settings: &NotifySettings,
+        rules: &Rules,
+    ) -> Result<Round, StoreError> {
         let store = self.operator.store.backend();
         let is_leader = store.cluster().is_none_or(|cluster| cluster.is_leader());
         if !is_leader && store.fault().is_none() {
-            return Ok(Round::Followed);
+            let revision = store.notification_state().await?.revision;
+            self.turn.observe(self.started.elapsed(), revision);
+            if !self.turn.is_available(self.started.elapsed()) {
+                return Ok(Round::Followed);
+            }
         }
-        let problems = self.operator.problems().await?;
+        let problems = self.operator.scoped_problems(&settings.file_sinks).await?;
         let problems = Vec::from_iter(problems.into_iter().map(Subject::from));
         let mut kinds = problems.iter();
         if let Some(failure) = kinds.find(|it| it.kind == ProblemKind::StoreUnavailable) {
             return Ok(Round::StoreFailed(failure.clone()));
         }
-        if !is_leader {
+        let stored = self.load().await?;
+        let now = self.started.elapsed();
+        self.turn.observe(now, stored.revision);
+        if !is_leader && !self.turn.is_available(now) {
             return Ok(Round::Followed);
         }
-        let stored = self.load().await?;
         let book = self.decide(rules, |machine, context| {
             machine.plan(context, problems, &stored.book)
         });
-        Ok(match self.save(&stored, &book).await? {
-            true => Round::Led(book),
-            false => Round::Followed,
-        })
+        if book != stored.book || (store.cluster().is_some() && self.turn.needs_write(now)) {
+            if !self.save(&stored, &book).await? {
+                return Ok(Round::Followed);
+            }
+            if !is_leader && !self.turn.is_own() {
+                tracing::warn!(
+                    "the leader sends no notifications, so this node does; check that every node \
+                     has [notify]"
+                );
+            }
+            self.turn.record_write(now, stored.revision + 1);
+        }
+        Ok(Round::Led(book))
     }
 
     async fn load(&self) -> Result<StoredBook, StoreError> {
@@ -191,9 +218,6 @@ impl Notifier<'_> {
 
     /// Returns false if another node has changed the book.
     async fn save(&self, stored: &StoredBook, book: &Book) -> Result<bool, StoreError> {
-        if *book == stored.book {
-            return Ok(true);
-        }
         let json = serde_json::to_string(book).expect("the book has only string keys");
         let store = self.operator.store.backend();
         store
@@ -245,7 +269,7 @@ impl Notifier<'_> {
             loop {
                 let stored = self.load().await?;
                 let book = self.machine.with_sent(&stored.book);
-                if self.save(&stored, &book).await? {
+                if book == stored.book || self.save(&stored, &book).await? {
                     return Ok::<_, StoreError>(());
                 }
             }

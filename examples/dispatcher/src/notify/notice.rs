@@ -1,11 +1,14 @@
 //! A notification, and the hook that carries it.
 
+use std::collections::BTreeSet;
+
 use dispatch_api::Envelope;
 use dispatch_api::message::EnvelopeId;
 use dispatch_api::plugin::HostServices;
 use serde::{Deserialize, Serialize};
 
-use crate::admin::types::{Level, Problem, ProblemKind as Kind};
+use crate::admin::ScopedProblem;
+use crate::admin::types::{Level, ProblemKind as Kind};
 
 /// The source of these hooks in messages and templates.
 const SOURCE_ID: &str = "dispatcher";
@@ -23,11 +26,20 @@ pub(super) struct Subject {
     pub(super) sink: Option<String>,
     pub(super) source_id: Option<String>,
     pub(super) tenant_id: Option<String>,
+    /// A sink or source of the file. `None`: all the others together.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) scope: Option<String>,
+    /// The sinks that have this problem.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) sinks: BTreeSet<String>,
 }
 
 /// The problems that have one cause, and therefore share a notification.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Topic(pub(super) Kind);
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Topic {
+    pub(super) kind: Kind,
+    pub(super) scope: Option<String>,
+}
 
 impl Subject {
     pub(super) fn new(kind: Kind, level: Level, summary: &str, advice: &str) -> Self {
@@ -41,25 +53,34 @@ impl Subject {
             sink: None,
             source_id: None,
             tenant_id: None,
+            scope: None,
+            sinks: BTreeSet::new(),
         }
     }
 
     pub(super) fn topic(&self) -> Topic {
-        match self.kind {
+        let kind = match self.kind {
             // One outage passes through several of these.
             Kind::SinkFailing | Kind::TenantsFailing | Kind::NodeFailing | Kind::BlockedKeys => {
-                Topic(Kind::SinkDown)
+                Kind::SinkDown
             }
-            kind => Topic(kind),
+            kind => kind,
+        };
+        Topic {
+            kind,
+            scope: self.scope.clone(),
         }
     }
 
     /// Whether `current` shows that this problem is not over.
     pub(super) fn is_continued_by(&self, current: &Self) -> bool {
-        if self.topic() != Topic(Kind::SinkDown) {
-            return self.topic() == current.topic();
+        if self.scope != current.scope {
+            return false;
         }
-        let is_same_sink = self.sink == current.sink;
+        if self.topic().kind != Kind::SinkDown {
+            return self.kind == current.kind;
+        }
+        let is_same_sink = !self.sinks.is_disjoint(&current.sinks);
         match current.kind {
             Kind::SinkDown => true,
             Kind::SinkPaused | Kind::SinkThrottled => is_same_sink,
@@ -72,8 +93,9 @@ impl Subject {
     }
 }
 
-impl From<Problem> for Subject {
-    fn from(problem: Problem) -> Self {
+impl From<ScopedProblem> for Subject {
+    fn from(scoped: ScopedProblem) -> Self {
+        let problem = scoped.problem;
         Self {
             kind: problem.kind,
             level: problem.level,
@@ -84,6 +106,8 @@ impl From<Problem> for Subject {
             sink: problem.sink,
             source_id: problem.source_id,
             tenant_id: problem.tenant_id,
+            scope: scoped.scope,
+            sinks: scoped.sinks,
         }
     }
 }
@@ -106,6 +130,8 @@ pub(super) struct Notice {
     /// When it was decided, in unix milliseconds.
     pub(super) at: i64,
     pub(super) subject: Subject,
+    /// The lowest `count` of the problem since.
+    pub(super) lowest_count: i64,
     pub(super) is_sent: bool,
 }
 
@@ -120,7 +146,7 @@ struct Body<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     problem_id: Option<EnvelopeId>,
     #[serde(flatten)]
-    subject: Option<&'a Subject>,
+    subject: Option<Subject>,
 }
 
 /// Who sends the notifications.
@@ -168,7 +194,12 @@ impl Sender {
             instance: &self.instance,
             host,
             problem_id: Some(notice.problem_id),
-            subject: Some(&notice.subject),
+            // The body has only the fields of the status.
+            subject: Some(Subject {
+                scope: None,
+                sinks: BTreeSet::new(),
+                ..notice.subject.clone()
+            }),
         }
         .into_hook()
     }

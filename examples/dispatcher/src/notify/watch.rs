@@ -8,12 +8,18 @@ use dispatch_api::message::EnvelopeId;
 use serde::{Deserialize, Serialize};
 
 use super::notice::{Event, Notice, Subject, Topic};
-use crate::admin::types::Level;
+use crate::admin::types::{Level, ProblemKind as Kind};
 
 /// Observations that are further apart do not show that anything has lasted.
 const MAX_GAP: Duration = Duration::from_secs(30);
 /// A node that has just started needs some attempts to see that a sink still fails.
 const WARM_UP: Duration = Duration::from_secs(10);
+/// Dead letters stay until someone acts, so further ones are reported, at most this often.
+const REMINDER_INTERVAL_MS: i64 = 3_600_000;
+/// More topics that open in one round probably have one cause, and share a message.
+const MAX_SEPARATE: usize = 3;
+/// Bounds the size of the stored book.
+const MAX_STORED_SINKS: usize = 100;
 
 /// The settings of `[notify]`.
 #[derive(Clone, Debug)]
@@ -35,26 +41,26 @@ pub(super) struct Context<'a> {
 /// The last notice of each topic, by sink. A notice is replaced only after it was sent, so a failing
 /// sink accumulates nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Book(pub(super) BTreeMap<String, BTreeMap<Topic, Notice>>);
+pub(super) struct Book(pub(super) BTreeMap<String, Vec<Notice>>);
 
 impl Book {
     pub(super) fn notices(&self) -> impl Iterator<Item = &Notice> {
-        self.0.values().flat_map(BTreeMap::values)
+        self.0.values().flatten()
     }
 
     /// The oldest notice that this sink has yet to receive.
     pub(super) fn next_for(&self, sink: &str) -> Option<&Notice> {
-        let notices = self.0.get(sink)?.values();
+        let notices = self.0.get(sink)?.iter();
         notices.filter(|it| !it.is_sent).min_by_key(|it| it.at)
     }
 
     /// Records that these notices were sent, which ends the problems that they resolve.
     pub(super) fn mark_sent(&mut self, ids: &HashSet<EnvelopeId>) {
         for notices in self.0.values_mut() {
-            for notice in notices.values_mut() {
+            for notice in notices.iter_mut() {
                 notice.is_sent |= ids.contains(&notice.id);
             }
-            notices.retain(|_, notice| !(notice.is_sent && notice.event == Event::Resolved));
+            notices.retain(|notice| !(notice.is_sent && notice.event == Event::Resolved));
         }
         self.0.retain(|_, notices| !notices.is_empty());
     }
@@ -88,7 +94,7 @@ impl Watch {
         &mut self,
         context: &Context<'_>,
         problems: &[Subject],
-        is_known: impl Fn(Topic) -> bool,
+        is_known: impl Fn(&Topic) -> bool,
         book: &mut Book,
     ) {
         if context.now - self.observed_at > MAX_GAP {
@@ -97,7 +103,7 @@ impl Watch {
         self.observed_at = context.now;
         // Nothing keeps the timers of a sink current while a reload has removed it.
         let watched = context.rules.sinks.iter().filter_map(|it| book.0.get(it));
-        let watched = watched.flat_map(BTreeMap::values).map(|notice| notice.id);
+        let watched = watched.flatten().map(|notice| notice.id);
         let watched = HashSet::<EnvelopeId>::from_iter(watched);
         self.announced.retain(|id, _| watched.contains(id));
 
@@ -108,23 +114,34 @@ impl Watch {
             worst.entry(problem.topic()).or_insert(problem);
         }
         self.present
-            .retain(|topic, _| worst.contains_key(topic) || !is_known(*topic));
+            .retain(|topic, _| worst.contains_key(topic) || !is_known(topic));
         for problem in worst.values() {
             self.record_presence(context.now, problem);
         }
 
         for sink in &context.rules.sinks {
-            let mut notices = book.0.remove(sink).unwrap_or_default();
+            let stored = book.0.remove(sink).unwrap_or_default().into_iter();
+            let mut notices = BTreeMap::from_iter(stored.map(|it| (it.subject.topic(), it)));
             for (topic, notice) in &mut notices {
-                self.resolve(context, &problems, is_known(*topic), notice);
+                self.resolve(context, &problems, is_known(topic), notice);
             }
+            drop_partial_resolutions(&mut notices);
+            let mut batches = BTreeMap::<_, Vec<Notice>>::new();
             for (topic, problem) in &worst {
-                if let Some(notice) = self.open(context, problem, notices.get(topic)) {
-                    notices.insert(*topic, notice);
+                let last = notices.get(topic);
+                if let Some(notice) = self.open(context, problem, last) {
+                    let key = (problem.kind, problem.level, last.map(|it| it.problem_id));
+                    batches.entry(key).or_default().push(notice);
                 }
             }
+            for mut batch in batches.into_values() {
+                if batch.len() > MAX_SEPARATE {
+                    merge(&mut batch);
+                }
+                notices.extend(batch.into_iter().map(|it| (it.subject.topic(), it)));
+            }
             if !notices.is_empty() {
-                book.0.insert(sink.clone(), notices);
+                book.0.insert(sink.clone(), notices.into_values().collect());
             }
         }
     }
@@ -141,8 +158,8 @@ impl Watch {
     }
 
     /// Whether the topic has been present at this level or above for long enough.
-    pub(super) fn has_lasted(&self, context: &Context<'_>, topic: Topic, level: Level) -> bool {
-        let since = self.present.get(&topic).and_then(|presence| match level {
+    pub(super) fn has_lasted(&self, context: &Context<'_>, topic: &Topic, level: Level) -> bool {
+        let since = self.present.get(topic).and_then(|presence| match level {
             Level::Critical => presence.critical_since,
             _ => Some(presence.since),
         });
@@ -158,9 +175,10 @@ impl Watch {
         let required = match last {
             None => context.rules.level,
             Some(last) if last.is_sent && last.subject.level < problem.level => problem.level,
+            Some(last) if has_new_dead_letters(context, problem, last) => context.rules.level,
             Some(_) => return None,
         };
-        if !self.has_lasted(context, problem.topic(), required) {
+        if !self.has_lasted(context, &problem.topic(), required) {
             return None;
         }
         let id = (context.new_id)();
@@ -170,7 +188,16 @@ impl Watch {
             problem_id: last.map_or(id, |last| last.problem_id),
             event: Event::Opened,
             at: context.unix_ms,
-            subject: problem.clone(),
+            subject: Subject {
+                sinks: problem
+                    .sinks
+                    .iter()
+                    .take(MAX_STORED_SINKS)
+                    .cloned()
+                    .collect(),
+                ..problem.clone()
+            },
+            lowest_count: problem.count,
             is_sent: false,
         })
     }
@@ -186,7 +213,13 @@ impl Watch {
             return;
         }
         let absence = self.announced.entry(notice.id).or_default();
-        if problems.iter().any(|it| notice.subject.is_continued_by(it)) {
+        if let Some(current) = problems
+            .iter()
+            .find(|it| notice.subject.is_continued_by(it))
+        {
+            if current.kind == Kind::DeadLetters {
+                notice.lowest_count = notice.lowest_count.min(current.count);
+            }
             absence.was_seen = true;
             absence.since = None;
             return;
@@ -205,4 +238,42 @@ impl Watch {
             notice.is_sent = false;
         }
     }
+}
+
+fn has_new_dead_letters(context: &Context<'_>, problem: &Subject, last: &Notice) -> bool {
+    problem.kind == Kind::DeadLetters
+        && last.is_sent
+        && problem.count > last.lowest_count
+        && context.unix_ms - last.at >= REMINDER_INTERVAL_MS
+}
+
+/// Makes these notices one problem, of which only the first notice is sent. Each keeps its topic, so
+/// that it can end and open again on its own.
+fn merge(batch: &mut [Notice]) {
+    let first = batch[0].clone();
+    let others = batch.len() - 1;
+    let noun = match first.subject.kind {
+        Kind::Rejections => "sources",
+        _ => "sinks",
+    };
+    let summary = format!(
+        "{} At least {others} more {noun} have the same problem.",
+        first.subject.summary
+    );
+    let count = batch.iter().map(|notice| notice.subject.count).sum();
+    for notice in batch {
+        notice.problem_id = first.problem_id;
+        notice.is_sent = notice.id != first.id;
+        let subject = &mut notice.subject;
+        subject.summary.clone_from(&summary);
+        subject.count = count;
+        (subject.sink, subject.source_id, subject.tenant_id) = (None, None, None);
+    }
+}
+
+/// A merged problem is resolved once, when the last of its topics ends.
+fn drop_partial_resolutions(notices: &mut BTreeMap<Topic, Notice>) {
+    let opened = notices.values().filter(|it| it.event == Event::Opened);
+    let mut covered = HashSet::<EnvelopeId>::from_iter(opened.map(|it| it.problem_id));
+    notices.retain(|_, it| it.event == Event::Opened || covered.insert(it.problem_id));
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::routing::post;
@@ -11,12 +12,32 @@ use serde_json::{Value, json};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 use url::Url;
 
 use crate::support::service::{Service, store_url, until};
 use crate::support::{Workplace, client, has, postgres, signal};
 
 const TENANTS: usize = 100;
+
+/// Waits for a condition that takes a request to check.
+async fn poll(what: &str, is_so: impl AsyncFn() -> bool) {
+    let wait = async {
+        while !is_so().await {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(Duration::from_secs(300), wait).await.expect(what);
+}
+
+/// Posts one hook for each tenant.
+async fn post_hooks(nodes: &[Service], source: &str) {
+    let client = client();
+    for (tenant, node) in (0..TENANTS).zip(nodes.iter().cycle()) {
+        let url = node.url.replace("github", &format!("t{tenant}/{source}"));
+        assert_eq!(client.post(url).send().await.unwrap().status(), 201);
+    }
+}
 
 /// The application at `/app`, and the receiver of notifications at `/ops`.
 #[derive(Default)]
@@ -35,6 +56,7 @@ impl Endpoints {
         let notify = async move |Json(body)| ops.received.lock().unwrap().push(body);
         let router = Router::new()
             .route("/app", post(deliver))
+            .route("/down", post(async || StatusCode::INTERNAL_SERVER_ERROR))
             .route("/ops", post(notify));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -102,7 +124,10 @@ admin.port = 0
 store.url = "{store}"
 dispatch.retry = {{ base_ms = 100, max_ms = 500, max_attempts = 10000 }}
 sources.github = {{ trust_url_tenant = true, sinks = ["app"] }}
+sources.shop = {{ trust_url_tenant = true, sinks = ["orders"] }}
+sources.rare.sinks = ["app"]
 sinks.app = {{ kind = "http", url = "{url}/app", allow_private = true }}
+sinks.orders = {{ kind = "http", url = "{url}/down", allow_private = true }}
 "#
     );
     let workplace = Workplace::new(&config);
@@ -124,10 +149,7 @@ notify = {{ sinks = ["ops"], level = "critical", after = "2s" }}
     }
 
     let client = client();
-    for (tenant, node) in (0..TENANTS).zip(nodes.iter().cycle()) {
-        let url = node.url.replace("github", &format!("t{tenant}/github"));
-        assert_eq!(client.post(url).send().await.unwrap().status(), 201);
-    }
+    post_hooks(&nodes, "github").await;
     let opened = endpoints.expect(1, "problem.opened", "sink_down").await;
     has(opened[0]["text"].as_str().unwrap(), "is down: app.");
 
@@ -146,16 +168,45 @@ notify = {{ sinks = ["ops"], level = "critical", after = "2s" }}
         // Otherwise the next leader would rightly send it again.
         let database = postgres::connect(&store).await;
         let unsent = "SELECT FROM dispatch.maintenance_failures WHERE error LIKE '%is_sent%'";
-        while !database.query(unsent, &[]).await.unwrap().is_empty() {
-            tokio::task::yield_now().await;
-        }
+        poll("an empty book", async || {
+            database.query(unsent, &[]).await.unwrap().is_empty()
+        })
+        .await;
         let mut problems = Vec::new();
         for (stopped, event_type) in [(true, "problem.opened"), (false, "problem.resolved")] {
             is_stopped.store(stopped, Ordering::SeqCst);
             let received = endpoints.expect(3, event_type, "store_unavailable").await;
             let ids = received.iter().map(|it| it["problem_id"].to_string());
             problems.push(BTreeSet::from_iter(ids));
+            if stopped {
+                let mut posts = JoinSet::new();
+                for _ in 0..5 {
+                    posts.spawn(client.post(nodes[0].url.replace("github", "rare")).send());
+                }
+                for response in posts.join_all().await {
+                    assert_eq!(response.unwrap().status(), 503);
+                }
+            }
         }
         assert_eq!((problems[0].len(), &problems[0]), (3, &problems[1]));
+        // A notification of these would arrive before those below.
+        let status = format!("{}/v1/status", nodes[0].admin);
+        poll("the rejections", async || {
+            let response = client.get(&status).send().await.unwrap();
+            response
+                .text()
+                .await
+                .unwrap()
+                .contains("Source rare rejected 5")
+        })
+        .await;
+    }
+
+    // One outage does not hide the next.
+    endpoints.is_up.store(false, Ordering::SeqCst);
+    for (source, sink) in [("shop", "orders"), ("github", "app")] {
+        post_hooks(&nodes, source).await;
+        let opened = endpoints.expect(1, "problem.opened", "sink_down").await;
+        assert_eq!(opened[0]["sink"], sink);
     }
 }

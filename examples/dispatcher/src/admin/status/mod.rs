@@ -5,6 +5,7 @@ mod lanes;
 mod problems;
 mod rejections;
 mod routing;
+mod scoped;
 mod sink_problems;
 mod sinks;
 mod text;
@@ -16,10 +17,11 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 pub(super) use self::advice::advise;
+pub(crate) use self::scoped::ScopedProblem;
 use self::sinks::Assessed;
 pub(crate) use self::unresolved::UnresolvedRejections;
 use super::Operator;
-use super::types::{Level, Problem, Status, StatusQuery};
+use super::types::{Level, Problem, Rejections, Status, StatusQuery};
 use crate::model::{Filter, ReplayKind};
 use crate::store::StoreError;
 
@@ -31,15 +33,36 @@ const SERIES_MINUTES: usize = 60;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_COUNTED_DEAD_LETTERS: usize = 10_000;
 
+/// A status, and what its problems were derived from.
+struct Assessment {
+    status: Status,
+    sinks: Vec<Assessed>,
+    /// Empty for one tenant's status.
+    rejected: Vec<Rejections>,
+}
+
+/// What only the database knows of.
+struct Queried {
+    problems: Vec<Problem>,
+    rejected: Vec<Rejections>,
+}
+
 impl Operator {
     /// With `query.tenant`, the status contains no data of any other tenant.
     pub(super) async fn status(&self, query: &StatusQuery) -> Result<Status, StoreError> {
+        Ok(self.assess(query).await?.status)
+    }
+
+    async fn assess(&self, query: &StatusQuery) -> Result<Assessment, StoreError> {
         let tenant = query.tenant.as_deref();
+        let mut rejected = Vec::new();
         let (mut status, mut assessed) = self.cached_status().await?;
         let mut found = match tenant {
             Some(tenant) => self.narrow(&mut status, &mut assessed, tenant).await?,
             None => match timeout(QUERY_TIMEOUT, self.query_store(&mut status)).await {
-                Ok(Ok(mut found)) => {
+                Ok(Ok(queried)) => {
+                    let mut found = queried.problems;
+                    rejected = queried.rejected;
                     let lacks_peers = assessed.iter().any(|sink| sink.findings.lacks_peers);
                     found.extend(lacks_peers.then(problems::incomplete));
                     found
@@ -48,7 +71,7 @@ impl Operator {
             },
         };
         status.summary = sinks::summarize(status.sinks.iter());
-        found.extend(sink_problems::of_sinks(&assessed));
+        found.extend(sink_problems::of_sinks(&assessed, assessed.len()));
         let mut over_quota = self.live.sources().load().over_quota(&self.store);
         over_quota.retain(|over| tenant.is_none_or(|tenant| over.tenant_id == tenant));
         found.extend(problems::over_quota(&over_quota));
@@ -70,7 +93,11 @@ impl Operator {
         status.broken.truncate(limit);
         status.paused_tenants_total = status.paused_tenants.len();
         status.paused_tenants.truncate(limit);
-        Ok(status)
+        Ok(Assessment {
+            status,
+            sinks: assessed,
+            rejected,
+        })
     }
 
     /// The part of the status that is available without the database.
@@ -107,8 +134,8 @@ impl Operator {
         Ok((status, assessed))
     }
 
-    /// Adds the size of the quarantine. Returns the problems that only the database knows of.
-    async fn query_store(&self, status: &mut Status) -> Result<Vec<Problem>, StoreError> {
+    /// Adds the size of the quarantine.
+    async fn query_store(&self, status: &mut Status) -> Result<Queried, StoreError> {
         let store = self.store.backend();
         let usage = store.quarantine_usage().await?;
         let quarantined = usage.iter().map(|source| source.entries).sum();
@@ -134,7 +161,10 @@ impl Operator {
             &store.router().rollout().await?,
             status.at,
         ));
-        Ok(found)
+        Ok(Queried {
+            problems: found,
+            rejected,
+        })
     }
 
     /// Reduces the status to one tenant. Returns the problems that its fields do not show.

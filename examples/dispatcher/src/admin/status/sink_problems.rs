@@ -14,18 +14,15 @@ use crate::store::report::LimitedBy;
 const THROTTLE_ADVICE: &str =
     "The destination asked for a delay. If this persists, raise its limit.";
 
-pub(super) fn of_sinks(sinks: &[Assessed]) -> Vec<Problem> {
+/// `total` is the number of all sinks.
+pub(super) fn of_sinks(sinks: &[Assessed], total: usize) -> Vec<Problem> {
     let (partial, whole): (Vec<_>, Vec<_>) =
         sinks.iter().partition(|sink| sink.is_partly_affected());
     let groups = summarize(whole.iter().map(|sink| &sink.status).filter(|sink| {
         // Its limit is the better explanation.
         !(sink.lagging && sink.limited_by.is_some())
     }));
-    let mut found = Vec::from_iter(
-        groups
-            .iter()
-            .filter_map(|group| of_group(group, sinks.len())),
-    );
+    let mut found = Vec::from_iter(groups.iter().filter_map(|group| of_group(group, total)));
     let lanes = |states| {
         partial
             .iter()

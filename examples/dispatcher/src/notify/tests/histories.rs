@@ -132,11 +132,6 @@ fn check_justified(history: &[Second], notice: &Notice, last: Option<&Notice>) {
         return assert!(!is_contradicted, "{notice:?}");
     }
     let is_complete = |it: &Second| level_of(&it.problems, Kind::StatusIncomplete) < Warning;
-    // For some minutes after an outage of the store, rejections are not looked at.
-    let had_outage = history[..at].iter().any(|it| it.store != StoreState::Up);
-    if cause == Kind::Rejections && had_outage {
-        return;
-    }
     for second in window.iter().filter(|it| it.is_observed) {
         let level = level_of(&second.problems, cause);
         let is_consistent = match (notice.event, last) {

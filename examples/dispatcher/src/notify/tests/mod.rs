@@ -1,18 +1,33 @@
 mod histories;
 mod world;
 
+use std::time::Duration;
+
 use dispatch_api::plugin::HostServices;
 use serde_json::{Value, json};
 
 use self::world::{SinkState, StoreState, World};
 use super::notice::Event::{self, Opened, Resolved};
 use super::notice::{Sender, Subject};
+use super::turn::Turn;
 use crate::admin::types::Level::{self, Critical, Warning};
 use crate::admin::types::ProblemKind::{self as Kind, *};
 
 fn problem(kind: Kind, level: Level) -> Subject {
+    of_file("app", kind, level)
+}
+
+fn of_file(name: &str, kind: Kind, level: Level) -> Subject {
     Subject {
-        sink: Some("app".to_owned()),
+        scope: Some(name.to_owned()),
+        ..of_api(&[name], kind, level)
+    }
+}
+
+fn of_api(sinks: &[&str], kind: Kind, level: Level) -> Subject {
+    Subject {
+        sink: (sinks.len() == 1).then(|| sinks[0].to_owned()),
+        sinks: sinks.iter().map(|&sink| sink.to_owned()).collect(),
         ..Subject::new(kind, level, "It is broken.", "Repair it.")
     }
 }
@@ -22,6 +37,13 @@ impl World {
         let problems = problems.iter().map(|&(kind, level)| problem(kind, level));
         self.problems = problems.collect();
         self.run(seconds);
+    }
+
+    /// The notices that these problems cause.
+    fn after(&mut self, problems: &[Subject]) -> Vec<(Event, Kind)> {
+        self.problems = problems.to_vec();
+        self.run(100);
+        self.take()
     }
 
     /// The notices that arrived since the last call.
@@ -72,6 +94,100 @@ fn pausing_a_sink_that_is_down_does_not_resolve_it() {
 }
 
 #[test]
+fn a_paused_sink_continues_only_its_own_outage() {
+    for (paused, expected) in [
+        (&["a:out", "b:out"][..], &[][..]),
+        (&["b:out", "c:out"], &[(Resolved, SinkDown)]),
+    ] {
+        let mut world = World::new(1);
+        let down = of_api(&["a:out"], SinkDown, Critical);
+        world.after(&[down, of_api(&["b:out"], SinkPaused, Warning)]);
+        assert_eq!(
+            world.after(&[of_api(paused, SinkPaused, Warning)]),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_lasting_problem_does_not_hide_that_of_another_sink_or_source() {
+    for kind in [SinkDown, Rejections] {
+        for lasting in [
+            of_api(&["acme:out"], kind, Critical),
+            problem(kind, Critical),
+        ] {
+            let mut world = World::new(1);
+            let problems = [lasting, of_file("main", kind, Critical)];
+            assert_eq!(world.after(&problems[..1]), [(Opened, kind)]);
+            assert_eq!(world.after(&problems), [(Opened, kind)]);
+            assert_eq!(world.after(&problems[..1]), [(Resolved, kind)]);
+        }
+    }
+}
+
+#[test]
+fn sinks_that_fail_together_are_one_problem_that_hides_no_later_outage() {
+    let all = |kind, level| Vec::from_iter((0..9).map(|it| of_file(&it.to_string(), kind, level)));
+    let (failing, down) = (all(SinkFailing, Warning), all(SinkDown, Critical));
+    let mut world = World::new(1);
+    assert_eq!(world.after(&failing), [(Opened, SinkFailing)]);
+    assert_eq!(world.after(&down), [(Opened, SinkDown)]);
+    assert_eq!(world.after(&down[1..]), []);
+    assert_eq!(world.after(&down), [(Opened, SinkDown)]);
+    assert_eq!(world.after(&down[1..]), [(Resolved, SinkDown)]);
+    assert_eq!(world.after(&[]), [(Resolved, SinkDown)]);
+    assert!(world.book.0.is_empty());
+}
+
+#[test]
+fn further_dead_letters_are_reported_at_most_hourly() {
+    let mut world = World::new(1);
+    for (count, seconds, expected) in [
+        (5, 100, 1),
+        (9, 3_000, 0),
+        (9, 900, 1),
+        (2, 4_000, 0),
+        (3, 9, 1),
+    ] {
+        world.problems = vec![Subject {
+            count,
+            ..problem(DeadLetters, Warning)
+        }];
+        world.run(seconds);
+        assert_eq!(
+            world.take(),
+            vec![(Opened, DeadLetters); expected],
+            "{count}"
+        );
+    }
+}
+
+#[test]
+fn one_follower_sends_while_the_leader_does_not() {
+    let (mut turns, mut revision) = (<[Turn; 3]>::default(), 0);
+    for second in 0..300 {
+        let (now, has_notify) = (Duration::from_secs(second), (100..200).contains(&second));
+        let mut senders = Vec::new();
+        for (node, turn) in turns.iter_mut().enumerate().skip(usize::from(!has_notify)) {
+            turn.observe(now, revision);
+            if node == 0 || turn.is_available(now) {
+                senders.push(node);
+                if turn.needs_write(now) {
+                    revision += 1;
+                    turn.record_write(now, revision);
+                }
+            }
+        }
+        let expected: &[usize] = match second {
+            0..30 | 200..220 => &[],
+            100..200 => &[0],
+            _ => &[1],
+        };
+        assert_eq!(senders, expected, "at {second} s");
+    }
+}
+
+#[test]
 fn a_stopped_database_is_one_pair_per_node() {
     let mut world = World::new(3);
     world.show(&[(StatusIncomplete, Warning)], 3);
@@ -79,7 +195,7 @@ fn a_stopped_database_is_one_pair_per_node() {
     world.run(3_600);
     assert_eq!(world.take(), [(Opened, StoreUnavailable); 3]);
     world.store = StoreState::Up;
-    world.show(&[(Maintenance, Warning), (Rejections, Critical)], 300);
+    world.show(&[(Maintenance, Warning)], 300);
     world.show(&[], 300);
     assert_eq!(world.take(), [(Resolved, StoreUnavailable); 3]);
 }
