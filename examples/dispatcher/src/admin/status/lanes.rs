@@ -65,7 +65,12 @@ impl Evidence {
         let first_failure = self.troubles().map(|trouble| trouble.error.since).min();
         let has_silent_peer = now - sink.delivered_at < WORKING_MS
             && Some(sink.delivered_at - NOTICE_MS) > known_success.max(first_failure);
-        let is_working = has_silent_peer || self.summaries().any(works);
+        let is_delivering = has_silent_peer || self.summaries().any(works);
+        let is_open = self.summaries().any(|node| node.open_until.is_some());
+        // Tenants that were already failing at the last delivery say nothing new about the sink,
+        // however long the others stay quiet.
+        let last_onset = self.troubles().map(|trouble| trouble.error.since).max();
+        let has_outlasted = last_onset.is_some_and(|at| at < sink.delivered_at - NOTICE_MS);
 
         let is_alone = |tenant: &Arc<str>| {
             let reports = self.reports.iter();
@@ -78,12 +83,12 @@ impl Evidence {
             let mut lanes = report.lanes.iter();
             let is_down = lanes
                 .any(|(tenant, trouble)| trouble.state == TroubleState::Down && is_alone(tenant));
-            node.filter(|_| is_working && is_down && !works(&report.summary))
+            node.filter(|_| is_delivering && is_down && !works(&report.summary))
         });
         Findings {
             lanes: self.lanes(sink, paused_tenants, now),
-            is_working,
-            is_open: self.summaries().any(|node| node.open_until.is_some()),
+            is_working: is_delivering || (has_outlasted && !is_open),
+            is_open,
             failing_nodes: failing_nodes.map(|node| node.to_string()).collect(),
             limited_by: self.summaries().find_map(|node| node.limited_by),
             is_adaptive: self.summaries().any(|node| node.is_adaptive),
@@ -187,7 +192,7 @@ mod tests {
 
     const NOW: i64 = 1_000_000;
 
-    /// The report of a node on which these tenants have been down for 30 seconds.
+    /// The report of a node on which these tenants have been down for 100 seconds.
     fn node(id: i64, worked_ago: Option<i64>, down: &[&str]) -> (Option<i64>, SinkReport) {
         let trouble = Trouble {
             state: TroubleState::Down,
@@ -198,7 +203,7 @@ mod tests {
                 code: "Busy".to_owned(),
                 reason: String::new(),
                 at: NOW,
-                since: NOW - 30_000,
+                since: NOW - 100_000,
                 hook: String::new(),
             },
         };
@@ -223,16 +228,24 @@ mod tests {
             ("one tenant", vec![node(1, Some(0), &["a"])], 0, true, "", 1),
             (
                 "all that were tried",
+                vec![node(1, Some(110), &["a"])],
+                110,
+                false,
+                "",
+                1,
+            ),
+            (
+                "beside quiet tenants",
                 vec![node(1, Some(90), &["a"])],
                 90,
-                false,
+                true,
                 "",
                 1,
             ),
             (
                 "every node",
                 vec![node(1, None, &["a"]), node(2, None, &["a"])],
-                30,
+                100,
                 false,
                 "",
                 1,

@@ -226,6 +226,7 @@ fn of_group(group: &SinkGroup, total: usize) -> Option<Problem> {
     let command = match kind {
         Kind::BlockedKeys => "dispatcher blocked".to_owned(),
         Kind::SinkDown | Kind::SinkPaused => format!("dispatcher resume {name}"),
+        _ if is_in_backoff(first) => format!("dispatcher resume {name}"),
         _ => format!("dispatcher hooks --state waiting --sink {name}"),
     };
     Some(Problem {
@@ -254,11 +255,24 @@ fn backlog(group: &SinkGroup) -> String {
     format!(" {hooks}{whose} {verb} pending{age}.")
 }
 
+/// Whether it counts as failing only because of earlier attempts, as after a recovery or a restart.
+fn is_in_backoff(sink: &SinkStatus) -> bool {
+    sink.state == SinkHealth::Failing && sink.tenants_failing == 0 && sink.failing_nodes.is_empty()
+}
+
 fn sink_advice(group: &SinkGroup, first: &SinkStatus) -> String {
     let rate = i64::from(group.delivered_last_minute);
     match (group.state, &first.last_error) {
         (SinkHealth::Paused, _) => "Hooks stay pending until the sink is resumed.".to_owned(),
         (SinkHealth::Throttled, _) => THROTTLE_ADVICE.to_owned(),
+        (_, error) if is_in_backoff(first) => {
+            let advice =
+                "Hooks that failed earlier wait for their next attempt; `resume` starts it now.";
+            match error {
+                Some(error) => format!("{advice} The last error of {}", cause(&first.name, error)),
+                None => advice.to_owned(),
+            }
+        }
         (_, Some(error)) => cause(&first.name, error),
         (_, None) if rate == 0 => {
             "Nothing was delivered in the last minute: check the destination.".to_owned()
@@ -298,7 +312,11 @@ pub(super) fn shared_sink(sink: &Assessed, tenant: &str) -> Option<Problem> {
         None => "This tenant uses it, and has pending hooks that may be delayed.".to_owned(),
     };
     Some(Problem {
-        command: Some("dispatcher hooks --state waiting".to_owned()),
+        command: Some(format!(
+            "dispatcher hooks --state waiting --tenant {} --sink {}",
+            argument(tenant),
+            argument(name)
+        )),
         sink: Some(name.clone()),
         ..Problem::new(Kind::SharedSink, Level::Warning, summary, advice)
     })

@@ -58,7 +58,8 @@ impl PartialSchema for SourceDefinition {
 }
 
 fn sinks() -> ArrayBuilder {
-    let sink = "The keys of `[sinks.NAME]`. `dispatcher plugins --json` lists each plugin's options.";
+    let sink =
+        "The keys of `[sinks.NAME]`. `dispatcher plugins --json` lists each plugin's options.";
     let name = "Identifies the sink within its tenant or source.";
     let kind = "The plugin, or `configured` for a sink of the configuration file. Also `type`.";
     let filter = "Selects the hooks that the sink receives.";

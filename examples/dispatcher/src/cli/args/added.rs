@@ -152,6 +152,9 @@ pub(crate) struct NewSourceArgs {
     /// Deliver to this HTTP endpoint; DISPATCHER_SINK_SECRET signs the requests
     #[arg(long, value_name = "URL")]
     pub(crate) to: Option<String>,
+    /// Let --to be a private or loopback address
+    #[arg(long, requires = "to")]
+    pub(crate) allow_private: bool,
     /// A JSON object with further keys of the source; `-` reads standard input
     #[arg(long, value_name = "FILE")]
     pub(crate) file: Option<PathBuf>,

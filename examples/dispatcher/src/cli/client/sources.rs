@@ -87,6 +87,9 @@ fn definition(args: &NewSourceArgs) -> Result<Map<String, Value>> {
         if let Some(secret) = environment::get(SINK_SECRET) {
             sink["secret"] = secret.into();
         }
+        if args.allow_private {
+            sink["allow_private"] = true.into();
+        }
         sinks.push(sink);
     }
     Ok(keys)
