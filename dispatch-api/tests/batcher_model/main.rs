@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
 #[path = "../../src/adaptive.rs"]
+#[expect(dead_code, reason = "only the scheduler sets a floor")]
 mod adaptive;
 #[path = "../../src/batch/mod.rs"]
 #[allow(
