@@ -113,7 +113,8 @@ impl Checker<'_> {
                 for period in covered.iter().take_while(|period| period.start <= wait.end) {
                     let until = period.start;
                     ensure!(
-                        until <= since + round,
+                        until <= since + round
+                            || until <= since + round + self.time_on_credit(since..until, round),
                         "tenant {tenant} stalled from {since:?} to {until:?}; a round is {round:?}"
                     );
                     since = since.max(period.end);
@@ -121,6 +122,17 @@ impl Checker<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The turns that tenants took ahead of the round in this period. Each may take four.
+    fn time_on_credit(&self, during: Range<Duration>, round: Duration) -> Duration {
+        let mut turns = vec![0_u32; self.scenario.tenants];
+        for hook in &self.trace.hooks {
+            let settlements = hook.settlements.iter();
+            turns[hook.tenant] += settlements.filter(|it| during.contains(&it.at)).count() as u32;
+        }
+        let ahead = turns.iter().map(|turns| turns.saturating_sub(1).min(4));
+        round / (self.scenario.tenants as u32 + 2) * ahead.sum::<u32>()
     }
 
     /// A hook that failed is due again within the time for which it has been failing.

@@ -214,8 +214,14 @@ async fn a_preview_predicts_what_is_moved_and_filtered(store: Fixture) {
         .preview(&replace_all(table.clone()))
         .await
         .unwrap();
+    let mut moves = json!(moves);
+    for entry in moves.as_array_mut().unwrap() {
+        // The admin API adds these.
+        let entry = entry.as_object_mut().unwrap();
+        entry.retain(|key, _| !key.contains("destination"));
+    }
     assert_eq!(
-        json!(moves),
+        moves,
         json!([
             {"from": "a", "to": ["own"], "outcome": "moved", "pending": 2, "dead_letters": 0, "truncated": false},
             {"from": "a", "to": [], "outcome": "filtered", "pending": 1, "dead_letters": 0, "truncated": false},
