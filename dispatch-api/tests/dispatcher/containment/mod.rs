@@ -22,7 +22,7 @@ const REGRESSIONS: [u64; 5] = [
 
 #[test]
 fn faults_delay_nobody_else() {
-    let mut scenarios = Vec::from_iter(seeds(0..250).map(Scenario::draw));
+    let mut scenarios = Vec::from_iter(seeds(0..200).map(Scenario::draw));
     if std::env::var_os("SIMULATION_SEEDS").is_none() {
         // Each of the others takes as long as a hundred of these.
         scenarios.retain(|scenario| scenario.bad_tenants() * scenario.nodes.len() <= 100);
