@@ -37,6 +37,8 @@ pub(super) struct Destination<T> {
     pub(super) limiter: Limiter,
     pub(super) slots: Slots,
     yardstick: Yardstick,
+    /// The last lane to hang after it had worked or was untried.
+    newly_hanging: Option<Arc<str>>,
     /// When a job last finished.
     active_at: Instant,
 }
@@ -93,6 +95,7 @@ impl<T> Destination<T> {
             limiter: Limiter::new(now),
             slots: Slots::new(now),
             yardstick: Yardstick::default(),
+            newly_hanging: None,
             active_at: now,
         }
     }
@@ -420,6 +423,17 @@ impl<T> Destination<T> {
         if lane.is_hanging && lane.queued() > 1 {
             lane.rewind(released);
         }
+        if lane.is_hanging && !lane.keeps_failing {
+            let former = self.newly_hanging.replace(Arc::clone(&permit.tenant));
+            let former = former.filter(|former| *former != permit.tenant);
+            // Otherwise these lanes would fill the slow share of the claims, one after another.
+            if let Some(former) = former.and_then(|former| self.lanes.get_mut(&former))
+                && former.is_hanging
+                && former.has_ready()
+            {
+                former.rewind(released);
+            }
+        }
         if let (Some(adaptive), Some(sample)) = (&mut self.limiter.adaptive, permit.sample)
             && (is_throttle || is_timeout)
             && (self.yardstick).is_representative(permit.class != Class::Fast, evidence.departed)
@@ -500,9 +514,14 @@ impl<T> Destination<T> {
                 true => Class::Slow,
                 false => Class::Fast,
             };
+            // It goes first for a slot, and must not wait for the claims of the hanging lanes either.
+            let class = match self.newly_hanging.as_ref() == Some(tenant) && !lane.keeps_failing {
+                true => self.yardstick.class(lane, now).min(Class::Slow),
+                false => self.yardstick.class(lane, now),
+            };
             let mut window = Window {
                 size: lane.window(prefetch, now),
-                class: self.yardstick.class(lane, now).max(least),
+                class: class.max(least),
                 end: lane.end(),
                 probe: None,
             };

@@ -12,9 +12,10 @@ use self::scenario::Scenario;
 use crate::support::{block_on_paused, seeds};
 
 /// Seeds beyond the default range that have found a fault.
-const REGRESSIONS: [u64; 5] = [
+const REGRESSIONS: [u64; 6] = [
     2_288, // The retries of a run of poison hooks follow a good hook.
     2_295, // A slow tenant is the first to use an adaptive limit.
+    3_385, // One timeout of a healthy tenant, while hanging ones hold large bodies.
     4_375, // Timeouts beside slow tenants only.
     4_393, // Failing tenants with large bodies return after what looked like an outage.
     5_276, // Tenants of a template recover, and hang again with large bodies.

@@ -206,6 +206,9 @@ impl Scenario {
             let are_all_known = start > ONSET && self.restart_at.is_none() && self.nodes.len() == 1;
             if are_all_known && common == Some(Behavior::Hanging) && one_in(rng, 2) {
                 self.occasional_error = Behavior::Hanging;
+                // Timeouts take so long that several would come in a row.
+                let failing = self.hooks.iter_mut().filter(|hook| hook.fails_once);
+                failing.skip(1).for_each(|hook| hook.fails_once = false);
             }
         }
     }
