@@ -153,7 +153,7 @@ impl<E> BatchEntry<E> {
 /// - A model checker (shuttle) tests concurrent behavior in `tests/batcher_model`. It runs this
 ///   code with its own lock, task and clock, under random schedules. Submissions, deadlines,
 ///   cancelled callers, flushes, drains, withdrawals and runtime shutdown all race against the task
-///   that forms batches. Correctness rests on two invariants. An entry is queued, in a batch or
+///   that forms batches. Correctness needs two invariants. An entry is queued, in a batch or
 ///   removed, and moves between these states only under the lock. The code that moves an entry is
 ///   responsible for its result.
 /// - 10,000 random cases in `tests/batcher_properties` test sequential behavior, including timing.

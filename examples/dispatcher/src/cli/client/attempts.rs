@@ -32,7 +32,7 @@ pub(super) struct Attempts<'a> {
 }
 
 impl Attempts<'_> {
-    /// Returns the hook once each delivery has ended, failed anew or is paused, or at the timeout.
+    /// Returns the hook once each delivery has ended, failed again or is paused, or at the timeout.
     pub(super) async fn wait(&mut self, api: &Api, mut hook: HookRecord) -> Result<HookRecord> {
         let (id, deadline) = (optional(hook.summary.id), Instant::now() + TIMEOUT);
         for delivery in &hook.deliveries {
@@ -186,7 +186,7 @@ pub(super) fn expired_signature(hook: &HookRecord, failure: &FailureRecord) -> O
     })?;
     Some(format!(
         "the provider's `{}` is {} old, so an endpoint that verifies it rejects the hook: give the \
-         sink a secret and verify `webhook-signature` instead, or sign the body anew with \
+         sink a secret and verify `webhook-signature` instead, or sign the body again with \
          `dispatcher trigger --body`",
         expiry.header,
         humantime::format_duration(age)
