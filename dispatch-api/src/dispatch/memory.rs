@@ -14,7 +14,9 @@ use crate::envelope::{Envelope, EnvelopeId};
 /// When a delivery is due, and a number that rises with each that is accepted.
 type Place = (Instant, u64);
 
-/// An outbox in memory, for tests and for hooks that somebody else keeps.
+/// An in-memory [`Outbox`], for tests and for hooks that are persisted elsewhere.
+///
+/// Its contents are lost when it is dropped.
 #[derive(Debug, Default)]
 pub struct MemoryOutbox {
     state: Mutex<State>,
@@ -118,13 +120,13 @@ impl StrictKeys {
 }
 
 impl MemoryOutbox {
-    /// An empty one.
+    /// Creates an empty outbox.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Accepts a hook for these sinks.
+    /// Adds one delivery of `envelope` for each of `sinks`, due immediately.
     pub fn push(&self, envelope: &Envelope, sinks: impl IntoIterator<Item = impl Into<Arc<str>>>) {
         let mut state = self.state();
         for sink in sinks {
@@ -136,19 +138,19 @@ impl MemoryOutbox {
         self.pushed.notify_one();
     }
 
-    /// How many deliveries have not ended.
+    /// Returns the number of pending deliveries, including those in flight.
     #[must_use]
     pub fn len(&self) -> usize {
         self.state().hooks.values().map(|(_, left)| left).sum()
     }
 
-    /// Whether every delivery has ended.
+    /// Returns whether no delivery is pending or in flight.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Takes out what was given up.
+    /// Removes and returns the dead letters. They accumulate until this method is called.
     pub fn take_dead(&self) -> Vec<Ended<(Instant, u64)>> {
         std::mem::take(&mut self.state().dead)
     }

@@ -68,7 +68,7 @@ impl SinkReport {
 pub struct LaneReport {
     /// Empty if the hooks have no tenant.
     pub tenant: Arc<str>,
-    /// What that means for its deliveries.
+    /// The effect of the failures on its deliveries.
     pub state: LaneState,
     /// The first failure since the last success.
     pub since: Instant,
@@ -88,7 +88,7 @@ pub struct LaneReport {
 pub enum LaneState {
     /// Its hooks are retried by the retry policy.
     Failing,
-    /// The destination has asked for a delay.
+    /// The destination has requested a delay.
     Throttled,
     /// Its circuit breaker is open, or that of the whole sink.
     Down,

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::store::Store;
 
-/// What health checks are told, on every listener.
+/// The state that a listener reports at `/health` and `/ready`.
 #[derive(Clone, Debug)]
 pub struct Health {
     instance: Arc<str>,
@@ -17,7 +17,8 @@ pub struct Health {
 }
 
 impl Health {
-    /// The health of an instance that keeps its hooks there, until `stop`.
+    /// Creates the health checks of the instance named `instance`. `/ready` fails while `store` is
+    /// unavailable, and once `stop` has been requested.
     #[must_use]
     pub fn new(instance: &str, store: Store, stop: Stop) -> Self {
         Self {

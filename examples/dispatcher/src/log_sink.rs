@@ -1,4 +1,4 @@
-//! The shortest plugin: a sink that writes a log line for each hook and stores nothing.
+//! A minimal plugin: a sink that logs one line per hook and stores nothing.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::Instant;
 
-/// Sinks of kind `log`.
+/// The plugin of kind `log`.
 pub static PLUGIN: SinkPlugin = SinkPlugin::new(
     "log",
     "logs one line per hook and stores nothing",

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-/// Why an operation failed. The caller may retry.
+/// The error of a store operation. The caller may retry.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {

@@ -22,7 +22,8 @@ pub struct Cli {
     pub until_empty: bool,
 }
 
-/// Consumes until it is stopped. Returns whether it succeeded.
+/// Consumes the configured queues until a shutdown signal or, with `until_empty`, until they are
+/// empty. Returns whether the run succeeded.
 pub async fn run(cli: Cli) -> bool {
     let args = Args {
         config: Some(cli.config),

@@ -38,7 +38,7 @@ struct RawConfig {
     claim_check: Option<RawClaimCheck>,
 }
 
-/// What stands in a source beside the queue's own options.
+/// The options that all queue sources share, in addition to those of their plugin.
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(extend("required" = ["kind"]))]

@@ -15,17 +15,17 @@ use host_common::claim_check::{BodyIndex, ObjectClaimCheck};
 use crate::http::auth::Access;
 use crate::store::Store;
 
-/// Where large bodies are kept, for how long, and who gets them where.
+/// The settings of the claim check, which stores large bodies outside their messages.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ClaimSettings {
-    /// The bodies.
+    /// The object store that holds the bodies.
     pub bodies: Arc<ObjectClaimCheck>,
-    /// Where consumers get them.
+    /// The address of the gateway from which consumers fetch bodies.
     pub address: SocketAddr,
-    /// Who gets them.
+    /// The access rules of the gateway.
     pub access: Access,
-    /// How long a body stays after its hook left the store.
+    /// How long a body is retained after its hook has been deleted from the store.
     pub redeem_grace: Duration,
 }
 

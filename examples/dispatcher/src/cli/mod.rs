@@ -60,7 +60,7 @@ pub fn main_at_commit(commit: &str) -> ExitCode {
     exit.into()
 }
 
-/// Runs a command to its end. What went wrong is on standard error.
+/// Runs a command to completion and returns its exit status. Errors are written to standard error.
 pub async fn run(cli: Cli) -> Exit {
     log(cli.log);
     let registry = match Registry::linked() {

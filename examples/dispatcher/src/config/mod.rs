@@ -56,17 +56,17 @@ const VERIFICATION_KEYS: [&str; 5] = [
 pub struct Config {
     /// The settings of the delivery engine.
     pub settings: DispatchSettings,
-    /// Where hooks are stored. `None` if the file has no `[store]`.
+    /// The settings of the store. `None` if the file has no `[store]`.
     pub store: Option<Settings>,
     /// The address of the admin API, the dashboard and the metrics.
     pub admin: SocketAddr,
-    /// Where large bodies are stored. With `None`, they stay inside their messages.
+    /// The settings of the claim check. With `None`, large bodies are sent inline.
     pub claim_check: Option<ClaimSettings>,
-    /// Who may use the admin listener.
+    /// The access rules of the admin listener.
     pub access: Access,
     /// The services that the sinks share.
     pub services: HostServices,
-    /// The listener for webhooks.
+    /// The settings of the webhook listener.
     pub http: HttpSettings,
     /// The webhook sources.
     pub sources: Sources,
@@ -85,11 +85,11 @@ pub struct Config {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct SinkInfo {
-    /// Its name in the configuration.
+    /// The name of the sink in the configuration.
     pub name: String,
-    /// Its plugin.
+    /// The kind of its plugin, such as `sqs`.
     pub kind: String,
-    /// Its destination, such as a queue and its region.
+    /// The destination, such as a queue and its region.
     pub to: String,
     /// Whether a delivered hook is stored at the destination. `None` if the sink cannot be built.
     pub durable: Option<bool>,

@@ -26,7 +26,7 @@ pub(super) struct RawStore {
     /// The size of the store, in bytes, above which the oldest delivered hooks are deleted early.
     /// Default 10 GiB.
     keep_bytes: Option<u64>,
-    /// The most connections that a node has to PostgreSQL. Default 16. SQLite ignores it.
+    /// The maximum number of connections to PostgreSQL, per node. Default 16. SQLite ignores it.
     #[schemars(range(min = 4, max = 1_000))]
     max_connections: Option<usize>,
     /// Encrypts the tenants and sources that the admin API stores: 32 bytes in base64 or hex, or a

@@ -26,7 +26,8 @@ pub struct Access {
     /// SHA-256 digests of the tokens. If empty, none is required. A token has all rights unless
     /// the configuration gives it `scopes`.
     pub tokens: Vec<[u8; 32]>,
-    /// A proxy authenticates callers and checks the host name.
+    /// Whether a proxy authenticates callers and checks the host name. If false, a listener without
+    /// tokens accepts only an IP address or `localhost` in the `Host` header.
     pub is_behind_proxy: bool,
     /// The rights of the configured tokens, by digest.
     pub(crate) grants: HashMap<[u8; 32], Arc<Grant>>,

@@ -22,20 +22,21 @@ const ONE_LOCATION: &str = "expected one of `header` and `json`";
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct RawDedupe {
-    /// The header that holds the event id, or a list of which the first present counts.
+    /// The header that holds the event id, or a list of headers, of which the first present is used.
     header: Option<OneOrMany<String>>,
-    /// The path of the body field that holds it, or such a list, instead of `header`.
+    /// The path of the body field that holds the event id, or a list of paths, instead of `header`.
     json: Option<OneOrMany<String>>,
-    /// Seconds for which an id is remembered, from 1 up to 366 days. Default: 259,200 (72 hours).
+    /// The deduplication window in seconds, from 1 up to 366 days. Default: 259,200 (72 hours).
     ttl_seconds: Option<u64>,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub(super) struct RawEventType {
-    /// The header that holds the event type, or a list of which the first present counts.
+    /// The header that holds the event type, or a list of headers, of which the first present is
+    /// used.
     header: Option<OneOrMany<String>>,
-    /// The path of the body field that holds it, or such a list, instead of `header`.
+    /// The path of the body field that holds the event type, or a list of paths, instead of `header`.
     json: Option<OneOrMany<String>>,
 }
 

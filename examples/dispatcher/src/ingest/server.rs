@@ -36,14 +36,14 @@ impl std::fmt::Debug for Capture {
 }
 
 impl Capture {
-    /// Binds the listener. Connections wait until [`run`](Self::run).
+    /// Binds the listener. Connections are not accepted until [`run`](Self::run) is called.
     ///
     /// `sources` and `routes` may be swapped at any time; swap the routes first, so that no source
-    /// exists before its sinks. Install the metrics recorder first.
+    /// exists before its sinks. Install the metrics recorder before calling this function.
     ///
     /// # Errors
     ///
-    /// If the address cannot be bound.
+    /// Returns an error if the address cannot be bound.
     pub async fn bind(
         settings: HttpSettings,
         sources: Arc<ArcSwap<Sources>>,
@@ -61,24 +61,26 @@ impl Capture {
         })
     }
 
-    /// The service behind this listener.
+    /// Returns the service behind this listener.
     #[must_use]
     pub fn ingest(&self) -> Ingest {
         self.ingest.clone()
     }
 
-    /// The bound address.
+    /// Returns the bound address.
     ///
     /// # Errors
     ///
-    /// If the operating system cannot report it.
+    /// Returns an error if the operating system cannot report the address.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// Serves requests until `stop`. For the drain delay, `/ready` then fails and every response
-    /// closes its connection. Then the listener closes, and requests in flight have until the
-    /// deadline.
+    /// Serves requests until `stop` is requested, then shuts down gracefully.
+    ///
+    /// During [`HttpSettings::drain_delay`], `/ready` fails and every response closes its
+    /// connection. The listener then closes, and requests in flight have until the deadline of
+    /// `stop` to finish.
     pub async fn run(self, stop: Stop) {
         let Self {
             listener,

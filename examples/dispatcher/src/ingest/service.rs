@@ -80,14 +80,14 @@ impl Ingest {
         }))
     }
 
-    /// A router for all paths below [`HttpSettings::prefix`], to merge or nest into another.
+    /// Returns a router for all paths below [`HttpSettings::prefix`], to merge or nest into another.
     ///
     /// The limits on bodies apply; those on connections and headers are left to your server. If you
     /// nest the router, [`HttpSettings::public_url`] must end with the path that it is nested at.
     ///
     /// # Panics
     ///
-    /// If the prefix is not a valid axum path.
+    /// Panics if the prefix is not a valid axum path.
     pub fn router<S: Clone + Send + Sync + 'static>(&self) -> Router<S> {
         let intake = Arc::clone(&self.0);
         let path = format!("{}/{{*source}}", intake.settings.prefix);

@@ -25,8 +25,8 @@ pub(crate) struct RawHttp {
     public_url: Option<String>,
     /// The largest request body in bytes, 1 to 128 MiB. Default: 8,000,000.
     max_body_bytes: Option<usize>,
-    /// The most open connections, 1 to 1,000,000. At the limit, the one that has been idle longest
-    /// is closed for a new one. Default: 20,000.
+    /// The maximum number of open connections, 1 to 1,000,000. At the limit, the one that has been
+    /// idle longest is closed for a new one. Default: 20,000.
     #[schemars(range(min = 1, max = 1_000_000))]
     max_connections: Option<usize>,
     /// How long a connection stays open between requests, in milliseconds, up to 24 hours. It must
@@ -49,15 +49,15 @@ pub struct HttpSettings {
     pub prefix: String,
     /// The part of a source's public URL that precedes `prefix`, without a trailing slash.
     pub public_url: Option<String>,
-    /// The largest request body. Default: 8,000,000.
+    /// The maximum size of a request body, in bytes. Default: 8,000,000.
     pub max_body_bytes: usize,
-    /// The total size of the bodies of all requests in flight. Default: 256 MiB.
+    /// The maximum total size of the bodies of all requests in flight, in bytes. Default: 256 MiB.
     pub max_memory: usize,
-    /// Concurrent connections; fewer if the open-file limit is lower. Default: 20,000.
+    /// The maximum number of open connections. A low open-file limit reduces it. Default: 20,000.
     pub max_connections: usize,
-    /// The time from the end of the headers to the end of the body. Default: 30 s.
+    /// The timeout for receiving a body, counted from the end of the headers. Default: 30 s.
     pub body_timeout: Duration,
-    /// The time for the headers, and between two chunks of a body. Default: 10 s.
+    /// The timeout for receiving the headers, and between two chunks of a body. Default: 10 s.
     pub read_timeout: Duration,
     /// How long a connection stays open between requests. Default: 620 s.
     pub idle_timeout: Duration,

@@ -58,7 +58,8 @@ const WRONG_SECRETS: [WrongSecret; 4] = [
 pub(crate) struct RawSource {
     /// The sinks that receive this source's hooks. Required.
     pub(crate) sinks: Vec<Value>,
-    /// The headers that travel with a hook: `"default"`, or a list of names. Default: `"default"`.
+    /// The headers that are forwarded with a hook: `"default"`, or a list of names. Default:
+    /// `"default"`.
     pub(crate) forward_headers: Option<Value>,
     /// Overrides keys of `dispatch.retry` for this source.
     pub(crate) retry: Option<Value>,

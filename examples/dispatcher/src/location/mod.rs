@@ -29,16 +29,16 @@ pub(super) use self::tls_options::{TlsOptions, Verify};
 pub(super) const NO_POSTGRES: &str = "this build supports only `sqlite:PATH` stores; for PostgreSQL, \
     build with the cargo feature `postgres`";
 
-/// A database.
+/// The location of a store's database.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub enum Location {
-    /// SQLite in memory, and in a file without a name where that does not suffice.
+    /// A temporary SQLite database, held in memory. It may spill to an unnamed file as it grows.
     #[default]
     Memory,
-    /// SQLite in this file.
+    /// An SQLite database in this file.
     File(PathBuf),
-    /// PostgreSQL, which several processes may share.
+    /// A PostgreSQL database, which several processes may share.
     #[cfg(feature = "postgres")]
     Postgres(Box<tokio_postgres::Config>),
 }
@@ -92,7 +92,7 @@ impl FromStr for Location {
     }
 }
 
-/// Without a password.
+/// Formats the location without credentials.
 impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -55,11 +55,11 @@ pub(crate) struct Outage {
     /// Absent if the whole sink was affected.
     pub(crate) tenant_id: Option<String>,
     pub(crate) started_at: i64,
-    /// Absent while it lasts.
+    /// Absent while the outage is ongoing.
     pub(crate) ended_at: Option<i64>,
-    /// The destination asked for a delay.
+    /// The destination requested a delay.
     pub(crate) throttled: bool,
-    /// The error code with which it began.
+    /// The error code with which the outage began.
     pub(crate) code: Option<String>,
 }
 

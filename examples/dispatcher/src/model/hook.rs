@@ -16,10 +16,11 @@ use crate::routing::{Placed, Router, Selection, Target};
 pub struct NewHook {
     /// The hook. If a stored hook has the same id, this one is a duplicate of it.
     pub envelope: Envelope,
-    /// It gets a delivery for each of these sinks.
+    /// The names of the sinks. The hook gets one delivery for each.
     pub sinks: Vec<Arc<str>>,
-    /// For how long a hook with the same tenant, source and dedupe key is a duplicate of this one.
-    /// Without it, or with an empty key, the key is not used for deduplication.
+    /// The deduplication window: for this long, a hook with the same tenant, source and dedupe key
+    /// is a duplicate of this one. With `None`, or with an empty key, the key is not used for
+    /// deduplication.
     pub repeats_for: Option<Duration>,
     /// A duplicate still gets a delivery for each sink that the stored hook has none for, and is
     /// then new. For `send`, whose dead-letter file has one line per hook and sink; SQLite only.
@@ -38,7 +39,7 @@ pub struct NewHook {
 }
 
 impl NewHook {
-    /// A hook that is deduplicated by its id alone.
+    /// Creates a hook that is deduplicated by its id alone.
     #[must_use]
     pub fn new(envelope: Envelope, sinks: Vec<Arc<str>>) -> Self {
         Self {
@@ -85,8 +86,8 @@ impl NewHook {
 /// The result of storing a hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kept {
-    /// It is on disk, with its deliveries.
+    /// The hook was stored with its deliveries.
     New,
-    /// It is a duplicate of this hook, whose dead letters are requeued.
+    /// The hook is a duplicate of the stored hook with this id, whose dead letters are requeued.
     Repeat(EnvelopeId),
 }

@@ -35,7 +35,8 @@ pub(crate) struct HookRecord {
     pub(crate) summary: HookSummary,
     pub(crate) verification: Option<String>,
     pub(crate) deliveries: Vec<DeliveryRecord>,
-    /// The sinks whose filters rejected the hook when it was accepted, and that have not got it since.
+    /// The sinks whose filters rejected the hook when it was accepted, and that have not received
+    /// it since.
     #[serde(default)]
     pub(crate) skipped_sinks: Vec<String>,
     /// The failed attempts at sinks that have since been replaced, oldest first. Absent in lists.
@@ -105,10 +106,11 @@ pub(crate) struct HookPage {
     pub(crate) scan: ScanProgress,
 }
 
-/// How far one page of a search got.
+/// The progress of one page of a search.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub(crate) struct ScanProgress {
-    /// How many hooks it examined. Those of other tenants, and those that the index ruled out, do not count.
+    /// The number of hooks examined, excluding those of other tenants and those that the index
+    /// ruled out.
     pub(crate) examined: i64,
     /// The time of the last of them.
     pub(crate) reached_at: Option<i64>,
@@ -208,7 +210,7 @@ pub(crate) struct DeadLetterGroup {
     /// The reason of the most recently accepted dead letter.
     pub(crate) reason: String,
     pub(crate) count: i64,
-    /// How many had an attempt with an unknown outcome.
+    /// The number of dead letters that had an attempt with an unknown outcome.
     pub(crate) maybe_stored: i64,
     pub(crate) first_at: i64,
     pub(crate) last_at: i64,
@@ -230,7 +232,7 @@ pub(crate) struct BlockedKey {
     /// The time of its first attempt.
     pub(crate) since: Option<i64>,
     pub(crate) next_try_at: i64,
-    /// How many deliveries are queued behind it, up to 10,000.
+    /// The number of deliveries queued behind the hook, counted up to 10,000.
     pub(crate) waiting: i64,
 }
 
@@ -254,8 +256,9 @@ pub(crate) struct DeadLettered {
     pub(crate) in_flight_at: BTreeSet<Arc<str>>,
     /// The limit of one call was reached, so more may match.
     pub(crate) more: bool,
-    /// The time recorded for the dead letters. A call that continues this one passes it on. It then
-    /// spares hooks accepted since, and a replay finds all the dead letters in acceptance order.
+    /// The time recorded for the dead letters. Pass it to a request that continues this one. That
+    /// request then skips hooks accepted since, and a replay finds all the dead letters in
+    /// acceptance order.
     pub(crate) as_of: i64,
 }
 

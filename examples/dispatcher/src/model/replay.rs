@@ -20,28 +20,29 @@ pub(crate) struct Replay {
     pub(crate) filter: Filter,
     /// Entries per second.
     pub(crate) rate: i64,
-    /// Except for the quarantine, a replay waits while a tenant's deliveries to a sink lag by more.
+    /// The replay defers a tenant whose deliveries to a sink lag by more than this. It does not
+    /// apply to the quarantine.
     pub(crate) max_lag_ms: i64,
-    /// Later entries are not part of it.
+    /// The time of creation. Later entries are not part of the replay.
     pub(crate) created_at: i64,
     /// When its state, rate or lag limit last changed.
     pub(crate) updated_at: i64,
     pub(crate) finished_at: Option<i64>,
-    /// How many entries matched at its creation, up to a million.
+    /// The number of entries that matched at creation, counted up to a million.
     pub(crate) total: i64,
-    /// How many it requeued, or released as new hooks.
+    /// The number of entries that were requeued, or released as new hooks.
     pub(crate) moved: i64,
-    /// `moved` and `skipped` together.
+    /// The sum of `moved` and `skipped`.
     pub(crate) scanned: i64,
-    /// How many were requeued or discarded by something else; for the quarantine, how many were
-    /// duplicates or failed verification again; for filtered hooks, how many still match no filter.
-    /// It includes the hooks of deleted tenants, which only a replay with `to` sends.
-    /// Zero until the replay is done.
+    /// The number of entries that another operation requeued or discarded; for the quarantine,
+    /// those that were duplicates or failed verification again; for filtered hooks, those that
+    /// still match no filter. It includes the hooks of deleted tenants, which only a replay with
+    /// `to` sends. Zero until the replay is done.
     pub(crate) skipped: i64,
     pub(crate) delivered: i64,
-    /// How many were dead-lettered again.
+    /// The number of entries that were dead-lettered again.
     pub(crate) dead: i64,
-    /// Why it paused itself.
+    /// The reason why the replay was paused automatically.
     pub(crate) error: Option<String>,
     #[serde(skip)]
     pub(crate) delivered_since_resume: i64,
@@ -92,7 +93,7 @@ pub(crate) enum Replayable {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ReplayState {
     Running,
-    /// By an operator, or by itself.
+    /// Paused by an operator, or automatically.
     Paused,
     /// All its entries were processed.
     Done,

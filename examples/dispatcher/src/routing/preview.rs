@@ -45,15 +45,15 @@ pub(crate) struct BacklogMove {
     pub(crate) truncated: bool,
 }
 
-/// What becomes of a pending delivery.
+/// The effect of a change on a pending delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum MoveOutcome {
-    /// It goes to the new sinks.
+    /// It moves to the new sinks.
     Moved,
     /// No filter of the new sinks selects its hook.
     Filtered,
-    /// No sink takes it.
+    /// No sink can receive it, so it is dead-lettered.
     DeadLettered,
 }
 

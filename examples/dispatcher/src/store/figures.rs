@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::Failure;
 
-/// How many deliveries have not ended, and how many were given up.
+/// The numbers of pending and dead-lettered deliveries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// They wait, or are on their way.
+    /// The number of pending deliveries, including those in flight.
     pub pending: i64,
-    /// Those of them that failed before.
+    /// The number of pending deliveries that have failed at least once.
     pub scheduled: i64,
-    /// Dead letters.
+    /// The number of dead letters.
     pub dead: i64,
 }
 
@@ -35,15 +35,15 @@ pub(crate) struct LastError {
     pub(crate) class: String,
     /// `not_stored` or `unknown`.
     pub(crate) outcome: String,
-    /// What went wrong, as a word.
+    /// The error code.
     pub(crate) code: String,
-    /// What went wrong, and what to do.
+    /// A description of the failure and its remedy.
     pub(crate) reason: String,
-    /// When, in unix milliseconds.
+    /// The time of the failure, in unix milliseconds.
     pub(crate) at: i64,
-    /// When the first failed of those in a row.
+    /// The time of the first of the consecutive failures, in unix milliseconds.
     pub(crate) since: i64,
-    /// A hook that it happened to.
+    /// The id of an affected hook.
     pub(crate) hook: String,
 }
 

@@ -1,8 +1,11 @@
 //! Stores hooks and their deliveries: in SQLite for one process, in PostgreSQL for several.
 //!
-//! The host uses a store through the typed operations of `backend`, on the types of `model`. `sql`
-//! implements the operations that both databases share. `sqlite` and `postgres` each implement
-//! ingest, claims and retention. `contract` tests both against the same rules.
+//! Open a store with [`Store::open`], and add hooks with [`Store::keep`]. [`Store`] implements
+//! [`Outbox`], so a dispatcher can deliver from it.
+
+// The host uses a store through the typed operations of `backend`, on the types of `model`. `sql`
+// implements the operations that both databases share. `sqlite` and `postgres` each implement
+// ingest, claims and retention. `contract` tests both against the same rules.
 
 #![cfg_attr(
     not(feature = "postgres"),
@@ -53,24 +56,24 @@ pub(crate) use crate::model::reason;
 pub use crate::model::{Kept, Key, NewHook, StoreError};
 use crate::routing::Router;
 
-/// Where hooks are stored. A clone is the same store.
+/// A store of hooks and their deliveries. Clones refer to the same store.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Store {
-    /// In a file or in memory, for this process alone.
+    /// An SQLite store, in a file or in memory, for a single process.
     Sqlite(Sqlite),
-    /// For several processes.
+    /// A PostgreSQL store, which several processes can share.
     #[cfg(feature = "postgres")]
     Postgres(Postgres),
 }
 
 impl Store {
-    /// Opens the database.
+    /// Opens the store.
     ///
     /// # Errors
     ///
-    /// Why it cannot be used: no access, in use by another process, not a store, corrupt, or
-    /// encrypted with a key that the settings lack.
+    /// Returns a description of the cause if the database is inaccessible, in use by another
+    /// process, not a store, corrupt, or encrypted with a key that the settings lack.
     pub async fn open(settings: &Settings, services: &HostServices) -> Result<Self, String> {
         let (store, keys_checked) = match &settings.location {
             #[cfg(feature = "postgres")]
@@ -100,23 +103,23 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// [`StoreError`]: the sender should retry.
+    /// Returns a [`StoreError`] if the write fails. The sender should retry.
     pub async fn keep(&self, hook: NewHook) -> Result<Kept, StoreError> {
         self.backend().insert(hook).await
     }
 
-    /// The numbers of pending and dead-lettered deliveries.
+    /// Returns the numbers of pending and dead-lettered deliveries.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.backend().counts()
     }
 
-    /// Shuts the store down for all clones. Call it after the dispatcher has stopped. An SQLite store
-    /// is then complete in its main file, which can be copied or moved.
+    /// Shuts the store down for all clones. Call it after the dispatcher has stopped. An SQLite
+    /// store is then complete in its main file, which can be copied or moved.
     ///
     /// # Errors
     ///
-    /// The shutdown was not clean. No data is lost.
+    /// Returns an error if the shutdown was not clean. No data is lost.
     pub async fn close(&self) -> Result<(), StoreError> {
         self.backend().close().await
     }

@@ -5,15 +5,16 @@ use std::time::Duration;
 use super::secrets::SecretsKeys;
 use crate::location::Location;
 
-/// Where hooks are kept, and for how long.
+/// The location and retention settings of a store.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Settings {
     /// The database. Default: in memory.
     pub location: Location,
-    /// How long a delivered hook stays, from its acceptance on. Default 3 days.
+    /// How long a delivered hook is retained after its acceptance. Default: 3 days.
     pub keep: Duration,
-    /// With more in the database, delivered hooks go sooner. Default 10 GiB.
+    /// The size of the store, in bytes, above which the oldest delivered hooks are deleted early.
+    /// Default: 10 GiB.
     pub keep_bytes: u64,
     /// The most connections to PostgreSQL. At least [`Settings::MIN_CONNECTIONS`].
     pub(crate) max_connections: usize,

@@ -23,7 +23,7 @@ const DEFAULT_MAX_LAG_MS: i64 = 2_000;
 /// the current secrets and delivers those that pass; it takes no `sink`, `code` or `error_class`,
 /// and also requires `quarantine:write`. The kind `delivered` repeats successful deliveries, and
 /// `filtered` routes the hooks that no sink selected with the current filters. With `to` instead of
-/// a kind, the hooks are sent to that sink, whatever became of them before.
+/// a kind, the hooks are sent to that sink, regardless of their earlier deliveries.
 #[utoipa::path(
     post, path = "/v1/replays", tag = "replays",
     request_body = ReplayRequest,
@@ -53,7 +53,7 @@ pub(super) async fn create_replay(
     }
 }
 
-/// Count what a replay would process, without starting it
+/// Count the entries that a replay would process, without starting it
 #[utoipa::path(post, path = "/v1/replays/preview", tag = "replays", request_body = ReplayRequest, responses(
     (status = 200, description = "The number of matches.", body = ReplayPreview),
     (status = 404, description = "`sink_not_found`: there is no sink `to`.", body = ErrorBody),

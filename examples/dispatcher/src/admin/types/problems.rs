@@ -14,7 +14,8 @@ pub(crate) struct Assessment {
     pub(crate) problems: Vec<Problem>,
 }
 
-/// `ok`: there is no problem. `info`: nobody has to act. `warning` and `critical`: someone has to.
+/// `ok`: there is no problem. `info`: no action is required. `warning` and `critical`: action is
+/// required.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Level {
@@ -28,7 +29,7 @@ pub(crate) enum Level {
 pub(crate) struct Problem {
     pub(crate) kind: ProblemKind,
     pub(crate) level: Level,
-    /// What is wrong. The wording may change.
+    /// A description of the problem. The wording may change.
     pub(crate) summary: String,
     /// The cause or the remedy.
     pub(crate) advice: String,

@@ -120,7 +120,7 @@ pub(crate) enum ReplayMode {
     To(ReplayToOptions),
 }
 
-/// The options of a replay that sends hooks to one sink, whatever became of them before.
+/// The options of a replay that sends hooks to one sink, regardless of their earlier deliveries.
 #[derive(Debug, Serialize, Deserialize, IntoParams, ToSchema)]
 pub(crate) struct ReplayToOptions {
     /// The sink. Its filter applies, and a tenant's own sink takes only that tenant's hooks.

@@ -108,9 +108,9 @@ impl SinkStatus {
 }
 
 /// `down`: a circuit breaker is open, and nothing is delivered. `blocked`: a failing hook blocks an
-/// ordering key. `failing`: deliveries are still being retried after 3 seconds, or only some tenants
-/// or nodes are down. `broken`: its tenant or source cannot be
-/// loaded completely. `throttled`: the destination asked for a delay. `degraded`: it has dead letters.
+/// ordering key. `failing`: deliveries are still being retried after 3 seconds, or only some
+/// tenants or nodes are down. `broken`: its tenant or source cannot be loaded completely.
+/// `throttled`: the destination requested a delay. `degraded`: it has dead letters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum SinkHealth {

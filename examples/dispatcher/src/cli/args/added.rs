@@ -13,7 +13,8 @@ pub(crate) enum Added {
     Listen(ListenArgs),
     /// Send a test hook, signed as the source's provider would, and print its deliveries
     Trigger(TriggerArgs),
-    /// Deliver one hook again and wait for the result; a filtered hook meets the current filters
+    /// Deliver one hook again and wait for the result; a filtered hook is routed with the current
+    /// filters
     Resend(ResendArgs),
     /// Create, show or delete a tenant's API-managed source
     Source {
@@ -67,7 +68,7 @@ pub(crate) struct TriggerArgs {
     /// The source that receives the hook
     pub(crate) source: String,
     /// The file that defines the source; by default dispatcher.toml, unless DISPATCHER_SECRET is
-    /// set. Without a file, the running service is asked
+    /// set. Without a file, the running service is queried
     #[arg(long, short, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
     /// The tenant in the hook's URL
@@ -152,7 +153,7 @@ pub(crate) struct NewSourceArgs {
     /// Deliver to this HTTP endpoint; DISPATCHER_SINK_SECRET signs the requests
     #[arg(long, value_name = "URL")]
     pub(crate) to: Option<String>,
-    /// Let --to be a private or loopback address
+    /// Allow --to to be a private or loopback address
     #[arg(long, requires = "to")]
     pub(crate) allow_private: bool,
     /// A JSON object with further keys of the source; `-` reads standard input

@@ -135,7 +135,7 @@ pub enum Operate {
         #[command(subcommand)]
         command: QuarantineCommand,
     },
-    /// Show problems and the state of the sinks; exits with status 3 if someone has to act
+    /// Show problems and the state of the sinks; exits with status 3 if action is required
     #[non_exhaustive]
     Status {
         /// The admin API.
@@ -345,7 +345,7 @@ pub struct WhichArgs<More: clap::Args = ()> {
     pub(crate) more: More,
 }
 
-/// The further flags of `hooks`.
+/// The additional flags of `hooks`.
 #[derive(Debug, Default, clap::Args)]
 pub struct SearchArgs {
     /// Only this event type
@@ -362,7 +362,7 @@ pub struct SearchArgs {
     pub(crate) body: bool,
 }
 
-/// The further flags of `replay`.
+/// The additional flags of `replay`.
 #[derive(Debug, Default, clap::Args)]
 pub struct ReplayArgs {
     /// Repeat successful deliveries instead of dead letters
@@ -371,7 +371,7 @@ pub struct ReplayArgs {
     /// Route the hooks that no sink selected with the current filters
     #[arg(long, group = "kind", requires = "since", conflicts_with = "code")]
     pub(crate) filtered: bool,
-    /// Send the hooks to this sink, whatever became of them before; its filter applies
+    /// Send the hooks to this sink, regardless of their earlier deliveries; its filter applies
     #[arg(long, value_name = "SINK", group = "kind", conflicts_with_all = ["code", "sink"])]
     pub(crate) to: Option<String>,
     /// Only the hook with this id

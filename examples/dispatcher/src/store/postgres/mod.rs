@@ -64,7 +64,7 @@ const RESERVED_CONNECTIONS: usize = 2;
 /// How long startup waits for statistics. Delivery does not depend on them.
 const STARTUP_STATS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A store that several processes share. A clone is the same store.
+/// A PostgreSQL store, which several processes can share. Clones refer to the same store.
 #[derive(Clone, Debug)]
 pub struct Postgres(Arc<Shared>);
 

@@ -58,16 +58,16 @@ const HOOK_BYTES: usize = 1_024;
 /// So many hooks may wait to be written.
 const MOST_QUEUED: usize = 16_384;
 
-/// How far an input was read: what is before it is kept.
+/// A position in an input file. The hooks before it have been stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Position {
-    /// The input's name.
+    /// The name of the input.
     pub input: String,
-    /// Lines read.
+    /// The number of lines read.
     pub line: u64,
-    /// Bytes read.
+    /// The number of bytes read, after decoding to UTF-8.
     pub bytes: u64,
-    /// Their SHA-256, to know the input again.
+    /// The SHA-256 digest of those bytes, which detects a changed file.
     pub sha256: Vec<u8>,
 }
 
@@ -77,9 +77,9 @@ impl From<&rusqlite::Error> for StoreError {
     }
 }
 
-/// A store of one process. A clone is the same store.
+/// An SQLite store for a single process. Clones refer to the same store.
 ///
-/// New hooks and the ends of deliveries share the time that the disk takes.
+/// New hooks and the results of deliveries are committed together, so they share disk syncs.
 #[derive(Clone, Debug)]
 pub struct Sqlite {
     commands: mpsc::Sender<Command>,
@@ -147,11 +147,12 @@ impl Shared {
 }
 
 impl Sqlite {
-    /// Opens or makes the database.
+    /// Opens the database, and creates it if it does not exist.
     ///
     /// # Errors
     ///
-    /// Why it cannot be used: no access, another process has it, it is no store or damaged.
+    /// Returns a description of the cause if the database is inaccessible, in use by another
+    /// process, not a store, or corrupt.
     pub fn open(settings: &Settings, services: &HostServices) -> Result<Self, String> {
         warn_about_path(&settings.location);
         Self::open_file(settings, services).map_err(|error| {
@@ -268,7 +269,8 @@ impl Sqlite {
         self.update(all).await.map(drop)
     }
 
-    /// Some of the deliveries that have not ended, in the order of their hooks, behind this one.
+    /// Returns up to 100 pending deliveries without claiming them, ordered by hook and then by
+    /// sink. To get the next page, pass the last delivery as `behind`.
     pub async fn waiting(
         &self,
         behind: Option<&DueDelivery<Key>>,

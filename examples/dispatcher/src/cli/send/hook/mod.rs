@@ -32,11 +32,11 @@ const DEAD_LETTER_KEYS: [&str; 6] = ["sink", "class", "code", "reason", "outcome
 /// The end of the year 9999, beyond which a time has no RFC 3339 form.
 const MAX_TIME_MS: i64 = 253_402_300_799_999;
 
-/// A hook of the input.
+/// A hook parsed from the input of `dispatcher send`.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Hook {
-    /// What is delivered.
+    /// The envelope to deliver.
     pub envelope: Envelope,
     /// For a dead letter, the sink that failed. Other sinks do not receive the hook again.
     pub only_sink: Option<String>,
@@ -50,7 +50,7 @@ impl Hook {
     ///
     /// # Errors
     ///
-    /// Every problem, each with the name of its member.
+    /// Returns all problems, each with the name of its JSON member.
     pub fn parse(line: &[u8], services: &HostServices) -> Result<Self, Problems> {
         let mut object = Object::new(json::parse_object(line), &KEYS);
         let is_dead_letter = object.get("dead_letter").is_some();

@@ -43,7 +43,8 @@ struct Progress {
 }
 
 impl Input {
-    /// The name under which a store records the position in a file.
+    /// Returns the name under which a store records the position in a file: its canonical path, or
+    /// an empty string if `path` is not a regular file.
     #[must_use]
     pub fn name_of(path: &Path) -> String {
         match path.canonicalize() {
@@ -57,7 +58,7 @@ impl Input {
     ///
     /// # Errors
     ///
-    /// The file cannot be read.
+    /// Returns an error if the file cannot be read.
     pub async fn open(path: &Path, read: Option<Position>) -> io::Result<Self> {
         if path.as_os_str() == "-" {
             return Ok(Self::new(BufReader::with_capacity(
@@ -95,7 +96,7 @@ impl Input {
         })
     }
 
-    /// Reads hooks from any reader.
+    /// Creates an input that reads hooks from `reader`. It has no name and no position.
     pub fn new(reader: impl AsyncBufRead + Send + Unpin + 'static) -> Self {
         Self {
             name: String::new(),
@@ -114,13 +115,14 @@ impl Input {
         }
     }
 
-    /// Its name in a store.
+    /// Returns the name under which a store records this input's position. It is empty unless the
+    /// input is a regular file.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The number of the last line that was read.
+    /// Returns the number of the last line that was read.
     #[must_use]
     pub fn line(&self) -> u64 {
         self.returned.line
@@ -131,7 +133,8 @@ impl Input {
         (self.stream.layout == Some(Layout::Objects)).then_some(self.returned.hooks)
     }
 
-    /// The position after the last hook that was read. `None` for a pipe.
+    /// Returns the position after the last hook that was read, or `None` unless the input is a
+    /// regular file.
     #[must_use]
     pub fn position(&self) -> Option<Position> {
         (!self.name.is_empty()).then(|| Position {
@@ -142,7 +145,7 @@ impl Input {
         })
     }
 
-    /// Whether the next hook can be read without waiting.
+    /// Returns whether the next hook can be read without waiting.
     pub fn has_line(&mut self) -> bool {
         if self.peeked.is_none() {
             self.peeked = self.stream.next().now_or_never();
@@ -150,11 +153,13 @@ impl Input {
         matches!(self.peeked, Some(Ok(Some(_))))
     }
 
-    /// The next hook, or `None` at the end. Blank lines are skipped. This method is cancel safe.
+    /// Returns the next hook, or `None` at the end of the input. Blank lines are skipped. This
+    /// method is cancel safe.
     ///
     /// # Errors
     ///
-    /// Reading failed, or the input is so malformed that the next hook cannot be found.
+    /// Returns an error if reading fails, or if the input is so malformed that the next hook cannot
+    /// be found.
     pub async fn next(&mut self) -> io::Result<Option<Line>> {
         let hook = match self.peeked.take() {
             Some(peeked) => peeked?,
