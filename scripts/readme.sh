@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs the README's example in a project outside the checkout, which depends on the last commit by
-# git URL. Dependency versions and compiled dependencies are shared with the workspace.
+# Runs the example of dispatch-api/README.md in a project outside the checkout, which depends on the
+# last commit by git URL. Dependency versions and compiled dependencies are shared with the workspace.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/ci.sh
@@ -8,7 +8,7 @@ source scripts/ci.sh
 project=$(mktemp -d)
 trap 'rm -rf "$project"' EXIT
 mkdir "$project/src"
-sed -n '/^use dispatch_api::plugin/,/^}/p' README.md >"$project/src/main.rs"
+sed -n '/^use dispatch_api::plugin/,/^}/p' dispatch-api/README.md >"$project/src/main.rs"
 origin="{ git = \"file://$PWD\", rev = \"$(git rev-parse HEAD)\" }"
 cat >"$project/Cargo.toml" <<MANIFEST
 [package]

@@ -480,16 +480,3 @@ async fn deliver_one(routes: &TenantRoutes) -> Result<Receipt, SinkError> {
         .deliver(&envelope(1, "acme"), &ctx())
         .await
 }
-
-#[test]
-fn both_readmes_have_the_same_example_of_at_most_thirty_lines() {
-    fn example(readme: &str) -> &str {
-        let start = readme
-            .find("use dispatch_api::plugin::{HostServices")
-            .unwrap();
-        readme[start..].split_once("```").unwrap().0
-    }
-    let tested = example(include_str!("../README.md"));
-    assert_eq!(example(include_str!("../../README.md")), tested);
-    assert!(tested.lines().count() <= 30);
-}
