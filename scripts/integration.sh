@@ -63,21 +63,6 @@ step "the admin API against its OpenAPI document"
 step "provider vectors and test hooks against the official SDKs"
 scripts/integration/providers.sh "$dispatcher"
 
-# The test programs of a package by name, as `cargo test --workspace` builds them: asked for by
-# package they would be built a second time, with other features of what they share.
-built() { # FOLDER NAME...
-    cargo test --quiet --workspace --no-run --message-format json | python3 -c '
-import json, os, sys
-folder, names = os.path.abspath(sys.argv[1]), sys.argv[2:]
-for line in sys.stdin:
-    artifact = json.loads(line)
-    if artifact.get("executable") and artifact["profile"]["test"] \
-            and artifact["target"]["name"] in names \
-            and os.path.dirname(artifact["manifest_path"]) == folder:
-        print(artifact["executable"])
-' "$@"
-}
-
 # Not more at once than an emulator answers within a fraction of the suite's lease.
 # Built with the features of the whole workspace, as its tests are, so that nothing is
 # built twice; the suites of other brokers are not asked for here.
@@ -103,36 +88,28 @@ step "large bodies in an S3 bucket of moto"
 s3=(AWS_ENDPOINT_URL="http://127.0.0.1:$port" AWS_ALLOW_HTTP=true AWS_REGION=us-east-1
     AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test)
 env "${s3[@]}" .venv/bin/python -c 'import boto3; boto3.client("s3").create_bucket(Bucket="claims")'
-env "${s3[@]/#/TEST_ENV_}" CLAIMS=s3://claims/hooks cargo test --quiet --workspace --test serve a_large_body
+env "${s3[@]/#/TEST_ENV_}" CLAIMS=s3://claims/hooks scripts/run_tests.py dispatcher/it -- serve::a_large_body
 
 port=$(free_port)
 FAUXQS_PORT=$port node "$work/node_modules/fauxqs/dist/cli.js" >"$work/fauxqs.log" 2>&1 &
 pids+=($!)
 run_emulator fauxqs "$port" 24
 
-# Runs test programs of a package where it expects to be run.
-run_built() { # FOLDER NAME...
-    local programs program
-    mapfile -t programs < <(built "$@")
-    [ "${#programs[@]}" -eq $(($# - 1)) ] || { echo "expected the tests ${*:2} of $1: ${programs[*]}" >&2; exit 1; }
-    for program in "${programs[@]}"; do (cd "$1" && "$program" --quiet); done
-}
-
 step "sink-kafka, which a plain cargo test leaves out, on librdkafka's mock cluster"
-run_built examples/sink-kafka sink_kafka it log conformance
+scripts/run_tests.py sink-kafka/{conformance,it,log,sink_kafka}
 
 step "suites that need a NATS server"
 PATH=$PATH:/usr/sbin
 require_program nats-server
-REQUIRE_LIVE=1 run_built examples/sink-nats it conformance
+REQUIRE_LIVE=1 scripts/run_tests.py sink-nats/{conformance,it}
 
 step "the store in PostgreSQL"
 require_program pgbouncer
-live=(scripts/with_postgres.sh env REQUIRE_LIVE=1 cargo test --quiet --workspace)
+live=(scripts/with_postgres.sh env REQUIRE_LIVE=1 scripts/run_tests.py)
 # The contract suite, and the tests of this backend alone.
-"${live[@]}" --lib store::
-"${live[@]}" --test postgres --test operate --test tenants --test compat --test connections --test routing \
-    -- --skip a_replay_that_is_killed --skip sequences_on_sqlite
+"${live[@]}" dispatcher/dispatcher -- store::
+"${live[@]}" dispatcher/it -- postgres:: operate:: tenants:: compat:: connections:: routing:: \
+    --skip a_replay_that_is_killed --skip sequences_on_sqlite
 scripts/with_postgres.sh .venv/bin/python scripts/integration/enqueue.py "$dispatcher"
 
 step "a standby promotion under load"
@@ -147,7 +124,7 @@ require_program nginx
 require_program tinyproxy tinyproxy-bin
 require_program curl
 PYTHONPATH=scripts .venv/bin/python -B scripts/integration/networks.py "$dispatcher"
-REQUIRE_LIVE=1 run_built examples/sink-http sink_http
+REQUIRE_LIVE=1 scripts/run_tests.py sink-http/sink_http
 
 step "a rollout on three nodes"
 scripts/scenarios.sh rollout --dispatcher "$dispatcher" --hooks 20 --rate 40 --canary-seconds 2

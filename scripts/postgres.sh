@@ -13,5 +13,5 @@ dispatcher=${CARGO_TARGET_DIR:-target}/release/dispatcher
 scripts/with_postgres.sh .venv/bin/python scripts/integration/enqueue_cost.py "$dispatcher"
 scripts/with_postgres.sh .venv/bin/python scripts/integration/rates.py "$dispatcher"
 scripts/with_postgres.sh .venv/bin/python scripts/integration/waits.py "$dispatcher"
-ORDERS=10000 HOOKS=50000 scripts/with_postgres.sh cargo test --quiet --workspace --test postgres -- --nocapture \
-    --test-threads 1 once_and_in_order
+ORDERS=10000 HOOKS=50000 scripts/with_postgres.sh scripts/run_tests.py dispatcher/it -- --nocapture \
+    --test-threads 1 arrive_once_and_in_order

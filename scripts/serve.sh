@@ -5,10 +5,10 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 command -v strace >/dev/null || apt-get install -y -qq strace
 
-play() { cargo test --quiet --workspace --test "${2:-serve}" -- --exact "$1" --nocapture; }
+play() { scripts/run_tests.py dispatcher/it -- --exact "$1" --nocapture; }
 
-HOOKS=20000 KILLS=10 play hooks_that_come_in_while_it_is_killed_again_and_again_arrive_once
+HOOKS=20000 KILLS=10 play serve::hooks_that_come_in_while_it_is_killed_again_and_again_arrive_once
 fails="fsync,fdatasync:error=EIO:when=20+"
 UNDER="strace -D -f -qq -o /dev/null -e trace=fsync,fdatasync -e inject=$fails" \
-    play a_hook_that_a_failing_disk_did_not_take_is_refused_and_what_was_accepted_arrives
-LETTERS=${LETTERS:-100000} WAITING=${WAITING:-1000000} play a_replay_that_is_killed_goes_on_runs_once_and_leaves_live_hooks_on_time operate
+    play serve::a_hook_that_a_failing_disk_did_not_take_is_refused_and_what_was_accepted_arrives
+LETTERS=${LETTERS:-100000} WAITING=${WAITING:-1000000} play operate::a_replay_that_is_killed_goes_on_runs_once_and_leaves_live_hooks_on_time

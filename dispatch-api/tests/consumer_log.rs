@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
 #[allow(dead_code, reason = "shared with the other tests of the consumer")]
-#[path = "consumer/support.rs"]
+#[path = "it/consumer/support.rs"]
 mod support;
 
 use std::io;

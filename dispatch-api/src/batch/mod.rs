@@ -156,7 +156,7 @@ impl<E> BatchEntry<E> {
 ///   that forms batches. Correctness needs two invariants. An entry is queued, in a batch or
 ///   removed, and moves between these states only under the lock. The code that moves an entry is
 ///   responsible for its result.
-/// - 10,000 random cases in `tests/batcher_properties` test sequential behavior, including timing.
+/// - 10,000 random cases in `tests/it/batcher_properties` test sequential behavior, including timing.
 pub struct Batcher<S: BatchSender> {
     shared: Arc<Shared<S>>,
 }

@@ -2,6 +2,8 @@
 //!
 //! Each scenario runs some thousand times, and each time the checker decides at random who
 //! goes next wherever two can meet. Somebody who waits for ever fails the scenario.
+//!
+//! This is a separate binary because that source refers to the crate root, which is replaced here.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
 #[path = "../../src/adaptive.rs"]

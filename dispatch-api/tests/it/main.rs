@@ -1,0 +1,15 @@
+//! The integration tests that can share a process.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
+
+mod batcher;
+mod batcher_properties;
+mod built;
+mod consumer;
+mod consumer_sdk;
+mod dispatcher;
+mod link_time;
+mod secrets;
+mod source_meter;
+mod support;
+mod tenant_routes;
+mod wire_vectors;

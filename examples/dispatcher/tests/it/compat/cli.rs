@@ -1,0 +1,132 @@
+//! The releases' commands, flags and configuration files.
+
+use std::process::Stdio;
+
+use clap::Parser as _;
+use dispatcher::Cli;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
+
+use super::json::has_shape;
+use super::read;
+use crate::support::{Ran, Workplace, command, has, hooks, one_queue, run, signal};
+
+fn parse(line: &str) -> String {
+    let words = ["dispatcher"].into_iter().chain(line.split_whitespace());
+    format!("{:?}", Cli::try_parse_from(words).expect(line))
+}
+
+#[test]
+fn flags_are_accepted_and_keep_their_defaults() {
+    for (line, defaults) in [
+        ("demo", "--log text"),
+        ("--log json serve --config a", ""),
+        (
+            "send --config a --json --dead-letters b --metrics-addr 127.0.0.1:1",
+            "--input -",
+        ),
+        ("check --config a --live", ""),
+        (
+            "schema --url a --serve b --serve c --enqueue d --enqueue e",
+            "",
+        ),
+        ("sinks --json", ""),
+        ("sqs --queue a --queue b", "--addr 127.0.0.1:9324"),
+        (
+            "dead-letters --json --source a --tenant b --sink c",
+            "--url http://127.0.0.1:4002",
+        ),
+        (
+            "replay --url a --json --source a --tenant b --sink c",
+            "--rate 1000",
+        ),
+        ("pause main --url a --json", ""),
+        ("resume main --url a --json", ""),
+        (
+            "hooks --url a --json --source a --tenant b --sink c --state dead",
+            "--limit 100",
+        ),
+        ("hooks 0199f3a0-4c11-7b2e-9d10-6f2a7c55e901", ""),
+    ] {
+        assert_eq!(parse(line), parse(&format!("{line} {defaults}")));
+    }
+}
+
+/// `-h` ends the program once it has parsed the line, before it can reject conflicting flags.
+#[tokio::test]
+async fn the_flags_of_a0f732a_are_accepted_and_keep_their_defaults() {
+    for line in read("a0f732a/flags.txt").lines() {
+        let (line, defaults) = line.split_once(" | ").unwrap_or((line, ""));
+        let words: Vec<_> = line.split(' ').chain(["-h"]).collect();
+        let ran = run(&words).await;
+        assert_eq!(ran.status, 0, "{line}: {}", ran.stderr);
+        for default in defaults.split_whitespace() {
+            let (flag, value) = default.split_once('=').unwrap();
+            let (_, help) = ran.stdout.rsplit_once(&format!("  {flag} <")).expect(line);
+            let (_, actual) = help.split_once("[default: ").expect(line);
+            assert_eq!(actual.split(']').next(), Some(value), "{line}: {flag}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn wrong_usage_is_status_2() {
+    for arguments in [
+        &["send"][..],
+        &["deliver"],
+        &["sqs", "--addr", "nowhere"],
+        &[],
+    ] {
+        assert_eq!(run(arguments).await.status, 2, "{arguments:?}");
+    }
+}
+
+#[tokio::test]
+async fn configurations_stay_valid() {
+    for name in [
+        "1e6cff7/configs/demo.toml",
+        "1e6cff7/configs/every-key.toml",
+        "1e6cff7/configs/manual.toml",
+        "1e6cff7/configs/postgres.toml",
+        "a0f732a/configs/every-key.toml",
+    ] {
+        let workplace = Workplace::new(&read(name));
+        let mut check = workplace.command(&["check", "--config", "dispatcher.toml"]);
+        check
+            .env("GITHUB_SECRET", "secret")
+            .env("DEMO_SECRET", "secret")
+            .env("DEMO_ENDPOINT", "http://sqs.example.com");
+        let ran = Ran::from(check.output().await.unwrap());
+        assert_eq!(ran.status, 0, "{name}: {}", ran.stderr);
+    }
+}
+
+#[tokio::test]
+async fn the_plugin_list_keeps_its_fields() {
+    let plugins: Value = serde_json::from_str(&run(&["sinks", "--json"]).await.stdout).unwrap();
+    let nats =
+        json!([{"kind": "", "summary": "", "options": {"properties": {"credentials_file": {}}}}]);
+    assert!(has_shape(&plugins, &nats), "{plugins}");
+}
+
+#[tokio::test]
+async fn sqs_serves_the_named_queues_until_it_is_stopped() {
+    let mut child = command(&["sqs", "--addr", "127.0.0.1:0", "--queue", "hooks.fifo"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    has(
+        &lines.next_line().await.unwrap().unwrap(),
+        "SQS at http://127.0.0.1:",
+    );
+    let queue = lines.next_line().await.unwrap().unwrap();
+    has(&queue, "/000000000000/hooks.fifo");
+
+    let workplace = Workplace::new(&one_queue(queue.strip_prefix("queue ").unwrap()));
+    let ran = workplace.send(&hooks("acme", 3), &[]).await;
+    assert_eq!(ran.status, 0, "{}", ran.stderr);
+
+    signal(&child, "-TERM");
+    assert_eq!(child.wait().await.unwrap().code(), Some(0));
+}

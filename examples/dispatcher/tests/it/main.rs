@@ -1,0 +1,18 @@
+//! The integration tests of the dispatcher. They share one binary, because each binary links the
+//! whole service.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
+
+mod capture;
+mod check;
+mod compat;
+mod connections;
+mod operate;
+mod postgres;
+mod routing;
+mod secrets;
+mod send;
+mod serve;
+mod store;
+mod support;
+mod tenants;
+mod traces;

@@ -1,0 +1,242 @@
+//! The status of single tenants, nodes and limits.
+
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::routing::post;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use super::Api;
+use crate::support::service::{Service, store_url};
+use crate::support::{self, Workplace, has};
+
+/// A file whose sink `main` has this path at a destination that treats each tenant by its name.
+async fn config(store: &str, path: &str, more: &str) -> String {
+    let respond = async |headers: HeaderMap| {
+        let status = match headers["x-ankusa-tenant"].to_str().unwrap() {
+            "down" => StatusCode::INTERNAL_SERVER_ERROR,
+            "busy" => StatusCode::TOO_MANY_REQUESTS,
+            "slow" => {
+                sleep(Duration::from_millis(500)).await;
+                StatusCode::OK
+            }
+            _ => StatusCode::OK,
+        };
+        let wait =
+            (status == StatusCode::TOO_MANY_REQUESTS).then_some([(header::RETRY_AFTER, "3600")]);
+        (status, wait, "")
+    };
+    let mock = Router::new()
+        .route("/broken", post(StatusCode::BAD_GATEWAY))
+        .route("/{*any}", post(respond));
+    let mock = dispatcher::listen(([127, 0, 0, 1], 0).into(), mock)
+        .await
+        .unwrap();
+    format!(
+        "http = {{ ip = '127.0.0.1', port = 0 }}
+         admin.port = 0
+         store.url = '{store}'
+         sources.github.sinks = ['main']
+         tenants = {{ down = {{}}, busy = {{}}, slow = {{}}, good = {{}} }}
+         [sinks.main]
+         kind = 'http'
+         allow_private = true
+         url = 'http://{mock}/{path}'
+         {more}"
+    )
+}
+
+async fn start(config: &str) -> (Workplace, Service) {
+    let workplace = Workplace::new(config);
+    let service = Service::start(&workplace, &[]).await;
+    (workplace, service)
+}
+
+impl Api<'_> {
+    async fn send(&self, tenant: &str, count: usize) {
+        let url = self.0.url.replace("github", &format!("{tenant}/github"));
+        for _ in 0..count {
+            self.1.post(&url).body("{}").send().await.unwrap();
+        }
+    }
+
+    async fn problem(&self, kind: &str) -> Value {
+        let find = |problems: &Value| {
+            let mut problems = problems.as_array().unwrap().iter();
+            problems.find(|problem| problem["kind"] == kind).cloned()
+        };
+        let status = self.until_matches("/v1/status", "/problems", |all| find(all).is_some());
+        find(&status.await["problems"]).unwrap()
+    }
+}
+
+#[tokio::test]
+async fn each_tenant_has_its_own_state_and_error() {
+    for path in ["shared", "{tenant_id}"] {
+        let (_workplace, service) = start(&config(&store_url(), path, "").await).await;
+        let api = Api(&service, support::client());
+        for tenant in ["busy", "down", "good"] {
+            api.send(tenant, 6).await;
+        }
+        api.until("/v1/sinks/main", "/down_tenants", json!(["down"]))
+            .await;
+        api.until("/v1/sinks/main", "/waiting", json!(12)).await;
+        let sink = api
+            .until("/v1/sinks/main", "/state", json!("failing"))
+            .await;
+        assert_eq!(
+            [&sink["tenants_failing"], &sink["tenants_throttled"]],
+            [1, 1]
+        );
+        let problem = api.problem("tenants_failing").await;
+        assert_eq!(
+            [&problem["level"], &problem["tenant_id"]],
+            ["warning", "down"]
+        );
+        assert_eq!(api.problem("sink_throttled").await["tenant_id"], "busy");
+        api.command("status", 3).await;
+        api.command("status --level critical", 0).await;
+        api.command("status --tenant good", 0).await;
+
+        for (tenant, state, status) in [("down", "down", "500"), ("busy", "throttled", "429")] {
+            let lanes = api.get(&format!("/v1/lanes?state={state}")).await;
+            assert_eq!(
+                (&lanes["total"], &lanes["entries"][0]["tenant_id"]),
+                (&json!(1), &json!(tenant))
+            );
+            has(
+                &api.command(&format!("lanes --tenant {tenant}"), 0)
+                    .await
+                    .stdout,
+                status,
+            );
+            has(
+                &api.command(&format!("status --tenant {tenant}"), 3)
+                    .await
+                    .stdout,
+                status,
+            );
+            let outages = format!("/v1/outages?tenant={tenant}");
+            let outages = api
+                .until(&outages, "/entries/0/tenant_id", json!(tenant))
+                .await;
+            assert_eq!(outages["entries"][0]["throttled"], tenant == "busy");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_status_names_the_limit_that_a_backlog_waits_for() {
+    for (option, limit) in [
+        ("concurrency = 1", "concurrency"),
+        ("rate_limit = { rate = 1, scope = 'cluster' }", "rate_limit"),
+    ] {
+        let (_workplace, service) = start(&config(&store_url(), "shared", option).await).await;
+        let api = Api(&service, support::client());
+        api.send("slow", 100).await;
+        has(
+            api.problem("sink_limited").await["summary"]
+                .as_str()
+                .unwrap(),
+            limit,
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_adaptive_limit_is_shown() {
+    let config = config(&store_url(), "shared", "concurrency = 'auto'").await;
+    let (_workplace, service) = start(&config).await;
+    let api = Api(&service, support::client());
+    api.send("slow", 300).await;
+    let is_raised = |limit: &Value| limit.as_u64() > Some(8);
+    api.until_matches("/v1/sinks/main", "/concurrency", is_raised)
+        .await;
+    let metrics = api
+        .1
+        .get(format!("{}/metrics", service.admin))
+        .send()
+        .await
+        .unwrap();
+    has(
+        &metrics.text().await.unwrap(),
+        "ankusa_dispatch_concurrency_limit{",
+    );
+}
+
+#[tokio::test]
+async fn an_outage_ends_with_its_backlog() {
+    let (_workplace, service) = start(&config(&store_url(), "shared", "").await).await;
+    let api = Api(&service, support::client());
+    api.send("busy", 1).await;
+    api.until("/v1/outages", "/entries/0/tenant_id", json!("busy"))
+        .await;
+    api.command("abandon --tenant busy", 0).await;
+    api.until("/v1/nodes", "/nodes/0/failing_sinks", json!([]))
+        .await;
+}
+
+#[tokio::test]
+async fn a_hook_for_an_unknown_tenant_needs_action() {
+    let (_workplace, service) = start(&config(&store_url(), "shared", "").await).await;
+    let api = Api(&service, support::client());
+    api.send("acme", 1).await;
+    assert_eq!(api.problem("unknown_tenant").await["tenant_id"], "acme");
+    has(&api.command("status", 3).await.stdout, "[tenants.acme]");
+}
+
+#[tokio::test]
+async fn a_failing_node_stops_no_other_and_is_named() {
+    if support::postgres::server().is_none() {
+        return;
+    }
+    let store = store_url();
+    let (_workplace, bad) = start(&config(&store, "broken", "").await).await;
+    let bad = Api(&bad, support::client());
+    bad.send("good", 20).await;
+    bad.problem("sink_down").await;
+
+    let (_workplace, good) = start(&config(&store, "shared", "").await).await;
+    let good = Api(&good, support::client());
+    good.until("/v1/sinks/main", "/waiting", json!(0)).await;
+    let nodes = good.get("/v1/nodes").await;
+    for api in [&good, &bad] {
+        let summary = tokio::select! {
+            problem = api.problem("node_failing") => problem["summary"].to_string(),
+            () = send_forever(&bad) => unreachable!("the traffic does not end"),
+        };
+        has(&summary, nodes["nodes"][0]["id"].as_str().unwrap());
+    }
+}
+
+#[tokio::test]
+async fn a_resume_ends_the_throttle_on_every_node() {
+    if support::postgres::server().is_none() {
+        return;
+    }
+    let config = config(&store_url(), "shared", "").await;
+    let (_workplace, throttled) = start(&config).await;
+    let throttled = Api(&throttled, support::client());
+    throttled.send("busy", 1).await;
+    throttled.problem("sink_throttled").await;
+    let failed_at = "/entries/0/last_error/at";
+    let before = throttled.get("/v1/lanes").await;
+
+    // This node takes the request, and delivers nothing itself.
+    let (_workplace, idle) = start(&format!("dispatch.paused = true\n{config}")).await;
+    let url = format!("{}/v1/sinks/main/resume", idle.admin);
+    assert_eq!(throttled.1.post(url).send().await.unwrap().status(), 200);
+    let is_later = |at: &Value| at.as_i64() > before.pointer(failed_at).unwrap().as_i64();
+    throttled
+        .until_matches("/v1/lanes", failed_at, is_later)
+        .await;
+}
+
+async fn send_forever(api: &Api<'_>) {
+    loop {
+        api.send("good", 1).await;
+        sleep(Duration::from_millis(50)).await;
+    }
+}

@@ -1,0 +1,108 @@
+//! What `restore` checks and reports.
+
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::Api;
+use crate::support::service::Service;
+use crate::support::{self, CANARY, Ran, Workplace, has};
+
+fn config(keys: &str) -> String {
+    format!(
+        "http = {{ ip = '127.0.0.1', port = 0 }}
+         admin.port = 0
+         sources.shop.sinks = ['main']
+         sinks.main.kind = 'log'
+         [store]
+         url = 'sqlite:hooks.db'
+         {keys}"
+    )
+}
+
+fn key(digit: &str) -> String {
+    format!("secrets_key = '{}'", digit.repeat(64))
+}
+
+/// A stopped store with the key `1`, which has changed since `copy.db` was taken.
+async fn changed_after_backup() -> Workplace {
+    let workplace = Workplace::new(&config(&key("1")));
+    let mut service = Service::start(&workplace, &[]).await;
+    let api = Api(&service, support::client());
+    let set = async |tenant: &str, sink: &str| {
+        let body = json!({"sinks": [{"name": sink, "kind": "log"}]});
+        let path = format!("/v1/tenants/{tenant}/sinks");
+        assert_eq!(api.ask(Method::PUT, &path, body).await.0, 200);
+    };
+    for tenant in ["acme", "gone", "reused", "rewritten", "untouched"] {
+        set(tenant, "old").await;
+    }
+    let backup = ["backup", "--store", "hooks.db", "copy.db"];
+    assert_eq!(workplace.run(&backup).await.status, 0);
+    for (tenant, sink) in [("acme", "new"), ("late", "new"), ("rewritten", "old")] {
+        set(tenant, sink).await;
+    }
+    let verify = json!({"type": "token", "secret": CANARY});
+    let source = json!({"name": "own", "verify": verify, "sinks": [{"kind": "log"}]});
+    assert_eq!(api.post("/v1/tenants/acme/sources", source).await.0, 201);
+    for path in ["/v1/tenants/gone", "/v1/tenants/reused"] {
+        assert_eq!(api.ask(Method::DELETE, path, Value::Null).await.0, 200);
+    }
+    set("reused", "old").await;
+    service.child.kill().await.unwrap();
+    workplace
+}
+
+async fn restore(workplace: &Workplace, keys: &str, status: i32) -> Ran {
+    workplace.write("dispatcher.toml", &config(keys));
+    let command = ["restore", "--config", "dispatcher.toml", "copy.db"];
+    let ran = workplace.run(&command).await;
+    assert_eq!(ran.status, status, "{}", ran.stderr);
+    assert!(!ran.stdout.contains(CANARY) && !ran.stderr.contains(CANARY));
+    ran
+}
+
+#[tokio::test]
+async fn a_restore_requires_the_backups_key_and_lists_the_changes_that_it_undoes() {
+    let workplace = changed_after_backup().await;
+    let wrong = restore(&workplace, &key("2"), 1).await;
+    has(&wrong.stderr, "store.secrets_key has only");
+    let missing = restore(&workplace, "", 1).await;
+    has(&missing.stderr, "is not set; nothing was restored");
+
+    let restored = restore(&workplace, &key("1"), 0).await;
+    let lines: Vec<&str> = restored.stdout.lines().collect();
+    assert_eq!(
+        lines[1..lines.len() - 1],
+        [
+            "tenant acme: changed after the backup; its earlier definition applies again",
+            "source acme.own: created after the backup; it no longer exists",
+            "tenant gone: deleted after the backup; it exists again",
+            "tenant late: created after the backup; it no longer exists",
+            "tenant reused: deleted and created again after the backup; the deleted one exists again: delete the tenant before you create its successor",
+        ]
+    );
+    has(&restored.stderr, "`dispatch.paused = true`");
+    assert!(
+        !restored.stderr.contains("could not"),
+        "{}",
+        restored.stderr
+    );
+}
+
+#[tokio::test]
+async fn a_restore_needs_neither_the_keys_variable_nor_a_readable_store() {
+    let workplace = changed_after_backup().await;
+    let restored = restore(&workplace, "secrets_key = '${NO_SUCH_VARIABLE}'", 0).await;
+    has(&restored.stderr, "could not check store.secrets_key");
+    has(&restored.stderr, "NO_SUCH_VARIABLE");
+    has(&restored.stdout, "tenant acme: possibly changed");
+    has(&restored.stdout, "tenant gone: deleted");
+    assert!(!restored.stdout.contains("untouched"));
+
+    workplace.write("hooks.db", "this is not a database");
+    let restored = restore(&workplace, &key("1"), 0).await;
+    has(&restored.stderr, "could not compare");
+    let service = Service::start(&workplace, &[]).await;
+    let tenants = Api(&service, support::client()).get("/v1/tenants").await;
+    assert_eq!(tenants["entries"].as_array().unwrap().len(), 5);
+}

@@ -1,0 +1,357 @@
+//! Applies a sequence to the service and to the model, and compares them after every step.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::check::Observation;
+use super::client::{Client, POLL_INTERVAL};
+use super::destinations::Destinations;
+use super::fault::{Fault, Kind, Result};
+use super::model::{Choices, HookId, Model, Response, State};
+use super::node::{Node, SHORT_KEEP, Store};
+use super::operation::{Behaviour, Operation, Replay, Sequence, Step, TENANTS, URLS};
+
+/// How long a difference must last, while nothing is left to do, before it is a fault.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(2);
+/// The interval at which open circuit breakers are probed, while the driver waits for a delivery.
+const PROBE_INTERVAL: Duration = Duration::from_millis(150);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Settings {
+    pub store: Store,
+    /// How long the service may take to settle after a step.
+    pub timeout: Duration,
+    /// Leaves out replays with `to` and the field `reroutes`, to test a release that lacks them.
+    pub is_baseline: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counts {
+    pub operations: usize,
+    /// The operations whose outcome the rules leave undefined.
+    pub skipped: usize,
+    pub hooks: usize,
+}
+
+pub(crate) struct Failure {
+    pub fault: Fault,
+    /// The sequence up to the failed step, without the skipped ones.
+    pub sequence: Sequence,
+    pub log: Vec<String>,
+}
+
+struct Driver<'a> {
+    settings: &'a Settings,
+    client: Client,
+    destinations: Destinations,
+    /// Every model that has matched the service so far.
+    models: Vec<Model>,
+    performed: Sequence,
+    skipped: usize,
+    checked_requests: usize,
+    /// For each URL, the most requests of each hook that may be in flight.
+    in_flight: [BTreeMap<HookId, usize>; URLS.len()],
+    /// For each hook, a time before its acceptance or its latest reroute.
+    kept_since: BTreeMap<HookId, Instant>,
+    step_started: Instant,
+}
+
+/// A model after a step, with the hooks that the step rerouted.
+#[derive(PartialEq)]
+struct Candidate {
+    model: Model,
+    rerouted: BTreeSet<HookId>,
+}
+
+pub(crate) async fn run(sequence: &Sequence, settings: &Settings) -> (Counts, Option<Failure>) {
+    let node = Node::new(&settings.store, sequence.has_short_retention).await;
+    let destinations = Destinations::start().await;
+    let mut driver = Driver {
+        settings,
+        client: Client::new(node, &destinations),
+        destinations,
+        models: vec![Model::new(&sequence.file, sequence.has_short_retention)],
+        performed: Sequence {
+            steps: Vec::new(),
+            ..sequence.clone()
+        },
+        skipped: 0,
+        checked_requests: 0,
+        in_flight: Default::default(),
+        kept_since: BTreeMap::new(),
+        step_started: Instant::now(),
+    };
+    let result = driver.run(sequence).await;
+    let counts = Counts {
+        operations: driver.performed.steps.len(),
+        skipped: driver.skipped,
+        hooks: driver.client.accepted(),
+    };
+    let log = driver.client.node.remove().await;
+    let failure = result.err().map(|fault| Failure {
+        fault,
+        sequence: driver.performed,
+        log,
+    });
+    (counts, failure)
+}
+
+impl Driver<'_> {
+    async fn run(&mut self, sequence: &Sequence) -> Result {
+        self.client.start(&sequence.file).await?;
+        for step in &sequence.steps {
+            let operation = &step.operation;
+            let is_new = matches!(operation, Operation::Replay(Replay::To(_), _));
+            let is_specified = self.models.iter().all(|it| it.is_specified(operation));
+            match is_specified && !(is_new && self.settings.is_baseline) {
+                true => self.step(step).await?,
+                false => self.skipped += 1,
+            }
+        }
+        self.drain().await?;
+        self.check_conservation().await
+    }
+
+    /// Ends every pause and outage, so that each backlog shows where it goes.
+    async fn drain(&mut self) -> Result {
+        let pauses = self.models[0].pauses.clone();
+        let sinks = pauses.sinks.into_iter().map(Operation::ResumeSink);
+        let tenants = TENANTS
+            .into_iter()
+            .filter(|it| pauses.tenants.contains(*it));
+        for operation in sinks.chain(tenants.map(Operation::ResumeTenant)) {
+            self.step(&operation.into()).await?;
+        }
+        for url in URLS {
+            if self.models.iter().any(|it| !it.retrying(url).is_empty()) {
+                let operation = Operation::Respond(url, Behaviour::Works);
+                self.step(&operation.into()).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Nothing is pending, and the list of dead letters is the model's.
+    async fn check_conservation(&self) -> Result {
+        let mut expected = Vec::new();
+        for (id, hook) in &self.models[0].hooks {
+            for (sink, state) in hook.states() {
+                assert_ne!(state, State::Pending, "the model is not drained at {sink}");
+                expected.extend(matches!(state, State::Dead(_)).then_some(*id));
+            }
+        }
+        let mut found = self.client.dead_letters().await?;
+        found.sort_unstable();
+        if found != expected {
+            let text = format!("/v1/dlq lists the hooks {found:?}, expected {expected:?}");
+            return Err(Kind::DeadLetters.fault(text));
+        }
+        Ok(())
+    }
+
+    async fn step(&mut self, step: &Step) -> Result {
+        self.performed.steps.push(step.clone());
+        let (operation, started) = (&step.operation, Instant::now());
+        self.step_started = started;
+        self.prepare_destinations(operation);
+        let mut response = self.client.perform(operation, &self.models[0]).await?;
+        if step.then_kill {
+            self.client.crash(None).await?;
+        }
+        self.finish_background_work().await?;
+        response.pauses = self.client.pauses().await?;
+        let candidates = self.candidates(operation, &response)?;
+        for (hook, _) in &response.receipts {
+            self.kept_since.insert(*hook, started);
+        }
+
+        // Retention is watched while it runs, because only an early deletion is a fault.
+        let watch_until = match operation {
+            Operation::Age => started + SHORT_KEEP + Duration::from_secs(1),
+            _ => started,
+        };
+        let observation = loop {
+            let observation = self.settle(step, &candidates).await?;
+            if Instant::now() >= watch_until {
+                break observation;
+            }
+            sleep(8 * POLL_INTERVAL).await;
+        };
+        self.adopt(candidates, &observation);
+        Ok(())
+    }
+
+    fn prepare_destinations(&mut self, operation: &Operation) {
+        match *operation {
+            Operation::Respond(url, behaviour) => {
+                let mut in_flight = std::mem::take(&mut self.in_flight[url.0]);
+                for (hook, count) in self.models[0].retrying(url) {
+                    in_flight.entry(hook).and_modify(|total| *total -= count);
+                }
+                self.destinations.set(url, behaviour, in_flight);
+            }
+            Operation::Probe(_) => self.destinations.forget_in_flight(),
+            _ => {}
+        }
+    }
+
+    async fn finish_background_work(&mut self) -> Result {
+        let deadline = Instant::now() + self.settings.timeout;
+        while let Some(work) = self.client.unfinished_work().await? {
+            if Instant::now() >= deadline {
+                return Err(Kind::Stuck.fault(format!("{work} does not finish")));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Every outcome of the operation that the rules and the response allow.
+    fn candidates(&self, operation: &Operation, response: &Response) -> Result<Vec<Candidate>> {
+        let (mut candidates, mut rejection) = (Vec::new(), None);
+        for before in &self.models {
+            let results = Choices::explore(|choices| {
+                let mut model = before.clone();
+                model.apply(operation, response, choices).map(|()| model)
+            });
+            for result in results {
+                match result.map(|model| Candidate::new(before, model)) {
+                    Ok(candidate) if candidates.contains(&candidate) => {}
+                    Ok(candidate) => candidates.push(candidate),
+                    Err(fault) => _ = rejection.get_or_insert(fault),
+                }
+            }
+        }
+        match rejection {
+            Some(fault) if candidates.is_empty() => Err(fault),
+            _ => Ok(candidates),
+        }
+    }
+
+    /// Waits until the service matches a candidate.
+    async fn settle(&self, step: &Step, candidates: &[Candidate]) -> Result<Observation> {
+        let started = Instant::now();
+        let (mut probed_at, mut busy_at) = (started, started);
+        loop {
+            let now = Instant::now();
+            let observation = self.observe(step, candidates).await?;
+            let all = candidates.iter().map(|it| it.faults(&observation));
+            let all: Vec<_> = all.collect();
+            let closest = all.iter().min_by_key(|faults| faults.len()).unwrap();
+            let Some(fault) = closest.first() else {
+                return Ok(observation);
+            };
+            let has = |faults: &[Fault], kind| faults.iter().any(|it| it.kind == kind);
+            if all.iter().any(|faults| has(faults, Kind::Stuck)) {
+                busy_at = now;
+            }
+            let is_irreversible = all
+                .iter()
+                .all(|faults| has(faults, Kind::Misrouted) || has(faults, Kind::Deleted));
+            if is_irreversible
+                || now >= busy_at + CONFIRMATION_TIME
+                || now >= started + self.settings.timeout
+            {
+                return Err(fault.clone());
+            }
+            if now >= probed_at + PROBE_INTERVAL {
+                for sink in self.client.down_sinks().await? {
+                    self.client.command_sink(&sink, "resume").await?;
+                }
+                probed_at = now;
+            }
+            sleep(POLL_INTERVAL + (now - started) / 20).await;
+        }
+    }
+
+    async fn observe(&self, step: &Step, candidates: &[Candidate]) -> Result<Observation> {
+        let mut hooks = self.client.hooks().await?;
+        for (id, stored) in &mut hooks {
+            let is_rerouted = candidates.iter().any(|it| it.rerouted.contains(id));
+            let was_pending = self.models[0]
+                .hooks
+                .get(id)
+                .is_some_and(|it| it.is_pending());
+            let is_affected = is_rerouted || was_pending && changes_routes(&step.operation);
+            // An entry may expire before its hook.
+            if is_affected && !self.settings.is_baseline && !self.performed.has_short_retention {
+                stored.reroutes = self.client.reroutes(*id).await?;
+            }
+        }
+        let is_old =
+            |since: &Instant| self.performed.has_short_retention && since.elapsed() >= SHORT_KEEP;
+        let old = self.kept_since.iter().filter(|(_, since)| is_old(since));
+        let old: BTreeSet<_> = old.map(|(id, _)| *id).collect();
+        let finished = self.models[0]
+            .hooks
+            .iter()
+            .filter(|(_, it)| it.is_finished());
+        let repeats = matches!(
+            step.operation,
+            Operation::Crash(_) | Operation::Resend(..) | Operation::Replay(..)
+        );
+        Ok(Observation {
+            hooks,
+            // After the hooks, so that the request of every finished delivery is included.
+            requests: self.destinations.requests(self.checked_requests),
+            allows_duplicates: repeats || step.then_kill,
+            expirable: finished
+                .map(|(id, _)| *id)
+                .filter(|id| old.contains(id))
+                .collect(),
+            old,
+            is_step_old: is_old(&self.step_started),
+        })
+    }
+
+    /// Continues with the candidates that match.
+    fn adopt(&mut self, mut candidates: Vec<Candidate>, observation: &Observation) {
+        candidates.retain(|candidate| candidate.faults(observation).is_empty());
+        self.checked_requests += observation.requests.len();
+        for (id, since) in &mut self.kept_since {
+            if candidates.iter().all(|it| it.rerouted.contains(id)) {
+                *since = self.step_started;
+            }
+        }
+        self.models.clear();
+        for Candidate { mut model, .. } in candidates {
+            let ids = self.kept_since.keys();
+            for id in ids.filter(|id| !observation.hooks.contains_key(id)) {
+                model.expire(*id);
+            }
+            for url in URLS {
+                for (hook, count) in model.retrying(url) {
+                    let most = self.in_flight[url.0].entry(hook).or_default();
+                    *most = count.max(*most);
+                }
+            }
+            self.models.push(model);
+        }
+    }
+}
+
+impl Candidate {
+    fn new(before: &Model, model: Model) -> Self {
+        let rerouted = before.hooks.iter().filter(|(id, old)| {
+            let new = model.hooks.get(id);
+            new.is_some_and(|new| new.reroutes.count() > old.reroutes.count())
+        });
+        Self {
+            rerouted: rerouted.map(|(id, _)| *id).collect(),
+            model,
+        }
+    }
+
+    fn faults(&self, observation: &Observation) -> Vec<Fault> {
+        observation.faults(&self.model, &self.rerouted)
+    }
+}
+
+fn changes_routes(operation: &Operation) -> bool {
+    matches!(
+        operation,
+        Operation::Write(..) | Operation::Reload(_) | Operation::Restart(_) | Operation::Crash(_)
+    )
+}

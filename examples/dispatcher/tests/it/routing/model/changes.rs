@@ -1,0 +1,309 @@
+//! Route changes, through the API and through the file.
+
+use super::choices::Choices;
+use super::config::{Config, Verdict, file_sinks};
+use super::hook::{Outcome, State};
+use super::route::{Sink, Successors, pair};
+use super::{Model, Pauses, Response, SHARED};
+use crate::routing::fault::{Kind, Result};
+use crate::routing::operation::{
+    API_SOURCE, FILE_SOURCES, File, Name, Removal, Scope, TENANTS, Tenant, Write,
+};
+
+impl Model {
+    pub(super) fn write(
+        &mut self,
+        tenant: Tenant,
+        write: &Write,
+        response: &Response,
+        choices: &mut Choices,
+    ) -> Result {
+        response.expect(&self.statuses(tenant, write))?;
+        if response.status != 200 {
+            return Ok(());
+        }
+        let mut config = self.config.clone();
+        match write {
+            Write::PutTenant(entries) => _ = config.tenants.insert(tenant, entries.clone()),
+            Write::CreateSource(entries) | Write::ReplaceSource(entries) => {
+                config.sources.insert(tenant, entries.clone());
+            }
+            Write::DeleteSource(_) => {
+                config.sources.remove(tenant);
+                let hooks = self.hooks.values_mut();
+                for hook in hooks.filter(|it| (it.tenant, it.source) == (tenant, API_SOURCE)) {
+                    hook.pending_mut()
+                        .for_each(|it| it.state = State::Dead(None));
+                }
+            }
+            Write::DeleteTenant(removal) => {
+                self.delete_tenant(tenant, *removal);
+                return Ok(());
+            }
+        }
+        self.change(config, &response.pauses, choices)
+    }
+
+    /// The statuses that a write may get.
+    fn statuses(&self, tenant: Tenant, write: &Write) -> Vec<u16> {
+        let config = &self.config;
+        let has_source = config.sources.contains_key(tenant);
+        let mut backlog = self.pending().filter(|(.., hook, _)| hook.tenant == tenant);
+        let rejections = match write {
+            Write::PutTenant(entries) => {
+                let entries = entries.as_deref().unwrap_or_default();
+                [
+                    (409, config.has_sinks_in_file(tenant)),
+                    (400, config.has_unknown_reference(entries)),
+                ]
+            }
+            Write::CreateSource(entries) => [
+                (409, has_source),
+                (400, config.has_unknown_reference(entries)),
+            ],
+            Write::ReplaceSource(entries) => [
+                (404, !has_source),
+                (400, config.has_unknown_reference(entries)),
+            ],
+            Write::DeleteSource(removal) => {
+                let has_backlog = backlog.any(|(.., hook, _)| hook.source == API_SOURCE);
+                let is_blocked = has_backlog && *removal == Removal::IfDrained;
+                [(404, !has_source), (409, is_blocked)]
+            }
+            Write::DeleteTenant(removal) => {
+                let has_backlog = backlog.next().is_some();
+                let is_blocked = has_backlog && *removal == Removal::IfDrained;
+                let is_in_file = config.file.tenants.contains_key(tenant);
+                let exists = config.has_tenant(tenant)
+                    || has_source
+                    || has_backlog
+                    || self.pauses.tenants.contains(tenant);
+                let is_unknown = !exists && *removal != Removal::Erase;
+                [(404, is_unknown), (409, is_in_file || is_blocked)]
+            }
+        };
+        let rejections = rejections.into_iter().filter(|(_, applies)| *applies);
+        let statuses: Vec<_> = rejections.map(|(status, _)| status).collect();
+        if statuses.is_empty() {
+            vec![200]
+        } else {
+            statuses
+        }
+    }
+
+    /// Ends a tenant's generation: a new tenant of that name inherits nothing.
+    fn delete_tenant(&mut self, tenant: Tenant, removal: Removal) {
+        let scope = Scope::Tenant(tenant);
+        self.end(&scope, |state| state == State::Pending, State::Dead(None));
+        for hook in self.hooks.values_mut() {
+            hook.is_ended |= hook.tenant == tenant;
+        }
+        if removal == Removal::Erase {
+            self.hooks.retain(|_, hook| hook.tenant != tenant);
+        }
+        self.config.tenants.remove(tenant);
+        self.config.sources.remove(tenant);
+        self.keys.retain(|(owner, ..), _| *owner != tenant);
+        self.routes.retain(|(owner, _), _| *owner != tenant);
+        self.pauses.tenants.remove(tenant);
+        self.pauses.sinks.retain(|sink| !sink.starts_with(tenant));
+        self.paused_names.retain(|sink| !sink.starts_with(tenant));
+        self.advance_routes();
+    }
+
+    /// Three changes are left out: a start with a file that breaks a tenant, and a shared source
+    /// whose paused sink is replaced by one in use, which both hold a backlog until an operator
+    /// acts; and a file that may break a stored tenant while it overrides it.
+    pub(super) fn is_file_specified(&self, file: &File, is_start: bool) -> bool {
+        let (config, verdict) = self.config.with_file(file);
+        let mut stored = config.tenants.keys();
+        if verdict != Verdict::Valid && stored.any(|tenant| config.has_sinks_in_file(tenant)) {
+            return false;
+        }
+        if verdict == Verdict::Invalid || (is_start && verdict == Verdict::Doubtful) {
+            return !is_start;
+        }
+        FILE_SOURCES.iter().all(|source| {
+            let old = self.routes[&(SHARED, *source)].sinks();
+            let new = config.list(SHARED, source).map(|list| list.sinks);
+            let new = new.unwrap_or_default();
+            let mut paused = old.iter().filter(|it| self.pauses.sinks.contains(&it.name));
+            paused.all(|sink| {
+                let successors = Successors::in_change(old, &new, sink.id);
+                // A sink in use may take the paused one's name.
+                let is_other = |name: &String, new: &Sink, old: &Sink| {
+                    *name != sink.name
+                        && (*name == new.name || old.url == new.url && new.url != sink.url)
+                };
+                !successors.all().any(|new| {
+                    let mut sinks = self.config.sinks().into_iter();
+                    sinks.any(|(name, old)| is_other(&name, new, &old) && self.is_on_a_route(&name))
+                })
+            })
+        })
+    }
+
+    pub(super) fn load(
+        &mut self,
+        file: &File,
+        response: &Response,
+        choices: &mut Choices,
+    ) -> Result {
+        let (config, verdict) = self.config.with_file(file);
+        response.expect(match verdict {
+            Verdict::Valid => &[200],
+            Verdict::Doubtful => &[200, 400],
+            Verdict::Invalid => &[400],
+        })?;
+        match response.status {
+            200 => self.change(config, &response.pauses, choices),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn advance_routes(&mut self) {
+        for tenant in TENANTS.into_iter().chain([SHARED]) {
+            for source in FILE_SOURCES.into_iter().chain([API_SOURCE]) {
+                let route = self.routes.entry((tenant, source)).or_default();
+                route.has_source = self.config.has_source(tenant, source);
+                if let Some(list) = self.config.list(tenant, source) {
+                    route.advance(list);
+                }
+            }
+        }
+    }
+
+    /// Moves every pending delivery to its place under a new configuration.
+    fn change(&mut self, config: Config, pauses: &Pauses, choices: &mut Choices) -> Result {
+        let before = self.clone();
+        self.config = config;
+        self.advance_routes();
+        self.pass_pauses_on(&before, pauses)?;
+        for (id, hook) in &before.hooks {
+            let context = self.context(hook);
+            let mut outcomes = Vec::new();
+            let mut may_add_entry = false;
+            for (index, delivery) in hook.deliveries.iter().enumerate() {
+                let (place, State::Pending) = (&delivery.place, delivery.state) else {
+                    continue;
+                };
+                let (old, new) = (&context.route.lists[place.list], context.route.lists.last());
+                may_add_entry |= new.is_some_and(|new| new.is_own != old.is_own);
+                let sink = place.sink.expect("only a sink of the route has a backlog");
+                let successors = match self.switches_with_source(&before, hook.tenant, hook.source)
+                {
+                    true => hook.successors(place, context, choices),
+                    false => Successors::in_change(&old.sinks, context.route.sinks(), sink),
+                };
+                let outcome = hook.outcome(place, successors, context, choices);
+                if before.pauses.sinks.contains(&place.name) {
+                    self.check_still_held(hook.tenant, &place.name, &outcome)?;
+                }
+                if let Outcome::Stays(sink) = &outcome {
+                    may_add_entry |= !self.is_rename(&before, &place.name, &sink.name);
+                }
+                outcomes.push((index, outcome));
+            }
+            self.update(*id, |hook, context| {
+                hook.reroutes.is_lower_bound |= may_add_entry;
+                hook.follow(outcomes, context, choices);
+            });
+        }
+        Ok(())
+    }
+
+    /// Whether a tenant changes between shared and own sinks while the shared ones change too. The
+    /// rules allow that to count as one change or as two.
+    fn switches_with_source(&self, before: &Self, tenant: Tenant, source: Name) -> bool {
+        let is_own = |model: &Self| Some(model.routes[&(tenant, source)].lists.last()?.is_own);
+        let shared = |model: &Self| Some(model.routes.get(&(SHARED, source))?.sinks().to_vec());
+        is_own(before) != is_own(self) && shared(before) != shared(self)
+    }
+
+    /// Whether two paired names with one URL are certainly one sink. A sink of the file is one with
+    /// its partner in the file, whatever a route pairs it with.
+    fn is_rename(&self, before: &Self, old: &str, new: &str) -> bool {
+        let (old_sinks, new_sinks) = (
+            file_sinks(&before.config.file),
+            file_sinks(&self.config.file),
+        );
+        let new_position = new_sinks.iter().position(|sink| sink.name == new);
+        match old_sinks.iter().position(|sink| sink.name == old) {
+            Some(index) => {
+                new_position.is_some() && pair(&old_sinks, &new_sinks)[index] == new_position
+            }
+            None => new_position.is_none(),
+        }
+    }
+
+    fn check_still_held(&self, tenant: Tenant, paused: &str, outcome: &Outcome) -> Result {
+        let sinks = match outcome {
+            Outcome::Stays(sink) => std::slice::from_ref(sink),
+            Outcome::Moves(sinks) => sinks,
+            _ => &[],
+        };
+        match sinks.iter().find(|it| !self.pauses.holds(tenant, &it.name)) {
+            Some(Sink { name, .. }) => Err(Kind::Pause.fault(format!(
+                "the backlog of {tenant} at the paused sink {paused} is not paused at {name}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Adopts the service's pauses after a change, if they include the required ones and only
+    /// allowed ones.
+    fn pass_pauses_on(&mut self, before: &Self, found: &Pauses) -> Result {
+        let (old_sinks, new_sinks) = (before.config.sinks(), self.config.sinks());
+        let mut required = before.pauses.clone();
+        required
+            .sinks
+            .retain(|name| self.is_on_a_route(name) && new_sinks[name].url == old_sinks[name].url);
+        let mut allowed = Pauses {
+            sinks: before.paused_names.clone(),
+            tenants: before.pauses.tenants.clone(),
+        };
+        let files = (
+            file_sinks(&before.config.file),
+            file_sinks(&self.config.file),
+        );
+        let routes = self.routes.iter();
+        let changes = routes.map(|(key, new)| (key.0, before.routes[key].sinks(), new.sinks()));
+        for (tenant, old, new) in changes.chain([(SHARED, &*files.0, &*files.1)]) {
+            for sink in old
+                .iter()
+                .filter(|it| before.paused_names.contains(&it.name))
+            {
+                for successor in Successors::in_change(old, new, sink.id).all() {
+                    allowed.sinks.insert(successor.name.clone());
+                    if successor.name != sink.name {
+                        allowed.tenants.insert(tenant.to_owned());
+                    }
+                }
+            }
+        }
+        for (&(tenant, source), route) in &self.routes {
+            let mut old = before.routes[&(tenant, source)].sinks().iter();
+            if self.switches_with_source(before, tenant, source)
+                && old.any(|sink| before.paused_names.contains(&sink.name))
+            {
+                allowed.tenants.insert(tenant.to_owned());
+                allowed
+                    .sinks
+                    .extend(route.sinks().iter().map(|sink| sink.name.clone()));
+            }
+        }
+        if !required.is_subset(found) || !found.is_subset(&allowed) {
+            let text = format!("found {found:?}, required {required:?}, allowed {allowed:?}");
+            return Err(Kind::Pause.fault(text));
+        }
+        self.pauses = found.clone();
+        self.paused_names.extend(found.sinks.iter().cloned());
+        Ok(())
+    }
+}
+
+impl Pauses {
+    fn is_subset(&self, other: &Self) -> bool {
+        self.sinks.is_subset(&other.sinks) && self.tenants.is_subset(&other.tenants)
+    }
+}

@@ -1,0 +1,399 @@
+//! One hook's deliveries, and how they follow its route.
+
+use std::collections::BTreeSet;
+
+use super::HookId;
+use super::choices::Choices;
+use super::route::{Place, Route, Sink, SinkId, Successors};
+use crate::routing::operation::{Event, Key, Name, Scope, Tenant, Url};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Pending,
+    Delivered,
+    /// With the error code, if routing decides it.
+    Dead(Option<&'static str>),
+    Discarded,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Delivery {
+    pub place: Place,
+    pub state: State,
+    /// The hooks that must arrive first. `None` once strict order no longer covers the delivery.
+    pub behind: Option<BTreeSet<HookId>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Hook {
+    pub key: Key,
+    pub tenant: Tenant,
+    pub source: Name,
+    pub event: Event,
+    /// Its tenant was deleted through the API.
+    pub is_ended: bool,
+    /// The URLs that may have seen a request for it.
+    pub attempted: BTreeSet<Url>,
+    pub reroutes: Reroutes,
+    pub(super) deliveries: Vec<Delivery>,
+    /// The sinks whose filters rejected it when it was accepted.
+    pub(super) skipped: Vec<SinkId>,
+    /// The places at which routing ended a delivery as filtered.
+    pub(super) filtered_at: Vec<Place>,
+    /// The sinks of its route to which a replay with `to` has sent it.
+    pub(super) directed: BTreeSet<SinkId>,
+}
+
+/// The entries that the hook's `reroutes` must have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Reroutes {
+    pub moved: usize,
+    pub filtered: usize,
+    /// The rules allow further entries.
+    pub is_lower_bound: bool,
+}
+
+/// A hook's route, with the facts about its tenant that routing needs.
+#[derive(Clone, Copy)]
+pub(super) struct Context<'a> {
+    pub route: &'a Route,
+    pub shared: Option<&'a Route>,
+    /// The tenant was removed from the file.
+    pub is_tenant_removed: bool,
+}
+
+/// Where a pending or requeued delivery goes.
+#[derive(Clone, Debug)]
+pub(super) enum Outcome {
+    /// Its sink has the same URL, under any name.
+    Stays(Sink),
+    Moves(Vec<Sink>),
+    Filtered,
+    /// No sink took the place of its sink.
+    Orphaned,
+    Dead(&'static str),
+}
+
+impl State {
+    pub(super) fn is_dead(self) -> bool {
+        matches!(self, Self::Dead(_))
+    }
+}
+
+impl Reroutes {
+    pub(crate) fn count(self) -> usize {
+        self.moved + self.filtered
+    }
+}
+
+impl Delivery {
+    /// Whether a scope that selects its hook also selects this delivery.
+    pub(super) fn is_in(&self, scope: &Scope) -> bool {
+        match scope {
+            Scope::Sink(name) => self.place.name == *name,
+            _ => true,
+        }
+    }
+}
+
+impl Context<'_> {
+    pub(super) fn readings(&self, place: &Place) -> Vec<Successors> {
+        self.route.successors(place, self.shared)
+    }
+
+    pub(super) fn may_lead_to(&self, place: &Place, name: &str) -> bool {
+        let readings = self.readings(place);
+        let mut successors = readings.iter().flat_map(Successors::all);
+        successors.any(|sink| sink.name == name)
+    }
+
+    /// Whether the hooks of a removed tenant must be kept from the shared sinks.
+    pub(super) fn has_lost_own_sinks(&self) -> bool {
+        self.is_tenant_removed && self.route.lists.iter().any(|list| list.is_own)
+    }
+}
+
+impl Hook {
+    pub(crate) fn states(&self) -> impl Iterator<Item = (&str, State)> {
+        let deliveries = self.deliveries.iter();
+        deliveries.map(|delivery| (&*delivery.place.name, delivery.state))
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        self.has(|state| state == State::Pending)
+    }
+
+    /// Whether retention may delete it once it is old enough.
+    pub(crate) fn is_finished(&self) -> bool {
+        !self.is_pending() && !self.has(State::is_dead)
+    }
+
+    pub(super) fn has(&self, is_wanted: impl Fn(State) -> bool) -> bool {
+        self.states().any(|(_, state)| is_wanted(state))
+    }
+
+    /// Whether a replay of filtered hooks examines it.
+    pub(super) fn may_be_filtered(&self, scope: &Scope) -> bool {
+        let has_entry = !self.filtered_at.is_empty();
+        self.deliveries.is_empty() || has_entry || matches!(scope, Scope::Sink(_))
+    }
+
+    pub(super) fn pending_mut(&mut self) -> impl Iterator<Item = &mut Delivery> {
+        let deliveries = self.deliveries.iter_mut();
+        deliveries.filter(|delivery| delivery.state == State::Pending)
+    }
+
+    fn question(&self, subject: &str, place: &Place) -> String {
+        format!("{subject}: {}/{} {place:?}", self.tenant, self.source)
+    }
+
+    pub(super) fn successors(
+        &self,
+        place: &Place,
+        context: Context<'_>,
+        choices: &mut Choices,
+    ) -> Successors {
+        choices.pick(self.question("successors", place), context.readings(place))
+    }
+
+    /// Applies the rules of a route change to a delivery at `place`.
+    pub(super) fn outcome(
+        &self,
+        place: &Place,
+        successors: Successors,
+        context: Context<'_>,
+        choices: &mut Choices,
+    ) -> Outcome {
+        let route = context.route;
+        if !route.has_source {
+            let blames_tenant = context.is_tenant_removed
+                && choices.either(self.question("both are removed", place));
+            return Outcome::Dead(match blames_tenant {
+                true => "TenantRemoved",
+                false => "NoRoute",
+            });
+        }
+        let since = &route.lists[place.list..];
+        if context.is_tenant_removed && since.iter().any(|list| list.is_own) {
+            // A sink of the file can be both the tenant's own and a shared one, also after a rename.
+            let mut shared = route.sinks().iter();
+            let is_shared = shared.any(|sink| sink.name == place.name || sink.url == place.url);
+            let is_only_own = since[0].is_own && !is_shared;
+            if is_only_own || choices.either(self.question("is its own sink", place)) {
+                return Outcome::Dead("TenantRemoved");
+            }
+        }
+        let is_orphaned = successors.all().next().is_none();
+        let mut joined = successors.joined;
+        joined.retain(|sink| sink.selects(self.event));
+        match successors.paired {
+            Some(sink) if sink.url == place.url => Outcome::Stays(sink),
+            Some(sink) if sink.selects(self.event) => Outcome::Moves(vec![sink]),
+            _ if is_orphaned => Outcome::Orphaned,
+            _ if joined.is_empty() => Outcome::Filtered,
+            _ => Outcome::Moves(joined),
+        }
+    }
+
+    /// Carries out the outcomes of the deliveries at these positions, all at once.
+    pub(super) fn follow(
+        &mut self,
+        mut outcomes: Vec<(usize, Outcome)>,
+        context: Context<'_>,
+        choices: &mut Choices,
+    ) {
+        let before = self.clone();
+        let mut positions = 0..;
+        self.deliveries.retain(|_| {
+            let position = positions.next();
+            !outcomes.iter().any(|(index, _)| Some(*index) == position)
+        });
+        // A move merges with the deliveries that stay, not the other way round.
+        outcomes.sort_by_key(|(index, outcome)| {
+            let place = &before.deliveries[*index].place;
+            !matches!(outcome, Outcome::Stays(sink) if place.sink == Some(sink.id))
+        });
+        for (index, outcome) in outcomes {
+            let mut delivery = before.deliveries[index].clone();
+            if delivery.state != State::Pending {
+                delivery.behind = None;
+                self.reroutes.is_lower_bound = true;
+            }
+            let outcome = match outcome {
+                Outcome::Orphaned => self.adopt(&before, &delivery.place, context, choices),
+                outcome => outcome,
+            };
+            // A sink with another name may also be one that the hook has a finished delivery for.
+            let mut is_same_sink = |sink: &Sink| {
+                let place = &delivery.place;
+                let is_finished =
+                    |it: &Delivery| it.place.url == sink.url && it.state != State::Pending;
+                place.sink == Some(sink.id)
+                    && (place.name == sink.name
+                        || !self.deliveries.iter().any(is_finished)
+                        || choices.either(self.question("is renamed", place)))
+            };
+            match outcome {
+                Outcome::Stays(sink) if is_same_sink(&sink) => {
+                    self.deliveries.push(Delivery {
+                        place: context.route.place(&sink),
+                        state: State::Pending,
+                        behind: delivery.behind.filter(|_| sink.is_ordered),
+                    });
+                }
+                Outcome::Stays(sink) => self.merge(&sink, delivery.behind, context, choices),
+                Outcome::Moves(sinks) => {
+                    self.reroutes.moved += 1;
+                    for sink in sinks {
+                        self.merge(&sink, delivery.behind.clone(), context, choices);
+                    }
+                }
+                Outcome::Filtered => {
+                    self.reroutes.filtered += 1;
+                    self.filtered_at.push(delivery.place);
+                }
+                Outcome::Dead(code) => {
+                    delivery.state = State::Dead(Some(code));
+                    self.deliveries.push(delivery);
+                }
+                Outcome::Orphaned => unreachable!("`adopt` decides where an orphan goes"),
+            }
+        }
+    }
+
+    /// An orphaned delivery goes to the sinks that select the hook and have no delivery of it.
+    fn adopt(
+        &self,
+        before: &Self,
+        orphan: &Place,
+        context: Context<'_>,
+        choices: &mut Choices,
+    ) -> Outcome {
+        let mut others = before.clone();
+        others.deliveries.retain(|other| other.place != *orphan);
+        let mut sinks = others.unserved(context.route.sinks(), context, choices);
+        // Another orphan of this hook has just moved there.
+        let is_taken = |sink: &Sink| self.delivery_at(sink).is_some();
+        if sinks.iter().any(is_taken) && choices.either(self.question("second orphan", orphan)) {
+            sinks.retain(|sink| !is_taken(sink));
+        }
+        match sinks.is_empty() {
+            true => Outcome::Dead("RouteRemoved"),
+            false => Outcome::Moves(sinks),
+        }
+    }
+
+    /// Those of `sinks` that select the hook, and have no delivery of it, nor had a predecessor.
+    pub(super) fn unserved<'a>(
+        &self,
+        sinks: impl IntoIterator<Item = &'a Sink>,
+        context: Context<'_>,
+        choices: &mut Choices,
+    ) -> Vec<Sink> {
+        let mut serves = |place: &Place, sink: &Sink| {
+            let readings = context.readings(place);
+            let is_paired = |reading: &Successors| reading.paired.as_ref() == Some(sink);
+            if place.sink.is_some() && readings.iter().all(is_paired) {
+                return true;
+            }
+            let is_related = place.name == sink.name || context.may_lead_to(place, &sink.name);
+            is_related && choices.either(self.question(&format!("serves {}", sink.name), place))
+        };
+        let mut sinks: Vec<_> = sinks.into_iter().cloned().collect();
+        sinks.retain(|sink| {
+            sink.selects(self.event) && !self.deliveries.iter().any(|it| serves(&it.place, sink))
+        });
+        sinks
+    }
+
+    fn delivery_at(&self, sink: &Sink) -> Option<usize> {
+        let mut deliveries = self.deliveries.iter();
+        deliveries.rposition(|delivery| delivery.place.sink == Some(sink.id))
+    }
+
+    /// The delivery that counts as this sink's own: the rules are open on whether a sink that took
+    /// over a URL is the same as an earlier sink with that URL.
+    fn same_delivery(
+        &self,
+        sink: &Sink,
+        context: Context<'_>,
+        choices: &mut Choices,
+    ) -> Option<usize> {
+        let is_certain = |index: &usize| {
+            let name = &self.deliveries[*index].place.name;
+            *name == sink.name
+                || name.starts_with(self.tenant) && sink.name.starts_with(self.tenant)
+        };
+        self.delivery_at(sink).filter(is_certain).or_else(|| {
+            self.deliveries.iter().position(|Delivery { place, .. }| {
+                let mut current = context.route.sinks().iter().filter(|it| it.id != sink.id);
+                let is_other_sink = current.any(|other| place.sink == Some(other.id))
+                    && !context.route.has_switched_since(place);
+                place.url == sink.url
+                    && (!is_other_sink || place.name == sink.name)
+                    && choices.either(self.question(&format!("is {}", sink.name), place))
+            })
+        })
+    }
+
+    /// Moves a delivery to `sink`. It merges with a pending or delivered one, and requeues any other.
+    fn merge(
+        &mut self,
+        sink: &Sink,
+        behind: Option<BTreeSet<HookId>>,
+        context: Context<'_>,
+        choices: &mut Choices,
+    ) {
+        let delivery = Delivery {
+            place: context.route.place(sink),
+            state: State::Pending,
+            behind: behind.filter(|_| sink.is_ordered),
+        };
+        let Some(index) = self.same_delivery(sink, context, choices) else {
+            return self.deliveries.push(delivery);
+        };
+        let existing = &mut self.deliveries[index];
+        if !matches!(existing.state, State::Pending | State::Delivered) {
+            *existing = delivery;
+        }
+        existing.behind = None;
+    }
+
+    /// Makes the hook pending at a sink of its route, whatever became of it there before.
+    pub(super) fn send(&mut self, sink: &Sink, context: Context<'_>, choices: &mut Choices) {
+        let delivery = Delivery {
+            place: context.route.place(sink),
+            state: State::Pending,
+            behind: None,
+        };
+        match self.same_delivery(sink, context, choices) {
+            Some(index) => self.deliveries[index] = delivery,
+            None => self.deliveries.push(delivery),
+        }
+    }
+
+    /// Makes the hook pending at a sink outside its route.
+    pub(super) fn send_off_route(&mut self, sink: &Sink, choices: &mut Choices) {
+        let place = Place {
+            sink: None,
+            name: sink.name.clone(),
+            url: sink.url,
+            list: 0,
+        };
+        let question = self.question("replaces", &place);
+        self.deliveries.retain(
+            |Delivery {
+                 place: old, state, ..
+             }| {
+                let is_similar = old.name == sink.name || old.url == sink.url;
+                let may_be_same = *state != State::Pending && is_similar;
+                *old != place && !(may_be_same && choices.either(format!("{question} {old:?}")))
+            },
+        );
+        self.deliveries.push(Delivery {
+            place,
+            state: State::Pending,
+            behind: None,
+        });
+    }
+}

@@ -1,0 +1,276 @@
+//! The smallest sequences that once lost, misrouted or stranded hooks. The model judges them like
+//! any other sequence.
+
+use super::operation::Behaviour::{Rejects, Unavailable, UnavailableFor, Works};
+use super::operation::Operation::{Age, Discard, Reload, Respond};
+use super::operation::{
+    Batch, Entry, Event, File, Filter, Name, Operation, Options, Removal, Replay, Scope, Sequence,
+    Step, Target, URLS, Url, Write,
+};
+
+const U0: Url = URLS[0];
+const U1: Url = URLS[1];
+const U2: Url = URLS[2];
+const U3: Url = URLS[3];
+
+type Case = (&'static str, Vec<Operation>);
+
+pub(crate) fn all() -> Vec<(&'static str, Sequence)> {
+    let cases = [merges(), filters(), pairs(), tenants()].concat();
+    let sequences = cases.into_iter().map(|(rule, operations)| {
+        let sequence = Sequence {
+            file: file("main"),
+            has_short_retention: operations.contains(&Age),
+            steps: operations.into_iter().map(Step::from).collect(),
+        };
+        (rule, sequence)
+    });
+    sequences.collect()
+}
+
+fn merges() -> Vec<Case> {
+    vec![
+        (
+            "a move requeues a discarded delivery",
+            vec![
+                Respond(U1, Unavailable),
+                Respond(U2, Rejects),
+                put([own("old", U1), own("new", U2)]),
+                post(&["invoice", "invoice"]),
+                put([own("old", U1)]),
+                Discard(Scope::All),
+                Respond(U2, Works),
+                put([own("new", U2)]),
+            ],
+        ),
+        (
+            "a backlog does not merge with deliveries to another URL",
+            vec![
+                Respond(U2, Unavailable),
+                put([own("out", U1), own("next", U2)]),
+                post(&["invoice", "invoice"]),
+                put([own("next", U2)]),
+                put([own("out", U2)]),
+            ],
+        ),
+    ]
+}
+
+fn filters() -> Vec<Case> {
+    let mistyped = only(own("next", U2), "invioce");
+    let replay_filtered = Operation::Replay(Replay::Filtered, Scope::All);
+    vec![
+        (
+            "an old backlog that a filter rejects is kept for store.keep",
+            vec![
+                Respond(U1, Unavailable),
+                put([own("out", U1)]),
+                post(&["invoice", "invoice"]),
+                Age,
+                put([mistyped]),
+                Age,
+            ],
+        ),
+        (
+            "a replay finds a filtered delivery of a hook that has another sink",
+            vec![
+                Respond(U1, Unavailable),
+                put([own("out", U1), own("audit", U3)]),
+                post(&["invoice", "invoice"]),
+                put([mistyped, own("audit", U3)]),
+                put([own("next", U2), own("audit", U3)]),
+                replay_filtered.clone(),
+            ],
+        ),
+        (
+            "a replay finds a dead letter that was filtered when it was requeued",
+            vec![
+                Respond(U1, Rejects),
+                put([own("out", U1), own("audit", U3)]),
+                post(&["invoice", "invoice"]),
+                put([mistyped, own("audit", U3)]),
+                Operation::Replay(Replay::DeadLetters, Scope::All),
+                put([own("next", U2), own("audit", U3)]),
+                replay_filtered,
+            ],
+        ),
+        (
+            "a new URL under the old name applies its filter",
+            vec![
+                Respond(U1, Unavailable),
+                put([own("out", U1)]),
+                post(&["payroll", "invoice", "payroll"]),
+                put([
+                    only(own("out", U2), "invoice"),
+                    only(own("hr", U3), "payroll"),
+                ]),
+                Operation::Replay(Replay::Delivered, Scope::All),
+            ],
+        ),
+    ]
+}
+
+fn pairs() -> Vec<Case> {
+    let backlog_at_first = |last: Operation| {
+        vec![
+            Respond(U1, Unavailable),
+            put([own("a", U1), own("b", U2)]),
+            post(&["invoice", "invoice"]),
+            last,
+        ]
+    };
+    let unnamed = |url| entry(Target::Unnamed(url));
+    let ordered = |name, url| {
+        let is_ordered = true;
+        entry(Target::Own(name, Options { url, is_ordered }))
+    };
+    vec![
+        (
+            "a backlog follows its URL to a name that another sink had",
+            backlog_at_first(put([own("b", U1)])),
+        ),
+        (
+            "a backlog follows its URL when both sinks are renamed",
+            backlog_at_first(put([own("b", U1), own("c", U2)])),
+        ),
+        (
+            "a backlog follows its URL rather than a sink that joins",
+            backlog_at_first(put([own("b", U1), own("c", U3)])),
+        ),
+        (
+            "a backlog reaches a sink that was added and corrected earlier",
+            vec![
+                Respond(U1, Unavailable),
+                put([own("out", U1)]),
+                post(&["invoice", "invoice"]),
+                put([own("out", U1), unnamed(U2)]),
+                put([own("out", U1), unnamed(U3)]),
+                put([unnamed(U3)]),
+            ],
+        ),
+        (
+            "a backlog keeps its order across a rename and a swap",
+            vec![
+                Respond(U1, Unavailable),
+                put([ordered("out", U1)]),
+                post(&["invoice"; 12]),
+                put([ordered("renamed", U1)]),
+                put([ordered("next", U2)]),
+            ],
+        ),
+        (
+            "a sink does not get the order of the one whose name it takes",
+            vec![
+                Respond(U1, Unavailable),
+                put([ordered("a", U2), own("b", U1)]),
+                post(&["invoice"; 3]),
+                put([own("a", U1), ordered("b", U2)]),
+            ],
+        ),
+        (
+            "turning strict order off releases the key",
+            vec![
+                Respond(U1, UnavailableFor("payroll")),
+                put([ordered("out", U1)]),
+                post(&["payroll", "invoice", "invoice"]),
+                put([own("out", U1)]),
+            ],
+        ),
+    ]
+}
+
+fn tenants() -> Vec<Case> {
+    let recreated = |last: Operation| {
+        vec![
+            Respond(U1, Unavailable),
+            put([own("out", U1)]),
+            post(&["invoice", "invoice"]),
+            Operation::Write("acme", Write::DeleteTenant(Removal::DeadLetter)),
+            put([own("other", U2)]),
+            last,
+        ]
+    };
+    vec![
+        (
+            "a replay gives a new tenant no hooks of its predecessor",
+            recreated(Operation::Replay(Replay::DeadLetters, Scope::All)),
+        ),
+        (
+            "a new tenant inherits no dedupe keys",
+            recreated(post(&["invoice"])),
+        ),
+        (
+            "a replay with a target sends the hooks of a deleted tenant",
+            recreated(Operation::Replay(
+                Replay::To("acme:other".to_owned()),
+                Scope::All,
+            )),
+        ),
+        (
+            "a removed source's backlog at a tenant's own sink is dead-lettered",
+            vec![
+                Respond(U1, Unavailable),
+                put([own("out", U1)]),
+                post(&["invoice"]),
+                Reload(File {
+                    sources: [("crm", vec![entry(Target::File("main"))])].into(),
+                    ..file("main")
+                }),
+            ],
+        ),
+        (
+            "a reference follows the rename of a sink in the file",
+            vec![
+                put([entry(Target::File("main"))]),
+                Reload(file("renamed")),
+                post(&["invoice"]),
+            ],
+        ),
+    ]
+}
+
+fn file(sink: Name) -> File {
+    File {
+        sinks: [(sink, unordered(U0))].into(),
+        sources: [("shop", vec![entry(Target::File(sink))])].into(),
+        ..File::default()
+    }
+}
+
+fn unordered(url: Url) -> Options {
+    Options {
+        url,
+        is_ordered: false,
+    }
+}
+
+fn entry(target: Target) -> Entry {
+    Entry {
+        target,
+        filter: Filter::All,
+    }
+}
+
+fn own(name: Name, url: Url) -> Entry {
+    entry(Target::Own(name, unordered(url)))
+}
+
+fn only(entry: Entry, event: Event) -> Entry {
+    Entry {
+        filter: Filter::Only(event),
+        ..entry
+    }
+}
+
+fn put(entries: impl Into<Vec<Entry>>) -> Operation {
+    Operation::Write("acme", Write::PutTenant(Some(entries.into())))
+}
+
+/// Posts hooks with the keys 0, 1 and so on.
+fn post(events: &[Event]) -> Operation {
+    Operation::Post(Batch {
+        tenant: "acme",
+        source: "shop",
+        hooks: events.iter().copied().enumerate().collect(),
+    })
+}

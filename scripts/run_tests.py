@@ -1,0 +1,139 @@
+#!/usr/bin/env python3
+"""Usage: run_tests.py [PACKAGE/TARGET...] [-- TEST_ARGUMENT...]
+
+Runs several test programs at once. `cargo test` runs them in turn, and most of them mainly wait.
+
+Without a name, runs what `cargo test` runs, including the documentation tests. Named programs, such
+as `dispatcher/it` or `sink-http/sink_http`, are built with the features of the whole workspace,
+which reuses the artifacts of `cargo test --workspace`. Arguments that select no test are an error.
+"""
+
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+import tomllib
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+PROGRAMS_AT_ONCE = 3
+
+
+@dataclass(frozen=True)
+class Program:
+    name: str
+    folder: Path
+    command: list[str]
+
+
+def build(cargo_arguments: list[str]) -> list[Program]:
+    command = [
+        "cargo",
+        "test",
+        "--quiet",
+        "--locked",
+        "--no-run",
+        "--message-format=json-render-diagnostics",
+    ]
+    cargo = subprocess.run(
+        [*command, *cargo_arguments], cwd=ROOT, stdout=subprocess.PIPE, check=False
+    )
+    if cargo.returncode != 0:
+        sys.exit(cargo.returncode)
+    programs = []
+    for artifact in map(json.loads, cargo.stdout.splitlines()):
+        if artifact.get("executable") and artifact["profile"]["test"]:
+            folder = Path(artifact["manifest_path"]).parent
+            programs.append(
+                Program(
+                    f"{folder.name}/{artifact['target']['name']}",
+                    folder,
+                    [artifact["executable"]],
+                )
+            )
+    return sorted(programs, key=lambda program: program.name)
+
+
+def select(names: list[str]) -> list[Program]:
+    if not names:
+        return [
+            *build([]),
+            Program(
+                "documentation",
+                ROOT,
+                ["cargo", "test", "--quiet", "--locked", "--doc", "--"],
+            ),
+        ]
+    programs = {program.name: program for program in build(["--workspace"])}
+    for name in names:
+        if name not in programs:
+            sys.exit(
+                f"unknown test program `{name}`; expected one of: {', '.join(programs)}"
+            )
+    return [programs[name] for name in names]
+
+
+def has_tests(program: Program, arguments: list[str]) -> bool:
+    return b": test" in subprocess.check_output(
+        [*program.command, "--list", *arguments], cwd=program.folder
+    )
+
+
+def run(program: Program, arguments: list[str]) -> bool:
+    """Prints the program's output in one piece when it has ended, and returns whether it passed."""
+    started = time.monotonic()
+    # A pipe would stay open as long as any server that a failed test has left behind.
+    with tempfile.TemporaryFile("w+", errors="replace") as output:
+        command = [*program.command, "--quiet", *arguments]
+        status = subprocess.call(
+            command,
+            cwd=program.folder,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+        )
+        output.seek(0)
+        print(
+            f"-- {program.name}: {time.monotonic() - started:.0f} s\n{output.read().strip()}\n",
+            flush=True,
+        )
+    return status == 0
+
+
+def main() -> None:
+    words = sys.argv[1:]
+    split = words.index("--") if "--" in words else len(words)
+    names, arguments = words[:split], words[split + 1 :]
+    if any(name.startswith("-") for name in names):
+        sys.exit(__doc__)
+    for variable, value in tomllib.loads((ROOT / ".cargo/config.toml").read_text())[
+        "env"
+    ].items():
+        os.environ.setdefault(variable, value)
+
+    programs = select(names)
+    if arguments and not any(has_tests(program, arguments) for program in programs):
+        sys.exit(f"no test matches: {' '.join(arguments)}")
+    if len(programs) == 1:
+        sys.exit(
+            subprocess.call(
+                [*programs[0].command, "--quiet", *arguments], cwd=programs[0].folder
+            )
+        )
+    with ThreadPoolExecutor(PROGRAMS_AT_ONCE) as pool:
+        results = list(pool.map(lambda program: run(program, arguments), programs))
+    failed = [
+        program.name
+        for program, passed in zip(programs, results, strict=True)
+        if not passed
+    ]
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()
