@@ -30,8 +30,7 @@ build() {
     cargo package --workspace --no-verify --exclude-lockfile --quiet
     cd "$work"
     # The packages replace the registry for each other. The profiles are those of the shared artifacts.
-    export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-line-tables-only}
-    sed -n '/^\[profile\.dev\.package/,$p' repository/Cargo.toml >packages.toml
+    sed -n '/^\[profile\.dev\]/,$p' repository/Cargo.toml >packages.toml
     echo '[patch.crates-io]' >>packages.toml
     for package in target/package/*.crate; do
         name=$(basename "${package%-*}")
