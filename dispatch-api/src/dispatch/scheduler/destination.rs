@@ -556,6 +556,9 @@ impl<T> Destination<T> {
         let is_down = until.is_some_and(|until| now < until + FAILURE_MEMORY);
         let long = self.long_latency();
         self.lanes.retain(|_, lane| {
+            if !lane.is_idle() {
+                lane.occupied_at = now;
+            }
             if let Some(turn) = lane.turn.filter(|_| !lane.has_ready()) {
                 self.slots.dequeue(turn);
                 lane.turn = None;

@@ -38,6 +38,8 @@ pub(super) struct Lane<T> {
     claimed_from: End,
     /// When a job last finished.
     progress_at: Instant,
+    /// When a sweep last found a job, which may be released later without having run.
+    pub(super) occupied_at: Instant,
     /// When the running jobs started, oldest first.
     running: VecDeque<Instant>,
     /// The hook that the latest throttle hit.
@@ -87,6 +89,7 @@ impl<T> Lane<T> {
             reading: Reading::default(),
             claimed_from: End::Oldest,
             progress_at: now,
+            occupied_at: now,
             running: VecDeque::new(),
             throttled_hook: None,
             turn: None,
@@ -321,9 +324,8 @@ impl<T> Lane<T> {
             true => FAILURE_MEMORY,
             false => IDLE_TIMEOUT,
         };
-        let active_at = self
-            .blocked_until(self.progress_at)
-            .unwrap_or(self.progress_at);
+        let used_at = self.progress_at.max(self.occupied_at);
+        let active_at = self.blocked_until(used_at).unwrap_or(used_at);
         self.is_idle() && self.turn.is_none() && active_at + timeout <= now
     }
 }
