@@ -1,4 +1,4 @@
-"""Builds the pages of docs/reference from the programs' schemas and the metric catalog."""
+"""Builds the pages of docs/reference from the programs' schemas and catalogs."""
 
 import json
 import re
@@ -11,6 +11,7 @@ from typing import Any
 from .tables import Options, section
 
 CATALOG = Path("examples/host-common/src/metrics/catalog.toml")
+PROVIDERS = Path("examples/dispatcher/src/ingest/providers/providers.toml")
 METRIC_SOURCES = [
     "dispatch-api/src/routes",
     "examples/dispatcher/src",
@@ -85,6 +86,62 @@ def metrics() -> str:
     )
 
 
+def fields(field: dict[str, Any]) -> str:
+    """Names the headers or body paths from which a preset reads a value."""
+    names = field.get("header") or field.get("json", [])
+    names = [names] if isinstance(names, str) else names
+    prefix = "header " if "header" in field else ""
+    return prefix + ", ".join(f"`{name}`" for name in names)
+
+
+def tolerance(verify: dict[str, Any]) -> str:
+    if "{ts}" in verify.get("signed", "") or "timestamp_json" in verify:
+        return f"{verify.get('tolerance_seconds', 300)} s"
+    return ""
+
+
+def providers() -> str:
+    table = (
+        "| `provider` | Verification | Tolerance | Handshake | Event id | Event type |\n"
+        "|---|---|---|---|---|---|\n"
+    )
+    for name, preset in tomllib.loads(PROVIDERS.read_text()).items():
+        cells = [
+            f"`{name}`",
+            f"`{preset['verify']['type']}`",
+            tolerance(preset["verify"]),
+            "yes" if "handshakes" in preset else "",
+            fields(preset.get("dedupe", {})),
+            fields(preset.get("event_type", {})),
+        ]
+        table += f"| {' | '.join(cells)} |\n"
+    introduction = (
+        "A source deduplicates only where an event id is listed. Without a tolerance for its "
+        "timestamp, a captured request can be replayed.\n"
+        "A `token` proves nothing about the body, so use HTTPS. [Providers](../providers.md) has "
+        f"notes on each, and [`providers.toml`](../../{PROVIDERS}) the definitions."
+    )
+    return page("Provider presets", introduction, [table])
+
+
+def routes() -> str:
+    table = "| Request | Purpose | Scopes |\n|---|---|---|\n"
+    for path, operations in output("dispatcher", "openapi")["paths"].items():
+        for method, operation in operations.items():
+            required = [
+                s for way in operation["security"] for s in way.get("bearer", [])
+            ]
+            scopes = ", ".join(f"`{scope}`" for scope in required)
+            table += (
+                f"| `{method.upper()} {path}` | {operation['summary']} | {scopes} |\n"
+            )
+    introduction = (
+        "See the [admin API](../admin-api.md) for conventions. "
+        "`tenant:*` excludes tokens that are limited to a tenant."
+    )
+    return page("Admin routes", introduction, [table])
+
+
 def pages() -> dict[Path, str]:
-    builders = (dispatcher, plugins, worker, metrics)
+    builders = (dispatcher, plugins, worker, metrics, providers, routes)
     return {Path(f"docs/reference/{build.__name__}.md"): build() for build in builders}
