@@ -5,8 +5,8 @@ stage_quick() {
     stage_lint
     step clippy
     cargo clippy --all-targets --locked --quiet -- -D warnings
-    step "cargo test"
-    cargo test --locked --quiet
+    step "the tests of cargo test"
+    scripts/run_tests.py
 }
 
 stage_lint() {
@@ -55,15 +55,18 @@ soak() {
 }
 
 stage_test() {
-    local commands command
+    local commands command PATH=$PATH:/usr/sbin
     step "the README's commands"
+    require_program nats-server
     # Taken from the README itself, so that what it says is what is run.
     # shellcheck disable=SC2016 # The backticks are Markdown.
     commands=$(sed -n '/^```console$/,/^```$/p' README.md | sed -n 's/^\$ //p')
-    [ "$(wc -l <<<"$commands")" -ge 2 ]
+    grep -qx "cargo test" <<<"$commands" || { echo "README.md does not run \`cargo test\`"; exit 1; }
     while IFS= read -r command; do
         step "$command"
-        bash -c "$command" </dev/null
+        # The same test programs, several at once.
+        [ "$command" != "cargo test" ] || command=scripts/run_tests.py
+        SINK_NATS_REQUIRE_LIVE=1 bash -c "$command" </dev/null
     done <<<"$commands"
 }
 

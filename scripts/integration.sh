@@ -15,6 +15,7 @@ source scripts/ci.sh
 hooks=${DISPATCH_HOOKS:-examples/dispatcher/demo/hooks.ndjson}
 work=.integration
 mkdir -p "$work"
+PATH=$PATH:/usr/sbin
 pids=()
 compose=(docker compose --file docker-compose.integration.yml)
 composed=
@@ -47,17 +48,17 @@ PY
 step "boto3 against the in-process server"
 scripts/boto3.sh --workspace
 
-step "dispatcher against emulators, $(grep -c . "$hooks") hooks of $hooks"
+step "installing the clients and emulators"
 cargo build --quiet --package dispatcher
 dispatcher=$(cargo metadata --format-version 1 --no-deps | python3 -c 'import json, sys; print(json.load(sys.stdin)["target_directory"])')/debug/dispatcher
-.venv/bin/pip install --quiet --disable-pip-version-check --requirement scripts/integration/requirements.txt
+.venv/bin/pip install --quiet --disable-pip-version-check --no-compile --requirement scripts/integration/requirements.txt
 npm install --silent --no-audit --no-fund --prefix "$work" fauxqs@1.9.2 pg@8.23.1
 
 step "the published client of the admin API"
 .venv/bin/python scripts/integration/admin.py "$dispatcher"
 
 step "the admin API against its OpenAPI document"
-.venv/bin/pip install --quiet --disable-pip-version-check --requirement scripts/integration/openapi-requirements.txt
+.venv/bin/pip install --quiet --disable-pip-version-check --no-compile --requirement scripts/integration/openapi-requirements.txt
 .venv/bin/python scripts/integration/openapi.py "$dispatcher"
 
 step "provider vectors and test hooks against the official SDKs"
@@ -79,6 +80,7 @@ run_emulator() { # NAME PORT THREADS
         scripts/integration/dispatcher.toml "$hooks"
 }
 
+step "sink-sqs and the dispatcher on moto, $(grep -c . "$hooks") hooks of $hooks"
 port=$(free_port)
 .venv/bin/moto_server -H 127.0.0.1 -p "$port" >"$work/moto.log" 2>&1 &
 pids+=($!)
@@ -90,6 +92,7 @@ s3=(AWS_ENDPOINT_URL="http://127.0.0.1:$port" AWS_ALLOW_HTTP=true AWS_REGION=us-
 env "${s3[@]}" .venv/bin/python -c 'import boto3; boto3.client("s3").create_bucket(Bucket="claims")'
 env "${s3[@]/#/TEST_ENV_}" CLAIMS=s3://claims/hooks scripts/run_tests.py dispatcher/it -- serve::a_large_body
 
+step "sink-sqs and the dispatcher on fauxqs"
 port=$(free_port)
 FAUXQS_PORT=$port node "$work/node_modules/fauxqs/dist/cli.js" >"$work/fauxqs.log" 2>&1 &
 pids+=($!)
@@ -97,11 +100,6 @@ run_emulator fauxqs "$port" 24
 
 step "sink-kafka, which a plain cargo test leaves out, on librdkafka's mock cluster"
 scripts/run_tests.py sink-kafka/{conformance,it,log,sink_kafka}
-
-step "suites that need a NATS server"
-PATH=$PATH:/usr/sbin
-require_program nats-server
-REQUIRE_LIVE=1 scripts/run_tests.py sink-nats/{conformance,it}
 
 step "the store in PostgreSQL"
 require_program pgbouncer
@@ -141,6 +139,7 @@ step "Apache Kafka and ElasticMQ"
 scripts/brokers.sh
 
 step "a tenant swapped through every plugin on three nodes"
+require_program nats-server
 build_programs
 scripts/with_kafka.sh scripts/scenarios.sh swap --dispatcher "$dispatcher" --backlog 100 --hooks 20 --rate 10
 
