@@ -240,6 +240,15 @@ impl Lanes {
         }
     }
 
+    /// Forgets a lane's cursor, unless it is due before this time.
+    pub(super) fn clear_cursor_from(&mut self, lane: &Lane, due: i64) {
+        let sink = self.sinks.get(&lane.sink);
+        let first = sink.and_then(|sink| sink.tenants.get(&lane.tenant));
+        if first.is_some_and(|first| first.due >= due) {
+            self.set_cursor(lane, None);
+        }
+    }
+
     /// Replaces the statistics.
     pub(super) fn replace(
         &mut self,

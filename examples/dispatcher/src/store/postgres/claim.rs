@@ -375,6 +375,7 @@ impl Postgres {
             counts[index_of_read(row)?] += 1;
         }
         for (read, count) in reads.iter_mut().zip(counts) {
+            state.poll.record_read(&read.start);
             let lane = &read.start.lane;
             let mut next = cursors.remove(lane);
             if owned.contains(lane) {

@@ -75,7 +75,13 @@ const DUTIES: [Job<Postgres>; 8] = [
     },
 ];
 
-const MAINTENANCE: [Job<Postgres>; 9] = [
+const MAINTENANCE: [Job<Postgres>; 10] = [
+    Job {
+        runs_on: Nodes::All,
+        ..step("lane_changes", |store| {
+            in_turn(store, store.expire_lane_changes())
+        })
+    },
     step("stats", |store| in_turn(store, store.fold_tallies())),
     step("backlog", |store| in_turn(store, store.measure_backlog())),
     step("quarantine", |store| {

@@ -47,7 +47,7 @@ pub(crate) use self::schema::{connect as connect_to, install};
 
 pub(super) use self::import::{Import, ImportError};
 use self::query::Encoding;
-use self::state::NodeState;
+use self::state::{NodeState, Progress};
 use self::totals::Totals;
 use super::Settings;
 use super::backlog::BacklogSizes;
@@ -82,7 +82,7 @@ struct Shared {
     refreshing: tokio::sync::Mutex<()>,
     /// Notified when a delivery may be due.
     due: Notify,
-    polling: tokio::sync::Mutex<()>,
+    polling: tokio::sync::Mutex<Option<Progress>>,
     /// Shared from before a statement claims deliveries until `state` lists them as in flight.
     /// A reconciliation would release them in between, so it takes the lock exclusively.
     claiming: tokio::sync::RwLock<()>,

@@ -85,7 +85,7 @@ impl Postgres {
         let is = |column| row.first().map_or(Ok(false), |row| row.try_get(column));
         if reason == Reconciliation::Required || !is("may_claim")? {
             // Deliveries may have become pending again before this node's cursors.
-            self.poll_lanes().await?;
+            self.poll_all_lanes().await?;
         }
 
         let state = &mut *self.state();

@@ -57,7 +57,7 @@ impl RouteStore for Postgres {
         let mut starts = Vec::new();
         for Scope { sink, tenant } in scopes.iter().cloned() {
             let Some(tenant) = tenant else {
-                return self.poll_lanes().await;
+                return self.poll_all_lanes().await;
             };
             let lane = Lane { sink, tenant };
             starts.push(Cursor {

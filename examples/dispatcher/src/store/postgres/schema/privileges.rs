@@ -16,7 +16,9 @@ pub(super) struct Roles<'a> {
 /// Revokes PUBLIC's default access, and grants these roles, and those of earlier runs, what they
 /// need.
 pub(super) async fn apply(transaction: &Transaction<'_>, roles: Roles<'_>) -> Result<(), Error> {
-    let relations = ["TABLE", "VIEW", "SEQUENCE"].map(created).concat();
+    let relations = ["TABLE", "UNLOGGED TABLE", "VIEW", "SEQUENCE"]
+        .map(created)
+        .concat();
     let statements = transaction
         .query_typed(
             include_str!("privileges.sql"),

@@ -1,6 +1,7 @@
 //! What a node knows without querying the database.
 
 mod lease;
+mod poll;
 mod preclaims;
 
 use std::collections::{HashMap, HashSet};
@@ -14,6 +15,8 @@ use tokio_postgres::Row;
 
 use self::lease::Lease;
 pub(super) use self::lease::{LEASE_MS, RENEW_INTERVAL};
+use self::poll::PollState;
+pub(super) use self::poll::Progress;
 use self::preclaims::Preclaims;
 use super::Postgres;
 use crate::model::{BLOCKED, Result};
@@ -99,8 +102,7 @@ pub(super) struct NodeState {
     pub(super) polled_at: i64,
     /// Deliveries announced while a claim runs, which its snapshot may not include.
     pub(super) woken_during_claim: Option<Vec<Cursor>>,
-    /// Likewise for a poll.
-    woken_during_poll: Option<Vec<Cursor>>,
+    pub(super) poll: PollState,
 
     /// The hooks of the deliveries that are claimed and not yet settled. No set is empty.
     pub(super) in_flight: HashMap<Lane, HashSet<i64>>,
@@ -119,7 +121,7 @@ impl NodeState {
             return;
         }
         self.lanes.wake(&at.lane.sink, &at.lane.tenant, at.place());
-        let logs = [&mut self.woken_during_claim, &mut self.woken_during_poll];
+        let logs = [&mut self.woken_during_claim, &mut self.poll.woken];
         for woken in logs.into_iter().flatten() {
             woken.push(at.clone());
         }
@@ -178,27 +180,6 @@ impl Postgres {
         if !rows.is_empty() {
             self.0.due.notify_one();
         }
-        Ok(())
-    }
-
-    /// Replaces the cursors of all lanes: other nodes store, release and end deliveries too.
-    pub(super) async fn poll_lanes(&self) -> Result<()> {
-        let _only_poll = self.0.polling.lock().await;
-        let started = self.state().clock.now();
-        self.state().woken_during_poll = Some(Vec::new());
-        let rows = self.query(include_str!("../queries/lanes.sql"), &[]).await;
-
-        let mut state = self.state();
-        let mut cursors = state.woken_during_poll.take().unwrap_or_default();
-        for row in rows? {
-            cursors.push(Cursor::from_row(&row)?);
-        }
-        if !cursors.is_empty() {
-            self.0.due.notify_one();
-        }
-        state.lanes.clear_cursors();
-        cursors.into_iter().for_each(|cursor| state.wake(cursor));
-        state.polled_at = started;
         Ok(())
     }
 }

@@ -1,0 +1,102 @@
+//! A poll that reads only the changed lanes knows what a poll of all lanes would.
+
+use std::collections::BTreeMap;
+
+use super::*;
+
+/// The due time of each lane's first unclaimed delivery, by `sink/tenant`.
+type Cursors = BTreeMap<String, i64>;
+
+async fn polled(node: &Postgres) -> Cursors {
+    node.poll_lanes().await.unwrap();
+    let mut cursors = Cursors::new();
+    for (sink, lanes) in node.state().lanes.pending() {
+        let due = lanes.due.iter();
+        cursors.extend(due.map(|(tenant, due)| (format!("{sink}/{tenant}"), *due)));
+    }
+    cursors
+}
+
+async fn stored(db: &Database) -> Cursors {
+    let sql = "SELECT coalesce(json_object_agg(lane, due), '{}')::text FROM (
+                   SELECT sink || '/' || tenant AS lane, min(due) AS due FROM deliveries
+                   WHERE state = 0 AND node IS NULL AND due < 253402300799999 GROUP BY 1) first";
+    serde_json::from_str(&db.get::<String>(sql).await).unwrap()
+}
+
+/// A change to the deliveries of one sink, as any node or command may make it.
+fn change(random: &mut fastrand::Rng, sink: &str) -> String {
+    let (hook, due) = (random.i64(1..8), random.i64(1..20));
+    let tenant = random.choice(["", "acme", "globex"]).unwrap();
+    let selected = format!("sink = '{sink}' AND hook BETWEEN {hook} AND {hook} + 1");
+    let assignment = match random.u8(..10) {
+        0..3 => {
+            return format!(
+                "INSERT INTO deliveries(hook, sink, tenant, state, due)
+                 VALUES({hook}, '{sink}', '{tenant}', 0, {due}) ON CONFLICT DO NOTHING"
+            );
+        }
+        3 => return format!("DELETE FROM deliveries WHERE {selected}"),
+        4 => "node = 1000".to_owned(),
+        5 => "node = NULL".to_owned(),
+        6 => format!("state = 0, due = {due}"),
+        7 => "due = 253402300799999".to_owned(),
+        8 => format!("tenant = '{tenant}'"),
+        _ => format!("state = {}", random.u8(1..4)),
+    };
+    format!("UPDATE deliveries SET {assignment} WHERE {selected}")
+}
+
+#[tokio::test]
+async fn the_cursors_follow_random_changes_whatever_their_commit_order() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let node = db.node().await;
+    // Retention would delete these deliveries, which have no hook.
+    node.0.jobs.lock().await.shutdown().await;
+    let mut random = fastrand::Rng::with_seed(1);
+    let late = db.begin("").await;
+    for step in 0..300 {
+        match random.u8(..6) {
+            0 => late.run("COMMIT; BEGIN").await,
+            1 | 2 => late.run(&change(&mut random, "late")).await,
+            _ => db.run(&change(&mut random, "main")).await,
+        }
+        if random.bool() {
+            assert_eq!(polled(&node).await, stored(&db).await, "step {step}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn an_unchanged_lane_is_not_read_and_old_changes_are_deleted() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let insert = |hook: i64, tenant: &str| {
+        format!(
+            "INSERT INTO deliveries(hook, sink, tenant, state, due) VALUES({hook}, 'main', '{tenant}', 0, 1)"
+        )
+    };
+    // Without a node, nobody would delete the change.
+    db.run(&insert(1, "before")).await;
+    assert_eq!(db.count("lane_changes").await, 0);
+    let node = db.node().await;
+    node.0.jobs.lock().await.shutdown().await;
+    db.run(&format!(
+        "BEGIN; SET LOCAL session_replication_role = replica; {}; COMMIT; {}",
+        insert(2, "unlogged"),
+        insert(3, "logged")
+    ))
+    .await;
+    let lanes = Vec::from_iter(polled(&node).await.into_keys());
+    assert_eq!(lanes, ["main/before", "main/logged"]);
+
+    for (age, left) in [(0, 1), (121_000, 0)] {
+        db.run(&format!("UPDATE lane_changes SET at = at - {age}"))
+            .await;
+        node.expire_lane_changes().await.unwrap();
+        assert_eq!(db.count("lane_changes").await, left);
+    }
+}
