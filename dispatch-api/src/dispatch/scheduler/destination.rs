@@ -579,3 +579,31 @@ impl<T> Destination<T> {
         !self.lanes.is_empty() || is_down || now < self.limiter.bucket_full_at
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::Sequence;
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failing_lane_is_remembered_from_when_it_last_held_a_job() {
+        let start = Instant::now();
+        let (mut destination, mut released) = (Destination::new(start), Vec::new());
+        let job = Job {
+            payload: (),
+            tenant: "acme".into(),
+            sequence: Sequence::Unordered,
+            is_retry: false,
+        };
+        let lane = destination.lane(&job.tenant, start);
+        lane.failing_since = Some(start);
+        lane.push(job, &mut released);
+
+        let released_at = start + 2 * FAILURE_MEMORY;
+        destination.sweep(false, released_at);
+        destination.recall(&mut released);
+        assert_eq!(released.len(), 1);
+        assert!(destination.sweep(false, released_at + FAILURE_MEMORY / 2));
+        assert!(!destination.sweep(false, released_at + FAILURE_MEMORY));
+    }
+}
