@@ -21,10 +21,7 @@ build() {
 }
 
 run() {
-    [ -x .venv/bin/python ] || python3 -m venv .venv
-    .venv/bin/pip install --quiet --disable-pip-version-check --requirement scripts/scenarios/requirements.txt
-    PYTHONPATH=scripts .venv/bin/python -B scripts/integration/external_plugin.py \
-        "$(target_dir)/debug/sink-journal" "$crate/journal.toml"
+    scripts/python.sh scripts/integration/external_plugin.py "$(target_dir)/debug/sink-journal" "$crate/journal.toml"
 }
 
 case "${1-}" in

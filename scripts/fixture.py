@@ -1,4 +1,4 @@
-#!/usr/bin/env python3
+#!/usr/bin/env -S sh -c 'exec "$(dirname "$0")/python.sh" "$0" "$@"'
 """Write a store fixture for the compatibility tests with a given dispatcher binary.
 
 The store is PostgreSQL if POSTGRES_URL is set, otherwise SQLite. The fixture is named
@@ -6,23 +6,26 @@ after its schema version. See docs/compatibility.md.
 """
 
 import argparse
+import asyncio
 import base64
 import hmac
 import json
 import os
 import re
-import select
 import shutil
-import socket
 import sqlite3
 import subprocess
-import tempfile
-import urllib.request
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
+import tomllib
+from contextlib import closing
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
+
+from scenarios.harness.checks import wait_until
+from scenarios.harness.node import Node
+from scenarios.harness.options import executable
+from scenarios.harness.servers import start_sqs
+from scenarios.harness.testbed import HOST, Testbed, testbed
 
 STORES = Path(__file__).parent.parent / "examples/dispatcher/tests/compat/stores"
 TOKEN = "fixture-token"
@@ -35,7 +38,6 @@ ADD_EXPIRED_KEYS = """
 WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 4096)
 INSERT INTO dedupe_keys SELECT 1000 + i, '', '', i, zeroblob(16), 0 FROM n
 """
-HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 CONFIG = """\
 http = { ip = "127.0.0.1", port = 0 }
@@ -78,7 +80,7 @@ inline_max_bytes = 64
 
 
 @dataclass
-class Hook:
+class StoredHook:
     """A stored hook, as the tests expect to find it."""
 
     id: str
@@ -89,47 +91,27 @@ class Hook:
     state: str
 
 
-@dataclass
-class Service:
-    """A running `dispatcher serve`."""
-
-    ingest_url: str
-    admin_url: str
-
-    def api(self, method: str, path: str, body: object = None) -> Any:
-        data = None if body is None else json.dumps(body).encode()
-        return request(method, self.admin_url + path, data, {})
-
-    def post(self, path: str, key: str, body: bytes, sink: str, state: str) -> Hook:
-        headers = {
-            "Authorization": f"Bearer {TOKEN}",
-            "Content-Type": "application/octet-stream",
-            "X-Event-Id": key,
-        }
-        hook_id = request("POST", self.ingest_url + path, body, headers)["id"]
-        return Hook(hook_id, path, key, base64.b64encode(body).decode(), sink, state)
-
-    def wait_for(self, path: str, condition: Callable[[Any], bool]) -> None:
-        for _ in range(300):
-            if condition(response := self.api("GET", path)):
-                return
-            select.select([], [], [], 0.1)  # time.sleep fails under faketime.
-        raise SystemExit(f"timed out waiting for {path}: {response}")
-
-    def wait_for_attempt(self, hook: Hook) -> None:
-        self.wait_for(
-            f"/v1/hooks/{hook.id}",
-            lambda stored: all(each["attempts"] for each in stored["deliveries"]),
-        )
+async def post(
+    node: Node, path: str, key: str, body: bytes, sink: str, state: str
+) -> StoredHook:
+    headers = {
+        "Authorization": f"Bearer {TOKEN}",
+        "content-type": "application/octet-stream",
+        "X-Event-Id": key,
+    }
+    receipt = await node.ingest(path, body, headers)
+    encoded = base64.b64encode(body).decode()
+    return StoredHook(receipt["id"], f"/webhooks/{path}", key, encoded, sink, state)
 
 
-def request(method: str, url: str, data: bytes | None, headers: dict[str, str]) -> Any:
-    prepared = urllib.request.Request(url, data, headers, method=method)
-    with HTTP.open(prepared, timeout=30) as response:
-        return json.load(response)
+async def wait_for_attempt(node: Node, hook: StoredHook) -> None:
+    await node.wait_for(
+        f"/v1/hooks/{hook.id}",
+        lambda stored: all(each["attempts"] for each in stored["deliveries"]),
+    )
 
 
-def run(*command: str) -> str:
+def run(*command: str | Path) -> str:
     return subprocess.check_output(command, text=True)
 
 
@@ -137,27 +119,7 @@ def psql(url: str, statement: str) -> str:
     return run("psql", "-XqAt", url, "-c", f"SET search_path = dispatch; {statement}")
 
 
-@contextmanager
-def start(command: list[str], last_line: str) -> Iterator[list[str]]:
-    """Run a server, and yield the URLs that it prints up to the given line."""
-    with subprocess.Popen(
-        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
-    ) as process:
-        try:
-            output = ""
-            for line in process.stdout or ():
-                output += line
-                if line.startswith(last_line):
-                    break
-            else:
-                raise SystemExit(f"{' '.join(command)} did not start:\n{output}")
-            yield re.findall(r"http://127\.0\.0\.1:\d+", output)
-        finally:
-            process.terminate()
-            process.communicate()
-
-
-def write_config(binary: str, path: Path) -> bool:
+def write_config(bed: Testbed, path: Path) -> bool:
     """Use every feature that the binary has. Return whether it stores tenants."""
     config = CONFIG
     for name in ("main", "missing", "paused"):
@@ -165,15 +127,18 @@ def write_config(binary: str, path: Path) -> bool:
     config += SINK.format(name="down", endpoint="DOWN_SQS_URL")
     ordered = config + "ordered = true\n"
     encrypted = ordered.replace("keep =", f'secrets_key = "{SECRETS_KEY}", keep =')
-    check = [binary, "check", "--config", str(path)]
+    check = [str(bed.dispatcher), "check", "--config", str(path)]
     for candidate in (encrypted + TENANT_CONFIG, ordered, config):
         path.write_text(candidate)
-        if subprocess.run(check, capture_output=True, check=False).returncode == 0:
+        result = subprocess.run(
+            check, env=bed.node_environment, capture_output=True, check=False
+        )
+        if result.returncode == 0:
             break
     return TENANT_CONFIG in candidate
 
 
-def populate(service: Service) -> list[Hook]:
+async def populate(node: Node) -> list[StoredHook]:
     """Store a hook in every state, an API-managed source, a replay and a pause."""
     source = {
         "name": "managed",
@@ -181,84 +146,87 @@ def populate(service: Service) -> list[Hook]:
         "dedupe": {"header": "X-Event-Id"},
         "sinks": [{"type": "configured", "name": "main"}, {"type": "log"}],
     }
-    service.api("POST", "/v1/tenants/acme/sources", source)
-    service.api("POST", "/v1/sinks/paused/pause")
+    await node.api("POST", "/v1/tenants/acme/sources", source)
+    await node.api("POST", "/v1/sinks/paused/pause")
 
-    def post(sink: str, key: str, body: bytes, state: str) -> Hook:
-        return service.post(f"/webhooks/{sink}/shop", key, body, sink, state)
+    async def shop(sink: str, key: str, body: bytes, state: str) -> StoredHook:
+        return await post(node, f"{sink}/shop", key, body, sink, state)
 
-    discarded = post("missing", "discarded", b"discarded", "discarded")
-    service.wait_for_attempt(discarded)
-    service.api("DELETE", "/v1/dlq?sink=missing")
+    discarded = await shop("missing", "discarded", b"discarded", "discarded")
+    await wait_for_attempt(node, discarded)
+    await node.api("DELETE", "/v1/dlq?sink=missing")
     attempted = [
-        post("main", "delivered", b"delivered", "delivered"),
-        post("main", "large", b"large " * 20, "delivered"),
-        post("missing", "dead", "dead: Zürich".encode(), "dead"),
-        post("down", "retrying", b"retrying", "waiting"),
-        service.post("/webhooks/acme.managed", "api", b"api", "main", "delivered"),
+        await shop("main", "delivered", b"delivered", "delivered"),
+        await shop("main", "large", b"large " * 20, "delivered"),
+        await shop("missing", "dead", "dead: Zürich".encode(), "dead"),
+        await shop("down", "retrying", b"retrying", "waiting"),
+        await post(node, "acme.managed", "api", b"api", "main", "delivered"),
     ]
     for hook in attempted:
-        service.wait_for_attempt(hook)
+        await wait_for_attempt(node, hook)
     queued = [
-        post("down", "behind", b"behind", "waiting"),
-        post("paused", "paused", b"\xff\x00paused", "waiting"),
+        await shop("down", "behind", b"behind", "waiting"),
+        await shop("paused", "paused", b"\xff\x00paused", "waiting"),
     ]
-    replay = service.api("POST", "/v1/replays", {"kind": "dlq"})
-    service.wait_for(
+    replay = await node.api("POST", "/v1/replays", {"kind": "dlq"})
+    await node.wait_for(
         f"/v1/replays/{replay['id']}",
         lambda stored: stored["state"] == "done" and stored["dead"] == 1,
     )
     return [discarded, *attempted, *queued]
 
 
-def populate_tenant_data(service: Service) -> list[str]:
+async def populate_tenant_data(node: Node) -> list[str]:
     """Store a paused tenant, a filtered hook and a quarantined request.
 
     Return the API paths that show them.
     """
     for name in ("replaced", "out"):
         sinks = [{"name": name, "kind": "log"}]
-        service.api("PUT", "/v1/tenants/stored/sinks", {"sinks": sinks})
-    service.api("POST", "/v1/tenants/stored/pause")
-    url, body = service.ingest_url + "/webhooks", b'{"type":"unwanted"}'
-    headers = {"Content-Type": "application/json"}
-    filtered = request("POST", f"{url}/filtered", body, headers)
+        await node.api("PUT", "/v1/tenants/stored/sinks", {"sinks": sinks})
+    await node.api("POST", "/v1/tenants/stored/pause")
+    body = b'{"type":"unwanted"}'
+    filtered = await node.ingest("filtered", body)
     signature = hmac.digest(TOKEN.encode(), body, "sha256").hex()
-    headers["X-Hub-Signature-256"] = f"sha256={signature}"
-    request("POST", f"{url}/signed", body, headers)
+    await node.ingest("signed", body, {"X-Hub-Signature-256": f"sha256={signature}"})
     return ["/v1/tenants/stored/sinks", f"/v1/hooks/{filtered['id']}", "/v1/quarantine"]
 
 
-def record(service: Service, hooks: list[Hook], more: list[str]) -> dict[str, Any]:
+async def record(
+    node: Node, hooks: list[StoredHook], more: list[str]
+) -> dict[str, Any]:
     """Return the API responses that a restart must not change."""
     # On PostgreSQL, totals lag behind the rows.
-    service.wait_for("/v1/dlq", lambda page: page["total"] == len(page["entries"]))
+    await node.wait_for("/v1/dlq", lambda page: page["total"] == len(page["entries"]))
     paths = ["/v1/dlq", "/v1/replays", "/v1/tenants/acme/sources", *more]
     paths += [f"/v1/hooks/{hook.id}" for hook in hooks if hook.sink != "down"]
-    responses = {path: service.api("GET", path) for path in paths}
+    responses = {path: await node.api("GET", path) for path in paths}
     # The tests' queues have other URLs, so pending deliveries move to them.
     for response in responses.values():
         response.pop("reroutes", None)
     return responses
 
 
-def enqueue(url: str) -> Hook:
+def enqueue(url: str) -> StoredHook:
     """Enqueue a hook while no node runs, so that it stays unrouted."""
     hook_id = psql(url, "SELECT enqueue('shop', 'main', 'sql', dedupe_key => 'sql')")
     body = base64.b64encode(b"sql").decode()
-    return Hook(hook_id.strip(), "/webhooks/main/shop", "sql", body, "main", "waiting")
+    return StoredHook(
+        hook_id.strip(), "/webhooks/main/shop", "sql", body, "main", "waiting"
+    )
 
 
-def merge_keys(serve: list[str], database: Path) -> None:
+async def merge_keys(node: Node, database: Path) -> None:
     """Make the dispatcher write SQLite's dedupe index to disk."""
     with closing(sqlite3.connect(database, isolation_level=None)) as db:
         if db.execute("PRAGMA user_version").fetchone()[0] < 5:
             return
         db.execute(EXTEND_EXPIRY.format(table="dedupe_keys"))
         db.execute(ADD_EXPIRED_KEYS)
-        with start(serve, "store "):
-            while db.execute("SELECT 1 FROM dedupe_keys WHERE expires = 0").fetchall():
-                select.select([], [], [], 0.1)
+        await node.restart()
+        expired = "SELECT 1 FROM dedupe_keys WHERE expires = 0"
+        await wait_until(lambda: not db.execute(expired).fetchall(), "the merge")
+        await node.shut_down()
 
 
 def dump_sqlite(database: Path, expiring: list[str], output: Path) -> str:
@@ -283,40 +251,34 @@ def dump_postgres(url: str, expiring: list[str], output: Path) -> str:
     return "postgres-" + psql(url, "SELECT max(version) FROM version").strip()
 
 
-def write_fixture(binary: str, fixture: Path, database: Path) -> str:
+async def write_fixture(bed: Testbed, fixture: Path) -> str:
     """Fill the folder `fixture`, and return the name of the store's format."""
-    server = os.environ.get("POSTGRES_URL")
+    server, database = os.environ.get("POSTGRES_URL"), bed.directory / "store.db"
     store_url = f"{server}fixture" if server else f"sqlite:{database}"
     if server:
         run("createdb", f"--maintenance-db={server}postgres", "fixture")
-        run(binary, "schema", "--url", store_url)
+        run(bed.dispatcher, "schema", "--url", store_url)
 
-    with ExitStack() as stack:
-        sqs = [binary, "sqs", "--addr", "127.0.0.1:0", "--queue", "main"]
-        sqs_url = stack.enter_context(start(sqs, "queue "))[0]
-        # Bound but not listening: connections are refused.
-        down = stack.enter_context(socket.socket())
-        down.bind(("127.0.0.1", 0))
-        os.environ.update(
-            STORE_URL=store_url,
-            CLAIMS_URL=(fixture / "claims").as_uri(),
-            SIGNING_SECRET="a-wrong-secret",
-            SQS_URL=sqs_url,
-            DOWN_SQS_URL=f"http://127.0.0.1:{down.getsockname()[1]}",
-        )
-        config = fixture / "dispatcher.toml"
-        stores_tenants = write_config(binary, config)
-        serve = [binary, "serve", "--config", str(config)]
-        ingest_url, admin_url, *_ = stack.enter_context(start(serve, "store "))
-        service = Service(ingest_url, admin_url)
-        paths = populate_tenant_data(service) if stores_tenants else []
-        hooks = populate(service)
-        responses = record(service, hooks, paths)
+    bed.node_environment.update(
+        STORE_URL=store_url,
+        CLAIMS_URL=(fixture / "claims").as_uri(),
+        SIGNING_SECRET="a-wrong-secret",
+        SQS_URL=await start_sqs(bed, "main"),
+        # Nothing listens there.
+        DOWN_SQS_URL=f"http://{HOST}:{bed.reserve_port()}",
+    )
+    stores_tenants = write_config(bed, fixture / "dispatcher.toml")
+    config = tomllib.loads((fixture / "dispatcher.toml").read_text())
+    node = await Node.start(bed, config)
+    paths = await populate_tenant_data(node) if stores_tenants else []
+    hooks = await populate(node)
+    responses = await record(node, hooks, paths)
+    await node.shut_down()
 
     if server:
         hooks.append(enqueue(store_url))
     else:
-        merge_keys(serve, database)
+        await merge_keys(node, database)
     expected = {"hooks": [asdict(hook) for hook in hooks], "responses": responses}
     (fixture / "expected.json").write_text(json.dumps(expected, indent=1) + "\n")
     expiring = ["repeats", "quarantine"] if stores_tenants else ["repeats"]
@@ -325,19 +287,21 @@ def write_fixture(binary: str, fixture: Path, database: Path) -> str:
     return dump_sqlite(database, expiring, fixture / "store.sql")
 
 
-def main() -> None:
+async def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", help="the dispatcher that writes the store")
+    parser.add_argument(
+        "binary", type=executable, help="the dispatcher that writes the store"
+    )
     parser.add_argument(
         "--replace",
         action="store_true",
         help="overwrite the fixture of a format that has not been released",
     )
     arguments = parser.parse_args()
-    with tempfile.TemporaryDirectory() as folder:
-        fixture, database = Path(folder, "fixture"), Path(folder, "store.db")
+    async with testbed(arguments.binary) as bed:
+        fixture = bed.directory / "fixture"
         fixture.mkdir()
-        target = STORES / write_fixture(arguments.binary, fixture, database)
+        target = STORES / await write_fixture(bed, fixture)
         if target.exists():
             if not arguments.replace:
                 raise SystemExit(f"{target} exists; use --replace if it is unreleased")
@@ -347,4 +311,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    asyncio.run(main())

@@ -1,15 +1,16 @@
-"""The clients that are published for the service's APIs, against `dispatcher serve`: admin.py DISPATCHER"""
+"""Usage: admin.py DISPATCHER
 
-import hashlib
+Runs the published Python clients against the admin API, the claim gateway and ingest.
+"""
+
+import asyncio
 import hmac
 import json
-import signal
-import subprocess
 import sys
-import tempfile
-import time
-import urllib.request
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from typing import TypeVar
 
 import boto3
 from ankusa import (
@@ -29,42 +30,16 @@ from ankusa import (
     decode_message,
     idempotency_key,
 )
+from scenarios.harness.checks import wait_until
+from scenarios.harness.destination import sqs_sink
+from scenarios.harness.node import Config, Node
+from scenarios.harness.servers import start_sqs
+from scenarios.harness.testbed import HOST, testbed
 
-CONFIG = """
-[http]
-ip = "127.0.0.1"
-port = 0
-[admin]
-port = 0
-[sources.demo]
-sinks = ["narrow"]
-# Takes no message of the size that is sent here.
-[sinks.narrow]
-kind = "sqs"
-queue_url = "{queue}"
-region = "us-east-1"
-access_key_id = "test"
-secret_access_key = "test"
-max_message_bytes = 1024
-[claim_check]
-url = "file://{folder}/claims"
-port = 0
-[sources.github]
-verify = { type = "github", secret = "github-demo" }
-dedupe = "github"
-sinks = ["main"]
-[sinks.main]
-kind = "sqs"
-queue_url = "{queue}"
-region = "us-east-1"
-access_key_id = "test"
-secret_access_key = "test"
-inline_max_bytes = 1024
-"""
-KEYS = {"region_name": "us-east-1", "aws_access_key_id": "test", "aws_secret_access_key": "test"}
+Error = TypeVar("Error", bound=Exception)
 
 
-def raises(kind, call):
+def raises(kind: type[Error], call: Callable[[], object]) -> Error:
     try:
         call()
     except kind as error:
@@ -72,38 +47,48 @@ def raises(kind, call):
     raise AssertionError(f"no {kind.__name__}")
 
 
-def post(url, body, headers={}):
-    request = urllib.request.Request(url, body.encode(), {"content-type": "text/plain"} | headers)
-    with urllib.request.urlopen(request) as answer:
-        return json.load(answer)
+def signed(secret: bytes, body: bytes) -> dict[str, str]:
+    signature = hmac.digest(secret, body, "sha256").hex()
+    return {"x-hub-signature-256": f"sha256={signature}"}
 
 
-def check_capture_and_claims(hooks, claims, queue):
-    """A signed hook is accepted once, and its body redeemed by what its message says."""
-    body = "y" * 5_000
-    signature = hmac.new(b"github-demo", body.encode(), hashlib.sha256).hexdigest()
-    headers = {"x-hub-signature-256": f"sha256={signature}", "x-github-delivery": "d-1"}
-    first, again = (post(hooks.replace("{source}", "github"), body, headers) for _ in "12")
+async def check_capture_and_claims(node: Node, claims: str, queue: str) -> None:
+    """A signed hook is accepted once, and its message's claim redeems the body."""
+    body = b"y" * 5_000
+    headers = signed(b"github-demo", body) | {"x-github-delivery": "d-1"}
+    first, again = [await node.ingest("github", body, headers) for _ in range(2)]
     assert first["id"] == again["id"] and again["duplicate"] is True, again
 
-    sqs = boto3.client("sqs", endpoint_url=queue.rsplit("/", 2)[0], **KEYS)
-    message = sqs.receive_message(QueueUrl=queue, WaitTimeSeconds=20)["Messages"][0]["Body"]
+    sqs = boto3.client(
+        "sqs",
+        endpoint_url=queue.rsplit("/", 2)[0],
+        region_name="us-east-1",
+        aws_access_key_id="test",
+        aws_secret_access_key="test",
+    )
+    received = sqs.receive_message(QueueUrl=queue, WaitTimeSeconds=20)
+    message = received["Messages"][0]["Body"]
     assert idempotency_key(decode_message(message)) == "default:github:d-1"
     ref, sha256 = (json.loads(message)[key] for key in ("claim", "sha256"))
     client = ClaimCheckClient(claims)
     assert client.health()["status"] == "ok"
-    assert client.redeem(ref, sha256) == body.encode()
+    assert client.redeem(ref, sha256) == body
     missing = "urn:ankusa:claim:v1:acme:00000000000000000000000000"
-    assert raises(ClaimNotFoundError, lambda: client.redeem(missing, sha256)).retryable is False
-    assert raises(ClaimIntegrityError, lambda: client.redeem(ref, "0" * 64)).retryable is False
+    assert (
+        raises(ClaimNotFoundError, lambda: client.redeem(missing, sha256)).retryable
+        is False
+    )
+    assert (
+        raises(ClaimIntegrityError, lambda: client.redeem(ref, "0" * 64)).retryable
+        is False
+    )
 
 
-def check(hooks, base):
+async def check_admin(node: Node) -> None:
     for _ in range(10):
-        post(hooks.replace("{source}", "demo"), "x", {"x-note": "z" * 2_000})
-    admin, sources = AdminClient(base), SourcesClient(base)
-    while admin.list_dead_letters()["total"] < 10:
-        time.sleep(0.01)
+        await node.ingest("demo", b"x", {"x-note": "z" * 2_000})
+    admin, sources = AdminClient(node.admin_url), SourcesClient(node.admin_url)
+    await node.wait_for("/v1/dlq", lambda page: page["total"] >= 10)
 
     assert admin.health()["status"] == "ok"
     assert "ankusa_ingest_requests_total" in admin.metrics()
@@ -111,7 +96,10 @@ def check(hooks, base):
     page = admin.list_dead_letters({"source_id": "demo", "since": 0, "limit": 4})
     assert (page["total"], len(page["entries"])) == (10, 4), page
     job = admin.create_replay({"kind": "dlq", "source_id": "demo", "rate": 1})
-    assert admin.create_replay({"kind": "dlq", "source_id": "demo", "rate": 1})["id"] == job["id"]
+    assert (
+        admin.create_replay({"kind": "dlq", "source_id": "demo", "rate": 1})["id"]
+        == job["id"]
+    )
     assert admin.get_replay(job["id"])["kind"] == "dlq"
     assert job["id"] in [replay["id"] for replay in admin.list_replays()["replays"]]
     assert admin.update_replay(job["id"], {"state": "paused"})["state"] == "paused"
@@ -121,87 +109,93 @@ def check(hooks, base):
     assert sources.server_version()
     made = sources.create_source("acme", "billing", SourceSpec(sinks=log))
     assert made.ingest_path == "/webhooks/acme.billing"
-    assert post(hooks.replace("{source}", "acme.billing"), "{}")["status"] == "accepted"
+    assert (await node.ingest("acme.billing", b"{}"))["status"] == "accepted"
     assert sources.get_source("acme", "billing").source_id == "acme.billing"
     assert [source.name for source in sources.list_sources("acme")] == ["billing"]
-    changed = sources.update_source("acme", "billing", SourceSpec(sinks=log, verify=github))
+    changed = sources.update_source(
+        "acme", "billing", SourceSpec(sinks=log, verify=github)
+    )
     assert changed.verify["secret"] == "[REDACTED]"
-    assert sources.delete_source("acme", "billing") is None
+    sources.delete_source("acme", "billing")
 
     refused = raises(AdminRejectedError, lambda: admin.get_replay("nope"))
     assert refused.code == "replay_not_found"
     refused = raises(AdminRejectedError, lambda: admin.create_replay({"kind": "x"}))
     assert refused.code == "invalid_filter"
-    refused = raises(SourceNotFoundError, lambda: sources.get_source("acme", "gone"))
-    assert refused.body == {"error": "source_not_found"}
+    missing = raises(SourceNotFoundError, lambda: sources.get_source("acme", "billing"))
+    assert missing.body == {"error": "source_not_found"}
     nobody = SourceSpec(sinks=[])
-    assert raises(SourceInvalidError, lambda: sources.create_source("acme", "bad", nobody)).message
+    assert raises(
+        SourceInvalidError, lambda: sources.create_source("acme", "bad", nobody)
+    ).message
     sources.create_source("acme", "twice", SourceSpec(sinks=log))
-    again = lambda: sources.create_source("acme", "twice", SourceSpec(sinks=log))
+    again = partial(sources.create_source, "acme", "twice", SourceSpec(sinks=log))
     assert raises(SourceConflictError, again).status == 409
 
 
-def check_quarantine(hooks, base):
-    admin, sources = AdminClient(base), SourcesClient(base)
+async def check_quarantine(node: Node) -> None:
+    admin, sources = AdminClient(node.admin_url), SourcesClient(node.admin_url)
 
-    def spec(secret):
-        return SourceSpec([{"type": "log"}], {"type": "github", "secret": secret}, "quarantine")
+    def spec(secret: str) -> SourceSpec:
+        return SourceSpec(
+            [{"type": "log"}], {"type": "github", "secret": secret}, "quarantine"
+        )
 
     assert admin.list_quarantined()["entries"] == []
     sources.create_source("acme", "held", spec("wrong"))
-    signature = hmac.new(b"right", b"{}", hashlib.sha256).hexdigest()
-    post(hooks.replace("{source}", "acme.held"), "{}", {"x-hub-signature-256": f"sha256={signature}"})
+    await node.ingest("acme.held", b"{}", signed(b"right", b"{}"))
     (entry,) = admin.list_quarantined({"limit": 10})["entries"]
     assert (entry["source_id"], entry["reason"]) == ("acme.held", "no_match")
     sources.update_source("acme", "held", spec("right"))
     job = admin.create_replay({"kind": "quarantine", "source_id": "acme.held"})
-    while admin.get_replay(job["id"])["delivered"] < 1:
-        time.sleep(0.05)
+    await wait_until(lambda: admin.get_replay(job["id"])["delivered"], "the replay")
     assert admin.list_quarantined()["entries"] == []
 
 
-def check_differences(hooks, base):
+async def check_differences(node: Node) -> None:
     """The differences from Ankusa that docs/admin-api.md lists."""
-    admin, sources = AdminClient(base), SourcesClient(base)
+    admin, sources = AdminClient(node.admin_url), SourcesClient(node.admin_url)
     raises(RoleNotEnabledError, lambda: admin.create_replay({"kind": "archive"}))
-    raises(RouteNotFoundError, RoutesClient(base).list_routes)
-    http = {"type": "http", "url": hooks.replace("{source}", "unused"), "allow_private": True}
+    raises(RouteNotFoundError, RoutesClient(node.admin_url).list_routes)
+    url = f"{node.ingest_url}/unused"
+    http: Config = {"type": "http", "url": url, "allow_private": True}
     accepted = http | {"allow_unsigned": True, "ordered": True}
     sources.create_source("acme", "http", SourceSpec([accepted]))
     for sink in [http | {"method": "put"}, {"type": "rabbitmq"}]:
-        raises(SourceInvalidError, lambda: sources.create_source("acme", "bad", SourceSpec([sink])))
-
-
-def main(dispatcher):
-    # Ends this where something never answers.
-    signal.alarm(120)
-    with tempfile.TemporaryDirectory() as folder:
-        run = lambda *arguments: subprocess.Popen(
-            [dispatcher, *arguments],
-            cwd=folder,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
+        raises(
+            SourceInvalidError,
+            partial(sources.create_source, "acme", "bad", SourceSpec([sink])),
         )
-        sqs = run("sqs", "--addr", "127.0.0.1:0", "--queue", "hooks")
-        started = [sqs]
-        try:
-            queue = next(word for word in sqs.stdout.readline().split() if word.startswith("http"))
-            queue += "/000000000000/hooks"
-            config = CONFIG.replace("{folder}", folder).replace("{queue}", queue)
-            Path(folder, "dispatcher.toml").write_text(config)
-            serve = run("serve", "--config", "dispatcher.toml")
-            started.append(serve)
-            told = dict(serve.stdout.readline().split(maxsplit=1) for _ in range(4))
-            hooks = told["hooks"].split()[1]
-            check_capture_and_claims(hooks, told["claims"].strip(), queue)
-            for part in (check, check_quarantine, check_differences):
-                part(hooks, told["page"].strip())
-        finally:
-            for process in started:
-                process.kill()
-                process.wait()
+
+
+async def main(dispatcher: Path) -> None:
+    async with testbed(dispatcher) as bed:
+        queue = sqs_sink(await start_sqs(bed, "hooks"), "hooks")
+        claims_port = bed.reserve_port()
+        github = {
+            "verify": {"type": "github", "secret": "github-demo"},
+            "dedupe": "github",
+            "sinks": ["main"],
+        }
+        config = {
+            "store": {"url": f"sqlite:{bed.directory}/hooks.db"},
+            "claim_check": {
+                "url": f"file://{bed.directory}/claims",
+                "port": claims_port,
+            },
+            "sources": {"demo": {"sinks": ["narrow"]}, "github": github},
+            "sinks": {
+                # Too small for the messages of this check, which become dead letters.
+                "narrow": queue | {"max_message_bytes": 1024},
+                "main": queue | {"inline_max_bytes": 1024},
+            },
+        }
+        node = await Node.start(bed, config)
+        claims = f"http://{HOST}:{claims_port}"
+        await check_capture_and_claims(node, claims, queue["queue_url"])
+        for check in (check_admin, check_quarantine, check_differences):
+            await check(node)
     print("admin API, claims and capture: the published clients got what they expect")
 
 
-main(*sys.argv[1:])
+asyncio.run(main(Path(sys.argv[1]).resolve()))

@@ -10,11 +10,8 @@ import json
 import sys
 import tomllib
 from contextlib import chdir
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
 
-import aiohttp
 from scenarios.harness.checks import poll, require
 from scenarios.harness.node import Node
 from scenarios.harness.testbed import testbed
@@ -23,20 +20,10 @@ JOURNALS = Path("journals")
 TENANT_KEY = "key-of-one-tenant-7f2c9d41"
 
 
-@dataclass(frozen=True)
-class Host:
-    node: Node
-    http: aiohttp.ClientSession
-
-    async def send(self, tenant: str, event_type: str, numbers: range) -> None:
-        url = f"{self.node.ingest_url}/{tenant}/billing"
-        for number in numbers:
-            event = {"type": event_type, "number": number}
-            async with self.http.post(url, json=event) as response:
-                require(response.ok, f"ingest returned {response.status}")
-
-    async def admin(self, method: str, path: str, body: object = None) -> Any:
-        return json.loads(await self.node.request(method, path, body))
+async def send(node: Node, tenant: str, event_type: str, numbers: range) -> None:
+    for number in numbers:
+        event = {"type": event_type, "number": number}
+        await node.ingest(f"{tenant}/billing", json.dumps(event).encode())
 
 
 async def expect_journal(name: str, key: str, expected: range) -> None:
@@ -53,19 +40,19 @@ async def expect_journal(name: str, key: str, expected: range) -> None:
     require(numbers == list(expected), f"{path}: expected {expected}, got {numbers}")
 
 
-async def templates_and_filters(host: Host, key: str) -> None:
+async def templates_and_filters(node: Node, key: str) -> None:
     for tenant, numbers in ("acme", range(5)), ("globex", range(5, 10)):
         (JOURNALS / tenant).touch()
-        await host.send(tenant, "customer.created", range(100, 103))
-        await host.send(tenant, "invoice.paid", numbers)
+        await send(node, tenant, "customer.created", range(100, 103))
+        await send(node, tenant, "invoice.paid", numbers)
     await expect_journal("acme", key, range(5))
     await expect_journal("globex", key, range(5, 10))
 
 
-async def swap_with_ordered_backlog(host: Host) -> None:
+async def swap_with_ordered_backlog(node: Node) -> None:
     # Writes to a directory fail, so the first hook is retried and blocks the others.
     (JOURNALS / "initech").mkdir()
-    await host.send("initech", "invoice.paid", range(50))
+    await send(node, "initech", "invoice.paid", range(50))
     (JOURNALS / "swapped").touch()
     sink = {
         "name": "out",
@@ -76,20 +63,20 @@ async def swap_with_ordered_backlog(host: Host) -> None:
     route = "/v1/tenants/initech/sinks"
     for name, status in ("missing", "failed"), ("swapped", "ok"):
         sink["path"] = str(JOURNALS / name)
-        preview = await host.admin("PUT", f"{route}?dry_run=true", {"sinks": [sink]})
+        preview = await node.api("PUT", f"{route}?dry_run=true", {"sinks": [sink]})
         require(preview["checks"][0]["status"] == status, f"dry run: {preview}")
-    await host.admin("PUT", route, {"sinks": [sink]})
-    await host.send("initech", "invoice.paid", range(50, 100))
+    await node.api("PUT", route, {"sinks": [sink]})
+    await send(node, "initech", "invoice.paid", range(50, 100))
     await expect_journal("swapped", TENANT_KEY, range(100))
 
 
-async def redaction(host: Host, file_key: str) -> None:
+async def redaction(node: Node, file_key: str) -> None:
     log = Path("node.log").read_text()
     for route, key in (
         ("/v1/config", file_key),
         ("/v1/tenants/initech/sinks", TENANT_KEY),
     ):
-        shown = json.dumps(await host.admin("GET", route))
+        shown = json.dumps(await node.api("GET", route))
         require('"path": "journals/' in shown, f"{route} hides the path")
         require(key not in shown, f"{route} shows the signing key")
         require(key not in log, "the log shows a signing key")
@@ -98,14 +85,14 @@ async def redaction(host: Host, file_key: str) -> None:
 async def main(binary: Path, config_file: Path) -> None:
     config = tomllib.loads(config_file.read_text())
     key = config["sinks"]["main"]["signing_key"]
-    async with testbed() as bed:
+    async with testbed(binary) as bed:
         bed.cleanup.enter_context(chdir(bed.directory))
         JOURNALS.mkdir()
-        host = Host(await Node.start(bed, binary, config), bed.http)
-        await templates_and_filters(host, key)
-        await swap_with_ordered_backlog(host)
-        await redaction(host, key)
-        await host.node.shut_down()
+        node = await Node.start(bed, config)
+        await templates_and_filters(node, key)
+        await swap_with_ordered_backlog(node)
+        await redaction(node, key)
+        await node.shut_down()
     print("external plugin: templates, filters, check, swap, ordering, redaction: ok")
 
 

@@ -7,12 +7,13 @@ Needs both programs on the PATH, and PostgreSQL.
 import asyncio
 import resource
 import sys
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import trustme
 from scenarios.harness.checks import STALL_TIMEOUT, poll, require
 from scenarios.harness.destination import Destination, SinkKind, http_sink
-from scenarios.harness.ledger import EVENT_HEADER, Hook, Ledger
+from scenarios.harness.ledger import EVENT_HEADER, Hook
 from scenarios.harness.node import Node, configuration
 from scenarios.harness.senders import HttpSender
 from scenarios.harness.servers import start_nginx, start_server
@@ -42,9 +43,8 @@ def write_certificates(directory: Path) -> None:
         issued.private_key_pem.write_to_path(directory / f"{name}.key")
 
 
-async def deliver_through_a_proxy(bed: Testbed, dispatcher: Path) -> None:
-    ledger = Ledger()
-    destination = await Destination.start(bed, ledger)
+async def deliver_through_a_proxy(bed: Testbed) -> None:
+    destination = await Destination.start(bed)
     write_certificates(bed.directory)
     tls_port, plain_port = bed.reserve_port(), bed.reserve_port()
     location = f"""location / {{
@@ -82,13 +82,13 @@ async def deliver_through_a_proxy(bed: Testbed, dispatcher: Path) -> None:
         "No required SSL certificate": tls | proxy | roots,
     }
     sinks = working | {f"bad{n}": sink for n, sink in enumerate(failing.values())}
-    store = await create_store(bed, StoreKind.SQLITE, dispatcher)
-    node = await Node.start(bed, dispatcher, configuration(store.url, **sinks))
+    store = await create_store(bed, StoreKind.SQLITE)
+    node = await Node.start(bed, configuration(store.url, **sinks))
 
-    sender = HttpSender(bed, ledger, node)
+    sender = HttpSender(bed, node)
     hooks = [Hook("acme", source) for source in working for _ in range(20)]
     await asyncio.gather(*map(sender.send, hooks))
-    await ledger.verify()
+    await bed.ledger.verify()
     for number, cause in enumerate(failing):
         hook = Hook("acme", f"bad{number}")
         await sender.send(hook)
@@ -107,7 +107,7 @@ async def start_balancer(bed: Testbed, nodes: list[Node]) -> str:
     }
     upstreams = ""
     for name, members in pools.items():
-        addresses = (node.ingest_url.split("/")[2] for node in members)
+        addresses = (node.ingest_address for node in members)
         servers = "".join(f"server {address} max_fails=0;" for address in addresses)
         upstreams += f"upstream {name} {{ {servers} keepalive 32; }}"
     choice = "".join(
@@ -143,19 +143,18 @@ async def restart_behind_balancer(bed: Testbed, node: Node) -> None:
     out.unlink()
 
 
-async def restart_three_nodes(bed: Testbed, dispatcher: Path) -> None:
-    ledger = Ledger()
-    destination = await Destination.start(bed, ledger)
-    store = await create_store(bed, StoreKind.POSTGRES, dispatcher)
+async def restart_three_nodes(bed: Testbed) -> None:
+    destination = await Destination.start(bed)
+    store = await create_store(bed, StoreKind.POSTGRES)
     config = configuration(store.url, main=destination.sink(SinkKind.HTTP))
-    nodes = [await Node.start(bed, dispatcher, config, name) for name in "abc"]
+    nodes = await Node.start_many(bed, config, 3)
     url = await start_balancer(bed, nodes)
     done = asyncio.Event()
 
     async def send_without_retries() -> None:
         while not done.is_set():
             hook = Hook("acme")
-            ledger.record_send(hook)
+            bed.ledger.record_send(hook)
             headers = {EVENT_HEADER: hook.event_id}
             async with bed.http.post(url, data=hook.body, headers=headers) as response:
                 text = await response.text()
@@ -166,30 +165,28 @@ async def restart_three_nodes(bed: Testbed, dispatcher: Path) -> None:
         for _ in range(8):
             tasks.create_task(send_without_retries())
         for node in nodes:
-            await ledger.wait_for_count(len(ledger.hooks) + 50)
+            await bed.ledger.wait_for_more(50)
             await restart_behind_balancer(bed, node)
-        await ledger.wait_for_count(len(ledger.hooks) + 50)
+        await bed.ledger.wait_for_more(50)
         done.set()
-    await ledger.verify()
-    print(f"{len(ledger.hooks)} requests, none failed")
+    await bed.ledger.verify()
+    print(f"{len(bed.ledger.hooks)} requests, none failed")
 
 
-async def fill_with_idle_connections(bed: Testbed, dispatcher: Path) -> None:
+async def fill_with_idle_connections(bed: Testbed) -> None:
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-    ledger = Ledger()
-    destination = await Destination.start(bed, ledger)
-    store = await create_store(bed, StoreKind.SQLITE, dispatcher)
+    destination = await Destination.start(bed)
+    store = await create_store(bed, StoreKind.SQLITE)
     config = configuration(store.url, main=destination.sink(SinkKind.HTTP))
     config["http"] = {"max_connections": MAX_CONNECTIONS}
-    node = await Node.start(bed, dispatcher, config)
-    port = node.ingest_url.split("/")[2].rpartition(":")[2]
-    await HttpSender(bed, ledger, node).send(Hook("acme"))
-    await ledger.verify()
+    node = await Node.start(bed, config)
+    await HttpSender(bed, node).send(Hook("acme"))
+    await bed.ledger.verify()
     kib, descriptors = node.process_counter("status", "RssAnon"), node.descriptors()
 
     async def leave_idle() -> None:
-        reader, writer = await asyncio.open_connection(HOST, port)
+        reader, writer = await asyncio.open_connection(HOST, node.ingest_port)
         bed.cleanup.callback(writer.close)
         writer.write(b"GET /health HTTP/1.1\r\nhost: node\r\n\r\n")
         await asyncio.wait_for(reader.readuntil(b"}"), STALL_TIMEOUT)
@@ -201,15 +198,15 @@ async def fill_with_idle_connections(bed: Testbed, dispatcher: Path) -> None:
 
     # No connection reaches its idle timeout before this request's own timeout.
     hook = Hook("acme")
-    ledger.record_send(hook)
-    reader, writer = await asyncio.open_connection(HOST, port)
+    bed.ledger.record_send(hook)
+    reader, writer = await asyncio.open_connection(HOST, node.ingest_port)
     bed.cleanup.callback(writer.close)
     head = f"POST /webhooks/acme/main HTTP/1.1\r\nhost: node\r\n{EVENT_HEADER}: {hook.event_id}"
     writer.write(f"{head}\r\ncontent-length: {len(hook.body)}\r\n\r\n".encode())
     writer.write(hook.body)
     status = await asyncio.wait_for(reader.readline(), STALL_TIMEOUT)
     require(b" 201 " in status, f"a new sender got {status!r}")
-    await ledger.verify()
+    await bed.ledger.verify()
 
     each = (node.process_counter("status", "RssAnon") - kib) / MAX_CONNECTIONS
     print(f"{held} idle connections, {each:.1f} KiB each")
@@ -217,11 +214,15 @@ async def fill_with_idle_connections(bed: Testbed, dispatcher: Path) -> None:
 
 
 async def main(dispatcher: Path) -> None:
-    checks = [deliver_through_a_proxy, restart_three_nodes, fill_with_idle_connections]
-    for check in checks:
-        async with testbed() as bed:
-            await check(bed, dispatcher)
+    async def run(check: Callable[[Testbed], Awaitable[None]]) -> None:
+        async with testbed(dispatcher) as bed:
+            await check(bed)
         print(f"ok: {check.__name__}")
+
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(run(deliver_through_a_proxy))
+        tasks.create_task(run(restart_three_nodes))
+        tasks.create_task(run(fill_with_idle_connections))
 
 
 asyncio.run(main(Path(sys.argv[1]).resolve()))

@@ -11,7 +11,7 @@ from pathlib import Path
 import tomli_w
 from scenarios.harness.brokers import kafka_sink, nats_sink
 from scenarios.harness.checks import STALL_TIMEOUT, require
-from scenarios.harness.ledger import EVENT_HEADER, Ledger
+from scenarios.harness.ledger import EVENT_HEADER, Address
 from scenarios.harness.node import Config
 from scenarios.harness.testbed import testbed
 
@@ -32,8 +32,8 @@ def run(folder: Path, command: list[str], config: Config, text: str = "") -> Non
 
 
 async def main() -> None:
-    async with testbed() as bed:
-        kafka, nats = await kafka_sink(bed, Ledger()), await nats_sink(bed, Ledger())
+    async with testbed(Path("dispatcher")) as bed:
+        kafka, nats = await kafka_sink(bed, Address()), await nats_sink(bed, Address())
         sinks = {"kafka": kafka, "nats": nats}
         hooks = (
             {"source_id": "shop", "headers": {EVENT_HEADER: body}, "body": body}

@@ -2,67 +2,38 @@
 
 import argparse
 import asyncio
+import importlib
 import os
+import pkgutil
 import signal
 import subprocess
 import sys
 from pathlib import Path
 
-from . import (
-    cluster,
-    concurrency,
-    database,
-    drain,
-    failover,
-    isolation,
-    ordering,
-    poison,
-    restore,
-    retention,
-    rollout,
-    search,
-    soak,
-    swap,
-    sweep,
-    tenants,
-    transfer,
-    upgrade,
-)
 from .harness.checks import ScenarioError
 from .harness.options import REPOSITORY, executable
 
+# Every other module of this package is a scenario, with `add_arguments` and `run`.
 SCENARIOS = {
-    "retention": retention,
-    "sweep": sweep,
-    "failover": failover,
-    "database": database,
-    "restore": restore,
-    "upgrade": upgrade,
-    "transfer": transfer,
-    "isolation": isolation,
-    "poison": poison,
-    "concurrency": concurrency,
-    "cluster": cluster,
-    "ordering": ordering,
-    "drain": drain,
-    "swap": swap,
-    "rollout": rollout,
-    "tenants": tenants,
-    "search": search,
-    "soak": soak,
+    module.name: importlib.import_module(f".{module.name}", __package__)
+    for module in pkgutil.iter_modules([str(Path(__file__).parent)])
+    if module.name not in ("__main__", "harness")
 }
 
 
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="scripts/scenarios.sh",
-        description="Runs a scenario. Fails on a lost or reordered hook, never on speed.",
+        description="Runs a scenario. Fails on a violated guarantee, never on speed.",
     )
     commands = parser.add_subparsers(dest="name", metavar="NAME", required=True)
     for name, scenario in SCENARIOS.items():
         description = scenario.__doc__ or name
         command = commands.add_parser(
-            name, help=description.splitlines()[0], description=description
+            name,
+            help=description.splitlines()[0],
+            description=description,
+            formatter_class=argparse.RawDescriptionHelpFormatter,
         )
         command.add_argument(
             "--dispatcher",

@@ -1,6 +1,11 @@
-"""How several nodes share one tenant's backlog, a rate limit, and one node's failure.
+"""How several nodes share one tenant's backlog, a rate limit, a pause and a failure.
 
-The destination takes 400 ms, so its latency limits each node.
+Compares the drain rate of five nodes with that of one, at a destination whose 400 ms of
+latency limit each node. Then measures a cluster-wide rate limit while nodes join, leave
+and crash, and the delivery delay beside a node that cannot reach the destination.
+
+Fails if a hook is lost beside that node, if a sink that one node paused gets a request
+from another, or if its backlog is miscounted or reaches a FIFO queue out of order.
 """
 
 import asyncio
@@ -10,19 +15,24 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from .harness.destination import Behavior, Destination, SinkKind, http_sink
-from .harness.ledger import Hook, Ledger
+from .harness.checks import require
+from .harness.destination import (
+    Behavior,
+    Destination,
+    SinkKind,
+    http_sink,
+)
+from .harness.ledger import Hook
 from .harness.node import Config, Node, configuration
 from .harness.options import add_size, add_store
 from .harness.report import Table, percentile, ratio, verdict
-from .harness.senders import HttpSender, send_at_rate, send_in_key_order
+from .harness.senders import HttpSender, send_all, send_at_rate
 from .harness.store import StoreKind, create_store
 from .harness.testbed import HOST, Testbed, testbed
 
 LATENCY = 0.4
 NODES = 5
 RATE_LIMIT = 40
-SENDERS = 32
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -34,26 +44,23 @@ def add_arguments(parser: ArgumentParser) -> None:
 class Cluster:
     args: Namespace
     bed: Testbed
-    ledger: Ledger
     config: Config
     nodes: list[Node]
 
     async def add(self, sink: Config | None = None) -> None:
         config = self.config | ({"sinks": {"main": sink}} if sink else {})
         name = f"node-{len(self.nodes)}"
-        self.nodes.append(
-            await Node.start(self.bed, self.args.dispatcher, config, name)
-        )
+        self.nodes.append(await Node.start(self.bed, config, name))
 
     async def fill(self, count: int) -> None:
-        hooks = [Hook("acme", key=str(index % SENDERS)) for index in range(count)]
-        await send_in_key_order(HttpSender(self.bed, self.ledger, self.nodes[0]), hooks)
+        hooks = [Hook("acme") for _ in range(count)]
+        await send_all(HttpSender(self.bed, self.nodes[0]), hooks)
 
     async def rate(self) -> float:
         """Hooks per second, from now on."""
-        before, started_at = len(self.ledger.first_arrivals), time.monotonic()
+        before, started_at = len(self.bed.ledger.arrival_times), time.monotonic()
         await asyncio.sleep(self.args.seconds)
-        count = len(self.ledger.first_arrivals) - before
+        count = len(self.bed.ledger.arrival_times) - before
         return count / (time.monotonic() - started_at)
 
 
@@ -61,13 +68,11 @@ class Cluster:
 async def cluster(
     args: Namespace, latency: float, **options: object
 ) -> AsyncIterator[Cluster]:
-    async with testbed() as bed:
-        ledger = Ledger(checks_order=False)
-        destination = await Destination.start(bed, ledger)
-        destination.default = Behavior(latency)
-        store = await create_store(bed, args.store, args.dispatcher)
-        sink = destination.sink(SinkKind.HTTP, **options)
-        started = Cluster(args, bed, ledger, configuration(store.url, main=sink), [])
+    async with testbed(args.dispatcher) as bed:
+        destination = await Destination.start(bed, Behavior(latency))
+        store = await create_store(bed, args.store)
+        sink = destination.sink(SinkKind.HTTP) | options
+        started = Cluster(args, bed, configuration(store.url, main=sink), [])
         await started.add()
         yield started
 
@@ -124,13 +129,30 @@ async def failing_node(args: Namespace, table: Table) -> None:
         await nodes.add()
         await nodes.add(http_sink(f"http://{HOST}:{nodes.bed.reserve_port()}/hooks"))
         hooks = [Hook("acme") for _ in range(30 * args.seconds)]
-        await send_at_rate(HttpSender(nodes.bed, nodes.ledger, *nodes.nodes), hooks, 30)
-        await nodes.ledger.verify()
+        await send_at_rate(HttpSender(nodes.bed, *nodes.nodes), hooks, 30)
+        await nodes.bed.ledger.verify()
         p99 = percentile((hook.delivery_delay for hook in hooks), 99)
         table.row("one failing node", f"p99 {p99:.2f} s", "-", "-")
 
 
+async def pause(args: Namespace) -> None:
+    async with testbed(args.dispatcher) as bed:
+        destination = await Destination.start(bed)
+        store = await create_store(bed, args.store)
+        sink = destination.sink(SinkKind.SQS_FIFO, timeout_ms=60_000)
+        nodes = await Node.start_many(bed, configuration(store.url, main=sink), 3)
+        await nodes[0].pause("main")
+        hooks = [Hook(f"tenant-{n % 8}", key=str(n % 32)) for n in range(1_000)]
+        await send_all(HttpSender(bed, *nodes), hooks)
+        await nodes[0].wait_for("/v1/sinks", lambda s: s["waiting"] == len(hooks))
+        require(not destination.requests, "the paused sink received requests")
+        await nodes[0].resume("main")
+        await bed.ledger.verify()
+        await nodes[0].wait_for("/v1/sinks", lambda sinks: sinks["waiting"] == 0)
+
+
 async def run(args: Namespace) -> None:
+    await pause(args)
     table = Table("case              ", "result        ", "target", "verdict")
     await scaling(args, table)
     for is_ordered in (False, True):

@@ -1,23 +1,25 @@
 """Rate at which a backlog drains with concurrency = "auto", relative to fixed limits.
 
-Each rate is that of a whole backlog, from a cold start. The last row is an endpoint that
-serves four requests at once.
+Each drain begins with a cold start, so its first half includes the growth of the limit.
+The last row is an endpoint that serves four requests at once.
+
+Fails if a hook is lost or altered, or if the sink gets a request while it is paused.
 """
 
 import asyncio
 from argparse import ArgumentParser, Namespace
 from dataclasses import dataclass
 
+from .harness.checks import require
 from .harness.destination import Behavior, Destination, SinkKind
-from .harness.ledger import Hook, Ledger
+from .harness.ledger import Hook
 from .harness.node import Node, configuration
 from .harness.options import add_sinks, add_size, add_store
 from .harness.report import Table, milliseconds, percentile, ratio, verdict
-from .harness.senders import HttpSender, send_in_key_order
+from .harness.senders import HttpSender, send_all
 from .harness.store import StoreKind, create_store
 from .harness.testbed import testbed
 
-SENDERS = 64
 TARGET = 0.85
 # A limit that cannot drain the backlog in this many seconds is not the best.
 MAX_SECONDS = 30
@@ -39,35 +41,33 @@ class Drain:
     rate: float
     final_rate: float
     median_latency: float
-    duplicates: int
+    timeouts: int
 
 
 async def drain(
     args: Namespace, kind: SinkKind, behavior: Behavior, limit: int | str, count: int
 ) -> Drain:
-    async with testbed() as bed:
-        ledger = Ledger(checks_order=False)
-        destination = await Destination.start(bed, ledger)
-        destination.default = behavior
-        store = await create_store(bed, args.store, args.dispatcher)
+    async with testbed(args.dispatcher) as bed:
+        destination = await Destination.start(bed, behavior)
+        store = await create_store(bed, args.store)
         config = configuration(
             store.url, main=destination.sink(kind, concurrency=limit)
         )
-        node = await Node.start(bed, args.dispatcher, config)
+        node = await Node.start(bed, config)
         await node.pause("main")
-        hooks = [Hook("acme", key=str(index % SENDERS)) for index in range(count)]
-        await send_in_key_order(HttpSender(bed, ledger, node), hooks)
+        await send_all(HttpSender(bed, node), (Hook("acme") for _ in range(count)), 64)
+        require(not destination.requests, "the paused sink received requests")
         await node.resume("main")
-        await ledger.wait_for_count(count)
+        await bed.ledger.verify()
 
         requests = destination.requests
-        middle, last = (ledger.first_arrivals[i].arrived_at for i in (count // 2, -1))
+        middle, last = (bed.ledger.arrival_times[i] for i in (count // 2, -1))
         latencies = (request.ended_at - request.started_at for request in requests)
         return Drain(
             rate=count / (last - requests[0].started_at),
             final_rate=count / 2 / (last - middle),
             median_latency=percentile(latencies, 50),
-            duplicates=ledger.duplicates,
+            timeouts=destination.abandoned,
         )
 
 
@@ -118,6 +118,6 @@ async def run(args: Namespace) -> None:
         WORKERS,
         ratio(auto.rate, WORKERS / WORKER_LATENCY),
         ratio(auto.median_latency, WORKER_LATENCY),
-        auto.duplicates,
-        verdict(auto.median_latency <= 3 * WORKER_LATENCY and auto.duplicates == 0),
+        auto.timeouts,
+        verdict(auto.median_latency <= 3 * WORKER_LATENCY and auto.timeouts == 0),
     )

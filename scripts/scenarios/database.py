@@ -1,6 +1,16 @@
 """What nodes do to a PostgreSQL server that they share with an application.
 
-It fails if logical replication stops, or if a node exceeds `store.max_connections`.
+Each check starts its own server:
+  replication  ten days with keep = "1d" under a publication of all tables
+  connections  sessions of a node while the synchronous standby is away
+  pooler       three nodes behind a session pool of PgBouncer
+  takeover     time until the unordered claims of a killed node are delivered
+  idle         WAL of an idle store with 10,000 recently active sinks
+  age          server CPU and memory with keep = "365d", after a year and after 3 days
+  snapshot     buffers per hook of one strictly ordered key, beside an open snapshot
+
+Fails if a hook is lost, if logical replication or retention stops, or if a node exceeds
+`store.max_connections`.
 """
 
 import asyncio
@@ -9,8 +19,8 @@ from argparse import ArgumentParser, Namespace
 from dataclasses import dataclass
 
 from .harness.checks import poll, require
-from .harness.destination import POISON, Behavior, Destination, SinkKind
-from .harness.ledger import Hook, Ledger
+from .harness.destination import Destination, Fault, Reply, SinkKind
+from .harness.ledger import NEVER, Hook
 from .harness.node import Config, Node, configuration
 from .harness.options import add_size, add_store
 from .harness.postgres import (
@@ -21,7 +31,7 @@ from .harness.postgres import (
     start_session_pooler,
 )
 from .harness.report import Table
-from .harness.senders import HttpSender, send_at_rate, send_in_key_order, send_until
+from .harness.senders import HttpSender, send_all, send_at_rate, traffic
 from .harness.store import StoreKind
 from .harness.testbed import Testbed, testbed
 
@@ -34,7 +44,6 @@ class Cluster:
     bed: Testbed
     args: Namespace
     server: Server
-    ledger: Ledger
     destination: Destination
 
     def config(self, sink: Config | None = None, **store: object) -> Config:
@@ -44,14 +53,14 @@ class Cluster:
         return config
 
     async def start(self, config: Config, name: str = "node") -> Node:
-        return await Node.start(self.bed, self.args.dispatcher, config, name)
+        return await Node.start(self.bed, config, name)
 
     def sender(self, *nodes: Node) -> HttpSender:
-        return HttpSender(self.bed, self.ledger, *nodes)
+        return HttpSender(self.bed, *nodes)
 
 
 def new_hooks(count: int) -> list[Hook]:
-    return [Hook("acme", key=str(index % 32)) for index in range(count)]
+    return [Hook("acme") for _ in range(count)]
 
 
 async def replication(cluster: Cluster) -> str:
@@ -59,7 +68,7 @@ async def replication(cluster: Cluster) -> str:
     server, bed = cluster.server, cluster.bed
     await server.restart_with(wal_level="logical")
     await server.query("CREATE PUBLICATION everything FOR ALL TABLES")
-    copy = await Server.primary(bed, cluster.args.dispatcher, "subscriber")
+    copy = await Server.primary(bed, "subscriber")
     [tables] = await copy.query(
         "SELECT string_agg(tablename, ', ') FROM pg_tables WHERE schemaname = 'dispatch'"
     )
@@ -69,7 +78,9 @@ async def replication(cluster: Cluster) -> str:
         CONNECTION '{connection_url(OWNER_ROLE, server)}' PUBLICATION everything
     """)
     node = await cluster.start(cluster.config(keep="1d"))
-    await HttpSender(bed, Ledger(), node).send(Hook("poisoned", body=POISON))
+    failing = Fault(Reply.FAIL, lambda message: message.tenant == "poisoned")
+    cluster.destination.faults.append(failing)
+    await node.ingest("poisoned/main", b"{}")
     async for _ in poll("a dead letter"):
         await node.post("/v1/dlq", tenant="poisoned")
         if await server.query("SELECT hook FROM deliveries WHERE state = 2"):
@@ -78,8 +89,8 @@ async def replication(cluster: Cluster) -> str:
         await node.kill()
         await server.pass_days(day)
         await node.restart()
-        await send_in_key_order(cluster.sender(node), new_hooks(5))
-        await cluster.ledger.verify()
+        await send_all(cluster.sender(node), new_hooks(5))
+        await cluster.bed.ledger.verify()
         await server.query(f"INSERT INTO public.orders VALUES ('{day}')")
         await copy.wait_until(f"count(*) = {day} FROM public.orders", f"day {day}")
     for each in (server, copy):
@@ -91,22 +102,15 @@ async def connections(cluster: Cluster) -> str:
     """One node while the synchronous standby is away."""
     server = cluster.server
     node = await cluster.start(cluster.config(max_connections=MAX_CONNECTIONS))
-    stop = asyncio.Event()
-    traffic = asyncio.create_task(
-        send_until(stop, cluster.sender(node), lambda: Hook("acme"), rate=20)
-    )
-    await server.configure(synchronous_standby_names="away")
-    most, deadline = 0, time.monotonic() + cluster.args.seconds
-    while time.monotonic() < deadline:
-        [count] = await server.query(
-            f"SELECT count(*) FROM pg_stat_activity WHERE usename = '{NODE_ROLE}'"
-        )
-        most = max(most, count)
-        await asyncio.sleep(0.5)
-    await server.configure(synchronous_standby_names="")
-    stop.set()
-    await traffic
-    await cluster.ledger.verify()
+    sessions = f"SELECT count(*) FROM pg_stat_activity WHERE usename = '{NODE_ROLE}'"
+    async with traffic([cluster.sender(node)], lambda _: Hook("acme"), rate=20):
+        await server.configure(synchronous_standby_names="away")
+        most, deadline = 0, time.monotonic() + cluster.args.seconds
+        while time.monotonic() < deadline:
+            most = max(most, *await server.query(sessions))
+            await asyncio.sleep(0.5)
+        await server.configure(synchronous_standby_names="")
+    await cluster.bed.ledger.verify()
     require(most <= MAX_CONNECTIONS, f"the node had {most} sessions")
     return f"{most} of {MAX_CONNECTIONS} sessions"
 
@@ -117,28 +121,26 @@ async def pooler(cluster: Cluster) -> str:
     config = cluster.config(url=url, max_connections=MAX_CONNECTIONS)
     sender = cluster.sender(*[await cluster.start(config, name) for name in "abc"])
     hooks = new_hooks(cluster.args.hooks)
-    await send_in_key_order(sender, hooks)
-    await cluster.ledger.verify()
+    await send_all(sender, hooks)
+    await cluster.bed.ledger.verify()
     slowest = max(hook.ingest_latency for hook in hooks)
     return f"{sender.retries} retries, slowest response {slowest:.2f} s"
 
 
 async def takeover(cluster: Cluster) -> str:
     """The unordered claims of a node that is killed."""
-    held = asyncio.Event()
-    cluster.destination.default = Behavior(release=held)
     await cluster.server.wait_until(
         "now() > pg_postmaster_start_time() + interval '15 s'", "a lease period"
     )
     victim = await cluster.start(cluster.config(), "victim")
-    await send_in_key_order(cluster.sender(victim), new_hooks(12))
-    await cluster.server.wait_until("count(node) = 12 FROM deliveries", "the claims")
-    await cluster.start(cluster.config(), "survivor")
-    await victim.kill()
+    with cluster.destination.inject(Fault(delay=NEVER)):
+        await send_all(cluster.sender(victim), new_hooks(12))
+        await cluster.server.wait_until("count(node) = 12 FROM deliveries", "claims")
+        await cluster.start(cluster.config(), "survivor")
+        await victim.kill()
     killed_at = time.monotonic()
-    held.set()
     await cluster.server.wait_until("bool_and(state = 1) FROM deliveries", "delivery")
-    await cluster.ledger.verify()
+    await cluster.bed.ledger.verify()
     return f"delivered after {time.monotonic() - killed_at:.1f} s"
 
 
@@ -171,10 +173,10 @@ async def age(cluster: Cluster) -> str:
                 UPDATE deliveries SET state = 1 WHERE state = 0
             """)
         await node.restart()
-        await send_in_key_order(cluster.sender(node), new_hooks(500))
+        await send_all(cluster.sender(node), new_hooks(500))
         before = await server.usage()
         await send_at_rate(cluster.sender(node), new_hooks(cluster.args.hooks), 200)
-        await cluster.ledger.verify()
+        await cluster.bed.ledger.verify()
         after = await server.usage()
         costs.append((after.cpu_seconds - before.cpu_seconds, after.most_bytes))
     [(cpu, memory), (later_cpu, later_memory)] = costs
@@ -190,10 +192,10 @@ async def snapshot(cluster: Cluster) -> str:
 
     async def deliver(count: int) -> float:
         await node.pause("main")
-        await send_in_key_order(cluster.sender(node), new_hooks(count))
+        await send_all(cluster.sender(node), new_hooks(count))
         await server.query("SELECT public.pg_stat_statements_reset()")
         await node.resume("main")
-        await cluster.ledger.verify()
+        await cluster.bed.ledger.verify()
         [buffers] = await server.query(
             "SELECT sum(shared_blks_hit + shared_blks_read) FROM public.pg_stat_statements"
         )
@@ -224,9 +226,8 @@ def add_arguments(parser: ArgumentParser) -> None:
 async def run(args: Namespace) -> None:
     table = Table("      check", "result")
     for name in args.checks:
-        async with testbed() as bed:
-            ledger = Ledger(checks_order=False)
-            destination = await Destination.start(bed, ledger)
-            server = await Server.primary(bed, args.dispatcher)
-            cluster = Cluster(bed, args, server, ledger, destination)
+        async with testbed(args.dispatcher) as bed:
+            destination = await Destination.start(bed)
+            server = await Server.primary(bed)
+            cluster = Cluster(bed, args, server, destination)
             table.row(name, await CHECKS[name](cluster))

@@ -2,25 +2,28 @@
 
 The old primary keeps running briefly after the promotion. Hooks that it accepts then
 are not replicated. Deliveries that it settles then remain claimed on the new primary.
+
+Fails if a hook is lost that the new primary has, or that was accepted before or after
+the promotion; or if a node does not recover without a restart.
 """
 
-import asyncio
 import time
-import uuid
 from argparse import ArgumentParser, Namespace
-from functools import partial
 
-from .harness.checks import poll
-from .harness.destination import Behavior, Destination, SinkKind
-from .harness.ledger import Hook, Ledger
+from .harness.checks import wait_until
+from .harness.destination import Destination, Fault, Reply, SinkKind
+from .harness.journal import Rule
+from .harness.ledger import NEVER, Hook
 from .harness.node import Node, configuration
 from .harness.options import add_size, add_store
 from .harness.postgres import APPLICATION_ROLE, NODE_ROLE, Server, connection_url
-from .harness.senders import HttpSender, Sender, SqlSender, send_until
+from .harness.senders import HttpSender, Sender, SqlSender, traffic
 from .harness.store import StoreKind
 from .harness.testbed import testbed
 
 NODES = 3
+# A retry can store a hook again whose first copy was not replicated.
+EXCUSED = (Rule.ONCE, Rule.DEDUPLICATION)
 CLIENTS_PER_KIND = 4
 STRANDED_CLAIMS = 3
 
@@ -35,42 +38,32 @@ async def promote_with_stranded_claims(
     primary: Server, standby: Server, sender: Sender, held: Destination
 ) -> None:
     """Replicates the claims of some deliveries, but not their failed attempts."""
-    release = asyncio.Event()
-    held.default = Behavior(release=release, request_failure_rate=1)
-    for index in range(STRANDED_CLAIMS):
-        await sender.send(Hook(f"tenant-{index}", source="held"))
-    async for _ in poll("the held deliveries to start"):
-        if held.in_flight >= STRANDED_CLAIMS:
-            break
-
-    await standby.catch_up_with(primary)
-    await standby.promote()
-    release.set()
-    await primary.wait_until(
-        "bool_and(attempts > 0) FROM deliveries WHERE sink = 'held'",
-        "the old primary to record the failed attempts",
-    )
-    await primary.crash()
-    held.default = Behavior()
+    with held.inject(Fault(Reply.FAIL, delay=NEVER)) as fault:
+        for index in range(STRANDED_CLAIMS):
+            await sender.send(Hook(f"tenant-{index}", source="held"))
+        await wait_until(lambda: len(fault.hits) == STRANDED_CLAIMS, "the deliveries")
+        await standby.catch_up_with(primary)
+        await standby.promote()
+    with held.inject(Fault(Reply.FAIL)):
+        await primary.wait_until(
+            "bool_and(attempts > 0) FROM deliveries WHERE sink = 'held'",
+            "the old primary to record the failed attempts",
+        )
+        await primary.crash()
 
 
-async def stored_hooks(server: Server, ledger: Ledger) -> list[Hook]:
+async def stored_hooks(server: Server, hooks: list[Hook]) -> list[Hook]:
     """Hooks that the server has, or must have because it has their order."""
-    ids = {uuid.UUID(bytes=raw) for raw in await server.query("SELECT id FROM hooks")}
+    ids = set(await server.query("SELECT encode(id, 'hex')::uuid::text FROM hooks"))
     orders = set(await server.query("SELECT event_id FROM public.orders"))
-    return [
-        hook
-        for hook in ledger.hooks.values()
-        if hook.stored_id in ids or hook.event_id in orders
-    ]
+    return [hook for hook in hooks if hook.stored_id in ids or hook.event_id in orders]
 
 
 async def run(args: Namespace) -> None:
-    async with testbed() as bed:
-        ledger = Ledger()
-        main = await Destination.start(bed, ledger)
-        held = await Destination.start(bed, ledger)
-        primary = await Server.primary(bed, args.dispatcher)
+    async with testbed(args.dispatcher, EXCUSED) as bed:
+        main = await Destination.start(bed)
+        held = await Destination.start(bed)
+        primary = await Server.primary(bed)
         standby = await Server.standby(bed, primary)
         config = configuration(
             connection_url(NODE_ROLE, primary, standby),
@@ -79,39 +72,30 @@ async def run(args: Namespace) -> None:
         )
         # The held deliveries must not be claimed again on the old primary.
         config["sources"]["held"]["retry"] = {"base_ms": 8000}
-        nodes = [
-            await Node.start(bed, args.dispatcher, config, f"node-{index}")
-            for index in range(NODES)
-        ]
-        http = HttpSender(bed, ledger, *nodes)
+        nodes = await Node.start_many(bed, config, NODES)
+        http = HttpSender(bed, *nodes)
         application_url = connection_url(APPLICATION_ROLE, primary, standby)
         senders: list[Sender] = []
         for _ in range(CLIENTS_PER_KIND):
-            senders += [http, SqlSender(bed, ledger, application_url)]
+            senders += [http, SqlSender(bed, application_url)]
 
-        stop = asyncio.Event()
-        async with asyncio.TaskGroup() as tasks:
-            for index, sender in enumerate(senders):
-                new_hook = partial(Hook, f"tenant-{index}")
-                rate = args.rate / len(senders)
-                tasks.create_task(send_until(stop, sender, new_hook, rate))
-            await ledger.wait_for_count(args.hooks)
+        async with traffic(senders, lambda index: Hook(f"tenant-{index}"), args.rate):
+            await bed.ledger.wait_for_more(args.hooks)
             started_at = time.monotonic()
             await promote_with_stranded_claims(primary, standby, http, held)
             crashed_at = time.monotonic()
-            await ledger.wait_for_count(len(ledger.first_arrivals) + args.hooks)
-            stop.set()
+            await bed.ledger.wait_for_more(args.hooks)
         for node in nodes:
-            await HttpSender(bed, ledger, node).send(Hook(node.name))
+            await HttpSender(bed, node).send(Hook(node.name))
 
-        hooks = list(ledger.hooks.values())
-        stored = await stored_hooks(standby, ledger)
+        hooks = list(bed.ledger.hooks.values())
+        stored = await stored_hooks(standby, hooks)
         before = [hook for hook in hooks if hook.accepted_at < started_at]
         after = [hook for hook in hooks if hook.sent_at > crashed_at]
         stranded = [hook for hook in hooks if hook.source == "held"]
-        await ledger.verify(stored)
+        await bed.ledger.verify(stored)
         # Replication lag can excuse the loss of none of these.
-        await ledger.verify(before + stranded + after)
+        await bed.ledger.verify(before + stranded + after)
         for node in nodes:
             await node.wait_until_ready()
             await node.wait_until_drained()
@@ -121,6 +105,6 @@ async def run(args: Namespace) -> None:
         recovered = max(hook.arrived_at for hook in stranded) - crashed_at
         print(f"all {len(stored)} hooks on the new primary arrived")
         print(f"not replicated: {len(hooks) - len(stored)}, of which {lost} were lost")
-        print(f"duplicates: {ledger.duplicates}; HTTP retries: {http.retries}")
+        print(f"duplicates: {bed.ledger.duplicates}; HTTP retries: {http.retries}")
         print(f"first new hook delivered {resumed:.1f} s after the old primary stopped")
         print(f"{len(stranded)} stranded claims delivered after {recovered:.1f} s")

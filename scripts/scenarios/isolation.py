@@ -1,24 +1,26 @@
 """Delivery delay of healthy tenants with and without a third of the tenants faulty.
 
-The faulty tenants get their backlog first. "Learning" is the longest wait of a healthy
-hook until each of them has been tried, after a cold start and after a restart. The p99
-is measured in between. The template has bodies of 1 MB.
+The faulty tenants get a backlog at a destination that hangs, fails or throttles. The delay
+is the time from POST to arrival. "Learning" is the longest delay of a healthy hook until
+each faulty tenant has been tried, after a cold start and after a restart. The p99 is
+measured in between. `http-template` has a URL per tenant and bodies of 1 MB.
+
+Fails if a healthy tenant's hook does not arrive during the fault, or any hook after it.
 """
 
 import asyncio
-import itertools
 import random
 from argparse import ArgumentParser, Namespace
-from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
-from .harness.checks import poll, require
-from .harness.destination import Behavior, Destination, SinkKind
-from .harness.ledger import Hook, Ledger
+from .harness.checks import poll, require, wait_until
+from .harness.destination import Behavior, Destination, Fault, Reply, SinkKind
+from .harness.ledger import Address, Hook
 from .harness.node import Node, configuration
 from .harness.options import add_sinks, add_size, add_store
 from .harness.report import Table, milliseconds, percentile, verdict
-from .harness.senders import HttpSender, send_at_rate, send_in_key_order, send_until
+from .harness.senders import HttpSender, send_all, send_at_rate, traffic
 from .harness.store import StoreKind, create_store
 from .harness.testbed import testbed
 
@@ -27,16 +29,17 @@ TIMEOUT = 1
 CONCURRENCY = 8
 BACKLOG = 6
 LARGE_BODY = b'"' + b"x" * 1_000_000 + b'"'
+TEMPLATE = "http-template"
 FAULTS = {
-    "hanging": Behavior(2 * TIMEOUT, request_failure_rate=1),
-    "failing": Behavior(LATENCY, request_failure_rate=1),
-    "throttled": Behavior(LATENCY, retry_after=3600),
+    "hanging": partial(Fault, Reply.FAIL, delay=2 * TIMEOUT),
+    "failing": partial(Fault, Reply.FAIL),
+    "throttled": partial(Fault, Reply.THROTTLE, retry_after=3600),
 }
 
 
 def add_arguments(parser: ArgumentParser) -> None:
     add_store(parser, *StoreKind)
-    add_sinks(parser, SinkKind.HTTP, SinkKind.HTTP_TEMPLATE)
+    add_sinks(parser, SinkKind.HTTP, TEMPLATE)
     parser.add_argument(
         "--faults", choices=FAULTS, nargs="+", default=FAULTS, help="default: all"
     )
@@ -53,77 +56,58 @@ class Delays:
     p99: float
 
 
-async def longest_wait(
-    ledger: Ledger,
-    sender: HttpSender,
-    new_hook: Callable[[], Hook],
-    has_learned: Callable[[], bool],
-) -> float:
-    stop, first = asyncio.Event(), len(ledger.hooks)
-    traffic = asyncio.create_task(send_until(stop, sender, new_hook, rate=5))
-    async for _ in poll("every faulty tenant to be tried"):
-        if has_learned():
-            break
-    await asyncio.sleep(TIMEOUT)
-    stop.set()
-    await traffic
-    hooks = list(ledger.hooks.values())[first:]
-    await ledger.verify(hooks)
-    return max(hook.delivery_delay for hook in hooks)
-
-
-async def measure(args: Namespace, kind: SinkKind, fault: Behavior | None) -> Delays:
+async def measure(args: Namespace, kind: str, fault_name: str | None) -> Delays:
     tenants = [f"tenant-{index}" for index in range(args.tenants)]
     faulty = set(tenants[::3])
     healthy = [tenant for tenant in tenants if tenant not in faulty]
-    body = LARGE_BODY if kind == SinkKind.HTTP_TEMPLATE else Hook("").body
+    body = LARGE_BODY if kind == TEMPLATE else Hook("").body
 
-    def new_hook() -> Hook:
+    def new_hook(_: int) -> Hook:
         return Hook(random.choice(healthy), body=body)
 
-    async with testbed() as bed:
-        ledger = Ledger(checks_order=False)
-        destination = await Destination.start(bed, ledger)
-        destination.default = Behavior(LATENCY)
-        store = await create_store(bed, args.store, args.dispatcher)
-        sink = destination.sink(kind, timeout_ms=TIMEOUT * 1000)
-        node = await Node.start(
-            bed, args.dispatcher, configuration(store.url, main=sink)
-        )
-        sender = HttpSender(bed, ledger, node)
+    async with testbed(args.dispatcher) as bed:
+        destination = await Destination.start(bed, Behavior(LATENCY))
+        store = await create_store(bed, args.store)
+        address = Address("{tenant_id}") if kind == TEMPLATE else Address()
+        sink = destination.sink(SinkKind.HTTP, address, timeout_ms=TIMEOUT * 1000)
+        node = await Node.start(bed, configuration(store.url, main=sink))
+        sender = HttpSender(bed, node)
 
-        learning = 0.0
-        if fault:
-            destination.overrides = dict.fromkeys(faulty, fault)
+        async def longest_wait(fault: Fault) -> float:
+            first = len(bed.ledger.hooks)
+            await node.resume("main")
+            async with traffic([sender], new_hook, rate=5):
+                await wait_until(lambda: faulty <= set(fault.hits), "faulty requests")
+                await asyncio.sleep(TIMEOUT)
+            hooks = list(bed.ledger.hooks.values())[first:]
+            await bed.ledger.verify(hooks)
+            return max(hook.delivery_delay for hook in hooks)
+
+        learning, fault = 0.0, None
+        if fault_name:
+            fault = FAULTS[fault_name](lambda message: message.tenant in faulty)
+            destination.faults.append(fault)
             await node.pause("main")
             backlog = [
-                Hook(tenant, key=str(index), body=body)
-                for tenant, index in itertools.product(faulty, range(BACKLOG))
+                Hook(tenant, body=body) for tenant in faulty for _ in range(BACKLOG)
             ]
-            await send_in_key_order(sender, backlog)
-            await node.resume("main")
-            learning = await longest_wait(
-                ledger, sender, new_hook, lambda: faulty <= destination.tried
-            )
-        hooks = [new_hook() for _ in range(args.rate * args.seconds)]
+            await send_all(sender, backlog, clients=BACKLOG)
+            learning = await longest_wait(fault)
+        hooks = [new_hook(index) for index in range(args.rate * args.seconds)]
         await send_at_rate(sender, hooks, args.rate)
-        await ledger.verify(hooks)
+        await bed.ledger.verify(hooks)
 
         if fault:
             await node.shut_down()
-            destination.tried.clear()
+            fault.hits.clear()
             await node.restart()
-            # The hooks of some tenants are in a long backoff.
-            await node.resume("main")
-            restarted = await longest_wait(
-                ledger, sender, new_hook, lambda: faulty <= destination.tried
-            )
-            learning = max(learning, restarted)
+            # It resumes the sink, because some tenants are in a long backoff.
+            learning = max(learning, await longest_wait(fault))
 
         # The faulty tenants lose nothing either, once their destinations work.
-        destination.overrides = {}
+        destination.faults.clear()
         async for _ in poll("the hooks of the faulty tenants", interval=1):
-            if all(hook.has_arrived for hook in ledger.hooks.values()):
+            if all(hook.has_arrived for hook in bed.ledger.hooks.values()):
                 break
             await node.resume("main")
         return Delays(learning, percentile((hook.delivery_delay for hook in hooks), 99))
@@ -144,7 +128,7 @@ async def run(args: Namespace) -> None:
     for kind in args.sinks:
         alone = (await measure(args, kind, None)).p99
         for name in args.faults:
-            beside = await measure(args, kind, FAULTS[name])
+            beside = await measure(args, kind, name)
             table.row(
                 kind,
                 name,

@@ -1,6 +1,10 @@
 """Strict order per key while requests fail and nodes are killed.
 
-Runs three nodes on PostgreSQL and one on SQLite.
+Runs three nodes on PostgreSQL and one on SQLite. The mock fails 5% of messages and 5% of
+batches, and does not deduplicate as a real FIFO queue would.
+
+Fails if a hook is lost or altered, or if its first arrival precedes that of an earlier
+hook of its key.
 """
 
 import asyncio
@@ -9,15 +13,15 @@ import time
 from argparse import ArgumentParser, Namespace
 
 from .harness.destination import Behavior, Destination, SinkKind
-from .harness.ledger import Hook, Ledger
+from .harness.ledger import Hook
 from .harness.node import Node, configuration
 from .harness.options import add_sinks, add_size, add_store
 from .harness.report import Table
-from .harness.senders import HttpSender, send_in_key_order
+from .harness.senders import HttpSender, send_all
 from .harness.store import StoreKind, create_store
 from .harness.testbed import testbed
 
-UNRELIABLE = Behavior(jitter=0.01, request_failure_rate=0.05, entry_failure_rate=0.05)
+UNRELIABLE = Behavior(jitter=0.01, failure_rate=0.05, batch_failure_rate=0.05)
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -41,19 +45,14 @@ def customer_hook(customer: int, tenants: int) -> Hook:
 
 
 async def deliver(args: Namespace, kind: SinkKind, table: Table) -> None:
-    async with testbed() as bed:
-        ledger = Ledger()
-        destination = await Destination.start(bed, ledger)
-        destination.default = UNRELIABLE
-        store = await create_store(bed, args.store, args.dispatcher)
+    async with testbed(args.dispatcher) as bed:
+        destination = await Destination.start(bed, UNRELIABLE)
+        store = await create_store(bed, args.store)
         sink = destination.sink(kind)
         if not args.unordered:
             sink |= {"ordered": True, "ordering_key": {"json": "data.customer"}}
         config = configuration(store.url, main=sink)
-        nodes = [
-            await Node.start(bed, args.dispatcher, config, f"node-{index}")
-            for index in range(3 if args.store == StoreKind.POSTGRES else 1)
-        ]
+        nodes = await Node.start_many(bed, config, store.NODES)
         hooks = [
             customer_hook(index % args.keys, args.tenants)
             for index in range(args.hooks)
@@ -61,16 +60,17 @@ async def deliver(args: Namespace, kind: SinkKind, table: Table) -> None:
 
         started_at = time.monotonic()
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(send_in_key_order(HttpSender(bed, ledger, *nodes), hooks))
+            tasks.create_task(send_all(HttpSender(bed, *nodes), hooks))
             for kill in range(1, args.kills + 1):
-                await ledger.wait_for_count(args.hooks * kill // (args.kills + 1))
+                due = args.hooks * kill // (args.kills + 1)
+                await bed.ledger.wait_for_more(due - len(bed.ledger.arrival_times))
                 await nodes[kill % len(nodes)].restart()
-        await ledger.verify()
+        await bed.ledger.verify()
         table.row(
             kind,
-            len(ledger.first_arrivals),
+            len(bed.ledger.arrival_times),
             destination.failures,
-            ledger.duplicates,
+            bed.ledger.duplicates,
             f"{time.monotonic() - started_at:.0f} s",
         )
 

@@ -1,11 +1,12 @@
 """Moves an SQLite store with a strictly ordered backlog to PostgreSQL.
 
-It fails if a response of the API changes, a duplicate is not recognized, or a hook is
-lost or out of order. It prints the memory of `restore` for two sizes of the history.
+Prints the time and peak memory of `dispatcher restore` for each size of the history.
+
+Fails if a response of the API changes, a duplicate is stored, or a hook is lost or out
+of order.
 """
 
 import asyncio
-import json
 import time
 from argparse import ArgumentParser, Namespace
 from contextlib import suppress
@@ -13,12 +14,12 @@ from pathlib import Path
 
 from .harness.checks import require
 from .harness.destination import Destination, SinkKind
-from .harness.ledger import Hook, Ledger
+from .harness.ledger import EVENT_HEADER, Hook
 from .harness.node import Node, configuration
 from .harness.options import add_size, add_store
 from .harness.postgres import Server
 from .harness.report import Table
-from .harness.senders import HttpSender, send_in_key_order
+from .harness.senders import HttpSender, send_all
 from .harness.store import PostgresStore, SqliteStore, StoreKind
 from .harness.testbed import ENVIRONMENT, run_command, testbed
 
@@ -58,22 +59,25 @@ async def peak_memory(*command: str | Path) -> int:
     return peak
 
 
+def new_hooks(count: int) -> list[Hook]:
+    return [Hook(f"tenant-{n % 4}", key=f"tenant-{n % 4}") for n in range(count)]
+
+
 async def responses(node: Node, hooks: list[Hook]) -> list[object]:
-    newest = json.loads(await node.request("GET", "/v1/hooks?limit=100"))["entries"]
+    newest = (await node.api("GET", "/v1/hooks?limit=100"))["entries"]
     details = [await node.request("GET", f"/v1/hooks/{it.stored_id}") for it in hooks]
     return [newest, *details]
 
 
 async def move(args: Namespace, count: int, table: Table) -> None:
-    async with testbed() as bed:
-        ledger = Ledger()
-        destination = await Destination.start(bed, ledger)
+    async with testbed(args.dispatcher) as bed:
+        destination = await Destination.start(bed)
         sink = destination.sink(SinkKind.HTTP, ordered=True)
         old = SqliteStore(bed.directory / "hooks.db")
-        node = await Node.start(bed, args.dispatcher, configuration(old.url, main=sink))
+        node = await Node.start(bed, configuration(old.url, main=sink))
         await node.pause("main")
-        hooks = [Hook(f"tenant-{index % 4}") for index in range(BACKLOG)]
-        await send_in_key_order(HttpSender(bed, ledger, node), hooks)
+        hooks = new_hooks(BACKLOG)
+        await send_all(HttpSender(bed, node), hooks)
         await node.kill()
         await old.load(HISTORY.format(count=count, BACKLOG=BACKLOG))
         await node.restart()
@@ -82,7 +86,7 @@ async def move(args: Namespace, count: int, table: Table) -> None:
 
         backup = bed.directory / "backup.db"
         await run_command(args.dispatcher, "backup", f"--store={old.url}", backup)
-        new = PostgresStore(await Server.primary(bed, args.dispatcher))
+        new = PostgresStore(await Server.primary(bed))
         started = time.monotonic()
         peak = await peak_memory(
             args.dispatcher, "restore", f"--store={new.url}", backup
@@ -93,13 +97,12 @@ async def move(args: Namespace, count: int, table: Table) -> None:
         await node.restart()
         require(await responses(node, hooks) == before, "a response has changed")
         for hook in hooks[::10]:
-            duplicate = Hook(hook.tenant, event_id=hook.event_id)
-            await HttpSender(bed, Ledger(), node).send(duplicate)
-            require(duplicate.stored_id == hook.stored_id, "a duplicate was stored")
-        later = [Hook(f"tenant-{index}") for index in range(4)]
-        await send_in_key_order(HttpSender(bed, ledger, node), later)
+            headers = {EVENT_HEADER: hook.event_id}
+            receipt = await node.ingest(f"{hook.tenant}/main", hook.body, headers)
+            require(receipt["id"] == hook.stored_id, "a duplicate was stored")
+        await send_all(HttpSender(bed, node), new_hooks(4))
         await node.resume("main")
-        await ledger.verify()
+        await bed.ledger.verify()
 
 
 async def run(args: Namespace) -> None:

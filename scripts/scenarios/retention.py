@@ -1,4 +1,8 @@
-"""Store size, memory and ingest latency over several retention periods."""
+"""Store size, memory and ingest latency over several retention periods.
+
+One node delivers to SQS. The dedupe TTL and the autovacuum interval are scaled with the
+period. Fails if a hook is lost or altered.
+"""
 
 import base64
 import itertools
@@ -8,7 +12,7 @@ from pathlib import Path
 
 from .harness.checks import ScenarioError, require
 from .harness.destination import Destination, SinkKind
-from .harness.ledger import Hook, Ledger
+from .harness.ledger import Hook
 from .harness.node import Node, configuration
 from .harness.options import REPOSITORY, add_size, add_store, existing_file
 from .harness.report import MIB, Table, milliseconds, percentile, ratio, verdict
@@ -52,19 +56,20 @@ def read_bodies(path: Path) -> list[bytes]:
 
 async def run(args: Namespace) -> None:
     bodies = itertools.cycle(read_bodies(args.payloads))
-    async with testbed() as bed:
-        ledger = Ledger()
-        destination = await Destination.start(bed, ledger)
-        store = await create_store(bed, args.store, args.dispatcher)
+    async with testbed(args.dispatcher) as bed:
+        destination = await Destination.start(bed)
+        store = await create_store(bed, args.store)
         if isinstance(store, PostgresStore):
             # With a real retention period, autovacuum runs many times in each.
-            await store.set_autovacuum_interval(max(1, args.keep // 20))
+            await store.server.configure(
+                autovacuum_naptime=f"{max(1, args.keep // 20)}s"
+            )
         config = configuration(store.url, main=destination.sink(SinkKind.SQS))
         config["store"]["keep"] = f"{args.keep}s"
         # As with the defaults, dedupe keys live as long as hooks.
         config["sources"]["main"]["dedupe"]["ttl_seconds"] = args.keep
-        node = await Node.start(bed, args.dispatcher, config)
-        sender = HttpSender(bed, ledger, node)
+        node = await Node.start(bed, config)
+        sender = HttpSender(bed, node)
 
         table = Table(
             "period", "store", "vs first", "RSS", "vs first", "ingest p99", "vs first"
@@ -89,7 +94,9 @@ async def run(args: Namespace) -> None:
                 ratio(latencies[-1], latencies[0]),
             )
 
-        await ledger.verify()
-        print(f"all {len(ledger.hooks)} hooks arrived; {sender.retries} ingest retries")
+        await bed.ledger.verify()
+        print(
+            f"all {len(bed.ledger.hooks)} hooks arrived; {sender.retries} ingest retries"
+        )
         is_steady = max(latencies) <= 2 * latencies[0]
         print(f"ingest p99 within 2 x the first period: {verdict(is_steady)}")

@@ -1,27 +1,28 @@
 """A rename, a swap, a canary and a rollback on three nodes, in strict order.
 
-Hooks arrive by HTTP and by enqueue throughout. None may be lost, overtaken or
-dead-lettered, and delivery must continue while the nodes disagree about a name.
+The nodes' files change one at a time, while hooks arrive by HTTP and by enqueue. The
+canary is one node with a wrong sink.
+
+Fails if a hook is lost, overtaken or dead-lettered, if the canary's sink or the replaced
+one receives a hook, or if delivery stops between two reloads.
 """
 
 import asyncio
-import json
 import time
 from argparse import ArgumentParser, Namespace
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from functools import partial
 from itertools import pairwise
 
-from .harness.checks import poll, require
+from .harness.checks import require
 from .harness.destination import Behavior, Destination, SinkKind
 from .harness.ledger import Hook, Ledger
 from .harness.node import Config, Node, configuration
 from .harness.options import add_size, add_store
 from .harness.postgres import APPLICATION_ROLE, NODE_ROLE, Server, connection_url
 from .harness.report import Table, milliseconds
-from .harness.senders import HttpSender, Sender, SqlSender, send_until
+from .harness.senders import HttpSender, Sender, SqlSender, traffic
 from .harness.store import StoreKind
 from .harness.testbed import testbed
 
@@ -44,8 +45,7 @@ class Cluster:
     table: Table
 
     async def deliver_some(self) -> None:
-        delivered = len(self.ledger.first_arrivals)
-        await self.ledger.wait_for_count(delivered + self.hooks_per_step)
+        await self.ledger.wait_for_more(self.hooks_per_step)
 
     async def roll_out(self, config: Config, nodes: list[Node]) -> None:
         """Reloads one node after another, and requires deliveries after each."""
@@ -55,30 +55,29 @@ class Cluster:
             await self.deliver_some()
 
     async def wait_for_active(self, count: int) -> None:
-        async for _ in poll(f"{count} nodes to have the active file"):
-            nodes = json.loads(await self.nodes[0].request("GET", "/v1/nodes"))["nodes"]
-            if sum(node["is_active"] for node in nodes) == count:
-                return
+        await self.nodes[0].wait_for(
+            "/v1/nodes",
+            lambda page: sum(node["is_active"] for node in page["nodes"]) == count,
+        )
 
     @asynccontextmanager
     async def phase(self, name: str) -> AsyncIterator[None]:
-        first, started_at = len(self.ledger.first_arrivals), time.monotonic()
+        first, started_at = len(self.ledger.arrival_times), time.monotonic()
         yield
-        await self.ledger.verify(list(self.ledger.hooks.values()))
-        dead = json.loads(await self.nodes[0].request("GET", "/v1/dlq"))["entries"]
+        await self.ledger.verify()
+        dead = (await self.nodes[0].api("GET", "/v1/dlq"))["entries"]
         require(not dead, f"the {name} dead-lettered hooks: {dead[:3]}")
-        times = [hook.arrived_at for hook in self.ledger.first_arrivals[first:]]
+        times = self.ledger.arrival_times[first:]
         pause = max(later - earlier for earlier, later in pairwise(times))
         duration = round(time.monotonic() - started_at)
         self.table.row(name, duration, len(times), milliseconds(pause))
 
 
 async def run(args: Namespace) -> None:
-    async with testbed() as bed:
-        ledger = Ledger()
-        old, new, wrong = [await Destination.start(bed, ledger) for _ in range(3)]
-        old.default = new.default = Behavior(jitter=0.02)
-        server = await Server.primary(bed, args.dispatcher)
+    async with testbed(args.dispatcher) as bed:
+        jitter = Behavior(jitter=0.02)
+        old, new, wrong = [await Destination.start(bed, jitter) for _ in range(3)]
+        server = await Server.primary(bed)
 
         def routes(name: str, destination: Destination) -> Config:
             # A timeout on a busy machine would be allowed to reorder hooks.
@@ -87,25 +86,19 @@ async def run(args: Namespace) -> None:
             config["sources"]["main"]["sinks"] = [name]
             return config | {"sinks": {name: sink}}
 
-        nodes = [
-            await Node.start(bed, args.dispatcher, routes("main", old), f"node-{index}")
-            for index in range(NODES)
-        ]
+        nodes = await Node.start_many(bed, routes("main", old), NODES)
         table = Table("phase", "seconds", "hooks", "longest pause")
-        cluster = Cluster(nodes, ledger, args.hooks, table)
+        cluster = Cluster(nodes, bed.ledger, args.hooks, table)
         url = connection_url(APPLICATION_ROLE, server)
         senders: list[Sender] = [
-            *(SqlSender(bed, ledger, url) for _ in range(CLIENTS_PER_KIND)),
-            *[HttpSender(bed, ledger, *nodes)] * CLIENTS_PER_KIND,
+            *(SqlSender(bed, url) for _ in range(CLIENTS_PER_KIND)),
+            *[HttpSender(bed, *nodes)] * CLIENTS_PER_KIND,
         ]
 
-        stop = asyncio.Event()
-        async with asyncio.TaskGroup() as tasks:
-            for index, sender in enumerate(senders):
-                new_hook = partial(Hook, f"tenant-{index}", key=f"tenant-{index}")
-                rate = args.rate / len(senders)
-                tasks.create_task(send_until(stop, sender, new_hook, rate))
+        def new_hook(index: int) -> Hook:
+            return Hook(f"tenant-{index}", key=f"tenant-{index}")
 
+        async with traffic(senders, new_hook, args.rate):
             async with cluster.phase("no change"):
                 await cluster.deliver_some()
             async with cluster.phase("rename"):
@@ -124,10 +117,9 @@ async def run(args: Namespace) -> None:
             async with cluster.phase("rollback"):
                 await cluster.roll_out(routes("next", new), nodes[-1:])
                 await cluster.wait_for_active(NODES)
-            stop.set()
 
-        await ledger.verify()
+        await bed.ledger.verify()
         require(not wrong.requests, "the canary's destination received hooks")
         require(len(old.requests) == requests_at_old, "the swap did not take effect")
-        print(f"all {len(ledger.hooks)} hooks arrived in order")
-        print(f"duplicates: {ledger.duplicates}; dead letters: 0")
+        print(f"all {len(bed.ledger.hooks)} hooks arrived in order")
+        print(f"duplicates: {bed.ledger.duplicates}; dead letters: 0")

@@ -1,6 +1,10 @@
 """Lookups as the store grows, and what a dashboard and a search cost ingest.
 
 The stores are loaded with SQL, so the node indexes them as it does after an upgrade.
+Lookups alternate between a small and a large store. The large one then ingests at full
+speed, with and without the dashboard's requests and a body search.
+
+Fails if a lookup does not find exactly its hook, or a search finds an absent text.
 """
 
 import asyncio
@@ -15,12 +19,12 @@ from typing import Any
 from urllib.parse import urlencode
 
 from .harness.checks import require
-from .harness.ledger import Hook, Ledger
+from .harness.ledger import Hook
 from .harness.node import Node, configuration
 from .harness.options import add_size, add_store
 from .harness.report import Table, milliseconds, ratio, verdict
 from .harness.senders import HttpSender
-from .harness.store import Store, StoreKind, create_store, wait_until_indexed
+from .harness.store import StoreKind, create_store, insert_hooks, wait_until_indexed
 from .harness.testbed import Testbed, testbed
 
 TENANTS = 1000
@@ -46,35 +50,17 @@ def add_arguments(parser: ArgumentParser) -> None:
     add_size(parser, "--seconds", 5, "length of each ingest measurement")
 
 
-def insert_hooks(store: Store, count: int) -> str:
-    """SQL for delivered hooks of the last hour, with the keys `order-0` and up."""
-    start = int(time.time() * 1000) - HOUR_MS
-    return f"""
-        WITH RECURSIVE numbers(n) AS (
-            SELECT CAST(0 AS bigint) UNION ALL SELECT n + 1 FROM numbers WHERE n + 1 < {count}
-        ), times AS (
-            SELECT n, {start} + n * {HOUR_MS} / {count} AS at FROM numbers
-        )
-        INSERT INTO hooks(seq, id, kept_at, source, tenant, request, body)
-        SELECT (at << 20) + n % (1 << 20), {store.RANDOM_ID}, at, 'main',
-            'tenant-' || (n % {TENANTS}),
-            '{{"received_at":' || at || ',"dedupe_key":"order-' || n || '"}}',
-            {store.blob(BODY)}
-        FROM times;
-
-        INSERT INTO deliveries(hook, sink, tenant, state, due, attempts)
-        SELECT seq, 'main', tenant, 1, kept_at, 1 FROM hooks;
-    """
-
-
 async def prepare(bed: Testbed, args: Namespace, hooks: int) -> Subject:
-    store = await create_store(bed, args.store, args.dispatcher)
+    store = await create_store(bed, args.store)
     config = configuration(store.url, main={"kind": "log"})
     if args.store == StoreKind.SQLITE:
         # Only a node creates the tables.
-        await (await Node.start(bed, args.dispatcher, config)).kill()
-    await store.load(insert_hooks(store, hooks))
-    node = await Node.start(bed, args.dispatcher, config)
+        await (await Node.start(bed, config)).kill()
+    start = int(time.time() * 1000) - HOUR_MS
+    await store.load(
+        insert_hooks(store, hooks, start, HOUR_MS, tenants=TENANTS, body=BODY)
+    )
+    node = await Node.start(bed, config)
     started_at = time.monotonic()
     await wait_until_indexed(store)
     print(f"indexed {hooks} hooks in {time.monotonic() - started_at:.0f} s")
@@ -82,7 +68,7 @@ async def prepare(bed: Testbed, args: Namespace, hooks: int) -> Subject:
 
 
 async def search(node: Node, **query: str) -> Any:
-    return json.loads(await node.request("GET", f"/v1/hooks?{urlencode(query)}"))
+    return await node.api("GET", f"/v1/hooks?{urlencode(query)}")
 
 
 async def look_up(subject: Subject) -> dict[str, float]:
@@ -115,16 +101,15 @@ async def compare_lookups(small: Subject, large: Subject, count: int) -> None:
 
 async def ingest(bed: Testbed, node: Node, seconds: int) -> float:
     """Sends as fast as possible. Returns hooks per second."""
-    ledger = Ledger()
-    sender = HttpSender(bed, ledger, node)
-    started_at = time.monotonic()
+    sender = HttpSender(bed, node)
+    started_at, earlier = time.monotonic(), len(bed.ledger.hooks)
 
     async def connection() -> None:
         while time.monotonic() < started_at + seconds:
             await sender.send(Hook(f"tenant-{random.randrange(TENANTS)}", body=BODY))
 
     await asyncio.gather(*(connection() for _ in range(CONNECTIONS)))
-    return len(ledger.hooks) / (time.monotonic() - started_at)
+    return (len(bed.ledger.hooks) - earlier) / (time.monotonic() - started_at)
 
 
 async def watch_dashboard(node: Node) -> None:
@@ -171,9 +156,9 @@ async def compare_ingest(bed: Testbed, node: Node, args: Namespace) -> None:
 
 
 async def run(args: Namespace) -> None:
-    async with testbed() as bed:
+    async with testbed(args.dispatcher) as bed:
         large = await prepare(bed, args, args.large)
-        async with testbed() as small_bed:
+        async with testbed(args.dispatcher) as small_bed:
             small = await prepare(small_bed, args, args.small)
             await compare_lookups(small, large, args.lookups)
         await compare_ingest(bed, large.node, args)

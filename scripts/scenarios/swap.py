@@ -1,66 +1,33 @@
 """One tenant is swapped from sink to sink by API, under traffic and with a backlog.
 
-Every hook must arrive exactly once, at a destination of its own tenant. PostgreSQL runs
-three nodes, which take the swaps in turn. For Kafka, run under scripts/with_kafka.sh.
+Every second swap also renames the sink. PostgreSQL runs three nodes, which take the swaps
+in turn. SQS and HTTP are mocks; NATS and Kafka are real servers. For Kafka, run under
+scripts/with_kafka.sh.
+
+Fails if a hook is lost or dead-lettered, arrives twice, or reaches another tenant's sink.
 """
 
 import asyncio
 import time
 from argparse import ArgumentParser, Namespace
 from dataclasses import dataclass
-from functools import partial
-from typing import Self
 
 from .harness.brokers import kafka_sink, nats_sink
 from .harness.checks import poll, require
 from .harness.destination import Behavior, Destination, SinkKind
-from .harness.ledger import Hook, Ledger
+from .harness.ledger import Address, Hook, Ledger
 from .harness.node import Config, Node, configuration
 from .harness.options import add_size, add_store
 from .harness.report import Table, milliseconds
-from .harness.senders import HttpSender, send_until
+from .harness.senders import HttpSender, traffic
 from .harness.store import StoreKind, create_store
 from .harness.testbed import Testbed, testbed
 
-SWAPPED, NEIGHBOR, SHARED = "acme", "globex", "initech"
+TENANTS = SWAPPED, NEIGHBOR, UNMANAGED = "acme", "globex", "initech"
 SEQUENCE = ["sqs", "kafka", "nats", "http", "sqs"]
 # Per node. It is slow enough to leave a backlog for the next swap.
 RATE_LIMIT = {"rate": 15, "burst": 1}
-
-
-class Inbox:
-    """A destination that belongs to one tenant."""
-
-    sink: Config
-
-    def __init__(self, ledger: Ledger, owner: str) -> None:
-        self.received = 0
-        self.misrouted = 0
-        self._ledger = ledger
-        self._owner = owner
-
-    @classmethod
-    async def start(cls, bed: Testbed, ledger: Ledger, owner: str, kind: str) -> Self:
-        inbox = cls(ledger, owner)
-        if kind == "kafka":
-            inbox.sink = await kafka_sink(bed, inbox)
-        elif kind == "nats":
-            inbox.sink = await nats_sink(bed, inbox)
-        else:
-            destination = await Destination.start(bed, inbox)
-            destination.default = Behavior(latency=0.02, jitter=0.05)
-            inbox.sink = destination.sink(SinkKind(kind))
-        return inbox
-
-    def record_arrival(self, event_id: str, tenant: str, body: bytes) -> None:
-        self.received += 1
-        self.misrouted += tenant != self._owner
-        self._ledger.record_arrival(event_id, tenant, body)
-
-    async def wait_for(self, count: int) -> None:
-        async for _ in poll(f"{count} hooks at {self.sink['kind']}", interval=0.01):
-            if self.received >= count:
-                return
+SLOW = Behavior(latency=0.02, jitter=0.05)
 
 
 @dataclass(frozen=True)
@@ -72,6 +39,11 @@ class Cluster:
     def backlog(self) -> int:
         hooks = self.ledger.hooks.values()
         return sum(hook.tenant == SWAPPED and not hook.has_arrived for hook in hooks)
+
+    async def wait_for(self, step: int, count: int) -> None:
+        async for _ in poll(f"{count} hooks at sink {step}", interval=0.01):
+            if self.ledger.received[Address(SWAPPED, generation=step)] >= count:
+                return
 
     async def fill_backlog(self, size: int) -> None:
         async for _ in poll(f"a backlog of {size} hooks", interval=0):
@@ -105,55 +77,56 @@ def add_arguments(parser: ArgumentParser) -> None:
     add_size(parser, "--rate", 30, "hooks per second and tenant")
 
 
-async def swap_through(args: Namespace, cluster: Cluster, stages: list[Inbox]) -> None:
+async def start_sink(bed: Testbed, kind: str, address: Address) -> Config:
+    if kind == "kafka":
+        return await kafka_sink(bed, address)
+    if kind == "nats":
+        return await nats_sink(bed, address)
+    return (await Destination.start(bed, SLOW)).sink(SinkKind(kind), address)
+
+
+async def swap_through(args: Namespace, cluster: Cluster, sinks: list[Config]) -> None:
     table = Table("from", "to", "backlog", "first arrival")
-    for step in range(1, len(stages)):
-        old, new = stages[step - 1], stages[step]
-        await old.wait_for(args.hooks)
+    for step in range(1, len(sinks)):
+        old, new = sinks[step - 1], sinks[step]
+        await cluster.wait_for(step - 1, args.hooks)
         await cluster.fill_backlog(args.backlog)
         backlog, started_at = cluster.backlog(), time.monotonic()
-        limit = {} if new is stages[-1] else {"rate_limit": RATE_LIMIT}
-        await cluster.swap(step, new.sink | limit)
-        await new.wait_for(1)
+        limit = {} if new is sinks[-1] else {"rate_limit": RATE_LIMIT}
+        await cluster.swap(step, new | limit)
+        await cluster.wait_for(step, 1)
         delay = milliseconds(time.monotonic() - started_at)
-        table.row(old.sink["kind"], new.sink["kind"], backlog, delay)
-    await stages[-1].wait_for(args.hooks)
+        table.row(old["kind"], new["kind"], backlog, delay)
+    await cluster.wait_for(len(sinks) - 1, args.hooks)
 
 
 async def run(args: Namespace) -> None:
     require(len(args.sinks) > 1, "--sinks needs at least two sinks")
-    async with testbed() as bed:
-        ledger = Ledger()
-        stages = [await Inbox.start(bed, ledger, SWAPPED, kind) for kind in args.sinks]
-        neighbor = await Inbox.start(bed, ledger, NEIGHBOR, "http")
-        shared = await Inbox.start(bed, ledger, SHARED, "sqs")
-        store = await create_store(bed, args.store, args.dispatcher)
-        config = configuration(store.url, main=shared.sink)
-        nodes = [
-            await Node.start(bed, args.dispatcher, config, f"node-{index}")
-            for index in range(3 if args.store == StoreKind.POSTGRES else 1)
+    async with testbed(args.dispatcher, excused=()) as bed:
+        sinks = [
+            await start_sink(bed, kind, Address(SWAPPED, generation=step))
+            for step, kind in enumerate(args.sinks)
         ]
-        cluster = Cluster(nodes, ledger, HttpSender(bed, ledger, *nodes))
-        await cluster.swap(0, stages[0].sink | {"rate_limit": RATE_LIMIT})
+        neighbor = await start_sink(bed, "http", Address(NEIGHBOR))
+        default = await start_sink(bed, "sqs", Address(UNMANAGED))
+        store = await create_store(bed, args.store)
+        config = configuration(store.url, main=default)
+        nodes = await Node.start_many(bed, config, store.NODES)
+        cluster = Cluster(nodes, bed.ledger, HttpSender(bed, *nodes))
+        await cluster.swap(0, sinks[0] | {"rate_limit": RATE_LIMIT})
         # The same sink name in another tenant must not attract any hook.
-        await nodes[0].put_sinks(NEIGHBOR, neighbor.sink | {"name": "out-0"})
+        await nodes[0].put_sinks(NEIGHBOR, neighbor | {"name": "out-0"})
         await cluster.wait_for_tenant(NEIGHBOR)
 
-        stop = asyncio.Event()
-        async with asyncio.TaskGroup() as tasks:
-            for tenant in (SWAPPED, NEIGHBOR, SHARED):
-                new_hook = partial(Hook, tenant)
-                tasks.create_task(send_until(stop, cluster.sender, new_hook, args.rate))
-            await swap_through(args, cluster, stages)
-            stop.set()
+        senders, rate = [cluster.sender] * len(TENANTS), args.rate * len(TENANTS)
+        async with traffic(senders, lambda index: Hook(TENANTS[index]), rate):
+            await swap_through(args, cluster, sinks)
 
-        await ledger.verify()
+        await bed.ledger.verify()
         for node in nodes:
             await node.wait_until_drained()
             dead = await node.metric("ankusa_queue_dead")
             require(dead == 0, f"{dead} deliveries were dead-lettered")
-        misrouted = sum(inbox.misrouted for inbox in [*stages, neighbor, shared])
-        require(misrouted == 0, f"{misrouted} hooks arrived at another tenant")
-        require(ledger.duplicates == 0, f"{ledger.duplicates} hooks arrived twice")
-        counts = ", ".join(f"{inbox.sink['kind']} {inbox.received}" for inbox in stages)
-        print(f"{len(ledger.hooks)} hooks arrived once each; {SWAPPED}: {counts}")
+        # A duplicate may arrive until the nodes have drained.
+        await bed.ledger.verify()
+        print(f"{len(bed.ledger.hooks)} hooks arrived once each")

@@ -1,6 +1,10 @@
 """Reads of an idle node as stored hooks and old dead letters accumulate.
 
 One hook expires per second in every store, so each retention sweep has the same work.
+The figures include the node's polling: `rchar` on SQLite, and the table and index blocks
+accessed, cached or not, on PostgreSQL.
+
+Fails if an expired hook is not deleted, or a dead letter or an unexpired hook is.
 """
 
 import asyncio
@@ -8,13 +12,19 @@ import time
 import uuid
 from argparse import ArgumentParser, Namespace
 from dataclasses import dataclass
-from enum import IntEnum
 
 from .harness.checks import poll, require
 from .harness.node import Node, configuration
 from .harness.options import add_size, add_store
 from .harness.report import MIB, Table, ratio
-from .harness.store import Store, StoreKind, create_store, wait_until_indexed
+from .harness.store import (
+    State,
+    Store,
+    StoreKind,
+    create_store,
+    insert_hooks,
+    wait_until_indexed,
+)
 from .harness.testbed import testbed
 
 SECOND_MS = 1000
@@ -24,11 +34,6 @@ KEEP_HOURS = 2
 FIRST_PASS_TIMEOUT = 900
 # PostgreSQL publishes an idle session's statistics within 10 seconds.
 STATISTICS_DELAY = 11
-
-
-class State(IntEnum):
-    DELIVERED = 1
-    DEAD = 2
 
 
 @dataclass(frozen=True)
@@ -50,56 +55,33 @@ def add_arguments(parser: ArgumentParser) -> None:
     add_size(parser, "--seconds", 60, "length of the measurement")
 
 
-def insert_hooks(
-    store: Store, count: int, state: State, start_ms: int, span_ms: int
-) -> str:
-    """SQL for either store that appends hooks spread evenly over a time span."""
-    failure = "'permanent', 'HookRefused'" if state == State.DEAD else "NULL, NULL"
-    return f"""
-        WITH RECURSIVE numbers(n) AS (
-            SELECT CAST(0 AS bigint) UNION ALL SELECT n + 1 FROM numbers WHERE n < {count}
-        ), times AS (
-            SELECT n, {start_ms} + n * {span_ms} / {count} AS at
-            FROM numbers WHERE n < {count}
-        )
-        INSERT INTO hooks(seq, id, kept_at, source, tenant, request, body)
-        SELECT (at << 20) + n % (1 << 20), {store.RANDOM_ID}, at, 'main', 'acme', '{{}}',
-            '{"x" * 200}'
-        FROM times;
-
-        INSERT INTO deliveries(hook, sink, tenant, state, due, attempts, class, code)
-        SELECT seq, 'main', tenant, {state.value}, kept_at, 1, {failure}
-        FROM hooks WHERE seq >= {start_ms << 20};
-    """
-
-
 async def seed(store: Store, case: Case) -> uuid.UUID:
     """Fills the store. Returns an expired hook that is newer than the dead letters."""
     now = int(time.time() * SECOND_MS)
     cutoff = now - KEEP_HOURS * HOUR_MS
     marker, marker_at = uuid.uuid4(), now - 2 * DAY_MS
     statements = [
-        insert_hooks(store, case.dead_letters, State.DEAD, now - 30 * DAY_MS, DAY_MS),
-        insert_hooks(store, 1, State.DELIVERED, marker_at, 0),
+        insert_hooks(store, case.dead_letters, now - 30 * DAY_MS, DAY_MS, State.DEAD),
+        insert_hooks(store, 1, marker_at, 0),
         f"UPDATE hooks SET id = {store.blob(marker.bytes)} WHERE seq = {marker_at << 20};",
-        insert_hooks(store, HOUR_MS // SECOND_MS, State.DELIVERED, cutoff, HOUR_MS),
-        insert_hooks(store, case.hooks, State.DELIVERED, now - HOUR_MS, HOUR_MS),
+        insert_hooks(store, HOUR_MS // SECOND_MS, cutoff, HOUR_MS),
+        insert_hooks(store, case.hooks, now - HOUR_MS, HOUR_MS),
     ]
     await store.load("".join(statements))
     return marker
 
 
 async def measure(args: Namespace, case: Case) -> Reads:
-    async with testbed() as bed:
-        store = await create_store(bed, args.store, args.dispatcher)
+    async with testbed(args.dispatcher) as bed:
+        store = await create_store(bed, args.store)
         config = configuration(store.url, main={"kind": "log"})
         config["store"]["keep"] = f"{KEEP_HOURS}h"
         if args.store == StoreKind.SQLITE:
             # Only a node creates the tables.
-            await (await Node.start(bed, args.dispatcher, config)).kill()
+            await (await Node.start(bed, config)).kill()
         marker = await seed(store, case)
 
-        node = await Node.start(bed, args.dispatcher, config)
+        node = await Node.start(bed, config)
         async for _ in poll("the first sweep", FIRST_PASS_TIMEOUT, interval=1):
             if await node.status(f"/v1/hooks/{marker}") == 404:
                 break

@@ -1,7 +1,10 @@
 """Cost of a tenant change with few and with many tenants, each with an HTTPS sink.
 
-Every tenant is created by API and receives a hook before the measurement. A change
-gives a random tenant a new URL and secret.
+Every tenant is created by API, with an encrypted sink, and receives a hook before the
+measurement. A change gives a random tenant a new URL and secret. CPU is the node's alone.
+All URLs are on one host, so the sinks share connections.
+
+Fails if a hook is lost or reaches another tenant's URL, also after a reload and a restart.
 """
 
 import asyncio
@@ -16,7 +19,7 @@ from pathlib import Path
 import trustme
 
 from .harness.destination import Behavior, Destination, SinkKind
-from .harness.ledger import Hook, Ledger
+from .harness.ledger import Address, Hook
 from .harness.node import Node, configuration
 from .harness.options import add_size, add_store
 from .harness.report import MIB, Table, milliseconds, percentile, ratio, verdict
@@ -52,8 +55,8 @@ class Load:
 
     async def put(self, tenant: str) -> None:
         secret = secrets.token_hex()
-        sink = self.destination.sink(SinkKind.HTTP, name="out", secret=secret)
-        sink["url"] += f"/{tenant}/{secrets.token_hex(4)}"
+        address = Address(tenant, generation=random.getrandbits(32))
+        sink = self.destination.sink(SinkKind.HTTP, address, name="out", secret=secret)
         await self.node.put_sinks(tenant, sink)
 
     async def create_tenants(self) -> None:
@@ -107,18 +110,17 @@ async def cpu_during(node: Node, work: Awaitable[None]) -> float:
 
 
 async def measure(args: Namespace, count: int) -> Figures:
-    async with testbed() as bed:
-        ledger = Ledger()
-        destination = await Destination.start(bed, ledger, trusted_server_context(bed))
-        destination.default = Behavior(latency=0.02)
-        store = await create_store(bed, args.store, args.dispatcher)
+    async with testbed(args.dispatcher) as bed:
+        tls = trusted_server_context(bed)
+        destination = await Destination.start(bed, Behavior(latency=0.02), tls)
+        store = await create_store(bed, args.store)
         config = configuration(store.url, main={"kind": "log"})
         config["store"]["secrets_key"] = secrets.token_hex(32)
-        node = await Node.start(bed, args.dispatcher, config)
+        node = await Node.start(bed, config)
         tenants = [f"tenant-{secrets.token_hex(8)}" for _ in range(count)]
-        load = Load(node, destination, HttpSender(bed, ledger, node), tenants)
+        load = Load(node, destination, HttpSender(bed, node), tenants)
         await load.create_tenants()
-        await ledger.verify()
+        await bed.ledger.verify()
         await node.wait_until_drained()
 
         change_cpu = await cpu_during(node, load.change(args.changes)) / args.changes
@@ -129,7 +131,7 @@ async def measure(args: Namespace, count: int) -> Figures:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(load.change(args.change_rate, 1 / args.change_rate))
                 changing += await load.send_for_a_second(args.rate)
-        await ledger.verify()
+        await bed.ledger.verify()
 
         reload_cpu = await cpu_during(node, node.reload())
         metrics = await node.request("GET", "/metrics")
@@ -137,7 +139,7 @@ async def measure(args: Namespace, count: int) -> Figures:
         await node.restart()
         start_cpu = node.cpu_seconds()
         await load.send_for_a_second(args.rate)
-        await ledger.verify()
+        await bed.ledger.verify()
         return Figures(
             change_cpu=change_cpu,
             quiet_p99=percentile(quiet, 99),

@@ -1,18 +1,20 @@
 """An upgrade of a store that an earlier release left in the middle of a transfer.
 
 The earlier release swaps a tenant's ordered sink and is killed while a request to the
-old destination is in flight. Every hook must arrive at the new destination, in order.
+old destination is in flight.
+
+Fails unless every hook arrives at the new destination once and in order, and the transfer
+ends without a dead letter.
 """
 
-import asyncio
 from argparse import ArgumentParser, Namespace
 
-from .harness.checks import poll, require
-from .harness.destination import Behavior, Destination, SinkKind
-from .harness.ledger import Hook, Ledger
+from .harness.checks import poll, require, wait_until
+from .harness.destination import Destination, Fault, Reply, SinkKind
+from .harness.ledger import NEVER, Hook
 from .harness.node import Config, Node, configuration
 from .harness.options import add_baseline, add_size, add_store
-from .harness.senders import HttpSender, send_in_key_order
+from .harness.senders import HttpSender, send_all
 from .harness.store import PostgresStore, Store, StoreKind, create_store
 from .harness.testbed import testbed
 
@@ -49,22 +51,18 @@ async def require_open_transfer(store: Store) -> None:
 
 
 async def run(args: Namespace) -> None:
-    async with testbed() as bed:
-        ledger = Ledger()
-        hanging = await Destination.start(bed, Ledger())
-        hanging.default = Behavior(release=asyncio.Event())
-        # The ledger counts only the arrivals at this destination.
-        successor = await Destination.start(bed, ledger)
+    async with testbed(args.dispatcher, excused=()) as bed:
+        hanging, successor = await Destination.start(bed), await Destination.start(bed)
+        fault = Fault(Reply.FAIL, delay=NEVER)
+        hanging.faults.append(fault)
         store = await create_store(bed, args.store, args.baseline)
         config = configuration(store.url, main={"kind": "log"})
 
-        old = await Node.start(bed, args.baseline, config, "old")
+        old = await Node.start(bed, config, "old", args.baseline)
         require(await old.has_tenant_api(), "the baseline has no tenant API")
         await old.put_sinks(TENANT, ordered_sink(hanging, OLD_SINK))
-        await send_in_key_order(HttpSender(bed, ledger, old), new_hooks(args.backlog))
-        async for _ in poll("a request to the old destination"):
-            if hanging.in_flight:
-                break
+        await send_all(HttpSender(bed, old), new_hooks(args.backlog))
+        await wait_until(lambda: fault.hits, "a request to the old destination")
         await old.put_sinks(TENANT, ordered_sink(successor, NEW_SINK))
         # The delivery in flight cannot move, so the backlog ends up split.
         async for _ in poll("the baseline to move a part of the backlog"):
@@ -72,19 +70,22 @@ async def run(args: Namespace) -> None:
                 break
         await old.kill()
         await require_open_transfer(store)
-        require(not ledger.first_arrivals, "hooks overtook the request in flight")
+        require(not bed.ledger.arrival_times, "hooks overtook the request in flight")
 
         if isinstance(store, PostgresStore):
-            await store.migrate(args.dispatcher)
-        new = await Node.start(bed, args.dispatcher, config, "new")
-        await send_in_key_order(HttpSender(bed, ledger, new), new_hooks(args.hooks))
+            await store.server.migrate(args.dispatcher)
+        new = await Node.start(bed, config, "new")
+        await send_all(HttpSender(bed, new), new_hooks(args.hooks))
 
-        await ledger.verify()
+        await bed.ledger.verify()
         await new.wait_until_drained()
         async for _ in poll("the transfer to end"):
             if await store.count("transfers") == 0:
                 break
         dead = await store.count("deliveries WHERE state = 2")
         require(dead == 0, f"{dead} deliveries were dead-lettered")
-        require(ledger.duplicates == 0, f"{ledger.duplicates} hooks arrived twice")
-        print(f"all {len(ledger.hooks)} hooks arrived at the new destination, in order")
+        # A duplicate may arrive until the node has drained.
+        await bed.ledger.verify()
+        print(
+            f"all {len(bed.ledger.hooks)} hooks arrived at the new destination, in order"
+        )

@@ -1,15 +1,17 @@
 """A rolling upgrade from an earlier release under HTTP and enqueue load.
 
-The file does not change during the upgrade, so the earlier release must still be able
-to start afterwards, whichever states it had created in the store.
+The earlier release serves during `dispatcher schema`, then alone, then beside a new node,
+and shuts down. The configuration file does not change.
+
+Fails if a hook is lost or reaches the FIFO queue out of order, if an application
+transaction fails, if a paused backlog does not stay paused, or if the earlier release
+cannot start on the new schema with the states that it had created.
 """
 
-import asyncio
 import time
 from argparse import ArgumentParser, Namespace
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from functools import partial
 
 from .harness.checks import poll, require
 from .harness.destination import Destination, SinkKind
@@ -18,7 +20,7 @@ from .harness.node import Config, Node, configuration
 from .harness.options import add_baseline, add_size, add_store
 from .harness.postgres import APPLICATION_ROLE, NODE_ROLE, Server, connection_url
 from .harness.report import Table, milliseconds, percentile, ratio
-from .harness.senders import HttpSender, Sender, SqlSender, send_at_rate, send_until
+from .harness.senders import HttpSender, Sender, SqlSender, send_at_rate, traffic
 from .harness.store import StoreKind
 from .harness.testbed import testbed
 
@@ -56,7 +58,7 @@ class Phases:
         ledger = self._ledger
         started_at = time.monotonic()
         yield
-        await ledger.wait_for_count(len(ledger.first_arrivals) + self._hooks_per_phase)
+        await ledger.wait_for_more(self._hooks_per_phase)
         ended_at = time.monotonic()
         hooks = [hook for hook in ledger.hooks.values() if hook.source != "paused"]
         await ledger.verify(hooks)
@@ -74,6 +76,11 @@ class Phases:
             ratio(self._latencies[-1], self._latencies[0]),
             milliseconds(percentile(latencies, 100)),
         )
+
+
+def new_hook(index: int) -> Hook:
+    tenant = f"tenant-{index}"
+    return Hook(tenant, "fifo", key=tenant) if index % 2 else Hook(tenant)
 
 
 async def wait_until_delivering(node: Node) -> None:
@@ -106,10 +113,9 @@ async def create_unrouted_sink(old: Node, config: Config) -> None:
 
 
 async def run(args: Namespace) -> None:
-    async with testbed() as bed:
-        ledger = Ledger()
-        destination = await Destination.start(bed, ledger)
-        server = await Server.primary(bed, args.baseline)
+    async with testbed(args.dispatcher) as bed:
+        destination = await Destination.start(bed)
+        server = await Server.primary(bed, binary=args.baseline)
         config = configuration(
             connection_url(NODE_ROLE, server),
             main=destination.sink(SinkKind.HTTP),
@@ -117,31 +123,22 @@ async def run(args: Namespace) -> None:
             fifo=destination.sink(SinkKind.SQS_FIFO, timeout_ms=60_000),
             paused=destination.sink(SinkKind.SQS),
         )
-        old = await Node.start(bed, args.baseline, config, "old")
+        old = await Node.start(bed, config, "old", args.baseline)
         if "tenant-source" in args.states:
             await create_tenant_with_source(old, destination)
         if "unrouted-sink" in args.states:
             await create_unrouted_sink(old, config)
-        http = HttpSender(bed, ledger, old)
+        http = HttpSender(bed, old)
         url = connection_url(APPLICATION_ROLE, server)
-        applications = [SqlSender(bed, ledger, url) for _ in range(CLIENTS_PER_KIND)]
+        applications = [SqlSender(bed, url) for _ in range(CLIENTS_PER_KIND)]
         senders: list[Sender] = [*applications, *[http] * CLIENTS_PER_KIND]
 
         await old.pause("paused")
         backlog = [Hook("acme", source="paused") for _ in range(BACKLOG)]
         await send_at_rate(http, backlog, args.rate)
 
-        stop = asyncio.Event()
-        phases = Phases(ledger, args.hooks)
-        async with asyncio.TaskGroup() as tasks:
-            for index, sender in enumerate(senders):
-                tenant = f"tenant-{index}"
-                new_hook = partial(Hook, tenant)
-                if index % 2:
-                    new_hook = partial(Hook, tenant, source="fifo", key=tenant)
-                rate = args.rate / len(senders)
-                tasks.create_task(send_until(stop, sender, new_hook, rate))
-
+        phases = Phases(bed.ledger, args.hooks)
+        async with traffic(senders, new_hook, args.rate):
             async with phases.phase("old schema"):
                 await wait_until_delivering(old)
             async with phases.phase("migration"):
@@ -149,22 +146,21 @@ async def run(args: Namespace) -> None:
             async with phases.phase("old alone"):
                 await wait_until_delivering(old)
             async with phases.phase("side by side"):
-                new = await Node.start(bed, args.dispatcher, config, "new")
+                new = await Node.start(bed, config, "new")
                 http.nodes.append(new)
                 await wait_until_delivering(new)
                 await wait_until_delivering(old)
             async with phases.phase("new alone"):
                 http.nodes.remove(old)
                 await old.shut_down()
-            stop.set()
 
         require(not any(hook.has_arrived for hook in backlog), "the pause was lost")
         await new.resume("paused")
-        await ledger.verify()
+        await bed.ledger.verify()
         await new.wait_until_drained()
         # A rollback needs the previous release to start on the new schema.
         await old.restart()
         errors = [error for sender in applications for error in sender.errors]
         require(not errors, f"application transactions failed: {errors}")
-        print(f"all {len(ledger.hooks)} hooks arrived, in order on the FIFO queue")
-        print(f"duplicates: {ledger.duplicates}; HTTP retries: {http.retries}")
+        print(f"all {len(bed.ledger.hooks)} hooks arrived, in order on the FIFO queue")
+        print(f"duplicates: {bed.ledger.duplicates}; HTTP retries: {http.retries}")

@@ -23,7 +23,7 @@ import trustme
 import yaml
 from scenarios.harness.checks import STALL_TIMEOUT, poll, require
 from scenarios.harness.destination import Destination, SinkKind
-from scenarios.harness.ledger import EVENT_HEADER, Hook, Ledger
+from scenarios.harness.ledger import EVENT_HEADER, Hook
 from scenarios.harness.node import Node
 from scenarios.harness.options import REPOSITORY
 from scenarios.harness.postgres import (
@@ -125,12 +125,8 @@ def aws_environment(bed: Testbed) -> dict[str, str]:
     }
 
 
-def ingest_address(node: Node) -> str:
-    return node.ingest_url.split("/")[2]
-
-
 def require_health_status(node: Node, expected: int) -> None:
-    port = {"HEALTH_PORT": ingest_address(node).rpartition(":")[2]}
+    port = {"HEALTH_PORT": str(node.ingest_port)}
     for dockerfile in DOCKERFILES:
         [command] = re.findall(r"HEALTHCHECK .*\n +CMD (.*)", dockerfile.read_text())
         status = run(json.loads(command), port).returncode
@@ -147,21 +143,21 @@ async def start_tls_proxy(bed: Testbed, node: Node, authority: trustme.CA) -> st
         "/etc/nginx/tls": str(bed.directory),
         "/var/log/nginx": str(bed.directory),
         "resolver 127.0.0.11 valid=5s;": "",
-        "dispatcher:4000": ingest_address(node),
+        "dispatcher:4000": node.ingest_address,
     }
     config = replace((DEPLOY / "compose/nginx.conf").read_text(), local)
     await start_nginx(bed, port, config)
     return f"https://{HOST}:{port}"
 
 
-async def send_through_proxy(bed: Testbed, node: Node, ledger: Ledger) -> None:
+async def send_through_proxy(bed: Testbed, node: Node) -> None:
     authority, tls = trustme.CA(), ssl.create_default_context()
     authority.configure_trust(tls)
     origin = await start_tls_proxy(bed, node, authority)
 
     # Above the default limits of both nginx and the dispatcher.
     hook = Hook("default", body=b" " * 9_000_000 + b"{}")
-    ledger.record_send(hook)
+    bed.ledger.record_send(hook)
     signature = hmac.new(SECRETS["GITHUB_SECRET"].encode(), hook.body, "sha256")
     headers = {
         EVENT_HEADER: hook.event_id,
@@ -170,7 +166,7 @@ async def send_through_proxy(bed: Testbed, node: Node, ledger: Ledger) -> None:
     url = f"{origin}/webhooks/github?token=hidden"
     async with bed.http.post(url, data=hook.body, headers=headers, ssl=tls) as response:
         require(response.status == 201, f"the proxy returned {response.status}")
-    await ledger.verify()
+    await bed.ledger.verify()
 
     async with bed.http.get(f"{origin}/ready", ssl=tls) as response:
         require(response.status == 404, "the proxy exposes /ready")
@@ -183,8 +179,7 @@ async def check_compose(bed: Testbed, dispatcher: Path) -> None:
     validator = [f"{PROGRAMS}/check-jsonschema", "--builtin-schema=vendor.compose-spec"]
     validate(bed, validator, [folder / "compose.yaml"], "stop_grace_period")
 
-    ledger = Ledger()
-    destination = await Destination.start(bed, ledger)
+    destination = await Destination.start(bed)
     dotenv = SECRETS | {"HOOKS_URL": destination.sink(SinkKind.HTTP)["url"]}
     services = yaml.safe_load((folder / "compose.yaml").read_text())["services"]
 
@@ -213,8 +208,8 @@ async def check_compose(bed: Testbed, dispatcher: Path) -> None:
 
     bed.node_environment.update(variables)
     local_config = tomllib.loads(replace(config.read_text(), local))
-    node = await Node.start(bed, dispatcher, local_config)
-    await send_through_proxy(bed, node, ledger)
+    node = await Node.start(bed, local_config)
+    await send_through_proxy(bed, node)
 
     require_health_status(node, 0)
     await node.kill()
@@ -263,9 +258,9 @@ async def check_kubernetes(bed: Testbed, dispatcher: Path) -> None:
     local["https://sqs.us-east-1.amazonaws.com"] = variables["AWS_ENDPOINT_URL"]
     local_config = tomllib.loads(replace(config, local))
     local_config["claim_check"]["port"] = bed.reserve_port()
-    node = await Node.start(bed, dispatcher, local_config)
+    node = await Node.start(bed, local_config)
     ports = {port["name"]: port["containerPort"] for port in container["ports"]}
-    origins = {4000: f"http://{ingest_address(node)}", 4002: node.admin_url}
+    origins = {4000: f"http://{node.ingest_address}", 4002: node.admin_url}
 
     async def passes(probe: str) -> bool:
         request = container[probe]["httpGet"]
@@ -317,7 +312,7 @@ async def check_systemd(bed: Testbed, dispatcher: Path) -> None:
 
 async def main(dispatcher: Path) -> None:
     for check in [check_compose, check_kubernetes, check_systemd]:
-        async with testbed() as bed:
+        async with testbed(dispatcher) as bed:
             await check(bed, dispatcher)
         print(f"ok: {check.__name__}")
 

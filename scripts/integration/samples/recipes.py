@@ -182,15 +182,11 @@ class Rig:
     sinks: dict[str, Config]
 
     async def send(self, recipe: str, body: bytes) -> str:
-        url = f"{self.node.ingest_url}/acme/{recipe}"
-        headers = {"content-type": "application/json"}
-        async with self.bed.http.post(url, data=body, headers=headers) as response:
-            require(response.status == 201, f"{url} returned {response.status}")
-            return str((await response.json())["id"])
+        return str((await self.node.ingest(f"acme/{recipe}", body))["id"])
 
     async def wait_for_delivery(self, hook_id: str, state: str = "delivered") -> None:
         async for _ in poll(f"hook {hook_id} to be {state}"):
-            hook = json.loads(await self.node.request("GET", f"/v1/hooks/{hook_id}"))
+            hook = await self.node.api("GET", f"/v1/hooks/{hook_id}")
             if {delivery["state"] for delivery in hook["deliveries"]} == {state}:
                 return
 
@@ -355,7 +351,7 @@ async def check_recipes(bed: Testbed, dispatcher: Path, node_consumer: Path) -> 
     sinks["fifo"] = aws.create_queue("lambda.fifo")
     sinks["endpoint"] = endpoint | {"secret": HOOKS_SECRET}
     bed.node_environment.update(aws.environment)
-    node = await Node.start(bed, dispatcher, configuration(bed, sinks, gateway_port))
+    node = await Node.start(bed, configuration(bed, sinks, gateway_port))
     rig = Rig(bed, aws, node, sinks)
 
     gateway = {
@@ -389,7 +385,7 @@ async def check_recipes(bed: Testbed, dispatcher: Path, node_consumer: Path) -> 
 
 
 async def main(dispatcher: Path, node_consumer: Path) -> None:
-    async with testbed() as bed:
+    async with testbed(dispatcher) as bed:
         await check_recipes(bed, dispatcher, node_consumer)
 
 

@@ -1,1 +1,1 @@
-"""Nodes, stores, senders and mock destinations shared by the scenarios."""
+"""The nodes, stores, senders, mock and loss checker of all Python checks."""

@@ -2,9 +2,7 @@
 
 import asyncio
 import os
-import shutil
 import uuid
-from contextlib import suppress
 
 import nats
 from confluent_kafka import Consumer, TopicPartition
@@ -12,13 +10,14 @@ from confluent_kafka.admin import AdminClient
 from confluent_kafka.cimpl import NewTopic
 from nats.aio.msg import Msg
 
-from .checks import STALL_TIMEOUT, ScenarioError, poll
-from .ledger import Recorder, record_message
+from .checks import STALL_TIMEOUT, ScenarioError
+from .ledger import Address, Message
 from .node import Config
+from .servers import start_server
 from .testbed import HOST, Testbed
 
 
-async def kafka_sink(bed: Testbed, recorder: Recorder) -> Config:
+async def kafka_sink(bed: Testbed, address: Address) -> Config:
     """Creates a topic at KAFKA_BROKERS, and returns a sink for it."""
     brokers = os.environ.get("KAFKA_BROKERS")
     if not brokers:
@@ -38,48 +37,28 @@ async def kafka_sink(bed: Testbed, recorder: Recorder) -> Config:
         while True:
             for record in consumer.consume(1_000, timeout=0):
                 if not record.error() and (value := record.value()):
-                    record_message(recorder, value)
+                    bed.ledger.record_arrival(Message.decode(address, value))
             await asyncio.sleep(0.05)
 
     bed.cleanup.callback(asyncio.create_task(consume()).cancel)
     return {"kind": "kafka", "brokers": brokers.split(","), "topic": topic}
 
 
-async def nats_sink(bed: Testbed, recorder: Recorder) -> Config:
+async def nats_sink(bed: Testbed, address: Address) -> Config:
     """Starts a server with one stream, and returns a sink for it."""
-    server = await _start_nats(bed)
+    port = bed.reserve_port()
+    store = f"--store_dir={bed.directory}/nats-{port}"
+    options = ["--jetstream", f"--addr={HOST}", f"--port={port}", store]
+    await start_server(bed, port, "nats-server", *options)
+    server = f"{HOST}:{port}"
     client = await nats.connect(server)
     bed.cleanup.push_async_callback(client.close)
     await client.jetstream().add_stream(name="HOOKS", subjects=["hooks"])
 
     async def record(message: Msg) -> None:
-        record_message(recorder, message.data)
+        bed.ledger.record_arrival(Message.decode(address, message.data))
 
     # A plain subscription also sees the duplicates that the stream would drop.
     await client.subscribe("hooks", cb=record)
     await client.flush()
     return {"kind": "nats", "servers": [server], "subject": "hooks"}
-
-
-async def _start_nats(bed: Testbed) -> str:
-    program = shutil.which("nats-server") or shutil.which("/usr/sbin/nats-server")
-    if not program:
-        raise ScenarioError("nats-server is not installed")
-    port = bed.reserve_port()
-    directory = bed.directory / f"nats-{port}"
-    process = await asyncio.create_subprocess_exec(
-        program,
-        "--jetstream",
-        f"--addr={HOST}",
-        f"--port={port}",
-        f"--store_dir={directory}",
-        f"--log={directory}.log",
-    )
-    bed.cleanup.push_async_callback(process.wait)
-    bed.cleanup.callback(process.kill)
-    async for _ in poll("nats-server to listen"):
-        with suppress(ConnectionRefusedError):
-            _, writer = await asyncio.open_connection(HOST, port)
-            writer.close()
-            break
-    return f"{HOST}:{port}"

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 
 # Seconds without progress after which a scenario is stuck: several node leases.
 STALL_TIMEOUT = 90
@@ -26,3 +26,9 @@ async def poll(
         yield
         await asyncio.sleep(interval)
     raise ScenarioError(f"timed out after {timeout} s waiting for {goal}")
+
+
+async def wait_until(condition: Callable[[], object], goal: str) -> None:
+    async for _ in poll(goal):
+        if condition():
+            return

@@ -1,4 +1,7 @@
-"""A mock HTTP endpoint and SQS service with injectable latency and faults."""
+"""The mock destination: SQS queues and HTTP endpoints with latency and faults.
+
+It neither deduplicates nor reorders, so the ledger sees what the dispatcher sent.
+"""
 
 import asyncio
 import hashlib
@@ -6,52 +9,79 @@ import json
 import random
 import ssl
 import time
-from contextlib import nullcontext
-from dataclasses import dataclass
-from enum import StrEnum
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from dataclasses import dataclass, field
+from enum import Enum, StrEnum, auto
 from typing import Self
 
 from aiohttp import web
 
-from .ledger import EVENT_HEADER, Recorder, record_message
+from .ledger import EVENT_HEADER, NEVER, Address, Fate, Message
 from .node import Config
 from .testbed import HOST, Testbed
 
 
 class SinkKind(StrEnum):
     HTTP = "http"
-    HTTP_TEMPLATE = "http-template"
     SQS = "sqs"
     SQS_FIFO = "sqs-fifo"
-    SQS_TEMPLATE = "sqs-template"
-
-
-QUEUE_NAMES = {
-    SinkKind.SQS: "hooks",
-    SinkKind.SQS_FIFO: "hooks.fifo",
-    SinkKind.SQS_TEMPLATE: "{tenant_id}",
-}
-
-
-# An HTTP request with this body always fails.
-POISON = b'{"type":"poison"}'
 
 
 @dataclass(frozen=True)
 class Behavior:
-    """Times are seconds. A failed request or batch entry stores nothing."""
+    """What happens without a fault. Times are seconds."""
 
     latency: float = 0
     jitter: float = 0
-    request_failure_rate: float = 0
-    entry_failure_rate: float = 0
-    exists: bool = True
-    # Requests stay in flight until this is set.
-    release: asyncio.Event | None = None
-    # HTTP requests get 429 with this Retry-After.
-    retry_after: int | None = None
+    # Of each message, and of whole batches. A failed message is not stored.
+    failure_rate: float = 0
+    batch_failure_rate: float = 0
+    # The request is stored, and its connection is reset.
+    lost_response_rate: float = 0
     # Requests queue for this before they are served.
     workers: asyncio.Semaphore | None = None
+
+
+class Reply(Enum):
+    STORE = auto()
+    # Stores the message, and withholds the response until the fault ends.
+    STORE_SILENTLY = auto()
+    FAIL = auto()
+    THROTTLE = auto()
+    REJECT = auto()
+
+
+@dataclass(eq=False)
+class Fault:
+    """Holds each message that it affects for `delay` seconds, and then gives `reply`.
+
+    The end of the fault releases them, so a delay of NEVER makes the destination hang.
+    """
+
+    reply: Reply = Reply.STORE
+    affects: Callable[[Message], bool] = lambda _: True
+    delay: float = 0
+    # Seconds, for a throttled HTTP request.
+    retry_after: int = 1
+    # Affected messages by tenant.
+    hits: Counter[str] = field(default_factory=Counter)
+    # The most HTTP requests that it held at once.
+    peak_held: int = 0
+    ended_at: float = NEVER
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    _held: list[web.Request] = field(default_factory=list)
+
+    async def hold(self, request: web.Request) -> None:
+        if "address" in request.match_info:
+            # The requests of a killed node occupy no slots.
+            self._held = [each for each in (*self._held, request) if each.transport]
+            self.peak_held = max(self.peak_held, len(self._held))
+        with suppress(TimeoutError):
+            timeout = None if self.delay == NEVER else self.delay
+            await asyncio.wait_for(self.ended.wait(), timeout)
+        self._held = [each for each in self._held if each is not request]
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,29 +91,30 @@ class Request:
 
 
 class Destination:
-    """Does not deduplicate or reorder: the ledger sees what the dispatcher sent."""
-
-    def __init__(self, ledger: Recorder, url: str) -> None:
-        self.default = Behavior()
-        # By tenant for HTTP, and by queue name for SQS.
-        self.overrides: dict[str, Behavior] = {}
+    def __init__(self, bed: Testbed, url: str, behavior: Behavior) -> None:
+        self.url = url
+        self.rng = random.Random()
+        # The first that affects a message applies.
+        self.faults: list[Fault] = []
         self.requests: list[Request] = []
-        # The tenants of the HTTP requests so far.
-        self.tried: set[str] = set()
-        self.in_flight = 0
+        # Messages that were not stored, and requests that the node gave up on.
         self.failures = 0
-        self._ledger = ledger
-        self._url = url
+        self.abandoned = 0
+        self._behavior = behavior
+        self._ledger = bed.ledger
 
     @classmethod
     async def start(
-        cls, bed: Testbed, ledger: Recorder, tls: ssl.SSLContext | None = None
+        cls,
+        bed: Testbed,
+        behavior: Behavior | None = None,
+        tls: ssl.SSLContext | None = None,
     ) -> Self:
         port = bed.reserve_port()
-        scheme = "https" if tls else "http"
-        destination = cls(ledger, f"{scheme}://{HOST}:{port}")
+        url = f"{'https' if tls else 'http'}://{HOST}:{port}"
+        destination = cls(bed, url, behavior or Behavior())
         app = web.Application(client_max_size=16 << 20)
-        app.router.add_post("/hooks{suffix:.*}", destination._handle_http)
+        app.router.add_post("/{address}", destination._handle_http)
         app.router.add_post("/", destination._handle_sqs)
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
         await runner.setup()
@@ -91,66 +122,122 @@ class Destination:
         await web.TCPSite(runner, HOST, port, ssl_context=tls).start()
         return destination
 
-    def sink(self, kind: SinkKind, **options: object) -> Config:
+    def sink(
+        self, kind: SinkKind, address: Address | None = None, **options: object
+    ) -> Config:
+        name = str(address or Address())
         if kind == SinkKind.HTTP:
-            return http_sink(f"{self._url}/hooks") | options
-        if kind == SinkKind.HTTP_TEMPLATE:
-            return http_sink(f"{self._url}/hooks/{{tenant_id}}") | options
-        return sqs_sink(self._url, QUEUE_NAMES[kind]) | options
+            return http_sink(f"{self.url}/{name}") | options
+        suffix = ".fifo" if kind == SinkKind.SQS_FIFO else ""
+        return sqs_sink(self.url, name + suffix) | options
+
+    @contextmanager
+    def inject(self, fault: Fault) -> Iterator[Fault]:
+        self.faults.append(fault)
+        try:
+            yield fault
+        finally:
+            self.faults.remove(fault)
+            fault.ended_at = time.monotonic()
+            fault.ended.set()
 
     async def _handle_http(self, request: web.Request) -> web.Response:
-        body = await read_body(request)
-        tenant = request.headers["x-ankusa-tenant"]
-        behavior = self.overrides.get(tenant, self.default)
-        self.tried.add(tenant)
-        await self._delay(behavior)
-        if not behavior.exists:
-            return web.Response(status=404)
-        if behavior.retry_after is not None:
-            headers = {"retry-after": str(behavior.retry_after)}
-            return web.Response(status=429, headers=headers)
-        if body == POISON or self._fails(behavior.request_failure_rate):
-            return web.Response(status=500)
-        self._ledger.record_arrival(request.headers[EVENT_HEADER], tenant, body)
-        return web.Response()
+        message = Message(
+            Address.parse(request.match_info["address"]),
+            request.headers.get(EVENT_HEADER, ""),
+            request.headers.get("x-ankusa-id", ""),
+            request.headers.get("x-ankusa-tenant", ""),
+            await _read_body(request),
+        )
+        fault = self._meet_fault(message)
+        match await self._receive(request, [message], [fault]):
+            case [Reply.FAIL]:
+                return web.Response(status=500)
+            case [Reply.THROTTLE] if fault:
+                headers = {"retry-after": str(fault.retry_after)}
+                return web.Response(status=429, headers=headers)
+            case [Reply.REJECT]:
+                # Like many real endpoints, it quotes the payload.
+                return web.Response(status=422, body=message.body)
+            case _:
+                return web.Response()
 
     async def _handle_sqs(self, request: web.Request) -> web.Response:
-        call = json.loads(await read_body(request))
-        queue = call["QueueUrl"].rpartition("/")[2]
-        behavior = self.overrides.get(queue, self.default)
-        await self._delay(behavior)
-        if not behavior.exists:
-            return sqs_error(400, "QueueDoesNotExist")
-        if self._fails(behavior.request_failure_rate):
-            return sqs_error(500, "InternalFailure")
-        if "Entries" not in call:
-            return web.json_response(self._store_message(call["MessageBody"]))
+        call = json.loads(await _read_body(request))
+        if self.rng.random() < self._behavior.batch_failure_rate:
+            self.failures += 1
+            return _sqs_error(500, "InternalFailure")
+        address = Address.parse(call["QueueUrl"].rpartition("/")[2])
+        entries = call.get("Entries", [call])
+        messages = [Message.decode(address, entry["MessageBody"]) for entry in entries]
+        faults = [self._meet_fault(message) for message in messages]
+        replies = await self._receive(request, messages, faults)
+        if set(replies) == {Reply.THROTTLE}:
+            return _sqs_error(400, "RequestThrottled")
+        if set(replies) == {Reply.FAIL}:
+            return _sqs_error(500, "InternalFailure")
         successful, failed = [], []
-        for entry in call["Entries"]:
-            result = {"Id": entry["Id"]}
-            if self._fails(behavior.entry_failure_rate):
-                failed.append(result | {"Code": "InternalError", "SenderFault": False})
+        for entry, message, reply in zip(entries, messages, replies, strict=True):
+            result = {"Id": entry.get("Id")}
+            if reply == Reply.STORE:
+                text = entry["MessageBody"].encode()
+                digest = hashlib.md5(text, usedforsecurity=False).hexdigest()
+                receipt = {"MessageId": message.stored_id, "MD5OfMessageBody": digest}
+                successful.append(result | receipt)
             else:
-                successful.append(result | self._store_message(entry["MessageBody"]))
-        return web.json_response({"Successful": successful, "Failed": failed})
+                is_final = reply == Reply.REJECT
+                code = "InvalidMessageContents" if is_final else "InternalError"
+                failed.append(result | {"Code": code, "SenderFault": is_final})
+        if "Entries" in call:
+            return web.json_response({"Successful": successful, "Failed": failed})
+        if failed:
+            return _sqs_error(400, str(failed[0]["Code"]))
+        return web.json_response(successful[0])
 
-    def _store_message(self, text: str) -> dict[str, str]:
-        return sqs_receipt(record_message(self._ledger, text), text)
+    def _meet_fault(self, message: Message) -> Fault | None:
+        fault = next((each for each in self.faults if each.affects(message)), None)
+        if fault:
+            fault.hits[message.tenant] += 1
+        return fault
 
-    async def _delay(self, behavior: Behavior) -> None:
-        started_at = time.monotonic()
-        self.in_flight += 1
-        if behavior.release:
-            await behavior.release.wait()
+    async def _receive(
+        self, request: web.Request, messages: list[Message], faults: list[Fault | None]
+    ) -> list[Reply]:
+        behavior, met = self._behavior, {fault for fault in faults if fault}
         async with behavior.workers or nullcontext():
-            await asyncio.sleep(behavior.latency + random.uniform(0, behavior.jitter))
-        self.in_flight -= 1
-        self.requests.append(Request(started_at, time.monotonic()))
+            await asyncio.sleep(behavior.latency + self.rng.uniform(0, behavior.jitter))
+        # The entries of a batch wait together.
+        await asyncio.gather(*(fault.hold(request) for fault in met if fault.delay))
+        self.requests.append(Request(messages[0].requested_at, time.monotonic()))
+        if request.transport is None:
+            # The node timed out or was killed while it waited, possibly long ago.
+            self.abandoned += 1
+            return [Reply.FAIL] * len(messages)
 
-    def _fails(self, rate: float) -> bool:
-        fails = random.random() < rate
-        self.failures += fails
-        return fails
+        replies = list(map(self._reply, messages, faults))
+        loses_response = (
+            Reply.STORE in replies and self.rng.random() < behavior.lost_response_rate
+        )
+        for message, reply in zip(messages, replies, strict=True):
+            if reply == Reply.STORE:
+                self._ledger.record_arrival(message, loses_response)
+            else:
+                self.failures += 1
+        if loses_response:
+            request.transport.abort()
+        for fault in met:
+            if fault.reply == Reply.STORE_SILENTLY:
+                await fault.ended.wait()
+        return replies
+
+    def _reply(self, message: Message, fault: Fault | None) -> Reply:
+        if fault and fault.reply != Reply.STORE:
+            return Reply.STORE if fault.reply == Reply.STORE_SILENTLY else fault.reply
+        hook = self._ledger.hooks.get(message.event_id)
+        if hook and hook.fate == Fate.POISON:
+            return Reply.REJECT
+        fails = self.rng.random() < self._behavior.failure_rate
+        return Reply.FAIL if fails else Reply.STORE
 
 
 def http_sink(url: str) -> Config:
@@ -167,12 +254,7 @@ def sqs_sink(endpoint: str, queue: str) -> Config:
     }
 
 
-def sqs_receipt(message_id: str, text: str) -> dict[str, str]:
-    digest = hashlib.md5(text.encode(), usedforsecurity=False).hexdigest()
-    return {"MessageId": message_id, "MD5OfMessageBody": digest}
-
-
-async def read_body(request: web.Request) -> bytes:
+async def _read_body(request: web.Request) -> bytes:
     try:
         return await request.read()
     except ConnectionError as error:
@@ -180,6 +262,6 @@ async def read_body(request: web.Request) -> bytes:
         raise web.HTTPBadRequest from error
 
 
-def sqs_error(status: int, code: str) -> web.Response:
+def _sqs_error(status: int, code: str) -> web.Response:
     error = {"__type": f"com.amazonaws.sqs#{code}", "message": "injected fault"}
     return web.json_response(error, status=status)

@@ -1,8 +1,10 @@
 """A `dispatcher serve` process and its configuration."""
 
 import asyncio
+import json
 import os
 import signal
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
@@ -10,8 +12,9 @@ from typing import Any, Self
 import aiohttp
 import tomli_w
 
-from .checks import poll, require
+from .checks import poll, require, wait_until
 from .ledger import EVENT_HEADER
+from .servers import kill, start_process
 from .testbed import HOST, Testbed
 
 Config = dict[str, Any]
@@ -38,11 +41,13 @@ class Node:
     def __init__(self, bed: Testbed, binary: Path, config: Config, name: str) -> None:
         ingest_port, admin_port = bed.reserve_port(), bed.reserve_port()
         self.name = name
-        self.ingest_url = f"http://{HOST}:{ingest_port}/webhooks"
+        self.ingest_address = f"{HOST}:{ingest_port}"
+        self.ingest_port = ingest_port
+        self.ingest_url = f"http://{self.ingest_address}/webhooks"
         self.admin_url = f"http://{HOST}:{admin_port}"
-        self._http = bed.http
+        self.admin_headers: dict[str, str] = {}
+        self._bed = bed
         self._binary = binary
-        self._environment = bed.node_environment
         self._config = bed.directory / f"{name}.toml"
         self.log = bed.directory / f"{name}.log"
         self._listeners = {
@@ -53,13 +58,25 @@ class Node:
 
     @classmethod
     async def start(
-        cls, bed: Testbed, binary: Path, config: Config, name: str = "node"
+        cls,
+        bed: Testbed,
+        config: Config,
+        name: str = "node",
+        binary: Path | None = None,
     ) -> Self:
-        node = cls(bed, binary, config, name)
+        """Runs `binary`, by default the dispatcher under test, on free ports."""
+        node = cls(bed, binary or bed.dispatcher, config, name)
         await node._spawn()
-        bed.cleanup.push_async_callback(node.kill)
-        await node.wait_until_ready()
         return node
+
+    @classmethod
+    async def start_many(cls, bed: Testbed, config: Config, count: int) -> list[Self]:
+        async with asyncio.TaskGroup() as tasks:
+            starts = [
+                tasks.create_task(cls.start(bed, config, f"node-{index}"))
+                for index in range(count)
+            ]
+        return [start.result() for start in starts]
 
     @property
     def exit_status(self) -> int | None:
@@ -74,21 +91,17 @@ class Node:
         self._config.write_text(tomli_w.dumps(config | listeners))
 
     async def kill(self) -> None:
-        with suppress(ProcessLookupError):
-            self._process.kill()
-        await self._process.wait()
+        await kill(self._process)
 
     async def restart(self) -> None:
         await self.kill()
         await self._spawn()
-        await self.wait_until_ready()
 
     async def shut_down(self) -> None:
         self._process.terminate()
-        async for _ in poll(f"{self.name} to shut down"):
-            if (status := self._process.returncode) is not None:
-                require(status == 0, f"{self.name} exited with status {status}")
-                return
+        await wait_until(lambda: self.exit_status is not None, f"{self.name} to exit")
+        status = self.exit_status
+        require(status == 0, f"{self.name} exited with status {status}")
 
     async def wait_until_ready(self) -> None:
         async for _ in poll(f"{self.name} to be ready"):
@@ -99,18 +112,40 @@ class Node:
                     return
 
     async def status(self, path: str) -> int:
-        async with self._http.get(self.admin_url + path) as response:
+        async with self._bed.http.get(self.admin_url + path) as response:
             return response.status
 
     async def request(self, method: str, path: str, body: object = None) -> str:
         url = self.admin_url + path
-        async with self._http.request(method, url, json=body) as response:
+        async with self._bed.http.request(
+            method, url, json=body, headers=self.admin_headers
+        ) as response:
             text = await response.text()
         require(response.ok, f"{method} {path} returned {response.status}: {text}")
         return text
 
+    async def api(self, method: str, path: str, body: object = None) -> Any:
+        return json.loads(await self.request(method, path, body))
+
     async def post(self, path: str, **body: object) -> None:
         await self.request("POST", path, body)
+
+    async def ingest(
+        self, path: str, body: bytes, headers: dict[str, str] | None = None
+    ) -> Any:
+        """Posts a request that the ledger does not follow, and returns the receipt."""
+        url = f"{self.ingest_url}/{path}"
+        headers = {"content-type": "application/json"} | (headers or {})
+        async with self._bed.http.post(url, data=body, headers=headers) as response:
+            text = await response.text()
+        require(response.ok, f"POST {url} returned {response.status}: {text}")
+        return json.loads(text)
+
+    async def wait_for(self, path: str, condition: Callable[[Any], object]) -> None:
+        """Waits until the admin API's response meets the condition."""
+        async for _ in poll(f"the expected response from {path}"):
+            if condition(await self.api("GET", path)):
+                return
 
     async def has_tenant_api(self) -> bool:
         """False for a release that predates tenants with their own sinks."""
@@ -137,8 +172,7 @@ class Node:
 
     async def metric(self, name: str) -> int:
         """The sum of a metric over all its labels."""
-        async with self._http.get(f"{self.admin_url}/metrics") as response:
-            lines = (await response.text()).splitlines()
+        lines = (await self.request("GET", "/metrics")).splitlines()
         prefixes = (name + "{", name + " ")
         samples = (line for line in lines if line.startswith(prefixes))
         return round(sum(float(sample.split()[-1]) for sample in samples))
@@ -162,12 +196,8 @@ class Node:
         return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
 
     async def _spawn(self) -> None:
-        with self.log.open("ab") as log:
-            self._process = await asyncio.create_subprocess_exec(
-                self._binary,
-                "serve",
-                f"--config={self._config}",
-                stdout=log,
-                stderr=log,
-                env=self._environment,
-            )
+        command = [str(self._binary), "serve", f"--config={self._config}"]
+        self._process = await start_process(
+            self._bed, self.name, *command, env=self._bed.node_environment
+        )
+        await self.wait_until_ready()

@@ -4,7 +4,6 @@ import os
 from argparse import ArgumentParser, ArgumentTypeError
 from pathlib import Path
 
-from .destination import SinkKind
 from .store import StoreKind
 
 REPOSITORY = Path(__file__).resolve().parents[3]
@@ -62,10 +61,10 @@ def add_baseline(parser: ArgumentParser) -> None:
     )
 
 
-def add_sinks(parser: ArgumentParser, *kinds: SinkKind) -> None:
+def add_sinks(parser: ArgumentParser, *kinds: str) -> None:
     parser.add_argument(
         "--sinks",
-        choices=[kind.value for kind in kinds],
+        choices=[str(kind) for kind in kinds],
         nargs="+",
         default=kinds,
         help="default: all",

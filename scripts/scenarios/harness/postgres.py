@@ -1,6 +1,5 @@
 """Temporary PostgreSQL servers."""
 
-import asyncio
 import os
 import shutil
 from collections.abc import AsyncIterator
@@ -12,6 +11,7 @@ from typing import Any, Self
 import psycopg
 
 from .checks import poll, require
+from .servers import start_server
 from .testbed import HOST, Testbed, run_command
 
 OWNER_ROLE = "postgres"
@@ -63,9 +63,9 @@ class Server:
 
     @classmethod
     async def primary(
-        cls, bed: Testbed, dispatcher: Path, name: str = "primary"
+        cls, bed: Testbed, name: str = "primary", binary: Path | None = None
     ) -> Self:
-        """Starts a server with the schema of `dispatcher` and an application table."""
+        """Starts a server with the schema of `binary` and an application table."""
         server = await cls.empty(bed, name)
         await server.query(f"""
             CREATE ROLE {NODE_ROLE} LOGIN;
@@ -73,7 +73,7 @@ class Server:
             CREATE TABLE public.orders(event_id text PRIMARY KEY);
             GRANT INSERT ON public.orders TO {APPLICATION_ROLE};
         """)
-        await server.migrate(dispatcher)
+        await server.migrate(binary or bed.dispatcher)
         return server
 
     @classmethod
@@ -186,8 +186,6 @@ class Server:
 
 async def start_session_pooler(bed: Testbed, server: Server, size: int) -> str:
     """Starts PgBouncer, and returns the nodes' URL."""
-    program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
-    require(program is not None, "pgbouncer not found")
     port, users = bed.reserve_port(), bed.directory / "pooler-users"
     users.write_text(f'"{NODE_ROLE}" ""')
     config = bed.directory / "pooler.ini"
@@ -196,12 +194,7 @@ async def start_session_pooler(bed: Testbed, server: Server, size: int) -> str:
         f"[pgbouncer]\nlisten_addr = {HOST}\nlisten_port = {port}\nunix_socket_dir =\n"
         f"auth_type = trust\nauth_file = {users}\ndefault_pool_size = {size}\n"
     )
-    with (bed.directory / "pooler.log").open("w") as log:
-        pooler = await asyncio.create_subprocess_exec(
-            str(program), config, stderr=log, user=SYSTEM_USER
-        )
-    bed.cleanup.push_async_callback(pooler.wait)
-    bed.cleanup.callback(pooler.kill)
+    await start_server(bed, port, "pgbouncer", config, user=SYSTEM_USER)
     return f"postgres://{NODE_ROLE}@{HOST}:{port}/postgres?sslmode=disable"
 
 

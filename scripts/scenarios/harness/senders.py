@@ -3,10 +3,9 @@
 import asyncio
 import random
 import time
-import uuid
 from collections import defaultdict
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import Protocol
 
 import aiohttp
@@ -14,7 +13,7 @@ import psycopg
 from psycopg.types.json import Jsonb
 
 from .checks import poll, require
-from .ledger import EVENT_HEADER, Hook, Ledger
+from .ledger import EVENT_HEADER, Hook
 from .node import Node
 from .testbed import Testbed
 
@@ -27,39 +26,38 @@ class Sender(Protocol):
 class HttpSender:
     """A webhook provider behind a load balancer that picks nodes at random."""
 
-    def __init__(self, bed: Testbed, ledger: Ledger, *nodes: Node) -> None:
+    def __init__(self, bed: Testbed, *nodes: Node) -> None:
         self.nodes = list(nodes)
         self.retries = 0
         self._http = bed.http
-        self._ledger = ledger
+        self._ledger = bed.ledger
 
     async def send(self, hook: Hook) -> None:
         self._ledger.record_send(hook)
         async for _ in poll("a node to accept a hook"):
             with suppress(aiohttp.ClientError, TimeoutError):
-                hook.stored_id = await self._post(hook)
-            if hook.stored_id:
-                hook.accepted_at = time.monotonic()
-                return
+                if stored_id := await self._post(hook):
+                    self._ledger.record_receipt(hook, stored_id)
+                    return
             self.retries += 1
 
-    async def _post(self, hook: Hook) -> uuid.UUID | None:
+    async def _post(self, hook: Hook) -> str | None:
         url = f"{random.choice(self.nodes).ingest_url}/{hook.tenant}/{hook.source}"
         headers = {EVENT_HEADER: hook.event_id, "content-type": "application/json"}
         async with self._http.post(url, data=hook.body, headers=headers) as response:
             if response.status == 503:
                 return None
             require(response.status == 201, f"POST {url} returned {response.status}")
-            return uuid.UUID((await response.json())["id"])
+            return str((await response.json())["id"])
 
 
 class SqlSender:
     """An application connection that commits an order together with its hook."""
 
-    def __init__(self, bed: Testbed, ledger: Ledger, url: str) -> None:
+    def __init__(self, bed: Testbed, url: str) -> None:
         self.errors: list[psycopg.Error] = []
         self._cleanup = bed.cleanup
-        self._ledger = ledger
+        self._ledger = bed.ledger
         self._url = url
         self._connection: psycopg.AsyncConnection | None = None
 
@@ -67,14 +65,14 @@ class SqlSender:
         self._ledger.record_send(hook)
         async for _ in poll("dispatch.enqueue to commit"):
             try:
-                await self._enqueue(hook)
+                stored_id = await self._enqueue(hook)
             except psycopg.OperationalError as error:
                 self.errors.append(error)
             else:
-                hook.accepted_at = time.monotonic()
+                self._ledger.record_receipt(hook, stored_id)
                 return
 
-    async def _enqueue(self, hook: Hook) -> None:
+    async def _enqueue(self, hook: Hook) -> str:
         if self._connection is None or self._connection.closed:
             self._connection = await psycopg.AsyncConnection.connect(self._url)
             self._cleanup.push_async_callback(self._connection.close)
@@ -87,7 +85,8 @@ class SqlSender:
                 "SELECT dispatch.enqueue(%s, %s, %s, headers => %s, dedupe_key => %s)",
                 [hook.source, hook.tenant, hook.body, headers, hook.event_id],
             )
-            [(hook.stored_id,)] = await cursor.fetchall()
+            [(stored_id,)] = await cursor.fetchall()
+        return str(stored_id)
 
 
 async def send_at_rate(sender: Sender, hooks: Iterable[Hook], rate: float) -> None:
@@ -99,24 +98,38 @@ async def send_at_rate(sender: Sender, hooks: Iterable[Hook], rate: float) -> No
             tasks.create_task(sender.send(hook))
 
 
-async def send_in_key_order(sender: Sender, hooks: Iterable[Hook]) -> None:
-    """Sends as fast as possible with one request in flight per key."""
-    by_key: dict[str | None, list[Hook]] = defaultdict(list)
-    for hook in hooks:
-        by_key[hook.key].append(hook)
+async def send_all(sender: Sender, hooks: Iterable[Hook], clients: int = 32) -> None:
+    """Sends as fast as possible. Each key has one client; other hooks share `clients`."""
+    sequences: dict[str | int, list[Hook]] = defaultdict(list)
+    for index, hook in enumerate(hooks):
+        sequences[hook.key or index % clients].append(hook)
 
     async def send_each(sequence: list[Hook]) -> None:
         for hook in sequence:
             await sender.send(hook)
 
     async with asyncio.TaskGroup() as tasks:
-        for sequence in by_key.values():
+        for sequence in sequences.values():
             tasks.create_task(send_each(sequence))
 
 
-async def send_until(
-    stop: asyncio.Event, sender: Sender, new_hook: Callable[[], Hook], rate: float
-) -> None:
-    """Sends one hook at a time, at most `rate` per second."""
-    while not stop.is_set():
-        await asyncio.gather(sender.send(new_hook()), asyncio.sleep(1 / rate))
+@asynccontextmanager
+async def traffic(
+    senders: Sequence[Sender], new_hook: Callable[[int], Hook], rate: float
+) -> AsyncIterator[None]:
+    """Sends at most `rate` hooks per second in the background.
+
+    Each sender sends one hook at a time, which `new_hook` makes from its index.
+    """
+    stop = asyncio.Event()
+
+    async def client(index: int, sender: Sender) -> None:
+        while not stop.is_set():
+            interval = asyncio.sleep(len(senders) / rate)
+            await asyncio.gather(sender.send(new_hook(index)), interval)
+
+    async with asyncio.TaskGroup() as tasks:
+        for index, sender in enumerate(senders):
+            tasks.create_task(client(index, sender))
+        yield
+        stop.set()

@@ -2,8 +2,8 @@
 
 import asyncio
 import sqlite3
-from contextlib import closing
-from enum import StrEnum
+from contextlib import closing, suppress
+from enum import IntEnum, StrEnum
 from pathlib import Path
 
 from .checks import poll
@@ -17,17 +17,27 @@ class StoreKind(StrEnum):
     POSTGRES = "postgres"
 
 
+class State(IntEnum):
+    DELIVERED = 1
+    DEAD = 2
+
+
 class SqliteStore:
     RANDOM_ID = "randomblob(16)"
+    # How many nodes a scenario runs on it.
+    NODES = 1
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self.path = path
         self.url = f"sqlite:{path}"
 
     async def size(self) -> int:
-        """Bytes in the database file and its WAL."""
-        files = self._path.parent.glob(f"{self._path.name}*")
-        return sum(file.stat().st_size for file in files)
+        """Bytes in all files of the store, which a rewrite may be renaming."""
+        total = 0
+        for file in self.path.parent.glob(f"{self.path.name}*"):
+            with suppress(FileNotFoundError):
+                total += file.stat().st_size
+        return total
 
     async def bytes_read(self, node: Node) -> int:
         """Bytes that the node read from outside SQLite's page cache."""
@@ -35,14 +45,14 @@ class SqliteStore:
 
     async def load(self, script: str) -> None:
         def execute() -> None:
-            with closing(sqlite3.connect(self._path)) as connection:
+            with closing(sqlite3.connect(self.path)) as connection:
                 connection.execute("PRAGMA cache_size = -200000")
                 connection.executescript(script)
 
         await asyncio.to_thread(execute)
 
     async def count(self, relation: str) -> int:
-        with closing(sqlite3.connect(self._path)) as connection:
+        with closing(sqlite3.connect(self.path)) as connection:
             [(count,)] = connection.execute(f"SELECT count(*) FROM {relation}")
         return int(count)
 
@@ -53,9 +63,10 @@ class SqliteStore:
 
 class PostgresStore:
     RANDOM_ID = "uuid_send(gen_random_uuid())"
+    NODES = 3
 
     def __init__(self, server: Server) -> None:
-        self._server = server
+        self.server = server
         self.url = connection_url(NODE_ROLE, server)
 
     async def size(self) -> int:
@@ -70,31 +81,25 @@ class PostgresStore:
         """)
 
     async def load(self, script: str) -> None:
-        await self._server.query(script)
+        await self.server.query(script)
         # Autovacuum would otherwise read the new rows during the measurement.
-        await self._server.query("VACUUM ANALYZE")
-        await self._server.wait_until(
+        await self.server.query("VACUUM ANALYZE")
+        await self.server.wait_until(
             "count(*) = 1 FROM pg_stat_activity WHERE backend_type = 'client backend'",
             "the loading sessions to publish their statistics",
         )
-        await self._server.query("SELECT pg_stat_reset()")
+        await self.server.query("SELECT pg_stat_reset()")
 
     async def count(self, relation: str) -> int:
-        [count] = await self._server.query(f"SELECT count(*) FROM {relation}")
+        [count] = await self.server.query(f"SELECT count(*) FROM {relation}")
         return int(count)
 
     @staticmethod
     def blob(value: bytes) -> str:
         return f"decode('{value.hex()}', 'hex')"
 
-    async def migrate(self, dispatcher: Path) -> None:
-        await self._server.migrate(dispatcher)
-
-    async def set_autovacuum_interval(self, seconds: int) -> None:
-        await self._server.configure(autovacuum_naptime=f"{seconds}s")
-
     async def _sum_over_tables(self, expression: str) -> int:
-        [total] = await self._server.query(f"""
+        [total] = await self.server.query(f"""
             SELECT sum({expression}) FROM pg_statio_user_tables
             WHERE schemaname = 'dispatch'
         """)
@@ -104,10 +109,43 @@ class PostgresStore:
 Store = SqliteStore | PostgresStore
 
 
-async def create_store(bed: Testbed, kind: StoreKind, dispatcher: Path) -> Store:
+async def create_store(
+    bed: Testbed, kind: StoreKind, binary: Path | None = None
+) -> Store:
     if kind == StoreKind.SQLITE:
         return SqliteStore(bed.directory / "hooks.db")
-    return PostgresStore(await Server.primary(bed, dispatcher))
+    return PostgresStore(await Server.primary(bed, binary=binary))
+
+
+def insert_hooks(
+    store: Store,
+    count: int,
+    start_ms: int,
+    span_ms: int,
+    state: State = State.DELIVERED,
+    tenants: int = 1,
+    body: bytes = b"x" * 200,
+) -> str:
+    """SQL that appends hooks spread evenly over a time span, with keys from `order-0`."""
+    failure = "'permanent', 'HookRefused'" if state == State.DEAD else "NULL, NULL"
+    return f"""
+        WITH RECURSIVE numbers(n) AS (
+            SELECT CAST(0 AS bigint) UNION ALL SELECT n + 1 FROM numbers WHERE n < {count}
+        ), times AS (
+            SELECT n, {start_ms} + n * {span_ms} / {count} AS at
+            FROM numbers WHERE n < {count}
+        )
+        INSERT INTO hooks(seq, id, kept_at, source, tenant, request, body)
+        SELECT (at << 20) + n % (1 << 20), {store.RANDOM_ID}, at, 'main',
+            'tenant-' || (n % {tenants}),
+            '{{"received_at":' || at || ',"dedupe_key":"order-' || n || '"}}',
+            {store.blob(body)}
+        FROM times;
+
+        INSERT INTO deliveries(hook, sink, tenant, state, due, attempts, class, code)
+        SELECT seq, 'main', tenant, {state.value}, kept_at, 1, {failure}
+        FROM hooks WHERE seq >= {start_ms << 20};
+    """
 
 
 async def wait_until_indexed(store: Store) -> None:

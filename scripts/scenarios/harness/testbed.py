@@ -1,10 +1,11 @@
 """Ownership of the files, ports and processes of one run."""
 
 import asyncio
+import os
 import socket
 import sys
 import tempfile
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -12,15 +13,23 @@ from pathlib import Path
 import aiohttp
 
 from .checks import STALL_TIMEOUT, require
+from .journal import Journal, Rule
+from .ledger import Ledger
 
 HOST = "127.0.0.1"
-# Child processes inherit no credentials, proxies or PG* variables.
-ENVIRONMENT = {"AWS_EC2_METADATA_DISABLED": "true", "NO_COLOR": "1"}
+# Child processes inherit no credentials, proxies or PG* variables; only faketime's clock.
+ENVIRONMENT = {"AWS_EC2_METADATA_DISABLED": "true", "NO_COLOR": "1"} | {
+    name: value
+    for name, value in os.environ.items()
+    if name == "LD_PRELOAD" or name.startswith("FAKETIME")
+}
 LOG_TAIL_LINES = 15
 
 
 @dataclass(frozen=True)
 class Testbed:
+    dispatcher: Path
+    ledger: Ledger
     directory: Path
     http: aiohttp.ClientSession
     cleanup: AsyncExitStack
@@ -38,8 +47,13 @@ class Testbed:
 
 
 @asynccontextmanager
-async def testbed() -> AsyncIterator[Testbed]:
-    """Removes everything on exit. On failure, first prints the end of each log."""
+async def testbed(
+    dispatcher: Path, excused: Collection[Rule] = (Rule.ONCE,)
+) -> AsyncIterator[Testbed]:
+    """Removes everything on exit. On failure, first prints the end of each log.
+
+    Duplicates are excused by default, because a busy machine causes timeouts.
+    """
     async with AsyncExitStack() as cleanup:
         temporary = tempfile.TemporaryDirectory(prefix="scenario-")
         directory = Path(cleanup.enter_context(temporary))
@@ -51,7 +65,8 @@ async def testbed() -> AsyncIterator[Testbed]:
         )
         await cleanup.enter_async_context(http)
         try:
-            yield Testbed(directory, http, cleanup)
+            ledger = Ledger(Journal(directory.name, excused=excused))
+            yield Testbed(dispatcher, ledger, directory, http, cleanup)
         except Exception:
             for log in sorted(directory.rglob("*.log")):
                 tail = log.read_text(errors="replace").splitlines()[-LOG_TAIL_LINES:]

@@ -1,8 +1,10 @@
 """An hour of traffic, faults, operations and crashes, audited from outside.
 
-Runs one node on SQLite and three on PostgreSQL. Fails if a delivery invariant is
-violated or expired rows remain. From 15 minutes, it also fails if ingest is unavailable,
-traffic is far below the rate, or memory, descriptors or disk use grow.
+Runs one node on SQLite and three on PostgreSQL. Fails if a hook is lost, altered,
+misrouted, out of order or duplicated without a cause; if a fault spreads or delivery does
+not recover from it; if expired rows remain; or if a log has a panic, payload or secret.
+From 15 minutes, it also fails if ingest is unavailable, traffic is far below the rate, or
+memory, descriptors or disk use grow. scripts/scenarios/README.md lists events and checks.
 """
 
 import random
@@ -10,19 +12,20 @@ import shutil
 import sys
 import tempfile
 from argparse import ArgumentParser, Namespace
+from dataclasses import replace
 from pathlib import Path
 
 import aiohttp
 
-from ..harness.checks import ScenarioError, require
+from ..harness.checks import ScenarioError
+from ..harness.destination import Behavior, Destination
+from ..harness.journal import Journal
+from ..harness.ledger import Ledger
 from ..harness.options import add_size, add_store
 from ..harness.store import StoreKind
 from ..harness.testbed import Testbed, testbed
-from .audit import Audit
 from .cluster import Cluster
 from .databases import Database, Postgres, Sqlite
-from .endpoints import Endpoints
-from .journal import Journal
 from .logs import check_log
 from .plan import Plan
 from .provider import Provider
@@ -32,6 +35,7 @@ from .schedule import soak
 
 # The provider's pool never shrinks, so a large one would look like a descriptor leak.
 CONNECTIONS_PER_NODE = 16
+BEHAVIOR = Behavior(latency=0.02, failure_rate=0.01, lost_response_rate=0.003)
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -57,23 +61,24 @@ async def assemble(args: Namespace, bed: Testbed, journal: Journal) -> Rig:
     plan = Plan(args.minutes * 60)
     # A build during the run must not change the binary that restarts.
     binary = Path(shutil.copy(args.dispatcher, bed.directory / "dispatcher"))
-    audit = Audit(journal, plan.dedupe_ttl)
-    endpoints = Endpoints(bed, audit, random.Random(f"endpoints {args.seed}"))
-    await endpoints.listen()
+    ledger = Ledger(journal, plan.dedupe_ttl)
+    bed = replace(bed, dispatcher=binary, ledger=ledger)
+    destination = await Destination.start(bed, BEHAVIOR)
+    destination.rng.seed(f"destination {args.seed}")
     database: Database
     if args.store == StoreKind.POSTGRES:
-        database = await Postgres.start(bed, binary, plan)
+        database = await Postgres.start(bed, plan)
     else:
-        database = Sqlite(bed, binary)
-    cluster = Cluster(bed, binary, plan, database, endpoints)
+        database = Sqlite(bed)
+    cluster = Cluster(bed, plan, database, destination)
     await cluster.start()
     rng = random.Random(f"provider {args.seed}")
     connector = aiohttp.TCPConnector(limit_per_host=CONNECTIONS_PER_NODE)
     http = aiohttp.ClientSession(connector=connector, timeout=bed.http.timeout)
     await bed.cleanup.enter_async_context(http)
-    provider = Provider(http, cluster, audit, journal, plan, rng)
+    provider = Provider(http, cluster, ledger, journal, plan, rng)
     return Rig(
-        plan, journal, audit, endpoints, cluster, provider, random.Random(args.seed)
+        plan, journal, ledger, destination, cluster, provider, random.Random(args.seed)
     )
 
 
@@ -85,8 +90,7 @@ def conclude(rig: Rig) -> None:
     journal.note("totals:")
     for name, count in journal.counts.most_common():
         journal.note(f"{count:9} {name}")
-    violations = ", ".join(f"{n} of {rule}" for rule, n in journal.violations.items())
-    require(not violations, f"violations: {violations}")
+    journal.require_no_violations()
 
 
 async def run(args: Namespace) -> None:
@@ -100,7 +104,7 @@ async def run(args: Namespace) -> None:
         (output / "samples.csv").open("w", buffering=1, newline="") as samples,
     ):
         journal = Journal(args.store, sys.stdout, notes)
-        async with testbed() as bed:
+        async with testbed(args.dispatcher) as bed:
             journal.note(f"seed {args.seed}; running in {bed.directory}")
             journal.note(f"the journal, samples and logs go to {output}")
             try:

@@ -5,18 +5,16 @@ import json
 import random
 import secrets
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 import aiohttp
 
 from ..harness.checks import poll, require
-from ..harness.destination import SinkKind
+from ..harness.destination import Destination, SinkKind
+from ..harness.ledger import SHARED, Address
 from ..harness.node import Config, Node
 from ..harness.testbed import Testbed
-from .audit import SHARED, Address
 from .databases import Database
-from .endpoints import Endpoints
 from .plan import Plan
 
 # The sinks: a queue per tenant, a shared endpoint behind a filter, a shared FIFO
@@ -35,10 +33,9 @@ class Cluster:
     def __init__(
         self,
         bed: Testbed,
-        binary: Path,
         plan: Plan,
         database: Database,
-        endpoints: Endpoints,
+        destination: Destination,
     ) -> None:
         self.database = database
         self.nodes: list[Node] = []
@@ -49,15 +46,12 @@ class Cluster:
         # Restarts and reloads so far. Each may end a throttle on its node.
         self.resets = 0
         self._bed = bed
-        self._binary = binary
         self._plan = plan
-        self._endpoints = endpoints
+        self._destination = destination
 
     async def start(self) -> None:
         for index in range(self.database.NODES):
-            node = await Node.start(
-                self._bed, self._binary, self._config(), f"node-{index}"
-            )
+            node = await Node.start(self._bed, self._config(), f"node-{index}")
             self.nodes.append(node)
 
     async def start_on_copy(self, url: str) -> Node:
@@ -66,7 +60,7 @@ class Cluster:
         config["store"] |= {"url": url, "keep": "12h"}
         config["sinks"] = {name: {"kind": "log"} for name in config["sinks"]}
         config["sources"]["managed"]["trust_url_tenant"] = True
-        return await Node.start(self._bed, self._binary, config, "restored")
+        return await Node.start(self._bed, config, "restored")
 
     async def set_signing_secrets(self, *values: str) -> None:
         async with self.processes:
@@ -80,6 +74,10 @@ class Cluster:
         node.configure(self._config())
         await node.restart()
         self.resets += 1
+
+    def sink(self, kind: SinkKind, address: Address) -> Config:
+        # A sink that can time out excuses duplicates, so only one tenant's does.
+        return self._destination.sink(kind, address, timeout_ms=300_000)
 
     async def call(self, method: str, path: str, body: object = None) -> Any:
         """Sends an idempotent admin request to any node, and retries through a crash."""
@@ -97,7 +95,7 @@ class Cluster:
             is_retry = True
 
     def _config(self) -> Config:
-        sink = self._endpoints.sink
+        sink = self.sink
         signed = {
             "provider": "github",
             "secret": self.signing_secrets,

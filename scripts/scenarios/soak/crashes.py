@@ -5,11 +5,12 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from .audit import Crash
+from ..harness.checks import wait_until
+from ..harness.ledger import Crash
 from .cluster import new_secret
 from .databases import Postgres
-from .provider import TENANTS, invoice_event
-from .rig import Rig, wait_until
+from .provider import TENANTS, invoice_hook
+from .rig import Rig
 
 BURST = 30
 KEY_RETIRABLE = "older keys can be removed"
@@ -53,16 +54,16 @@ async def rotate_store_key(rig: Rig) -> None:
 @asynccontextmanager
 async def _crash(rig: Rig) -> AsyncIterator[None]:
     """Times the crash for the middle of a burst, just after a hook was acknowledged."""
-    burst = [invoice_event(tenant) for tenant in rig.rng.sample(TENANTS, BURST)]
+    burst = [invoice_hook(tenant) for tenant in rig.rng.sample(TENANTS, BURST)]
     async with rig.cluster.processes, asyncio.TaskGroup() as tasks:
         earlier = rig.provider.sample_recent(BURST)
         sends = []
-        for event in burst:
-            sends.append(tasks.create_task(rig.provider.send(event)))
+        for hook in burst:
+            sends.append(tasks.create_task(rig.provider.send(hook)))
             await asyncio.sleep(0.002)
         await rig.rng.choice(sends)
         crash = Crash(time.monotonic())
-        rig.audit.crashes.append(crash)
+        rig.ledger.crashes.append(crash)
         try:
             yield
         finally:

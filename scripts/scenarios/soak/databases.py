@@ -4,7 +4,7 @@ import asyncio
 import sqlite3
 import tempfile
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -17,7 +17,7 @@ from ..harness.postgres import (
     connection_url,
     program_directory,
 )
-from ..harness.store import PostgresStore
+from ..harness.store import PostgresStore, SqliteStore
 from ..harness.testbed import Testbed, run_command
 from .plan import Plan
 
@@ -34,25 +34,14 @@ class Rows:
     index_entries: int | None = None
 
 
-class Sqlite:
-    NODES = 1
-
-    def __init__(self, bed: Testbed, binary: Path) -> None:
-        self._path = bed.directory / "hooks.db"
-        self._binary = binary
-        self.url = f"sqlite:{self._path}"
-
-    async def size(self) -> int:
-        """Bytes in all files of the store, which a rewrite may be renaming."""
-        total = 0
-        for file in self._path.parent.glob(f"{self._path.name}*"):
-            with suppress(FileNotFoundError):
-                total += file.stat().st_size
-        return total
+class Sqlite(SqliteStore):
+    def __init__(self, bed: Testbed) -> None:
+        super().__init__(bed.directory / "hooks.db")
+        self._binary = bed.dispatcher
 
     async def count_rows(self) -> Rows:
         def count() -> Rows:
-            uri = f"{self._path.as_uri()}?mode=ro"
+            uri = f"{self.path.as_uri()}?mode=ro"
             with closing(sqlite3.connect(uri, STALL_TIMEOUT, uri=True)) as connection:
                 [(hooks, keys, index_bytes)] = connection.execute("""SELECT
                     (SELECT count(*) FROM hooks),
@@ -66,9 +55,9 @@ class Sqlite:
     @asynccontextmanager
     async def restored_backup(self) -> AsyncIterator[str]:
         """Takes a backup, restores it elsewhere and yields the URL of the copy."""
-        with tempfile.TemporaryDirectory(dir=self._path.parent) as directory:
+        with tempfile.TemporaryDirectory(dir=self.path.parent) as directory:
             backup, copy = Path(directory, "backup.db"), Path(directory, "copy.db")
-            await run_command(self._binary, "backup", "--store", self._path, backup)
+            await run_command(self._binary, "backup", "--store", self.path, backup)
             await run_command(self._binary, "restore", "--store", copy, backup)
             await asyncio.to_thread(self._prepare, copy)
             yield f"sqlite:{copy}"
@@ -81,18 +70,16 @@ class Sqlite:
             connection.executescript(DETACH_TENANTS)
 
 
-class Postgres:
-    NODES = 3
-
+class Postgres(PostgresStore):
     def __init__(self, bed: Testbed, primary: Server) -> None:
+        super().__init__(primary)
         self._dump = bed.directory / "backup.dump"
-        self._primary = primary
         self._standby = Server(bed, "standby")
         self.url = connection_url(NODE_ROLE, primary, self._standby)
 
     @classmethod
-    async def start(cls, bed: Testbed, binary: Path, plan: Plan) -> Self:
-        primary = await Server.primary(bed, binary)
+    async def start(cls, bed: Testbed, plan: Plan) -> Self:
+        primary = await Server.primary(bed)
         await primary.configure(
             # With a real retention period, autovacuum runs many times in each.
             autovacuum_naptime=f"{max(plan.keep // 4, 5)}s",
@@ -103,12 +90,8 @@ class Postgres:
         )
         return cls(bed, primary)
 
-    async def size(self) -> int:
-        return await PostgresStore(self._primary).size()
-
     async def count_rows(self) -> Rows:
-        store = PostgresStore(self._primary)
-        return Rows(await store.count("hooks"), await store.count("repeats"))
+        return Rows(await self.count("hooks"), await self.count("repeats"))
 
     @asynccontextmanager
     async def restored_backup(self) -> AsyncIterator[str]:
@@ -119,33 +102,33 @@ class Postgres:
             "--format=custom",
             "--compress=0",
             f"--file={self._dump}",
-            connection_url(OWNER_ROLE, self._primary),
+            connection_url(OWNER_ROLE, self.server),
         )
-        await self._primary.query("CREATE DATABASE restored")
+        await self.server.query("CREATE DATABASE restored")
         try:
-            url = connection_url(OWNER_ROLE, self._primary, database="restored")
+            url = connection_url(OWNER_ROLE, self.server, database="restored")
             restore = program_directory() / "pg_restore"
             await run_command(restore, f"--dbname={url}", self._dump)
-            await self._primary.query(DETACH_TENANTS, database="restored")
+            await self.server.query(DETACH_TENANTS, database="restored")
             yield url
         finally:
-            await self._primary.query("DROP DATABASE restored WITH (FORCE)")
+            await self.server.query("DROP DATABASE restored WITH (FORCE)")
 
     async def add_standby(self) -> None:
         """The standby is synchronous, so the failover excuses no loss."""
-        await self._standby.follow(self._primary)
-        await self._primary.configure(synchronous_standby_names="*")
-        await self._primary.wait_until(
+        await self._standby.follow(self.server)
+        await self.server.configure(synchronous_standby_names="*")
+        await self.server.wait_until(
             "sync_state = 'sync' FROM pg_stat_replication", "synchronous replication"
         )
         # Commits wait only once the checkpointer has loaded the setting too.
-        await self._primary.query("CHECKPOINT")
-        await self._primary.query("INSERT INTO public.orders VALUES ('replicated')")
+        await self.server.query("CHECKPOINT")
+        await self.server.query("INSERT INTO public.orders VALUES ('replicated')")
 
     async def fail_over(self) -> None:
-        await self._primary.crash()
+        await self.server.crash()
         await self._standby.promote()
-        self._primary = self._standby
+        self.server = self._standby
 
 
 Database = Sqlite | Postgres

@@ -4,9 +4,9 @@ import time
 from array import array
 from collections.abc import Callable
 
+from ..harness.journal import Journal, Rule
+from ..harness.ledger import Crash
 from ..harness.report import milliseconds, percentile
-from .audit import Crash
-from .journal import Journal, Rule
 
 # Seconds after a crash in which nodes and the provider replace their connections.
 RECONNECT_TIME = 10

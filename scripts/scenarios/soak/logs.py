@@ -2,9 +2,9 @@
 
 from collections.abc import Iterable
 
-from .audit import PAYLOAD_MARKER
+from ..harness.journal import Journal, Rule
 from .cluster import SECRET_PREFIX
-from .journal import Journal, Rule
+from .provider import PAYLOAD_MARKER
 
 FORBIDDEN = {
     "panicked at": "a panic",

@@ -2,20 +2,19 @@
 
 import time
 
-from ..harness.checks import poll, require
-from ..harness.destination import SinkKind
+from ..harness.checks import poll, require, wait_until
+from ..harness.destination import Fault, Reply, SinkKind
+from ..harness.ledger import CLOCK_MARGIN, NEVER, Address, Fate, Hook
 from ..harness.node import Node
-from .audit import CLOCK_MARGIN, Address, Event, Fate
 from .cluster import OWN, STRICT_ORDER, new_secret
-from .endpoints import Fault, Reply
 from .provider import (
     IMPATIENT_TENANT,
     KEYS_PER_TENANT,
     SHORT_TIMEOUT,
     SWAPPED_TENANTS,
-    plain_event,
+    plain_hook,
 )
-from .rig import Rig, Step, wait_until, wait_until_finished
+from .rig import Rig, Step
 
 BACKLOG = 20
 
@@ -23,7 +22,7 @@ BACKLOG = 20
 async def add_tenant(rig: Rig, tenant: str) -> None:
     await set_sink(rig, Address(tenant, OWN))
     # A node responds with 404 instead of 401 until it routes the tenant.
-    probe = rig.provider.managed_event(tenant, 0)
+    probe = rig.provider.managed_hook(tenant, 0)
     async with rig.cluster.processes:
         for node in rig.cluster.nodes:
             async for _ in poll(f"{node.name} to know {tenant}"):
@@ -37,7 +36,7 @@ async def swap_healthy_sink(rig: Rig) -> None:
 
 async def swap_failing_sink(rig: Rig) -> None:
     tenant = rig.rng.choice(SWAPPED_TENANTS)
-    with rig.endpoints.inject(_outage_of(rig, tenant)):
+    with rig.destination.inject(_outage_of(rig, tenant)):
         await _swap(rig, tenant)
 
 
@@ -61,7 +60,7 @@ async def rotate_signing_secret(rig: Rig) -> None:
     await cluster.set_signing_secrets(new)
     async with cluster.processes:
         for node in cluster.nodes:
-            status = (await provider.post(node, plain_event("stale"), old)).status
+            status = (await provider.post(node, plain_hook("stale"), old)).status
             require(status == 401, f"the old secret got {status} from {node.name}")
 
 
@@ -70,12 +69,14 @@ async def back_up(rig: Rig) -> None:
     cluster, tenant = rig.cluster, "archived"
     async with cluster.processes:
         # Pending hooks cannot expire, however long the backup takes.
-        with rig.endpoints.inject(Fault(Reply.HANG, lambda m: m.tenant == tenant)):
-            pending = await rig.provider.send_all(plain_event(tenant) for _ in range(5))
+        with rig.destination.inject(
+            Fault(affects=lambda m: m.tenant == tenant, delay=NEVER)
+        ):
+            pending = await rig.provider.send_all(plain_hook(tenant) for _ in range(5))
             recent = rig.provider.sample_recent(30)
             async with cluster.database.restored_backup() as url:
                 horizon = time.monotonic() - rig.plan.keep + CLOCK_MARGIN
-                retained = [event for event in recent if event.sent_at > horizon]
+                retained = [hook for hook in recent if hook.sent_at > horizon]
                 node = await cluster.start_on_copy(url)
                 try:
                     await _check_bodies(node, pending + retained)
@@ -99,7 +100,7 @@ async def collect_dead_letters(rig: Rig) -> None:
         name = entry["sink_name"]
         sink = OWN if name.startswith(f"{entry['tenant_id']}:") else name
         reason = f"{entry['code']}: {entry['reason']}"
-        rig.audit.record_dead_letter(entry["dedupe_key"], sink, reason)
+        rig.ledger.record_dead_letter(entry["dedupe_key"], sink, reason)
         await rig.cluster.call("DELETE", "/v1/dlq", {"id": entry["id"], "sink": name})
 
 
@@ -107,7 +108,7 @@ async def set_sink(rig: Rig, address: Address) -> None:
     kind = rig.rng.choice([SinkKind.HTTP, SinkKind.SQS, SinkKind.SQS_FIFO])
     # Every second swap also renames the sink, which moves the stored backlog.
     name = f"out-{(address.generation + 1) // 2}"
-    sink = rig.endpoints.sink(kind, address) | STRICT_ORDER | {"name": name}
+    sink = rig.cluster.sink(kind, address) | STRICT_ORDER | {"name": name}
     if address.owner == IMPATIENT_TENANT:
         sink["timeout_ms"] = SHORT_TIMEOUT * 1000
     await rig.cluster.call(
@@ -120,25 +121,25 @@ async def _swap(rig: Rig, tenant: str) -> None:
     before = await rig.provider.send_all(_backlog(rig, tenant))
     await set_sink(rig, Address(tenant, OWN, rig.provider.generations[tenant] + 1))
     after = await rig.provider.send_all(_backlog(rig, tenant))
-    await wait_until_finished(before + after)
+    await rig.ledger.wait_for(before + after)
 
 
 async def _add_and_delete_tenant(rig: Rig) -> str:
     tenant = f"leaving-{rig.rng.getrandbits(32):08x}"
     await add_tenant(rig, tenant)
     orphans = _backlog(rig, tenant)
-    for event in orphans:
-        event.fate = Fate.ORPHANED
-    with rig.endpoints.inject(_outage_of(rig, tenant)):
+    for hook in orphans:
+        hook.fate = Fate.ORPHANED
+    with rig.destination.inject(_outage_of(rig, tenant)):
         await rig.provider.send_all(orphans)
         await rig.cluster.call("DELETE", f"/v1/tenants/{tenant}?deliveries=dead_letter")
-        await wait_until_finished(orphans)
+        await rig.ledger.wait_for(orphans)
     return tenant
 
 
-def _backlog(rig: Rig, tenant: str) -> list[Event]:
+def _backlog(rig: Rig, tenant: str) -> list[Hook]:
     keys = (index % KEYS_PER_TENANT for index in range(BACKLOG))
-    return [rig.provider.managed_event(tenant, key) for key in keys]
+    return [rig.provider.managed_hook(tenant, key) for key in keys]
 
 
 def _outage_of(rig: Rig, tenant: str) -> Fault:
@@ -146,19 +147,19 @@ def _outage_of(rig: Rig, tenant: str) -> Fault:
     return Fault(Reply.FAIL, lambda message: message.address == address)
 
 
-async def _check_bodies(node: Node, events: list[Event]) -> None:
-    for event in events:
-        body = await node.request("GET", f"/v1/hooks/{event.hook_id}/body")
-        require(body.encode() == event.body, f"the backup has another body for {event}")
+async def _check_bodies(node: Node, hooks: list[Hook]) -> None:
+    for hook in hooks:
+        body = await node.request("GET", f"/v1/hooks/{hook.stored_id}/body")
+        require(body.encode() == hook.body, f"the backup has another body for {hook}")
 
 
-async def _check_keys(rig: Rig, node: Node, events: list[Event]) -> None:
-    for event in events:
+async def _check_keys(rig: Rig, node: Node, hooks: list[Hook]) -> None:
+    for hook in hooks:
         async for _ in poll("the restored store to accept a redelivery"):
-            receipt = await rig.provider.post(node, event, rig.provider.secret)
+            receipt = await rig.provider.post(node, hook, rig.provider.secret)
             if receipt.status != 503:
                 break
         require(
-            receipt.hook_id == event.hook_id or not rig.audit.is_within_ttl(event),
-            f"the backup lacks the dedupe key of {event}: {receipt}",
+            receipt.stored_id == hook.stored_id or not rig.ledger.is_within_ttl(hook),
+            f"the backup lacks the dedupe key of {hook}: {receipt}",
         )

@@ -7,9 +7,9 @@ from collections import defaultdict
 from dataclasses import dataclass
 from typing import TextIO
 
+from ..harness.journal import Journal, Rule
 from ..harness.report import MIB
 from .cluster import Cluster
-from .journal import Journal, Rule
 
 MAX_GROWTH = 1.1
 

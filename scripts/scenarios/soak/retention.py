@@ -9,9 +9,9 @@ from bisect import bisect_left
 from collections.abc import Sequence
 
 from ..harness.checks import STALL_TIMEOUT
-from .audit import Audit
+from ..harness.journal import Rule
+from ..harness.ledger import Ledger
 from .databases import Rows
-from .journal import Rule
 from .plan import Plan
 from .rig import Rig
 
@@ -31,7 +31,7 @@ async def check_retention(rig: Rig) -> None:
     while True:
         now = time.monotonic()
         rows = await rig.cluster.database.count_rows()
-        findings = compare_rows(rows, rig.audit, rig.plan, now)
+        findings = compare_rows(rows, rig.ledger, rig.plan, now)
         if all(is_met for is_met, _ in findings) or now > deadline:
             break
         await asyncio.sleep(1)
@@ -40,11 +40,11 @@ async def check_retention(rig: Rig) -> None:
 
 
 def compare_rows(
-    rows: Rows, audit: Audit, plan: Plan, now: float
+    rows: Rows, ledger: Ledger, plan: Plan, now: float
 ) -> list[tuple[bool, str]]:
     def unexpired(lifetime: int) -> int:
         horizon = now - lifetime - SWEEP_TIME
-        return sum(event.last_seen_at > horizon for event in audit.events.values())
+        return sum(hook.last_seen_at > horizon for hook in ledger.hooks.values())
 
     counts = [
         ("hooks", rows.hooks, unexpired(plan.keep)),
@@ -52,7 +52,7 @@ def compare_rows(
     ]
     if rows.index_entries is not None:
         # Each part of the index keeps the keys that were live when it was last written.
-        live = _peak_count(audit.acceptance_times, plan.dedupe_ttl + INDEX_ROUNDING)
+        live = _peak_count(ledger.acceptance_times, plan.dedupe_ttl + INDEX_ROUNDING)
         limit = round(live * INDEX_MARGIN)
         counts.append(("entries of the dedupe index", rows.index_entries, limit))
     return [

@@ -5,11 +5,10 @@ import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
-from ..harness.checks import poll
-from .audit import Audit, Event
+from ..harness.destination import Destination
+from ..harness.journal import Journal, Rule
+from ..harness.ledger import Ledger
 from .cluster import Cluster
-from .endpoints import Endpoints
-from .journal import Journal, Rule
 from .plan import Plan
 from .provider import Provider
 
@@ -20,8 +19,8 @@ Step = Callable[["Rig"], Awaitable[None]]
 class Rig:
     plan: Plan
     journal: Journal
-    audit: Audit
-    endpoints: Endpoints
+    ledger: Ledger
+    destination: Destination
     cluster: Cluster
     provider: Provider
     rng: random.Random
@@ -35,16 +34,3 @@ class Rig:
 
     async def pause(self) -> None:
         await asyncio.sleep(self.plan.pause * self.rng.uniform(0.5, 1.5))
-
-
-async def wait_until(condition: Callable[[], object], goal: str) -> None:
-    async for _ in poll(goal):
-        if condition():
-            return
-
-
-async def wait_until_finished(events: list[Event]) -> None:
-    for event in events:
-        async for _ in poll(f"{event} to finish at {event.pending_sinks}"):
-            if not event.pending_sinks:
-                break

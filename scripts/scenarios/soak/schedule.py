@@ -6,10 +6,10 @@ import time
 from dataclasses import replace
 
 from ..harness.checks import poll
+from ..harness.journal import Rule
 from .crashes import fail_over, kill_node, rotate_store_key
 from .databases import Postgres
 from .faults import FAULTS, attempts_time_out
-from .journal import Rule
 from .operations import OPERATIONS, add_tenant, collect_dead_letters, erase_tenant
 from .provider import IMPATIENT_TENANT, SWAPPED_TENANTS
 from .resources import Resources
@@ -43,10 +43,10 @@ async def soak(rig: Rig, resources: Resources, rate: int) -> None:
 
 
 async def drain(rig: Rig) -> None:
-    # The audit reports and drops the hooks that take too long.
-    while rig.audit.pending:
+    # The ledger reports and drops the hooks that take too long.
+    while rig.ledger.pending:
         await asyncio.sleep(0.5)
-        rig.audit.sweep()
+        rig.ledger.sweep()
     node = rig.cluster.nodes[0]
     for gauge in ("queue_pending", "queue_dead", "queue_transfers", "config_broken"):
         async for _ in poll(f"ankusa_{gauge} to be zero", interval=1):
@@ -115,7 +115,7 @@ async def _watch(rig: Rig, resources: Resources, stop: asyncio.Event) -> None:
                         await cluster.restart(node)
                 await resources.sample(cluster)
             await collect_dead_letters(rig)
-        rig.audit.sweep()
+        rig.ledger.sweep()
         await asyncio.sleep(rig.plan.sample_interval)
 
 
@@ -125,6 +125,6 @@ async def _report_progress(rig: Rig) -> None:
         await asyncio.sleep(PROGRESS_INTERVAL)
         journal.note(
             f"{journal.counts['hooks accepted']} hooks accepted, "
-            f"{sum(bool(event.pending_sinks) for event in rig.audit.pending)} pending, "
+            f"{sum(bool(hook.pending_sinks) for hook in rig.ledger.pending)} pending, "
             f"{journal.violations.total()} violations"
         )

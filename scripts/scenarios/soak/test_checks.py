@@ -1,6 +1,6 @@
 """Each check reports the history that violates its rule, and accepts the nearest legal one.
 
-PYTHONPATH=scripts .venv/bin/python -m unittest scenarios.soak.test_checks
+scripts/python.sh -m unittest scenarios.soak.test_checks
 """
 
 import asyncio
@@ -8,25 +8,26 @@ import io
 import unittest
 from dataclasses import replace
 
-from .audit import (
+from ..harness.checks import STALL_TIMEOUT, ScenarioError
+from ..harness.journal import Journal, Rule
+from ..harness.ledger import (
     LOSS_TIMEOUT,
     SETTLE_TIME,
     Address,
-    Audit,
     Crash,
     Delivery,
-    Event,
     Fate,
+    Hook,
+    Ledger,
     Message,
 )
 from .cluster import BILLING, OWN, QUEUES, new_secret
 from .databases import Rows
 from .faults import SLOTS, judge_delays, judge_slots, require_retries
 from .ingest import RECONNECT_TIME, Ingest
-from .journal import Journal, Rule
 from .logs import check_log
 from .plan import Plan
-from .provider import invoice_event
+from .provider import invoice_hook, new_hook
 from .resources import MEMORY, Resources
 from .retention import SWEEP_TIME, compare_rows
 
@@ -34,22 +35,25 @@ TTL = 60
 ADDRESS = Address("acme", "out", generation=1)
 
 
-def message_of(event: Event) -> Message:
-    return Message(ADDRESS, event.id, event.id, event.tenant, event.body, event.sent_at)
+def message_of(hook: Hook) -> Message:
+    return Message(
+        ADDRESS, hook.event_id, hook.event_id, hook.tenant, hook.body, hook.sent_at
+    )
 
 
 class Checks(unittest.TestCase):
     def setUp(self) -> None:
         self.now = 0.0
         self.journal = Journal("test")
-        self.audit = Audit(self.journal, TTL, lambda: self.now)
+        self.ledger = Ledger(self.journal, TTL, lambda: self.now)
 
-    def accept(self, key: str = "", fate: Fate = Fate.DELIVERED) -> Event:
-        deliveries = {ADDRESS.sink: Delivery(ADDRESS)}
-        event = Event("acme", "shop", deliveries, ordering_key=key, fate=fate)
-        self.audit.record_send(event)
-        self.audit.record_receipt(event, event.id)
-        return event
+    def accept(self, key: int | None = None, fate: Fate = Fate.DELIVERED) -> Hook:
+        hook = new_hook("acme", "shop", ADDRESS.sink, key=key)
+        hook.deliveries[ADDRESS.sink].generation = ADDRESS.generation
+        hook.fate = fate
+        self.ledger.record_send(hook)
+        self.ledger.record_receipt(hook, hook.event_id)
+        return hook
 
     def expect(self, *rules: Rule) -> None:
         """Asserts the violations since the previous call."""
@@ -57,22 +61,41 @@ class Checks(unittest.TestCase):
         self.journal.violations.clear()
 
     def test_a_hook_must_arrive_or_be_listed_as_dead(self) -> None:
-        self.audit.record_arrival(message_of(self.accept()))
+        self.ledger.record_arrival(message_of(self.accept()))
         poison = self.accept(fate=Fate.POISON)
-        self.audit.record_dead_letter(poison.dedupe_key, ADDRESS.sink, "rejected")
+        self.ledger.record_dead_letter(poison.dedupe_key, ADDRESS.sink, "rejected")
         self.accept()
         self.accept(fate=Fate.POISON)
-        self.audit.sweep()
+        self.ledger.sweep()
         self.expect()
         self.now += LOSS_TIMEOUT + 1
-        self.audit.sweep()
+        self.ledger.sweep()
         self.expect(Rule.CONSERVATION, Rule.CONSERVATION)
 
+    def test_verification_fails_on_a_missing_hook_or_a_violation(self) -> None:
+        message = message_of(self.accept())
+
+        async def verify_until_stalled() -> None:
+            verification = asyncio.create_task(self.ledger.verify())
+            await asyncio.sleep(0)
+            self.now += STALL_TIMEOUT
+            await verification
+
+        with self.assertRaisesRegex(ScenarioError, "did not arrive"):
+            asyncio.run(verify_until_stalled())
+        self.ledger.record_arrival(message)
+        asyncio.run(self.ledger.verify())
+        self.ledger.record_arrival(message)
+        with self.assertRaisesRegex(ScenarioError, "1 of once"):
+            asyncio.run(self.ledger.verify())
+
     def test_a_healthy_hook_must_not_be_dead_lettered(self) -> None:
-        self.audit.record_dead_letter(self.accept().dedupe_key, ADDRESS.sink, "NoRoute")
+        self.ledger.record_dead_letter(
+            self.accept().dedupe_key, ADDRESS.sink, "NoRoute"
+        )
         self.expect(Rule.CONSERVATION)
 
-    def test_a_message_must_match_its_event(self) -> None:
+    def test_a_message_must_match_its_hook(self) -> None:
         good = message_of(self.accept())
         for message, rules in [
             (replace(good, body=good.body[:-1]), [Rule.INTEGRITY]),
@@ -83,60 +106,60 @@ class Checks(unittest.TestCase):
             (replace(good, address=Address("acme", "out", 0)), [Rule.DESTINATION]),
             (replace(good, address=Address("acme", "out", 2)), []),
         ]:
-            self.audit.record_arrival(message)
+            self.ledger.record_arrival(message)
             self.expect(*rules)
 
     def test_only_other_keys_may_overtake(self) -> None:
-        self.accept("a")
-        self.audit.record_arrival(message_of(self.accept("b")))
+        self.accept(1)
+        self.ledger.record_arrival(message_of(self.accept(2)))
         self.expect()
-        self.audit.record_arrival(message_of(self.accept("a")))
+        self.ledger.record_arrival(message_of(self.accept(1)))
         self.expect(Rule.ORDER)
 
     def test_a_lost_response_explains_one_repetition(self) -> None:
         message = message_of(self.accept())
-        self.audit.record_arrival(message, loses_response=True)
-        self.audit.record_arrival(message)
+        self.ledger.record_arrival(message, loses_response=True)
+        self.ledger.record_arrival(message)
         self.expect()
-        self.audit.record_arrival(message)
+        self.ledger.record_arrival(message)
         self.expect(Rule.ONCE)
 
     def test_a_crash_explains_one_repetition_of_a_recent_arrival(self) -> None:
         old, recent = message_of(self.accept()), message_of(self.accept())
-        self.audit.record_arrival(old)
+        self.ledger.record_arrival(old)
         self.now += SETTLE_TIME + 1
-        self.audit.record_arrival(recent)
-        self.audit.crashes.append(Crash(self.now, self.now))
-        self.audit.record_arrival(recent)
+        self.ledger.record_arrival(recent)
+        self.ledger.crashes.append(Crash(self.now, self.now))
+        self.ledger.record_arrival(recent)
         self.expect()
-        self.audit.record_arrival(recent)
-        self.audit.record_arrival(old)
+        self.ledger.record_arrival(recent)
+        self.ledger.record_arrival(old)
         self.expect(Rule.ONCE, Rule.ONCE)
         self.now += SETTLE_TIME
         later = message_of(self.accept())
-        self.audit.record_arrival(later)
-        self.audit.record_arrival(later)
+        self.ledger.record_arrival(later)
+        self.ledger.record_arrival(later)
         self.expect(Rule.ONCE)
 
     def test_a_timeout_explains_one_repetition_once_it_has_passed(self) -> None:
         early, late, patient = self.accept(), self.accept(), self.accept()
-        for event in (early, late):
-            event.deliveries[ADDRESS.sink].timeout = 2
-        for event in (early, late, patient):
-            self.audit.record_arrival(message_of(event))
-        for self.now, event, rules in [
+        for hook in (early, late):
+            hook.deliveries[ADDRESS.sink].timeout = 2
+        for hook in (early, late, patient):
+            self.ledger.record_arrival(message_of(hook))
+        for self.now, hook, rules in [
             (1.9, early, [Rule.ONCE]),
             (2.1, late, []),
             (2.2, late, [Rule.ONCE]),
             (60, patient, [Rule.ONCE]),
         ]:
-            self.audit.record_arrival(message_of(event))
+            self.ledger.record_arrival(message_of(hook))
             self.expect(*rules)
 
     def test_an_attempt_without_a_response_must_be_repeated(self) -> None:
         for arrivals, rules in [([0.0, 2.0], []), ([0.0], [Rule.RECOVERY])]:
-            event = Event("acme", "shop", {OWN: Delivery(ADDRESS, arrivals=arrivals)})
-            asyncio.run(require_retries(self.journal, [event], timeout=0.3))
+            hook = Hook("acme", "shop", {OWN: Delivery(arrivals=arrivals)})
+            asyncio.run(require_retries(self.journal, [hook], timeout=0.3))
             self.expect(*rules)
 
     def test_a_slow_tenant_must_leave_a_slot_on_each_node(self) -> None:
@@ -152,12 +175,12 @@ class Checks(unittest.TestCase):
             ([[0.1], [6], []], False, []),
         ]
         for arrivals, is_judged, rules in cases:
-            events = [invoice_event("acme") for _ in arrivals]
-            for event, times in zip(events, arrivals, strict=True):
-                event.accepted_at = 0
-                event.deliveries[QUEUES].arrivals = [0.1]
-                event.deliveries[BILLING].arrivals = times
-            judge_delays(self.journal, events, 5, is_judged)
+            hooks = [invoice_hook("acme") for _ in arrivals]
+            for hook, times in zip(hooks, arrivals, strict=True):
+                hook.accepted_at = 0
+                hook.deliveries[QUEUES].arrivals = [0.1]
+                hook.deliveries[BILLING].arrivals = times
+            judge_delays(self.journal, hooks, 5, is_judged)
             self.expect(*rules)
 
     def test_ingest_may_fail_only_around_a_crash_or_in_a_short_run(self) -> None:
@@ -198,17 +221,17 @@ class Checks(unittest.TestCase):
             (no_keys, Rows(0, 1, 5), [True, False, True]),
             (no_keys, Rows(0, 0, 8), [True, True, False]),
         ]:
-            findings = compare_rows(rows, self.audit, plan, now)
+            findings = compare_rows(rows, self.ledger, plan, now)
             self.assertEqual([is_met for is_met, _ in findings], verdicts)
 
     def test_a_redelivery_gets_the_first_id_within_the_ttl(self) -> None:
-        event = self.accept()
-        self.audit.record_receipt(event, event.id)
+        hook = self.accept()
+        self.ledger.record_receipt(hook, hook.event_id)
         self.expect()
-        self.audit.record_receipt(event, "another")
+        self.ledger.record_receipt(hook, "another")
         self.expect(Rule.DEDUPLICATION)
         self.now += TTL
-        self.audit.record_receipt(event, "another")
+        self.ledger.record_receipt(hook, "another")
         self.expect()
 
     def test_a_leak_is_growth_but_warming_up_and_spikes_are_not(self) -> None:

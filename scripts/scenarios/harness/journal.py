@@ -3,12 +3,12 @@
 import time
 import traceback
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from enum import StrEnum
 from typing import TextIO
 
-from ..harness.checks import ScenarioError
+from .checks import ScenarioError, require
 
 MAX_REPORTS_PER_RULE = 50
 
@@ -34,9 +34,13 @@ class Rule(StrEnum):
 class Journal:
     """A violation does not end the run, so that one run finds every fault it can."""
 
-    def __init__(self, label: str, *outputs: TextIO) -> None:
+    def __init__(
+        self, label: str, *outputs: TextIO, excused: Collection[Rule] = ()
+    ) -> None:
         self.violations: Counter[Rule] = Counter()
         self.counts: Counter[str] = Counter()
+        self._first_violation = ""
+        self._excused = excused
         self._label = label
         self._outputs = outputs
 
@@ -47,9 +51,16 @@ class Journal:
             print(now, self._label, text, file=output, flush=True)
 
     def violation(self, rule: Rule, text: str) -> None:
+        if rule in self._excused:
+            return
+        self._first_violation = self._first_violation or text
         self.violations[rule] += 1
         if self.violations[rule] <= MAX_REPORTS_PER_RULE:
             self.note(f"VIOLATION of {rule}: {text}")
+
+    def require_no_violations(self) -> None:
+        counts = ", ".join(f"{n} of {rule}" for rule, n in self.violations.items())
+        require(not counts, f"violations: {counts}; the first: {self._first_violation}")
 
     def judge(self, rule: Rule, is_met: bool, measurement: str) -> None:
         if is_met:
