@@ -55,11 +55,11 @@ dispatcher=$(cargo metadata --format-version 1 --no-deps | python3 -c 'import js
 npm install --silent --no-audit --no-fund --prefix "$work" fauxqs@1.9.2 pg@8.23.1
 
 step "the published client of the admin API"
-.venv/bin/python scripts/integration/admin.py "$dispatcher"
+scripts/python.sh scripts/integration/admin.py "$dispatcher"
 
 step "the admin API against its OpenAPI document"
 .venv/bin/pip install --quiet --disable-pip-version-check --no-compile --requirement scripts/integration/openapi-requirements.txt
-.venv/bin/python scripts/integration/openapi.py "$dispatcher"
+scripts/python.sh scripts/integration/openapi.py "$dispatcher"
 
 step "provider vectors and test hooks against the official SDKs"
 scripts/integration/providers.sh "$dispatcher"
@@ -110,29 +110,36 @@ live=(scripts/with_postgres.sh env REQUIRE_LIVE=1 scripts/run_tests.py)
     --skip a_replay_that_is_killed --skip sequences_on_sqlite
 scripts/with_postgres.sh .venv/bin/python scripts/integration/enqueue.py "$dispatcher"
 
-step "a standby promotion under load"
-scripts/scenarios.sh failover --dispatcher "$dispatcher" --hooks 100 --rate 80
+# Runs the scenarios of its input, one per line. They mostly wait, so three run at once.
+scenarios() {
+    # shellcheck disable=SC2016 # The inner shell expands these.
+    xargs --max-procs 3 -L 1 bash -c 'scripts/scenarios.sh "$@" --dispatcher "$0"' "$dispatcher"
+}
 
-step "logical replication, a stalled standby, and a move from SQLite"
-scripts/scenarios.sh restore --dispatcher "$dispatcher" --hooks 2000
-scripts/scenarios.sh database --dispatcher "$dispatcher" --checks replication connections --seconds 15
+step "logical replication, a rollout, a stalled standby, a promotion and a move from SQLite"
+scenarios <<EOF
+database --checks replication
+rollout --hooks 20 --rate 40 --canary-seconds 2
+database --checks connections --seconds 15
+failover --hooks 100 --rate 80
+restore --hooks 2000
+EOF
 
 step "tinyproxy, nginx and curl"
 require_program nginx
 require_program tinyproxy tinyproxy-bin
 require_program curl
-PYTHONPATH=scripts .venv/bin/python -B scripts/integration/networks.py "$dispatcher"
+scripts/python.sh scripts/integration/networks.py "$dispatcher"
 REQUIRE_LIVE=1 scripts/run_tests.py sink-http/sink_http
-
-step "a rollout on three nodes"
-scripts/scenarios.sh rollout --dispatcher "$dispatcher" --hooks 20 --rate 40 --canary-seconds 2
 
 step "a rolling upgrade from $BASELINE"
 if baseline_or_skip "the rolling upgrade"; then
     baseline=$(scripts/baseline.sh)
-    scripts/scenarios.sh upgrade --dispatcher "$dispatcher" --baseline "$baseline" --hooks 80 --rate 80
-    printf '%s\n' sqlite postgres | xargs --max-procs 2 -I STORE \
-        scripts/scenarios.sh transfer --dispatcher "$dispatcher" --baseline "$baseline" --store STORE --backlog 50
+    scenarios <<EOF
+upgrade --baseline "$baseline" --hooks 80 --rate 80
+transfer --baseline "$baseline" --store postgres --backlog 50
+transfer --baseline "$baseline" --store sqlite --backlog 50
+EOF
 fi
 
 step "Apache Kafka and ElasticMQ"
@@ -144,7 +151,7 @@ build_programs
 scripts/with_kafka.sh scripts/scenarios.sh swap --dispatcher "$dispatcher" --backlog 100 --hooks 20 --rate 10
 
 step "the worker on NATS and Kafka"
-PYTHONPATH=scripts scripts/with_kafka.sh .venv/bin/python -B scripts/integration/worker.py
+scripts/with_kafka.sh scripts/python.sh scripts/integration/worker.py
 
 if docker info >/dev/null 2>&1 && docker compose version >/dev/null 2>&1; then
     step "containers of docker-compose.integration.yml"
