@@ -87,7 +87,15 @@ impl Lanes {
         }
     }
 
-    fn set_cursor(&mut self, lane: &Lane, first: Option<Place>) {
+    pub(super) fn cursor(&self, lane: &Lane) -> Option<Place> {
+        self.sinks
+            .get(&lane.sink)?
+            .tenants
+            .get(&lane.tenant)
+            .copied()
+    }
+
+    pub(super) fn set_cursor(&mut self, lane: &Lane, first: Option<Place>) {
         let Lane { sink, tenant } = lane;
         let cursors = &mut self.sinks.entry(Arc::clone(sink)).or_default().tenants;
         let previous = match first {
@@ -237,15 +245,6 @@ impl Lanes {
         self.timers.clear();
         for sink in self.sinks.values_mut() {
             sink.tenants.clear();
-        }
-    }
-
-    /// Forgets a lane's cursor, unless it is due before this time.
-    pub(super) fn clear_cursor_from(&mut self, lane: &Lane, due: i64) {
-        let sink = self.sinks.get(&lane.sink);
-        let first = sink.and_then(|sink| sink.tenants.get(&lane.tenant));
-        if first.is_some_and(|first| first.due >= due) {
-            self.set_cursor(lane, None);
         }
     }
 

@@ -124,12 +124,8 @@ impl Postgres {
         }
         let mut reads = self.plan(node, claim);
         let has_reads = !reads.is_empty();
-        let passed = self.skip_to_newest(&mut reads, claim).await?;
-        let unused = self.claim_lanes(node, reads, claim).await;
-        for cursor in passed {
-            self.state().wake(cursor);
-        }
-        let mut unused = unused?;
+        self.skip_to_newest(&mut reads, claim).await?;
+        let mut unused = self.claim_lanes(node, reads, claim).await?;
         unused.extend(self.state().collect_preclaims(claim));
         if !has_reads && unused.is_empty() && PACED_CLAIMS.contains(&claim.passed()) {
             let mut state = self.state();
@@ -234,8 +230,8 @@ impl Postgres {
     }
 
     /// Lets the reads of the lanes whose oldest deliveries keep failing start at their newest untried
-    /// ones. Returns the cursors that they pass over.
-    async fn skip_to_newest(&self, reads: &mut [LaneRead], claim: &Gate) -> Result<Vec<Cursor>> {
+    /// ones.
+    async fn skip_to_newest(&self, reads: &mut [LaneRead], claim: &Gate) -> Result<()> {
         let mut wanted = HashMap::new();
         for read in reads
             .iter_mut()
@@ -247,7 +243,7 @@ impl Postgres {
             }
         }
         if wanted.is_empty() {
-            return Ok(Vec::new());
+            return Ok(());
         }
         let now = self.state().clock.now();
         let searches = wanted.iter().map(|(lane, read)| {
@@ -266,25 +262,24 @@ impl Postgres {
         let rows = self
             .query(include_str!("queries/newest.sql"), &[&lanes, &limit])
             .await?;
-        let mut passed = HashMap::new();
+        let mut moved = HashSet::new();
         for row in &rows {
             let cursor = Cursor::from_row(row)?;
             if row.try_get::<_, i32>("attempts")? > 0 {
                 // The run of untried deliveries ends here, or the search before it found one.
-                if wanted.remove(&cursor.lane).is_some() && !passed.contains_key(&cursor.lane) {
+                if wanted.remove(&cursor.lane).is_some() && !moved.contains(&cursor.lane) {
                     let first = cursor.place();
                     self.state().lanes.searches.stopped(cursor.lane, first, now);
                 }
             } else if let Some(read) = wanted.get_mut(&cursor.lane) {
-                passed.entry(cursor.lane.clone()).or_insert_with(|| {
+                if moved.insert(cursor.lane.clone()) {
                     read.max_rows = 0;
-                    read.start.clone()
-                });
+                }
                 read.max_rows += 1;
                 read.start = cursor;
             }
         }
-        Ok(passed.into_values().collect())
+        Ok(())
     }
 
     /// Returns transitions for corrupt deliveries, and for heads that were read beyond the quota.
@@ -392,7 +387,12 @@ impl Postgres {
                 let until = Instant::now() + FENCE_BACKOFF;
                 state.fenced.insert(lane.clone(), until);
             }
-            state.lanes.served(lane, count, None);
+            // This read has not seen what a poll found before its start.
+            let unread = state
+                .lanes
+                .cursor(lane)
+                .filter(|first| *first < read.start.place());
+            state.lanes.served(lane, count, unread);
             if let Some(next) = next {
                 state.wake(next);
             }

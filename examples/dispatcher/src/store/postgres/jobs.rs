@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::batches::{Batches, Queued};
-use super::state::{POLL_INTERVAL, RENEW_INTERVAL};
+use super::state::{FULL_POLL_INTERVAL, POLL_INTERVAL, RENEW_INTERVAL};
 use super::{Postgres, inbox, ingest};
 use crate::model::Result;
 use crate::store::backend::Backend;
@@ -78,6 +78,7 @@ const DUTIES: [Job<Postgres>; 8] = [
 const MAINTENANCE: [Job<Postgres>; 10] = [
     Job {
         runs_on: Nodes::All,
+        interval: FULL_POLL_INTERVAL,
         ..step("lane_changes", |store| {
             in_turn(store, store.expire_lane_changes())
         })

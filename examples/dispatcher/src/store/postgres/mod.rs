@@ -61,8 +61,8 @@ use crate::search::SearchState;
 const MAX_QUEUED: usize = 16_384;
 /// The connections that long queries cannot take.
 const RESERVED_CONNECTIONS: usize = 2;
-/// How long startup waits for statistics. Delivery does not depend on them.
-const STARTUP_STATS_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long startup waits for a job on which delivery does not depend.
+const STARTUP_JOB_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A PostgreSQL store, which several processes can share. Clones refer to the same store.
 #[derive(Clone, Debug)]
@@ -138,8 +138,9 @@ impl Postgres {
         self.renew_lease().await?;
         self.refresh_pauses().await?;
         self.refresh_backlog().await?;
-        // A background job repeats this and logs its failures.
-        let _ = timeout(STARTUP_STATS_TIMEOUT, self.refresh_stats()).await;
+        // Background jobs repeat these and log their failures, if the process lives long enough.
+        let _ = timeout(STARTUP_JOB_TIMEOUT, self.refresh_stats()).await;
+        let _ = timeout(STARTUP_JOB_TIMEOUT, self.expire_lane_changes()).await;
         self.poll_lanes().await
     }
 

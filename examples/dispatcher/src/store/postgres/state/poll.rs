@@ -13,11 +13,16 @@ use crate::store::postgres::Postgres;
 use crate::store::postgres::query::{Commit, Query, json};
 
 /// How often a poll reads every lane. No node therefore needs an older row of `lane_changes`.
-const FULL_POLL_INTERVAL: Duration = Duration::from_secs(60);
+pub(in crate::store::postgres) const FULL_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The most rows of `lane_changes` that one statement deletes.
 const EXPIRY_BATCH: i64 = 20_000;
 
+/// A full poll adds a row without a lane. If that row is gone, so are the changes since: a crash or a
+/// failover has emptied the table, and may have undone transactions.
+const MARK: &str = "INSERT INTO lane_changes VALUES('', '', 0) RETURNING xid::text, at";
 const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text AS snapshot";
+const FIND_MARK: &str =
+    "SELECT FROM lane_changes WHERE xid = $1::text::xid8 AND at = $2 AND sink = ''";
 /// Every node runs it, because the leader may be of an older version.
 const EXPIRE: &str = "
     WITH expired AS (
@@ -31,7 +36,16 @@ const EXPIRE: &str = "
 pub(in crate::store::postgres) struct Progress {
     /// The cursors reflect all transactions that this snapshot sees.
     snapshot: String,
-    next_full_poll: Instant,
+    full_poll: FullPoll,
+}
+
+#[derive(Debug)]
+struct FullPoll {
+    started: Instant,
+    /// Changes may not have been recorded while the node had no lease.
+    node: i64,
+    mark_xid: String,
+    mark_at: i64,
 }
 
 #[derive(Debug, Default)]
@@ -41,6 +55,12 @@ pub(in crate::store::postgres) struct PollState {
     reads: HashMap<Lane, Cursor>,
     /// Deliveries announced while a poll runs, which its snapshot may not include.
     pub(super) woken: Option<Vec<Cursor>>,
+}
+
+/// A poll that is running.
+struct Poll {
+    started_at: i64,
+    reads: Vec<Cursor>,
 }
 
 impl PollState {
@@ -56,64 +76,86 @@ impl Postgres {
     pub(in crate::store::postgres) async fn poll_all_lanes(&self) -> Result<()> {
         let mut progress = self.0.polling.lock().await;
         *progress = None;
-        *progress = Some(self.poll_from(None).await?);
+        *progress = Some(self.read_all_lanes().await?);
         Ok(())
     }
 
     /// Replaces the cursors of the lanes that have changed. After a failure, it reads all of them.
     pub(in crate::store::postgres) async fn poll_lanes(&self) -> Result<()> {
         let mut progress = self.0.polling.lock().await;
-        let last = progress.take_if(|last| Instant::now() < last.next_full_poll);
-        *progress = Some(self.poll_from(last).await?);
+        let node = self.state().lease.node;
+        if let Some(last) = progress.take()
+            && last.full_poll.node == node
+            && last.full_poll.started.elapsed() < FULL_POLL_INTERVAL
+        {
+            *progress = self.read_changed_lanes(last).await?;
+        }
+        if progress.is_none() {
+            *progress = Some(self.read_all_lanes().await?);
+        }
         Ok(())
     }
 
-    async fn poll_from(&self, last: Option<Progress>) -> Result<Progress> {
-        let (started, reads) = {
-            let mut state = self.state();
-            state.poll.woken = Some(Vec::new());
-            (state.clock.now(), std::mem::take(&mut state.poll.reads))
-        };
-        let next_full_poll = match &last {
-            Some(last) => last.next_full_poll,
-            None => Instant::now() + FULL_POLL_INTERVAL,
-        };
-        let since = last.map(|last| last.snapshot);
-        let reads = json(&Vec::from_iter(reads.into_values()));
+    async fn read_all_lanes(&self) -> Result<Progress> {
+        let (started, node) = (Instant::now(), self.state().lease.node);
+        let poll = self.state().begin_poll();
+        let queries = [MARK, SNAPSHOT, include_str!("../queries/lanes.sql")];
+        let queries = queries.map(|sql| Query::new(sql, &[]));
+        let response = self.transaction(Commit::Asynchronous, queries).await;
+
+        let mut state = self.state();
+        let mut cursors = state.poll.woken.take().unwrap_or_default();
+        let [mark, snapshot, rows] = response?;
+        for row in &rows {
+            cursors.push(Cursor::from_row(row)?);
+        }
+        state.lanes.clear_cursors();
+        state.end_poll(&poll, cursors);
+        self.0.due.notify_one();
+        Ok(Progress {
+            snapshot: snapshot[0].try_get("snapshot")?,
+            full_poll: FullPoll {
+                started,
+                node,
+                mark_xid: mark[0].try_get("xid")?,
+                mark_at: mark[0].try_get("at")?,
+            },
+        })
+    }
+
+    /// Returns `None` if the changes have been lost.
+    async fn read_changed_lanes(&self, last: Progress) -> Result<Option<Progress>> {
+        let poll = self.state().begin_poll();
+        let full_poll = last.full_poll;
         let response = self
             .transaction(
                 Commit::Asynchronous,
                 [
+                    Query::new(FIND_MARK, &[&full_poll.mark_xid, &full_poll.mark_at]),
                     Query::new(SNAPSHOT, &[]),
-                    Query::new(include_str!("../queries/lanes.sql"), &[]).only_if(since.is_none()),
                     Query::new(
                         include_str!("../queries/changed_lanes.sql"),
-                        &[&since, &reads],
-                    )
-                    .only_if(since.is_some()),
+                        &[&last.snapshot, &json(&poll.reads)],
+                    ),
                 ],
             )
             .await;
 
         let mut state = self.state();
         let mut cursors = state.poll.woken.take().unwrap_or_default();
-        let [snapshot, all, changed] = response?;
-        for row in &all {
-            cursors.push(Cursor::from_row(row)?);
+        let [mark, snapshot, rows] = response?;
+        if mark.is_empty() {
+            return Ok(None);
         }
-        if since.is_none() {
-            state.lanes.clear_cursors();
-        }
-        for row in &changed {
+        for row in &rows {
             cursors.extend(state.apply_change(row)?);
         }
-        cursors.into_iter().for_each(|cursor| state.wake(cursor));
-        state.polled_at = started;
+        state.end_poll(&poll, cursors);
         self.0.due.notify_one();
-        Ok(Progress {
+        Ok(Some(Progress {
             snapshot: snapshot[0].try_get("snapshot")?,
-            next_full_poll,
-        })
+            full_poll,
+        }))
     }
 
     /// Deletes a batch of the changes that every node has read. Returns whether more remain.
@@ -125,10 +167,27 @@ impl Postgres {
 }
 
 impl NodeState {
+    fn begin_poll(&mut self) -> Poll {
+        self.poll.woken = Some(Vec::new());
+        Poll {
+            started_at: self.clock.now(),
+            reads: std::mem::take(&mut self.poll.reads).into_values().collect(),
+        }
+    }
+
+    fn end_poll(&mut self, poll: &Poll, cursors: Vec<Cursor>) {
+        cursors.into_iter().for_each(|cursor| self.wake(cursor));
+        self.polled_at = poll.started_at;
+    }
+
     /// Drops the cursor that a row of `changed_lanes.sql` has outdated, and returns the new one.
     fn apply_change(&mut self, row: &Row) -> Result<Option<Cursor>> {
-        self.lanes
-            .clear_cursor_from(&Lane::from_row(row)?, row.try_get("since")?);
+        let (lane, since) = (Lane::from_row(row)?, row.try_get("since")?);
+        match self.lanes.cursor(&lane) {
+            Some(known) if known.due < since => return Ok(None),
+            Some(_) => self.lanes.set_cursor(&lane, None),
+            None => {}
+        }
         let first = row.try_get::<_, Option<i64>>("hook")?;
         first.map(|_| Cursor::from_row(row)).transpose()
     }

@@ -9,6 +9,8 @@ type Cursors = BTreeMap<String, i64>;
 
 async fn polled(node: &Postgres) -> Cursors {
     node.poll_lanes().await.unwrap();
+    let sinks = node.state().lanes.overview(0).sinks;
+    assert!(sinks.iter().all(|sink| !sink.name.is_empty()));
     let mut cursors = Cursors::new();
     for (sink, lanes) in node.state().lanes.pending() {
         let due = lanes.due.iter();
@@ -58,9 +60,11 @@ async fn the_cursors_follow_random_changes_whatever_their_commit_order() {
     let mut random = fastrand::Rng::with_seed(1);
     let late = db.begin("").await;
     for step in 0..300 {
-        match random.u8(..6) {
-            0 => late.run("COMMIT; BEGIN").await,
-            1 | 2 => late.run(&change(&mut random, "late")).await,
+        match random.u8(..20) {
+            // As crash recovery does.
+            0 => db.run("DELETE FROM lane_changes").await,
+            1..4 => late.run("COMMIT; BEGIN").await,
+            4..10 => late.run(&change(&mut random, "late")).await,
             _ => db.run(&change(&mut random, "main")).await,
         }
         if random.bool() {
@@ -97,6 +101,29 @@ async fn an_unchanged_lane_is_not_read_and_old_changes_are_deleted() {
         db.run(&format!("UPDATE lane_changes SET at = at - {age}"))
             .await;
         node.expire_lane_changes().await.unwrap();
-        assert_eq!(db.count("lane_changes").await, left);
+        assert_eq!(db.count("lane_changes WHERE sink = 'main'").await, left);
     }
+}
+
+#[tokio::test]
+async fn a_claim_keeps_an_earlier_cursor_that_a_poll_has_found_meanwhile() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let node = db.node().await;
+    insert(&node, &["1"]).await;
+    node.0.jobs.lock().await.shutdown().await;
+    node.poll_lanes().await.unwrap();
+    // The claim has chosen its start, and waits for this lock.
+    let lock = db.begin("SELECT FROM nodes FOR UPDATE").await;
+    let mut claim = ordered();
+    let (claimed, ()) = tokio::join!(node.claim(&mut claim), async {
+        db.until_blocked("FOR KEY SHARE").await;
+        // Between two reads of one claim, nothing records the cursors that a poll sets.
+        let earlier = crate::routing::Place { due: 1, hook: 1 };
+        node.state().lanes.wake(&"main".into(), "acme", earlier);
+        lock.run("COMMIT").await;
+    });
+    claimed.unwrap();
+    assert_eq!(node.state().lanes.pending()["main"].due["acme"], 1);
 }
