@@ -183,23 +183,53 @@ async def age(cluster: Cluster) -> str:
     return f"{later_cpu / cpu:.2f} x the CPU, {later_memory / memory:.2f} x the memory"
 
 
+async def count_buffers(server: Server) -> None:
+    await server.restart_with(shared_preload_libraries="pg_stat_statements")
+    await server.query("CREATE EXTENSION pg_stat_statements SCHEMA public")
+
+
+async def take_buffers(server: Server) -> float:
+    """The buffers that all statements have accessed since the last call."""
+    [buffers] = await server.query(
+        "SELECT sum(shared_blks_hit + shared_blks_read) FROM public.pg_stat_statements"
+    )
+    await server.query("SELECT public.pg_stat_statements_reset()")
+    return float(buffers)
+
+
+async def polls(cluster: Cluster) -> str:
+    """Buffers per second of an idle node, without a backlog and with 10,000 tenants in backoff."""
+    server, rates = cluster.server, []
+    await count_buffers(server)
+    await cluster.start(cluster.config())
+    for tenants in (0, 10_000):
+        await server.query(f"""
+            INSERT INTO deliveries(hook, sink, tenant, state, due)
+            SELECT next_hook(), 'main', 'tenant-' || number, 0, now_ms() + 86400000
+            FROM generate_series(1, {tenants}) number
+        """)
+        await server.query("VACUUM ANALYZE")
+        # The node reads each new lane once.
+        await asyncio.sleep(5)
+        await take_buffers(server)
+        await asyncio.sleep(cluster.args.seconds)
+        rates.append(await take_buffers(server) / cluster.args.seconds)
+    return f"{rates[1] / rates[0]:.1f} x the usual {rates[0]:.0f} buffers per second"
+
+
 async def snapshot(cluster: Cluster) -> str:
     """Buffers per strictly ordered hook of one key, after `--hooks` beside an open snapshot."""
     server, sample = cluster.server, 300
-    await server.restart_with(shared_preload_libraries="pg_stat_statements")
-    await server.query("CREATE EXTENSION pg_stat_statements SCHEMA public")
+    await count_buffers(server)
     node = await cluster.start(cluster.config({"ordered": True}))
 
     async def deliver(count: int) -> float:
         await node.pause("main")
         await send_all(cluster.sender(node), new_hooks(count))
-        await server.query("SELECT public.pg_stat_statements_reset()")
+        await take_buffers(server)
         await node.resume("main")
         await cluster.bed.ledger.verify()
-        [buffers] = await server.query(
-            "SELECT sum(shared_blks_hit + shared_blks_read) FROM public.pg_stat_statements"
-        )
-        return float(buffers / count)
+        return await take_buffers(server) / count
 
     usual = await deliver(sample)
     async with server.open_snapshot():
@@ -210,7 +240,16 @@ async def snapshot(cluster: Cluster) -> str:
 
 CHECKS = {
     check.__name__: check
-    for check in (replication, connections, pooler, takeover, idle, age, snapshot)
+    for check in (
+        replication,
+        connections,
+        pooler,
+        takeover,
+        idle,
+        age,
+        polls,
+        snapshot,
+    )
 }
 
 
