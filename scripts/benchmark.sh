@@ -1,12 +1,11 @@
 #!/usr/bin/env bash
-# Usage: benchmark.sh [OPTION...]
+# Usage: benchmark.sh [--bento PATH] [OPTION...]
 #
-# Compares the release build of this tree with the baseline release under webhook traffic. --help lists
-# the options; examples/benchmark/README.md describes the method.
+# Measures the release build of this tree under webhook traffic, and prints Markdown tables. --help
+# lists the options; examples/benchmark/README.md describes the method.
 #
-# --dispatcher, --baseline and the variable BENCHMARK name prebuilt binaries. POSTGRES_URL selects a
-# local server instead of a temporary one. Relative paths start at the repository root. BASELINE
-# selects the release to build; the default is the newest.
+# --dispatcher and the variable BENCHMARK name prebuilt binaries. POSTGRES_URL selects a local server
+# instead of a temporary one. Relative paths start at the repository root.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/ci.sh
@@ -28,15 +27,11 @@ if given --help || given -h; then
 fi
 
 require_program sqlite3 >&2
-if ! given --baseline; then
-    baseline=$(scripts/baseline.sh --release)
-    command+=(--baseline "$baseline")
-fi
 if ! given --dispatcher; then
-    cargo build --release --package dispatcher
+    cargo build --release --locked --package dispatcher
     command+=(--dispatcher "$target/release/dispatcher")
 fi
-if [ -z "${POSTGRES_URL:-}" ] && ! given "--stores sqlite"; then
+if [ -z "${POSTGRES_URL:-}" ] && { ! given --systems || [[ $arguments == *postgres* ]]; }; then
     command=(scripts/with_postgres.sh "${command[@]}")
 fi
 exec "${command[@]}" "$@"

@@ -24,8 +24,6 @@ const LONE_PER_SECOND: u64 = 10;
 pub(crate) struct Latency {
     /// Half of the lone messages were answered within.
     pub(crate) lone_median: f64,
-    /// The slowest lone message.
-    pub(crate) lone_worst: f64,
     /// Half of the stream was answered within.
     pub(crate) steady_median: f64,
     /// p99 messages of the stream were answered within.
@@ -39,7 +37,6 @@ pub(crate) async fn measure(addr: SocketAddr, seconds: u64) -> Result<(), Failur
     let steady = steady(&sink, seconds).await?;
     let latency = Latency {
         lone_median: at(&lone, 0.5),
-        lone_worst: at(&lone, 1.0),
         steady_median: at(&steady, 0.5),
         steady_p99: at(&steady, 0.99),
     };

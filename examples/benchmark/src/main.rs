@@ -1,13 +1,13 @@
 //! Benchmarks of the dispatcher and of sink-sqs.
 //!
-//! `benchmark service` puts a dispatcher under load and compares it with a baseline.
+//! `benchmark service` puts a dispatcher under load and compares it with other systems.
 //!
 //! `benchmark run` starts a server and, one after the other, the clients, each in a
 //! process of its own, and compares the CPU that they use for one message.
 
 mod client;
-mod host;
 mod latency;
+mod listener;
 mod machine;
 mod meter;
 mod process;
@@ -16,6 +16,7 @@ mod run;
 mod server;
 mod service;
 mod stored;
+mod table;
 mod tls;
 mod workload;
 
@@ -37,12 +38,12 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Measures `dispatcher serve` under webhook traffic, alone or against a baseline
+    /// Measures `dispatcher serve` under webhook traffic, beside Bento, a floor or a baseline
     Service(service::Options),
-    /// Compares SQS clients and writes their tables in docs/performance.md
+    /// Compares SQS clients
     Run(run::Options),
-    /// Compares `serve` and `send` with aws-sdk-sqs and writes a table in docs/performance.md
-    Host(host::Options),
+    /// Forwards webhooks from memory, with no store and no verification
+    Floor(service::floor::Options),
     /// Runs the queue server on a free port until its standard input ends
     Server {
         /// The directory of certificate.pem and key.pem; default: plain HTTP
@@ -95,7 +96,7 @@ fn execute(arguments: Arguments) -> Result<(), Failure> {
     match arguments.command {
         Command::Service(options) => service::run(&options),
         Command::Run(options) => run::run(&options),
-        Command::Host(options) => host::run(&options),
+        Command::Floor(options) => service::floor::run(options),
         Command::Server { tls } => runtime.block_on(server::serve(tls.as_deref())),
         Command::Client {
             kind,

@@ -2,7 +2,6 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
 use clap::Args;
@@ -13,13 +12,13 @@ use crate::client::Kind;
 use crate::latency::Latency;
 use crate::machine::Machine;
 use crate::meter::Measured;
-use crate::report::{CONSUMING, ConsumingReport, PAGE, Report, SENDING, Series, write_measured};
+use crate::report::{self, Series};
 use crate::stored::HOOK_BYTES;
 use crate::tls::Certificate;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct Options {
-    /// A smoke run: one size, one round, few messages. Writes no file
+    /// A smoke run: one size, one round, few messages
     #[arg(long)]
     quick: bool,
     /// How often every client runs
@@ -38,9 +37,6 @@ pub(crate) struct Options {
     /// Only the clients that receive
     #[arg(long)]
     consume: bool,
-    /// The file whose measured part is replaced
-    #[arg(long, default_value = PAGE)]
-    output: PathBuf,
 }
 
 const SENDERS: [Kind; 5] = [
@@ -73,24 +69,19 @@ impl Options {
     fn messages(&self, kind: Kind, size: usize) -> usize {
         messages(kind, size) / if self.quick { 5 } else { 1 }
     }
-
-    /// Prints a report, and writes it where it is kept.
-    fn tell(&self, part: &str, text: &str) -> Result<(), Failure> {
-        println!("{text}");
-        if !self.quick {
-            write_measured(&self.output, part, text)?;
-            eprintln!("written to {}", self.output.display());
-        }
-        Ok(())
-    }
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let senders = options.asked(SENDERS);
     let consumers = options.asked(CONSUMERS);
     let server = Server::start(None)?;
+    println!(
+        "{}; medians of {} rounds.",
+        Machine::this(),
+        options.rounds()
+    );
     if !options.consume && !senders.is_empty() {
-        send(options, &server, senders)?;
+        send(options, &server, &senders)?;
     }
     if !consumers.is_empty() {
         consume(options, &server, &consumers)?;
@@ -99,63 +90,62 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 }
 
 fn consume(options: &Options, server: &Server, clients: &[Kind]) -> Result<(), Failure> {
-    let mut series = Series::default();
+    let series = measure(options, server, clients, HOOK_BYTES)?;
+    report::print_clients("Consuming", clients, &[series]);
+    Ok(())
+}
+
+fn measure(
+    options: &Options,
+    server: &Server,
+    clients: &[Kind],
+    size: usize,
+) -> Result<Series, Failure> {
+    let mut series = Series::new(size, server.is_tls());
     for round in 1..=options.rounds() {
         for &kind in clients {
-            let messages = options.messages(kind, HOOK_BYTES);
-            let measured = client(kind, server, HOOK_BYTES, messages)?;
+            if server.is_tls() && kind == Kind::Floor {
+                continue;
+            }
+            let measured = client(kind, server, size, options.messages(kind, size))?;
             eprintln!(
-                "consuming, round {round}: {kind:<42} {:>9.1} µs {:>9.0} messages/s",
+                "{}, round {round}: {kind:<42} {:>9.1} µs {:>9.0} messages/s",
+                series.title(),
                 measured.cpu_us(),
                 measured.rate(),
             );
             series.add(kind, measured);
         }
     }
-    let report = ConsumingReport::new(Machine::this(), options.rounds(), series);
-    options.tell(CONSUMING, &report.to_string())
+    Ok(series)
 }
 
-fn send(options: &Options, server: &Server, clients: Vec<Kind>) -> Result<(), Failure> {
-    let rounds = options.rounds();
+fn send(options: &Options, server: &Server, clients: &[Kind]) -> Result<(), Failure> {
     let (sizes, tls_sizes) = match options.quick {
         true => (&[1_024][..], &[1_024][..]),
         false => (&*options.sizes, &*options.tls_sizes),
     };
     let tls_server = Server::start(Some(Certificate::create()?))?;
-    let mut report = Report::new(Machine::this(), rounds);
     let plain = sizes.iter().map(|&size| (size, server));
     let tls = tls_sizes.iter().map(|&size| (size, &tls_server));
+    let mut series = Vec::new();
     for (size, server) in plain.chain(tls) {
-        let mut series = Series::default();
-        for round in 1..=rounds {
-            for &kind in &clients {
-                if server.is_tls() && kind == Kind::Floor {
-                    continue;
-                }
-                let messages = options.messages(kind, size);
-                let measured = client(kind, server, size, messages)?;
-                eprintln!(
-                    "{size:>7} B{tls}, round {round}: {kind:<42} {:>9.1} µs {:>9.0} messages/s",
-                    measured.cpu_us(),
-                    measured.rate(),
-                    tls = if server.is_tls() { " TLS" } else { "" },
-                );
-                series.add(kind, measured);
-            }
-        }
-        report.add(size, server.is_tls(), series);
+        series.push(measure(options, server, clients, size)?);
     }
+    report::print_clients("Sending", clients, &series);
+
+    let mut latencies = Vec::new();
     let seconds = if options.quick { 2 } else { 10 };
-    for _ in 0..rounds {
+    for _ in 0..options.rounds() {
         let latency: Latency = output(
             own()?
                 .args(["latency", "--addr", &server.addr.to_string()])
                 .args(["--seconds", &seconds.to_string()]),
         )?;
-        report.add_latency(latency);
+        latencies.push(latency);
     }
-    options.tell(SENDING, &report.to_string())
+    report::print_latency(&latencies);
+    Ok(())
 }
 
 /// How many messages make about a second of work.
@@ -174,12 +164,7 @@ fn messages(kind: Kind, size: usize) -> usize {
     (1_500_000 / (own + per_kib * size.div_ceil(1_024))).max(100)
 }
 
-pub(crate) fn client(
-    kind: Kind,
-    server: &Server,
-    size: usize,
-    messages: usize,
-) -> Result<Measured, Failure> {
+fn client(kind: Kind, server: &Server, size: usize, messages: usize) -> Result<Measured, Failure> {
     let name = clap::ValueEnum::to_possible_value(&kind).ok_or("a client has a name")?;
     let addr = server.addr.to_string();
     let mut command = own()?;
@@ -211,15 +196,15 @@ fn output<T: DeserializeOwned>(command: &mut Command) -> Result<T, Failure> {
 }
 
 /// The server's process, which ends with its standard input.
-pub(crate) struct Server {
+struct Server {
     process: Child,
-    pub(crate) addr: SocketAddr,
+    addr: SocketAddr,
     /// What it shows; none where it speaks plainly.
     certificate: Option<Certificate>,
 }
 
 impl Server {
-    pub(crate) fn start(certificate: Option<Certificate>) -> Result<Self, Failure> {
+    fn start(certificate: Option<Certificate>) -> Result<Self, Failure> {
         let mut command = own()?;
         command.arg("server");
         if let Some(certificate) = &certificate {

@@ -1,4 +1,4 @@
-//! A closed-loop load generator. It shares its cores with the node, so it uses plain sockets.
+//! A closed-loop load generator. It shares its cores with the system, so it uses plain sockets.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -7,13 +7,23 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
+use super::ledger::Ledger;
 use super::traffic::Traffic;
 use crate::Failure;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 const FILL_TIMEOUT: Duration = Duration::from_mins(30);
+/// Senders wait while this many accepted hooks are undelivered, which keeps a trial short.
+const MAX_UNDELIVERED: u64 = 2_000;
+
+#[derive(Clone)]
+pub(super) struct Sender {
+    pub(super) addr: SocketAddr,
+    pub(super) traffic: Arc<Traffic>,
+    pub(super) ledger: Arc<Ledger>,
+}
 
 #[derive(Default)]
 pub(super) struct Load {
@@ -21,7 +31,7 @@ pub(super) struct Load {
     latencies: Vec<Duration>,
     /// The total size of the accepted bodies.
     pub(super) body_bytes: u64,
-    /// Requests that the node shed with a 429 or 503.
+    /// Requests that the system shed with a 429 or 503.
     pub(super) rejected: u64,
 }
 
@@ -40,14 +50,13 @@ impl Load {
 #[derive(Clone, Copy)]
 pub(super) enum Extent {
     Time(Duration),
-    /// Rounded up to a multiple of the number of connections.
-    Hooks(u64),
+    /// After this many hooks, rounded up to a multiple of the number of connections.
+    Backlog(u64),
 }
 
 /// Keeps one request in flight on each connection, then awaits the last responses.
 pub(super) fn generate(
-    addr: SocketAddr,
-    traffic: &Arc<Traffic>,
+    sender: &Sender,
     connections: usize,
     extent: Extent,
 ) -> Result<Load, Failure> {
@@ -55,17 +64,17 @@ pub(super) fn generate(
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let (duration, hooks) = match extent {
-            Extent::Time(duration) => (duration, u64::MAX),
-            Extent::Hooks(hooks) => (FILL_TIMEOUT, hooks.div_ceil(connections as u64)),
+        let (duration, hooks, max_undelivered) = match extent {
+            Extent::Time(duration) => (duration, u64::MAX, MAX_UNDELIVERED),
+            Extent::Backlog(hooks) => (FILL_TIMEOUT, hooks.div_ceil(connections as u64), u64::MAX),
         };
         let until = Instant::now() + duration;
         let senders: JoinSet<_> = (0..connections)
-            .map(|_| send(addr, Arc::clone(traffic), until, hooks))
+            .map(|_| send(sender.clone(), until, hooks, max_undelivered))
             .collect();
         let loads = timeout(duration + RESPONSE_TIMEOUT, senders.join_all())
             .await
-            .map_err(|_| "the node stopped responding")?;
+            .map_err(|_| "the system stopped responding")?;
         let mut total = Load::default();
         for load in loads {
             let load = load?;
@@ -78,28 +87,34 @@ pub(super) fn generate(
 }
 
 async fn send(
-    addr: SocketAddr,
-    traffic: Arc<Traffic>,
+    sender: Sender,
     until: Instant,
     hooks: u64,
+    max_undelivered: u64,
 ) -> Result<Load, Failure> {
-    let mut stream = TcpStream::connect(addr).await?;
+    let mut stream = TcpStream::connect(sender.addr).await?;
     stream.set_nodelay(true)?;
     let mut random = fastrand::Rng::new();
     let mut buffer = Vec::new();
     let mut load = Load::default();
     while Instant::now() < until && load.accepted() < hooks {
+        if sender.ledger.undelivered() >= max_undelivered {
+            sleep(Duration::from_millis(5)).await;
+            continue;
+        }
         buffer.clear();
-        let body_bytes = traffic.write(&mut random, &mut buffer)?;
+        let serial = sender.ledger.issue();
+        let body_bytes = sender.traffic.write(serial, &mut random, &mut buffer)?;
         let start = Instant::now();
         stream.write_all(&buffer).await?;
         match read_response(&mut stream, &mut buffer).await? {
             200..300 => {
                 load.latencies.push(start.elapsed());
                 load.body_bytes += body_bytes;
+                sender.ledger.accept(serial);
             }
             429 | 503 => load.rejected += 1,
-            status => return Err(format!("the node responded with status {status}").into()),
+            status => return Err(format!("the system responded with status {status}").into()),
         }
     }
     Ok(load)
@@ -126,7 +141,7 @@ async fn read_response(
             return Ok(response.code.ok_or("a response has no status")?);
         }
     }
-    Err("the node closed a connection".into())
+    Err("the system closed a connection".into())
 }
 
 #[cfg(test)]

@@ -1,303 +1,300 @@
-//! Measures `dispatcher serve` under webhook traffic. The README describes the method.
+//! Measures `dispatcher serve` under webhook traffic, beside other systems. The README describes
+//! the method.
 
+mod bento;
+mod destination;
 mod expiry;
+pub(crate) mod floor;
+mod ledger;
 mod load;
 mod node;
 mod plan;
+mod program;
 mod results;
 mod seed;
 mod store;
 mod traffic;
 mod trial;
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use clap::{Args, ValueEnum as _, value_parser};
+use clap::{Args, ValueEnum, value_parser};
+use rustix::process::{Resource, getrlimit, setrlimit};
 
-use self::plan::{Backend, Build, Contents, Setup, name};
+use self::node::Concurrency;
+use self::plan::{Build, Case, Protocol, Setup, System};
 use self::results::Results;
 use self::seed::Seed;
-pub(crate) use self::store::Store;
-pub(crate) use self::traffic::Case;
-pub(crate) use self::trial::{Sample, Trial};
-use crate::Failure;
+use self::store::Store;
+use self::trial::{Sample, Trial};
 use crate::machine::Machine;
-use crate::report::{SERVICE, check_writable, write_measured};
+use crate::{Failure, process};
 
-const LARGE_FACTOR: u64 = 10;
 /// Long enough to include a round of retention on PostgreSQL.
 const MIN_POSTGRES_EXPIRY: Duration = Duration::from_secs(7);
+/// Replaces `"auto"` in a run with a baseline, which may not support it.
+const BASELINE_CONCURRENCY: u32 = 64;
 
 #[derive(Clone, Debug, Args)]
 #[command(args_override_self = true)]
 pub(crate) struct Options {
-    /// The binary to measure
-    #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/release/dispatcher"))]
+    /// The dispatcher to measure
+    #[arg(long, value_name = "PATH", default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/release/dispatcher"))]
     dispatcher: PathBuf,
-    /// A binary to alternate and compare with
-    #[arg(long)]
+    /// A Bento binary to compare with
+    #[arg(long, value_name = "PATH")]
+    bento: Option<PathBuf>,
+    /// Another dispatcher to compare with. Both then use `concurrency = 64` instead of "auto"
+    #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
-    /// The stores. PostgreSQL needs POSTGRES_URL, such as postgres://postgres@127.0.0.1:5432/
-    #[arg(long, value_delimiter = ',', default_value = "sqlite,postgres")]
-    stores: Vec<Backend>,
-    /// What the stores contain
-    #[arg(long, value_delimiter = ',', default_value = "empty,full,large")]
-    contents: Vec<Contents>,
-    /// The kinds of traffic [default: all; those without a target run for one round only]
+    /// The systems [default: all; Bento only with --bento]
+    #[arg(long, value_delimiter = ',')]
+    systems: Vec<System>,
+    /// The cases; only the dispatcher runs `full` and `backlog` [default: all]
     #[arg(long, value_delimiter = ',')]
     cases: Vec<Case>,
     /// The number of rounds
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u64).range(1..))]
     rounds: u64,
-    /// Seconds of load per trial; half for `latency`, and at least 7 on a seeded PostgreSQL store
-    #[arg(long, default_value_t = 4, value_parser = value_parser!(u64).range(1..))]
+    /// Seconds of load per trial; at least 7 on a full PostgreSQL store
+    #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..=3_600))]
     seconds: u64,
     /// The number of hooks in a full store
     #[arg(long, default_value_t = 1_000_000)]
     hooks: u64,
-    /// The number of connections
-    #[arg(long, default_value_t = 64)]
-    connections: usize,
-    /// The directory for SQLite files and the node's log. The large store stays there for reuse
+    /// The number of senders
+    #[arg(long, default_value = "64")]
+    connections: NonZeroUsize,
+    /// The directory for SQLite files, and for the configuration and log of the last trial
     #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/target/service"))]
     directory: PathBuf,
     /// A command to run during each trial, such as 'perf record -g -p $PID'. It is stopped by SIGINT
     #[arg(long)]
     attach: Option<String>,
-    /// A file whose marked tables are replaced, such as docs/performance.md
-    #[arg(long)]
-    output: Option<PathBuf>,
-}
-
-/// One trial of a run.
-struct Step {
-    round: u64,
-    setup: Setup,
 }
 
 impl Options {
-    /// Creates the directory, and finds bad arguments before the first trial rather than after the last.
-    fn prepare(&self) -> Result<(), Failure> {
-        if self.stores.contains(&Backend::Postgres) {
-            postgres_server()?;
+    /// The selected setups, case by case, so that those of a ratio run close together.
+    fn setups(&self) -> Result<Vec<Setup>, Failure> {
+        let mut systems = selected(&self.systems);
+        if self.systems.is_empty() && self.bento.is_none() {
+            systems.retain(|system| !system.is_bento());
         }
-        for binary in std::iter::once(&self.dispatcher).chain(&self.baseline) {
-            Command::new(binary)
-                .arg("--help")
-                .output()
-                .map_err(|error| format!("cannot run {}: {error}", binary.display()))?;
+        let mut setups = Vec::new();
+        for case in selected(&self.cases) {
+            for &system in &systems {
+                let setup = Setup::current(case, system);
+                setups.push(setup);
+                setups.extend(self.baseline.is_some().then_some(setup.baseline()));
+            }
         }
-        fs::create_dir_all(&self.directory)
-            .map_err(|error| format!("--directory {}: {error}", self.directory.display()))?;
-        if let Some(path) = &self.output {
-            check_writable(path, SERVICE)
-                .map_err(|error| format!("--output {}: {error}", path.display()))?;
+        setups.retain(|setup| setup.is_supported());
+        if setups.is_empty() {
+            return Err("`full` and `backlog` need the system `sqlite` or `postgres`".into());
+        }
+        Ok(setups)
+    }
+
+    /// Finds bad arguments before the first trial.
+    fn check(&self, setup: Setup) -> Result<(), Failure> {
+        if setup.system.is_bento() {
+            version(self.bento()?)?;
+        }
+        if setup.system.is_dispatcher() {
+            version(self.dispatcher(setup))?;
+            self.store(setup)?;
+        }
+        if setup.case == Case::Full {
+            let needed = self.expiring(setup)?;
+            if needed > self.hooks {
+                return Err(format!("a run this long needs --hooks {needed} or more").into());
+            }
         }
         Ok(())
     }
 
-    /// The selected setups. Those that a target compares are close together.
-    fn setups(&self, backend: Backend) -> Vec<Setup> {
-        let mut setups = Vec::new();
-        for &case in Case::value_variants() {
-            for &contents in Contents::value_variants() {
-                for &build in Build::value_variants() {
-                    setups.push(Setup {
-                        backend,
-                        contents,
-                        case,
-                        build,
-                    });
-                }
-            }
-        }
-        setups.retain(|setup| {
-            setup.is_supported()
-                && self.contents.contains(&setup.contents)
-                && (self.cases.is_empty() || self.cases.contains(&setup.case))
-                && (setup.build == Build::Current || self.baseline.is_some())
-        });
-        setups.sort_by_key(|setup| setup.contents != Contents::Empty);
-        setups
+    fn bento(&self) -> Result<&Path, Failure> {
+        let missing = "the systems `bento` and `bento-buffer` need --bento";
+        Ok(self.bento.as_deref().ok_or(missing)?)
     }
 
-    fn schedule(&self, backend: Backend) -> Vec<Step> {
-        let mut setups = self.setups(backend);
-        let targets = setups.iter().flat_map(|setup| setup.targets());
-        let references: Vec<_> = targets.filter_map(|target| target.relative_to).collect();
-        let mut steps = Vec::new();
-        for round in 1..=self.rounds {
-            steps.extend(setups.iter().map(|&setup| Step { round, setup }));
-            if self.cases.is_empty() {
-                setups.retain(|setup| references.contains(setup) || !setup.targets().is_empty());
-            }
-            // Neither side of a ratio always runs first.
-            setups.reverse();
-        }
-        steps
-    }
-
-    fn binary(&self, build: Build) -> &Path {
-        match (build, &self.baseline) {
+    fn dispatcher(&self, setup: Setup) -> &Path {
+        match (setup.build, &self.baseline) {
             (Build::Baseline, Some(baseline)) => baseline,
             _ => &self.dispatcher,
         }
     }
 
     fn store(&self, setup: Setup) -> Result<Store, Failure> {
-        let name = match setup.contents {
-            Contents::Full => format!("full_{}", name(setup.build)),
-            contents => name(contents),
+        let name = match (setup.case, setup.build) {
+            (Case::Full, Build::Current) => "full",
+            (Case::Full, Build::Baseline) => "full_baseline",
+            _ => "empty",
         };
-        match setup.backend {
-            Backend::Sqlite => Ok(Store::Sqlite(self.directory.join(format!("{name}.db")))),
-            Backend::Postgres => Ok(Store::Postgres {
-                server: postgres_server()?,
-                database: format!("benchmark_{name}"),
-            }),
+        if setup.system != System::Postgres {
+            return Ok(Store::Sqlite(self.directory.join(format!("{name}.db"))));
         }
+        let server = std::env::var("POSTGRES_URL").map_err(
+            |_| "POSTGRES_URL is not set: use scripts/benchmark.sh, or omit `postgres` from --systems",
+        )?;
+        Ok(Store::Postgres {
+            server,
+            database: format!("benchmark_{name}"),
+        })
     }
 
     fn duration(&self, setup: Setup) -> Duration {
-        // A slow queue leaves a backlog, and delivering it takes the rest of the time.
-        let divisor = if setup.case == Case::Latency { 2 } else { 1 };
-        let duration = Duration::from_secs(self.seconds) / divisor;
-        match (setup.backend, setup.contents) {
-            (Backend::Postgres, Contents::Full | Contents::Large) => {
-                duration.max(MIN_POSTGRES_EXPIRY)
-            }
+        let duration = Duration::from_secs(self.seconds);
+        match (setup.system, setup.case) {
+            (System::Postgres, Case::Full) => duration.max(MIN_POSTGRES_EXPIRY),
             _ => duration,
         }
     }
+
+    /// How many hooks of a full store may expire during the run.
+    fn expiring(&self, setup: Setup) -> Result<u64, Failure> {
+        let per_trial = expiry::per_trial(&self.store(setup)?, self.duration(setup));
+        Ok(per_trial.saturating_mul(self.rounds))
+    }
+
+    fn concurrency(&self, case: Case) -> Concurrency {
+        if case.protocol() == Protocol::Sqs && case.latency().is_zero() {
+            Concurrency::Default
+        } else if self.baseline.is_some() {
+            Concurrency::Fixed(BASELINE_CONCURRENCY)
+        } else {
+            Concurrency::Auto
+        }
+    }
 }
 
-fn postgres_server() -> Result<String, Failure> {
-    std::env::var("POSTGRES_URL")
-        .map_err(|_| "POSTGRES_URL is not set: use scripts/benchmark.sh, or --stores sqlite".into())
+/// The given values in their usual order, or all if none is given.
+fn selected<T: ValueEnum + PartialEq>(given: &[T]) -> Vec<T> {
+    let mut values = T::value_variants().to_vec();
+    values.retain(|value| given.is_empty() || given.contains(value));
+    values
+}
+
+fn version(program: &Path) -> Result<String, Failure> {
+    let output = process::output(Command::new(program).arg("--version"))?;
+    Ok(output.lines().next().unwrap_or_default().to_owned())
 }
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
-    options.prepare()?;
+    let mut setups = options.setups()?;
+    setups.iter().try_for_each(|&setup| options.check(setup))?;
+    let conditions = conditions(options, &setups)?;
+    let directory = options.directory.display();
+    fs::create_dir_all(&options.directory)
+        .map_err(|error| format!("--directory {directory}: {error}"))?;
     let lock = File::create(options.directory.join("lock"))?;
     lock.try_lock()
-        .map_err(|error| format!("cannot lock {}: {error}", options.directory.display()))?;
+        .map_err(|error| format!("cannot lock {directory}: {error}"))?;
+    // The destination may get more connections than the usual soft limit allows.
+    let mut files = getrlimit(Resource::Nofile);
+    files.current = files.maximum;
+    setrlimit(Resource::Nofile, files)?;
+
+    let mut full = setups.clone();
+    full.retain(|setup| setup.case == Case::Full);
+    for &setup in &full {
+        let seed = Seed {
+            dispatcher: options.dispatcher(setup),
+            directory: &options.directory,
+            store: &options.store(setup)?,
+            hooks: options.hooks,
+            expiring: options.expiring(setup)?,
+        };
+        seed.create()?;
+    }
 
     let mut results = Results::default();
     let mut failures = 0;
-    for &backend in &options.stores {
-        // A failure must not discard the other measurements of a long run.
-        if let Err(error) = measure(options, backend, &mut results) {
-            eprintln!("{}: {error}", name(backend));
-            failures += 1;
+    for round in 1..=options.rounds {
+        for &setup in &setups {
+            match run_trial(options, setup) {
+                Ok(sample) => {
+                    eprintln!("round {round}, {setup:<27} {sample}");
+                    results.add(setup, round, sample);
+                }
+                // A failure must not discard the other measurements of a long run.
+                Err(error) => {
+                    eprintln!("round {round}, {setup} failed: {error}");
+                    failures += 1;
+                }
+            }
         }
+        // Neither side of a ratio always runs first.
+        setups.reverse();
     }
-    let report = format!(
-        "{}; {} connections, `--seconds {} --hooks {}`. Medians, with the baseline in parentheses.\n{results}",
+    println!("{conditions}");
+    results.print();
+    for setup in full {
+        options.store(setup)?.remove()?;
+    }
+    match failures {
+        0 => Ok(()),
+        _ => Err(format!("the results are incomplete; failed trials: {failures}").into()),
+    }
+}
+
+/// The text above the tables.
+fn conditions(options: &Options, setups: &[Setup]) -> Result<String, Failure> {
+    let mut text = format!(
+        "{}. `--rounds {} --seconds {} --connections {} --hooks {}`.\n\
+         Figures are medians. Ratios and their ranges compare trials of the same round.",
         Machine::this(),
-        options.connections,
+        options.rounds,
         options.seconds,
+        options.connections,
         options.hooks,
     );
-    print!("\n{report}");
-    match &options.output {
-        _ if failures > 0 => Err("the results are incomplete; see the errors above".into()),
-        Some(path) => write_measured(path, SERVICE, &report),
-        None => Ok(()),
+    if setups.iter().any(|setup| setup.system.is_dispatcher()) {
+        let concurrency = match options.baseline {
+            Some(_) => BASELINE_CONCURRENCY.to_string(),
+            None => r#""auto""#.to_owned(),
+        };
+        text +=
+            &format!("\nThe dispatcher has `concurrency = {concurrency}` for HTTP and at 20 ms.");
     }
-}
-
-fn measure(options: &Options, backend: Backend, results: &mut Results) -> Result<(), Failure> {
-    let steps = options.schedule(backend);
-    if steps.is_empty() {
-        return Err(
-            "nothing is selected: `large` runs only `small`, and `backlog` needs `empty`".into(),
+    if setups.iter().any(|setup| setup.system.is_bento()) {
+        let version = version(options.bento()?)?;
+        let version = version.rsplit(' ').next().unwrap_or_default();
+        text += &format!(
+            "\nBento {version} has `max_in_flight: {}`.",
+            bento::MAX_IN_FLIGHT
         );
     }
-    seed_stores(options, &steps)?;
-    let mut failures = 0;
-    for Step { round, setup } in steps {
-        match run_trial(options, setup) {
-            Ok(sample) => {
-                println!("round {round}, {setup:<33} {sample}");
-                results.add(setup, round, sample);
-            }
-            Err(error) => {
-                eprintln!("round {round}, {setup} failed: {error}");
-                failures += 1;
-            }
-        }
-    }
-    if failures > 0 {
-        return Err(format!("failed trials: {failures}").into());
-    }
-    for setup in options.setups(backend) {
-        if setup.contents != Contents::Large {
-            options.store(setup)?.remove()?;
-        }
-    }
-    Ok(())
-}
-
-fn seed_stores(options: &Options, steps: &[Step]) -> Result<(), Failure> {
-    // All cases share a store.
-    let mut expiring: BTreeMap<Setup, u64> = BTreeMap::new();
-    for &Step { setup, .. } in steps {
-        if setup.contents != Contents::Empty {
-            let count = expiry::per_trial(&options.store(setup)?, options.duration(setup));
-            let shared = Setup {
-                case: Case::Small,
-                ..setup
-            };
-            *expiring.entry(shared).or_default() += count;
-        }
-    }
-    if let Some(&needed) = expiring.values().max()
-        && needed > options.hooks
-    {
-        return Err(format!("a run this long needs --hooks {needed} or more").into());
-    }
-    // The large store comes first, so that seeding it evicts no other from the page cache.
-    for (setup, expiring) in expiring.into_iter().rev() {
-        let is_large = setup.contents == Contents::Large;
-        let seed = Seed {
-            dispatcher: options.binary(setup.build),
-            directory: &options.directory,
-            store: &options.store(setup)?,
-            hooks: options.hooks * if is_large { LARGE_FACTOR } else { 1 },
-            expiring,
-        };
-        if is_large {
-            let scratch = options.store(Setup {
-                contents: Contents::Empty,
-                ..setup
-            })?;
-            seed.create_or_reuse(&scratch)?;
-        } else {
-            seed.create()?;
-        }
-    }
-    Ok(())
+    Ok(text)
 }
 
 fn run_trial(options: &Options, setup: Setup) -> Result<Sample, Failure> {
-    let trial = Trial {
-        dispatcher: options.binary(setup.build),
-        directory: &options.directory,
-        store: &options.store(setup)?,
-        is_seeded: setup.contents != Contents::Empty,
-        case: setup.case,
-        connections: options.connections,
-        duration: options.duration(setup),
-        attach: options.attach.as_deref(),
+    let trial = Trial::new(options, setup.case, options.duration(setup))?;
+    let store = options.store(setup)?;
+    let sample = match setup.system {
+        System::Floor => return trial.run_floor(),
+        System::Bento => return trial.run_bento(options.bento()?, None),
+        System::BentoBuffer => {
+            store.remove()?;
+            trial.run_bento(options.bento()?, store.file())
+        }
+        System::Sqlite | System::Postgres => {
+            let dispatcher = options.dispatcher(setup);
+            match setup.case {
+                Case::Full => store.prewarm()?,
+                _ => store.reset(dispatcher)?,
+            }
+            trial.run_dispatcher(dispatcher, &store, options.concurrency(setup.case))
+        }
     };
-    if trial.is_seeded {
-        trial.store.prewarm()?;
-    } else {
-        trial.store.reset(trial.dispatcher)?;
+    // Leaves no writes that would run during another system's trial.
+    match setup.case {
+        Case::Full => store.checkpoint()?,
+        _ => store.remove()?,
     }
-    trial.run()
+    sample
 }

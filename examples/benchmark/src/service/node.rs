@@ -1,31 +1,37 @@
-//! Configures, starts and stops `dispatcher serve`.
+//! Configures and starts `dispatcher serve`.
 
 use std::fmt;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use super::destination::Destination;
+use super::plan::Protocol;
+use super::program::Program;
 use super::store::Store;
-use super::traffic::{Case, SECRET};
+use super::traffic::SECRET;
 use crate::Failure;
-use crate::process::Process;
 
 /// The default of `store.keep`.
 pub(super) const DEFAULT_KEEP: Duration = Duration::from_hours(72);
-/// Startup may include indexing the keys of a large store.
-const START_TIMEOUT: Duration = Duration::from_mins(30);
 const ADMIN_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// A configuration file that the baseline also accepts.
+/// The sink's `concurrency`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Concurrency {
+    Default,
+    Auto,
+    Fixed(u32),
+}
+
 pub(super) struct Config<'a> {
     pub(super) store: &'a Store,
     pub(super) keep: Duration,
-    pub(super) case: Case,
-    pub(super) queue: SocketAddr,
+    pub(super) destination: &'a Destination,
+    pub(super) concurrency: Concurrency,
 }
 
 impl fmt::Display for Config<'_> {
@@ -36,32 +42,45 @@ impl fmt::Display for Config<'_> {
 admin = {{ port = 0 }}
 store = {{ url = {url:?}, keep = "{keep}s", keep_bytes = 1_000_000_000_000 }}
 
-[sinks.main]
-kind = "sqs"
-queue_url = "http://{queue}/000000000000/hooks"
-region = "us-east-1"
-access_key_id = "test"
-secret_access_key = "test"
+[tenants.tenant-0]
 
 [sources.github]
 verify = {{ type = "github", secret = "{SECRET}" }}
+dedupe = "github"
 sinks = ["main"]
+
+[sinks.main]
 "#,
             url = self.store.url(),
             keep = self.keep.as_secs(),
-            queue = self.queue,
         )?;
-        if self.case != Case::NoDedupe {
-            writeln!(f, r#"dedupe = "github""#)?;
+        let url = self.destination.url();
+        match self.destination.protocol {
+            Protocol::Sqs => writeln!(
+                f,
+                r#"kind = "sqs"
+queue_url = "{url}"
+region = "us-east-1"
+access_key_id = "test"
+secret_access_key = "test""#
+            )?,
+            Protocol::Http => writeln!(
+                f,
+                r#"kind = "http"
+url = "{url}"
+allow_private = true"#
+            )?,
         }
-        (0..self.case.tenants()).try_for_each(|number| writeln!(f, "[tenants.tenant-{number}]"))
+        match self.concurrency {
+            Concurrency::Default => Ok(()),
+            Concurrency::Auto => writeln!(f, r#"concurrency = "auto""#),
+            Concurrency::Fixed(limit) => writeln!(f, "concurrency = {limit}"),
+        }
     }
 }
 
 pub(super) struct Node {
-    process: Process,
-    log: PathBuf,
-    pub(super) addr: SocketAddr,
+    pub(super) program: Program,
     admin: SocketAddr,
 }
 
@@ -78,34 +97,15 @@ impl Node {
         }
         let file = directory.join("node.toml");
         fs::write(&file, config.to_string())?;
-        let log = directory.join("node.log");
-        let mut process = Command::new(dispatcher)
-            .args(["serve", "--config"])
-            .arg(file)
-            .stderr(File::create(&log)?)
-            .spawn()
-            .map(Process)
-            .map_err(|error| format!("cannot run {}: {error}", dispatcher.display()))?;
-        let start = Instant::now();
-        while process.0.try_wait()?.is_none() && start.elapsed() < START_TIMEOUT {
-            sleep(Duration::from_millis(20));
-            let banner = fs::read_to_string(&log)?;
-            if let Some(addr) = address_after(&banner, "hooks    POST http://")
-                && let Some(admin) = address_after(&banner, "page     http://")
-            {
-                return Ok(Self {
-                    process,
-                    log,
-                    addr,
-                    admin,
-                });
-            }
-        }
-        Err(format!("the node did not start: {}", fs::read_to_string(log)?).into())
-    }
-
-    pub(super) fn pid(&self) -> u32 {
-        self.process.0.id()
+        let mut command = Command::new(dispatcher);
+        command.args(["serve", "--config"]).arg(file);
+        let mut admin = None;
+        let program = Program::start(&mut command, directory, |log| {
+            admin = Some(address_after(log, "page     http://")?);
+            address_after(log, "hooks    POST http://")
+        })?;
+        let admin = admin.ok_or("the node has no admin listener")?;
+        Ok(Self { program, admin })
     }
 
     /// Posts an action such as `pause` for the sink.
@@ -123,28 +123,6 @@ impl Node {
             true => Ok(()),
             false => Err(format!("cannot {action} the sink: {response}").into()),
         }
-    }
-
-    pub(super) fn check_running(&mut self) -> Result<(), Failure> {
-        match self.process.0.try_wait()? {
-            Some(status) => Err(format!(
-                "the node exited ({status}): {}",
-                fs::read_to_string(&self.log)?
-            )
-            .into()),
-            None => Ok(()),
-        }
-    }
-
-    /// Prints the node's warnings and errors, and kills it: a graceful shutdown takes 5 seconds.
-    pub(super) fn stop(mut self) -> Result<(), Failure> {
-        self.check_running()?;
-        for line in fs::read_to_string(&self.log)?.lines() {
-            if line.contains("WARN") || line.contains("ERROR") {
-                eprintln!("node: {line}");
-            }
-        }
-        Ok(())
     }
 }
 

@@ -1,96 +1,152 @@
-//! The dimensions of the benchmark, and the targets that compare their combinations.
+//! The dimensions of the benchmark.
 
 use std::fmt;
+use std::time::Duration;
 
 use clap::ValueEnum;
 
-use super::traffic::Case;
-use super::trial::Sample;
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(super) enum Backend {
+pub(super) enum System {
+    /// The dispatcher on SQLite
     Sqlite,
+    /// The dispatcher on PostgreSQL
     Postgres,
+    /// Bento without a buffer
+    Bento,
+    /// Bento with its SQLite buffer
+    BentoBuffer,
+    /// Forwarding from memory, with no store and no verification
+    Floor,
+}
+
+impl System {
+    pub(super) fn is_dispatcher(self) -> bool {
+        matches!(self, Self::Sqlite | Self::Postgres)
+    }
+
+    pub(super) fn is_bento(self) -> bool {
+        matches!(self, Self::Bento | Self::BentoBuffer)
+    }
+
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Self::Sqlite => "Dispatcher, SQLite",
+            Self::Postgres => "Dispatcher, PostgreSQL",
+            Self::Bento => "Bento, no buffer",
+            Self::BentoBuffer => "Bento, SQLite buffer",
+            Self::Floor => "Floor",
+        }
+    }
+
+    /// What has happened to a hook when its sender gets the response.
+    pub(super) fn acknowledgement(self) -> &'static str {
+        match self {
+            Self::Sqlite | Self::Postgres => "Verified, deduplicated, synced to disk",
+            Self::Bento => "Delivered; not verified or stored",
+            Self::BentoBuffer => "Written; not verified or synced",
+            Self::Floor => "In memory; not verified or stored",
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
-pub(super) enum Contents {
-    /// A new store for each trial
-    Empty,
-    /// As many hooks and dedupe keys as --hooks specifies, the oldest of which are expiring
+pub(super) enum Case {
+    /// Bodies of 1 KiB, to an SQS queue that responds at once
+    Sqs,
+    /// As `sqs`, with GitHub payloads of 11 KB on average
+    Github,
+    /// As `sqs`, with a store that holds --hooks hooks and keys, the oldest of which are expiring
     Full,
-    /// Ten times as many; only for the case `small`, and not for the baseline
-    Large,
+    /// As `sqs`, but measures only the delivery of hooks that were accepted during a pause
+    Backlog,
+    /// As `sqs`, to a queue that responds after 20 ms
+    #[value(name = "sqs-20ms")]
+    SlowSqs,
+    /// Bodies of 1 KiB, to an HTTP endpoint that responds at once
+    Http,
+    /// As `http`, to an endpoint that responds after 20 ms
+    #[value(name = "http-20ms")]
+    SlowHttp,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+impl Case {
+    pub(super) fn protocol(self) -> Protocol {
+        match self {
+            Self::Sqs | Self::Github | Self::Full | Self::Backlog | Self::SlowSqs => Protocol::Sqs,
+            Self::Http | Self::SlowHttp => Protocol::Http,
+        }
+    }
+
+    pub(super) fn latency(self) -> Duration {
+        match self {
+            Self::SlowSqs | Self::SlowHttp => Duration::from_millis(20),
+            _ => Duration::ZERO,
+        }
+    }
+
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Self::Sqs => "SQS, 0 ms",
+            Self::Github => "GitHub payloads",
+            Self::Full => "Full store",
+            Self::Backlog => "Draining a backlog",
+            Self::SlowSqs => "SQS, 20 ms",
+            Self::Http => "HTTP, 0 ms",
+            Self::SlowHttp => "HTTP, 20 ms",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(super) enum Protocol {
+    Sqs,
+    Http,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Build {
-    Baseline,
     Current,
+    Baseline,
 }
 
 /// What a trial measures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Setup {
-    pub(super) backend: Backend,
-    pub(super) contents: Contents,
     pub(super) case: Case,
+    pub(super) system: System,
     pub(super) build: Build,
 }
 
 impl Setup {
-    pub(super) fn is_supported(self) -> bool {
-        match self.contents {
-            Contents::Empty => true,
-            Contents::Full => self.case != Case::Backlog,
-            Contents::Large => self.case == Case::Small && self.build == Build::Current,
+    pub(super) fn current(case: Case, system: System) -> Self {
+        Self {
+            case,
+            system,
+            build: Build::Current,
         }
     }
 
-    pub(super) fn targets(self) -> Vec<Target> {
-        use Limit::{AtLeast, AtMost};
-
-        if self.build == Build::Baseline {
-            return Vec::new();
-        }
-        let baseline = Some(Self {
+    pub(super) fn baseline(self) -> Self {
+        Self {
             build: Build::Baseline,
             ..self
-        });
-        let full = Some(Self {
-            contents: Contents::Full,
-            ..self
-        });
-        let rate: Figure = |sample| sample.rate;
-        let memory: Figure = |sample| sample.peak_rss_mib;
-        let target = |label, figure, relative_to, limit| Target {
-            label,
-            figure,
-            relative_to,
-            limit,
-        };
-        match (self.contents, self.case) {
-            (Contents::Large, _) => vec![
-                target("Rate ÷ full store", rate, full, AtLeast(0.8)),
-                target("Peak RSS, MiB", memory, None, AtMost(300.0)),
-            ],
-            (_, Case::Small | Case::Backlog) => {
-                vec![target("Rate ÷ baseline", rate, baseline, AtLeast(0.95))]
-            }
-            _ => Vec::new(),
         }
+    }
+
+    pub(super) fn is_supported(self) -> bool {
+        let needs_dispatcher =
+            self.build == Build::Baseline || matches!(self.case, Case::Full | Case::Backlog);
+        self.system.is_dispatcher() || !needs_dispatcher
     }
 }
 
 impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = [
-            name(self.backend),
-            name(self.contents),
-            name(self.case),
-            name(self.build),
-        ];
-        f.pad(&names.join(" "))
+        let build = match self.build {
+            Build::Current => "",
+            Build::Baseline => " baseline",
+        };
+        f.pad(&format!("{} {}{build}", name(self.case), name(self.system)))
     }
 }
 
@@ -99,38 +155,4 @@ pub(super) fn name(value: impl ValueEnum) -> String {
     value
         .to_possible_value()
         .map_or_else(String::new, |value| value.get_name().to_owned())
-}
-
-type Figure = fn(&Sample) -> f64;
-
-pub(super) struct Target {
-    pub(super) label: &'static str,
-    pub(super) figure: Figure,
-    /// The figure is divided by that of this setup in the same round.
-    pub(super) relative_to: Option<Setup>,
-    pub(super) limit: Limit,
-}
-
-#[derive(Clone, Copy)]
-pub(super) enum Limit {
-    AtLeast(f64),
-    AtMost(f64),
-}
-
-impl Limit {
-    pub(super) fn is_met_by(self, value: f64) -> bool {
-        match self {
-            Self::AtLeast(limit) => value >= limit,
-            Self::AtMost(limit) => value <= limit,
-        }
-    }
-}
-
-impl fmt::Display for Limit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::AtLeast(limit) => write!(f, "≥ {limit}"),
-            Self::AtMost(limit) => write!(f, "≤ {limit}"),
-        }
-    }
 }

@@ -1,58 +1,26 @@
-//! Formats the samples as Markdown tables.
+//! Summarizes the samples in one table for each question.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
-use super::plan::{Backend, Build, Setup, Target, name};
+use clap::ValueEnum as _;
+
+use super::plan::{Case, Setup, System};
 use super::trial::Sample;
-use crate::report::median;
+use crate::table::{Table, median, number, number_and_ratio};
 
-struct Column {
-    title: &'static str,
-    figure: fn(&Sample) -> Option<f64>,
-}
+const DESTINATIONS: [Case; 4] = [Case::Sqs, Case::SlowSqs, Case::Http, Case::SlowHttp];
+const VARIATIONS: [Case; 3] = [Case::Github, Case::Full, Case::Backlog];
 
-const COLUMNS: [Column; 10] = [
-    Column {
-        title: "Hooks/s",
-        figure: |sample| Some(sample.rate),
-    },
-    Column {
-        title: "Node CPU, µs",
-        figure: |sample| Some(sample.cpu_us),
-    },
-    Column {
-        title: "Server CPU, µs",
-        figure: |sample| sample.postgres_cpu_us,
-    },
-    Column {
-        title: "p99, ms",
-        figure: |sample| Some(sample.p99_ms),
-    },
-    Column {
-        title: "Written ÷ body",
-        figure: |sample| Some(sample.written_per_body),
-    },
-    Column {
-        title: "Stored ÷ body",
-        figure: |sample| sample.stored_per_body,
-    },
-    Column {
-        title: "RSS, MiB",
-        figure: |sample| Some(sample.peak_rss_mib),
-    },
-    Column {
-        title: "Hooks deleted/s",
-        figure: |sample| sample.deleted_hooks,
-    },
-    Column {
-        title: "Keys deleted/s",
-        figure: |sample| sample.deleted_keys,
-    },
-    Column {
-        title: "Rejected",
-        figure: |sample| (sample.rejected > 0).then_some(sample.rejected as f64),
-    },
+type Figure = fn(&Sample) -> Option<f64>;
+
+const RATE: Figure = |sample| Some(sample.rate);
+const COSTS: [(&str, Figure); 6] = [
+    ("CPU per hook, µs", |sample| Some(sample.cpu_us)),
+    ("PostgreSQL's CPU, µs", |sample| sample.postgres_cpu_us),
+    ("Response p99, ms", |sample| Some(sample.p99_ms)),
+    ("Peak RSS, MiB", |sample| Some(sample.peak_rss_mib)),
+    ("Written ÷ body", |sample| sample.written_per_body),
+    ("Stored ÷ body", |sample| sample.stored_per_body),
 ];
 
 /// The samples of each setup, by round.
@@ -64,156 +32,126 @@ impl Results {
         self.0.entry(setup).or_default().insert(round, sample);
     }
 
-    fn median(&self, setup: Setup, column: &Column) -> Option<Rounded> {
-        median(self.0.get(&setup)?.values().filter_map(column.figure)).map(Rounded)
+    pub(super) fn print(&self) {
+        self.rates()
+            .print("Hooks of 1 KiB that were accepted and delivered, per second:");
+        self.comparison()
+            .print("The rate of the dispatcher on SQLite, relative to:");
+        self.variations()
+            .print("Hooks per second to SQS at 0 ms, and relative to 1 KiB and an empty store:");
+        self.costs()
+            .print("Resources for hooks of 1 KiB to SQS at 0 ms:");
+        self.baseline().print("The rate relative to the baseline:");
     }
 
-    /// A target's value in each round that has the samples for it.
-    fn values(&self, setup: Setup, target: &Target) -> Vec<f64> {
-        let value = |(round, sample)| {
-            let divisor = match target.relative_to {
-                Some(other) => (target.figure)(self.0.get(&other)?.get(round)?),
-                None => 1.0,
-            };
-            Some((target.figure)(sample) / divisor)
-        };
-        self.0[&setup].iter().filter_map(value).collect()
-    }
-
-    fn write_figures(&self, f: &mut fmt::Formatter<'_>, setups: &[Setup]) -> fmt::Result {
-        let baseline = |setup| Setup {
-            build: Build::Baseline,
-            ..setup
-        };
-        let has_values = |column: &&Column| {
-            let mut all = setups.iter().flat_map(|&setup| [setup, baseline(setup)]);
-            all.any(|setup| self.median(setup, column).is_some())
-        };
-        let columns: Vec<_> = COLUMNS.iter().filter(has_values).collect();
-        write!(f, "\n| Store | Case | Rounds |")?;
-        for column in &columns {
-            write!(f, " {} |", column.title)?;
-        }
-        writeln!(f, "\n|---|---|---:|{}", "---:|".repeat(columns.len()))?;
-        for &setup in setups {
-            write!(f, "{} {} |", row_head(setup), self.0[&setup].len())?;
-            for column in &columns {
-                if let Some(value) = self.median(setup, column) {
-                    write!(f, " {value}")?;
-                }
-                if let Some(value) = self.median(baseline(setup), column) {
-                    write!(f, " ({value})")?;
-                }
-                write!(f, " |")?;
-            }
-            writeln!(f)?;
-        }
-        Ok(())
-    }
-
-    fn target_row(&self, setup: Setup, target: &Target) -> Option<String> {
-        let values = self.values(setup, target).into_iter();
-        let median = median(values.clone())?;
-        let low = Rounded(values.clone().reduce(f64::min)?);
-        let high = Rounded(values.reduce(f64::max)?);
-        let Target { label, limit, .. } = target;
-        let result = match limit.is_met_by(median) {
-            true => Rounded(median).to_string(),
-            false => format!("**{}** (missed)", Rounded(median)),
-        };
-        Some(format!(
-            "{} {label} | {limit} | {result} | {low} to {high} |\n",
-            row_head(setup)
-        ))
-    }
-
-    fn write_targets(&self, f: &mut fmt::Formatter<'_>, setups: &[Setup]) -> fmt::Result {
-        let mut rows = String::new();
-        for &setup in setups {
-            rows.extend(
-                setup
-                    .targets()
-                    .iter()
-                    .filter_map(|target| self.target_row(setup, target)),
+    fn rates(&self) -> Table {
+        let labels = ["System", "An acknowledged hook is"];
+        let mut table = Table::new(&labels, DESTINATIONS.map(Case::title));
+        for &system in System::value_variants() {
+            let rate = |case| self.median(Setup::current(case, system), RATE).map(number);
+            table.add(
+                &[system.title(), system.acknowledgement()],
+                DESTINATIONS.map(rate),
             );
         }
-        if rows.is_empty() {
-            return Ok(());
-        }
-        writeln!(f, "\n| Store | Case | Figure | Target | Median | Range |")?;
-        write!(f, "|---|---|---|---|---:|---|\n{rows}")
+        table
     }
-}
 
-impl fmt::Display for Results {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let is_current = |setup: &Setup| setup.build == Build::Current;
-        let setups: Vec<_> = self.0.keys().copied().filter(is_current).collect();
-        for setups in setups.chunk_by(|one, other| one.backend == other.backend) {
-            let title = match setups[0].backend {
-                Backend::Sqlite => "SQLite",
-                Backend::Postgres => "PostgreSQL",
+    fn comparison(&self) -> Table {
+        let cases = [DESTINATIONS.as_slice(), &[Case::Github]].concat();
+        let mut table = Table::new(&["System"], cases.iter().map(|case| case.title()));
+        for system in [System::Bento, System::BentoBuffer, System::Floor] {
+            let ratio = |&case| {
+                let ours = Setup::current(case, System::Sqlite);
+                self.ratio_and_range(ours, Setup::current(case, system))
             };
-            writeln!(f, "\n### Throughput on {title}")?;
-            self.write_figures(f, setups)?;
-            self.write_targets(f, setups)?;
+            table.add(&[system.title()], cases.iter().map(ratio));
         }
-        Ok(())
+        table
     }
-}
 
-fn row_head(setup: Setup) -> String {
-    format!("| {} | {} |", name(setup.contents), name(setup.case))
-}
+    fn variations(&self) -> Table {
+        let mut table = Table::new(&["System"], VARIATIONS.map(Case::title));
+        for &system in System::value_variants() {
+            let cell = |case| {
+                let setup = Setup::current(case, system);
+                let ratio = median(self.ratios(setup, Setup::current(Case::Sqs, system)));
+                Some(number_and_ratio(self.median(setup, RATE)?, ratio))
+            };
+            table.add(&[system.title()], VARIATIONS.map(cell));
+        }
+        table
+    }
 
-/// A number with fewer decimals the larger it is.
-struct Rounded(f64);
+    fn costs(&self) -> Table {
+        let mut table = Table::new(&["System"], COSTS.map(|(title, _)| title));
+        for &system in System::value_variants() {
+            let setup = Setup::current(Case::Sqs, system);
+            let cells = COSTS.map(|(_, figure)| self.median(setup, figure).map(number));
+            table.add(&[system.title()], cells);
+        }
+        table
+    }
 
-impl fmt::Display for Rounded {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let decimals = match self.0 {
-            0.0 | 30.0.. => 0,
-            3.0.. => 1,
-            0.1.. => 2,
-            _ => 3,
+    fn baseline(&self) -> Table {
+        let systems = [System::Sqlite, System::Postgres];
+        let mut table = Table::new(&["Case"], systems.map(System::title));
+        for &case in DESTINATIONS.iter().chain(&VARIATIONS) {
+            let setups = systems.map(|system| Setup::current(case, system));
+            let cells = setups.map(|setup| self.ratio_and_range(setup, setup.baseline()));
+            table.add(&[case.title()], cells);
+        }
+        table
+    }
+
+    fn median(&self, setup: Setup, figure: Figure) -> Option<f64> {
+        median(self.0.get(&setup)?.values().filter_map(figure))
+    }
+
+    /// The ratio of two rates in each round that has both, in ascending order.
+    fn ratios(&self, setup: Setup, reference: Setup) -> Vec<f64> {
+        let ratio = |(round, sample): (&u64, &Sample)| {
+            Some(sample.rate / self.0.get(&reference)?.get(round)?.rate)
         };
-        write!(f, "{:.decimals$}", self.0)
+        let samples = self.0.get(&setup).into_iter().flatten();
+        let mut ratios: Vec<_> = samples.filter_map(ratio).collect();
+        ratios.sort_unstable_by(f64::total_cmp);
+        ratios
+    }
+
+    fn ratio_and_range(&self, setup: Setup, reference: Setup) -> Option<String> {
+        let ratios = self.ratios(setup, reference);
+        let median = median(ratios.iter().copied())?;
+        Some(match *ratios {
+            [low, .., high] => format!("{median:.2} × ({low:.2}–{high:.2})"),
+            _ => format!("{median:.2} ×"),
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::plan::Contents;
-    use super::super::traffic::Case;
     use super::*;
 
     #[test]
-    fn ratios_pair_the_samples_of_one_round_and_a_miss_is_marked() {
+    fn ratios_pair_the_samples_of_one_round() {
         let mut results = Results::default();
-        for (round, build, rate) in [
-            (1, Build::Current, 900.0),
-            (2, Build::Baseline, 100.0),
-            (2, Build::Current, 50.0),
-            (3, Build::Baseline, 400.0),
-            (3, Build::Current, 400.0),
+        for (round, system, rate) in [
+            (1, System::Sqlite, 900.0),
+            (2, System::Bento, 100.0),
+            (2, System::Sqlite, 50.0),
+            (3, System::Bento, 400.0),
+            (3, System::Sqlite, 400.0),
         ] {
-            let setup = Setup {
-                backend: Backend::Postgres,
-                contents: Contents::Full,
-                case: Case::Small,
-                build,
+            let sample = Sample {
+                rate,
+                ..Sample::default()
             };
-            results.add(
-                setup,
-                round,
-                Sample {
-                    rate,
-                    ..Sample::default()
-                },
-            );
+            results.add(Setup::current(Case::Http, system), round, sample);
         }
-        let tables = results.to_string();
-        assert!(tables.contains("| full | small | 3 | 400 (250) |"));
-        assert!(tables.contains("| ≥ 0.95 | **0.75** (missed) | 0.50 to 1.00 |"));
+        assert_eq!(
+            results.comparison().to_string(),
+            "| System | HTTP, 0 ms |\n|---|---:|\n| Bento, no buffer | 0.75 × (0.50–1.00) |\n"
+        );
     }
 }

@@ -1,25 +1,25 @@
 //! Fills a store with delivered hooks and their dedupe keys.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 
+use super::destination::Destination;
 use super::expiry;
-use super::node::{Config, DEFAULT_KEEP, Node};
+use super::node::{Concurrency, Config, DEFAULT_KEEP, Node};
+use super::plan::Case;
+use super::program::Program;
 use super::store::Store;
-use super::traffic::{Case, SMALL_BYTES};
-use crate::server::Queue;
+use super::traffic::SMALL_BYTES;
 use crate::{Failure, process, workload};
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_mins(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The length of a real hook's headers and metadata.
 const REQUEST_BYTES: usize = 580;
-/// How many runs a reusable store is seeded for.
-const REUSES: u64 = 4;
 
 pub(super) struct Seed<'a> {
     pub(super) dispatcher: &'a Path,
@@ -33,7 +33,9 @@ pub(super) struct Seed<'a> {
 impl Seed<'_> {
     pub(super) fn create(&self) -> Result<(), Failure> {
         let start = Instant::now();
-        self.create_schema(self.store)?;
+        self.store.reset(self.dispatcher)?;
+        // A node creates the schema of an SQLite store.
+        self.with_node(|_| Ok(()))?;
         self.fill()?;
         let filled = start.elapsed();
         self.catch_up()?;
@@ -44,39 +46,6 @@ impl Seed<'_> {
             start.elapsed() - filled,
         );
         Ok(())
-    }
-
-    /// Keeps the store of an earlier run if it is still suitable. Overwrites `scratch`.
-    pub(super) fn create_or_reuse(&self, scratch: &Store) -> Result<(), Failure> {
-        self.create_schema(scratch)?;
-        let schema = hex::encode(Sha256::digest(scratch.schema()?));
-        // PostgreSQL expires hooks individually only if they are less than a day old.
-        let half_day = match self.store {
-            Store::Sqlite(_) => 0,
-            Store::Postgres { .. } => UNIX_EPOCH.elapsed()?.as_secs() / 43_200,
-        };
-        let fingerprint = format!("{schema} {} {half_day}", self.hooks);
-        let stored = self.store.execute(&format!(
-            "SELECT fingerprint FROM benchmark_seed
-             WHERE (SELECT length(body) FROM hooks ORDER BY seq LIMIT 1 OFFSET {}) > 0",
-            self.expiring
-        ));
-        if stored.is_ok_and(|stored| stored == fingerprint) {
-            eprintln!("reusing the store of {} hooks", self.hooks);
-            return Ok(());
-        }
-        Self {
-            expiring: REUSES * self.expiring,
-            ..*self
-        }
-        .create()?;
-        let sql = format!("CREATE TABLE benchmark_seed AS SELECT '{fingerprint}' AS fingerprint");
-        self.store.execute(&sql).map(drop)
-    }
-
-    fn create_schema(&self, store: &Store) -> Result<(), Failure> {
-        store.reset(self.dispatcher)?;
-        self.with_node(store, |_| Ok(()))
     }
 
     fn fill(&self) -> Result<(), Failure> {
@@ -126,7 +95,7 @@ impl Seed<'_> {
     }
 
     fn run_until_idle(&self) -> Result<(), Failure> {
-        self.with_node(self.store, |node| {
+        self.with_node(|node| {
             let start = Instant::now();
             while start.elapsed() < CATCH_UP_TIMEOUT {
                 let before = process::cpu(node.pid())?;
@@ -143,18 +112,14 @@ impl Seed<'_> {
 
     fn with_node(
         &self,
-        store: &Store,
-        action: impl FnOnce(&mut Node) -> Result<(), Failure>,
+        action: impl FnOnce(&mut Program) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let queue = Queue::start(Duration::ZERO)?;
         let config = Config {
-            store,
+            store: self.store,
             keep: DEFAULT_KEEP,
-            case: Case::Small,
-            queue: queue.addr,
+            destination: &Destination::start(Case::Full, Arc::default())?,
+            concurrency: Concurrency::Default,
         };
-        let mut node = Node::start(self.dispatcher, self.directory, &config)?;
-        action(&mut node)?;
-        node.stop()
+        action(&mut Node::start(self.dispatcher, self.directory, &config)?.program)
     }
 }

@@ -10,7 +10,7 @@ use rustix::fs::{Advice, fadvise};
 use crate::{Failure, process};
 
 #[derive(Clone, Debug)]
-pub(crate) enum Store {
+pub(super) enum Store {
     Sqlite(PathBuf),
     Postgres {
         /// A URL without a database name.
@@ -24,6 +24,13 @@ impl Store {
         match self {
             Self::Sqlite(path) => format!("sqlite:{}", path.display()),
             Self::Postgres { server, database } => postgres_url(server, database),
+        }
+    }
+
+    pub(super) fn file(&self) -> Option<&Path> {
+        match self {
+            Self::Sqlite(path) => Some(path),
+            Self::Postgres { .. } => None,
         }
     }
 
@@ -69,7 +76,7 @@ impl Store {
     }
 
     /// Leaves an empty store that `dispatcher` can serve.
-    pub(crate) fn reset(&self, dispatcher: &Path) -> Result<(), Failure> {
+    pub(super) fn reset(&self, dispatcher: &Path) -> Result<(), Failure> {
         self.remove()?;
         if let Self::Postgres { server, database } = self {
             psql(server, "postgres", &format!("CREATE DATABASE {database}"))?;
@@ -91,19 +98,6 @@ impl Store {
         Ok(match self.has_table("dedupe_keys")? {
             true => "dedupe_keys",
             false => "repeats",
-        })
-    }
-
-    /// A text that changes with the schema.
-    pub(super) fn schema(&self) -> Result<String, Failure> {
-        self.execute(match self {
-            Self::Sqlite(_) => "PRAGMA page_size; SELECT sql FROM sqlite_schema ORDER BY name",
-            Self::Postgres { .. } => {
-                "SELECT version::text FROM version
-                 UNION SELECT indexdef FROM pg_indexes WHERE schemaname = 'dispatch'
-                 UNION SELECT prosrc FROM pg_proc WHERE pronamespace = 'dispatch'::regnamespace
-                 ORDER BY 1"
-            }
         })
     }
 
@@ -175,8 +169,8 @@ impl Store {
     }
 }
 
-fn sqlite_files(path: &Path) -> [PathBuf; 3] {
-    ["", "-wal", "-shm"].map(|suffix| {
+fn sqlite_files(path: &Path) -> [PathBuf; 4] {
+    ["", "-journal", "-wal", "-shm"].map(|suffix| {
         let mut name = path.as_os_str().to_owned();
         name.push(suffix);
         name.into()
