@@ -74,7 +74,7 @@ impl Handler for Floor {
 
 enum Output {
     Sqs {
-        sink: SqsSink,
+        sink: Box<SqsSink>,
         services: HostServices,
     },
     Http {
@@ -92,7 +92,7 @@ impl Output {
             ..SinkOptions::new(url, REGION)
         };
         let services = HostServices::new();
-        let sink = SqsSink::new(options, &services)?;
+        let sink = Box::new(SqsSink::new(options, &services)?);
         Ok(Self::Sqs { sink, services })
     }
 
