@@ -20,7 +20,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-PROGRAMS_AT_ONCE = 3
+# Each of these can use every core. They run in turn and at a lower priority, so that they starve
+# neither one another nor the plugins' suites, whose timeouts are short.
+CPU_BOUND = {"dispatch-api/it", "dispatcher/dispatcher", "dispatcher/it"}
+OTHERS_AT_ONCE = 2
 
 
 @dataclass(frozen=True)
@@ -65,7 +68,7 @@ def select(names: list[str]) -> list[Program]:
             Program(
                 "documentation",
                 ROOT,
-                ["cargo", "test", "--quiet", "--locked", "--doc", "--"],
+                ["cargo", "test", "--locked", "--doc", "--"],
             ),
         ]
     programs = {program.name: program for program in build(["--workspace"])}
@@ -88,7 +91,8 @@ def run(program: Program, arguments: list[str]) -> bool:
     started = time.monotonic()
     # A pipe would stay open as long as any server that a failed test has left behind.
     with tempfile.TemporaryFile("w+", errors="replace") as output:
-        command = [*program.command, "--quiet", *arguments]
+        priority = ["nice"] if program.name in CPU_BOUND else []
+        command = [*priority, *program.command, "--quiet", *arguments]
         status = subprocess.call(
             command,
             cwd=program.folder,
@@ -102,6 +106,21 @@ def run(program: Program, arguments: list[str]) -> bool:
             flush=True,
         )
     return status == 0
+
+
+def run_all(programs: list[Program], arguments: list[str]) -> list[str]:
+    """Returns the names of the programs that failed."""
+    cpu_bound, others = ThreadPoolExecutor(1), ThreadPoolExecutor(OTHERS_AT_ONCE)
+    try:
+        runs = {}
+        for program in programs:
+            pool = cpu_bound if program.name in CPU_BOUND else others
+            runs[program.name] = pool.submit(run, program, arguments)
+        return [name for name, passed in runs.items() if not passed.result()]
+    finally:
+        # After Ctrl-C, no further program starts.
+        for pool in (cpu_bound, others):
+            pool.shutdown(wait=False, cancel_futures=True)
 
 
 def main() -> None:
@@ -124,13 +143,7 @@ def main() -> None:
                 [*programs[0].command, "--quiet", *arguments], cwd=programs[0].folder
             )
         )
-    with ThreadPoolExecutor(PROGRAMS_AT_ONCE) as pool:
-        results = list(pool.map(lambda program: run(program, arguments), programs))
-    failed = [
-        program.name
-        for program, passed in zip(programs, results, strict=True)
-        if not passed
-    ]
+    failed = run_all(programs, arguments)
     if failed:
         sys.exit(f"failed: {', '.join(failed)}")
 

@@ -1,6 +1,6 @@
 //! `send`, as a user runs it, against the in-process server.
 
-use crate::support::service::Service;
+use crate::support::service::{Service, until};
 use crate::support::{
     self, CANARY, Workplace, has, hooks, one_queue, server_with, signal, sqs_sink, stored_bodies,
 };
@@ -559,11 +559,10 @@ async fn a_reader_that_reads_no_more_does_not_keep_a_host_that_is_told_to_stop()
     // Nobody reads the pipe, and it is far too small for the lines.
     let mut child = workplace.start_send(&hooks("acme", 2_000), &[]).await;
     let mut stderr = BufReader::new(child.stderr.take().unwrap()).lines();
+    // It delivers for as long as it can: 500 of them are more than the pipe takes.
+    let is_full = || server.messages("hooks").unwrap().len() >= 500;
+    until("500 hooks are delivered", is_full).await;
     let ends = async {
-        // It delivers for as long as it can: 500 of them are more than the pipe takes.
-        while server.messages("hooks").unwrap().len() < 500 {
-            tokio::task::yield_now().await;
-        }
         signal(&child, "-TERM");
         while let Some(line) = stderr.next_line().await.unwrap() {
             if line.starts_with("shutting down: ") {

@@ -22,7 +22,7 @@ const SECRET: &str = "a secret that GitHub knows too";
 const HOOKS_PER_TENANT: usize = 1_000;
 /// The swapped tenant's last hooks start after the swap, so that its new sink always has traffic.
 const HOOKS_AFTER_SWAP: usize = 200;
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+const STEP_TIMEOUT: Duration = Duration::from_secs(300);
 
 struct Tenant {
     name: &'static str,
