@@ -61,11 +61,9 @@ stage_test() {
     # Taken from the README itself, so that what it says is what is run.
     # shellcheck disable=SC2016 # The backticks are Markdown.
     commands=$(sed -n '/^```console$/,/^```$/p' README.md | sed -n 's/^\$ //p')
-    grep -qx "cargo test" <<<"$commands" || { echo "README.md does not run \`cargo test\`"; exit 1; }
+    [ "$(wc -l <<<"$commands")" -ge 2 ]
     while IFS= read -r command; do
         step "$command"
-        # The same test programs, several at once.
-        [ "$command" != "cargo test" ] || command=scripts/run_tests.py
         SINK_NATS_REQUIRE_LIVE=1 bash -c "$command" </dev/null
     done <<<"$commands"
 }

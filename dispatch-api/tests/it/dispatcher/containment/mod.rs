@@ -27,10 +27,18 @@ fn faults_delay_nobody_else() {
     if std::env::var_os("SIMULATION_SEEDS").is_none() {
         // Each of the others takes as long as a hundred of these.
         scenarios.retain(|scenario| scenario.bad_tenants() * scenario.nodes.len() <= 100);
-        scenarios.extend(REGRESSIONS.map(Scenario::draw));
     }
+    check(&scenarios);
+}
+
+#[test]
+fn seeds_that_once_found_a_fault_pass() {
+    check(&REGRESSIONS.map(Scenario::draw));
+}
+
+fn check(scenarios: &[Scenario]) {
     let (mut failed, mut compared, mut excused) = (0, 0, 0);
-    for scenario in &scenarios {
+    for scenario in scenarios {
         let seed = scenario.seed;
         let reference = block_on_paused(world::run(scenario.without_faults()));
         let trace = block_on_paused(world::run(scenario.clone()));
