@@ -192,7 +192,7 @@ impl<'a> Checker<'a> {
                 delay <= limit,
                 "hook {number} waited for {delay:?} from {accepted:?}; the limit is {limit:?}"
             );
-            if is_faultless && !is_disturbed {
+            if is_faultless && !is_disturbed && !self.is_behind_a_healthy_burst(&wait) {
                 undisturbed.push(wait);
             }
             findings.excused_hooks += usize::from(is_faultless && is_disturbed);
@@ -210,6 +210,27 @@ impl<'a> Checker<'a> {
             self.reference
         );
         Ok(())
+    }
+
+    /// The reserve of a shared sink is a quarter of its slots. A late hook is not late because of a
+    /// fault in the rules if healthy requests have filled that reserve during all of its wait.
+    fn is_behind_a_healthy_burst(&self, wait: &Wait<'_>) -> bool {
+        let slots = self.scenario.concurrency;
+        let Some(slots) = slots.filter(|_| self.scenario.layout == Layout::Shared) else {
+            return false;
+        };
+        if wait.delay <= self.allowed_delay() {
+            return false;
+        }
+        let (start, end) = (wait.hook.at, wait.hook.at + wait.delay);
+        let requests = self.trace.requests.iter();
+        let busy: Duration = requests
+            .filter(|request| request.behavior == Behavior::Healthy)
+            .map(|Request { during, .. }| {
+                during.end.min(end).saturating_sub(during.start.max(start))
+            })
+            .sum();
+        busy >= wait.delay * (slots.div_ceil(4) * self.scenario.nodes.len()) as u32
     }
 
     fn poison(&self) -> Checked {

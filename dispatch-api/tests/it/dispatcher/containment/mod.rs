@@ -12,7 +12,8 @@ use self::scenario::Scenario;
 use crate::support::{block_on_paused, seeds};
 
 /// Seeds beyond the default range that have found a fault.
-const REGRESSIONS: [u64; 6] = [
+const REGRESSIONS: [u64; 7] = [
+    1_851, // A burst of healthy hooks exceeds the reserve.
     2_288, // The retries of a run of poison hooks follow a good hook.
     2_295, // A slow tenant is the first to use an adaptive limit.
     3_385, // One timeout of a healthy tenant, while hanging ones hold large bodies.
