@@ -148,7 +148,8 @@ async fn resume_after_a_restart_of_the_broker(context: &Context<'_>) -> Checked 
             for delivery in received {
                 let id = id_of(delivery.received().body());
                 // A broker can lose an ack that it confirmed just before it stopped.
-                if context.settled(delivery, Settlement::Ack).await?.is_ok() && id != acked {
+                let is_new = id != acked && !seen.contains(&id);
+                if context.settled(delivery, Settlement::Ack).await?.is_ok() && is_new {
                     seen.push(id);
                 }
             }
