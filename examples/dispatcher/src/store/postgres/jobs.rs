@@ -8,7 +8,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::batches::{Batches, Queued};
-use super::state::{FULL_POLL_INTERVAL, POLL_INTERVAL, RENEW_INTERVAL};
+use super::poll::FULL_POLL_INTERVAL;
+use super::state::{POLL_INTERVAL, RENEW_INTERVAL};
 use super::{Postgres, inbox, ingest};
 use crate::model::Result;
 use crate::store::backend::Backend;

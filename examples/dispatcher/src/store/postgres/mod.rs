@@ -19,6 +19,7 @@ mod ingest;
 mod insert;
 mod jobs;
 mod lease;
+mod poll;
 mod preclaim;
 mod query;
 mod recovery;
@@ -46,8 +47,9 @@ use tokio_postgres::Config;
 pub(crate) use self::schema::{connect as connect_to, install};
 
 pub(super) use self::import::{Import, ImportError};
+use self::poll::Progress;
 use self::query::Encoding;
-use self::state::{NodeState, Progress};
+use self::state::NodeState;
 use self::totals::Totals;
 use super::Settings;
 use super::backlog::BacklogSizes;

@@ -16,7 +16,6 @@ use tokio_postgres::Row;
 use self::lease::Lease;
 pub(super) use self::lease::{LEASE_MS, RENEW_INTERVAL};
 use self::poll::PollState;
-pub(super) use self::poll::{FULL_POLL_INTERVAL, Progress};
 use self::preclaims::Preclaims;
 use super::Postgres;
 use crate::model::{BLOCKED, Result};
