@@ -81,7 +81,8 @@ fn the_data_model_lists_every_table() {
         let dump = std::fs::read_to_string(newest.unwrap()).unwrap();
         let tables = dump
             .lines()
-            .filter_map(|line| line.strip_prefix("CREATE TABLE "));
+            .filter_map(|line| line.strip_prefix("CREATE "))
+            .filter_map(|rest| rest.trim_start_matches("UNLOGGED ").strip_prefix("TABLE "));
         let tables = tables.filter_map(|rest| {
             rest.trim_start_matches("dispatch.")
                 .split([' ', '('])
