@@ -155,7 +155,11 @@ impl Operator {
         let mut found = rejections::problems(&rejected, quarantined, has_quarantined, status.at);
         found.extend(rejections::unknown_tenants(&undeclared));
         found.extend(problems::replays(&store.list_replays(None).await?, status));
-        found.extend(failures.iter().map(problems::maintenance));
+        found.extend(
+            failures
+                .iter()
+                .map(|failure| problems::maintenance(failure, status.at)),
+        );
         found.extend(problems::retention(&store.evictions().await?, status.at));
         found.extend(routing::rollout(
             &store.router().rollout().await?,

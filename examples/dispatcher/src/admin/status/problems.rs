@@ -202,13 +202,17 @@ pub(super) fn over_quota(all: &[OverQuota]) -> Option<Problem> {
     })
 }
 
-pub(super) fn maintenance(failure: &MaintenanceFailure) -> Problem {
+pub(super) fn maintenance(failure: &MaintenanceFailure, now: i64) -> Problem {
     let level = match failure.count {
         PERSISTENT_FAILURES.. => Level::Warning,
         _ => Level::Info,
     };
     let times = counted(failure.count, "time");
-    let summary = format!("Store maintenance ({}) failed {times}.", failure.step);
+    let summary = format!(
+        "Store maintenance ({}) failed {times}, most recently {} ago.",
+        failure.step,
+        duration(now - failure.last_at)
+    );
     Problem {
         count: failure.count,
         ..Problem::new(Kind::Maintenance, level, summary, &failure.error)
