@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::Envelope;
-use dispatch_api::dispatch::Dispatcher;
+use dispatch_api::dispatch::{self, Dispatcher};
 use dispatch_api::message::EnvelopeId;
 use tokio::time::Instant;
 
@@ -103,6 +103,15 @@ pub(crate) trait Backend:
 
     /// Present if several nodes can share the store.
     fn cluster(&self) -> Option<&dyn Cluster>;
+
+    /// What this node knows about its sinks. A paused node sends no probes, so it would go on
+    /// reporting failures while other nodes deliver.
+    fn own_report(&self, dispatcher: &Dispatcher<Store>) -> Arc<[dispatch::SinkReport]> {
+        match dispatcher.is_paused() && self.cluster().is_some_and(Cluster::has_peers) {
+            true => Arc::default(),
+            false => dispatcher.report(),
+        }
+    }
 }
 
 /// Coordination between the nodes that share a store.
@@ -110,6 +119,9 @@ pub(crate) trait Backend:
 pub(crate) trait Cluster: Send + Sync {
     /// Whether this node runs the jobs that only one node may run.
     fn is_leader(&self) -> bool;
+
+    /// Whether another node is alive.
+    fn has_peers(&self) -> bool;
 
     /// Until when this node's claims are exclusive.
     fn leased_until(&self) -> Option<Instant>;

@@ -88,10 +88,8 @@ impl Host for Arc<Monitor> {
 
 impl Monitor {
     async fn record(&self) -> Result<()> {
-        let (store, open) = (
-            self.store.backend(),
-            open_breakers(&self.dispatcher.report()),
-        );
+        let store = self.store.backend();
+        let open = open_breakers(&store.own_report(&self.dispatcher));
         let failing = open.keys().map(|breaker| Arc::clone(&breaker.sink));
         store.router().state.set_failing(failing.collect());
         store.record_open_breakers(&open);

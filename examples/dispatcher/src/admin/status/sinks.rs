@@ -166,7 +166,7 @@ impl Operator {
         let PeerReports { peers, .. } = others.unwrap_or_default();
 
         let mut evidence = HashMap::<_, Evidence>::new();
-        for own in self.dispatcher.report().iter() {
+        for own in self.store.backend().own_report(&self.dispatcher).iter() {
             if let Some(sink) = sinks.get(&*own.name) {
                 let evidence = evidence.entry(Arc::clone(&own.name)).or_default();
                 let report = SinkReport::new(own, &sink.lanes, origin, now);

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::api::Api;
 use super::output::{Output, optional, table_lines, variant};
-use crate::admin::types::{HookRecord, SinkStatus, Status, StatusQuery};
+use crate::admin::types::{HookRecord, Nodes, SinkStatus, Status, StatusQuery};
 use crate::ingest::Preset;
 use crate::model::{DeliveryRecord, DeliveryState, FailureRecord};
 use crate::tenant::DEFAULT_TENANT;
@@ -139,7 +139,7 @@ impl Attempts<'_> {
     }
 }
 
-/// Whether the sink, the hook's tenant or the node is paused, as far as the token may know.
+/// Whether the sink, the hook's tenant or the only node is paused, as far as the token may know.
 async fn is_paused(api: &Api, hook: &HookRecord, sink: &str) -> bool {
     let tenant = hook.summary.tenant_id.as_deref().unwrap_or(DEFAULT_TENANT);
     let status = async {
@@ -150,14 +150,16 @@ async fn is_paused(api: &Api, hook: &HookRecord, sink: &str) -> bool {
         };
         api.get(&["sinks"]).query(&query)?.send::<Status>().await
     };
-    let (sink, status, config) = tokio::join!(
+    let (sink, status, config, nodes) = tokio::join!(
         api.get(&["sinks", sink]).send::<SinkStatus>(),
         status,
         api.get(&["config"]).send::<Value>(),
+        api.get(&["nodes"]).send::<Nodes>(),
     );
+    let has_peers = nodes.is_ok_and(|all| all.nodes.len() > 1);
     sink.is_ok_and(|sink| sink.paused_at.is_some())
         || status.is_ok_and(|status| status.paused_tenants.iter().any(|it| it == tenant))
-        || config.is_ok_and(|config| config["dispatch"]["paused"] == true)
+        || (!has_peers && config.is_ok_and(|config| config["dispatch"]["paused"] == true))
 }
 
 fn last_failure(delivery: &DeliveryRecord) -> Option<&FailureRecord> {

@@ -126,6 +126,10 @@ impl Backend for Postgres {
 
 #[async_trait]
 impl Cluster for Postgres {
+    fn has_peers(&self) -> bool {
+        self.state().lease.live_nodes > 1
+    }
+
     fn is_leader(&self) -> bool {
         let state = self.state();
         state.lease.is_leader && state.lease.is_held_by(state.lease.node)

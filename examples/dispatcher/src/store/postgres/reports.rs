@@ -17,7 +17,7 @@ use crate::database::Database as _;
 use crate::model::Result;
 use crate::routing::Lane;
 use crate::store::Store;
-use crate::store::backend::Queues as _;
+use crate::store::backend::{Backend as _, Queues as _};
 use crate::store::figures::PendingLanes;
 use crate::store::report::{Moment, NodeReport, PeerReports, Resume, SinkReport};
 
@@ -107,7 +107,7 @@ impl Postgres {
         // The store's clock is corrected now and then.
         exchange.origin.follow(Moment::new(now));
         let mut own = NodeReport::new();
-        for sink in dispatcher.report().iter() {
+        for sink in self.own_report(dispatcher).iter() {
             let pending = pending.get(&sink.name).unwrap_or(&idle);
             let report = SinkReport::new(sink, pending, exchange.origin, now);
             if report.is_noteworthy() {

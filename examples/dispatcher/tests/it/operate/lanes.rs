@@ -212,6 +212,43 @@ async fn a_failing_node_stops_no_other_and_is_named() {
 }
 
 #[tokio::test]
+async fn a_paused_node_defers_to_those_that_deliver() {
+    if support::postgres::server().is_none() {
+        return;
+    }
+    let store = store_url();
+    let broken = config(&store, "broken", "").await;
+    let (workplace, mut paused) = start(&broken).await;
+    let api = Api(&paused, support::client());
+    api.send("good", 20).await;
+    api.problem("sink_down").await;
+    let with_pause = format!("dispatch.paused = true\n{broken}");
+    workplace.write("dispatcher.toml", &with_pause);
+    support::signal(&paused.child, "-HUP");
+    paused.says("configuration reloaded").await;
+    let paused = Api(&paused, support::client());
+
+    // The backlog of a paused tenant keeps the first node's circuit breaker from expiring.
+    paused.command("tenants pause good", 0).await;
+    let (_workplace, other) = start(&config(&store, "shared", "").await).await;
+    let other = Api(&other, support::client());
+    for api in [&paused, &other] {
+        api.until(
+            "/v1/lanes?tenant=good",
+            "/entries/0/last_error",
+            Value::Null,
+        )
+        .await;
+    }
+
+    // The other node makes the attempt, which fails.
+    paused.send("down", 1).await;
+    let hooks = paused.get("/v1/hooks?tenant=down").await;
+    let id = hooks["entries"][0]["id"].as_str().unwrap();
+    paused.command(&format!("resend {id}"), 3).await;
+}
+
+#[tokio::test]
 async fn a_resume_ends_the_throttle_on_every_node() {
     if support::postgres::server().is_none() {
         return;
