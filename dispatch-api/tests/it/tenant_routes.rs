@@ -476,3 +476,11 @@ async fn deliver_one(routes: &TenantRoutes) -> Result<Receipt, SinkError> {
         .deliver(&envelope(1, "acme"), &ctx())
         .await
 }
+
+#[test]
+fn the_example_of_the_readme_has_at_most_thirty_lines() {
+    let readme = include_str!("../../README.md");
+    let start = readme.find("use dispatch_api::plugin::{HostServices");
+    let (example, _) = readme[start.unwrap()..].split_once("```").unwrap();
+    assert!(example.lines().count() <= 30);
+}
