@@ -27,7 +27,10 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The limit is halved if more than one request in this many times out or is throttled.
 const OVERLOAD_ODDS: f64 = 20.0;
-/// For this long it then stays below the limit that caused the overload.
+/// Other errors may have nothing to do with the load, so it takes this many, and a larger share.
+const MIN_ERRORS: u32 = 5;
+const ERROR_ODDS: f64 = 10.0;
+/// For this long the limit stays below the one that caused an overload.
 const CEILING_TIME: Duration = Duration::from_secs(10);
 
 /// The circumstances in which a request left.
@@ -38,7 +41,7 @@ pub(crate) struct Sample {
     pub(crate) in_flight: usize,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct AdaptiveLimit {
     limit: f64,
     floor: f64,
@@ -72,12 +75,13 @@ struct Load {
     in_flight: f64,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Period {
     /// Earlier responses are ignored.
     begins: Instant,
     successes: u32,
     overloads: u32,
+    errors: u32,
     total_latency: Duration,
     min_latency: Duration,
     total_in_flight: usize,
@@ -90,6 +94,7 @@ impl Period {
             begins,
             successes: 0,
             overloads: 0,
+            errors: 0,
             total_latency: Duration::ZERO,
             min_latency: Duration::MAX,
             total_in_flight: 0,
@@ -163,10 +168,31 @@ impl AdaptiveLimit {
             return;
         }
         self.period.overloads += 1;
-        let requests = self.limit.max(f64::from(self.period.successes));
-        if f64::from(self.period.overloads) * OVERLOAD_ODDS < requests {
+        if f64::from(self.period.overloads) * OVERLOAD_ODDS >= self.requests() {
+            self.halve(sample, floor, now);
+        }
+    }
+
+    /// Records another transient error, with which a destination may be shedding load. Such errors
+    /// only undo growth.
+    pub(crate) fn failed(&mut self, sample: Sample, now: Instant) {
+        if self.overload.is_some_and(|last| sample.departed <= last.at) {
             return;
         }
+        self.period.errors += 1;
+        let errors = self.period.errors;
+        let is_frequent = errors >= MIN_ERRORS && f64::from(errors) * ERROR_ODDS >= self.requests();
+        if is_frequent && sample.in_flight > INITIAL_LIMIT {
+            self.halve(sample, INITIAL_LIMIT, now);
+        }
+    }
+
+    /// The number of requests with which the failures of this period are compared.
+    fn requests(&self) -> f64 {
+        self.limit.max(f64::from(self.period.successes))
+    }
+
+    fn halve(&mut self, sample: Sample, floor: usize, now: Instant) {
         let floor = self.limit.min(floor as f64).max(1.0);
         let in_flight = self.limit.min(sample.in_flight as f64);
         self.overload = Some(Overload {

@@ -586,8 +586,10 @@ fn feedback(answers: &[Answer], departed: Instant) -> Feedback {
     let mut errors = answers.iter().filter_map(|answer| answer.as_ref().err());
     if answers.iter().any(Result::is_ok) {
         Feedback::Succeeded { departed }
-    } else if errors.any(is_overload) {
+    } else if errors.clone().any(is_overload) {
         Feedback::Overloaded { departed }
+    } else if errors.any(|error| error.class() == ErrorClass::Transient) {
+        Feedback::Failed { departed }
     } else {
         Feedback::Nothing
     }

@@ -71,6 +71,10 @@ pub(super) enum Feedback {
     Overloaded {
         departed: Instant,
     },
+    /// It had another transient error.
+    Failed {
+        departed: Instant,
+    },
     Nothing,
 }
 
@@ -326,6 +330,7 @@ impl<T> Queue<T> {
             match feedback {
                 Feedback::Succeeded { departed } => adaptive.succeeded(sample(departed), now),
                 Feedback::Overloaded { departed } => adaptive.overloaded(sample(departed), 1, now),
+                Feedback::Failed { departed } => adaptive.failed(sample(departed), now),
                 Feedback::Nothing => {}
             }
         }

@@ -1,7 +1,7 @@
 //! The dispatcher's loop. It alternates between settling and claiming, and keeps the request slots
 //! filled while it waits for the outbox.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
@@ -382,10 +382,22 @@ impl<'a, O: Outbox> Driver<'a, O> {
         let mut changed = Vec::from_iter(new.changed_sinks(old));
         // Shared sinks are the first to get a metric label.
         changed.sort_by_key(|sink| new.owner(sink).is_some());
+        let scheduler = &mut self.executor.scheduler;
+        let removed = changed.iter().filter(|name| !new.has_sink(name));
+        let old_names: HashMap<_, _> = removed
+            .clone()
+            .filter_map(|name| Some((&old.profile(name)?.key, name)))
+            .collect();
         for name in &changed {
-            self.executor
-                .scheduler
-                .replaced(name, !new.has_sink(name), now);
+            if let Some(sink) = new.profile(name) {
+                scheduler.replaced(name, false, now);
+                if let Some(old_name) = old_names.get(&sink.key) {
+                    scheduler.renamed(old_name, name, now);
+                }
+            }
+        }
+        removed.for_each(|name| scheduler.replaced(name, true, now));
+        for name in &changed {
             let Some(sink) = new.profile(name) else {
                 self.executor.moves.sink_removed(name, old);
                 continue;

@@ -47,7 +47,7 @@ impl Cadence {
     };
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Breaker {
     open: Option<Open>,
     /// The evidence since the last success or delay.
@@ -105,6 +105,14 @@ pub(in crate::dispatch) struct Evidence {
 }
 
 impl Breaker {
+    pub(super) fn without_probes(&self) -> Self {
+        Self {
+            has_fresh_probe: false,
+            has_suspect_probe: false,
+            ..self.clone()
+        }
+    }
+
     /// A suspect's probe never delays a fresh member's.
     pub(super) fn admit(&self, is_suspect: bool, now: Instant) -> Option<Admission> {
         match self.open {

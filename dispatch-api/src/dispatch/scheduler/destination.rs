@@ -39,6 +39,8 @@ pub(super) struct Destination<T> {
     yardstick: Yardstick,
     /// The last lane to hang after it had worked or was untried.
     newly_hanging: Option<Arc<str>>,
+    /// A lane that keeps hanging has started out of turn, so the next one must wait for its turn.
+    has_skipped_turn: bool,
     /// When a job last finished.
     active_at: Instant,
 }
@@ -96,8 +98,24 @@ impl<T> Destination<T> {
             slots: Slots::new(now),
             yardstick: Yardstick::default(),
             newly_hanging: None,
+            has_skipped_turn: false,
             active_at: now,
         }
+    }
+
+    /// The same evidence and limits, without any jobs.
+    pub(super) fn without_jobs(&self, now: Instant) -> Self {
+        let lanes = self.lanes.iter();
+        let lanes = lanes.map(|(tenant, lane)| (Arc::clone(tenant), lane.without_jobs(now)));
+        let mut copy = Self {
+            lanes: lanes.collect(),
+            active: self.active.clone(),
+            limiter: self.limiter.clone(),
+            yardstick: self.yardstick,
+            ..Self::new(now)
+        };
+        copy.outage.breaker = self.outage.breaker.without_probes();
+        copy
     }
 
     pub(super) fn lane(&mut self, tenant: &Arc<str>, now: Instant) -> &mut Lane<T> {
@@ -143,11 +161,8 @@ impl<T> Destination<T> {
                 self.slots.dequeue(turn);
             }
             let latency = lane.latency.unwrap_or_default();
-            let has_credit = match class {
-                Some(Class::Hanging) => !lane.keeps_failing,
-                // While all known lanes take long, only a new one can show that they are slow.
-                _ => lane.failing_since.is_none() && latency <= long,
-            };
+            // While all known lanes take long, only a new one can show that they are slow.
+            let has_credit = lane.failing_since.is_none() && latency <= long;
             let enqueue = |class| {
                 let tenant = Arc::clone(tenant);
                 self.slots
@@ -229,6 +244,11 @@ impl<T> Destination<T> {
                     limit = limit.or(is_waiting.then_some(Limit::Concurrency));
                     continue;
                 }
+                if class == Class::Hanging
+                    && let Some(started) = self.start_out_of_turn(id, now)
+                {
+                    return Ok(started);
+                }
                 let mut last = None;
                 while let Some((turn, tenant)) = self.slots.next(class, last) {
                     last = Some(turn);
@@ -241,12 +261,30 @@ impl<T> Destination<T> {
                     } else if !self.is_within_share(lane, now) {
                         limit = Some(Limit::Concurrency);
                     } else if let Some(started) = self.start_lane(id, &tenant, now) {
+                        self.has_skipped_turn &= class != Class::Hanging;
                         return Ok(started);
                     }
                 }
             }
         }
         Err(limit)
+    }
+
+    /// Starts the lane that began to hang last, which is the most likely to have recovered. A short
+    /// outage must not cost a round of all the lanes that hang.
+    fn start_out_of_turn(&mut self, id: &DestinationId, now: Instant) -> Option<Started<T>> {
+        let lanes = self.slots.hanging();
+        let (tenant, lane) = lanes
+            .filter_map(|tenant| self.lanes.get_key_value(tenant))
+            .filter(|(_, lane)| lane.is_hanging && lane.has_ready() && lane.running() == 0)
+            .filter(|(_, lane)| {
+                !lane.keeps_failing || (!self.has_skipped_turn && lane.is_probe_overdue(now))
+            })
+            .max_by_key(|(_, lane)| lane.failing_since)?;
+        let (tenant, keeps_failing) = (Arc::clone(tenant), lane.keeps_failing);
+        let started = self.start_lane(id, &tenant, now)?;
+        self.has_skipped_turn = keeps_failing;
+        Some(started)
     }
 
     /// Beside other lanes, one that is slow, failing or unmeasured gets about a third of the slots.
@@ -418,7 +456,7 @@ impl<T> Destination<T> {
         let has_recovered = lane.breaker.has_succeeded_since(evidence.departed);
         lane.is_hanging = is_late && !has_recovered;
         if is_timeout || (is_late && took > SLOW_TO_CLAIM) {
-            lane.hung_at = Some(evidence.departed);
+            lane.hung(permit.end, evidence.departed);
         }
         if lane.is_hanging && lane.queued() > 1 {
             lane.rewind(released);
@@ -435,7 +473,6 @@ impl<T> Destination<T> {
             }
         }
         if let (Some(adaptive), Some(sample)) = (&mut self.limiter.adaptive, permit.sample)
-            && (is_throttle || is_timeout)
             && (self.yardstick).is_representative(permit.class != Class::Fast, evidence.departed)
         {
             // One tenant's trouble must not take the slots of the others.
@@ -443,7 +480,11 @@ impl<T> Destination<T> {
                 true => INITIAL_LIMIT,
                 false => 1,
             };
-            adaptive.overloaded(sample, floor, now);
+            if is_throttle || is_timeout {
+                adaptive.overloaded(sample, floor, now);
+            } else if evidence.failing_since.is_none() {
+                adaptive.failed(sample, now);
+            }
         }
     }
 
@@ -515,7 +556,9 @@ impl<T> Destination<T> {
                 false => Class::Fast,
             };
             // It goes first for a slot, and must not wait for the claims of the hanging lanes either.
-            let class = match self.newly_hanging.as_ref() == Some(tenant) && !lane.keeps_failing {
+            let goes_first = self.newly_hanging.as_ref() == Some(tenant)
+                && (self.yardstick.has_several_lanes || !lane.keeps_failing);
+            let class = match goes_first {
                 true => self.yardstick.class(lane, now).min(Class::Slow),
                 false => self.yardstick.class(lane, now),
             };

@@ -71,6 +71,7 @@ pub(super) struct Ready<T> {
 }
 
 /// A failed or throttled attempt.
+#[derive(Clone)]
 pub(in crate::dispatch) struct Failure {
     pub(in crate::dispatch) at: Instant,
     pub(in crate::dispatch) hook: EnvelopeId,
@@ -103,6 +104,24 @@ impl<T> Lane<T> {
             last_failure: None,
             breaker: Breaker::default(),
             gate: Gate::default(),
+        }
+    }
+
+    /// The same evidence, without any jobs.
+    pub(super) fn without_jobs(&self, now: Instant) -> Self {
+        Self {
+            is_sequenced: self.is_sequenced,
+            is_unordered: self.is_unordered,
+            reading: self.reading,
+            throttled_hook: self.throttled_hook,
+            latency: self.latency,
+            hung_at: self.hung_at,
+            is_hanging: self.is_hanging,
+            failing_since: self.failing_since,
+            keeps_failing: self.keeps_failing,
+            last_failure: self.last_failure.clone(),
+            breaker: self.breaker.without_probes(),
+            ..Self::new(now)
         }
     }
 
@@ -177,6 +196,12 @@ impl<T> Lane<T> {
         if self.breaker.blocked_until(now).is_some() {
             self.reading.restart();
         }
+    }
+
+    /// Records that a failed request took long.
+    pub(super) fn hung(&mut self, end: End, departed: Instant) {
+        self.hung_at = Some(departed);
+        self.reading.hung(end);
     }
 
     /// `is_sink_working`: another lane has succeeded since the hook first failed.
@@ -285,6 +310,12 @@ impl<T> Lane<T> {
     /// Whether a failure of the lane would be no news.
     pub(super) fn is_suspect(&self, now: Instant) -> bool {
         self.breaker.is_failing() || self.failing_since.is_some() || self.has_hung(now)
+    }
+
+    /// Whether it has waited since its last request for half as long as it had been failing then.
+    pub(super) fn is_probe_overdue(&self, now: Instant) -> bool {
+        let is_overdue = |since: Instant| now - self.progress_at >= (self.progress_at - since) / 2;
+        self.failing_since.is_some_and(is_overdue)
     }
 
     pub(super) fn has_hung(&self, now: Instant) -> bool {

@@ -30,6 +30,7 @@ pub(in crate::dispatch) struct Limits {
     pub(in crate::dispatch) timeout: Duration,
 }
 
+#[derive(Clone)]
 pub(super) struct Limiter {
     pub(super) limits: Limits,
     pub(super) adaptive: Option<Box<AdaptiveLimit>>,

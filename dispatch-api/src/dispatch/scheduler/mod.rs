@@ -332,6 +332,35 @@ impl<T> Scheduler<T> {
         }
     }
 
+    /// Copies what is known about a sink to its new name. Its running jobs finish under the old one.
+    pub(super) fn renamed(&mut self, old: &Arc<str>, new: &Arc<str>, now: Instant) {
+        let destinations = self
+            .destinations
+            .range(DestinationId::first_of(Arc::clone(old))..);
+        let copies = destinations
+            .take_while(|(id, _)| id.sink == *old)
+            .map(|(id, destination)| (id.tenant.clone(), destination.without_jobs(now)));
+        for (tenant, copy) in Vec::from_iter(copies) {
+            let id = DestinationId {
+                sink: Arc::clone(new),
+                tenant,
+            };
+            // An earlier sink of that name may still have jobs.
+            let earlier = self.destinations.get(&id);
+            if earlier.is_some_and(|earlier| !earlier.lanes.values().all(Lane::is_idle)) {
+                continue;
+            }
+            let delays = copy
+                .lanes
+                .values()
+                .filter_map(|lane| lane.blocked_until(now));
+            self.timers.extend(delays.map(|until| (until, id.clone())));
+            self.destinations.insert(id.clone(), copy);
+            self.active.insert(id.clone());
+            self.runnable.insert(id);
+        }
+    }
+
     /// Probes every failing sink at once. Throttles stay in force.
     pub(super) fn probe_failing(&mut self, now: Instant) {
         self.have_breakers_changed = true;

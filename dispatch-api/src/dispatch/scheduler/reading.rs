@@ -20,7 +20,7 @@ pub(in crate::dispatch) enum End {
     Newest,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Reading {
     pub(super) next: End,
     /// The failures at the oldest end since the last success there.
@@ -51,6 +51,14 @@ impl Reading {
         }
         self.failures += 1;
         self.restart();
+    }
+
+    /// One timeout is enough to try the other end, because several would take minutes.
+    pub(super) fn hung(&mut self, end: End) {
+        if end == End::Oldest {
+            self.failures = self.failures.max(THRESHOLD);
+            self.restart();
+        }
     }
 
     /// Begins a round of probes.

@@ -2,7 +2,6 @@
 //!
 //! A request cannot be preempted, so the lanes that may hold a slot for long get only some of them.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,8 +32,6 @@ pub(in crate::dispatch) enum Class {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn {
     pub(super) class: Class,
-    /// Set for a hanging lane with credit. The latest goes first.
-    precedence: Reverse<Option<u64>>,
     /// The slot time that the lane will have had after its next request.
     service_after: Duration,
     number: u64,
@@ -89,8 +86,7 @@ impl Slots {
     /// Queues a lane behind its `last` turn, so that the lanes of a class get equal service.
     ///
     /// A fast lane that `has_credit` keeps some of the service that it did not use. Its next few
-    /// hooks therefore do not wait for a round of all the lanes that have a backlog. A hanging
-    /// lane with credit goes first: one timeout must not cost a round of all the lanes that hang.
+    /// hooks therefore do not wait for a round of all the lanes that have a backlog.
     pub(super) fn enqueue(
         &mut self,
         tenant: Arc<str>,
@@ -118,7 +114,6 @@ impl Slots {
         let service_before = last.map_or(earliest, |last| last.service_after.max(earliest));
         let turn = Turn {
             class,
-            precedence: Reverse((class == Class::Hanging && has_credit).then_some(number)),
             service_after: service_before + cost,
             number,
             service_before,
@@ -145,6 +140,10 @@ impl Slots {
         [&self.fast, &self.slow, &self.hanging]
             .into_iter()
             .flat_map(|queue| queue.lanes.values())
+    }
+
+    pub(super) fn hanging(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.hanging.lanes.values()
     }
 
     pub(super) fn running(&self) -> usize {

@@ -332,3 +332,50 @@ async fn after_an_outage_only_the_probes_overtake_the_backlog() {
     let delivered = first_tries.filter(|call| call.at >= 20 * SECOND);
     assert!(delivered.skip(1).map(|call| call.number).is_sorted());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_tenant_that_recovers_does_not_wait_for_a_round_of_those_that_still_hang() {
+    const TIMEOUT: Duration = Duration::from_secs(15);
+    const ONSET: Duration = Duration::from_secs(300);
+    for outage in [20 * SECOND, 100 * SECOND] {
+        let sink = Scripted::new(move |call| match call.number {
+            ..100 => (TIMEOUT, busy()),
+            100..102 if call.at < ONSET + outage => (TIMEOUT, busy()),
+            _ => (MILLI, stored()),
+        });
+        let sinks = table([named("main", &sink)]);
+        let running = start(MemoryOutbox::new(), settings(), sinks);
+        let push = |number, tenant: &str| running.outbox.push(&hook(number, tenant), ["main"]);
+        (0..100).for_each(|number| push(number, &number.to_string()));
+        for second in 0..(ONSET + 2 * outage + 6 * TIMEOUT).as_secs() {
+            if second == ONSET.as_secs() {
+                push(100, "acme");
+                push(101, "globex");
+            }
+            push(1_000 + second, "healthy");
+            sleep(SECOND).await;
+        }
+        assert_eq!(running.outbox.len(), 100, "{outage:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_throttle_follows_a_rename() {
+    let sink = Scripted::new(|call| match call.at.as_secs() {
+        0 => (MILLI, throttled()),
+        _ => (MILLI, stored()),
+    });
+    let sinks = |name| table([NamedSink::new(name, built("same", &sink))]);
+    let running = start(outbox([0], "acme", "old"), settings(), sinks("old"));
+    for (number, name) in [(1, "new"), (2, "old")] {
+        sleep(SECOND).await;
+        running.routes.swap(sinks(name), Instant::now()).await;
+        running.outbox.push(&hook(number, "acme"), [name]);
+        running.outbox.push(&hook(number + 10, "globex"), [name]);
+    }
+    sleep(50 * SECOND).await;
+    assert_eq!(sink.numbers(), [0, 11, 12]);
+    assert_eq!(open_tenants(&running), [Some("acme".to_owned())]);
+    sleep(10 * SECOND).await;
+    assert!(running.outbox.is_empty());
+}

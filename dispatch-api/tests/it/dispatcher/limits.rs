@@ -15,8 +15,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{
-    Answer, Running, SECOND, Scripted, built_from, hook, named, outbox, settings, start, stored,
-    table,
+    Answer, Running, SECOND, Scripted, built_from, busy, hook, named, outbox, settings, start,
+    stored, table,
 };
 
 const MILLI: Duration = Duration::from_millis(1);
@@ -29,8 +29,8 @@ struct Server {
     latency: Duration,
     /// Whether service times are exponentially distributed.
     is_noisy: bool,
-    /// It throttles a request that it cannot serve at once.
-    rejects: bool,
+    /// The response to a request that it cannot serve at once. `None`: it queues the request.
+    rejection: Option<fn() -> Answer>,
     /// From second 20 on, a request takes this many times as long.
     slowdown: u32,
 }
@@ -41,7 +41,7 @@ impl Server {
             workers,
             latency: MILLI * millis,
             is_noisy: false,
-            rejects: false,
+            rejection: None,
             slowdown: 1,
         }
     }
@@ -77,13 +77,11 @@ impl Endpoint {
             let _worker = self.workers.acquire().await;
             sleep(latency).await;
         };
-        let answer = if server.rejects && self.workers.available_permits() == 0 {
-            Err(SinkError::retry_after(
-                SECOND,
-                Outcome::NotStored,
-                "429",
-                "",
-            ))
+        let answer = if let Some(rejection) = server.rejection
+            && self.workers.available_permits() == 0
+        {
+            sleep(MILLI).await;
+            rejection()
         } else if timeout(TIMEOUT, serve).await.is_err() {
             Err(SinkError::transient(Outcome::Unknown, "Timeout", ""))
         } else {
@@ -221,18 +219,44 @@ async fn an_adaptive_limit_fills_the_destination_without_flooding_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn throttles_lower_an_adaptive_limit() {
-    let server = Server {
-        rejects: true,
-        ..Server::new(4, 100)
-    };
-    let (_, responses) = drain(server, false, 120).await;
-    let delivered = responses.iter().filter(|response| response.is_ok).count();
-    let throttled = responses.len() - delivered;
-    assert!(
-        delivered > 2_400 && throttled < 100,
-        "{delivered} of 4,800 were delivered, and {throttled} throttled"
-    );
+async fn rejections_lower_an_adaptive_limit() {
+    fn throttled() -> Answer {
+        Err(SinkError::retry_after(
+            SECOND,
+            Outcome::NotStored,
+            "429",
+            "",
+        ))
+    }
+    let cases: [(fn() -> Answer, _, _); 3] =
+        [(throttled, 4, false), (busy, 40, false), (busy, 12, true)];
+    for (rejection, workers, batches) in cases {
+        let server = Server {
+            rejection: Some(rejection),
+            ..Server::new(workers, 100)
+        };
+        let (_, responses) = drain(server, batches, 40).await;
+        let served = responses.iter().filter(|response| response.is_ok).count();
+        let (capacity, rejected) = (workers * 400, responses.len() - served);
+        assert!(
+            served > capacity / 2 && rejected < capacity / 25,
+            "it served {served} of {capacity} requests, and rejected {rejected}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn occasional_errors_do_not_hold_an_adaptive_limit_down() {
+    let sink = Scripted::new(|call| match (call.number % 25, call.attempt) {
+        (0, 1) => (MILLI, busy()),
+        _ => (200 * MILLI, stored()),
+    });
+    let mut options = DeliveryOptions::default();
+    options.adaptive_concurrency = true;
+    let sinks = table([named("main", &sink).with_options(options)]);
+    let running = start(outbox(0..3_000, "acme", "main"), settings(), sinks);
+    sleep(10 * SECOND).await;
+    assert_eq!(running.outbox.len(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -234,10 +234,14 @@ impl<'a> Checker<'a> {
     }
 
     fn poison(&self) -> Checked {
+        let limit = match self.scenario.poison {
+            Behavior::Hanging => POISON_DELAY + self.scenario.timeout * 3,
+            _ => POISON_DELAY,
+        };
         for wait in waits(self.scenario, self.trace) {
             let Wait { number, delay, .. } = wait;
             ensure!(
-                self.scenario.poisoned != Some(wait.hook.tenant) || delay <= POISON_DELAY,
+                self.scenario.poisoned != Some(wait.hook.tenant) || delay <= limit,
                 "hook {number} waited for {delay:?} from {:?}",
                 wait.hook.at
             );

@@ -65,6 +65,7 @@ pub(super) struct Scenario {
     pub(super) nodes: Vec<Behavior>,
     /// The tenant with a run of poison hooks.
     pub(super) poisoned: Option<usize>,
+    pub(super) poison: Behavior,
     /// The healthy tenant that has an occasional error.
     pub(super) unlucky: Option<usize>,
     pub(super) occasional_error: Behavior,
@@ -102,6 +103,7 @@ impl Scenario {
             tenants: vec![Behavior::Healthy; tenants],
             nodes: vec![Behavior::Healthy; pick(rng, [1, 1, 1, 3])],
             poisoned: None,
+            poison: Behavior::Failing,
             unlucky: None,
             occasional_error: Behavior::Failing,
             outage: None,
@@ -167,6 +169,11 @@ impl Scenario {
         let later = ONSET + SECOND * pick(rng, [0, 5, 200]);
         self.add(later, tenant, pick(rng, [1, 20, 100]));
         self.add_healthy_traffic(rng, ONSET..later + 30 * SECOND);
+        // The seeds of the regressions depend on the order of the draws.
+        self.poison = pick(
+            rng,
+            [Behavior::Failing, Behavior::Failing, Behavior::Hanging],
+        );
     }
 
     fn draw_bad_tenants(&mut self, rng: &mut Rng) {
@@ -298,7 +305,7 @@ impl Scenario {
         }
         match (self.nodes[node], self.tenants[hook.tenant]) {
             _ if now < ONSET => Behavior::Healthy,
-            _ if hook.is_poison => Behavior::Failing,
+            _ if hook.is_poison => self.poison,
             (Behavior::Healthy, Behavior::Flapping(period)) => {
                 match ((now - ONSET).as_millis() / period.as_millis()) % 2 {
                     0 => Behavior::Hanging,
