@@ -72,6 +72,7 @@ install -D -t "$root/bin" "$programs"/{dispatcher,worker}
 install -D -m 644 -t "$root/lib/systemd/system" examples/deploy/systemd/*.service
 install -D -m 644 -t "$root/share/doc/dispatcher" CHANGELOG.md LICENSE-APACHE LICENSE-MIT
 install -D -m 644 -t "$root/share/doc/dispatcher/examples" examples/deploy/systemd/*.toml
+scripts/notices.py --package dispatcher --package worker --features "${FEATURES:-}" >"$root/share/doc/dispatcher/THIRD-PARTY-NOTICES"
 mkdir -p "$root/share/man/man1"
 write_man_pages dispatcher
 write_man_pages worker
