@@ -4,7 +4,8 @@
 #   --assets DIR       serves the dashboard from DIR instead of the binary
 set -euo pipefail
 cd "$(dirname "$0")/.."
-command -v chromium >/dev/null || apt-get install -y -qq chromium
+source scripts/ci.sh
+require_program chromium
 
 cargo build --quiet --package dispatcher
 npm ci --prefix scripts/page --silent --no-audit --no-fund

@@ -3,7 +3,8 @@
 # whose syncs fail, and a replay of 100,000 dead letters beside a million hooks that wait. Installs strace from Debian where it is missing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-command -v strace >/dev/null || apt-get install -y -qq strace
+source scripts/ci.sh
+require_program strace
 
 play() { scripts/run_tests.py dispatcher/it -- --exact "$1" --nocapture; }
 

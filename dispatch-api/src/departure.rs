@@ -41,7 +41,7 @@ pub struct BatchLimit {
     pub is_reached: bool,
 }
 
-/// Tells the dispatcher when a queued delivery is sent.
+/// Notifies the dispatcher when a queued delivery is sent.
 ///
 /// A sink gets one from [`DeliveryContext::queued`](crate::DeliveryContext::queued). With a
 /// [`Batcher`](crate::batch::Batcher) it only has to pass it to

@@ -22,7 +22,7 @@ const REST: Duration = Duration::from_secs(60);
 /// static FOREIGN: RateLimitedLog = RateLimitedLog::new();
 ///
 /// if let Some(count) = FOREIGN.due() {
-///     tracing::warn!(count, "an answer names entries that were not asked about");
+///     tracing::warn!(count, "the response has entries that were not in the request");
 /// }
 /// assert_eq!(FOREIGN.due(), None);
 /// ```

@@ -28,7 +28,8 @@ use crate::message::context::DeliveryContext;
 /// - **It does not retry.** Each delivery makes at most one send that the destination may have
 ///   seen. The host applies the retry policy.
 /// - **It never creates its destination.** A missing one is a `Config` error.
-/// - **It does not alter the message.** It sends [`Message::for_delivery`], byte for byte.
+/// - **It does not alter the message.** It sends [`Message::for_delivery`] or the hook's own body,
+///   byte for byte.
 /// - **It is bounded** in memory, connections and time, even if the destination never responds.
 ///
 /// # What the caller guarantees

@@ -176,7 +176,7 @@ impl<K> Claim<K> {
             && self.capacity.end(sink, tenant.unwrap_or_default()) == scheduler::End::Newest
     }
 
-    /// If this sink and tenant are slow or failing, what is left for all such tenants at the sink.
+    /// If the tenant is slow or failing, returns the capacity that all such tenants share at the sink.
     /// An outbox that reads for several tenants before it calls [`push`](Claim::push) needs this.
     #[doc(hidden)]
     #[must_use]
@@ -371,8 +371,8 @@ impl<K> DueDelivery<K> {
         self
     }
 
-    /// Sets the [destination](crate::routes::NamedSink::with_destination) that it is handed out
-    /// for. If its sink has another one before the attempt starts, it ends as [`End::NotTried`].
+    /// Sets the [destination](crate::routes::NamedSink::with_destination) for which the delivery was
+    /// claimed. If that changes before the attempt starts, the delivery ends as [`End::NotTried`].
     #[doc(hidden)]
     #[must_use]
     pub fn with_destination(mut self, destination: Arc<str>) -> Self {
@@ -380,7 +380,7 @@ impl<K> DueDelivery<K> {
         self
     }
 
-    /// Sends it to the sink of its name even if that is not on the hook's route, or the hook's
+    /// Sends the delivery to its sink even if that is not on the hook's route, or the hook's
     /// source no longer exists. The dispatcher never moves it to another sink.
     #[doc(hidden)]
     #[must_use]

@@ -102,7 +102,7 @@ pub struct Message<'a> {
     sink_mark: Option<Fingerprint>,
 }
 
-/// What a queue sink sends as the message body.
+/// The format of the message body at a queue sink.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
