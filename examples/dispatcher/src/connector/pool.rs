@@ -1,6 +1,6 @@
 //! A node's connections. It never occupies more sessions of the server than its limit.
 //!
-//! A connection that times out is closed, but its session may live on: behind a proxy, or waiting for
+//! The session of a connection that has timed out or broken may live on: behind a proxy, or waiting for
 //! a standby. Such an *abandoned* session keeps its place in the pool until `watch` has seen it end.
 //! Each session holds an advisory lock of its own, by which it is recognized through any pooler.
 
@@ -24,8 +24,6 @@ mod watch;
 /// A firewall may have dropped a connection that has been idle for longer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// How long [`Pool::settle`] waits.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Applied after connecting, because poolers reject or drop startup options.
 ///
@@ -70,7 +68,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// The last is reused first: a session that has just run a statement runs the next with less CPU.
+    /// The last is reused first, so that those which the load does not need reach [`IDLE_TIMEOUT`].
     idle: VecDeque<Session>,
     lent: usize,
     is_connecting: bool,
@@ -146,11 +144,11 @@ impl Pool {
         timeout(limit, wait).await.map_err(|_| no_response())?
     }
 
-    /// Waits briefly for the sessions that have been abandoned so far to end. Returns whether they have.
-    pub(crate) async fn settle(&self) -> bool {
+    /// Waits for the sessions that have been abandoned so far to end. Returns whether they have.
+    pub(crate) async fn settle(&self, limit: Duration) -> bool {
         let (keys, deadline) = (
             self.shared.state().abandoned.clone(),
-            Instant::now() + SETTLE_TIMEOUT,
+            Instant::now() + limit,
         );
         while self
             .shared
@@ -197,7 +195,11 @@ impl Shared {
         if state.is_closed {
             return Err(StoreError::Unavailable("it has been closed".into()));
         }
-        state.idle.retain(|session| !session.client.is_closed());
+        while let Some(index) = state.idle.iter().position(|it| it.client.is_closed())
+            && let Some(broken) = state.idle.remove(index)
+        {
+            self.abandon(state, broken.key);
+        }
         while let Some(old) = state
             .idle
             .pop_front_if(|it| it.used.elapsed() >= IDLE_TIMEOUT)
@@ -274,6 +276,15 @@ impl Shared {
         self.abandoned.notify_one();
     }
 
+    /// While abandoned sessions fill the pool, only `watch` connects, so callers get its error.
+    fn watch_failed(&self, error: StoreError) {
+        let mut state = self.state();
+        if state.abandoned.len() >= self.size {
+            state.last_failure = Some((Instant::now(), error));
+            self.changed.notify_one();
+        }
+    }
+
     /// Whatever broke a session has probably broken the others of its time. Returns false if that is
     /// known already.
     fn suspect_sessions_like(&self, began: Instant) -> bool {
@@ -332,9 +343,7 @@ impl Drop for Connection<'_> {
         if let Some(session) = self.session.take() {
             let state = &mut *self.pool.state();
             state.lent -= 1;
-            if !session.client.is_closed() {
-                self.pool.abandon(state, session.key);
-            }
+            self.pool.abandon(state, session.key);
         }
         self.pool.changed.notify_one();
     }

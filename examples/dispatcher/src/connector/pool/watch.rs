@@ -25,18 +25,21 @@ const END_IDLE: &str = "
 
 pub(super) async fn run(pool: Arc<Shared>) {
     loop {
-        if let Ok((client, mut connection)) = pool.connector.open().await {
-            let mut messages = stream::poll_fn(|cx| connection.poll_message(cx));
-            let receive = async {
-                while let Some(Ok(message)) = messages.next().await {
-                    if matches!(message, AsyncMessage::Notification(_)) {
-                        pool.notifications.notify_one();
+        match pool.connector.open().await {
+            Err(error) => pool.watch_failed(error.into()),
+            Ok((client, mut connection)) => {
+                let mut messages = stream::poll_fn(|cx| connection.poll_message(cx));
+                let receive = async {
+                    while let Some(Ok(message)) = messages.next().await {
+                        if matches!(message, AsyncMessage::Notification(_)) {
+                            pool.notifications.notify_one();
+                        }
                     }
+                };
+                tokio::select! {
+                    () = receive => {}
+                    () = watch(&pool, &client) => {}
                 }
-            };
-            tokio::select! {
-                () = receive => {}
-                () = watch(&pool, &client) => {}
             }
         }
         sleep(RECONNECT_DELAY).await;

@@ -28,6 +28,8 @@ use crate::tenant::TenantKey;
 const MAX_CONCURRENT_RETRIES: usize = 8;
 /// How long hooks wait for a database that is restarting.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long hooks wait for the end of a session whose insert has timed out.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a hook waits for an open transaction that holds its dedupe key.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// A batch holds some keys while it waits for others. It yields long before `deadlock_timeout`, so
@@ -259,11 +261,13 @@ impl Postgres {
                 return Err(error);
             }
             // After a timeout, one more attempt follows on a new connection.
-            let has_time =
-                started.elapsed() < RECONNECT_TIMEOUT || (is_timeout && unknown_since.is_none());
+            let time_left = match is_timeout && unknown_since.is_none() {
+                true => SETTLE_TIMEOUT,
+                false => RECONNECT_TIMEOUT.saturating_sub(started.elapsed()),
+            };
             unknown_since.get_or_insert(started_at);
             // An abandoned statement that still commits would store the hooks a second time.
-            if !has_time || !self.0.pool.settle().await {
+            if time_left.is_zero() || !self.0.pool.settle(time_left).await {
                 return Err(error);
             }
             insert.prepare_retry();

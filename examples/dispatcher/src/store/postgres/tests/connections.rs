@@ -1,8 +1,12 @@
 //! The limit on a node's sessions, and what their end tells the other nodes.
 
 use futures_util::future::join_all;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 
 use super::*;
+use crate::connector::Pool;
 
 const SESSIONS: &str =
     "pg_stat_activity WHERE datname = current_database() AND application_name = 'dispatcher'";
@@ -96,4 +100,50 @@ async fn only_unordered_claims_are_taken_over_when_the_sessions_of_a_node_end() 
             .await,
         1
     );
+}
+
+/// Returns a URL that leads through a proxy. A message cuts its connections.
+async fn proxy(url: &str) -> (String, watch::Sender<()>) {
+    let server = url.rsplit(['@', '/']).nth(1).unwrap().to_owned();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = url.replace(&server, &listener.local_addr().unwrap().to_string());
+    let cut = watch::Sender::new(());
+    let cuts = cut.clone();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let mut server = TcpStream::connect(&server).await.unwrap();
+            let mut cut = cuts.subscribe();
+            tokio::spawn(async move {
+                tokio::select! {
+                    _ = copy_bidirectional(&mut client, &mut server) => {}
+                    _ = cut.changed() => {}
+                }
+            });
+        }
+    });
+    (url, cut)
+}
+
+#[tokio::test]
+async fn the_session_of_a_broken_connection_is_awaited() {
+    let Some(db) = Database::empty("").await else {
+        return;
+    };
+    let (url, cut) = proxy(&db.url).await;
+    let pool = Pool::open(&url.parse().unwrap(), 4).await.unwrap();
+    let standby = db.begin("SELECT pg_advisory_xact_lock(1)").await;
+    let client = pool.get().await.unwrap();
+    let settings = "SET client_connection_check_interval = 0; SET lock_timeout = 0";
+    client.batch_execute(settings).await.unwrap();
+    let stall = client.batch_execute("SELECT pg_advisory_xact_lock(1)");
+    let (response, ()) = tokio::join!(stall, async {
+        db.until_blocked("lock(1)").await;
+        cut.send_replace(());
+    });
+    response.unwrap_err();
+    until("the client is closed", async || client.is_closed()).await;
+    drop(client);
+    assert!(!pool.settle(Duration::ZERO).await);
+    standby.run("COMMIT").await;
+    assert!(pool.settle(Duration::from_secs(60)).await);
 }
