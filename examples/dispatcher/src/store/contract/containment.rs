@@ -28,6 +28,7 @@ on_both_stores!(
     a_pause_does_not_count_as_retry_time,
     a_grace_period_is_stored_and_outlasts_a_pause,
     a_claimed_delivery_has_an_age,
+    the_retries_of_a_paused_tenant_do_not_age_its_sink,
     a_flood_leaves_other_tenants_room_in_the_quarantine,
     the_replays_of_one_tenant_keep_out_no_other,
     dead_letters_leave_other_tenants_some_history,
@@ -231,4 +232,17 @@ async fn dead_letters_leave_other_tenants_some_history(mut store: Fixture) {
     store.expect_deleted(history[0]).await;
     store.prune().await.unwrap();
     assert!(store.hook(history[9]).await.unwrap().is_some());
+}
+
+async fn the_retries_of_a_paused_tenant_do_not_age_its_sink(store: Fixture) {
+    store.add_ended(hook(), retry(HOUR)).await;
+    let has_age = async || {
+        let sinks = store.overview().await.unwrap().sinks;
+        sinks
+            .iter()
+            .any(|sink| sink.counts.scheduled == 1 && sink.oldest_due.is_some())
+    };
+    eventually("the retry has an age", &has_age).await;
+    store.set_tenant_paused("acme", true).await.unwrap();
+    assert!(!has_age().await);
 }

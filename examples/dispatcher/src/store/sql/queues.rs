@@ -41,6 +41,7 @@ impl<D: Storage> Queues for D {
         let names: Vec<_> = failing.keys().cloned().collect();
         let oldest = format!(
             "FROM deliveries d WHERE state = {Pending} AND attempts > 0 AND d.sink = s.name AND first_at > 0
+                 AND coalesce(nullif(d.tenant, ''), '{DEFAULT_TENANT}') NOT IN (SELECT tenant FROM tenant_pauses)
              ORDER BY first_at LIMIT 1"
         );
         let sql = format!(
