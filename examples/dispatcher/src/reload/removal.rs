@@ -249,6 +249,7 @@ impl Live {
         self.propagate(deadline).await?;
         if backend.backlog_of(&key.tenant, Some(&id)).await?.pending > 0 {
             let filter = Filter {
+                tenant: Some(key.tenant.clone()),
                 source_id: Some(id.clone()),
                 ..Filter::default()
             };

@@ -15,6 +15,7 @@ on_both_stores!(
     a_resend_reaches_only_the_named_sink,
     a_replay_requeues_and_counts_each_dead_letter_once,
     dead_lettering_takes_the_matches_that_are_not_in_flight,
+    the_backlog_of_a_source_is_found_beside_a_large_one,
     a_backlog_that_is_dead_lettered_in_several_steps_is_replayed_in_order,
     a_blocked_key_is_visible_until_its_head_is_dead_lettered,
 );
@@ -217,4 +218,26 @@ async fn a_blocked_key_is_visible_until_its_head_is_dead_lettered(mut store: Fix
     );
     store.add_ended(hook("order-1"), delivered()).await;
     store.expect_counts(0, 0, 5).await;
+}
+
+async fn the_backlog_of_a_source_is_found_beside_a_large_one(store: Fixture) {
+    store.add(hook_of("acme", "small", "{}", &["a", "z"])).await;
+    store.add(hook_of("globex", "small", "{}", &["a"])).await;
+    let large = || hook_of("acme", "large", "{}", &["a", "b", "c", "d", "e"]);
+    try_join_all((0..200).map(|_| store.insert(large())))
+        .await
+        .unwrap();
+    for (tenant, source, pending) in [
+        ("acme", "empty", 0),
+        ("acme", "small", 2),
+        ("acme", "small", 0),
+        ("initech", "small", 0),
+        ("globex", "small", 1),
+    ] {
+        let backlog = store.backlog_of(tenant, Some(source)).await.unwrap();
+        assert_eq!(backlog.pending, pending, "{tenant} {source}");
+        let filter = filter(json!({"tenant": tenant, "source_id": source}));
+        let ended = store.dead_letter(&filter, None).await.unwrap();
+        assert_eq!(ended.dead_lettered as i64, pending, "{tenant} {source}");
+    }
 }

@@ -11,8 +11,11 @@ use crate::database::filter::{and, matches};
 use crate::database::row::{first, sink_name};
 use crate::database::{BULK_BATCH, Row, Statement, Value, count, list, values, with_rows};
 use crate::model::DeliveryState::{Dead, Pending};
-use crate::model::{BLOCKED, Backlog, BlockedKey, DeadLettered, Feature, Filter, Result};
+use crate::model::{
+    BLOCKED, Backlog, BlockedKey, DeadLettered, Feature, Filter, HookQuery, Order, Result,
+};
 use crate::routing::{Place, SinkId};
+use crate::search::{Pacing, scan};
 use crate::store::backend::Queues;
 use crate::store::figures::{Overview, PendingLanes, SinkState};
 use crate::tenant::DEFAULT_TENANT;
@@ -111,6 +114,15 @@ impl<D: Storage> Queues for D {
     }
 
     async fn backlog_of(&self, tenant: &str, source: Option<&str>) -> Result<Backlog> {
+        if let Some(source) = source
+            && self.backlog_of(tenant, None).await?.pending == MAX_COUNTED as i64
+            && is_known_to_be_drained(self, tenant, source).await?
+        {
+            return Ok(Backlog {
+                in_flight: 0,
+                pending: 0,
+            });
+        }
         let mut values = values![tenant];
         let is_of_source = and(&mut values, "source = ?", source);
         let claimed = self.lanes(|lanes| list(lanes.claimed.keys().map(|(hook, _)| *hook)));
@@ -118,22 +130,14 @@ impl<D: Storage> Queues for D {
             "hooks WHERE tenant = $1 AND seq IN ({}){is_of_source}",
             claimed.await?
         );
-        let names = if tenant == DEFAULT_TENANT {
-            "'', $1"
-        } else {
-            "$1"
-        };
+        let names = lane_names(tenant);
         let is_of_source = match source {
             Some(_) => "AND (SELECT source FROM hooks WHERE seq = d.hook) = $2",
             None => "",
         };
-        // One index lookup for each sink that has a backlog.
+        let sinks = sinks_with_backlog();
         let pending = format!(
-            "WITH RECURSIVE sinks(name) AS (
-                 SELECT min(sink) FROM deliveries WHERE state = {Pending}
-                 UNION ALL
-                 SELECT (SELECT min(sink) FROM deliveries WHERE state = {Pending} AND sink > name)
-                 FROM sinks WHERE name IS NOT NULL)
+            "{sinks}
              SELECT CAST(coalesce(sum((
                  SELECT count(*) FROM (
                      SELECT 1 FROM deliveries d
@@ -245,7 +249,12 @@ impl<D: Storage> Queues for D {
         filter.until = filter.until.into_iter().chain(as_of).min();
         let as_of = as_of.unwrap_or(i64::MAX).min(self.now());
         let mut values = Vec::new();
-        let matches = matches(self, &filter, Pending, &mut values);
+        let mut matches = matches(self, &filter, Pending, &mut values);
+        if let (Some(tenant), None) = (&filter.tenant, &filter.sink) {
+            // The index of pending deliveries begins with the sink.
+            let sinks = sinks_of(self, tenant, &mut values).await?;
+            matches += &format!(" AND d.sink IN ({sinks})");
+        }
         // Backwards, so that blocked deliveries go before their head, whose removal would release them.
         let sql = format!(
             "SELECT d.sink, d.hook FROM deliveries d WHERE {matches}
@@ -281,6 +290,60 @@ impl<D: Storage> Queues for D {
             as_of,
         })
     }
+}
+
+/// Defines `sinks(name)`, with one index lookup for each sink that has pending deliveries.
+fn sinks_with_backlog() -> String {
+    format!(
+        "WITH RECURSIVE sinks(name) AS (
+             SELECT min(sink) FROM deliveries WHERE state = {Pending}
+             UNION ALL
+             SELECT (SELECT min(sink) FROM deliveries WHERE state = {Pending} AND sink > name)
+             FROM sinks WHERE name IS NOT NULL)"
+    )
+}
+
+/// The values of `deliveries.tenant` for the tenant `$1`.
+fn lane_names(tenant: &str) -> &'static str {
+    match tenant {
+        DEFAULT_TENANT => "'', $1",
+        _ => "$1",
+    }
+}
+
+/// Appends the sinks at which the tenant has pending deliveries, and returns their parameters.
+async fn sinks_of(db: &impl Storage, tenant: &str, values: &mut Vec<Value>) -> Result<String> {
+    let (sinks, names) = (sinks_with_backlog(), lane_names(tenant));
+    let sql = format!(
+        "{sinks} SELECT name FROM sinks WHERE (
+             SELECT 1 FROM deliveries WHERE state = {Pending} AND sink = name AND tenant IN ({names}) LIMIT 1) = 1"
+    );
+    let mut parameters = Vec::new();
+    for row in db.read(Statement::new(sql, values![tenant])).await? {
+        values.push(Value::Text(row.get("name")?));
+        parameters.push(format!("${}", values.len()));
+    }
+    Ok(match parameters.is_empty() {
+        true => "NULL".to_owned(),
+        false => parameters.join(", "),
+    })
+}
+
+/// Whether one page of a search shows that the source has no pending delivery. No index of
+/// deliveries has the source, so the alternative is to read the tenant's whole backlog.
+async fn is_known_to_be_drained(db: &impl Storage, tenant: &str, source: &str) -> Result<bool> {
+    let query = HookQuery {
+        filter: Filter {
+            tenant: Some(tenant.to_owned()),
+            source_id: Some(source.to_owned()),
+            ..Filter::default()
+        },
+        state: Some(Pending),
+        limit: 1,
+        ..HookQuery::default()
+    };
+    let found = scan(db, &query, Order::NewestFirst, Pacing::FullSpeed).await?;
+    Ok(found.progress.complete && found.hooks.is_empty())
 }
 
 /// Pending deliveries that one transaction changes.
