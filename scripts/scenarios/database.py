@@ -5,7 +5,7 @@ Each check starts its own server:
   connections  sessions of a node while the synchronous standby is away
   pooler       three nodes behind a session pool of PgBouncer
   takeover     time until the unordered claims of a killed node are delivered
-  idle         WAL of an idle store with 10,000 recently active sinks
+  idle         WAL of an idle store with a year of hooks and 10,000 recently active sinks
   age          server CPU and memory with keep = "365d", after a year and after 3 days
   snapshot     buffers per hook of one strictly ordered key, beside an open snapshot
 
@@ -145,13 +145,17 @@ async def takeover(cluster: Cluster) -> str:
 
 
 async def idle(cluster: Cluster) -> str:
-    """WAL of an idle store whose 10,000 sinks were active in each minute of the last hour."""
+    """WAL of an idle store with a year of hooks, whose 10,000 sinks were active for the last hour."""
     server = cluster.server
     await server.query("""
         INSERT INTO tallies SELECT 'sink-' || sink, now_ms() / 60000 - age, 0, 0, 0, 1, 0, 0
         FROM generate_series(59, 0, -1) age, generate_series(1, 10000) sink
     """)
-    await cluster.start(cluster.config())
+    await server.query("""
+        INSERT INTO hooks SELECT at << 20, uuid_send(gen_random_uuid()), at, 'main', 'acme', '{}', ''
+        FROM (SELECT now_ms() - age * 86400000::bigint AS at FROM generate_series(1, 364) age) days
+    """)
+    await cluster.start(cluster.config(keep="365d"))
     await server.wait_until("count(*) = 0 FROM tallies WHERE revision IS NULL", "folds")
     await server.query("VACUUM ANALYZE")
     [start] = await server.query("SELECT pg_current_wal_insert_lsn()")

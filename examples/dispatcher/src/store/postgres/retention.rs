@@ -80,7 +80,7 @@ impl Postgres {
 
     /// Deletes the oldest finished hooks while the store exceeds `keep_bytes`.
     pub(super) async fn limit_size(&self) -> Result<bool> {
-        let measure = "SELECT measure_hooks() AS bytes";
+        let measure = include_str!("queries/measure_hooks.sql");
         let bytes: i64 = self.long_query(measure, &[]).await?[0].try_get("bytes")?;
         let (backlog, counts) = (&self.0.backlog, self.totals().counts());
         let keep_bytes = backlog.size_limit(self.0.settings.keep_bytes, bytes as u64, counts);

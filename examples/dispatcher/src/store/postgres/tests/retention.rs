@@ -246,3 +246,19 @@ async fn the_view_of_the_backlog_includes_the_inbox_and_omits_the_age_of_paused_
         assert_eq!(db.get::<String>(view).await, expected, "{change}");
     }
 }
+
+#[tokio::test]
+async fn measuring_the_hooks_rewrites_only_the_days_that_changed() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let node = db.node().await;
+    db.run("INSERT INTO hook_bytes VALUES (1, 5), (2, 3), (2, 4), (3, 9), (3, -9)")
+        .await;
+    let version = "SELECT xmin::text FROM hook_bytes WHERE day = 1";
+    let before: String = db.get(version).await;
+    node.limit_size().await.unwrap();
+    assert_eq!(db.get::<String>(version).await, before);
+    let sizes = "SELECT array_agg(bytes ORDER BY day) FROM hook_bytes";
+    assert_eq!(db.get::<Vec<i64>>(sizes).await, [5, 7]);
+}
