@@ -40,7 +40,8 @@ pub(super) struct Progress {
 #[derive(Debug)]
 struct FullPoll {
     started: Instant,
-    /// Changes may not have been recorded while the node had no lease.
+    /// Changes may not have been recorded while the node had no lease. They may also have expired
+    /// unseen, if their commit waited minutes for a standby: renewals wait with it, so every lease ends.
     node: i64,
     mark_xid: String,
     mark_at: i64,

@@ -97,6 +97,11 @@ async fn an_unchanged_lane_is_not_read_and_old_changes_are_deleted() {
     let lanes = Vec::from_iter(polled(&node).await.into_keys());
     assert_eq!(lanes, ["main/before", "main/logged"]);
 
+    // As after a long wait for a standby, whose changes expire as soon as they are visible.
+    db.run("UPDATE nodes SET leased_until = 0").await;
+    node.renew_lease().await.unwrap();
+    assert!(polled(&node).await.contains_key("main/unlogged"));
+
     for (age, left) in [(0, 1), (121_000, 0)] {
         db.run(&format!("UPDATE lane_changes SET at = at - {age}"))
             .await;
