@@ -12,11 +12,18 @@ use crate::connector::{Connector, Parameter, message};
 use crate::database::Value;
 use crate::model::Feature;
 
-/// Whoever has used the store has left a row in one of these.
+/// A node or a restore has left a row in one of these. `dispatch.enqueue` may run at any time: its
+/// hooks wait in the inbox, and follow the restored ones.
 const IS_USED: &str = "
     SELECT EXISTS(SELECT FROM nodes) OR EXISTS(SELECT FROM route_log) OR EXISTS(SELECT FROM route_history)
-        OR EXISTS(SELECT FROM hooks) OR EXISTS(SELECT FROM inbox) OR EXISTS(SELECT FROM repeats)
-        OR EXISTS(SELECT FROM tenants) OR EXISTS(SELECT FROM sources) OR EXISTS(SELECT FROM quarantine)";
+        OR EXISTS(SELECT FROM hooks) OR EXISTS(SELECT FROM tenants) OR EXISTS(SELECT FROM sources)
+        OR EXISTS(SELECT FROM quarantine)";
+
+/// The only imported table that `dispatch.enqueue` writes too. Its rows stay.
+const KEYS: &str = "repeats";
+const MERGE_KEYS: &str = "
+    INSERT INTO repeats SELECT * FROM unnest($1::text[], $2::text[], $3::bytea[], $4::bytea[], $5::bigint[])
+    ON CONFLICT DO NOTHING";
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ImportError {
@@ -25,7 +32,7 @@ pub(crate) enum ImportError {
     #[error("{}", message(.0))]
     Database(#[from] Error),
     #[error(
-        "it is not empty: restore into a schema that `dispatcher schema` has just installed, before any node or `dispatch.enqueue` uses it"
+        "it is not empty: restore into a schema that `dispatcher schema` has just installed, before any node uses it"
     )]
     NotEmpty,
     #[error(
@@ -97,18 +104,40 @@ impl Import {
 
     /// Deletes the rows that the schema or a trigger has put into a table.
     pub(in crate::store) async fn clear(&self, table: &str) -> Result<(), ImportError> {
-        Ok(self
-            .0
-            .batch_execute(&format!("DELETE FROM {table}"))
-            .await?)
+        if table != KEYS {
+            self.0
+                .batch_execute(&format!("DELETE FROM {table}"))
+                .await?;
+        }
+        Ok(())
     }
 
     pub(in crate::store) async fn copy(
         &self,
         table: &str,
         columns: &[String],
-        rows: Vec<Vec<Value>>,
+        mut rows: Vec<Vec<Value>>,
     ) -> Result<(), ImportError> {
+        for row in &mut rows {
+            for (value, column) in row.iter_mut().zip(columns) {
+                match value {
+                    Value::Text(key) if (table, &**column) == (KEYS, "key") => {
+                        *value = Sha256::digest(key).to_vec().into();
+                    }
+                    Value::Text(text) if text.contains('\0') => {
+                        *text = Encoding::Unicode.escape(text);
+                    }
+                    _ => {}
+                }
+            }
+        }
+        if table == KEYS {
+            let array =
+                |column: usize| Vec::from_iter(rows.iter().map(|row| Parameter(&row[column])));
+            let arrays = Vec::from_iter((0..columns.len()).map(array));
+            self.0.execute_raw(MERGE_KEYS, arrays).await?;
+            return Ok(());
+        }
         let list = columns.join(", ");
         let select = self
             .0
@@ -120,18 +149,7 @@ impl Import {
             .copy_in(&format!("COPY {table}({list}) FROM STDIN BINARY"))
             .await?;
         let mut writer = pin!(BinaryCopyInWriter::new(sink, &types));
-        for mut row in rows {
-            for (value, column) in row.iter_mut().zip(columns) {
-                match value {
-                    Value::Text(key) if (table, &**column) == ("repeats", "key") => {
-                        *value = Sha256::digest(key).to_vec().into();
-                    }
-                    Value::Text(text) if text.contains('\0') => {
-                        *text = Encoding::Unicode.escape(text);
-                    }
-                    _ => {}
-                }
-            }
+        for row in rows {
             let row = Vec::from_iter(row.iter().map(Parameter));
             writer.as_mut().write_raw(row).await?;
         }
@@ -146,7 +164,7 @@ impl Import {
     ) -> Result<(), ImportError> {
         let count = format!("SELECT count(*) FROM {table}");
         match self.0.query_one(&count, &[]).await?.try_get(0)? {
-            copied if copied == expected => Ok(()),
+            copied if copied == expected || (table == KEYS && copied > expected) => Ok(()),
             copied => Err(ImportError::Incomplete {
                 table,
                 copied,

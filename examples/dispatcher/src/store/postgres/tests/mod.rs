@@ -12,6 +12,7 @@ mod history;
 mod locks;
 mod poll;
 mod preclaim;
+mod restore;
 mod retention;
 mod schema;
 mod strict;
