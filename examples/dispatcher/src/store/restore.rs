@@ -44,7 +44,8 @@ pub(crate) async fn restore_into_postgres(
     let import = Import::reserve(server).await?;
     let folder = Export::folder(backup)?;
     let (backup, copy) = (backup.to_owned(), folder.path().join("store.db"));
-    let mut export = spawn_blocking(move || Export::of(&backup, &copy)).await??;
+    let present = import.present().await?;
+    let mut export = spawn_blocking(move || Export::of(&backup, &copy, present)).await??;
     import.begin(export.last_accepted_at).await?;
     progress.set_length(export.tables.iter().map(|table| table.rows as u64).sum());
     for (index, table) in export.tables.clone().into_iter().enumerate() {

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 
+use dispatch_api::plugin::HostServices;
 use sha2::{Digest as _, Sha256};
 use tokio_postgres::binary_copy::BinaryCopyInWriter;
 use tokio_postgres::{Client, Config, Error};
@@ -18,6 +19,9 @@ const IS_USED: &str = "
     SELECT EXISTS(SELECT FROM nodes) OR EXISTS(SELECT FROM route_log) OR EXISTS(SELECT FROM route_history)
         OR EXISTS(SELECT FROM hooks) OR EXISTS(SELECT FROM tenants) OR EXISTS(SELECT FROM sources)
         OR EXISTS(SELECT FROM quarantine)";
+
+/// A database whose clock is further behind this machine's is considered wrong.
+const MAX_CLOCK_LAG_MS: i64 = 60_000;
 
 /// The only imported table that `dispatch.enqueue` writes too. Its rows stay.
 const KEYS: &str = "repeats";
@@ -88,10 +92,21 @@ impl Import {
             .map(drop)
     }
 
+    /// The time to which a backup's later times are set back. It is ahead of the database's clock
+    /// only if that is behind this machine's too, and [`Import::begin`] then fails.
+    pub(in crate::store) async fn present(&self) -> Result<i64, ImportError> {
+        let own = HostServices::new().unix_ms().cast_signed();
+        Ok((self.now().await? - 1).max(own - MAX_CLOCK_LAG_MS))
+    }
+
+    async fn now(&self) -> Result<i64, Error> {
+        self.0.query_one("SELECT now_ms()", &[]).await?.try_get(0)
+    }
+
     pub(in crate::store) async fn begin(&self, last_accepted_at: i64) -> Result<(), ImportError> {
         self.lock_if_empty().await?;
         // New hooks would overtake the imported ones.
-        let now: i64 = self.0.query_one("SELECT now_ms()", &[]).await?.try_get(0)?;
+        let now = self.now().await?;
         if last_accepted_at >= now {
             return Err(ImportError::Future((last_accepted_at - now) / 1_000 + 1));
         }

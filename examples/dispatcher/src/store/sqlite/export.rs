@@ -8,6 +8,7 @@ use tempfile::TempDir;
 use super::backup::{BackupError, Contents, at, copy_to};
 use super::open::{self, FileError};
 use crate::database::Value;
+use crate::model::BLOCKED;
 
 /// The tables that both stores have, in an order that suits PostgreSQL's triggers. Both derive their
 /// other tables from these, except `inputs`, which only `send` uses.
@@ -82,16 +83,20 @@ impl Export {
         folder.or_else(|_| TempDir::new()).map_err(at(backup))
     }
 
-    pub(in crate::store) fn of(backup: &Path, copy: &Path) -> Result<Self, BackupError> {
+    pub(in crate::store) fn of(
+        backup: &Path,
+        copy: &Path,
+        present: i64,
+    ) -> Result<Self, BackupError> {
         let contents = copy_to(backup, copy)?;
-        Self::prepare(copy, contents).map_err(at(copy))
+        Self::prepare(copy, contents, present).map_err(at(copy))
     }
 
-    fn prepare(path: &Path, contents: Contents) -> Result<Self, FileError> {
+    fn prepare(path: &Path, contents: Contents, present: i64) -> Result<Self, FileError> {
         let db = open::read_write(Some(path))?;
-        db.execute_batch(&format!(
-            "PRAGMA synchronous = OFF; {RENUMBER}; {MERGE_KEYS}"
-        ))?;
+        db.execute_batch("PRAGMA synchronous = OFF")?;
+        set_back(&db, present)?;
+        db.execute_batch(&format!("{RENUMBER}; {MERGE_KEYS}"))?;
         let mut tables = Vec::new();
         for name in TABLES {
             let mut columns = db.prepare("SELECT name FROM pragma_table_info(?1)")?;
@@ -146,6 +151,25 @@ impl Export {
         }
         Ok(())
     }
+}
+
+/// After a wrong step of the system's clock, a store's times stay ahead. On PostgreSQL its deliveries
+/// would wait that long, and new hooks would overtake them. Equal times keep the order of acceptance.
+fn set_back(db: &Connection, present: i64) -> rusqlite::Result<()> {
+    let hooks = "UPDATE hooks SET kept_at = ?1 WHERE kept_at > ?1";
+    if db.execute(hooks, [present])? == 0 {
+        return Ok(());
+    }
+    for (table, time) in [
+        ("deliveries", "due"),
+        ("deliveries", "first_at"),
+        ("deliveries", "grace_at"),
+        ("key_queue", "due"),
+    ] {
+        let sql = format!("UPDATE {table} SET {time} = ?1 WHERE {time} > ?1 AND {time} < ?2");
+        db.execute(&sql, [present, BLOCKED])?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

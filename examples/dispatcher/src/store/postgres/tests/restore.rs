@@ -56,3 +56,20 @@ async fn hooks_that_are_enqueued_before_and_during_a_restore_follow_the_restored
     db.run("SELECT drain_inbox()").await;
     assert_eq!(db.bodies().await, ["1", "2", "before", "during"]);
 }
+
+#[tokio::test]
+async fn a_backup_whose_clock_was_ahead_is_delivered_at_once_and_in_order() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let backup = backup().await;
+    let step = "UPDATE hooks SET kept_at = kept_at * 2; UPDATE deliveries SET due = due * 2";
+    rusqlite::Connection::open(backup.path().join("hooks.db"))
+        .unwrap()
+        .execute_batch(step)
+        .unwrap();
+    restore(&backup, &db).await;
+    let node = db.node().await;
+    insert(&node, &["3"]).await;
+    assert_eq!(bodies(&next_claim(&node, ordered()).await), ["1", "2", "3"]);
+}
