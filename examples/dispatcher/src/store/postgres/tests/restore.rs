@@ -1,9 +1,11 @@
-//! Restores beside an application, and of a store whose clock was wrong.
+//! Restores of SQLite backups. `tests/it/compat` serves every format after one.
 
 use indicatif::ProgressBar;
 use tempfile::TempDir;
 
 use super::*;
+use crate::model::Filter;
+use crate::store::backend::Queues as _;
 use crate::store::{Location, Store, restore_into_postgres};
 
 /// An SQLite store with the hooks `1` and `2`, which are also their dedupe keys.
@@ -72,4 +74,25 @@ async fn a_backup_whose_clock_was_ahead_is_delivered_at_once_and_in_order() {
     let node = db.node().await;
     insert(&node, &["3"]).await;
     assert_eq!(bodies(&next_claim(&node, ordered()).await), ["1", "2", "3"]);
+}
+
+#[tokio::test]
+async fn a_blocked_key_stays_blocked() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let backup = tempfile::tempdir().unwrap();
+    let fixture = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/compat/stores/sqlite-7/store.sql"
+    );
+    rusqlite::Connection::open(backup.path().join("hooks.db"))
+        .unwrap()
+        .execute_batch(&std::fs::read_to_string(fixture).unwrap())
+        .unwrap();
+    restore(&backup, &db).await;
+    let node = db.node().await;
+    let keys = node.blocked_keys(&Filter::default(), 10).await.unwrap();
+    let keys = Vec::from_iter(keys.iter().map(|key| (&*key.key, key.waiting)));
+    assert_eq!(keys, [("down/shop", 1)]);
 }
