@@ -158,6 +158,9 @@ impl<'a, O: Outbox> Driver<'a, O> {
         let mut claim = std::mem::take(&mut self.claim);
         let paused_before = std::mem::take(&mut claim.paused);
         let result = self.serve_until(self.outbox.claim(&mut claim)).await;
+        if let Some(time) = claim.time.take() {
+            self.executor.policy.set_time(time);
+        }
         self.observe();
 
         for sink in claim.paused.difference(&paused_before) {

@@ -30,7 +30,7 @@ const MIN_FULL_DELAY: Duration = Duration::from_millis(10);
 pub(super) struct Executor<K> {
     environment: Arc<Environment>,
     routes: Arc<TenantRoutes>,
-    policy: Policy,
+    pub(super) policy: Policy,
     attempts: JoinSet<Finished<K>>,
     pipelines: HashMap<PipelineId, Pipeline>,
     ended: Vec<Ended<K>>,

@@ -97,6 +97,8 @@ pub struct Claim<K> {
     pub(super) recalls: Vec<Recall>,
     pub(super) has_peers: bool,
     pub(super) moves_backlogs: bool,
+    /// A reading of the outbox's clock.
+    pub(super) time: Option<(u64, Instant)>,
     route_patience: Duration,
     due: Vec<DueDelivery<K>>,
 }
@@ -130,6 +132,7 @@ impl<K> Default for Claim<K> {
             recalls: Vec::new(),
             has_peers: true,
             moves_backlogs: false,
+            time: None,
             route_patience: Duration::ZERO,
             due: Vec::new(),
         }
@@ -285,6 +288,13 @@ impl<K> Claim<K> {
     #[doc(hidden)]
     pub fn set_moves_backlogs(&mut self) {
         self.moves_backlogs = true;
+    }
+
+    /// Reports the present on the clock that the outbox uses for [`Tries`]. Call it in every claim.
+    /// Otherwise the dispatcher counts from the wall time at its start.
+    #[doc(hidden)]
+    pub fn set_time(&mut self, unix_ms: u64) {
+        self.time = Some((unix_ms, Instant::now()));
     }
 
     /// Adds a delivery to the claim. It is delivered even if no capacity was left.

@@ -28,8 +28,9 @@ const CLAIM_CHECK_MISSING: &str = "ClaimCheckMissing";
 pub(super) struct Policy {
     environment: Arc<Environment>,
     routes: Arc<TenantRoutes>,
-    /// The wall clock is read once, so that setting it does not age any hook.
-    started_unix_ms: u64,
+    /// A reading of the outbox's clock, in unix milliseconds. Without one, the wall clock is read once,
+    /// so that setting it does not age any hook.
+    time: (u64, Instant),
     started: Instant,
 }
 
@@ -46,15 +47,20 @@ pub(super) struct Failure {
 impl Policy {
     pub(super) fn new(environment: Arc<Environment>, routes: Arc<TenantRoutes>) -> Self {
         Self {
-            started_unix_ms: environment.services.unix_ms(),
+            time: (environment.services.unix_ms(), Instant::now()),
             started: Instant::now(),
             environment,
             routes,
         }
     }
 
+    pub(super) fn set_time(&mut self, time: (u64, Instant)) {
+        self.time = time;
+    }
+
     fn unix_ms(&self) -> u64 {
-        self.started_unix_ms + self.started.elapsed().as_millis() as u64
+        let (unix_ms, read) = self.time;
+        unix_ms + read.elapsed().as_millis() as u64
     }
 
     /// Returns what remains of the grace period of a counted attempt's error.

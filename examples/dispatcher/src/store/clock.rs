@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use dispatch_api::dispatch::Tries;
 use dispatch_api::plugin::HostServices;
 use tokio::time::Instant;
 
@@ -49,18 +50,46 @@ impl WallClock {
     }
 
     pub(super) fn now(&self) -> i64 {
-        // In this order, a delay between the two readings is no step.
-        let (wall, steady) = (unix_ms(&self.wall), self.started.now());
-        if wall - steady >= self.correction.load(Ordering::Relaxed) + Self::MIN_STEP_MS {
-            let before = self.correction.fetch_max(wall - steady, Ordering::Relaxed);
-            let step_ms = wall - steady - before;
-            tracing::warn!(
-                step_ms,
-                "the system clock was stepped forward; the store follows it"
-            );
-        }
-        steady + self.correction.load(Ordering::Relaxed)
+        self.steady() + self.correction()
     }
+
+    /// The time without this run's steps. The dispatcher uses it, so no step ages a claimed delivery.
+    pub(super) fn steady(&self) -> i64 {
+        self.started.now()
+    }
+
+    fn correction(&self) -> i64 {
+        self.correction.load(Ordering::Relaxed)
+    }
+
+    /// How far the wall clock has been stepped ahead of this one.
+    pub(super) fn pending_step(&self) -> Option<i64> {
+        // In this order, a delay between the two readings is no step.
+        Some(unix_ms(&self.wall) - self.now()).filter(|step| *step >= Self::MIN_STEP_MS)
+    }
+
+    /// Only the writer steps the clock and converts times, so neither interrupts the other.
+    pub(super) fn step(&self, step_ms: i64) {
+        self.correction.fetch_add(step_ms, Ordering::Relaxed);
+    }
+
+    pub(super) fn to_steady(&self, tries: Tries) -> Tries {
+        shifted(tries, -self.correction())
+    }
+
+    pub(super) fn to_stored(&self, tries: Tries) -> Tries {
+        shifted(tries, self.correction())
+    }
+}
+
+fn shifted(mut tries: Tries, by_ms: i64) -> Tries {
+    for time in [&mut tries.first_at, &mut tries.grace_at] {
+        // Zero is not a time.
+        if let Some(at @ 1..) = time {
+            *at = at.saturating_add_signed(by_ms).max(1);
+        }
+    }
+    tries
 }
 
 impl Default for WallClock {
@@ -104,6 +133,7 @@ mod tests {
         ] {
             tokio::time::advance(Duration::from_secs(1)).await;
             *wall.0.lock().unwrap() = wall_ms;
+            clock.step(clock.pending_step().unwrap_or(0));
             assert_eq!(clock.now(), expected);
         }
     }

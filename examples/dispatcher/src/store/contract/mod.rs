@@ -27,6 +27,7 @@ macro_rules! on_both_stores {
 
 mod actions;
 mod activity;
+mod clocks;
 mod config;
 mod containment;
 mod deliveries;

@@ -97,6 +97,7 @@ impl Postgres {
         if let Some(at) = next_round.filter(|at| Instant::now() < *at) {
             sleep_until(at).await;
         }
+        claim.set_time(self.state().clock.now().cast_unsigned());
         let router = Router::new(self);
         let mut gate = router.begin_claim(claim).await?;
         let claimed = self.claim_through(&mut gate).await;

@@ -176,7 +176,7 @@ impl Writer {
         let mut statement = self.db.prepare_cached(&LANE)?;
         let from = params![sink, tenant, start.due, start.hook];
         for row in statement.query_map(from, PendingRow::decode)? {
-            let row = row?;
+            let mut row = row?;
             let key = (row.hook, Arc::clone(sink));
             if self.lanes.claimed.contains_key(&key) || is_of_source(&self.db, row.hook, &skipped)?
             {
@@ -195,6 +195,7 @@ impl Writer {
                 break;
             }
             next = None;
+            row.tries = self.shared.clock.to_steady(row.tries);
             let envelope = match self.fresh.take(row.hook) {
                 Some(envelope) => Ok(envelope),
                 None => read_hook(&self.db, row.hook)?,

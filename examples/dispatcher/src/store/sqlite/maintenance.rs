@@ -12,7 +12,7 @@ use super::open::VERSION;
 use super::retention::{delete_keys, delete_quarantined};
 use super::statements::run;
 use super::writer::Writer;
-use super::{Shared, backlog};
+use super::{Shared, backlog, clock_steps};
 use crate::activity::maintenance_succeeded;
 use crate::store::StoreError;
 use crate::store::backlog::{BacklogSizes, REFRESH_INTERVAL};
@@ -25,21 +25,25 @@ pub(super) struct Maintenance {
     next_backlog: Instant,
     next_check: Instant,
     next_sweep: Instant,
+    /// The last hook of earlier runs.
+    started_after: i64,
     shared: Arc<Shared>,
 }
 
 impl Maintenance {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, started_after: i64) -> Self {
         Self {
             next_backlog: Instant::now(),
             next_check: Instant::now(),
             next_sweep: Instant::now(),
+            started_after,
             shared,
         }
     }
 
     /// Does what is due, and returns the time until more is.
     pub(super) fn run(&mut self, writer: &mut Writer) -> Duration {
+        clock_steps::follow(writer, self.started_after);
         let start = Instant::now();
         if start >= self.next_check {
             self.next_check = start + INTERVAL;

@@ -4,6 +4,7 @@ mod backend;
 mod backlog;
 pub(crate) mod backup;
 mod claim;
+mod clock_steps;
 mod dedupe;
 mod disk;
 #[cfg(feature = "postgres")]
@@ -190,7 +191,7 @@ impl Sqlite {
         });
         let writer = Writer::new(db, disk, settings, Arc::clone(&shared), last_hook, lock)?;
         maintenance::refresh_backlog(&writer).map_err(std::io::Error::other)?;
-        let mut maintenance = Maintenance::new(Arc::clone(&shared));
+        let mut maintenance = Maintenance::new(Arc::clone(&shared), writer.last_hook);
         let (commands, received) = mpsc::channel();
         std::thread::Builder::new()
             .name("store".to_owned())
@@ -368,6 +369,7 @@ impl Outbox for Sqlite {
     type Key = Key;
 
     async fn claim(&self, claim: &mut Claim<Key>) -> Result<(), OutboxError> {
+        claim.set_time(self.shared.clock.steady().cast_unsigned());
         let router = Router::new(self);
         let mut gate = router.begin_claim(claim).await?;
         // What was claimed before an error is delivered.

@@ -8,6 +8,7 @@
 //! An early deletion spares the hooks without deliveries by entering them in the ledger. It takes
 //! the hooks that only the ledger protects when no others are left.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use dispatch_api::plugin::RateLimitedLog;
@@ -38,6 +39,8 @@ pub(super) struct Retention {
     pub(super) is_disk_low: bool,
     /// The cursor: every hook up to this one has been examined.
     swept: i64,
+    /// The times that the clock has skipped in this run, oldest first. They age no hook.
+    skipped: Vec<Range<i64>>,
     early_deletions: RateLimitedLog,
 }
 
@@ -64,6 +67,7 @@ impl Retention {
             size_limit: settings.keep_bytes,
             is_disk_low: false,
             swept: db.query_row("SELECT swept FROM retention", [], |row| row.get("swept"))?,
+            skipped: Vec::new(),
             early_deletions: RateLimitedLog::new(),
         })
     }
@@ -91,10 +95,26 @@ impl Retention {
         Ok(())
     }
 
+    pub(super) fn discount(&mut self, skipped: Range<i64>) {
+        let expired_until = self.expired_until(skipped.start);
+        self.skipped.retain(|old| old.end > expired_until);
+        self.skipped.push(skipped);
+    }
+
+    fn expired_until(&self, now: i64) -> i64 {
+        let mut until = now.saturating_sub(self.keep_ms);
+        for skipped in self.skipped.iter().rev() {
+            if until < skipped.end {
+                until = until.saturating_sub(skipped.end - skipped.start);
+            }
+        }
+        until
+    }
+
     /// Deletes hooks for one step. Returns whether more may have expired.
     pub(super) fn delete_hooks(&mut self, db: &Connection, now: i64) -> rusqlite::Result<bool> {
         let deadline = Instant::now() + STEP_TIME;
-        let expired_until = now.saturating_sub(self.keep_ms);
+        let expired_until = self.expired_until(now);
         let transaction = db.unchecked_transaction()?;
         let mut swept = self.swept;
         let (mut deleted_early, mut cause) = (0, "");

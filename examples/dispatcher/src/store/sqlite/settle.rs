@@ -119,13 +119,18 @@ impl Writer {
     }
 
     /// Settles a claimed delivery.
-    pub(super) fn settle(&self, change: Transition, effects: &mut Effects) -> rusqlite::Result<()> {
+    pub(super) fn settle(
+        &self,
+        mut change: Transition,
+        effects: &mut Effects,
+    ) -> rusqlite::Result<()> {
         let claim = (change.key.hook, Arc::clone(&change.sink));
         let Some(claimed) = self.lanes.claimed.get(&claim) else {
             // An earlier call settled it.
             return Ok(());
         };
         effects.settled.push(claim);
+        change.tries = self.shared.clock.to_stored(change.tries);
         self.apply(change, claimed, effects)
     }
 
