@@ -127,16 +127,15 @@ impl Backend for Postgres {
 #[async_trait]
 impl Cluster for Postgres {
     fn has_peers(&self) -> bool {
-        self.state().lease.live_nodes > 1
+        self.state().lease.live_nodes() > 1
     }
 
     fn is_leader(&self) -> bool {
-        let state = self.state();
-        state.lease.is_leader && state.lease.is_held_by(state.lease.node)
+        self.state().lease.is_leader()
     }
 
     fn leased_until(&self) -> Option<Instant> {
-        self.state().lease.leased_until
+        self.state().lease.leased_until()
     }
 
     async fn share_reports(&self, dispatcher: &Dispatcher<Store>) {

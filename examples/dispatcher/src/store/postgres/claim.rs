@@ -14,7 +14,7 @@ use tokio_postgres::Row;
 
 use super::Postgres;
 use super::query::{Commit, Query, json};
-use super::state::{FromRow as _, NodeState, Ordering, Reconciliation};
+use super::state::{FromRow as _, NodeState, Ordering};
 use crate::model::{Key, Result, Transition, corrupt, request};
 use crate::routing::{Cursor, Delivery, Gate, Lane, Origin, Outcome, Place, Router, Target};
 use crate::store::lanes::LONGEST_TURN;
@@ -29,8 +29,6 @@ const ROWS_PER_CLAIM: usize = 512;
 /// How many deliveries each further round of a claim reads from the lanes in which blocked keys
 /// used up the previous round. The next claim continues from there.
 const READ_AHEAD: [usize; 2] = [32, 256];
-/// How long a lane is left alone after `claim.sql` has withheld it.
-const FENCE_BACKOFF: Duration = Duration::from_millis(250);
 /// A node on which a lane fails leaves its retries to the other nodes for more than one of their polls.
 const HEAD_START_MS: i64 = 1_000;
 /// Each round of the dispatcher commits a settlement. A busy node without a backlog leaves this much
@@ -93,7 +91,7 @@ impl Postgres {
         &self,
         claim: &mut Claim<Key>,
     ) -> std::result::Result<(), OutboxError> {
-        let next_round = self.state().next_round.take();
+        let next_round = self.state().rounds.take_delay();
         if let Some(at) = next_round.filter(|at| Instant::now() < *at) {
             sleep_until(at).await;
         }
@@ -106,7 +104,7 @@ impl Postgres {
     }
 
     async fn claim_through(&self, claim: &mut Gate) -> Result<()> {
-        let node = self.state().lease.node;
+        let node = self.state().lease.node();
         self.reconcile_if_due(node).await?;
         if self.state().preclaims.forget_changed_sinks(claim) {
             // Waits for running inserts, so that their preclaims are revoked too.
@@ -114,7 +112,7 @@ impl Postgres {
         }
         let _claiming = self.0.claiming.read().await;
         let claimed = self.claim_all(node, claim).await;
-        claimed.inspect_err(|_| self.state().reconciliation = Reconciliation::Required)
+        claimed.inspect_err(|_| self.state().claims.require_reconciliation())
     }
 
     /// Reads the lanes before it collects the preclaims, which must not take a backlog's capacity.
@@ -131,10 +129,10 @@ impl Postgres {
         if !has_reads && unused.is_empty() && PACED_CLAIMS.contains(&claim.passed()) {
             let mut state = self.state();
             // The rate of an ordered lane depends on short rounds.
-            state.next_round = state
-                .owned
-                .is_empty()
-                .then(|| Instant::now() + ROUND_INTERVAL);
+            let is_paced = state.claims.owned().is_empty();
+            state
+                .rounds
+                .set_delay(is_paced.then(|| Instant::now() + ROUND_INTERVAL));
         }
         // Also releases the lanes in which nothing was due.
         self.apply(&unused).await
@@ -145,19 +143,13 @@ impl Postgres {
         let state = &mut *self.state();
         state.lanes.report_recalls(claim);
         if !state.lease.is_held_by(node) {
-            state.next_due = None;
+            state.rounds.suspend();
             return Vec::new();
         }
         let now = state.clock.now();
         let left = |sink: &Arc<str>, tenant: &str| claim.left(sink, tenant);
-        state.fenced.retain(|_, until| Instant::now() < *until);
-        let is_fenced = |sink: &str, tenant: &str| {
-            !state.fenced.is_empty()
-                && state.fenced.contains_key(&Lane {
-                    sink: sink.into(),
-                    tenant: tenant.into(),
-                })
-        };
+        state.rounds.expire_fences();
+        let is_fenced = |sink: &str, tenant: &str| state.rounds.is_fenced(sink, tenant);
         let left_unfenced = |sink: &Arc<str>, tenant: &str| match is_fenced(sink, tenant) {
             true => 0,
             false => left(sink, tenant),
@@ -167,7 +159,7 @@ impl Postgres {
             .due(now, |sink| claim.left_at(sink), left_unfenced);
         let delay = |due: i64| Duration::from_millis((due - now).max(0) as u64);
         let next = next.map(|due| Instant::now() + delay(due));
-        state.next_due = state.fenced.values().copied().chain(next).min();
+        state.rounds.schedule(next);
 
         // The first lane of every sink, then the second of every sink, and so on.
         let mut lanes_at: HashMap<Arc<str>, usize> = HashMap::new();
@@ -205,9 +197,10 @@ impl Postgres {
                 state.preclaims.allow(sink);
             }
             LaneRead {
-                is_acquiring: ordering != Ordering::None && !state.owned.contains_key(&first.lane),
+                is_acquiring: ordering != Ordering::None
+                    && !state.claims.owned().contains_key(&first.lane),
                 skipped: claim.skipped_sources(sink, tenant),
-                start: state.start_of(first, ordering),
+                start: state.poll.start_of(first, ordering),
                 ordering,
                 max_rows: quota,
                 retry_delay: 0,
@@ -222,7 +215,7 @@ impl Postgres {
         restrict(
             reads,
             claim,
-            if state.lease.live_nodes > 1 {
+            if state.lease.live_nodes() > 1 {
                 HEAD_START_MS
             } else {
                 0
@@ -302,7 +295,7 @@ impl Postgres {
             let mut state = self.state();
             if !state.lease.is_held_by(node) {
                 // Should the lease turn out to be renewed in time, these claims must be released.
-                state.reconciliation = Reconciliation::Required;
+                state.claims.require_reconciliation();
                 return Ok(Vec::new());
             }
             for read in &mut reads {
@@ -324,8 +317,8 @@ impl Postgres {
     async fn read_lanes(&self, node: i64, reads: &mut [LaneRead]) -> Result<Vec<Row>> {
         let lanes = json(&reads);
         let is_any_ordered = reads.iter().any(|read| read.ordering != Ordering::None);
-        let revision = self.state().revision;
-        self.state().woken_during_claim = Some(Vec::new());
+        let revision = self.state().rounds.revision();
+        self.state().poll.begin_claim();
         let response = self
             .transaction(
                 Commit::Asynchronous,
@@ -343,12 +336,12 @@ impl Postgres {
             .await;
 
         let mut state = self.state();
-        let woken = state.woken_during_claim.take().unwrap_or_default();
+        let woken = state.poll.take_woken_during_claim();
         let [held, owned, rows, next] = response?;
         // The next claim finds the lanes that are still due, and when the others will be.
         self.0.due.notify_one();
-        if held.is_empty() || state.lease.node != node {
-            state.reconciliation = Reconciliation::Required;
+        if held.is_empty() || state.lease.node() != node {
+            state.claims.require_reconciliation();
             return Ok(Vec::new());
         }
         let owned: HashSet<Lane> = owned.iter().map(Lane::from_row).collect::<Result<_>>()?;
@@ -362,9 +355,7 @@ impl Postgres {
         for row in &fenced {
             let read = &mut reads[index_of_read(row)?];
             read.quota = 0;
-            state
-                .fenced
-                .insert(read.start.lane.clone(), Instant::now() + FENCE_BACKOFF);
+            state.rounds.fence(read.start.lane.clone());
         }
         let mut counts = vec![0; reads.len()];
         for row in &rows {
@@ -375,18 +366,17 @@ impl Postgres {
             let lane = &read.start.lane;
             let mut next = cursors.remove(lane);
             if owned.contains(lane) {
-                state.owned.insert(lane.clone(), read.ordering);
+                state.claims.own(lane.clone(), read.ordering);
             } else if read.ordering != Ordering::None {
                 // Its owner serves it. If that node stops, a poll finds the lane again.
-                state.owned.remove(lane);
+                state.claims.disown(lane);
                 next = None;
             }
             read.has_more = next
                 .as_ref()
                 .is_some_and(|next| next.due <= state.clock.now());
             if read.retry_delay > 0 && read.has_more && count == 0 {
-                let until = Instant::now() + FENCE_BACKOFF;
-                state.fenced.insert(lane.clone(), until);
+                state.rounds.fence(lane.clone());
             }
             // This read has not seen what a poll found before its start.
             let unread = state
@@ -511,7 +501,7 @@ fn hand_out(
         .sort_unstable_by_key(|found| (found.delivery.due, found.delivery.key.hook));
     for Found { delivery, .. } in read.found.drain(..) {
         let (hook, due) = (delivery.key.hook, delivery.due);
-        if state.is_in_flight(lane, hook) {
+        if state.claims.is_in_flight(lane, hook) {
             // A failover lost the first claim, and this one restores it.
             continue;
         }

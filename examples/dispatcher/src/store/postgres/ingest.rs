@@ -294,7 +294,7 @@ impl Postgres {
     fn schedule(&self, hooks: &[Queued], outcome: &Outcome, mut wanted: &[bool]) -> Vec<i64> {
         let mut stored = Vec::new();
         let mut state = self.state();
-        let has_claimed = outcome.claimed_by == Some(state.lease.node);
+        let has_claimed = outcome.claimed_by == Some(state.lease.node());
         for (Queued { hook: new, .. }, inserted) in hooks.iter().zip(&outcome.hooks) {
             let (own, rest) = wanted.split_at(new.sinks.len());
             wanted = rest;

@@ -127,8 +127,8 @@ impl<'a> Insert<'a> {
         self.node = deliveries
             .is_wanted
             .contains(&true)
-            .then_some(state.lease.node);
-        self.revision = state.revision;
+            .then_some(state.lease.node());
+        self.revision = state.rounds.revision();
         self.node.is_some()
     }
 

@@ -6,7 +6,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Postgres;
 use super::schema::VERSION;
-use super::state::{Fault, LEASE_MS, RENEW_INTERVAL, Reconciliation};
+use super::state::{Fault, LEASE_MS, RENEW_INTERVAL};
 use crate::connector::no_response;
 use crate::model::Result;
 use crate::store::clock::Clock;
@@ -21,10 +21,7 @@ impl Postgres {
         let started = Instant::now();
         let (mut node, voter) = {
             let state = self.state();
-            (
-                state.lease.node,
-                state.lease.has_vote.then_some(state.lease.process),
-            )
+            (state.lease.node(), state.lease.voter())
         };
         let renew = "WITH seen AS (UPDATE presences SET seen_at = now_ms() WHERE id = $3)
                      UPDATE nodes SET leased_until = now_ms() + $2 WHERE id = $1 AND leased_until > now_ms()";
@@ -33,13 +30,10 @@ impl Postgres {
             client.execute(renew, &[&node, &LEASE_MS, &voter]).await
         });
         let renewed = renewed.await;
-        self.state()
-            .lease
-            .contact
-            .record(renewed.is_ok(), Instant::now());
+        self.state().lease.record_contact(renewed.is_ok());
         if renewed? == 0 {
-            self.state().lease.leased_until = Some(started);
-            if !self.state().in_flight.is_empty() {
+            self.state().lease.end(started);
+            if !self.state().claims.in_flight().is_empty() {
                 // Other nodes have these deliveries now. A new lease would let them continue here too.
                 return Ok(());
             }
@@ -48,20 +42,15 @@ impl Postgres {
         let leader = self.read_clock_and_leader().await?;
 
         let mut state = self.state();
-        if state.lease.node == node {
-            state.reconciliation = state.reconciliation.max(Reconciliation::Scheduled);
+        if state.lease.node() == node {
+            state.claims.schedule_reconciliation();
         } else {
-            state.owned.clear();
+            state.claims.disown_all();
         }
         if state.fault.take() == Some(Fault::NoDatabase) {
             tracing::info!("the database is available again");
         }
-        if state.lease.process == 0 {
-            state.lease.process = node;
-        }
-        state.lease.node = node;
-        state.lease.is_leader = leader == Some(node);
-        state.lease.leased_until = Some(started + Duration::from_millis(LEASE_MS as u64));
+        state.lease.renew(node, leader, started);
         self.0.due.notify_one();
         Ok(())
     }
@@ -95,17 +84,19 @@ impl Postgres {
                 since: Some(started),
             };
         }
-        state.lease.live_nodes = row.try_get::<_, i64>("nodes")? as u32;
+        state
+            .lease
+            .set_live_nodes(row.try_get::<_, i64>("nodes")? as u32);
         Ok(row.try_get("leader")?)
     }
 
     /// Stops the background jobs and gives up the lease, so that others need not wait for its end.
     pub(super) async fn leave(&self) -> Result<()> {
         self.0.jobs.lock().await.shutdown().await;
-        self.state().lease.leased_until = Some(Instant::now());
+        self.state().lease.end(Instant::now());
         let (node, process) = {
             let state = self.state();
-            (state.lease.node, state.lease.process)
+            (state.lease.node(), state.lease.process())
         };
         let leave = async {
             self.remove_node(node).await?;

@@ -155,7 +155,7 @@ impl Postgres {
     }
 
     pub(super) async fn wait(&self) {
-        let next = self.state().next_due;
+        let next = self.state().rounds.next_due();
         tokio::select! {
             () = sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
             () = self.0.due.notified() => {}

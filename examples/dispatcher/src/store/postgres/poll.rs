@@ -59,7 +59,7 @@ impl Postgres {
     /// Replaces the cursors of the lanes that have changed. After a failure, it reads all of them.
     pub(super) async fn poll_lanes(&self) -> Result<()> {
         let mut progress = self.0.polling.lock().await;
-        let node = self.state().lease.node;
+        let node = self.state().lease.node();
         if let Some(last) = progress.take()
             && last.full_poll.node == node
             && last.full_poll.started.elapsed() < FULL_POLL_INTERVAL
@@ -73,14 +73,14 @@ impl Postgres {
     }
 
     async fn read_all_lanes(&self) -> Result<Progress> {
-        let (started, node) = (Instant::now(), self.state().lease.node);
+        let (started, node) = (Instant::now(), self.state().lease.node());
         let poll = self.state().begin_poll();
         let queries = [MARK, SNAPSHOT, include_str!("queries/lanes.sql")];
         let queries = queries.map(|sql| Query::new(sql, &[]));
         let response = self.transaction(Commit::Asynchronous, queries).await;
 
         let mut state = self.state();
-        let mut cursors = state.poll.woken.take().unwrap_or_default();
+        let mut cursors = state.poll.take_woken_during_poll();
         let [mark, snapshot, rows] = response?;
         for row in &rows {
             cursors.push(Cursor::from_row(row)?);
@@ -118,7 +118,7 @@ impl Postgres {
             .await;
 
         let mut state = self.state();
-        let mut cursors = state.poll.woken.take().unwrap_or_default();
+        let mut cursors = state.poll.take_woken_during_poll();
         let [mark, snapshot, rows] = response?;
         if mark.is_empty() {
             return Ok(None);

@@ -16,7 +16,7 @@ impl Postgres {
     /// Releases the preclaims to other nodes if this node's dispatcher no longer collects them.
     pub(super) async fn release_abandoned_preclaims(&self) -> Result<()> {
         if self.state().abandon_preclaims(ABANDON_TIMEOUT) {
-            let node = self.state().lease.node;
+            let node = self.state().lease.node();
             self.reconcile(node).await?;
             self.state().preclaims_released();
         }

@@ -33,7 +33,7 @@ struct InFlight<'a> {
 }
 
 fn in_flight(state: &NodeState) -> Vec<InFlight<'_>> {
-    let lanes = state.in_flight.iter();
+    let lanes = state.claims.in_flight().iter();
     lanes
         .flat_map(|(lane, hooks)| hooks.iter().map(move |&hook| InFlight { lane, hook }))
         .collect()
@@ -45,8 +45,11 @@ impl Postgres {
     pub(super) async fn reconcile_if_due(&self, node: i64) -> Result<()> {
         let is_due = {
             let mut state = self.state();
-            state.preclaims.is_suspended = state.reconciliation != Reconciliation::Done;
-            match state.reconciliation {
+            let reason = state.claims.reconciliation();
+            state
+                .preclaims
+                .set_suspended(reason != Reconciliation::Done);
+            match reason {
                 Reconciliation::Done => false,
                 Reconciliation::Scheduled => self.0.claiming.try_write().is_ok(),
                 Reconciliation::Required => true,
@@ -54,7 +57,7 @@ impl Postgres {
         };
         if is_due {
             self.reconcile(node).await?;
-            self.state().preclaims.is_suspended = false;
+            self.state().preclaims.set_suspended(false);
         }
         Ok(())
     }
@@ -63,7 +66,7 @@ impl Postgres {
     /// flight.
     pub(super) async fn reconcile(&self, node: i64) -> Result<()> {
         let _no_claims = self.0.claiming.write().await;
-        let reason = std::mem::replace(&mut self.state().reconciliation, Reconciliation::Required);
+        let reason = self.state().claims.begin_reconciliation();
         let in_flight = json(&in_flight(&self.state()));
         let [row, released] = self
             .transaction(
@@ -89,18 +92,15 @@ impl Postgres {
         }
 
         let state = &mut *self.state();
-        if !is("has_lease")? && state.lease.node == node {
-            state.lease.leased_until = Some(Instant::now());
+        if !is("has_lease")? && state.lease.node() == node {
+            state.lease.end(Instant::now());
         }
-        state
-            .owned
-            .retain(|lane, _| state.in_flight.contains_key(lane));
-        state.reconciliation = Reconciliation::Done;
+        state.claims.end_reconciliation();
         Ok(())
     }
 
     pub(super) async fn recover_from_dead_nodes(&self) -> Result<()> {
-        let (contact, now) = (self.state().lease.contact, Instant::now());
+        let (contact, now) = (self.state().lease.contact(), Instant::now());
         let is_steady = contact.is_steady(now);
         if !is_steady && !contact.is_unbroken(now) {
             return Ok(());
@@ -138,11 +138,11 @@ impl Postgres {
         let rows = self
             .query(sessionless, &[&self.0.pool.presence(), &LEASE_MS])
             .await;
-        let before = std::mem::take(&mut self.state().lease.sessionless_since);
+        let before = self.state().lease.take_sessionless();
         for row in rows? {
             let node = row.try_get("id")?;
             let since = before.get(&node).copied().unwrap_or_else(Instant::now);
-            self.state().lease.sessionless_since.insert(node, since);
+            self.state().lease.record_sessionless(node, since);
             if since.elapsed() < RECONNECT_TIME {
                 continue;
             }

@@ -91,7 +91,7 @@ impl Postgres {
 
     /// Assumes that every live node uses every rate limit.
     fn equal_shares(&self) -> RateShares {
-        RateShares::new(NonZeroU32::new(self.state().lease.live_nodes).unwrap_or(NonZeroU32::MIN))
+        RateShares::new(NonZeroU32::new(self.state().lease.live_nodes()).unwrap_or(NonZeroU32::MIN))
     }
 
     async fn exchange_once(
@@ -164,7 +164,7 @@ impl Postgres {
         }
         let (node, process) = {
             let state = self.state();
-            (state.lease.node, state.lease.process)
+            (state.lease.node(), state.lease.process())
         };
         // After a failure, or under a new lease, it starts over.
         let is_known = exchange.node.take() == Some(node);
@@ -232,7 +232,7 @@ impl Postgres {
     pub(super) async fn read_reports(&self, with_lanes: bool) -> Result<PeerReports> {
         let (node, own_id) = {
             let state = self.state();
-            (state.lease.node, state.lease.process)
+            (state.lease.node(), state.lease.process())
         };
         let mut peers = BTreeMap::<_, NodeReport>::new();
         for row in self.query(PEERS, &[&node, &with_lanes]).await? {

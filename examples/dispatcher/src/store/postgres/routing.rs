@@ -9,7 +9,7 @@ use tokio_postgres::Row;
 use super::Postgres;
 use super::insert::stored_at;
 use super::query::{Commit, Query, json};
-use super::state::{LEASE_MS, Reconciliation};
+use super::state::LEASE_MS;
 use crate::model::{Feature, Result, Transition};
 use crate::routing::{
     Cursor, Delivery, Epoch, Lane, Outcome, Peer, Peers, Presence, Revision, RouteStore,
@@ -46,7 +46,7 @@ impl RouteStore for Postgres {
 
     async fn settle_claimed(&self, outcomes: &[(Delivery, Outcome)]) -> Result<()> {
         let applied = self.apply(&Transition::of_all(outcomes)).await;
-        applied.inspect_err(|_| self.state().reconciliation = Reconciliation::Required)
+        applied.inspect_err(|_| self.state().claims.require_reconciliation())
     }
 
     async fn settle_unclaimed(&self, outcomes: &[(Delivery, Outcome)]) -> Result<HashSet<i64>> {
@@ -79,8 +79,8 @@ impl RouteStore for Postgres {
     async fn announce(&self, presence: &Presence) -> Result<()> {
         let (process, node) = {
             let mut state = self.state();
-            state.lease.has_vote = presence.has_vote;
-            (state.lease.process, state.lease.node)
+            state.lease.set_vote(presence.has_vote);
+            (state.lease.process(), state.lease.node())
         };
         let legacy = presence.legacy.as_ref();
         let (fingerprint, revision) = legacy
@@ -103,7 +103,7 @@ impl RouteStore for Postgres {
     }
 
     async fn peers(&self) -> Result<Peers> {
-        let process = self.state().lease.process;
+        let process = self.state().lease.process();
         let mut peers = Peers {
             own_id: process,
             started_at: stored_at(process),
@@ -130,8 +130,7 @@ impl RouteStore for Postgres {
 
     fn set_revision(&self, revision: Revision) {
         let mut state = self.state();
-        state.revision = Some(revision.number);
-        state.fenced.clear();
+        state.rounds.set_revision(revision.number);
         state.preclaims.back_off();
         self.0.due.notify_one();
     }

@@ -158,13 +158,14 @@ impl OwnedLanes {
                 .insert(transition.key.hook);
         }
         let (mut released, mut cursors) = (Vec::new(), Vec::new());
-        for (lane, &ordering) in &state.owned {
+        for (lane, &ordering) in state.claims.owned() {
             let settled = settled.get(lane);
             let is_idle = state
-                .in_flight
+                .claims
+                .in_flight()
                 .get(lane)
                 .is_none_or(|hooks| settled.is_some_and(|settled| hooks.is_subset(settled)));
-            if is_idle && state.reconciliation != Reconciliation::Required {
+            if is_idle && state.claims.reconciliation() != Reconciliation::Required {
                 released.push(lane.clone());
             }
             if is_idle || settled.is_some() {
@@ -177,11 +178,11 @@ impl OwnedLanes {
                     due: oldest_head.map_or(state.clock.now(), |hook| stored_at(*hook)),
                     hook: 0,
                 };
-                cursors.push(state.start_of(first, ordering));
+                cursors.push(state.poll.start_of(first, ordering));
             }
         }
         Self {
-            node: state.lease.node,
+            node: state.lease.node(),
             released,
             cursors,
         }
@@ -203,7 +204,7 @@ impl Postgres {
         let routing = &self.0.routing;
         let transitions = ended.iter().map(|ended| Transition::new(ended, routing));
         let applied = self.apply(&Vec::from_iter(transitions)).await;
-        applied.inspect_err(|_| self.state().reconciliation = Reconciliation::Required)?;
+        applied.inspect_err(|_| self.state().claims.require_reconciliation())?;
         routing.settled(ended);
         Ok(())
     }
@@ -213,7 +214,7 @@ impl Postgres {
         &self,
         transitions: Vec<Transition>,
     ) -> Result<HashSet<i64>> {
-        let node = self.state().lease.node;
+        let node = self.state().lease.node();
         let settlements = json(&Vec::from_iter(transitions.iter().map(|transition| {
             Settlement {
                 // Distinguishes them from the deliveries that this node has in flight.
@@ -302,7 +303,7 @@ impl Postgres {
                 ],
             )
             .await?;
-        if self.state().lease.live_nodes > 1 {
+        if self.state().lease.live_nodes() > 1 {
             // The failure may be this node's. A poll gives every node the same chance at the retry.
             let retries = transitions.iter().filter(|retry| !retry.backoff.is_zero());
             let retries = HashSet::<i64>::from_iter(retries.map(|retry| retry.key.hook));
@@ -317,7 +318,7 @@ impl Postgres {
 
         let mut state = self.state();
         for lane in &owned.released {
-            state.owned.remove(lane);
+            state.claims.disown(lane);
         }
         let now = state.clock.now();
         for transition in transitions {

@@ -12,21 +12,88 @@ pub(in super::super) const RENEW_INTERVAL: Duration = Duration::from_secs(3);
 #[derive(Debug, Default)]
 pub(in super::super) struct Lease {
     /// `nodes.id` of the current lease. Each lease has a new one.
-    pub(in super::super) node: i64,
-    pub(in super::super) leased_until: Option<Instant>,
-    pub(in super::super) is_leader: bool,
+    node: i64,
+    leased_until: Option<Instant>,
+    is_leader: bool,
     /// Including this one, as of the last renewal.
-    pub(in super::super) live_nodes: u32,
+    live_nodes: u32,
     /// The first `node` of this process.
-    pub(in super::super) process: i64,
+    process: i64,
     /// Its row in `presences` stays alive even while it does not claim.
-    pub(in super::super) has_vote: bool,
-    pub(in super::super) contact: Contact,
+    has_vote: bool,
+    contact: Contact,
     /// Since when each of the other nodes has had no session.
-    pub(in super::super) sessionless_since: HashMap<i64, Instant>,
+    sessionless_since: HashMap<i64, Instant>,
 }
 
 impl Lease {
+    pub(in super::super) fn node(&self) -> i64 {
+        self.node
+    }
+
+    pub(in super::super) fn process(&self) -> i64 {
+        self.process
+    }
+
+    pub(in super::super) fn leased_until(&self) -> Option<Instant> {
+        self.leased_until
+    }
+
+    pub(in super::super) fn live_nodes(&self) -> u32 {
+        self.live_nodes
+    }
+
+    pub(in super::super) fn contact(&self) -> Contact {
+        self.contact
+    }
+
+    pub(in super::super) fn is_leader(&self) -> bool {
+        self.is_leader && self.is_held()
+    }
+
+    /// The row of `presences` that a renewal keeps alive.
+    pub(in super::super) fn voter(&self) -> Option<i64> {
+        self.has_vote.then_some(self.process)
+    }
+
+    pub(in super::super) fn set_vote(&mut self, has_vote: bool) {
+        self.has_vote = has_vote;
+    }
+
+    pub(in super::super) fn set_live_nodes(&mut self, count: u32) {
+        self.live_nodes = count;
+    }
+
+    pub(in super::super) fn record_contact(&mut self, has_succeeded: bool) {
+        self.contact.record(has_succeeded, Instant::now());
+    }
+
+    /// Records a renewal or registration that was requested at `started`.
+    pub(in super::super) fn renew(&mut self, node: i64, leader: Option<i64>, started: Instant) {
+        if self.process == 0 {
+            self.process = node;
+        }
+        self.node = node;
+        self.is_leader = leader == Some(node);
+        self.leased_until = Some(started + Duration::from_millis(LEASE_MS as u64));
+    }
+
+    pub(in super::super) fn end(&mut self, at: Instant) {
+        self.leased_until = Some(at);
+    }
+
+    pub(in super::super) fn take_sessionless(&mut self) -> HashMap<i64, Instant> {
+        std::mem::take(&mut self.sessionless_since)
+    }
+
+    pub(in super::super) fn record_sessionless(&mut self, node: i64, since: Instant) {
+        self.sessionless_since.insert(node, since);
+    }
+
+    pub(in super::super) fn is_held(&self) -> bool {
+        self.is_held_by(self.node)
+    }
+
     /// Whether claims made under this node id are still exclusive.
     pub(in super::super) fn is_held_by(&self, node: i64) -> bool {
         self.node == node && Some(Instant::now()) < self.leased_until
@@ -46,7 +113,7 @@ impl Contact {
     /// A longer gap between two renewals is an outage.
     const MAX_GAP: Duration = RENEW_INTERVAL.saturating_mul(2);
 
-    pub(in super::super) fn record(&mut self, has_succeeded: bool, now: Instant) {
+    fn record(&mut self, has_succeeded: bool, now: Instant) {
         let is_unbroken = self.last.is_none_or(|last| now - last <= Self::MAX_GAP);
         if !(has_succeeded && is_unbroken) {
             (self.since, self.was_lost) = (None, true);

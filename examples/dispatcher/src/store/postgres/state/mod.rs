@@ -1,22 +1,25 @@
 //! What a node knows without querying the database.
 
+mod claims;
 mod lease;
 mod poll;
 mod preclaims;
+mod rounds;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::message::EnvelopeId;
-use serde::Serialize;
-use tokio::time::Instant;
 use tokio_postgres::Row;
 
+use self::claims::Claims;
+pub(super) use self::claims::{Ordering, Reconciliation};
 use self::lease::Lease;
 pub(super) use self::lease::{LEASE_MS, RENEW_INTERVAL};
 use self::poll::PollState;
 use self::preclaims::Preclaims;
+use self::rounds::Rounds;
 use super::Postgres;
 use crate::model::{BLOCKED, Result};
 use crate::routing::{Cursor, Lane};
@@ -52,28 +55,6 @@ impl FromRow for Cursor {
     }
 }
 
-/// The order that a lane's sink requires.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Ordering {
-    None,
-    /// First attempts are made in acceptance order.
-    FirstAttempts,
-    /// In addition, a failing delivery blocks its ordering key.
-    Strict,
-}
-
-/// Whether the next claim first compares this node's claims with the database.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Reconciliation {
-    #[default]
-    Done,
-    /// The routine check is due.
-    Scheduled,
-    /// The outcome of a claim or settlement is unknown. No lane is released until it is known.
-    Required,
-}
-
 /// Why hooks are rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -81,6 +62,7 @@ pub(super) enum Fault {
     CannotWrite,
 }
 
+/// One lock covers all parts, because a claim changes several of them atomically.
 #[derive(Debug, Default)]
 pub(super) struct NodeState {
     pub(super) lease: Lease,
@@ -88,26 +70,11 @@ pub(super) struct NodeState {
     pub(super) fault: Option<Fault>,
     pub(super) clock: Clock,
 
-    /// How far it has applied the stored configuration. `None` in an embedding application.
-    pub(super) revision: Option<i64>,
-    /// The lanes that `claim.sql` withheld, and when to ask again.
-    pub(super) fenced: HashMap<Lane, Instant>,
-
     pub(super) lanes: Lanes,
-    pub(super) next_due: Option<Instant>,
-    /// The next claim waits until then, so that more deliveries share its round.
-    pub(super) next_round: Option<Instant>,
-    /// `lanes` reflects everything that was committed before this time.
-    pub(super) polled_at: i64,
-    /// Deliveries announced while a claim runs, which its snapshot may not include.
-    pub(super) woken_during_claim: Option<Vec<Cursor>>,
     pub(super) poll: PollState,
-
-    /// The hooks of the deliveries that are claimed and not yet settled. No set is empty.
-    pub(super) in_flight: HashMap<Lane, HashSet<i64>>,
+    pub(super) rounds: Rounds,
+    pub(super) claims: Claims,
     pub(super) preclaims: Preclaims,
-    pub(super) owned: HashMap<Lane, Ordering>,
-    pub(super) reconciliation: Reconciliation,
 
     /// The ids of the hooks that are queued or being written.
     pub(super) inserting: HashSet<EnvelopeId>,
@@ -120,30 +87,7 @@ impl NodeState {
             return;
         }
         self.lanes.wake(&at.lane.sink, &at.lane.tenant, at.place());
-        let logs = [&mut self.woken_during_claim, &mut self.poll.woken];
-        for woken in logs.into_iter().flatten() {
-            woken.push(at.clone());
-        }
-    }
-
-    /// Where to start reading a lane, given the first delivery that this node knows of.
-    pub(super) fn start_of(&self, first: Cursor, ordering: Ordering) -> Cursor {
-        if ordering == Ordering::None {
-            return first;
-        }
-        // Other nodes may have stored earlier hooks since the last poll.
-        let due = first.due.min(self.polled_at - MAX_COMMIT_DELAY_MS);
-        Cursor {
-            due,
-            hook: 0,
-            ..first
-        }
-    }
-
-    pub(super) fn is_in_flight(&self, lane: &Lane, hook: i64) -> bool {
-        self.in_flight
-            .get(lane)
-            .is_some_and(|hooks| hooks.contains(&hook))
+        self.poll.record_wake(&at);
     }
 
     pub(super) fn begin_delivery(&mut self, lane: &Lane, hook: i64, due: i64) {
@@ -155,17 +99,12 @@ impl NodeState {
             had_failed: false,
         };
         self.lanes.claimed.insert(delivery, claimed);
-        self.in_flight.entry(lane.clone()).or_default().insert(hook);
+        self.claims.begin(lane, hook);
     }
 
     pub(super) fn end_delivery(&mut self, lane: &Lane, hook: i64) {
         self.lanes.claimed.remove(&(hook, Arc::clone(&lane.sink)));
-        if let Some(hooks) = self.in_flight.get_mut(lane) {
-            hooks.remove(&hook);
-            if hooks.is_empty() {
-                self.in_flight.remove(lane);
-            }
-        }
+        self.claims.end(lane, hook);
     }
 }
 

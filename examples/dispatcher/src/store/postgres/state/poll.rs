@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use tokio_postgres::Row;
 
-use super::{FromRow as _, NodeState};
+use super::{FromRow as _, MAX_COMMIT_DELAY_MS, NodeState, Ordering};
 use crate::model::Result;
 use crate::routing::{Cursor, Lane};
 
@@ -14,7 +14,11 @@ pub(in crate::store::postgres) struct PollState {
     /// them, for example in a lane that another node owns.
     reads: HashMap<Lane, Cursor>,
     /// Deliveries announced while a poll runs, which its snapshot may not include.
-    pub(in crate::store::postgres) woken: Option<Vec<Cursor>>,
+    woken: Option<Vec<Cursor>>,
+    /// The same for a claim.
+    woken_during_claim: Option<Vec<Cursor>>,
+    /// The cursors reflect everything that was committed before this time.
+    polled_at: i64,
 }
 
 /// A poll that is running.
@@ -24,6 +28,39 @@ pub(in crate::store::postgres) struct Poll {
 }
 
 impl PollState {
+    /// Where to start reading a lane, given the first delivery that this node knows of.
+    pub(in crate::store::postgres) fn start_of(&self, first: Cursor, ordering: Ordering) -> Cursor {
+        if ordering == Ordering::None {
+            return first;
+        }
+        // Other nodes may have stored earlier hooks since the last poll.
+        let due = first.due.min(self.polled_at - MAX_COMMIT_DELAY_MS);
+        Cursor {
+            due,
+            hook: 0,
+            ..first
+        }
+    }
+
+    pub(super) fn record_wake(&mut self, at: &Cursor) {
+        let logs = [&mut self.woken_during_claim, &mut self.woken];
+        for woken in logs.into_iter().flatten() {
+            woken.push(at.clone());
+        }
+    }
+
+    pub(in crate::store::postgres) fn begin_claim(&mut self) {
+        self.woken_during_claim = Some(Vec::new());
+    }
+
+    pub(in crate::store::postgres) fn take_woken_during_claim(&mut self) -> Vec<Cursor> {
+        self.woken_during_claim.take().unwrap_or_default()
+    }
+
+    pub(in crate::store::postgres) fn take_woken_during_poll(&mut self) -> Vec<Cursor> {
+        self.woken.take().unwrap_or_default()
+    }
+
     pub(in crate::store::postgres) fn record_read(&mut self, start: &Cursor) {
         let first = self.reads.entry(start.lane.clone());
         let first = first.or_insert_with(|| start.clone());
@@ -42,7 +79,7 @@ impl NodeState {
 
     pub(in crate::store::postgres) fn end_poll(&mut self, poll: &Poll, cursors: Vec<Cursor>) {
         cursors.into_iter().for_each(|cursor| self.wake(cursor));
-        self.polled_at = poll.started_at;
+        self.poll.polled_at = poll.started_at;
     }
 
     /// Drops the cursor that a row of `changed_lanes.sql` has outdated, and returns the new one.

@@ -26,7 +26,7 @@ pub(in super::super) struct Preclaims {
     /// The [`Gate::order_revision`] that `sinks` was last checked against.
     checked_at: Option<u64>,
     /// A reconciliation needs the running inserts to end.
-    pub(in super::super) is_suspended: bool,
+    is_suspended: bool,
     /// They count as in flight.
     waiting: Vec<Preclaim>,
     waiting_bytes: usize,
@@ -41,6 +41,10 @@ struct Preclaim {
 }
 
 impl Preclaims {
+    pub(in super::super) fn set_suspended(&mut self, is_suspended: bool) {
+        self.is_suspended = is_suspended;
+    }
+
     pub(in super::super) fn allow(&mut self, sink: &Arc<str>) {
         self.sinks
             .entry(Arc::clone(sink))
@@ -76,7 +80,7 @@ impl NodeState {
     /// Returns a test for whether a new delivery of a sink and tenant should be preclaimed.
     pub(in super::super) fn preclaim_filter(&self) -> impl Fn(&str, &str) -> bool {
         let (preclaims, now, now_ms) = (&self.preclaims, Instant::now(), self.clock.now());
-        let has_room = self.lease.is_held_by(self.lease.node)
+        let has_room = self.lease.is_held()
             && !preclaims.is_suspended
             && preclaims.waiting.len() < MAX_WAITING
             && preclaims.waiting_bytes < MAX_WAITING_BYTES;
@@ -102,7 +106,7 @@ impl NodeState {
         preclaims.uncollected_since.get_or_insert_with(Instant::now);
         preclaims.waiting_bytes += envelope.body().len();
         let delivery = Delivery::of(
-            Key::new(hook, self.lease.node),
+            Key::new(hook, self.lease.node()),
             envelope,
             Target::routed(Arc::clone(&lane.sink)),
         );
@@ -114,7 +118,7 @@ impl NodeState {
         self.preclaims
             .uncollected_since
             .get_or_insert_with(Instant::now);
-        self.reconciliation = self.reconciliation.max(Reconciliation::Scheduled);
+        self.claims.schedule_reconciliation();
     }
 
     /// Returns releases for all preclaims if one's sink has become ordered. They must be applied
@@ -132,10 +136,12 @@ impl NodeState {
 
     /// Hands out the preclaims that the dispatcher can take now, and returns releases for the rest.
     pub(in super::super) fn collect_preclaims(&mut self, claim: &mut Gate) -> Vec<Transition> {
-        if self.reconciliation == Reconciliation::Done || !self.preclaims.waiting.is_empty() {
+        if self.claims.reconciliation() == Reconciliation::Done
+            || !self.preclaims.waiting.is_empty()
+        {
             self.preclaims.uncollected_since = None;
         }
-        let (has_lease, now) = (self.lease.is_held_by(self.lease.node), self.clock.now());
+        let (has_lease, now) = (self.lease.is_held(), self.clock.now());
         let mut releases = Vec::new();
         for preclaim in self.preclaims.take() {
             let Lane { sink, tenant } = &preclaim.lane;
@@ -143,7 +149,7 @@ impl NodeState {
                 || self.lanes.is_held(sink, None)
                 || self.lanes.is_held(sink, Some(tenant));
             let is_wanted = !claim.is_ordered(sink, tenant) && claim.left(sink, tenant) > 0;
-            let is_own = has_lease && preclaim.delivery.key.node == self.lease.node;
+            let is_own = has_lease && preclaim.delivery.key.node == self.lease.node();
             if is_own && is_wanted && !is_withheld {
                 claim.push(preclaim.delivery);
                 continue;
@@ -172,7 +178,7 @@ impl NodeState {
     /// The database no longer has the abandoned preclaims.
     pub(in super::super) fn preclaims_released(&mut self) {
         // A settlement may have failed meanwhile.
-        self.reconciliation = Reconciliation::Required;
+        self.claims.require_reconciliation();
         if self.preclaims.waiting.is_empty() {
             self.preclaims.uncollected_since = None;
         }

@@ -84,9 +84,9 @@ async fn only_unordered_claims_are_taken_over_when_the_sessions_of_a_node_end() 
     assert_eq!(next_claim(&dying, ordered()).await.len(), 2);
     db.run("DELETE FROM owners WHERE sink = 'other'").await;
     survivor.recover_from_dead_nodes().await.unwrap();
-    assert!(survivor.state().lease.sessionless_since.is_empty());
+    assert!(survivor.state().lease.take_sessionless().is_empty());
 
-    let id = dying.state().lease.node;
+    let id = dying.state().lease.node();
     dying.0.jobs.lock().await.shutdown().await;
     dying.0.pool.close();
     db.run(&format!(

@@ -100,16 +100,16 @@ async fn a_lost_node_id_is_not_reused_and_its_node_registers_once_nothing_is_in_
     };
     db.stop_replication().await;
     let node = db.node().await;
-    let lost_id = node.state().lease.node;
+    let lost_id = node.state().lease.node();
     insert(&node, &["1"]).await;
     let claimed = claim(&node, ordered()).await;
     db.promote_standby().await;
     db.run("SELECT setval('hook_count', 1, false), setval('nodes_id_seq', 1, false)")
         .await;
-    assert_ne!(db.node().await.state().lease.node, lost_id);
+    assert_ne!(db.node().await.state().lease.node(), lost_id);
 
     node.renew_lease().await.unwrap();
-    assert_eq!(node.state().lease.node, lost_id);
+    assert_eq!(node.state().lease.node(), lost_id);
     assert!(!node.state().lease.is_held_by(lost_id));
     settle(&node, &claimed, End::NotTried).await;
     insert(&node, &["2"]).await;
@@ -125,7 +125,7 @@ async fn removing_a_node_of_either_version_releases_its_deliveries() {
     insert(&node, &["1"]).await;
     assert_eq!(bodies(&claim(&node, ordered()).await), ["1"]);
     for disguise in ["", "UPDATE nodes SET version = 1; DELETE FROM claim_log"] {
-        let id = node.state().lease.node;
+        let id = node.state().lease.node();
         // Compacts the claim log.
         node.reconcile(id).await.unwrap();
         db.run(disguise).await;
@@ -144,7 +144,7 @@ async fn a_late_settlement_leaves_the_deliveries_to_the_next_owner() {
     insert(&late, &["1"]).await;
     let claimed = claim(&late, ordered()).await;
     insert(&late, &["2"]).await;
-    let id = late.state().lease.node;
+    let id = late.state().lease.node();
     let removal = db
         .begin(&format!("DELETE FROM nodes WHERE id = {id}"))
         .await;

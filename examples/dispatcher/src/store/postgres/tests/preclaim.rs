@@ -16,7 +16,6 @@ use super::*;
 use crate::model::Revision;
 use crate::routing::{RouteStore as _, Scope};
 use crate::store::backend::Queues as _;
-use crate::store::postgres::state::Reconciliation;
 
 const CLAIMED: &str = "deliveries WHERE node IS NOT NULL";
 
@@ -108,7 +107,7 @@ async fn a_preclaim_is_exclusive_and_survives_a_reconciliation() {
         tokio::join!(keyed("1", "a"), keyed("x", "a"), keyed("2", "b"));
     assert_eq!([first.unwrap(), second.unwrap()], [Kept::New; 2]);
     assert_ne!(duplicate.unwrap(), Kept::New);
-    let id = node.state().lease.node;
+    let id = node.state().lease.node();
     node.reconcile(id).await.unwrap();
     assert!(claim(&other, unordered().await).await.is_empty());
 
@@ -129,7 +128,7 @@ async fn another_node_gets_the_preclaims_of_a_dead_node_or_a_stopped_dispatcher(
         insert(&node, &["1"]).await;
         assert_eq!(db.count(CLAIMED).await, 1);
         if is_dead {
-            let id = node.state().lease.node;
+            let id = node.state().lease.node();
             assert_eq!(other.remove_node(id).await.unwrap(), 1);
         }
         let claimed = next_claim(&other, ordered()).await;
@@ -226,7 +225,7 @@ async fn a_routine_reconciliation_does_not_make_a_claim_wait_for_an_insert() {
     let node = preclaiming_node(&db).await;
     insert(&node, &["1"]).await;
     let hung_insert = node.0.claiming.read().await;
-    node.state().reconciliation = Reconciliation::Scheduled;
+    node.state().claims.schedule_reconciliation();
     let claimed = next_claim(&node, unordered().await).await;
     settle(&node, &claimed, delivered()).await;
     drop(hung_insert);

@@ -180,7 +180,7 @@ async fn claiming_a_backlog_keeps_its_rows_in_their_pages() {
     .await;
     let pages = "SELECT array_agg((ctid::text::point)[0] ORDER BY hook) FROM deliveries";
     let before: Vec<f64> = db.get(pages).await;
-    let id = node.state().lease.node;
+    let id = node.state().lease.node();
     db.run(&format!("UPDATE deliveries SET node = {id}")).await;
     assert_eq!(db.get::<Vec<f64>>(pages).await, before);
 }

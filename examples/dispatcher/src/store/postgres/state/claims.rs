@@ -1,0 +1,102 @@
+//! The deliveries and lanes that a node holds, and whether the database is known to agree.
+
+use std::collections::{HashMap, HashSet};
+
+use serde::Serialize;
+
+use crate::routing::Lane;
+
+/// The order that a lane's sink requires.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(in super::super) enum Ordering {
+    None,
+    /// First attempts are made in acceptance order.
+    FirstAttempts,
+    /// In addition, a failing delivery blocks its ordering key.
+    Strict,
+}
+
+/// Whether the next claim first compares this node's claims with the database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(in super::super) enum Reconciliation {
+    #[default]
+    Done,
+    /// The routine check is due.
+    Scheduled,
+    /// The outcome of a claim or settlement is unknown. No lane is released until it is known.
+    Required,
+}
+
+#[derive(Debug, Default)]
+pub(in super::super) struct Claims {
+    /// The hooks of the deliveries that are claimed and not yet settled. No set is empty.
+    in_flight: HashMap<Lane, HashSet<i64>>,
+    owned: HashMap<Lane, Ordering>,
+    reconciliation: Reconciliation,
+}
+
+impl Claims {
+    pub(in super::super) fn in_flight(&self) -> &HashMap<Lane, HashSet<i64>> {
+        &self.in_flight
+    }
+
+    pub(in super::super) fn is_in_flight(&self, lane: &Lane, hook: i64) -> bool {
+        self.in_flight
+            .get(lane)
+            .is_some_and(|hooks| hooks.contains(&hook))
+    }
+
+    pub(super) fn begin(&mut self, lane: &Lane, hook: i64) {
+        self.in_flight.entry(lane.clone()).or_default().insert(hook);
+    }
+
+    pub(super) fn end(&mut self, lane: &Lane, hook: i64) {
+        if let Some(hooks) = self.in_flight.get_mut(lane) {
+            hooks.remove(&hook);
+            if hooks.is_empty() {
+                self.in_flight.remove(lane);
+            }
+        }
+    }
+
+    pub(in super::super) fn owned(&self) -> &HashMap<Lane, Ordering> {
+        &self.owned
+    }
+
+    pub(in super::super) fn own(&mut self, lane: Lane, ordering: Ordering) {
+        self.owned.insert(lane, ordering);
+    }
+
+    pub(in super::super) fn disown(&mut self, lane: &Lane) {
+        self.owned.remove(lane);
+    }
+
+    pub(in super::super) fn disown_all(&mut self) {
+        self.owned.clear();
+    }
+
+    pub(in super::super) fn reconciliation(&self) -> Reconciliation {
+        self.reconciliation
+    }
+
+    pub(in super::super) fn schedule_reconciliation(&mut self) {
+        self.reconciliation = self.reconciliation.max(Reconciliation::Scheduled);
+    }
+
+    pub(in super::super) fn require_reconciliation(&mut self) {
+        self.reconciliation = Reconciliation::Required;
+    }
+
+    /// Returns why it was due. It is required until it has ended.
+    pub(in super::super) fn begin_reconciliation(&mut self) -> Reconciliation {
+        std::mem::replace(&mut self.reconciliation, Reconciliation::Required)
+    }
+
+    /// The database has released the lanes that have nothing in flight.
+    pub(in super::super) fn end_reconciliation(&mut self) {
+        self.owned
+            .retain(|lane, _| self.in_flight.contains_key(lane));
+        self.reconciliation = Reconciliation::Done;
+    }
+}

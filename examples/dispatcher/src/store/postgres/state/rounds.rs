@@ -1,0 +1,71 @@
+//! When a node claims next, and which lanes it leaves out.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::routing::Lane;
+
+/// How long a lane is left alone after `claim.sql` has withheld it.
+const FENCE_BACKOFF: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Default)]
+pub(in super::super) struct Rounds {
+    /// How far the node has applied the stored configuration. `None` in an embedding application.
+    revision: Option<i64>,
+    /// The lanes that `claim.sql` withheld, and when to ask again.
+    fenced: HashMap<Lane, Instant>,
+    next_due: Option<Instant>,
+    /// The next claim waits until then, so that more deliveries share its round.
+    delay: Option<Instant>,
+}
+
+impl Rounds {
+    pub(in super::super) fn revision(&self) -> Option<i64> {
+        self.revision
+    }
+
+    pub(in super::super) fn set_revision(&mut self, revision: i64) {
+        self.revision = Some(revision);
+        self.fenced.clear();
+    }
+
+    pub(in super::super) fn fence(&mut self, lane: Lane) {
+        self.fenced.insert(lane, Instant::now() + FENCE_BACKOFF);
+    }
+
+    pub(in super::super) fn expire_fences(&mut self) {
+        self.fenced.retain(|_, until| Instant::now() < *until);
+    }
+
+    pub(in super::super) fn is_fenced(&self, sink: &str, tenant: &str) -> bool {
+        !self.fenced.is_empty()
+            && self.fenced.contains_key(&Lane {
+                sink: sink.into(),
+                tenant: tenant.into(),
+            })
+    }
+
+    pub(in super::super) fn next_due(&self) -> Option<Instant> {
+        self.next_due
+    }
+
+    /// The next round is due then, or when a fence ends.
+    pub(in super::super) fn schedule(&mut self, next: Option<Instant>) {
+        self.next_due = self.fenced.values().copied().chain(next).min();
+    }
+
+    /// Only a notification starts the next round.
+    pub(in super::super) fn suspend(&mut self) {
+        self.next_due = None;
+    }
+
+    pub(in super::super) fn set_delay(&mut self, until: Option<Instant>) {
+        self.delay = until;
+    }
+
+    pub(in super::super) fn take_delay(&mut self) -> Option<Instant> {
+        self.delay.take()
+    }
+}
