@@ -144,12 +144,15 @@ async fn a_step_moves_the_times_of_claimed_and_waiting_retries_once() {
     let (clock, _) = Slow::start(&mut store).await;
     store.add_ended(hook(), retry(HOUR)).await;
     store.add_ended(hook(), retry(Duration::ZERO)).await;
+    store
+        .rows("UPDATE deliveries SET first_at = 100 * 86400000")
+        .await;
     let mut due = store.claim(1).await;
     clock.set(0, &store).await;
     due.extend(store.claim(1).await);
     store.settle(due, retry(HOUR)).await;
     let days = "SELECT (first_at + 3600000) / 86400000 AS day FROM deliveries";
     for row in store.rows(days).await {
-        assert_eq!(row.get::<i64>("day").unwrap(), 10);
+        assert_eq!(row.get::<i64>("day").unwrap(), 110);
     }
 }
