@@ -177,6 +177,7 @@ impl Service {
         let access = live.admin_access();
         let operator = Arc::new(Operator {
             unresolved: admin::UnresolvedRejections::default(),
+            retries: admin::RetryCache::default(),
             store: store.clone(),
             dispatcher: Arc::new(dispatcher),
             services: config.services,

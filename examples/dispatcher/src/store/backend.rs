@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::Store;
 use super::figures::{Counts, Overview, PendingLanes};
-use super::report::{PeerReports, Resume};
+use super::report::{PeerReports, Resume, Retries};
 use crate::activity::Activity;
 use crate::model::{
     Backlog, BlockedKey, ConfigChanges, ConfigKey, DeadLetter, DeadLetterCursor, DeadLetterGroup,
@@ -33,6 +33,7 @@ use crate::routing::{Router, SinkId, Target};
 pub(crate) trait Backend:
     Hooks
     + Queues
+    + Delays
     + DeadLetters
     + Replays
     + Configuration
@@ -202,6 +203,14 @@ pub(crate) trait Queues {
     /// Dead-letters up to 10,000 matching deliveries that are pending and not in flight.
     /// [`DeadLettered::as_of`] continues an earlier call.
     async fn dead_letter(&self, filter: &Filter, as_of: Option<i64>) -> Result<DeadLettered>;
+}
+
+/// Why deliveries are still pending.
+#[async_trait]
+pub(crate) trait Delays {
+    /// The oldest retry of each lane, among about `limit` retries in all. Beyond those, it finds
+    /// some retry of each lane that has one in backoff.
+    async fn retries(&self, limit: usize) -> Result<Retries>;
 }
 
 /// Dead letters.

@@ -3,7 +3,7 @@
 //!
 //! Their JSON is part of the stored format. Times are unix milliseconds on the store's clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dispatch_api::dispatch::{self, Dispatcher, LaneState, Limit};
@@ -87,6 +87,57 @@ pub(crate) enum TroubleState {
     Down,
     Failing,
     Throttled,
+}
+
+/// A pending delivery that has failed. Unlike a [`Trouble`], it outlasts a restart and the success
+/// of other hooks, and ends whichever node delivers it.
+#[derive(Clone, Debug)]
+pub(crate) struct Retry {
+    /// Its first attempt.
+    pub(crate) since: i64,
+    /// It heads its ordering key.
+    pub(crate) is_blocking: bool,
+    pub(crate) error: Option<LastError>,
+}
+
+/// The oldest stored retry of each lane.
+#[derive(Debug)]
+pub(crate) struct Retries {
+    pub(crate) read_at: i64,
+    /// By the names of the sink and the tenant.
+    pub(crate) sinks: BTreeMap<Arc<str>, BTreeMap<Arc<str>, Retry>>,
+    /// The sinks with more retries than were examined.
+    pub(crate) partial: BTreeSet<Arc<str>>,
+}
+
+impl Retries {
+    pub(crate) fn none(read_at: i64) -> Self {
+        Self {
+            read_at,
+            sinks: BTreeMap::new(),
+            partial: BTreeSet::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, sink: Arc<str>, tenant: Arc<str>, retry: Retry) {
+        let lanes = self.sinks.entry(sink).or_default();
+        if lanes.get(&tenant).is_none_or(|old| retry.since < old.since) {
+            lanes.insert(tenant, retry);
+        }
+    }
+
+    /// Whether the hooks that a node saw fail are no longer pending, and it holds back no others.
+    /// The node itself learns that only from its own next success.
+    pub(crate) fn has_ended(&self, sink: &str, tenant: &str, trouble: &Trouble) -> bool {
+        let is_holding = trouble.state == TroubleState::Down
+            || trouble.next_try_at.is_some_and(|at| self.read_at < at);
+        let is_known =
+            self.read_at - trouble.error.at >= PENDING_LAG_MS && !self.partial.contains(sink);
+        let oldest = self.sinks.get(sink).and_then(|lanes| lanes.get(tenant));
+        // The two times come from different clocks.
+        let is_later = |retry: &Retry| retry.since - trouble.error.at >= PENDING_LAG_MS;
+        !is_holding && is_known && oldest.is_none_or(is_later)
+    }
 }
 
 /// One moment on the dispatcher's clock and on the store's.

@@ -1,4 +1,4 @@
-//! Derives the state of each tenant at a sink from what all nodes have seen.
+//! Derives the state of each tenant at a sink from its stored retries and what all nodes have seen.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,8 +6,11 @@ use std::sync::Arc;
 
 use super::LAGGING_AFTER_MS;
 use crate::admin::types::{Lane, SinkHealth};
-use crate::store::SinkState;
-use crate::store::report::{LimitedBy, SinkReport, Summary, Trouble, TroubleState, tenant_name};
+use crate::store::report::{
+    FAILING_AFTER_MS, LimitedBy, Retries, Retry, SinkReport, Summary, Trouble, TroubleState,
+    tenant_name,
+};
+use crate::store::{LastError, SinkState};
 
 /// A success shows for this long that the sink works.
 const WORKING_MS: i64 = 60_000;
@@ -36,8 +39,15 @@ pub(super) struct Findings {
     pub(super) failing_nodes: Vec<String>,
     pub(super) limited_by: Option<LimitedBy>,
     pub(super) is_adaptive: bool,
-    /// The reports of the other nodes could not be read.
-    pub(super) lacks_peers: bool,
+    /// The tenants whose oldest retry blocks its ordering key.
+    pub(super) blocked: BTreeSet<Arc<str>>,
+    /// The last attempt of some tenant has failed. Otherwise only stored retries show failures, as
+    /// after a recovery or a restart.
+    pub(super) is_failing_now: bool,
+    /// How long the oldest delivery that no failure or pause holds back has been due.
+    pub(super) backlog_ms: i64,
+    /// The stored retries or the reports of the other nodes could not be read.
+    pub(super) is_incomplete: bool,
 }
 
 impl Evidence {
@@ -50,12 +60,41 @@ impl Evidence {
         reports.flat_map(|(_, report)| report.lanes.values())
     }
 
+    /// The due times of the tenants' first deliveries. A tenant may have several.
+    fn due<'a>(&'a self, sink: &'a SinkState) -> impl Iterator<Item = (Arc<str>, i64)> {
+        let claimed = self.summaries().flat_map(|node| &node.oldest_claimed);
+        let claimed = claimed.map(|oldest| (&oldest.tenant, &oldest.due));
+        let all = sink.lanes.due.iter().chain(claimed);
+        all.map(|(tenant, due)| (tenant_name(tenant), *due))
+    }
+
+    fn has_trouble(&self, tenant: &str) -> bool {
+        let mut reports = self.reports.iter();
+        reports.any(|(_, report)| report.lanes.contains_key(tenant))
+    }
+
     pub(super) fn assess(
-        &self,
+        mut self,
         sink: &SinkState,
+        retries: Option<&Retries>,
         paused_tenants: &BTreeMap<Arc<str>, i64>,
         now: i64,
     ) -> Findings {
+        for (_, report) in &mut self.reports {
+            report.lanes.retain(|tenant, trouble| {
+                !retries.is_some_and(|retries| retries.has_ended(&sink.name, tenant, trouble))
+            });
+        }
+        let is_active =
+            |tenant: &str| sink.paused_at.is_none() && !paused_tenants.contains_key(tenant);
+        let stored = retries.and_then(|retries| retries.sinks.get(&sink.name));
+        // The counts may be newer.
+        let stored = stored
+            .filter(|_| sink.counts.scheduled > 0)
+            .into_iter()
+            .flatten();
+        let stored = stored.filter(|(tenant, _)| is_active(tenant));
+
         let works = |summary: &Summary| {
             summary.open_until.is_none()
                 && summary.worked_at.is_some_and(|at| now - at < WORKING_MS)
@@ -80,34 +119,43 @@ impl Evidence {
                 == 1
         };
         let failing_nodes = self.reports.iter().filter_map(|(node, report)| {
-            let mut lanes = report.lanes.iter();
+            let mut lanes = report.lanes.iter().filter(|(tenant, _)| is_active(tenant));
             let is_down = lanes
                 .any(|(tenant, trouble)| trouble.state == TroubleState::Down && is_alone(tenant));
             node.filter(|_| is_delivering && is_down && !works(&report.summary))
         });
+        let blocked = stored.clone().filter(|(_, retry)| retry.is_blocking);
+        let mut troubled = self
+            .reports
+            .iter()
+            .flat_map(|(_, report)| report.lanes.keys());
+        let unhindered = self
+            .due(sink)
+            .filter(|(tenant, _)| is_active(tenant) && !self.has_trouble(tenant));
         Findings {
-            lanes: self.lanes(sink, paused_tenants, now),
+            lanes: self.lanes(sink, stored, is_active, now),
             is_working: is_delivering || (has_outlasted && !is_open),
             is_open,
             failing_nodes: failing_nodes.map(|node| node.to_string()).collect(),
             limited_by: self.summaries().find_map(|node| node.limited_by),
             is_adaptive: self.summaries().any(|node| node.is_adaptive),
-            lacks_peers: false,
+            blocked: blocked.map(|(tenant, _)| Arc::clone(tenant)).collect(),
+            is_failing_now: troubled.any(|tenant| is_active(tenant)),
+            backlog_ms: unhindered.map(|(_, due)| now - due).fold(0, i64::max),
+            is_incomplete: retries.is_none(),
         }
     }
 
-    fn lanes(
+    fn lanes<'a>(
         &self,
         sink: &SinkState,
-        paused_tenants: &BTreeMap<Arc<str>, i64>,
+        retries: impl Iterator<Item = (&'a Arc<str>, &'a Retry)>,
+        is_active: impl Fn(&str) -> bool,
         now: i64,
     ) -> Vec<Lane> {
         let mut lanes = BTreeMap::<Arc<str>, Lane>::new();
-        let claimed = self.summaries().flat_map(|node| &node.oldest_claimed);
-        let claimed = claimed.map(|oldest| (&oldest.tenant, oldest.due));
-        let due = sink.lanes.due.iter().map(|(tenant, due)| (tenant, *due));
-        for (tenant, due) in due.chain(claimed) {
-            let lane = lane_of(&mut lanes, sink, tenant_name(tenant));
+        for (tenant, due) in self.due(sink) {
+            let lane = lane_of(&mut lanes, sink, tenant);
             lane.oldest_due_ms = lane.oldest_due_ms.max(now - due);
             lane.next_try_at = Some(due).filter(|due| now < *due);
         }
@@ -121,8 +169,11 @@ impl Evidence {
                 );
             }
         }
+        for (tenant, retry) in retries {
+            add_retry(lane_of(&mut lanes, sink, Arc::clone(tenant)), retry, now);
+        }
         for (tenant, lane) in &mut lanes {
-            if sink.paused_at.is_some() || paused_tenants.contains_key(tenant) {
+            if !is_active(tenant) {
                 lane.state = SinkHealth::Paused;
             }
             lane.lagging = lane.state.is_delivering() && lane.oldest_due_ms > LAGGING_AFTER_MS;
@@ -170,6 +221,23 @@ fn add_trouble(lane: &mut Lane, node: Option<i64>, trouble: &Trouble, now: i64) 
     }
 }
 
+/// A node's report of the same or a worse state has the more recent error.
+fn add_retry(lane: &mut Lane, retry: &Retry, now: i64) {
+    let age = now - retry.since;
+    lane.oldest_due_ms = lane.oldest_due_ms.max(age);
+    let state = if retry.error.as_ref().is_some_and(LastError::is_throttle) {
+        SinkHealth::Throttled
+    } else if age >= FAILING_AFTER_MS {
+        SinkHealth::Failing
+    } else {
+        return;
+    };
+    if state < lane.state {
+        lane.state = state;
+        lane.last_error.clone_from(&retry.error);
+    }
+}
+
 impl Findings {
     /// The lanes in one of these states, except those that fail only on a failing node.
     pub(super) fn in_state<'a>(
@@ -188,7 +256,6 @@ impl Findings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::LastError;
 
     const NOW: i64 = 1_000_000;
 
@@ -283,7 +350,7 @@ mod tests {
                 delivered_at: NOW - delivered_ago * 1_000,
                 ..SinkState::default()
             };
-            let found = evidence.assess(&sink, &BTreeMap::new(), NOW);
+            let found = evidence.assess(&sink, None, &BTreeMap::new(), NOW);
             assert_eq!(found.is_working, is_working, "{case}");
             assert_eq!(found.failing_nodes.concat(), nodes, "{case}");
             assert_eq!(

@@ -4,6 +4,7 @@ mod advice;
 mod lanes;
 mod problems;
 mod rejections;
+mod retries;
 mod routing;
 mod scoped;
 mod sink_problems;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 pub(super) use self::advice::advise;
+pub(crate) use self::retries::RetryCache;
 pub(crate) use self::scoped::ScopedProblem;
 use self::sinks::Assessed;
 pub(crate) use self::unresolved::UnresolvedRejections;
@@ -57,19 +59,21 @@ impl Operator {
         let tenant = query.tenant.as_deref();
         let mut rejected = Vec::new();
         let (mut status, mut assessed) = self.cached_status().await?;
+        let mut is_incomplete = assessed.iter().any(|sink| sink.findings.is_incomplete);
         let mut found = match tenant {
             Some(tenant) => self.narrow(&mut status, &mut assessed, tenant).await?,
             None => match timeout(QUERY_TIMEOUT, self.query_store(&mut status)).await {
                 Ok(Ok(queried)) => {
-                    let mut found = queried.problems;
                     rejected = queried.rejected;
-                    let lacks_peers = assessed.iter().any(|sink| sink.findings.lacks_peers);
-                    found.extend(lacks_peers.then(problems::incomplete));
-                    found
+                    queried.problems
                 }
-                Ok(Err(_)) | Err(_) => vec![problems::incomplete()],
+                Ok(Err(_)) | Err(_) => {
+                    is_incomplete = true;
+                    Vec::new()
+                }
             },
         };
+        found.extend(is_incomplete.then(problems::incomplete));
         status.summary = sinks::summarize(status.sinks.iter());
         found.extend(sink_problems::of_sinks(&assessed, assessed.len()));
         let mut over_quota = self.live.sources().load().over_quota(&self.store);
@@ -107,8 +111,14 @@ impl Operator {
         let overview = store.overview().await?;
         let counts = store.counts();
         let (_, ready) = self.health.ready();
+        let retries = self.retries(&overview).await;
         let assessed = self
-            .describe_all(self.live.sinks(), &overview, &paused_tenants)
+            .describe_all(
+                self.live.sinks(),
+                &overview,
+                retries.as_deref(),
+                &paused_tenants,
+            )
             .await;
         let status = Status {
             at: overview.now,

@@ -13,29 +13,62 @@ use crate::store::report::LimitedBy;
 
 const THROTTLE_ADVICE: &str =
     "The destination asked for a delay. If this persists, raise its limit.";
+const BACKOFF_ADVICE: &str =
+    "Hooks that failed earlier wait for their next attempt; `resume` starts it now.";
 
 /// `total` is the number of all sinks.
 pub(super) fn of_sinks(sinks: &[Assessed], total: usize) -> Vec<Problem> {
-    let (partial, whole): (Vec<_>, Vec<_>) =
-        sinks.iter().partition(|sink| sink.is_partly_affected());
-    let groups = summarize(whole.iter().map(|sink| &sink.status).filter(|sink| {
+    let whole = sinks.iter().filter(|sink| !sink.is_partly_affected());
+    let groups = summarize(whole.map(|sink| &sink.status).filter(|sink| {
         // Its limit is the better explanation.
         !(sink.lagging && sink.limited_by.is_some())
     }));
-    let mut found = Vec::from_iter(groups.iter().filter_map(|group| of_group(group, total)));
-    let lanes = |states| {
-        partial
-            .iter()
-            .flat_map(move |sink| sink.findings.in_state(states))
+    let is_in_backoff = |name: &str| {
+        let mut sinks = sinks.iter();
+        sinks.any(|sink| sink.status.name == name && sink.is_in_backoff())
     };
-    found.extend(failing_tenants(&Vec::from_iter(lanes(FAILING))));
-    found.extend(throttled_tenants(&Vec::from_iter(lanes(THROTTLED))));
+    let mut found = Vec::from_iter(
+        groups
+            .iter()
+            .filter_map(|group| of_group(group, total, is_in_backoff)),
+    );
+
+    // A sink has one state, but each of its tenants may have another problem.
+    let partial = Vec::from_iter(
+        sinks
+            .iter()
+            .filter(|sink| sink.is_partly_affected() || sink.status.state == SinkHealth::Blocked),
+    );
+    let (mut failing, mut throttled, mut lagging) = (Vec::new(), Vec::new(), Vec::new());
+    for sink in &partial {
+        let findings = &sink.findings;
+        // A blocked key already says that a hook fails.
+        let is_unreported =
+            |lane: &&Lane| lane.state == SinkHealth::Down || !sink.blocks(&lane.tenant_id);
+        failing.extend(findings.in_state(FAILING).filter(is_unreported));
+        throttled.extend(findings.in_state(THROTTLED));
+        if sink.status.limited_by.is_none() {
+            lagging.extend(findings.lanes.iter().filter(|lane| lane.lagging));
+        }
+    }
+    found.extend(failing_tenants(&failing, is_in_backoff));
+    found.extend(throttled_tenants(&throttled));
+    found.extend(lagging_tenants(&lagging));
     found.extend(failing_nodes(&partial));
     found.extend(limited(sinks));
     found
 }
 
 impl Assessed {
+    /// Whether it counts as failing only because of earlier attempts.
+    fn is_in_backoff(&self) -> bool {
+        self.status.state == SinkHealth::Failing && !self.findings.is_failing_now
+    }
+
+    fn blocks(&self, tenant: &str) -> bool {
+        self.status.state == SinkHealth::Blocked && self.findings.blocked.contains(tenant)
+    }
+
     /// Whether certain tenants or nodes account for its state, and the others are served.
     fn is_partly_affected(&self) -> bool {
         let SinkStatus {
@@ -46,7 +79,7 @@ impl Assessed {
             ..
         } = &self.status;
         let is_explained = tenants_failing + tenants_throttled + failing_nodes.len() > 0;
-        let is_mixed = *tenants_failing > 0 && *tenants_throttled > 0;
+        let is_mixed = *tenants_failing > 0 && *tenants_throttled > 0 && !self.is_in_backoff();
         matches!(state, SinkHealth::Failing | SinkHealth::Throttled)
             && is_explained
             && (self.findings.is_working || is_mixed)
@@ -67,6 +100,13 @@ fn cause(name: &str, error: &LastError) -> String {
         error.code,
         error.reason.trim_end_matches('.')
     )
+}
+
+fn backoff_advice(name: &str, error: Option<&LastError>) -> String {
+    match error {
+        Some(error) => format!("{BACKOFF_ADVICE} The last error of {}", cause(name, error)),
+        None => BACKOFF_ADVICE.to_owned(),
+    }
 }
 
 /// `3 tenants are CONDITION at main: a, b and c.`
@@ -98,9 +138,12 @@ fn of_tenants(lanes: &[&Lane], condition: &str, problem: Problem) -> Problem {
     }
 }
 
-fn failing_tenants(lanes: &[&Lane]) -> Option<Problem> {
+fn failing_tenants(lanes: &[&Lane], is_in_backoff: impl Fn(&str) -> bool) -> Option<Problem> {
     let first = lanes.first()?;
-    let advice = cause(&first.tenant_id, first.last_error.as_ref()?);
+    let advice = match &first.last_error {
+        Some(error) if !is_in_backoff(&first.sink) => cause(&first.tenant_id, error),
+        error => backoff_advice(&first.tenant_id, error.as_ref()),
+    };
     let is_down = lanes.iter().all(|lane| lane.state == SinkHealth::Down);
     let problem = Problem::new(Kind::TenantsFailing, Level::Warning, "", advice);
     Some(of_tenants(
@@ -115,6 +158,13 @@ fn throttled_tenants(lanes: &[&Lane]) -> Option<Problem> {
     let level = warn_if(age > LAGGING_AFTER_MS);
     let problem = Problem::new(Kind::SinkThrottled, level, "", THROTTLE_ADVICE);
     Some(of_tenants(lanes, "throttled", problem))
+}
+
+fn lagging_tenants(lanes: &[&Lane]) -> Option<Problem> {
+    let age = duration(lanes.iter().map(|lane| lane.oldest_due_ms).max()?);
+    let advice = format!("The oldest hook has been due for {age}: check the destination.");
+    let problem = Problem::new(Kind::SinkLagging, Level::Warning, "", advice);
+    Some(of_tenants(lanes, "lagging", problem))
 }
 
 fn failing_nodes(sinks: &[&Assessed]) -> Option<Problem> {
@@ -153,10 +203,7 @@ fn failing_nodes(sinks: &[&Assessed]) -> Option<Problem> {
 
 /// The sinks whose backlog waits for one of their own limits.
 fn limited(sinks: &[Assessed]) -> Option<Problem> {
-    let age = |sink: &Assessed| {
-        let healthy = sink.findings.in_state(&[SinkHealth::Healthy]);
-        healthy.map(|lane| lane.oldest_due_ms).max().unwrap_or(0)
-    };
+    let age = |sink: &Assessed| sink.findings.backlog_ms;
     let limited = Vec::from_iter(sinks.iter().filter(|sink| sink.status.limited_by.is_some()));
     let worst = limited.iter().copied().max_by_key(|sink| age(sink))?;
     let (name, count) = (&worst.status.name, limited.len());
@@ -191,8 +238,13 @@ fn limited(sinks: &[Assessed]) -> Option<Problem> {
     })
 }
 
-fn of_group(group: &SinkGroup, total: usize) -> Option<Problem> {
+fn of_group(
+    group: &SinkGroup,
+    total: usize,
+    is_in_backoff: impl Fn(&str) -> bool,
+) -> Option<Problem> {
     let first = group.examples.first()?;
+    let is_in_backoff = is_in_backoff(&first.name);
     let (kind, level) = match group.state {
         SinkHealth::Down => (Kind::SinkDown, Level::Critical),
         SinkHealth::Blocked => (Kind::BlockedKeys, Level::Warning),
@@ -226,14 +278,19 @@ fn of_group(group: &SinkGroup, total: usize) -> Option<Problem> {
     let command = match kind {
         Kind::BlockedKeys => "dispatcher blocked".to_owned(),
         Kind::SinkDown | Kind::SinkPaused => format!("dispatcher resume {name}"),
-        _ if is_in_backoff(first) => format!("dispatcher resume {name}"),
+        _ if is_in_backoff => format!("dispatcher resume {name}"),
         _ => format!("dispatcher hooks --state waiting --sink {name}"),
     };
     Some(Problem {
         command: Some(command),
         count,
         sink: (group.count == 1).then(|| first.name.clone()),
-        ..Problem::new(kind, level, summary, sink_advice(group, first))
+        ..Problem::new(
+            kind,
+            level,
+            summary,
+            sink_advice(group, first, is_in_backoff),
+        )
     })
 }
 
@@ -255,24 +312,12 @@ fn backlog(group: &SinkGroup) -> String {
     format!(" {hooks}{whose} {verb} pending{age}.")
 }
 
-/// Whether it counts as failing only because of earlier attempts, as after a recovery or a restart.
-fn is_in_backoff(sink: &SinkStatus) -> bool {
-    sink.state == SinkHealth::Failing && sink.tenants_failing == 0 && sink.failing_nodes.is_empty()
-}
-
-fn sink_advice(group: &SinkGroup, first: &SinkStatus) -> String {
+fn sink_advice(group: &SinkGroup, first: &SinkStatus, is_in_backoff: bool) -> String {
     let rate = i64::from(group.delivered_last_minute);
     match (group.state, &first.last_error) {
         (SinkHealth::Paused, _) => "Hooks stay pending until the sink is resumed.".to_owned(),
         (SinkHealth::Throttled, _) => THROTTLE_ADVICE.to_owned(),
-        (_, error) if is_in_backoff(first) => {
-            let advice =
-                "Hooks that failed earlier wait for their next attempt; `resume` starts it now.";
-            match error {
-                Some(error) => format!("{advice} The last error of {}", cause(&first.name, error)),
-                None => advice.to_owned(),
-            }
-        }
+        (_, error) if is_in_backoff => backoff_advice(&first.name, error.as_ref()),
         (_, Some(error)) => cause(&first.name, error),
         (_, None) if rate == 0 => {
             "Nothing was delivered in the last minute: check the destination.".to_owned()
@@ -298,9 +343,10 @@ pub(super) fn shared_sink(sink: &Assessed, tenant: &str) -> Option<Problem> {
     };
     let is_affected = is_own_failure(FAILING) || is_own_failure(THROTTLED) || lane.lagging;
     let summary = match state {
-        SinkHealth::Broken | SinkHealth::Down | SinkHealth::Blocked | SinkHealth::Paused => {
+        SinkHealth::Broken | SinkHealth::Down | SinkHealth::Paused => {
             format!("The sink {name} is {}.", sink.status.condition())
         }
+        _ if sink.blocks(tenant) => format!("The sink {name} is blocked for this tenant."),
         _ if is_affected => {
             let condition = lane.state.condition(lane.lagging);
             format!("The sink {name} is {condition} for this tenant.")

@@ -13,7 +13,7 @@ use crate::admin::types::{
     Broken, Lane, LaneQuery, Lanes, SinkGroup, SinkHealth, SinkStatus, StatusQuery,
 };
 use crate::config::SinkInfo;
-use crate::store::report::{FAILING_AFTER_MS, Moment, PeerReports, SinkReport};
+use crate::store::report::{FAILING_AFTER_MS, Moment, PeerReports, Retries, SinkReport};
 use crate::store::{Overview, SinkState, StoreError};
 
 const MAX_DOWN_TENANTS: usize = 10;
@@ -58,12 +58,6 @@ impl Operator {
             .into_iter()
             .flat_map(|sink| sink.findings.lanes)
             .collect();
-        // No node has tried these since it started, but all their deliveries are in backoff.
-        for lane in entries.iter_mut().filter(|lane| lane.next_try_at.is_some()) {
-            if lane.state == SinkHealth::Healthy {
-                lane.state = SinkHealth::Failing;
-            }
-        }
         entries.retain(|lane| {
             query
                 .tenant
@@ -81,6 +75,7 @@ impl Operator {
     async fn assess_sinks(&self, name: Option<&str>) -> Result<Vec<Assessed>, StoreError> {
         let store = self.store.backend();
         let mut overview = store.overview().await?;
+        let retries = self.retries(&overview).await;
         let configured = match name {
             Some(name) => {
                 overview.sinks.retain(|sink| *sink.name == *name);
@@ -90,7 +85,7 @@ impl Operator {
         };
         let paused_tenants = store.paused_tenants().await?;
         Ok(self
-            .describe_all(configured, &overview, &paused_tenants)
+            .describe_all(configured, &overview, retries.as_deref(), &paused_tenants)
             .await)
     }
 
@@ -99,6 +94,7 @@ impl Operator {
         &self,
         configured: Vec<SinkInfo>,
         overview: &Overview,
+        retries: Option<&Retries>,
         paused_tenants: &BTreeMap<Arc<str>, i64>,
     ) -> Vec<Assessed> {
         let mut stored = BTreeMap::from_iter(overview.sinks.iter().map(|sink| (&*sink.name, sink)));
@@ -107,12 +103,11 @@ impl Operator {
         let mut evidence = self.evidence(&stored, peers, overview.now);
         let mut assess = |sink: &SinkState| {
             let evidence = evidence.remove(&sink.name).unwrap_or_default();
-            let findings = Findings {
-                lacks_peers,
-                ..evidence.assess(sink, paused_tenants, overview.now)
-            };
+            let concurrency = evidence.concurrency;
+            let mut findings = evidence.assess(sink, retries, paused_tenants, overview.now);
+            findings.is_incomplete |= lacks_peers;
             let status = SinkStatus {
-                concurrency: evidence.concurrency,
+                concurrency,
                 ..describe(sink, &findings, overview.now)
             };
             Assessed { status, findings }
@@ -209,7 +204,7 @@ fn mark_broken(sinks: &mut [Assessed], broken: &[Broken]) {
     }
 }
 
-fn describe(sink: &SinkState, findings: &Findings, now: i64) -> SinkStatus {
+pub(super) fn describe(sink: &SinkState, findings: &Findings, now: i64) -> SinkStatus {
     let active = findings.lanes.iter();
     let active = active.filter(|lane| lane.state != SinkHealth::Paused);
     let of_lanes = active.clone().filter(|lane| lane.oldest_due_ms > 0);
@@ -226,9 +221,9 @@ fn describe(sink: &SinkState, findings: &Findings, now: i64) -> SinkStatus {
         findings.in_state(FAILING).count(),
         findings.in_state(THROTTLED).count(),
     );
-    // After a restart, only the stored deliveries show that something is wrong.
-    let is_unexplained = failing + throttled == 0;
-    let is_retrying = sink.counts.scheduled > 0 && age >= FAILING_AFTER_MS;
+    // Without the state of every lane, the totals of the sink are the best evidence.
+    let is_unexplained = findings.is_incomplete && failing + throttled == 0;
+    let is_retrying = is_unexplained && sink.counts.scheduled > 0 && age >= FAILING_AFTER_MS;
     let state = if sink.paused_at.is_some() {
         SinkHealth::Paused
     } else if !down.is_empty() && !findings.is_working {
@@ -275,16 +270,12 @@ fn describe(sink: &SinkState, findings: &Findings, now: i64) -> SinkStatus {
         tenants_throttled: throttled,
         failing_nodes: findings.failing_nodes.clone(),
         concurrency: None,
-        limited_by: findings.limited_by.filter(|_| is_waiting(findings)),
+        limited_by: findings
+            .limited_by
+            .filter(|_| findings.backlog_ms >= LIMITED_AFTER_MS),
         delivered,
         last_error: sink.last_error.clone(),
     }
-}
-
-/// Whether a tenant that does not fail has a backlog.
-fn is_waiting(findings: &Findings) -> bool {
-    let mut healthy = findings.in_state(&[SinkHealth::Healthy]);
-    healthy.any(|lane| lane.oldest_due_ms >= LIMITED_AFTER_MS)
 }
 
 /// Sorts the sinks that need attention first.

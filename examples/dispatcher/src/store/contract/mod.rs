@@ -30,6 +30,7 @@ mod activity;
 mod clocks;
 mod config;
 mod containment;
+mod delays;
 mod deliveries;
 mod encryption;
 mod filtered;

@@ -3,6 +3,7 @@
 mod bodies;
 mod config;
 mod dead_letters;
+mod delays;
 pub(super) mod encryption;
 mod erase;
 mod hooks;

@@ -14,8 +14,9 @@ use crate::support::{self, Workplace, has};
 
 /// A file whose sink `main` has this path at a destination that treats each tenant by its name.
 async fn config(store: &str, path: &str, more: &str) -> String {
-    let respond = async |headers: HeaderMap| {
+    let respond = async |headers: HeaderMap, body: String| {
         let status = match headers["x-ankusa-tenant"].to_str().unwrap() {
+            _ if body == "poison" => StatusCode::INTERNAL_SERVER_ERROR,
             "down" => StatusCode::INTERNAL_SERVER_ERROR,
             "busy" => StatusCode::TOO_MANY_REQUESTS,
             "slow" => {
@@ -125,6 +126,27 @@ async fn each_tenant_has_its_own_state_and_error() {
             assert_eq!(outages["entries"][0]["throttled"], tenant == "busy");
         }
     }
+}
+
+#[tokio::test]
+async fn a_hook_in_backoff_keeps_its_tenant_failing_unless_that_is_paused() {
+    let retry = "[dispatch.retry]\nbase_ms = 200000\njitter = false";
+    let (_workplace, service) = start(&config(&store_url(), "shared", retry).await).await;
+    let api = Api(&service, support::client());
+    let url = service.url.replace("github", "good/github");
+    api.1.post(url).body("poison").send().await.unwrap();
+    api.until("/v1/sinks/main", "/retrying", json!(1)).await;
+    api.send("good", 1).await;
+
+    assert_eq!(api.problem("tenants_failing").await["tenant_id"], "good");
+    let lane = &api.get("/v1/lanes").await["entries"][0];
+    assert_eq!(lane["state"], "failing");
+    assert!(lane["oldest_due_ms"].as_i64() >= Some(3_000));
+    has(&api.command("status --tenant good", 3).await.stdout, "500");
+
+    api.command("tenants pause good", 0).await;
+    api.until("/v1/sinks/main", "/state", json!("healthy"))
+        .await;
 }
 
 #[tokio::test]

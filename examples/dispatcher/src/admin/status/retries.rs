@@ -1,0 +1,70 @@
+//! Reads the stored retries for the status: the more there are, the less often.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use tokio::sync::Mutex;
+use tokio::time::timeout;
+
+use super::QUERY_TIMEOUT;
+use crate::admin::Operator;
+use crate::store::report::Retries;
+use crate::store::{Overview, SinkState};
+
+/// About the most retries that one read examines.
+const MAX_EXAMINED: usize = 20_000;
+const MAX_REUSE_MS: i64 = 15_000;
+/// While the store is slow, the previous result stands in up to this age.
+const MAX_AGE_MS: i64 = 30_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct RetryCache {
+    reading: Arc<Mutex<()>>,
+    latest: Arc<ArcSwapOption<Retries>>,
+}
+
+impl RetryCache {
+    fn get(&self, now: i64, max_age_ms: i64) -> Option<Arc<Retries>> {
+        let latest = self.latest.load_full();
+        latest.filter(|retries| (now - retries.read_at).abs() < max_age_ms)
+    }
+}
+
+impl Operator {
+    /// `None`: the store did not respond.
+    pub(super) async fn retries(&self, overview: &Overview) -> Option<Arc<Retries>> {
+        let (cache, now) = (&self.retries, overview.now);
+        let sinks = overview.sinks.iter();
+        let sinks = Vec::from_iter(sinks.filter(|sink| sink.counts.scheduled > 0));
+        if sinks.is_empty() {
+            return Some(Arc::new(Retries::none(now)));
+        }
+        let refresh = async {
+            let reading = Arc::clone(&cache.reading).lock_owned().await;
+            if cache.get(now, reuse_ms(&sinks)).is_some() {
+                return;
+            }
+            let (store, latest) = (self.store.clone(), Arc::clone(&cache.latest));
+            // A read that outlasts this request serves the next one.
+            let read = tokio::spawn(async move {
+                match store.backend().retries(MAX_EXAMINED).await {
+                    Ok(retries) => latest.store(Some(Arc::new(retries))),
+                    Err(error) => tracing::debug!(%error, "cannot read the pending retries"),
+                }
+                drop(reading);
+            });
+            _ = read.await;
+        };
+        if self.store.backend().fault() != Some("no_database") {
+            _ = timeout(QUERY_TIMEOUT, refresh).await;
+        }
+        cache.get(now, MAX_AGE_MS)
+    }
+}
+
+/// A millisecond for each lane and for every ten retries, which is many times what they take to read.
+fn reuse_ms(sinks: &[&SinkState]) -> i64 {
+    let retries: i64 = sinks.iter().map(|sink| sink.counts.scheduled).sum();
+    let lanes: usize = sinks.iter().map(|sink| sink.lanes.due.len()).sum();
+    (retries.min(lanes as i64) + retries.min(MAX_EXAMINED as i64) / 10).min(MAX_REUSE_MS)
+}
