@@ -44,6 +44,19 @@ impl View {
 }
 
 impl<'a> Judge<'a> {
+    /// Whether the active routes, and this node's own, have a sink for an enqueued hook.
+    pub(super) fn has_routes(self, source: &str, tenant: &str) -> (bool, bool) {
+        let (route, own) = (
+            self.routes.resolve(source, tenant),
+            self.own.resolve(source, tenant),
+        );
+        let is_lost = route.is_lost(tenant);
+        (
+            !route.sinks().is_empty() && !is_lost,
+            !own.sinks().is_empty() && (!is_lost || own.tenant.exists()),
+        )
+    }
+
     /// `siblings` are the sinks of all deliveries of the hook.
     pub(super) fn decide(self, delivery: &Delivery, siblings: Option<&[SinkId]>) -> Decision {
         let Delivery {
@@ -298,10 +311,7 @@ impl Case<'_> {
         if ending.is_some_and(|ending| hook.received_at() < ending.at) {
             return Ok(Outcome::DeadLetter(tenant_deleted()));
         }
-        let is_lost = self.route.is_lost(tenant);
-        let has_route = !self.route.sinks().is_empty() && !is_lost;
-        let own = self.judge.own.resolve(source, tenant);
-        let has_own_route = !own.sinks().is_empty() && (!is_lost || own.tenant.exists());
+        let (has_route, has_own_route) = self.judge.has_routes(source, tenant);
         let is_alone = view.is_guest() && !view.peers.has_voter();
 
         let (targets, routed) = if has_own_route && (!has_route || is_alone) {
@@ -316,7 +326,7 @@ impl Case<'_> {
             // An application may enqueue hooks before their route is configured.
             return Ok(Outcome::Wait);
         } else {
-            let error = if is_lost {
+            let error = if self.route.is_lost(tenant) {
                 tenant_removed()
             } else {
                 no_route(source)

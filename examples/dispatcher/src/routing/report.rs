@@ -40,6 +40,18 @@ impl Router<'_> {
         })
     }
 
+    /// Whether an enqueued hook has no route. A route that cannot be loaded still counts as one.
+    pub(crate) fn lacks_route(self, source: &str, tenant: &str) -> bool {
+        let view = self.state.view();
+        let judge = view.judge();
+        let routes = [
+            judge.routes.resolve(source, tenant),
+            judge.own.resolve(source, tenant),
+        ];
+        !routes.iter().any(|route| route.is_suspended())
+            && judge.has_routes(source, tenant) == (false, false)
+    }
+
     pub(crate) async fn rollout(self) -> Result<Rollout> {
         let (peers, transfers) = (self.db.peers().await?, self.db.transfers().await?);
         let identity = self.state.view().identity.clone();

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::Store;
 use super::figures::{Counts, Overview, PendingLanes};
-use super::report::{PeerReports, Resume, Retries};
+use super::report::{PeerReports, Resume, Retries, Unrouted};
 use crate::activity::Activity;
 use crate::model::{
     Backlog, BlockedKey, ConfigChanges, ConfigKey, DeadLetter, DeadLetterCursor, DeadLetterGroup,
@@ -211,6 +211,9 @@ pub(crate) trait Delays {
     /// The oldest retry of each lane, among about `limit` retries in all. Beyond those, it finds
     /// some retry of each lane that has one in backoff.
     async fn retries(&self, limit: usize) -> Result<Retries>;
+
+    /// Groups up to `limit` enqueued hooks that have not been routed: all, or those of one tenant.
+    async fn unrouted(&self, tenant: Option<&str>, limit: usize) -> Result<Vec<Unrouted>>;
 }
 
 /// Dead letters.

@@ -140,6 +140,15 @@ impl Retries {
     }
 }
 
+/// The enqueued hooks of one source and tenant that have not been routed.
+#[derive(Debug)]
+pub(crate) struct Unrouted {
+    pub(crate) source: String,
+    /// Empty if they have none.
+    pub(crate) tenant: Arc<str>,
+    pub(crate) count: i64,
+}
+
 /// One moment on the dispatcher's clock and on the store's.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {

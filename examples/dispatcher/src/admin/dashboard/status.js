@@ -36,11 +36,14 @@ const show = (what, view, query) => mayOpen(view) && link(`Show ${what}`, view, 
  * @param {Problem} problem
  * @param {Status} status
  */
-function nextStep({ kind, sink, source_id, tenant_id: tenant }, status) {
+function nextStep({ kind, level, sink, source_id, tenant_id: tenant }, status) {
   const only = status.sinks.find(({ name }) => name === sink);
   switch (kind) {
-    case 'rejections':
     case 'unknown_source':
+      // Stray requests need no action, but enqueued hooks do.
+      if (level === 'info') return show('the rejections', 'rejected', { source_id });
+      return show('the pending hooks', 'hooks', { source_id, tenant, state: 'waiting' });
+    case 'rejections':
     case 'unknown_tenant':
       return show('the rejections', 'rejected', { source_id });
     case 'quarantine':

@@ -164,6 +164,7 @@ impl Operator {
             .partition(|rejected| rejections::names_unknown_tenant(rejected, &sources));
         let mut found = rejections::problems(&rejected, quarantined, has_quarantined, status.at);
         found.extend(rejections::unknown_tenants(&undeclared));
+        found.extend(self.missing_routes(None).await?);
         found.extend(problems::replays(&store.list_replays(None).await?, status));
         found.extend(
             failures
@@ -227,6 +228,7 @@ impl Operator {
 
         let mut found =
             rejections::problems(&rejected, quarantined, |_| quarantined > 0, status.at);
+        found.extend(self.missing_routes(Some(tenant)).await?);
         let mut evictions = store.evictions().await?;
         evictions.retain(|eviction| eviction.is_undelivered);
         found.extend(problems::retention(&evictions, status.at));

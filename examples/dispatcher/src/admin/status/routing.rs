@@ -1,15 +1,65 @@
-//! The problems of rollouts, filters and paused nodes.
+//! The problems of rollouts, missing routes, filters and paused nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::text::{argument, counted, duration, names};
+use dispatch_api::dispatch::UNROUTED;
+
+use super::text::{argument, counted, duration, is_or_are, names};
+use crate::admin::Operator;
 use crate::admin::types::{Level, Problem, ProblemKind as Kind};
 use crate::routing::{Peer, Presence, Rollout};
+use crate::store::StoreError;
+use crate::store::report::tenant_name;
 
 /// A rollout or a transfer that takes longer needs attention.
 const STUCK_AFTER_MS: i64 = 5 * 60_000;
 /// A shorter hold is part of every change of an ordered route.
 const HOLDING_AFTER_MS: i64 = 5_000;
+const MAX_COUNTED_UNROUTED: usize = 1_000;
+/// An application can enqueue any text as a source.
+const MAX_SOURCE_CHARS: usize = 128;
+
+impl Operator {
+    /// The enqueued hooks that will become dead letters unless a route is added.
+    pub(super) async fn missing_routes(
+        &self,
+        tenant: Option<&str>,
+    ) -> Result<Option<Problem>, StoreError> {
+        let store = self.store.backend();
+        let mut groups = store.unrouted(tenant, MAX_COUNTED_UNROUTED).await?;
+        let examined: i64 = groups.iter().map(|group| group.count).sum();
+        groups.retain(|group| store.router().lacks_route(&group.source, &group.tenant));
+        let Some(first) = groups.first() else {
+            return Ok(None);
+        };
+        let count = groups.iter().map(|group| group.count).sum();
+        let shown = |source: &str| String::from_iter(source.escape_debug().take(MAX_SOURCE_CHARS));
+        let sources = BTreeSet::from_iter(groups.iter().map(|group| shown(&group.source)));
+        let tenants = BTreeSet::from_iter(groups.iter().map(|group| tenant_name(&group.tenant)));
+        let is_capped = examined == MAX_COUNTED_UNROUTED as i64;
+        let summary = format!(
+            "{}{} of {} {} waiting for a route from {}: {}.",
+            if is_capped { "At least " } else { "" },
+            counted(count, "enqueued hook"),
+            names(&tenants, tenants.len()),
+            is_or_are(count),
+            counted(sources.len() as i64, "source"),
+            names(&sources, sources.len()),
+        );
+        let advice = "Configure the source and the tenant, or correct the call of dispatch.enqueue. \
+                      Hooks without a route become dead letters.";
+        Ok(Some(Problem {
+            command: Some(format!(
+                "dispatcher hooks --state waiting --sink {}",
+                argument(UNROUTED)
+            )),
+            count,
+            source_id: (sources.len() == 1).then(|| shown(&first.source)),
+            tenant_id: (tenants.len() == 1).then(|| tenant_name(&first.tenant).to_string()),
+            ..Problem::new(Kind::UnknownSource, Level::Warning, summary, advice)
+        }))
+    }
+}
 
 pub(super) fn rollout(rollout: &Rollout, now: i64) -> impl Iterator<Item = Problem> {
     let problems = [versions(rollout, now), transfers(rollout, now)];

@@ -1,8 +1,13 @@
 //! The store tells why deliveries are still pending.
 
+use dispatch_api::dispatch::UNROUTED;
+
 use super::fixture::{Fixture, HOUR, ORDERED, hook_of, retry};
 
-on_both_stores!(the_retries_of_one_tenant_hide_no_other);
+on_both_stores!(
+    the_retries_of_one_tenant_hide_no_other,
+    unrouted_hooks_are_counted_up_to_a_limit
+);
 
 async fn the_retries_of_one_tenant_hide_no_other(store: Fixture) {
     let hook = |tenant, sink| hook_of(tenant, "github", r#"{"key":"a"}"#, &[sink]);
@@ -47,5 +52,22 @@ async fn the_retries_of_one_tenant_hide_no_other(store: Fixture) {
         ];
         assert_eq!(found, expected);
         assert_eq!(retries.partial.contains("main"), is_partial);
+    }
+}
+
+async fn unrouted_hooks_are_counted_up_to_a_limit(store: Fixture) {
+    for (tenant, sink) in [("acme", UNROUTED), ("acme", "main"), ("default", UNROUTED)] {
+        store.add(hook_of(tenant, "shop", "{}", &[sink])).await;
+    }
+    store.expect_counts(3, 0, 0).await;
+    for (tenant, limit, count) in [
+        (None, 9, 2),
+        (None, 1, 1),
+        (Some("acme"), 9, 1),
+        (Some("default"), 9, 1),
+    ] {
+        let groups = store.unrouted(tenant, limit).await.unwrap();
+        let groups = groups.iter().map(|group| (&*group.source, group.count));
+        assert_eq!(Vec::from_iter(groups), vec![("shop", 1); count]);
     }
 }

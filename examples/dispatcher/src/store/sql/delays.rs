@@ -4,16 +4,18 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use dispatch_api::dispatch::UNROUTED;
 use dispatch_api::message::EnvelopeId;
 
 use super::Storage;
-use crate::database::{Row, values, with_rows};
+use crate::database::{Row, Statement, values, with_rows};
 use crate::model::DeliveryState::Pending;
 use crate::model::{BLOCKED, Result};
 use crate::routing::{Lane, SinkId};
 use crate::store::LastError;
 use crate::store::backend::Delays;
-use crate::store::report::{Retries, Retry, tenant_name};
+use crate::store::report::{Retries, Retry, Unrouted, tenant_name};
+use crate::tenant::DEFAULT_TENANT;
 
 #[async_trait]
 impl<D: Storage> Delays for D {
@@ -52,6 +54,34 @@ impl<D: Storage> Delays for D {
         }
         retries.partial = partial.iter().map(|id| self.sinks().label(id)).collect();
         Ok(retries)
+    }
+
+    async fn unrouted(&self, tenant: Option<&str>, limit: usize) -> Result<Vec<Unrouted>> {
+        let holdings = self.lanes(|lanes| lanes.holdings(UNROUTED)).await?;
+        if holdings.is_none_or(|holdings| holdings.pending == 0) {
+            return Ok(Vec::new());
+        }
+        let (is_of_tenant, values) = match tenant {
+            None => ("", values![UNROUTED]),
+            Some(DEFAULT_TENANT) => ("AND tenant IN ('', $2)", values![UNROUTED, tenant]),
+            Some(_) => ("AND tenant = $2", values![UNROUTED, tenant]),
+        };
+        let sql = format!(
+            "SELECT source, tenant, count(*) AS count FROM (
+                 SELECT tenant, (SELECT source FROM hooks WHERE seq = d.hook) AS source
+                 FROM deliveries d WHERE state = {Pending} AND sink = $1 {is_of_tenant}
+                 ORDER BY tenant, due LIMIT {limit}) unrouted
+             WHERE source IS NOT NULL GROUP BY source, tenant"
+        );
+        let decode = |row: &Row| {
+            Ok(Unrouted {
+                source: row.get("source")?,
+                tenant: row.get("tenant")?,
+                count: row.get("count")?,
+            })
+        };
+        let rows = self.read(Statement::new(sql, values)).await?;
+        rows.iter().map(decode).collect()
     }
 }
 

@@ -210,6 +210,35 @@ async fn a_hook_for_an_unknown_tenant_needs_action() {
 }
 
 #[tokio::test]
+async fn an_enqueued_hook_needs_action_until_its_source_exists() {
+    if support::postgres::server().is_none() {
+        return;
+    }
+    let store = store_url();
+    let config = config(&store, "shared", "").await;
+    let (workplace, service) = start(&config).await;
+    let api = Api(&service, support::client());
+    let database = support::postgres::connect(&store).await;
+    let enqueue = "SELECT dispatch.enqueue('orders', 'good', '{}')";
+    database.batch_execute(enqueue).await.unwrap();
+    assert_eq!(api.problem("unknown_source").await["source_id"], "orders");
+    for (line, status) in [
+        ("status --tenant good", 3),
+        ("hooks --state waiting --sink (unrouted)", 0),
+    ] {
+        has(&api.command(line, status).await.stdout, "orders");
+    }
+    api.command("status --tenant slow", 0).await;
+
+    workplace.write(
+        "dispatcher.toml",
+        &format!("sources.orders.sinks = ['main']\n{config}"),
+    );
+    support::signal(&service.child, "-HUP");
+    api.until("/v1/status", "/level", json!("ok")).await;
+}
+
+#[tokio::test]
 async fn a_failing_node_stops_no_other_and_is_named() {
     if support::postgres::server().is_none() {
         return;
