@@ -9,6 +9,8 @@ mod routing;
 mod scoped;
 mod sink_problems;
 mod sinks;
+#[cfg(test)]
+mod tests;
 mod text;
 mod unresolved;
 
