@@ -39,6 +39,8 @@ pub(super) struct Findings {
     pub(super) failing_nodes: Vec<String>,
     pub(super) limited_by: Option<LimitedBy>,
     pub(super) is_adaptive: bool,
+    /// It has blocked keys, and not only those of paused tenants.
+    pub(super) is_blocked: bool,
     /// The tenants whose oldest retry blocks its ordering key.
     pub(super) blocked: BTreeSet<Arc<str>>,
     /// The last attempt of some tenant has failed. Otherwise only stored retries show failures, as
@@ -93,6 +95,10 @@ impl Evidence {
             .filter(|_| sink.counts.scheduled > 0)
             .into_iter()
             .flatten();
+        let blocking = stored.clone().filter(|(_, retry)| retry.is_blocking);
+        let (blocked, blocked_and_paused): (BTreeSet<_>, BTreeSet<_>) = blocking
+            .map(|(tenant, _)| Arc::clone(tenant))
+            .partition(|tenant| is_active(tenant));
         let stored = stored.filter(|(tenant, _)| is_active(tenant));
 
         let works = |summary: &Summary| {
@@ -124,7 +130,6 @@ impl Evidence {
                 .any(|(tenant, trouble)| trouble.state == TroubleState::Down && is_alone(tenant));
             node.filter(|_| is_delivering && is_down && !works(&report.summary))
         });
-        let blocked = stored.clone().filter(|(_, retry)| retry.is_blocking);
         let mut troubled = self
             .reports
             .iter()
@@ -139,7 +144,9 @@ impl Evidence {
             failing_nodes: failing_nodes.map(|node| node.to_string()).collect(),
             limited_by: self.summaries().find_map(|node| node.limited_by),
             is_adaptive: self.summaries().any(|node| node.is_adaptive),
-            blocked: blocked.map(|(tenant, _)| Arc::clone(tenant)).collect(),
+            is_blocked: sink.blocked_keys > 0
+                && (!blocked.is_empty() || blocked_and_paused.is_empty()),
+            blocked,
             is_failing_now: troubled.any(|tenant| is_active(tenant)),
             backlog_ms: unhindered.map(|(_, due)| now - due).fold(0, i64::max),
             is_incomplete: retries.is_none(),

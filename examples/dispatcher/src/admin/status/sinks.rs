@@ -228,7 +228,7 @@ pub(super) fn describe(sink: &SinkState, findings: &Findings, now: i64) -> SinkS
         SinkHealth::Paused
     } else if !down.is_empty() && !findings.is_working {
         SinkHealth::Down
-    } else if sink.blocked_keys > 0 {
+    } else if findings.is_blocked {
         SinkHealth::Blocked
     } else if failing > 0 || !findings.failing_nodes.is_empty() {
         SinkHealth::Failing

@@ -20,6 +20,7 @@ enum Truth {
     /// A hook failed on this node, and another node delivered it.
     Recovered,
     PausedWithRetry,
+    PausedAndBlocked,
     Lagging,
     Throttled,
     /// One hook keeps failing, and a later one has succeeded.
@@ -34,11 +35,12 @@ enum Truth {
 /// A truth, the condition of its lane, whether its tenant is warned, and the operator's problem.
 type Case = (Truth, &'static str, bool, Option<Kind>);
 
-const CASES: [Case; 11] = [
+const CASES: [Case; 12] = [
     (Truth::Healthy, "healthy", false, None),
     (Truth::RoutineRetry, "healthy", false, None),
     (Truth::Recovered, "healthy", false, None),
     (Truth::PausedWithRetry, "paused", false, None),
+    (Truth::PausedAndBlocked, "paused", false, None),
     (Truth::Lagging, "lagging", true, Some(Kind::SinkLagging)),
     (
         Truth::Throttled,
@@ -53,7 +55,7 @@ const CASES: [Case; 11] = [
     (Truth::OnFailingNode, "down", false, Some(Kind::NodeFailing)),
 ];
 /// So many of the first cases need no circuit breaker, and therefore outlast a restart.
-const DURABLE_CASES: usize = 9;
+const DURABLE_CASES: usize = 10;
 
 /// What the store and two nodes know about a sink that works on the first node.
 struct World {
@@ -89,7 +91,7 @@ impl World {
             Truth::Healthy => (-4_000, false, None),
             Truth::Lagging => (-90_000, false, None),
             Truth::Recovered => (0, false, Some(TroubleState::Failing)),
-            Truth::RoutineRetry | Truth::Poisoned => (5_000, true, None),
+            Truth::RoutineRetry | Truth::Poisoned | Truth::PausedAndBlocked => (5_000, true, None),
             Truth::Throttled => (5_000, true, Some(TroubleState::Throttled)),
             Truth::Failing | Truth::Blocked => (0, true, Some(TroubleState::Failing)),
             Truth::Down | Truth::PausedWithRetry => (0, true, Some(TroubleState::Down)),
@@ -114,14 +116,14 @@ impl World {
         if has_retry {
             let retry = Retry {
                 since: error.since,
-                is_blocking: truth == Truth::Blocked,
+                is_blocking: matches!(truth, Truth::Blocked | Truth::PausedAndBlocked),
                 error: Some(error.clone()),
             };
             self.sink.counts.scheduled += 1;
             self.sink.blocked_keys += i64::from(retry.is_blocking);
             self.retries.add("main".into(), Arc::clone(&tenant), retry);
         }
-        if truth == Truth::PausedWithRetry {
+        if matches!(truth, Truth::PausedWithRetry | Truth::PausedAndBlocked) {
             self.paused.insert(Arc::clone(&tenant), NOW);
         }
         if let Some(state) = reported {
