@@ -159,7 +159,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
         let paused_before = std::mem::take(&mut claim.paused);
         let result = self.serve_until(self.outbox.claim(&mut claim)).await;
         if let Some(time) = claim.time.take() {
-            self.executor.policy.set_time(time);
+            self.executor.policy.clock.follow(time);
         }
         self.observe();
 

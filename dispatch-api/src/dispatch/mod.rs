@@ -3,6 +3,7 @@
 mod attempt;
 mod budget;
 mod capacity;
+mod clock;
 mod dispatcher;
 mod driver;
 mod executor;

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::budget::Load;
 use super::capacity::Capacity;
+use super::clock::Reading;
 use super::scheduler;
 use super::settings::DispatchSettings;
 use crate::envelope::Envelope;
@@ -98,7 +99,7 @@ pub struct Claim<K> {
     pub(super) has_peers: bool,
     pub(super) moves_backlogs: bool,
     /// A reading of the outbox's clock.
-    pub(super) time: Option<(u64, Instant)>,
+    pub(super) time: Option<Reading>,
     route_patience: Duration,
     due: Vec<DueDelivery<K>>,
 }
@@ -294,7 +295,7 @@ impl<K> Claim<K> {
     /// Otherwise the dispatcher counts from the wall time at its start.
     #[doc(hidden)]
     pub fn set_time(&mut self, unix_ms: u64) {
-        self.time = Some((unix_ms, Instant::now()));
+        self.time = Some(Reading::now(unix_ms));
     }
 
     /// Adds a delivery to the claim. It is delivered even if no capacity was left.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::attempt::{Environment, Request};
+use super::clock::{Reading, RetryClock};
 use super::outbox::{DueDelivery, End, Ended, Tries};
 use super::scheduler::{Evidence, MIN_DELAY, Throttle, Verdict};
 use crate::error::{ErrorClass, Outcome, SinkError};
@@ -28,9 +29,7 @@ const CLAIM_CHECK_MISSING: &str = "ClaimCheckMissing";
 pub(super) struct Policy {
     environment: Arc<Environment>,
     routes: Arc<TenantRoutes>,
-    /// A reading of the outbox's clock, in unix milliseconds. Without one, the wall clock is read once,
-    /// so that setting it does not age any hook.
-    time: (u64, Instant),
+    pub(super) clock: RetryClock,
     started: Instant,
 }
 
@@ -47,20 +46,11 @@ pub(super) struct Failure {
 impl Policy {
     pub(super) fn new(environment: Arc<Environment>, routes: Arc<TenantRoutes>) -> Self {
         Self {
-            time: (environment.services.unix_ms(), Instant::now()),
+            clock: RetryClock::new(Reading::now(environment.services.unix_ms())),
             started: Instant::now(),
             environment,
             routes,
         }
-    }
-
-    pub(super) fn set_time(&mut self, time: (u64, Instant)) {
-        self.time = time;
-    }
-
-    fn unix_ms(&self) -> u64 {
-        let (unix_ms, read) = self.time;
-        unix_ms + read.elapsed().as_millis() as u64
     }
 
     /// Returns what remains of the grace period of a counted attempt's error.
@@ -69,13 +59,13 @@ impl Policy {
             tries.grace_at = Some(0);
             return Duration::ZERO;
         }
-        let now = self.unix_ms();
+        let now = self.clock.now();
         if tries.grace_at == Some(0) {
             tries.grace_at = Some(now);
         }
         // A pause moves `first_at` forward.
         let since = tries.grace_at.max(tries.first_at).unwrap_or(now);
-        GRACE_PERIOD.saturating_sub(Duration::from_millis(now.saturating_sub(since)))
+        GRACE_PERIOD.saturating_sub(self.clock.since(since))
     }
 
     /// Counts an attempt. Returns the time since the delivery's first attempt.
@@ -85,7 +75,7 @@ impl Policy {
         took: Duration,
         error: Option<&SinkError>,
     ) -> Duration {
-        let now = self.unix_ms();
+        let now = self.clock.now();
         if tries.attempts == 0 {
             // The delivery may have been requeued.
             tries.grace_at = None;
@@ -95,7 +85,7 @@ impl Policy {
         let first_at = *tries
             .first_at
             .get_or_insert(now.saturating_sub(took.as_millis() as u64));
-        Duration::from_millis(now.saturating_sub(first_at))
+        self.clock.since(first_at)
     }
 
     /// Counts a failed attempt. `request` is `None` if the sink was not called.

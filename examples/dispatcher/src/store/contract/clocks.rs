@@ -21,7 +21,7 @@ use crate::store::{Kept, Store};
 
 on_both_stores!(a_slow_clock_and_its_correction_age_nothing);
 
-/// So many days behind.
+/// A clock that is this many days behind.
 #[derive(Debug)]
 struct Slow(AtomicU32);
 
