@@ -164,16 +164,22 @@ impl fmt::Debug for HeaderField {
 
 /// A captured hook, which a sink delivers.
 ///
-/// Cheap to clone, because the body is shared. `Debug` shows names and sizes, never the
+/// Cheap to clone, because clones share their contents. `Debug` shows names and sizes, never the
 /// body or a header's value.
 #[derive(Clone)]
 pub struct Envelope {
+    /// Behind a pointer, because a hook moves through many queues and futures.
+    fields: Arc<Fields>,
+}
+
+#[derive(Clone)]
+struct Fields {
     id: EnvelopeId,
     source_id: String,
     tenant_id: Option<String>,
     received_at: i64,
-    method: String,
-    path: String,
+    method: Cow<'static, str>,
+    path: Cow<'static, str>,
     headers: Vec<HeaderField>,
     content_type: Option<String>,
     body: Bytes,
@@ -184,7 +190,7 @@ pub struct Envelope {
     verification: Option<Verification>,
     traceparent: Option<String>,
     tracestate: Option<String>,
-    sha256: Arc<OnceLock<String>>,
+    sha256: OnceLock<String>,
 }
 
 impl Envelope {
@@ -196,13 +202,13 @@ impl Envelope {
         received_at: i64,
         body: impl Into<Bytes>,
     ) -> Self {
-        Self {
+        let fields = Fields {
             id,
             source_id: source_id.into(),
             tenant_id: None,
             received_at,
-            method: "POST".to_owned(),
-            path: "/".to_owned(),
+            method: "POST".into(),
+            path: "/".into(),
             headers: Vec::new(),
             content_type: None,
             body: body.into(),
@@ -213,43 +219,50 @@ impl Envelope {
             verification: None,
             traceparent: None,
             tracestate: None,
-            sha256: Arc::default(),
+            sha256: OnceLock::new(),
+        };
+        Self {
+            fields: Arc::new(fields),
         }
+    }
+
+    fn fields_mut(&mut self) -> &mut Fields {
+        Arc::make_mut(&mut self.fields)
     }
 
     /// Sets the tenant.
     #[must_use]
     pub fn with_tenant(mut self, tenant_id: impl Into<String>) -> Self {
-        self.tenant_id = Some(tenant_id.into());
+        self.fields_mut().tenant_id = Some(tenant_id.into());
         self
     }
 
     /// Sets the request's method and path.
     #[must_use]
     pub fn with_request(mut self, method: impl Into<String>, path: impl Into<String>) -> Self {
-        self.method = method.into();
-        self.path = path.into();
+        self.fields_mut().method = Cow::Owned(method.into());
+        self.fields_mut().path = Cow::Owned(path.into());
         self
     }
 
     /// Sets the request's headers, in order of arrival. Repeated names are preserved.
     #[must_use]
     pub fn with_headers(mut self, headers: impl IntoIterator<Item = HeaderField>) -> Self {
-        self.headers = headers.into_iter().collect();
+        self.fields_mut().headers = headers.into_iter().collect();
         self
     }
 
     /// Sets the content type, as the sender wrote it.
     #[must_use]
     pub fn with_content_type(mut self, content_type: impl Into<String>) -> Self {
-        self.content_type = Some(content_type.into());
+        self.fields_mut().content_type = Some(content_type.into());
         self
     }
 
     /// Sets the sender's key for the event, by which consumers deduplicate.
     #[must_use]
     pub fn with_dedupe_key(mut self, dedupe_key: impl Into<String>) -> Self {
-        self.dedupe_key = Some(dedupe_key.into());
+        self.fields_mut().dedupe_key = Some(dedupe_key.into());
         self
     }
 
@@ -257,28 +270,28 @@ impl Envelope {
     /// producer supplied one. An empty key counts as none.
     #[must_use]
     pub fn with_idempotency_key(mut self, key: impl Into<String>) -> Self {
-        self.idempotency_key = Some(key.into()).filter(|key| !key.is_empty());
+        self.fields_mut().idempotency_key = Some(key.into()).filter(|key| !key.is_empty());
         self
     }
 
     /// Sets the event type that messages carry. Filters read it from the request itself.
     #[must_use]
     pub fn with_event_type(mut self, event_type: impl Into<String>) -> Self {
-        self.event_type = Some(event_type.into());
+        self.fields_mut().event_type = Some(event_type.into());
         self
     }
 
     /// Records the sinks whose filters rejected the hook, for display. Messages do not carry them.
     #[must_use]
     pub fn with_skipped_sinks(mut self, sinks: Vec<Arc<str>>) -> Self {
-        self.skipped_sinks = sinks;
+        self.fields_mut().skipped_sinks = sinks;
         self
     }
 
     /// Sets the verification result.
     #[must_use]
     pub fn with_verification(mut self, verification: Verification) -> Self {
-        self.verification = Some(verification);
+        self.fields_mut().verification = Some(verification);
         self
     }
 
@@ -289,106 +302,108 @@ impl Envelope {
         traceparent: impl Into<String>,
         tracestate: Option<String>,
     ) -> Self {
-        self.traceparent = Some(traceparent.into());
-        self.tracestate = tracestate;
+        self.fields_mut().traceparent = Some(traceparent.into());
+        self.fields_mut().tracestate = tracestate;
         self
     }
 
     /// Returns the envelope's id.
     #[must_use]
     pub fn id(&self) -> EnvelopeId {
-        self.id
+        self.fields.id
     }
 
     /// Returns the id of the webhook source that captured the hook.
     #[must_use]
     pub fn source_id(&self) -> &str {
-        &self.source_id
+        &self.fields.source_id
     }
 
     /// Returns the tenant, if the source has one.
     #[must_use]
     pub fn tenant_id(&self) -> Option<&str> {
-        self.tenant_id.as_deref()
+        self.fields.tenant_id.as_deref()
     }
 
     /// When the hook was received, in unix milliseconds.
     #[must_use]
     pub fn received_at(&self) -> i64 {
-        self.received_at
+        self.fields.received_at
     }
 
     /// The request's method.
     #[must_use]
     pub fn method(&self) -> &str {
-        &self.method
+        &self.fields.method
     }
 
     /// The request's path.
     #[must_use]
     pub fn path(&self) -> &str {
-        &self.path
+        &self.fields.path
     }
 
     /// The request's headers, in order of arrival.
     #[must_use]
     pub fn headers(&self) -> &[HeaderField] {
-        &self.headers
+        &self.fields.headers
     }
 
     /// The content type, as the sender wrote it.
     #[must_use]
     pub fn content_type(&self) -> Option<&str> {
-        self.content_type.as_deref()
+        self.fields.content_type.as_deref()
     }
 
     /// The body, byte for byte.
     #[must_use]
     pub fn body(&self) -> &Bytes {
-        &self.body
+        &self.fields.body
     }
 
     /// The sender's key for the event.
     #[must_use]
     pub fn dedupe_key(&self) -> Option<&str> {
-        self.dedupe_key.as_deref()
+        self.fields.dedupe_key.as_deref()
     }
 
     /// The event type that was recorded when the hook was accepted.
     #[must_use]
     pub fn event_type(&self) -> Option<&str> {
-        self.event_type.as_deref()
+        self.fields.event_type.as_deref()
     }
 
     /// The sinks whose filters rejected the hook when it was accepted.
     #[must_use]
     pub fn skipped_sinks(&self) -> &[Arc<str>] {
-        &self.skipped_sinks
+        &self.fields.skipped_sinks
     }
 
     /// The verification result.
     #[must_use]
     pub fn verification(&self) -> Option<&Verification> {
-        self.verification.as_ref()
+        self.fields.verification.as_ref()
     }
 
     /// The W3C `traceparent`.
     #[must_use]
     pub fn traceparent(&self) -> Option<&str> {
-        self.traceparent.as_deref()
+        self.fields.traceparent.as_deref()
     }
 
     /// The W3C `tracestate`.
     #[must_use]
     pub fn tracestate(&self) -> Option<&str> {
-        self.tracestate.as_deref()
+        self.fields.tracestate.as_deref()
     }
 
     /// The SHA-256 of the body, 64 lower-case hex digits. Computed once for all
     /// sinks and attempts.
     #[must_use]
     pub fn sha256(&self) -> &str {
-        self.sha256.get_or_init(|| sha256_hex(&self.body))
+        self.fields
+            .sha256
+            .get_or_init(|| sha256_hex(&self.fields.body))
     }
 
     /// Returns the key by which a consumer deduplicates.
@@ -398,16 +413,16 @@ impl Envelope {
     /// key, it is the envelope's id. See [`idempotency_key`].
     #[must_use]
     pub fn idempotency_key(&self) -> Cow<'_, str> {
-        if let Some(key) = &self.idempotency_key {
+        if let Some(key) = &self.fields.idempotency_key {
             return Cow::Borrowed(key);
         }
         match idempotency_key(
-            self.tenant_id.as_deref(),
-            &self.source_id,
-            self.dedupe_key.as_deref(),
+            self.fields.tenant_id.as_deref(),
+            &self.fields.source_id,
+            self.fields.dedupe_key.as_deref(),
         ) {
             Some(key) => Cow::Owned(key),
-            None => Cow::Owned(self.id.to_string()),
+            None => Cow::Owned(self.fields.id.to_string()),
         }
     }
 }
@@ -423,27 +438,27 @@ pub fn idempotency_key(
 ) -> Option<String> {
     let dedupe_key = dedupe_key.filter(|key| !key.is_empty())?;
     let tenant = tenant_id.unwrap_or("default");
-    Some(format!("{tenant}:{source_id}:{dedupe_key}"))
+    Some([tenant, source_id, dedupe_key].join(":"))
 }
 
 impl PartialEq for Envelope {
     fn eq(&self, other: &Self) -> bool {
-        self.id == other.id
-            && self.source_id == other.source_id
-            && self.tenant_id == other.tenant_id
-            && self.received_at == other.received_at
-            && self.method == other.method
-            && self.path == other.path
-            && self.headers == other.headers
-            && self.content_type == other.content_type
-            && self.body == other.body
-            && self.dedupe_key == other.dedupe_key
-            && self.idempotency_key == other.idempotency_key
-            && self.event_type == other.event_type
-            && self.skipped_sinks == other.skipped_sinks
-            && self.verification == other.verification
-            && self.traceparent == other.traceparent
-            && self.tracestate == other.tracestate
+        self.fields.id == other.fields.id
+            && self.fields.source_id == other.fields.source_id
+            && self.fields.tenant_id == other.fields.tenant_id
+            && self.fields.received_at == other.fields.received_at
+            && self.fields.method == other.fields.method
+            && self.fields.path == other.fields.path
+            && self.fields.headers == other.fields.headers
+            && self.fields.content_type == other.fields.content_type
+            && self.fields.body == other.fields.body
+            && self.fields.dedupe_key == other.fields.dedupe_key
+            && self.fields.idempotency_key == other.fields.idempotency_key
+            && self.fields.event_type == other.fields.event_type
+            && self.fields.skipped_sinks == other.fields.skipped_sinks
+            && self.fields.verification == other.fields.verification
+            && self.fields.traceparent == other.fields.traceparent
+            && self.fields.tracestate == other.fields.tracestate
     }
 }
 
@@ -452,13 +467,13 @@ impl Eq for Envelope {}
 impl fmt::Debug for Envelope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Envelope")
-            .field("id", &self.id)
-            .field("source_id", &self.source_id)
-            .field("tenant_id", &self.tenant_id)
-            .field("received_at", &self.received_at)
-            .field("content_type", &self.content_type)
-            .field("headers", &self.headers)
-            .field("body_bytes", &self.body.len())
+            .field("id", &self.fields.id)
+            .field("source_id", &self.fields.source_id)
+            .field("tenant_id", &self.fields.tenant_id)
+            .field("received_at", &self.fields.received_at)
+            .field("content_type", &self.fields.content_type)
+            .field("headers", &self.fields.headers)
+            .field("body_bytes", &self.fields.body.len())
             .finish_non_exhaustive()
     }
 }

@@ -214,7 +214,8 @@ impl SqsSink {
                 }
                 batcher.submit(entry).await
             }
-            _ => self.send_single(&message, deadline).await,
+            // Boxed, to keep the future of a batched delivery small.
+            _ => Box::pin(self.send_single(&message, deadline)).await,
         }
     }
 

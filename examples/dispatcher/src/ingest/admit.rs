@@ -76,9 +76,11 @@ fn describe(envelope: Envelope, head: &Parts, source: &Source) -> Envelope {
             && Some(name) != query_header;
         is_kept.then(|| HeaderField::from_bytes(name.as_str(), value.as_bytes()))
     });
+    let mut kept = Vec::with_capacity(head.headers.len() + 1);
+    kept.extend(headers.chain(query));
     let mut envelope = envelope
         .with_request(head.method.as_str(), target)
-        .with_headers(headers.chain(query));
+        .with_headers(kept);
     if let Some(content_type) = head.headers.get("content-type") {
         envelope = envelope.with_content_type(header_text(content_type));
     }

@@ -205,7 +205,8 @@ impl Intake {
                     .count_failure(endpoint, reason, source.on_failure);
                 if source.on_failure != OnFailure::AcceptFlag {
                     let rejecting = self.reject(endpoint, &request, body, reason, custom);
-                    let (outcome, response) = rejecting.await?;
+                    // Boxed, to keep the future of every request small.
+                    let (outcome, response) = Box::pin(rejecting).await?;
                     return Ok((outcome, with_diagnosis(response, diagnosis)));
                 }
                 Verification::new("failed", true)

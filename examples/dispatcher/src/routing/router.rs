@@ -209,11 +209,12 @@ impl<'a> Router<'a> {
             return Ok(());
         }
         let work = &mut *self.state.work.lock().await;
+        // Boxed, to keep the future of every insert small.
         if let Some(snapshot) = news {
-            self.observe(work, snapshot).await?;
+            Box::pin(self.observe(work, snapshot)).await?;
         }
         if is_outdated() {
-            self.synchronize(work).await?;
+            Box::pin(self.synchronize(work)).await?;
         }
         Ok(())
     }

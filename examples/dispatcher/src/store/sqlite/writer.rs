@@ -31,7 +31,9 @@ const MAX_BATCH: usize = 1_024;
 /// After a transaction with this many writes, the next one waits [`COMMIT_DELAY`] for more. That saves
 /// a tenth of the bytes written under load, and costs light traffic nothing.
 const BUSY_WRITES: usize = 8;
-const COMMIT_DELAY: Duration = Duration::from_micros(400);
+const COMMIT_DELAY: Duration = Duration::from_micros(200);
+/// A batch of this many commands does not wait: its senders would lose more time than it saves.
+const LARGE_BATCH: usize = 32;
 
 /// Receives the result of closing the database.
 type Closed = oneshot::Sender<Result<(), StoreError>>;
@@ -225,7 +227,6 @@ impl Writer {
 
     /// Serves commands until the store is closed or dropped. `maintain` runs between transactions, and
     /// returns when it is due again.
-    #[allow(clippy::disallowed_methods, reason = "this thread runs no async tasks")]
     pub(super) fn run(
         mut self,
         commands: &Receiver<Command>,
@@ -234,16 +235,7 @@ impl Writer {
         loop {
             match commands.recv_timeout(maintain(&mut self)) {
                 Ok(first) => {
-                    let late = self
-                        .is_busy
-                        .then_some(COMMIT_DELAY)
-                        .into_iter()
-                        .flat_map(|delay| {
-                            std::thread::sleep(delay);
-                            commands.try_iter()
-                        });
-                    let more = commands.try_iter().chain(late).take(MAX_BATCH - 1);
-                    if let Some(closed) = self.handle(std::iter::once(first).chain(more)) {
+                    if let Some(closed) = self.handle(batch(first, commands, self.is_busy)) {
                         // The caller may have gone away.
                         let _ = closed.send(self.close());
                         return;
@@ -383,4 +375,22 @@ impl Writer {
             self.shared.due.notify_one();
         }
     }
+}
+
+/// The commands that are queued, or arrive while the earlier ones are handled.
+#[allow(clippy::disallowed_methods, reason = "this thread runs no async tasks")]
+fn batch(
+    first: Command,
+    commands: &Receiver<Command>,
+    mut may_wait: bool,
+) -> impl Iterator<Item = Command> {
+    let more = (1..MAX_BATCH).map_while(move |taken| match commands.try_recv() {
+        Err(_) if may_wait && taken < LARGE_BATCH => {
+            may_wait = false;
+            std::thread::sleep(COMMIT_DELAY);
+            commands.try_recv().ok()
+        }
+        received => received.ok(),
+    });
+    std::iter::once(first).chain(more.fuse())
 }
