@@ -298,6 +298,7 @@ impl<T> Destination<T> {
             && !lane.breaker.is_failing()
             && !self.yardstick.is_slow(lane, now);
         let reserved = match self.yardstick.class(lane, now) {
+            Class::Fast if lane.has_hung(now) => 1,
             Class::Fast => usize::from(slots >= MIN_SLOTS_TO_RESERVE),
             Class::Slow => slots / 2,
             Class::Hanging => return lane.running() == 0,

@@ -312,9 +312,9 @@ impl<T> Lane<T> {
         self.breaker.is_failing() || self.failing_since.is_some() || self.has_hung(now)
     }
 
-    /// Whether it has waited since its last request for half as long as it had been failing then.
+    /// Whether it has waited since its last request for as long as it had been failing then.
     pub(super) fn is_probe_overdue(&self, now: Instant) -> bool {
-        let is_overdue = |since: Instant| now - self.progress_at >= (self.progress_at - since) / 2;
+        let is_overdue = |since: Instant| now - self.progress_at >= self.progress_at - since;
         self.failing_since.is_some_and(is_overdue)
     }
 

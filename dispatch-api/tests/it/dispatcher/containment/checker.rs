@@ -330,6 +330,8 @@ impl<'a> Checker<'a> {
 
     /// No bad tenant is tried many times while another that could be is not tried at all.
     fn bad_tenants_are_tried_again(&self) -> Checked {
+        // Each node gives extra turns to the tenant that began to hang last.
+        let many = 20 * self.scenario.nodes.len();
         for behavior in [Behavior::Hanging, Behavior::Failing] {
             let tenants = self.scenario.tenants.iter().enumerate();
             let mut tries = BTreeMap::from_iter(
@@ -342,7 +344,7 @@ impl<'a> Checker<'a> {
             }
             let (fewest, most) = (tries.values().min(), tries.values().max());
             ensure!(
-                !(fewest == Some(&0) && most > Some(&20)),
+                !(fewest == Some(&0) && most > Some(&many)),
                 "one {behavior:?} tenant was never tried again, and another {most:?} times"
             );
         }

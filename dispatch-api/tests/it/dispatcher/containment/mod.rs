@@ -12,7 +12,8 @@ use self::scenario::Scenario;
 use crate::support::{block_on_paused, seeds};
 
 /// Seeds beyond the default range that have found a fault.
-const REGRESSIONS: [u64; 7] = [
+const REGRESSIONS: [u64; 8] = [
+    1_626, // A tenant with poison that hangs has a success, beside a quiet tenant.
     1_851, // A burst of healthy hooks exceeds the reserve.
     2_288, // The retries of a run of poison hooks follow a good hook.
     2_295, // A slow tenant is the first to use an adaptive limit.
