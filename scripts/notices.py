@@ -11,7 +11,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-LICENCE_FILE = re.compile(r"(licen[cs]e|copying|copyright|notice)(?!.*\.rs$)", re.I)
+LICENCE_FILE = re.compile(
+    r"(licen[cs]e|copying|copyright|notice)(?!.*\.rs$)", re.IGNORECASE
+)
 
 
 def cargo(*arguments: str) -> str:
