@@ -30,6 +30,8 @@ const OVERLOAD_ODDS: f64 = 20.0;
 /// Other errors may have nothing to do with the load, so it takes this many, and a larger share.
 const MIN_ERRORS: u32 = 5;
 const ERROR_ODDS: f64 = 10.0;
+/// After an error that load cannot explain, errors only undo growth for this long.
+const UNRELATED_TIME: Duration = Duration::from_secs(60);
 /// For this long the limit stays below the one that caused an overload.
 const CEILING_TIME: Duration = Duration::from_secs(10);
 
@@ -51,6 +53,8 @@ pub(crate) struct AdaptiveLimit {
     measured_at: Instant,
     measurement: Option<Measurement>,
     overload: Option<Overload>,
+    /// When a request last failed although no other was in flight.
+    failed_alone_at: Option<Instant>,
     period: Period,
 }
 
@@ -66,6 +70,8 @@ struct Measurement {
 struct Overload {
     at: Instant,
     ceiling: f64,
+    /// The only evidence is errors, which may have another cause.
+    is_presumed: bool,
 }
 
 /// The means of a period.
@@ -113,6 +119,7 @@ impl AdaptiveLimit {
             measured_at: now,
             measurement: None,
             overload: None,
+            failed_alone_at: None,
             period: Period::new(now),
         }
     }
@@ -169,21 +176,28 @@ impl AdaptiveLimit {
         }
         self.period.overloads += 1;
         if f64::from(self.period.overloads) * OVERLOAD_ODDS >= self.requests() {
-            self.halve(sample, floor, now);
+            self.halve(sample, floor, false, now);
         }
     }
 
-    /// Records another transient error, with which a destination may be shedding load. Such errors
-    /// only undo growth.
-    pub(crate) fn failed(&mut self, sample: Sample, now: Instant) {
+    /// Records another transient error, with which a destination may be shedding load.
+    pub(crate) fn failed(&mut self, sample: Sample, floor: usize, now: Instant) {
+        if sample.in_flight == 1 {
+            self.failed_alone_at = Some(now);
+            self.overload.take_if(|last| last.is_presumed);
+        }
         if self.overload.is_some_and(|last| sample.departed <= last.at) {
             return;
         }
         self.period.errors += 1;
         let errors = self.period.errors;
         let is_frequent = errors >= MIN_ERRORS && f64::from(errors) * ERROR_ODDS >= self.requests();
-        if is_frequent && sample.in_flight > INITIAL_LIMIT {
-            self.halve(sample, INITIAL_LIMIT, now);
+        let is_unrelated = self
+            .failed_alone_at
+            .is_some_and(|at| now - at < UNRELATED_TIME);
+        let floor = if is_unrelated { INITIAL_LIMIT } else { floor };
+        if is_frequent && sample.in_flight > floor {
+            self.halve(sample, floor, true, now);
         }
     }
 
@@ -192,12 +206,13 @@ impl AdaptiveLimit {
         self.limit.max(f64::from(self.period.successes))
     }
 
-    fn halve(&mut self, sample: Sample, floor: usize, now: Instant) {
+    fn halve(&mut self, sample: Sample, floor: usize, is_presumed: bool, now: Instant) {
         let floor = self.limit.min(floor as f64).max(1.0);
         let in_flight = self.limit.min(sample.in_flight as f64);
         self.overload = Some(Overload {
             at: now,
             ceiling: (in_flight * 0.75).max(floor),
+            is_presumed,
         });
         self.measurement = None;
         self.period = Period::new(now);

@@ -330,7 +330,7 @@ impl<T> Queue<T> {
             match feedback {
                 Feedback::Succeeded { departed } => adaptive.succeeded(sample(departed), now),
                 Feedback::Overloaded { departed } => adaptive.overloaded(sample(departed), 1, now),
-                Feedback::Failed { departed } => adaptive.failed(sample(departed), now),
+                Feedback::Failed { departed } => adaptive.failed(sample(departed), 1, now),
                 Feedback::Nothing => {}
             }
         }

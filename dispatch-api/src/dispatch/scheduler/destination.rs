@@ -484,7 +484,7 @@ impl<T> Destination<T> {
             if is_throttle || is_timeout {
                 adaptive.overloaded(sample, floor, now);
             } else if evidence.failing_since.is_none() {
-                adaptive.failed(sample, now);
+                adaptive.failed(sample, floor, now);
             }
         }
     }

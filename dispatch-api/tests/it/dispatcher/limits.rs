@@ -228,8 +228,12 @@ async fn rejections_lower_an_adaptive_limit() {
             "",
         ))
     }
-    let cases: [(fn() -> Answer, _, _); 3] =
-        [(throttled, 4, false), (busy, 40, false), (busy, 12, true)];
+    let cases: [(fn() -> Answer, _, _); 4] = [
+        (throttled, 4, false),
+        (busy, 4, false),
+        (busy, 40, false),
+        (busy, 12, true),
+    ];
     for (rejection, workers, batches) in cases {
         let server = Server {
             rejection: Some(rejection),
@@ -239,24 +243,30 @@ async fn rejections_lower_an_adaptive_limit() {
         let served = responses.iter().filter(|response| response.is_ok).count();
         let (capacity, rejected) = (workers * 400, responses.len() - served);
         assert!(
-            served > capacity / 2 && rejected < capacity / 25,
+            served > capacity / 2 && rejected < 100 + capacity / 100,
             "it served {served} of {capacity} requests, and rejected {rejected}"
         );
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn occasional_errors_do_not_hold_an_adaptive_limit_down() {
-    let sink = Scripted::new(|call| match (call.number % 25, call.attempt) {
-        (0, 1) => (MILLI, busy()),
-        _ => (200 * MILLI, stored()),
-    });
-    let mut options = DeliveryOptions::default();
-    options.adaptive_concurrency = true;
-    let sinks = table([named("main", &sink).with_options(options)]);
-    let running = start(outbox(0..3_000, "acme", "main"), settings(), sinks);
-    sleep(10 * SECOND).await;
-    assert_eq!(running.outbox.len(), 0);
+async fn random_errors_do_not_hold_an_adaptive_limit_down() {
+    // The default limit needs 75 seconds.
+    for (percent, seconds) in [(4, 10), (12, 100), (20, 100), (35, 130)] {
+        let rng = Mutex::new(Rng::with_seed(1));
+        let sink = Scripted::new(move |call| {
+            match call.attempt == 1 && rng.lock().unwrap().u32(..100) < percent {
+                true => (MILLI, busy()),
+                false => (200 * MILLI, stored()),
+            }
+        });
+        let mut options = DeliveryOptions::default();
+        options.adaptive_concurrency = true;
+        let sinks = table([named("main", &sink).with_options(options)]);
+        let running = start(outbox(0..3_000, "acme", "main"), settings(), sinks);
+        sleep(SECOND * seconds).await;
+        assert_eq!(running.outbox.len(), 0, "{percent}%");
+    }
 }
 
 #[tokio::test(start_paused = true)]
