@@ -162,6 +162,14 @@ impl<'a> Checker<'a> {
         ends.any(|end| *end < at && at - *end < 55 * SECOND)
     }
 
+    /// Hooks that queue up while a node learns can fail in a row, which makes theirs a failing tenant.
+    fn has_unlucky_tenant_failed_twice(&self) -> bool {
+        let requests = self.trace.requests.iter();
+        let own = requests.filter(|request| self.scenario.unlucky == Some(request.tenant));
+        let failed = Vec::from_iter(own.map(|request| request.behavior != Behavior::Healthy));
+        failed.windows(2).any(|pair| pair == [true, true])
+    }
+
     /// A hook waits for the first tries of the bad tenants at most, and for no later request.
     fn bad_tenants(&self, findings: &mut Findings) -> Checked {
         if self.scenario.outage.is_some() || self.has_bad_node() {
@@ -171,7 +179,10 @@ impl<'a> Checker<'a> {
         let first_tries = Vec::from_iter(requests.filter(|request| self.is_first_try(request)));
         // Each node learns for itself, and a hook that one releases waits again at the next.
         let learning_time = self.scenario.learning_time() * self.scenario.nodes.len() as u32;
+        let has_failed_twice = self.has_unlucky_tenant_failed_twice();
         let mut undisturbed = Vec::new();
+        // When each tenant's backlog from the first tries had drained.
+        let mut drained_at = vec![Duration::ZERO; self.scenario.tenants.len()];
         for wait in waits(self.scenario, self.trace) {
             let Wait { number, delay, .. } = wait;
             if self.scenario.poisoned == Some(wait.hook.tenant) {
@@ -181,9 +192,13 @@ impl<'a> Checker<'a> {
             let overlaps = |request: &&Request| {
                 request.during.start < accepted + delay && accepted < request.during.end + MARGIN
             };
-            let is_disturbed = first_tries.iter().any(overlaps);
+            let drained_at = &mut drained_at[wait.hook.tenant];
+            if first_tries.iter().any(overlaps) {
+                *drained_at = (accepted + delay).max(*drained_at);
+            }
+            let is_disturbed = accepted < *drained_at;
             let is_faultless = self.scenario.is_faultless(wait.hook.tenant);
-            let limit = match (is_faultless, is_disturbed) {
+            let limit = match (is_faultless, is_disturbed || has_failed_twice) {
                 (true, _) => learning_time + self.reference,
                 (false, true) => learning_time + self.allowed_delay_after_an_error(),
                 (false, false) => self.allowed_delay_after_an_error(),
