@@ -79,7 +79,12 @@ async fn a_stripe_hook_reaches_a_local_handler_and_is_resent_after_a_fix() {
     assert_eq!(trigger("another").await.status, 1);
     has(&line_with(&mut events, "rejected").await, "401 no_match");
 
-    signal(&listen, "-HUP");
+    // Under `nohup`, the program inherits that SIGHUP is ignored.
+    let hangup = tokio::process::Command::new("sh")
+        .args(["-c", "kill -HUP $$"])
+        .status();
+    let is_ignored = hangup.await.unwrap().success();
+    signal(&listen, if is_ignored { "-TERM" } else { "-HUP" });
     assert_eq!(listen.wait().await.unwrap().code(), Some(0));
     assert_eq!(temporary.path().read_dir().unwrap().count(), 0);
 }
