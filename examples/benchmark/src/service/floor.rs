@@ -89,6 +89,7 @@ impl Output {
             access_key_id: Some(KEY_ID.to_owned()),
             secret_access_key: Some(SECRET.to_owned()),
             batch_max_inflight: Some(CONCURRENCY as u64),
+            batch_queue_tenant_max: Some((CONCURRENCY * SQS_BATCH) as u64),
             ..SinkOptions::new(url, REGION)
         };
         let services = HostServices::new();
