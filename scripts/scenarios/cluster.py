@@ -115,9 +115,7 @@ async def rate_limit(args: Namespace, table: Table, is_ordered: bool) -> None:
         for change in (join, leave, crash):
             rate, _ = await asyncio.gather(nodes.rate(), change())
             rates.append(rate)
-        # An ordered lane waits for the lease of an owner that has crashed.
-        steady = rates[:-1] if is_ordered else rates
-        low, high = min(steady) / RATE_LIMIT, max(rates) / RATE_LIMIT
+        low, high = min(rates) / RATE_LIMIT, max(rates) / RATE_LIMIT
         table.row(
             "ordered rate limit" if is_ordered else "rate limit",
             f"{low:.2f} to {high:.2f} x",
