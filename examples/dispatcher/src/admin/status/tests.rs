@@ -54,7 +54,7 @@ const CASES: [Case; 12] = [
     (Truth::Down, "down", true, Some(Kind::TenantsFailing)),
     (Truth::OnFailingNode, "down", false, Some(Kind::NodeFailing)),
 ];
-/// So many of the first cases need no circuit breaker, and therefore outlast a restart.
+/// The number of leading cases that need no circuit breaker, and therefore outlast a restart.
 const DURABLE_CASES: usize = 10;
 
 /// What the store and two nodes know about a sink that works on the first node.

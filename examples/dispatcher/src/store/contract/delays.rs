@@ -1,4 +1,4 @@
-//! The store tells why deliveries are still pending.
+//! The store reports why deliveries are still pending.
 
 use dispatch_api::dispatch::UNROUTED;
 
