@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::route::SinkId;
 
 /// The deliveries of one sink and tenant.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Lane {
     pub(crate) sink: SinkId,
     /// Empty if the hooks have no tenant.
@@ -31,7 +31,7 @@ pub(crate) struct Place {
 }
 
 /// A [`Place`] in a lane.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Cursor {
     #[serde(flatten)]
     pub(crate) lane: Lane,

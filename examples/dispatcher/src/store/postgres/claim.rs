@@ -14,7 +14,7 @@ use tokio_postgres::Row;
 
 use super::Postgres;
 use super::query::{Commit, Query, json};
-use super::state::{FromRow as _, NodeState, Ordering};
+use super::state::{Basis, FromRow as _, Next, NodeState, Ordering, Start};
 use crate::model::{Key, Result, Transition, corrupt, request};
 use crate::routing::{Cursor, Delivery, Gate, Lane, Origin, Outcome, Place, Router, Target};
 use crate::store::lanes::LONGEST_TURN;
@@ -41,17 +41,18 @@ const PACED_CLAIMS: Range<usize> = 16..256;
 pub(super) const HOLD_NODE: &str =
     "SELECT FROM nodes WHERE id = $1 AND may_claim(nodes) FOR KEY SHARE";
 
+const CLAIM: &str = concat!(
+    "-- Claims due deliveries.\n",
+    include_str!("queries/starts.sql"),
+    include_str!("queries/claim.sql")
+);
+
 /// A request for the deliveries of one lane.
 #[derive(Serialize)]
 pub(super) struct LaneRead {
     #[serde(flatten)]
-    pub(super) start: Cursor,
+    pub(super) start: Start,
     ordering: Ordering,
-    /// The lane is ordered, and the node does not own it yet.
-    is_acquiring: bool,
-    /// The sources whose deliveries this node leaves alone.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    skipped: Vec<String>,
     max_rows: usize,
     /// How long a retry must have been due, in milliseconds.
     retry_delay: i64,
@@ -197,10 +198,11 @@ impl Postgres {
                 state.preclaims.allow(sink);
             }
             LaneRead {
-                is_acquiring: ordering != Ordering::None
-                    && !state.claims.owned().contains_key(&first.lane),
-                skipped: claim.skipped_sources(sink, tenant),
-                start: state.poll.start_of(first, ordering),
+                start: Start {
+                    skipped: claim.skipped_sources(sink, tenant),
+                    cursor: first,
+                    floor: None,
+                },
                 ordering,
                 max_rows: quota,
                 retry_delay: 0,
@@ -231,7 +233,7 @@ impl Postgres {
             .iter_mut()
             .filter(|read| read.ordering == Ordering::None)
         {
-            let lane = &read.start.lane;
+            let lane = &read.start.cursor.lane;
             if claim.wants_newest(&lane.sink, &lane.tenant) {
                 wanted.insert(lane.clone(), read);
             }
@@ -270,7 +272,7 @@ impl Postgres {
                     read.max_rows = 0;
                 }
                 read.max_rows += 1;
-                read.start = cursor;
+                read.start.cursor = cursor;
             }
         }
         Ok(())
@@ -315,7 +317,8 @@ impl Postgres {
 
     /// Claims rows in the database, and advances the cursors of the lanes.
     async fn read_lanes(&self, node: i64, reads: &mut [LaneRead]) -> Result<Vec<Row>> {
-        let lanes = json(&reads);
+        let basis = set_floors(&self.state(), node, reads);
+        let (lanes, basis_json) = (json(&reads), json(&basis));
         let is_any_ordered = reads.iter().any(|read| read.ordering != Ordering::None);
         let revision = self.state().rounds.revision();
         self.state().poll.begin_claim();
@@ -326,11 +329,8 @@ impl Postgres {
                     Query::new(HOLD_NODE, &[&node]),
                     Query::new(include_str!("queries/own.sql"), &[&lanes, &node])
                         .only_if(is_any_ordered),
-                    Query::new(
-                        include_str!("queries/claim.sql"),
-                        &[&lanes, &node, &revision],
-                    ),
-                    Query::new(include_str!("queries/next.sql"), &[&lanes]),
+                    Query::new(CLAIM, &[&lanes, &basis_json, &node, &revision]),
+                    Query::new(Next::SQL, &[&lanes, &basis_json]),
                 ],
             )
             .await;
@@ -345,28 +345,29 @@ impl Postgres {
             return Ok(Vec::new());
         }
         let owned: HashSet<Lane> = owned.iter().map(Lane::from_row).collect::<Result<_>>()?;
-        let mut cursors = HashMap::new();
-        for row in &next {
-            cursors.insert(Lane::from_row(row)?, Cursor::from_row(row)?);
-        }
+        let next = Next::from_rows(&next)?;
+        let starts = reads.iter().map(|read| &read.start);
+        state.floors.advance(&basis, starts, &next);
+        let cursors = next.cursors.into_iter().map(|at| (at.lane.clone(), at));
+        let mut cursors: HashMap<Lane, Cursor> = cursors.collect();
         let (fenced, rows): (Vec<_>, Vec<_>) = rows
             .into_iter()
             .partition(|row| matches!(row.try_get("hook"), Ok(None::<i64>)));
         for row in &fenced {
             let read = &mut reads[index_of_read(row)?];
             read.quota = 0;
-            state.rounds.fence(read.start.lane.clone());
+            state.rounds.fence(read.start.cursor.lane.clone());
         }
         let mut counts = vec![0; reads.len()];
         for row in &rows {
             counts[index_of_read(row)?] += 1;
         }
         for (read, count) in reads.iter_mut().zip(counts) {
-            state.poll.record_read(&read.start);
-            let lane = &read.start.lane;
+            state.poll.record_read(&read.start.cursor);
+            let lane = &read.start.cursor.lane;
             let mut next = cursors.remove(lane);
             if owned.contains(lane) {
-                state.claims.own(lane.clone(), read.ordering);
+                state.claims.own(lane.clone());
             } else if read.ordering != Ordering::None {
                 // Its owner serves it. If that node stops, a poll finds the lane again.
                 state.claims.disown(lane);
@@ -382,7 +383,7 @@ impl Postgres {
             let unread = state
                 .lanes
                 .cursor(lane)
-                .filter(|first| *first < read.start.place());
+                .filter(|first| *first < read.start.cursor.place());
             state.lanes.served(lane, count, unread);
             if let Some(next) = next {
                 state.wake(next);
@@ -395,12 +396,27 @@ impl Postgres {
     }
 }
 
+/// Gives the ordered reads their floors. Without any, the basis is empty and no changes are read.
+fn set_floors(state: &NodeState, node: i64, reads: &mut [LaneRead]) -> Basis {
+    if reads.iter().all(|read| read.ordering == Ordering::None) {
+        return Basis::default();
+    }
+    for LaneRead {
+        start, ordering, ..
+    } in reads
+    {
+        let floor = || state.floors.get(&start.cursor.lane, &start.skipped);
+        start.floor = (*ordering != Ordering::None).then(floor);
+    }
+    state.floors.basis(node)
+}
+
 /// Keeps the reads of slow and failing lanes within the room that they share. The most
 /// restricted one comes first, because `claim.sql` counts the bytes of all earlier reads.
 fn restrict(reads: Vec<LaneRead>, claim: &Gate, retry_delay: i64) -> Vec<LaneRead> {
     let (mut restricted, mut others) = (Vec::new(), Vec::new());
     for read in reads {
-        match claim.restricted_room(&read.start.lane.sink, &read.start.lane.tenant) {
+        match claim.restricted_room(&read.start.cursor.lane.sink, &read.start.cursor.lane.tenant) {
             Some(room) => restricted.push((room, read)),
             None => others.push(read),
         }
@@ -409,7 +425,7 @@ fn restrict(reads: Vec<LaneRead>, claim: &Gate, retry_delay: i64) -> Vec<LaneRea
     let mut planned: HashMap<Arc<str>, usize> = HashMap::new();
     let restricted = restricted.into_iter().filter_map(|(room, read)| {
         let planned = planned
-            .entry(Arc::clone(&read.start.lane.sink))
+            .entry(Arc::clone(&read.start.cursor.lane.sink))
             .or_default();
         // Each delivery takes its own room, and as much again for the other sinks.
         let quota = read
@@ -449,7 +465,7 @@ fn decode(row: &Row, node: i64, read: &mut LaneRead, unused: &mut Vec<Transition
     let id = id
         .and_then(|id| id.try_into().ok())
         .map(EnvelopeId::from_bytes);
-    let Lane { sink, tenant } = read.start.lane.clone();
+    let Lane { sink, tenant } = read.start.cursor.lane.clone();
     let origin = Origin::from_number(row.try_get::<_, i16>("origin")?.into());
     match decode_envelope(row, id) {
         Ok(envelope) => read.found.push(Found {
@@ -496,7 +512,7 @@ fn hand_out(
     claim: &mut Gate,
     unused: &mut Vec<Transition>,
 ) {
-    let lane = &read.start.lane;
+    let lane = &read.start.cursor.lane;
     read.found
         .sort_unstable_by_key(|found| (found.delivery.due, found.delivery.key.hook));
     for Found { delivery, .. } in read.found.drain(..) {

@@ -18,7 +18,7 @@ use super::batches::{Batches, Queued};
 use super::insert::{Insert, Inserted, Outcome, stored_at};
 use super::lease::MAX_CLOCK_LEAD;
 use super::query::{Commit, QUERY_TIMEOUT, Query, RETRY_DELAY};
-use super::state::{Fault, MAX_COMMIT_DELAY_MS};
+use super::state::Fault;
 use super::{Postgres, Shared};
 use crate::model::{Kept, NewHook, Result, StoreError};
 use crate::routing::{Cursor, Lane, Origin, Target};
@@ -28,6 +28,8 @@ use crate::tenant::TenantKey;
 const MAX_CONCURRENT_RETRIES: usize = 8;
 /// How long hooks wait for a database that is restarting.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Half of the time that the ordered claims of earlier releases look back.
+const SLOW_COMMIT: Duration = Duration::from_secs(1);
 /// How long hooks wait for the end of a session whose insert has timed out.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a hook waits for an open transaction that holds its dedupe key.
@@ -284,7 +286,7 @@ impl Postgres {
         }
         let stored = self.schedule(hooks, &outcome, insert.wanted());
         drop(claiming);
-        if started.elapsed().as_millis() as i64 > MAX_COMMIT_DELAY_MS / 2 {
+        if started.elapsed() > SLOW_COMMIT {
             self.move_to_present(&stored).await;
         }
         Ok(outcome.hooks)
@@ -319,8 +321,8 @@ impl Postgres {
         stored
     }
 
-    /// After a slow commit, other nodes may have read past these hooks, and the senders' next hooks
-    /// would overtake them.
+    /// After a slow commit, nodes of earlier releases may have read past these hooks, and the senders'
+    /// next hooks would overtake them.
     async fn move_to_present(&self, hooks: &[i64]) {
         // `state + 0` keeps the planner from scanning the index of all pending deliveries.
         let sql = "UPDATE deliveries SET due = greatest(due, (SELECT now_ms()))

@@ -77,7 +77,7 @@ impl Postgres {
         let started = Instant::now();
         let row = &self.query(sql, &[]).await?[0];
         let mut state = self.state();
-        // A slow response would put the clock far ahead, and ordered claims would skip recent hooks.
+        // A slow response would put the clock far ahead.
         if state.clock.since.is_none() || started.elapsed() < MAX_CLOCK_LEAD {
             state.clock = Clock {
                 began: row.try_get("now")?,

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::Postgres;
 use super::query::{Commit, Query, json};
-use super::state::FromRow as _;
+use super::state::{FromRow as _, Mark, Next};
 use crate::model::Result;
 use crate::routing::Cursor;
 
@@ -15,8 +15,6 @@ pub(super) const FULL_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The most rows of `lane_changes` that one statement deletes.
 const EXPIRY_BATCH: i64 = 20_000;
 
-/// A full poll adds a row without a lane. If that row is gone, so are the changes since: a crash or a
-/// failover has emptied the table, and may have undone transactions.
 const MARK: &str = "INSERT INTO lane_changes VALUES('', '', 0) RETURNING xid::text, at";
 const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text AS snapshot";
 const FIND_MARK: &str =
@@ -40,11 +38,7 @@ pub(super) struct Progress {
 #[derive(Debug)]
 struct FullPoll {
     started: Instant,
-    /// Changes may not have been recorded while the node had no lease. They may also have expired
-    /// unseen, if their commit waited minutes for a standby: renewals wait with it, so every lease ends.
-    node: i64,
-    mark_xid: String,
-    mark_at: i64,
+    mark: Mark,
 }
 
 impl Postgres {
@@ -61,7 +55,7 @@ impl Postgres {
         let mut progress = self.0.polling.lock().await;
         let node = self.state().lease.node();
         if let Some(last) = progress.take()
-            && last.full_poll.node == node
+            && last.full_poll.mark.node == node
             && last.full_poll.started.elapsed() < FULL_POLL_INTERVAL
         {
             *progress = self.read_changed_lanes(last).await?;
@@ -74,7 +68,7 @@ impl Postgres {
 
     async fn read_all_lanes(&self) -> Result<Progress> {
         let (started, node) = (Instant::now(), self.state().lease.node());
-        let poll = self.state().begin_poll();
+        self.state().poll.begin_poll();
         let queries = [MARK, SNAPSHOT, include_str!("queries/lanes.sql")];
         let queries = queries.map(|sql| Query::new(sql, &[]));
         let response = self.transaction(Commit::Asynchronous, queries).await;
@@ -86,47 +80,53 @@ impl Postgres {
             cursors.push(Cursor::from_row(row)?);
         }
         state.lanes.clear_cursors();
-        state.end_poll(&poll, cursors);
+        cursors.into_iter().for_each(|cursor| state.wake(cursor));
         self.0.due.notify_one();
+        let mark = Mark {
+            node,
+            xid: mark[0].try_get("xid")?,
+            at: mark[0].try_get("at")?,
+        };
+        state.floors.restart(mark.clone());
         Ok(Progress {
             snapshot: snapshot[0].try_get("snapshot")?,
-            full_poll: FullPoll {
-                started,
-                node,
-                mark_xid: mark[0].try_get("xid")?,
-                mark_at: mark[0].try_get("at")?,
-            },
+            full_poll: FullPoll { started, mark },
         })
     }
 
     /// Returns `None` if the changes have been lost.
     async fn read_changed_lanes(&self, last: Progress) -> Result<Option<Progress>> {
-        let poll = self.state().begin_poll();
+        let reads = self.state().poll.begin_poll();
+        let basis = self.state().floors.basis(last.full_poll.mark.node);
+        let has_floors = !self.state().floors.is_empty();
         let full_poll = last.full_poll;
         let response = self
             .transaction(
                 Commit::Asynchronous,
                 [
-                    Query::new(FIND_MARK, &[&full_poll.mark_xid, &full_poll.mark_at]),
+                    Query::new(FIND_MARK, &[&full_poll.mark.xid, &full_poll.mark.at]),
                     Query::new(SNAPSHOT, &[]),
                     Query::new(
                         include_str!("queries/changed_lanes.sql"),
-                        &[&last.snapshot, &json(&poll.reads)],
+                        &[&last.snapshot, &json(&reads)],
                     ),
+                    // Otherwise a rare ordered claim would have a minute of changes to read.
+                    Query::new(Next::SQL, &[&"[]", &json(&basis)]).only_if(has_floors),
                 ],
             )
             .await;
 
         let mut state = self.state();
         let mut cursors = state.poll.take_woken_during_poll();
-        let [mark, snapshot, rows] = response?;
+        let [mark, snapshot, rows, next] = response?;
         if mark.is_empty() {
             return Ok(None);
         }
+        state.floors.advance(&basis, [], &Next::from_rows(&next)?);
         for row in &rows {
             cursors.extend(state.apply_change(row)?);
         }
-        state.end_poll(&poll, cursors);
+        cursors.into_iter().for_each(|cursor| state.wake(cursor));
         self.0.due.notify_one();
         Ok(Some(Progress {
             snapshot: snapshot[0].try_get("snapshot")?,

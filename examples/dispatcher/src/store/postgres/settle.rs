@@ -8,12 +8,11 @@ use serde::Serialize;
 
 use super::Postgres;
 use super::claim::HOLD_NODE;
-use super::insert::stored_at;
 use super::query::{Commit, Encoding, Query, json};
-use super::state::{NodeState, Ordering, Reconciliation};
+use super::state::{Basis, Next, NodeState, Reconciliation, Start};
 use crate::activity::Events;
 use crate::model::{DeliveryState, Key, MAX_FAILURES, Result, Transition};
-use crate::routing::{Cursor, Lane};
+use crate::routing::Lane;
 use crate::store::figures::Tally;
 
 const RELEASE_LANES: &str = "
@@ -145,7 +144,8 @@ struct OwnedLanes {
     /// Nothing remains in flight in these.
     released: Vec<Lane>,
     /// Where to look for promoted heads, and for hooks that other nodes stored but could not claim.
-    cursors: Vec<Cursor>,
+    starts: Vec<Start>,
+    basis: Basis,
 }
 
 impl OwnedLanes {
@@ -157,8 +157,8 @@ impl OwnedLanes {
                 .or_default()
                 .insert(transition.key.hook);
         }
-        let (mut released, mut cursors) = (Vec::new(), Vec::new());
-        for (lane, &ordering) in state.claims.owned() {
+        let (mut released, mut starts) = (Vec::new(), Vec::new());
+        for lane in state.claims.owned() {
             let settled = settled.get(lane);
             let is_idle = state
                 .claims
@@ -169,22 +169,14 @@ impl OwnedLanes {
                 released.push(lane.clone());
             }
             if is_idle || settled.is_some() {
-                // A promoted head returns to its position, which follows that of its predecessor. A poll
-                // finds the exceptions, whose keys are in `key_queue` and cannot be overtaken.
-                let heads = settled.filter(|_| ordering == Ordering::Strict);
-                let oldest_head = heads.and_then(|hooks| hooks.iter().min());
-                let first = Cursor {
-                    lane: lane.clone(),
-                    due: oldest_head.map_or(state.clock.now(), |hook| stored_at(*hook)),
-                    hook: 0,
-                };
-                cursors.push(state.poll.start_of(first, ordering));
+                starts.push(state.floors.resume(lane));
             }
         }
         Self {
             node: state.lease.node(),
             released,
-            cursors,
+            starts,
+            basis: state.floors.basis(state.lease.node()),
         }
     }
 }
@@ -298,8 +290,8 @@ impl Postgres {
                     Query::new(ANNOTATE_HOOKS, &[&settlements]).only_if(has_annotations),
                     Query::new(RELEASE_LANES, &[&json(&owned.released), &owned.node])
                         .only_if(!owned.released.is_empty()),
-                    Query::new(include_str!("queries/next.sql"), &[&json(&owned.cursors)])
-                        .only_if(!owned.cursors.is_empty()),
+                    Query::new(Next::SQL, &[&json(&owned.starts), &json(&owned.basis)])
+                        .only_if(!owned.starts.is_empty()),
                 ],
             )
             .await?;
@@ -312,11 +304,17 @@ impl Postgres {
                     .is_ok_and(|hook| retries.contains(&hook))
             });
         }
-        for rows in [moved, pending, next] {
+        for rows in [moved, pending] {
             self.wake(&rows)?;
         }
 
+        let next = Next::from_rows(&next)?;
         let mut state = self.state();
+        state.floors.advance(&owned.basis, &owned.starts, &next);
+        for cursor in next.cursors {
+            state.wake(cursor);
+            self.0.due.notify_one();
+        }
         for lane in &owned.released {
             state.claims.disown(lane);
         }

@@ -38,7 +38,7 @@ impl Postgres {
     ) -> Result<()> {
         let mut entries = Vec::new();
         for read in &*reads {
-            let lane = &read.start.lane;
+            let lane = &read.start.cursor.lane;
             for found in read.found.iter().filter(|found| !found.is_head) {
                 let hook = found.delivery.envelope.as_ref();
                 let key = hook.and_then(|hook| claim.strict_key(&lane.sink, hook));
@@ -75,8 +75,8 @@ impl Postgres {
             heads.insert((row.try_get("hook")?, row.try_get("sink")?));
         }
         for read in reads {
-            let sink = &*read.start.lane.sink;
-            if strict.contains(&read.start.lane) {
+            let sink = &*read.start.cursor.lane.sink;
+            if strict.contains(&read.start.cursor.lane) {
                 read.found.retain(|found| {
                     found.is_head || heads.contains(&(found.delivery.key.hook, sink))
                 });

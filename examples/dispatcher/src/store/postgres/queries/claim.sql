@@ -1,26 +1,16 @@
--- Claims due deliveries. $1: the lane reads as JSON; $2: the node; $3: its revision. A row without
--- a hook reports a fenced lane.
---
--- `hooks` must be locked before `deliveries`, as in `drop_partitions`. The parser locks tables in
--- the order of the text, and a cached plan starts with the outermost query.
-WITH locked_first AS (
-    SELECT FROM hooks),
+-- Follows starts.sql. Claims due deliveries. $3: the node; $4: its revision. A row without a hook
+-- reports a fenced lane.
 lane AS MATERIALIZED (
-    -- The previous owner of a lane may have released deliveries before this node's cursor.
-    SELECT number, l.sink, l.tenant, ordering, max_rows, retry_delay, is_restricted, max_bytes, skipped, l.hook, CASE WHEN is_acquiring AND NOT o.is_back THEN 0 ELSE l.due END AS due,
+    SELECT l.*,
         -- The node has not applied the tenant's latest configuration.
-        EXISTS(SELECT FROM config_log c WHERE c.revision > $3 AND c.tenant = nullif(l.tenant, ''))
+        EXISTS(SELECT FROM config_log c WHERE c.revision > $4 AND c.tenant = nullif(l.tenant, ''))
         -- An ordered backlog is moving into or out of the lane.
         OR EXISTS(
             SELECT FROM transfers t WHERE (t.tenant = l.tenant OR t.tenant IS NULL) AND t.is_ordered = 1 AND l.sink IN (t.sink, t.successor))
         OR EXISTS(SELECT FROM tenant_pauses p WHERE p.tenant = coalesce(nullif(l.tenant, ''), 'default')) AS is_fenced
-    FROM nodes, ROWS FROM (
-        json_to_recordset($1::text::json) AS (
-            sink text, tenant text, due bigint, hook bigint, max_rows bigint, retry_delay bigint, is_restricted boolean, max_bytes bigint, ordering text,
-            is_acquiring boolean, skipped text[])
-    ) WITH ORDINALITY AS l(sink, tenant, due, hook, max_rows, retry_delay, is_restricted, max_bytes, ordering, is_acquiring, skipped, number)
+    FROM nodes, start l
     LEFT JOIN owner_of(l.sink, l.tenant) o ON true
-    WHERE nodes.id = $2 AND may_claim(nodes) AND (ordering = 'none' OR o.node = $2)),
+    WHERE nodes.id = $3 AND may_claim(nodes) AND (ordering = 'none' OR o.node = $3)),
 due AS MATERIALIZED (
     SELECT number, ordering = 'strict' AS is_strict, is_restricted, max_bytes, d.* FROM lane CROSS JOIN LATERAL (
         SELECT d.hook, d.sink, d.due FROM deliveries d
@@ -47,11 +37,11 @@ sized AS MATERIALIZED (
     FROM due),
 claimed AS (
     -- At least one body, however large.
-    UPDATE deliveries d SET node = $2 FROM sized s
+    UPDATE deliveries d SET node = $3 FROM sized s
     WHERE coalesce(s.bytes_before, 0) < s.max_bytes AND d.hook = s.hook AND d.sink = s.sink
     RETURNING s.number, s.is_strict, d.*),
 logged AS (
-    INSERT INTO claim_log(node, hooks) SELECT $2, array_agg(hook) FROM claimed HAVING count(*) > 0)
+    INSERT INTO claim_log(node, hooks) SELECT $3, array_agg(hook) FROM claimed HAVING count(*) > 0)
 SELECT c.number, c.hook, c.due, c.attempts, c.first_at, c.maybe_stored, c.grace_at, c.replay, c.origin, h.id, h.source, h.tenant, h.request, h.body,
     CASE WHEN c.is_strict THEN coalesce((SELECT is_head = 1 FROM key_queue q WHERE q.hook = c.hook AND q.sink = c.sink), false) ELSE false END AS is_head
 FROM (SELECT * FROM claimed UNION ALL SELECT number, false, (NULL::deliveries).* FROM lane WHERE is_fenced) c

@@ -6,7 +6,7 @@ WITH wanted AS MATERIALIZED (
 existing AS MATERIALIZED (
     SELECT * FROM wanted LEFT JOIN owner_of(sink, tenant) ON true),
 taken AS (
-    UPDATE owners SET node = $2, is_back = (node = -$2)
+    UPDATE owners SET node = $2
     WHERE ctid = ANY(ARRAY(
         SELECT free.ctid FROM existing e CROSS JOIN LATERAL (
             SELECT ctid FROM owners o WHERE o.ctid = e.row_id AND o.node < 0 FOR UPDATE SKIP LOCKED) free

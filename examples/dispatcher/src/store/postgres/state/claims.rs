@@ -32,7 +32,7 @@ pub(in super::super) enum Reconciliation {
 pub(in super::super) struct Claims {
     /// The hooks of the deliveries that are claimed and not yet settled. No set is empty.
     in_flight: HashMap<Lane, HashSet<i64>>,
-    owned: HashMap<Lane, Ordering>,
+    owned: HashSet<Lane>,
     reconciliation: Reconciliation,
 }
 
@@ -60,12 +60,12 @@ impl Claims {
         }
     }
 
-    pub(in super::super) fn owned(&self) -> &HashMap<Lane, Ordering> {
+    pub(in super::super) fn owned(&self) -> &HashSet<Lane> {
         &self.owned
     }
 
-    pub(in super::super) fn own(&mut self, lane: Lane, ordering: Ordering) {
-        self.owned.insert(lane, ordering);
+    pub(in super::super) fn own(&mut self, lane: Lane) {
+        self.owned.insert(lane);
     }
 
     pub(in super::super) fn disown(&mut self, lane: &Lane) {
@@ -95,8 +95,7 @@ impl Claims {
 
     /// The database has released the lanes that have nothing in flight.
     pub(in super::super) fn end_reconciliation(&mut self) {
-        self.owned
-            .retain(|lane, _| self.in_flight.contains_key(lane));
+        self.owned.retain(|lane| self.in_flight.contains_key(lane));
         self.reconciliation = Reconciliation::Done;
     }
 }

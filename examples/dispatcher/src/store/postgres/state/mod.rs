@@ -1,6 +1,7 @@
 //! What a node knows without querying the database.
 
 mod claims;
+mod floors;
 mod lease;
 mod poll;
 mod preclaims;
@@ -15,21 +16,21 @@ use tokio_postgres::Row;
 
 use self::claims::Claims;
 pub(super) use self::claims::{Ordering, Reconciliation};
+use self::floors::Floors;
+pub(super) use self::floors::{Basis, Mark, Next, Start};
 use self::lease::Lease;
 pub(super) use self::lease::{LEASE_MS, RENEW_INTERVAL};
 use self::poll::PollState;
 use self::preclaims::Preclaims;
 use self::rounds::Rounds;
 use super::Postgres;
-use crate::model::{BLOCKED, Result};
+use crate::model::{BLOCKED, Result, StoreError};
 use crate::routing::{Cursor, Lane};
 use crate::store::clock::Clock;
 use crate::store::lanes::{Claimed, Lanes};
 
 /// How often a node looks for the changes of other nodes.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(750);
-/// How long after its due time a delivery may be committed and still keep its position.
-pub(super) const MAX_COMMIT_DELAY_MS: i64 = 2_000;
 
 /// A value that has its own columns in a row.
 pub(super) trait FromRow: Sized {
@@ -55,6 +56,24 @@ impl FromRow for Cursor {
     }
 }
 
+impl Next {
+    pub(super) const SQL: &str = concat!(
+        "-- Finds the next delivery of each lane.\n",
+        include_str!("../queries/starts.sql"),
+        include_str!("../queries/next.sql")
+    );
+
+    /// Empty if the statement was skipped.
+    pub(super) fn from_rows(rows: &[Row]) -> Result<Self> {
+        let Some(row) = rows.first() else {
+            return Ok(Self::default());
+        };
+        serde_json::from_str(row.try_get("next")?).map_err(|error| {
+            StoreError::Unavailable(format!("invalid lane positions: {error}").into())
+        })
+    }
+}
+
 /// Why hooks are rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -72,6 +91,7 @@ pub(super) struct NodeState {
 
     pub(super) lanes: Lanes,
     pub(super) poll: PollState,
+    pub(super) floors: Floors,
     pub(super) rounds: Rounds,
     pub(super) claims: Claims,
     pub(super) preclaims: Preclaims,

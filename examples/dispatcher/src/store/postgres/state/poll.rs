@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use tokio_postgres::Row;
 
-use super::{FromRow as _, MAX_COMMIT_DELAY_MS, NodeState, Ordering};
+use super::{FromRow as _, NodeState};
 use crate::model::Result;
 use crate::routing::{Cursor, Lane};
 
@@ -17,31 +17,9 @@ pub(in crate::store::postgres) struct PollState {
     woken: Option<Vec<Cursor>>,
     /// The same for a claim.
     woken_during_claim: Option<Vec<Cursor>>,
-    /// The cursors reflect everything that was committed before this time.
-    polled_at: i64,
-}
-
-/// A poll that is running.
-pub(in crate::store::postgres) struct Poll {
-    started_at: i64,
-    pub(in crate::store::postgres) reads: Vec<Cursor>,
 }
 
 impl PollState {
-    /// Where to start reading a lane, given the first delivery that this node knows of.
-    pub(in crate::store::postgres) fn start_of(&self, first: Cursor, ordering: Ordering) -> Cursor {
-        if ordering == Ordering::None {
-            return first;
-        }
-        // Other nodes may have stored earlier hooks since the last poll.
-        let due = first.due.min(self.polled_at - MAX_COMMIT_DELAY_MS);
-        Cursor {
-            due,
-            hook: 0,
-            ..first
-        }
-    }
-
     pub(super) fn record_wake(&mut self, at: &Cursor) {
         let logs = [&mut self.woken_during_claim, &mut self.woken];
         for woken in logs.into_iter().flatten() {
@@ -66,22 +44,15 @@ impl PollState {
         let first = first.or_insert_with(|| start.clone());
         first.due = first.due.min(start.due);
     }
+
+    /// Returns where claims have read since the last poll.
+    pub(in crate::store::postgres) fn begin_poll(&mut self) -> Vec<Cursor> {
+        self.woken = Some(Vec::new());
+        std::mem::take(&mut self.reads).into_values().collect()
+    }
 }
 
 impl NodeState {
-    pub(in crate::store::postgres) fn begin_poll(&mut self) -> Poll {
-        self.poll.woken = Some(Vec::new());
-        Poll {
-            started_at: self.clock.now(),
-            reads: std::mem::take(&mut self.poll.reads).into_values().collect(),
-        }
-    }
-
-    pub(in crate::store::postgres) fn end_poll(&mut self, poll: &Poll, cursors: Vec<Cursor>) {
-        cursors.into_iter().for_each(|cursor| self.wake(cursor));
-        self.poll.polled_at = poll.started_at;
-    }
-
     /// Drops the cursor that a row of `changed_lanes.sql` has outdated, and returns the new one.
     pub(in crate::store::postgres) fn apply_change(&mut self, row: &Row) -> Result<Option<Cursor>> {
         let (lane, since) = (Lane::from_row(row)?, row.try_get("since")?);

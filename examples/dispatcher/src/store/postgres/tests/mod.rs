@@ -10,6 +10,7 @@ mod enqueue;
 mod failover;
 mod history;
 mod locks;
+mod order;
 mod poll;
 mod preclaim;
 mod restore;

@@ -1,0 +1,82 @@
+//! An ordered claim overtakes no committed delivery, whatever its node has polled.
+
+use super::*;
+
+const TENANTS: [&str; 2] = ["acme", "globex"];
+const HOOKS: i64 = 24;
+
+/// Makes a finished delivery pending at a random position, as a slow insert or a replay does. Each
+/// session has its own hooks, so that neither waits for the other.
+fn requeue(random: &mut fastrand::Rng, session: i64) -> String {
+    let (body, due) = (random.i64(0..HOOKS / 2) * 2 + session, random.i64(1..50));
+    format!(
+        "UPDATE deliveries SET state = 0, due = now_ms() - {due} * 1000
+         WHERE state = 1 AND hook = (SELECT seq FROM hooks WHERE body = '{body}')"
+    )
+}
+
+/// Counts the unclaimed deliveries that precede one of these in its lane.
+async fn overtaken(db: &Database, claimed: &[Delivery]) -> i64 {
+    let hooks = Vec::from_iter(claimed.iter().map(|delivery| delivery.key.hook));
+    db.count(&format!(
+        "deliveries d JOIN deliveries claimed USING (sink, tenant)
+         WHERE claimed.hook = ANY(ARRAY{hooks:?}::bigint[])
+             AND d.state = 0 AND d.node IS NULL AND (d.due, d.hook) < (claimed.due, claimed.hook)"
+    ))
+    .await
+}
+
+#[tokio::test]
+async fn claims_keep_order_through_random_commits_polls_and_changes_of_owner() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let nodes = [db.node().await, db.node().await];
+    for number in 0..HOOKS {
+        let tenant = TENANTS[number as usize / 2 % 2];
+        let envelope = envelope(&number.to_string()).with_tenant(tenant);
+        nodes[0].insert(hook(envelope)).await.unwrap();
+    }
+    for node in &nodes {
+        node.0.jobs.lock().await.shutdown().await;
+    }
+    let mut random = fastrand::Rng::with_seed(1);
+    let late = db.begin("").await;
+    let (mut in_flight, mut claims) = ([Vec::new(), Vec::new()], 0);
+    for step in 0..1_000 {
+        let index = random.usize(..2);
+        let (node, in_flight) = (&nodes[index], &mut in_flight[index]);
+        match random.u8(..60) {
+            // As crash recovery does.
+            0 => late.run("DELETE FROM lane_changes; COMMIT; BEGIN").await,
+            1 => node.poll_all_lanes().await.unwrap(),
+            2..6 => node.renew_lease().await.unwrap(),
+            6..10 => late.run("COMMIT; BEGIN").await,
+            10..18 => late.run(&requeue(&mut random, 0)).await,
+            18..28 => db.run(&requeue(&mut random, 1)).await,
+            28..34 => node.poll_lanes().await.unwrap(),
+            // The node knows of its own changes without a poll.
+            34..38 => {
+                let sql = requeue(&mut random, 1) + " RETURNING *";
+                node.wake(&db.0.query(&sql, &[]).await.unwrap()).unwrap();
+            }
+            38..48 => settle(node, &std::mem::take(in_flight), delivered()).await,
+            _ => {
+                let mut claim = ordered();
+                node.claim(&mut claim).await.unwrap();
+                let claimed = claim.take_due();
+                assert_eq!(overtaken(&db, &claimed).await, 0, "step {step}");
+                claims += usize::from(!claimed.is_empty());
+                in_flight.extend(claimed);
+            }
+        }
+    }
+    assert!(claims > 30, "only {claims} claims found a delivery");
+
+    late.run("COMMIT").await;
+    for (node, in_flight) in nodes.iter().zip(&in_flight) {
+        settle(node, in_flight, delivered()).await;
+    }
+    settle(&nodes[0], &claim(&nodes[0], ordered()).await, delivered()).await;
+    assert_eq!(db.count("deliveries WHERE state = 0").await, 0);
+}
