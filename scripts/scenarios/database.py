@@ -227,10 +227,9 @@ async def snapshot(cluster: Cluster) -> str:
     await count_buffers(server)
     node = await cluster.start(cluster.config({"ordered": True}))
 
-    async def deliver(count: int, age: float = 0) -> float:
+    async def deliver(count: int) -> float:
         await node.pause("main")
         await send_all(cluster.sender(node), new_hooks(count))
-        await asyncio.sleep(age)
         await take_buffers(server)
         await node.resume("main")
         await cluster.bed.ledger.verify()
@@ -238,11 +237,9 @@ async def snapshot(cluster: Cluster) -> str:
 
     usual = await deliver(sample)
     async with server.open_snapshot():
-        await deliver(cluster.args.hooks)
-        beside = await deliver(sample)
-        # An ordered claim reads the last seconds again, because other nodes may commit late.
-        older = await deliver(sample, age=4)
-    return f"{beside / usual:.1f} x the usual {usual:.0f} buffers; {older / usual:.1f} x for a backlog of 4 s ago"
+        during = await deliver(cluster.args.hooks)
+        after = await deliver(sample)
+    return f"{after / usual:.1f} x the usual {usual:.0f} buffers; {during / usual:.1f} x for the backlog before"
 
 
 CHECKS = {

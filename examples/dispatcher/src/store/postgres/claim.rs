@@ -201,7 +201,7 @@ impl Postgres {
                 start: Start {
                     skipped: claim.skipped_sources(sink, tenant),
                     cursor: first,
-                    floor: None,
+                    spans: None,
                 },
                 ordering,
                 max_rows: quota,
@@ -317,7 +317,7 @@ impl Postgres {
 
     /// Claims rows in the database, and advances the cursors of the lanes.
     async fn read_lanes(&self, node: i64, reads: &mut [LaneRead]) -> Result<Vec<Row>> {
-        let basis = set_floors(&self.state(), node, reads);
+        let basis = set_spans(&self.state(), node, reads);
         let (lanes, basis_json) = (json(&reads), json(&basis));
         let is_any_ordered = reads.iter().any(|read| read.ordering != Ordering::None);
         let revision = self.state().rounds.revision();
@@ -347,9 +347,8 @@ impl Postgres {
         let owned: HashSet<Lane> = owned.iter().map(Lane::from_row).collect::<Result<_>>()?;
         let next = Next::from_rows(&next)?;
         let starts = reads.iter().map(|read| &read.start);
-        state.floors.advance(&basis, starts, &next);
-        let cursors = next.cursors.into_iter().map(|at| (at.lane.clone(), at));
-        let mut cursors: HashMap<Lane, Cursor> = cursors.collect();
+        state.spans.advance(&basis, starts, &next);
+        let mut cursors = next.into_cursors();
         let (fenced, rows): (Vec<_>, Vec<_>) = rows
             .into_iter()
             .partition(|row| matches!(row.try_get("hook"), Ok(None::<i64>)));
@@ -396,8 +395,8 @@ impl Postgres {
     }
 }
 
-/// Gives the ordered reads their floors. Without any, the basis is empty and no changes are read.
-fn set_floors(state: &NodeState, node: i64, reads: &mut [LaneRead]) -> Basis {
+/// Gives the ordered reads their spans. Without any, the basis is empty and no changes are read.
+fn set_spans(state: &NodeState, node: i64, reads: &mut [LaneRead]) -> Basis {
     if reads.iter().all(|read| read.ordering == Ordering::None) {
         return Basis::default();
     }
@@ -405,10 +404,10 @@ fn set_floors(state: &NodeState, node: i64, reads: &mut [LaneRead]) -> Basis {
         start, ordering, ..
     } in reads
     {
-        let floor = || state.floors.get(&start.cursor.lane, &start.skipped);
-        start.floor = (*ordering != Ordering::None).then(floor);
+        let spans = || state.spans.get(&start.cursor.lane, &start.skipped);
+        start.spans = (*ordering != Ordering::None).then(spans);
     }
-    state.floors.basis(node)
+    state.spans.basis(node)
 }
 
 /// Keeps the reads of slow and failing lanes within the room that they share. The most

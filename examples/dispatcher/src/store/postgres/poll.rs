@@ -87,7 +87,7 @@ impl Postgres {
             xid: mark[0].try_get("xid")?,
             at: mark[0].try_get("at")?,
         };
-        state.floors.restart(mark.clone());
+        state.spans.restart(mark.clone());
         Ok(Progress {
             snapshot: snapshot[0].try_get("snapshot")?,
             full_poll: FullPoll { started, mark },
@@ -97,8 +97,8 @@ impl Postgres {
     /// Returns `None` if the changes have been lost.
     async fn read_changed_lanes(&self, last: Progress) -> Result<Option<Progress>> {
         let reads = self.state().poll.begin_poll();
-        let basis = self.state().floors.basis(last.full_poll.mark.node);
-        let has_floors = !self.state().floors.is_empty();
+        let basis = self.state().spans.basis(last.full_poll.mark.node);
+        let has_spans = !self.state().spans.is_empty();
         let full_poll = last.full_poll;
         let response = self
             .transaction(
@@ -111,7 +111,7 @@ impl Postgres {
                         &[&last.snapshot, &json(&reads)],
                     ),
                     // Otherwise a rare ordered claim would have a minute of changes to read.
-                    Query::new(Next::SQL, &[&"[]", &json(&basis)]).only_if(has_floors),
+                    Query::new(Next::SQL, &[&"[]", &json(&basis)]).only_if(has_spans),
                 ],
             )
             .await;
@@ -122,7 +122,7 @@ impl Postgres {
         if mark.is_empty() {
             return Ok(None);
         }
-        state.floors.advance(&basis, [], &Next::from_rows(&next)?);
+        state.spans.advance(&basis, [], &Next::from_rows(&next)?);
         for row in &rows {
             cursors.extend(state.apply_change(row)?);
         }

@@ -15,7 +15,7 @@ use crate::store::Location;
 
 /// The steps that lead to each version from the one before. Each step is a transaction, and all but
 /// the last of a version are idempotent. Nodes of the previous version must work after every step.
-pub(super) const MIGRATIONS: [&[&str]; 10] = [
+pub(super) const MIGRATIONS: [&[&str]; 11] = [
     &[include_str!("schema-1.sql")],
     &[
         include_str!("schema-2-inbox.sql"),
@@ -32,6 +32,7 @@ pub(super) const MIGRATIONS: [&[&str]; 10] = [
     &[include_str!("schema-8.sql")],
     &[include_str!("schema-9.sql")],
     &[include_str!("schema-10.sql")],
+    &[include_str!("schema-11.sql")],
 ];
 pub(super) const VERSION: i64 = MIGRATIONS.len() as i64;
 

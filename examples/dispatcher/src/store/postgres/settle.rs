@@ -169,14 +169,14 @@ impl OwnedLanes {
                 released.push(lane.clone());
             }
             if is_idle || settled.is_some() {
-                starts.push(state.floors.resume(lane));
+                starts.push(state.spans.resume(lane));
             }
         }
         Self {
             node: state.lease.node(),
             released,
             starts,
-            basis: state.floors.basis(state.lease.node()),
+            basis: state.spans.basis(state.lease.node()),
         }
     }
 }
@@ -310,8 +310,8 @@ impl Postgres {
 
         let next = Next::from_rows(&next)?;
         let mut state = self.state();
-        state.floors.advance(&owned.basis, &owned.starts, &next);
-        for cursor in next.cursors {
+        state.spans.advance(&owned.basis, &owned.starts, &next);
+        for cursor in next.into_cursors().into_values() {
             state.wake(cursor);
             self.0.due.notify_one();
         }

@@ -23,13 +23,16 @@ due AS MATERIALIZED (
     UNION ALL
     -- In an ordered lane, skipping a locked delivery would overtake it.
     SELECT number, ordering = 'strict' AS is_strict, is_restricted, max_bytes, d.* FROM lane CROSS JOIN LATERAL (
-        SELECT d.hook, d.sink, d.due FROM deliveries d
-        WHERE d.state = 0 AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
-            AND (d.due, d.hook) >= (lane.due, lane.hook) AND d.due <= (SELECT now_ms())
-            -- A throttled retry keeps its position, which only strict order protects by its key.
-            AND (d.attempts = 0 OR ordering <> 'strict' OR d.due <= (SELECT now_ms()) - retry_delay)
-            AND (skipped IS NULL OR ((SELECT source FROM hooks WHERE seq = d.hook) = ANY(skipped)) IS NOT TRUE)
-        ORDER BY d.due, d.hook LIMIT lane.max_rows FOR UPDATE) d
+        -- The spans are disjoint and ascending, and a lateral join reads them in that order.
+        SELECT d.* FROM unnest(lane.spans) span CROSS JOIN LATERAL (
+            SELECT d.hook, d.sink, d.due FROM deliveries d
+            WHERE d.state = 0 AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
+                AND d.due >= lower(span) AND d.due <= least(upper(span) - 1, (SELECT now_ms()))
+                -- A throttled retry keeps its position, which only strict order protects by its key.
+                AND (d.attempts = 0 OR ordering <> 'strict' OR d.due <= (SELECT now_ms()) - retry_delay)
+                AND (skipped IS NULL OR ((SELECT source FROM hooks WHERE seq = d.hook) = ANY(skipped)) IS NOT TRUE)
+            ORDER BY d.due, d.hook LIMIT lane.max_rows FOR UPDATE) d
+        LIMIT lane.max_rows) d
     WHERE ordering <> 'none' AND NOT is_fenced),
 sized AS MATERIALIZED (
     SELECT *, sum((SELECT octet_length(body) FROM hooks WHERE seq = hook))

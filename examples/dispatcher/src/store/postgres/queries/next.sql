@@ -1,15 +1,16 @@
--- Follows starts.sql. Returns one JSON object: the first unclaimed pending delivery of each lane, the
+-- Follows starts.sql. Returns one JSON object: the first unclaimed pending delivery of each span, the
 -- changes since the basis, and the snapshot in which both were read.
-next AS (
-    SELECT start.sink, start.tenant, d.due, d.hook FROM start CROSS JOIN LATERAL (
+found AS (
+    SELECT start.sink, start.tenant, d.due, d.hook, upper(span) AS until
+    FROM start, unnest(spans) span CROSS JOIN LATERAL (
         SELECT due, hook FROM deliveries d
         WHERE d.state = 0 AND d.node IS NULL AND d.sink = start.sink AND d.tenant = start.tenant
-            AND (d.due, d.hook) >= (start.due, start.hook)
-            -- Not parked.
-            AND d.due < 253402300799999
+            AND (d.due, d.hook) >= (lower(span), start.hook) AND d.due < upper(span)
             AND (skipped IS NULL OR ((SELECT source FROM hooks WHERE seq = d.hook) = ANY(skipped)) IS NOT TRUE)
-        ORDER BY due, hook LIMIT 1) d)
+        ORDER BY due, hook LIMIT 1) d),
+changed AS (
+    SELECT sink, tenant, lower(span) AS due, 0 AS hook, upper(span) AS until FROM change, unnest(spans) span)
 SELECT json_build_object(
-    'cursors', (SELECT coalesce(json_agg(next), '[]') FROM next),
-    'changes', (SELECT coalesce(json_agg(change), '[]') FROM change),
+    'found', (SELECT coalesce(json_agg(found), '[]') FROM found),
+    'changed', (SELECT coalesce(json_agg(changed), '[]') FROM changed),
     'snapshot', (SELECT pg_current_snapshot()::text FROM basis))::text AS next

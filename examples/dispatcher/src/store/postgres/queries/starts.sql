@@ -1,5 +1,5 @@
--- The common beginning of claim.sql and next.sql: where each lane is read from. `state/floors.rs`
--- explains it. $1: the lane reads as JSON; $2: the basis of their floors as JSON.
+-- The common beginning of claim.sql and next.sql: the due times at which each lane is read.
+-- `state/spans.rs` explains it. $1: the lane reads as JSON; $2: the basis of their spans as JSON.
 --
 -- `hooks` must be locked before `deliveries`, as in `drop_partitions`. The parser locks tables in
 -- the order of the text, and a cached plan starts with the outermost query.
@@ -11,22 +11,25 @@ basis AS MATERIALIZED (
     WHERE mark.at > now_ms() - 90000
         AND (SELECT true FROM lane_changes c WHERE c.xid = mark.xid AND c.at = mark.at AND c.sink = '' LIMIT 1)),
 change AS MATERIALIZED (
-    SELECT sink, tenant, min(due) AS due FROM (
+    SELECT sink, tenant, range_agg(int8range(due, last_due, '[]')) AS spans FROM (
         SELECT * FROM lane_changes WHERE xid >= (SELECT pg_snapshot_xmax(snapshot) FROM basis)
         UNION ALL
         SELECT * FROM lane_changes WHERE xid = ANY(ARRAY(SELECT pg_snapshot_xip(snapshot) FROM basis))) unseen
-    GROUP BY sink, tenant),
+    WHERE last_due IS NOT NULL GROUP BY sink, tenant),
 start AS MATERIALIZED (
-    SELECT number, sink, tenant, skipped, ordering, max_rows, retry_delay, is_restricted, max_bytes,
-        CASE WHEN floor IS NULL THEN hook ELSE 0 END AS hook,
-        CASE WHEN floor IS NULL THEN due
-            WHEN NOT EXISTS(SELECT FROM basis) THEN 0
+    SELECT number, sink, tenant, skipped, ordering, max_rows, retry_delay, is_restricted, max_bytes, due,
+        CASE WHEN spans IS NULL THEN hook ELSE 0 END AS hook,
+        -- Parked deliveries are left out.
+        '{[,253402300799999)}' * CASE
+            WHEN spans IS NULL THEN multirange(int8range(due, NULL))
+            WHEN NOT EXISTS(SELECT FROM basis) THEN '{[0,)}'
             -- A join would compare every lane with every change.
-            ELSE least(due, floor, (
-                (SELECT jsonb_object_agg(ARRAY[c.sink, c.tenant]::text, c.due) FROM change c) -> ARRAY[sink, tenant]::text)::bigint)
-        END AS due
+            ELSE spans + coalesce(
+                (SELECT jsonb_object_agg(ARRAY[c.sink, c.tenant]::text, c.spans) FROM change c) ->> ARRAY[sink, tenant]::text,
+                '{}')::int8multirange
+        END AS spans
     FROM ROWS FROM (
         json_to_recordset($1::text::json) AS (
-            sink text, tenant text, due bigint, hook bigint, floor bigint, skipped text[],
+            sink text, tenant text, due bigint, hook bigint, spans int8multirange, skipped text[],
             ordering text, max_rows bigint, retry_delay bigint, is_restricted boolean, max_bytes bigint)
-    ) WITH ORDINALITY AS l(sink, tenant, due, hook, floor, skipped, ordering, max_rows, retry_delay, is_restricted, max_bytes, number)),
+    ) WITH ORDINALITY AS l(sink, tenant, due, hook, spans, skipped, ordering, max_rows, retry_delay, is_restricted, max_bytes, number)),

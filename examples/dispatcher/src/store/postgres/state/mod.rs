@@ -1,11 +1,11 @@
 //! What a node knows without querying the database.
 
 mod claims;
-mod floors;
 mod lease;
 mod poll;
 mod preclaims;
 mod rounds;
+mod spans;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,13 +16,13 @@ use tokio_postgres::Row;
 
 use self::claims::Claims;
 pub(super) use self::claims::{Ordering, Reconciliation};
-use self::floors::Floors;
-pub(super) use self::floors::{Basis, Mark, Next, Start};
 use self::lease::Lease;
 pub(super) use self::lease::{LEASE_MS, RENEW_INTERVAL};
 use self::poll::PollState;
 use self::preclaims::Preclaims;
 use self::rounds::Rounds;
+use self::spans::LaneSpans;
+pub(super) use self::spans::{Basis, Mark, Next, Start};
 use super::Postgres;
 use crate::model::{BLOCKED, Result, StoreError};
 use crate::routing::{Cursor, Lane};
@@ -91,7 +91,7 @@ pub(super) struct NodeState {
 
     pub(super) lanes: Lanes,
     pub(super) poll: PollState,
-    pub(super) floors: Floors,
+    pub(super) spans: LaneSpans,
     pub(super) rounds: Rounds,
     pub(super) claims: Claims,
     pub(super) preclaims: Preclaims,

@@ -22,7 +22,7 @@ async fn the_migration_blocks_no_application_and_old_nodes_drain_the_inbox() {
             .run("SELECT enqueue('orders', 'acme', '3'); COMMIT")
             .await;
     });
-    assert_eq!(version, Ok(10));
+    assert_eq!(version, Ok(11));
     // What an idle node of version 1 runs.
     db.run("INSERT INTO last_errors SELECT '', 0, '' WHERE false")
         .await;
@@ -162,7 +162,7 @@ async fn the_migration_keeps_a_grant_to_public_and_waits_for_vacuum_without_bloc
             .await;
         vacuum.run("COMMIT").await;
     });
-    assert_eq!(version, Ok(10));
+    assert_eq!(version, Ok(11));
     assert_eq!(db.bodies().await, ["1"]);
 }
 

@@ -1,0 +1,209 @@
+//! The due times at which an ordered lane must be read, so that no delivery is overtaken.
+//!
+//! A cursor is not enough, because other nodes may have committed earlier deliveries since the last
+//! poll. Reading the whole lane is too slow, because the index keeps the entries of finished and
+//! parked deliveries until a vacuum. So a node keeps a snapshot, and a few spans of time per lane:
+//!
+//! > An unclaimed pending delivery is due within a span of its lane, or within a row of
+//! > `lane_changes` that the snapshot does not see.
+//!
+//! `starts.sql` combines the two in the statement that reads the lane, and `next.sql` advances both.
+//! A lane that the node has not read since its last full poll is read whole.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use serde::{Deserialize, Serialize, Serializer};
+
+use crate::model::BLOCKED;
+use crate::routing::{Cursor, Lane};
+
+/// Each costs an index lookup. A lane typically has one each for heads, new hooks and retries.
+const MAX_SPANS: usize = 4;
+
+/// Disjoint and ascending ranges of due times. They are serialized as an `int8multirange`.
+#[derive(Clone, Debug, Default)]
+pub(in super::super) struct Spans(Vec<Range<i64>>);
+
+impl Spans {
+    fn all() -> Self {
+        let mut spans = Self::default();
+        spans.add(0..BLOCKED);
+        spans
+    }
+
+    /// Beyond [`MAX_SPANS`], the smallest gap is filled.
+    fn add(&mut self, new: Range<i64>) {
+        let spans = &mut self.0;
+        spans.insert(spans.partition_point(|span| span.start < new.start), new);
+        loop {
+            let gaps = spans.windows(2).map(|pair| pair[1].start - pair[0].end);
+            match gaps.enumerate().min_by_key(|(_, gap)| *gap) {
+                Some((index, gap)) if gap <= 0 || spans.len() > MAX_SPANS => {
+                    let next = spans.remove(index + 1);
+                    spans[index].end = spans[index].end.max(next.end);
+                }
+                _ => return,
+            }
+        }
+    }
+}
+
+impl Serialize for Spans {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let text = |span: &Range<i64>| format!("[{},{})", span.start, span.end);
+        let spans = Vec::from_iter(self.0.iter().map(text)).join(",");
+        serializer.collect_str(&format_args!("{{{spans}}}"))
+    }
+}
+
+/// The row that a full poll adds to `lane_changes`. If it is gone, so are the changes since: a crash
+/// or a failover has emptied the table, and may have undone transactions.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(in super::super) struct Mark {
+    /// Changes may not have been recorded while the node had no lease. They may also have expired
+    /// unseen, if their commit waited minutes for a standby: renewals wait with it, so every lease ends.
+    pub(in super::super) node: i64,
+    pub(in super::super) xid: String,
+    pub(in super::super) at: i64,
+}
+
+/// What the spans of a statement rely on.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(in super::super) struct Basis {
+    #[serde(flatten)]
+    mark: Option<Mark>,
+    /// `None` while no lane has been read.
+    snapshot: Option<String>,
+    #[serde(skip)]
+    version: u64,
+}
+
+/// Where a statement starts to read a lane.
+#[derive(Debug, Serialize)]
+pub(in super::super) struct Start {
+    #[serde(flatten)]
+    pub(in super::super) cursor: Cursor,
+    /// `None` if the lane keeps no order: it is read from the cursor on.
+    pub(in super::super) spans: Option<Spans>,
+    /// The sources whose deliveries this node leaves alone.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(in super::super) skipped: Vec<String>,
+}
+
+/// The result of `next.sql`.
+#[derive(Debug, Default, Deserialize)]
+pub(in super::super) struct Next {
+    /// The spans that have an unclaimed pending delivery, from the first one on.
+    found: Vec<SpanRow>,
+    changed: Vec<SpanRow>,
+    /// `None` if the changes are incomplete.
+    snapshot: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct SpanRow {
+    #[serde(flatten)]
+    first: Cursor,
+    until: i64,
+}
+
+impl Next {
+    /// The first unclaimed pending delivery of each lane that has one.
+    pub(in super::super) fn into_cursors(mut self) -> HashMap<Lane, Cursor> {
+        // The last entry of a lane stays.
+        self.found.sort_by_key(|row| -row.first.due);
+        let cursors = self.found.into_iter().map(|row| row.first);
+        cursors.map(|at| (at.lane.clone(), at)).collect()
+    }
+}
+
+#[derive(Debug)]
+struct KnownLane {
+    spans: Spans,
+    /// The spans need not include the deliveries of these sources.
+    skipped: Vec<String>,
+}
+
+#[derive(Debug, Default)]
+pub(in super::super) struct LaneSpans {
+    basis: Basis,
+    lanes: HashMap<Lane, KnownLane>,
+}
+
+impl LaneSpans {
+    /// Forgets all lanes after a full poll, which also bounds their number.
+    pub(in super::super) fn restart(&mut self, mark: Mark) {
+        self.lanes = HashMap::new();
+        self.basis = Basis {
+            mark: Some(mark),
+            snapshot: None,
+            version: self.basis.version + 1,
+        };
+    }
+
+    pub(in super::super) fn is_empty(&self) -> bool {
+        self.lanes.is_empty()
+    }
+
+    /// Take it under the same lock as the spans that a statement uses.
+    pub(in super::super) fn basis(&self, node: i64) -> Basis {
+        let mut basis = self.basis.clone();
+        basis.mark.take_if(|mark| mark.node != node);
+        basis
+    }
+
+    /// The spans for a read that skips these sources.
+    pub(in super::super) fn get(&self, lane: &Lane, skipped: &[String]) -> Spans {
+        let applies = |known: &&KnownLane| known.skipped.iter().all(|name| skipped.contains(name));
+        let known = self.lanes.get(lane).filter(applies);
+        known.map_or_else(Spans::all, |known| known.spans.clone())
+    }
+
+    /// Continues the last read of a lane.
+    pub(in super::super) fn resume(&self, lane: &Lane) -> Start {
+        let known = self.lanes.get(lane);
+        let skipped = known.map(|known| known.skipped.clone()).unwrap_or_default();
+        Start {
+            cursor: Cursor {
+                lane: lane.clone(),
+                due: 0,
+                hook: 0,
+            },
+            spans: Some(self.get(lane, &skipped)),
+            skipped,
+        }
+    }
+
+    /// Moves to the snapshot of a committed statement. Of concurrent statements only the first counts,
+    /// which is safe because older spans still hold with their snapshot.
+    pub(in super::super) fn advance<'a>(
+        &mut self,
+        basis: &Basis,
+        starts: impl IntoIterator<Item = &'a Start>,
+        next: &Next,
+    ) {
+        if basis.version != self.basis.version || next.snapshot.is_none() {
+            return;
+        }
+        self.extend(&next.changed);
+        for start in starts.into_iter().filter(|start| start.spans.is_some()) {
+            let known = KnownLane {
+                spans: Spans::default(),
+                skipped: start.skipped.clone(),
+            };
+            self.lanes.insert(start.cursor.lane.clone(), known);
+        }
+        self.extend(&next.found);
+        self.basis.snapshot.clone_from(&next.snapshot);
+        self.basis.version += 1;
+    }
+
+    fn extend(&mut self, rows: &[SpanRow]) {
+        for SpanRow { first, until } in rows {
+            if let Some(known) = self.lanes.get_mut(&first.lane) {
+                known.spans.add(first.due..*until);
+            }
+        }
+    }
+}
