@@ -4,11 +4,13 @@
 //! or delivery waits for these writes, and a crash loses the rows that were not flushed.
 
 mod buffer;
+mod last_hour;
 mod maintenance;
 mod outages;
 mod samples;
 mod series;
 mod sources;
+mod stats;
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt;
@@ -18,9 +20,13 @@ use async_trait::async_trait;
 use dispatch_api::plugin::RateLimitedLog;
 
 use self::buffer::{Buffer, Flush};
+#[cfg(feature = "postgres")]
+pub(crate) use self::last_hour::LastHour;
 pub(crate) use self::maintenance::maintenance_succeeded;
 use self::series::Kind;
-pub(crate) use self::series::{Events, last_hour};
+pub(crate) use self::series::{Events, select_last_hour};
+pub use self::stats::Counts;
+pub(crate) use self::stats::{LastError, SinkStats, Stats, Tally};
 use crate::database::row::first;
 use crate::database::{BULK_BATCH, Database, Statement, Value, values};
 use crate::model::{
@@ -35,9 +41,10 @@ const KEEP_LAST_HOOKS_MS: i64 = 90 * DAY_MS;
 const MAX_STORED_OUTAGES: usize = 100_000;
 const MAX_LISTED: usize = 1_000;
 
-/// The activity that this node has not stored yet.
+/// The current statistics, and the activity that this node has not stored yet.
 #[derive(Default)]
 pub(crate) struct Recorder {
+    stats: Mutex<Stats>,
     /// Separate, so that thousands of sinks do not delay them.
     totals: Buffer<Events>,
     sinks: Buffer<Events>,

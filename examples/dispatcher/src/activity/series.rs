@@ -85,6 +85,7 @@ impl Recorder {
         if events == Events::default() {
             return;
         }
+        self.stats().add(sink, events, now);
         let minute = now / MINUTE_MS;
         let total = Bucket {
             kind: Kind::Total,
@@ -104,11 +105,12 @@ impl Recorder {
     }
 }
 
-/// Selects the last hour by minute. The rows of each sink, and those of the totals, are oldest first.
-pub(crate) fn last_hour(now: i64) -> Statement {
+/// Selects the last hour by minute, oldest first: the totals, and then the deliveries of each sink.
+pub(crate) fn select_last_hour(now: i64) -> Statement {
     let sql = format!(
-        "SELECT minute * {MINUTE_MS} AS at, nullif(sink, '') AS sink, accepted, delivered, dead FROM activity
-         WHERE kind IN ($1, $2) AND minute > $3 - 60 AND minute <= $3 ORDER BY kind, minute"
+        "SELECT minute * {MINUTE_MS} AS at, nullif(sink, '') AS sink, accepted, delivered,
+             CASE WHEN kind = $1 THEN dead ELSE 0 END AS dead
+         FROM activity WHERE kind IN ($1, $2) AND minute > $3 - 60 AND minute <= $3 ORDER BY kind, minute"
     );
     Statement::new(
         sql,

@@ -16,9 +16,9 @@ use dispatch_api::message::EnvelopeId;
 use tokio::time::Instant;
 
 use super::Store;
-use super::figures::{Counts, Overview, PendingLanes};
+use super::overview::{Overview, PendingLanes};
 use super::report::{PeerReports, Resume, Retries, Unrouted};
-use crate::activity::Activity;
+use crate::activity::{Activity, Counts};
 use crate::model::{
     Backlog, BlockedKey, ConfigChanges, ConfigKey, DeadLetter, DeadLetterCursor, DeadLetterGroup,
     DeadLetterRef, DeadLettered, Erased, Expect, Feature, Filter, HookPage, HookQuery, HookRecord,

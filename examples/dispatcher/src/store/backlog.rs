@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::figures::Counts;
+use crate::activity::Counts;
 use crate::database::{Row, Statement};
 use crate::model::{NewHook, Result};
 use crate::tenant::TenantKey;

@@ -1,5 +1,5 @@
-//! What the store knows without reading: who has deliveries that wait, and from where on to read
-//! them; what is handed out; which sinks are paused; and the hooks that were kept last.
+//! The in-memory schedule: where each lane has pending deliveries, which are claimed, and which sinks
+//! and tenants are paused. It also caches the hooks that were stored last.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Bound;
@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use dispatch_api::Envelope;
 
-use super::figures::{Figures, LastError, LastHour, Overview, PendingLanes, SinkState, Tally};
 use super::newest::Searches;
-use crate::routing::{Gate, Holdings, Lane, Place, Scope};
+use super::overview::{PendingLanes, SinkState};
+use crate::routing::{Gate, Lane, Place, Scope};
 use crate::tenant::TenantKey;
 
 /// The most deliveries that a lane hands out before the next lane's turn.
@@ -49,8 +49,6 @@ pub(super) struct Lanes {
     /// Since the last claim.
     recalls: HashSet<Recall>,
     pub(super) searches: Searches,
-    pub(super) accepted: LastHour,
-    pub(super) died: LastHour,
     /// What is handed out and not settled, by hook and sink.
     pub(super) claimed: HashMap<(i64, Arc<str>), Claimed>,
 }
@@ -63,7 +61,6 @@ struct SinkLanes {
     last: Arc<str>,
     /// So many deliveries go through although it is paused.
     probes: usize,
-    figures: Figures,
 }
 
 /// A delivery as it was when it was handed out.
@@ -195,14 +192,6 @@ impl Lanes {
         sink.map_or(longest, |sink| sink.probes)
     }
 
-    pub(super) fn count(&mut self, sink: &Arc<str>, tally: Tally, now: i64) {
-        if tally.died > 0 {
-            self.died.add(now, tally.died);
-        }
-        let sink = self.sinks.entry(Arc::clone(sink)).or_default();
-        sink.figures.add(tally, now);
-    }
-
     /// The first delivery of the sink that is not handed out, or comes before it: its tenant and
     /// place.
     pub(super) fn first(&self, sink: &str) -> Option<(Arc<str>, Place)> {
@@ -224,21 +213,6 @@ impl Lanes {
         Some(oldest.map_or(0, |first| (now - first.due).max(0)))
     }
 
-    /// The sinks with deliveries that failed and are tried again.
-    pub(super) fn failing(&self) -> impl Iterator<Item = &str> {
-        let sinks = self.sinks.iter();
-        let failing = sinks.filter(|(_, sink)| sink.figures.counts.scheduled > 0);
-        failing.map(|(name, _)| &**name)
-    }
-
-    pub(super) fn holdings(&self, sink: &str) -> Option<Holdings> {
-        let counts = self.sinks.get(sink)?.figures.counts;
-        Some(Holdings {
-            pending: counts.pending,
-            dead: counts.dead,
-        })
-    }
-
     /// Forgets where deliveries are pending.
     pub(super) fn clear_cursors(&mut self) {
         self.ready.clear();
@@ -246,34 +220,6 @@ impl Lanes {
         for sink in self.sinks.values_mut() {
             sink.tenants.clear();
         }
-    }
-
-    /// Replaces the statistics.
-    pub(super) fn replace(
-        &mut self,
-        accepted: LastHour,
-        died: LastHour,
-        mut figures: HashMap<Arc<str>, Figures>,
-        now: i64,
-    ) {
-        (self.accepted, self.died) = (accepted, died);
-        for sink in figures.keys() {
-            self.sinks.entry(Arc::clone(sink)).or_default();
-        }
-        for (name, sink) in &mut self.sinks {
-            sink.figures
-                .replace(figures.remove(name).unwrap_or_default(), now);
-        }
-    }
-
-    /// The last failures of all sinks.
-    pub(super) fn last_errors(&self) -> impl Iterator<Item = (&Arc<str>, &LastError)> {
-        let sinks = self.sinks.iter();
-        sinks.filter_map(|(name, sink)| Some((name, sink.figures.last_error.as_ref()?)))
-    }
-
-    pub(super) fn last_error_mut(&mut self, sink: &str) -> Option<&mut LastError> {
-        self.sinks.get_mut(sink)?.figures.last_error.as_mut()
     }
 
     /// The lanes with a pending delivery, claimed or not, by sink.
@@ -294,31 +240,23 @@ impl Lanes {
         sinks
     }
 
-    pub(super) fn overview(&self, now: i64) -> Overview {
+    /// The sinks by id, without their statistics.
+    pub(super) fn sink_states(&self, now: i64) -> BTreeMap<Arc<str>, SinkState> {
         let mut pending = self.pending();
-        let sinks = self.sinks.iter().map(|(name, sink)| {
+        let sinks = self.sinks.keys().map(|name| {
             let lanes = pending.remove(name).unwrap_or_default();
             let due = lanes.due.iter();
             let due = due.filter(|(tenant, due)| **due <= now && !self.pauses.has_tenant(tenant));
             let oldest = due.min_by_key(|(_, due)| **due);
-            SinkState {
-                name: Arc::clone(name),
-                counts: sink.figures.counts,
+            let state = SinkState {
                 oldest_due: oldest.map(|(tenant, due)| (now - due, Arc::clone(tenant))),
                 lanes,
-                delivered: sink.figures.delivered.until(now),
-                delivered_at: sink.figures.delivered_at,
-                blocked_keys: 0,
                 paused_at: self.pauses.sinks.get(name).copied(),
-                last_error: sink.figures.last_error(now).cloned(),
-            }
+                ..SinkState::default()
+            };
+            (Arc::clone(name), state)
         });
-        Overview {
-            now,
-            accepted: self.accepted.until(now),
-            died: self.died.until(now),
-            sinks: sinks.collect(),
-        }
+        sinks.collect()
     }
 
     /// The lanes with something due now for which there is capacity, a turn for each, and when the

@@ -17,11 +17,11 @@ mod backlog;
 mod clock;
 #[cfg(test)]
 mod contract;
-mod figures;
 mod jobs;
 mod lanes;
 pub(crate) mod monitor;
 mod newest;
+mod overview;
 #[cfg(feature = "postgres")]
 mod postgres;
 pub(crate) mod report;
@@ -38,8 +38,7 @@ use dispatch_api::routes::RouteTable;
 use tokio::time::Instant;
 
 pub(crate) use self::backend::Backend;
-pub use self::figures::Counts;
-pub(crate) use self::figures::{LastError, Overview, SinkState};
+pub(crate) use self::overview::{Overview, SinkState};
 #[cfg(feature = "postgres")]
 pub use self::postgres::Postgres;
 #[cfg(feature = "postgres")]
@@ -50,6 +49,8 @@ pub(crate) use self::secrets::SecretsKeys;
 pub use self::settings::Settings;
 pub use self::sqlite::{Position, Sqlite};
 pub(crate) use self::sqlite::{backup, warn_about_path};
+pub use crate::activity::Counts;
+pub(crate) use crate::activity::LastError;
 pub use crate::location::Location;
 use crate::model::Feature;
 pub(crate) use crate::model::reason;

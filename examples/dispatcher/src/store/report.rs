@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use super::Store;
-use super::figures::{LastError, PendingLanes};
+use super::overview::PendingLanes;
+use crate::activity::LastError;
 use crate::model::Failure;
 use crate::tenant::TenantKey;
 

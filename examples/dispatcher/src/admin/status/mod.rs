@@ -130,7 +130,7 @@ impl Operator {
             reason: store.fault().map(str::to_owned),
             accepted: overview.accepted,
             delivered: sum_series(overview.sinks.iter().map(|sink| &sink.delivered)),
-            dead: overview.died,
+            dead: overview.dead,
             waiting: counts.pending,
             waiting_is_lower_bound: store.has_uncounted_hooks(),
             dead_letters: counts.dead,

@@ -236,7 +236,7 @@ pub(super) fn delivered() -> End {
     End::Delivered(Receipt::default())
 }
 
-pub(super) fn dead() -> End {
+pub(in crate::store) fn dead() -> End {
     End::Dead(SinkError::permanent("Rejected", "by the queue"))
 }
 

@@ -191,6 +191,9 @@ impl Import {
     pub(in crate::store) async fn commit(self) -> Result<(), ImportError> {
         self.0.batch_execute("SELECT complete_restore()").await?;
         self.0
+            .batch_execute(include_str!("queries/restore_last_hour.sql"))
+            .await?;
+        self.0
             .execute(
                 "DELETE FROM features WHERE name = $1",
                 &[&UNFINISHED_RESTORE],

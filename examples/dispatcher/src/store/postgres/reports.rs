@@ -18,7 +18,7 @@ use crate::model::Result;
 use crate::routing::Lane;
 use crate::store::Store;
 use crate::store::backend::{Backend as _, Queues as _};
-use crate::store::figures::PendingLanes;
+use crate::store::overview::PendingLanes;
 use crate::store::report::{Moment, NodeReport, PeerReports, Resume, SinkReport};
 
 const INTERVAL: Duration = Duration::from_millis(400);

@@ -10,10 +10,9 @@ use super::Postgres;
 use super::claim::HOLD_NODE;
 use super::query::{Commit, Encoding, Query, json};
 use super::state::{Basis, Next, NodeState, Reconciliation, Start};
-use crate::activity::Events;
+use crate::activity::Tally;
 use crate::model::{DeliveryState, Key, MAX_FAILURES, Result, Transition};
 use crate::routing::Lane;
-use crate::store::figures::Tally;
 
 const RELEASE_LANES: &str = "
     UPDATE owners SET node = -node
@@ -321,24 +320,24 @@ impl Postgres {
         let now = state.clock.now();
         for transition in transitions {
             state.end_delivery(&lane_of(transition), transition.key.hook);
-            let is_delivered =
-                transition.state == DeliveryState::Delivered && !transition.is_move();
             if !transition.is_move() {
-                // Provisional: the next refresh of the statistics replaces it.
-                let tally = Tally {
-                    delivered: u32::from(is_delivered),
-                    failed: transition.failure.clone(),
-                    ..Tally::default()
-                };
-                state.lanes.count(&transition.sink, tally, now);
-                // Triggers count the other events.
-                let events = Events {
-                    failed: transition.failure.is_some().into(),
-                    ..Events::default()
-                };
-                self.0.recorder.count(Some(&transition.sink), events, now);
+                self.record(transition, now);
             }
         }
         Ok(())
+    }
+
+    /// Triggers count all events but failures. A success is shown before the node has read their count.
+    fn record(&self, transition: &Transition, now: i64) {
+        let (recorder, sink) = (&self.0.recorder, &transition.sink);
+        let mut tally = Tally::default();
+        if transition.state == DeliveryState::Delivered {
+            tally.events.delivered = 1;
+            recorder.stats().add(Some(sink), tally.events, now);
+        } else if let Some(failure) = &transition.failure {
+            tally.events.failed = 1;
+            tally.last_failure = Some(failure.clone());
+            recorder.tally(sink, tally, now);
+        }
     }
 }

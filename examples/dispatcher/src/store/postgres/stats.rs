@@ -10,8 +10,8 @@ use super::totals::{MAX_COUNTED_ENQUEUED, Reading};
 use crate::database::Database as _;
 use crate::model::Result;
 use crate::store::backlog::BacklogSizes;
-use crate::store::figures::measure;
 use crate::store::lanes::Pauses;
+use crate::store::overview::measure;
 use crate::store::sql::quarantine;
 
 /// Without this setting, an INSERT on `last_errors` drains the inbox on behalf of version 1.
@@ -115,8 +115,8 @@ impl Postgres {
     }
 
     fn unpublished_errors(&self) -> Vec<ErrorRow> {
-        let (state, totals) = (self.state(), self.totals());
-        let errors = state.lanes.last_errors();
+        let (totals, stats) = (self.totals(), self.0.recorder.stats());
+        let errors = stats.last_errors();
         let errors = errors.filter(|(sink, error)| totals.is_newer(sink, error));
         let errors = errors.map(|(sink, error)| ErrorRow {
             sink: Arc::clone(sink),
@@ -127,23 +127,14 @@ impl Postgres {
     }
 
     fn replace_stats(&self) {
-        let mut totals = self.totals().summary();
-        let mut state = self.state();
-        // An error that occurred during the refresh is not published yet.
-        for (sink, own) in state.lanes.last_errors() {
-            let shared = &mut totals.sinks.entry(Arc::clone(sink)).or_default().last_error;
-            if shared.as_ref().is_none_or(|shared| shared.at < own.at) {
-                *shared = Some(own.clone());
-            }
-        }
-        let now = state.clock.now();
-        state
-            .lanes
-            .replace(totals.accepted, totals.died, totals.sinks, now);
+        let totals = self.totals().summary();
+        let now = self.now();
+        self.0.recorder.stats().replace(totals, now);
     }
 
     async fn update_gauges(&self) -> Result<()> {
-        let failing: Vec<String> = self.state().lanes.failing().map(str::to_owned).collect();
+        let failing = self.0.recorder.stats().failing();
+        let failing = Vec::from_iter(failing.iter().map(|sink| &**sink));
         let since: Option<i64> = self.query(OLDEST, &[&failing]).await?[0].try_get("since")?;
         let state = self.state();
         let now = state.clock.now();

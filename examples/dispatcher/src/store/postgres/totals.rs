@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tokio_postgres::Row;
 
+use crate::activity::{Counts, LastError, LastHour, Stats};
 use crate::model::Result;
-use crate::store::figures::{Counts, Figures, LastError, LastHour};
 
 /// Counting a larger inbox on every node would slow down its drain.
 pub(super) const MAX_COUNTED_ENQUEUED: i64 = 10_000;
@@ -45,15 +45,7 @@ struct SinkTotals {
     counts: Counts,
     accepted: LastHour,
     delivered: LastHour,
-    died: LastHour,
-}
-
-/// The totals in the form that `Lanes` has them.
-#[derive(Default)]
-pub(super) struct Summary {
-    pub(super) accepted: LastHour,
-    pub(super) died: LastHour,
-    pub(super) sinks: HashMap<Arc<str>, Figures>,
+    dead: LastHour,
 }
 
 impl Totals {
@@ -123,16 +115,16 @@ impl Totals {
         Ok(())
     }
 
-    pub(super) fn summary(&self) -> Summary {
-        let mut summary = Summary::default();
+    pub(super) fn summary(&self) -> Stats {
+        let mut summary = Stats::default();
         for (name, sink) in &self.sinks {
             summary.accepted.merge(&sink.accepted);
-            summary.died.merge(&sink.died);
+            summary.dead.merge(&sink.dead);
             if !name.is_empty() {
-                let figures = summary.sinks.entry(Arc::clone(name)).or_default();
-                figures.counts = sink.counts;
-                figures.delivered.merge(&sink.delivered);
-                figures.last_error = self.errors.get(name).cloned();
+                let stats = summary.sinks.entry(Arc::clone(name)).or_default();
+                stats.counts = sink.counts;
+                stats.delivered.merge(&sink.delivered);
+                stats.last_error = self.errors.get(name).cloned();
             }
         }
         if self.enqueued > 0 {
@@ -154,7 +146,7 @@ impl SinkTotals {
         for (hour, column) in [
             (&mut self.accepted, "accepted"),
             (&mut self.delivered, "delivered"),
-            (&mut self.died, "died"),
+            (&mut self.dead, "died"),
         ] {
             if let count @ 1.. = number(column)? {
                 hour.add(number("minute")? * 60_000, count as u32);

@@ -11,7 +11,7 @@ use super::Storage;
 use crate::database::{Row, Statement, values, with_rows};
 use crate::model::DeliveryState::Pending;
 use crate::model::{BLOCKED, Result};
-use crate::routing::{Lane, SinkId};
+use crate::routing::Lane;
 use crate::store::LastError;
 use crate::store::backend::Delays;
 use crate::store::report::{Retries, Retry, Unrouted, tenant_name};
@@ -21,8 +21,7 @@ use crate::tenant::DEFAULT_TENANT;
 impl<D: Storage> Delays for D {
     async fn retries(&self, limit: usize) -> Result<Retries> {
         let mut retries = Retries::none(self.now());
-        let sinks = self.lanes(|lanes| Vec::from_iter(lanes.failing().map(SinkId::from)));
-        let sinks = sinks.await?;
+        let sinks = self.recorder().stats().failing();
         let sql = oldest_retries(limit.div_ceil(sinks.len().max(1)));
         let (mut found, mut partial) = (BTreeSet::new(), HashSet::new());
         for statement in with_rows(&sql, &sinks, |sink| values![&**sink]) {
@@ -57,8 +56,8 @@ impl<D: Storage> Delays for D {
     }
 
     async fn unrouted(&self, tenant: Option<&str>, limit: usize) -> Result<Vec<Unrouted>> {
-        let holdings = self.lanes(|lanes| lanes.holdings(UNROUTED)).await?;
-        if holdings.is_none_or(|holdings| holdings.pending == 0) {
+        let counts = self.recorder().stats().counts(UNROUTED);
+        if counts.is_none_or(|counts| counts.pending == 0) {
             return Ok(Vec::new());
         }
         let (is_of_tenant, values) = match tenant {

@@ -166,28 +166,27 @@ async fn expire_bodies(db: &impl Storage, tenant: &str) -> Result<()> {
 /// A sink's last error outlives its hook, and a destination's message may quote that hook.
 async fn clear_last_errors(db: &impl Storage) -> Result<()> {
     const CLEARED: &str = "the hook has been deleted";
-    let errors = db.lanes(|lanes| {
-        let errors = lanes
+    let errors = {
+        let stats = db.recorder().stats();
+        let errors = stats
             .last_errors()
             .filter(|(_, error)| error.reason != CLEARED);
         Vec::from_iter(errors.map(|(sink, error)| (Arc::clone(sink), error.hook.clone())))
-    });
-    for (sink, hook) in errors.await? {
+    };
+    for (sink, hook) in errors {
         if let Ok(id) = hook.parse::<EnvelopeId>()
             && sequence_number(db, id).await?.is_some()
         {
             continue;
         }
-        db.lanes(move |lanes| {
-            if let Some(error) = lanes.last_error_mut(&sink)
-                && error.hook == hook
-            {
-                error.reason = CLEARED.to_owned();
-                // Nodes keep the later of two errors.
-                error.at += 1;
-            }
-        })
-        .await?;
+        if let Some(sink) = db.recorder().stats().sinks.get_mut(&sink)
+            && let Some(error) = &mut sink.last_error
+            && error.hook == hook
+        {
+            error.reason = CLEARED.to_owned();
+            // Nodes keep the later of two errors.
+            error.at += 1;
+        }
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use crate::model::{
 use crate::routing::{Place, SinkId};
 use crate::search::{Pacing, scan};
 use crate::store::backend::Queues;
-use crate::store::figures::{Overview, PendingLanes, SinkState};
+use crate::store::overview::{Overview, PendingLanes, SinkState};
 use crate::tenant::DEFAULT_TENANT;
 
 /// The limit of counts that only inform a decision.
@@ -34,7 +34,8 @@ const BY_OPERATOR: &str = "DeadLetteredByOperator";
 impl<D: Storage> Queues for D {
     async fn overview(&self) -> Result<Overview> {
         let now = self.now();
-        let mut overview = self.lanes(move |lanes| lanes.overview(now)).await?;
+        let sinks = self.lanes(move |lanes| lanes.sink_states(now)).await?;
+        let mut overview = Overview::new(sinks, &self.recorder().stats(), now);
         let mut failing = HashMap::new();
         for sink in &mut overview.sinks {
             if sink.counts.scheduled > 0 {
@@ -185,9 +186,7 @@ impl<D: Storage> Queues for D {
         set_paused(self, ids.clone(), is_paused).await?;
         if !is_paused {
             let current = self.sinks().id(sink);
-            let failing = self
-                .lanes(|lanes| BTreeSet::from_iter(lanes.failing().map(SinkId::from)))
-                .await?;
+            let failing = self.recorder().stats().failing();
             for id in ids
                 .iter()
                 .filter(|id| **id == current || failing.contains(*id))

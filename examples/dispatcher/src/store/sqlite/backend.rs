@@ -10,7 +10,7 @@ use super::disk::DiskFault;
 use super::statements::{execute, run};
 use super::writer::{Command, Writer};
 use super::{MOST_QUEUED, Sqlite, dedupe, maintenance, retention};
-use crate::activity::{Recorder, Recording};
+use crate::activity::{Counts, Recorder, Recording};
 use crate::database::{Database, Row, Statement};
 use crate::model::{
     Erased, Feature, Kept, NewHook, QuarantineLimits, Quarantined, QuarantinedRequest, Result,
@@ -19,7 +19,6 @@ use crate::model::{
 use crate::routing::{Holdings, Router, RouterState, SinkId, Target};
 use crate::search::{SearchState, Searchable};
 use crate::store::backend::{Backend, Cluster};
-use crate::store::figures::Counts;
 use crate::store::lanes::Lanes;
 use crate::store::secrets::SecretsKeys;
 use crate::store::sql::{self, Storage, Update};
@@ -201,11 +200,12 @@ impl Storage for Sqlite {
     const EXCLUDE_BACKLOG_COUNTS: &str = "SELECT 1";
 
     async fn count_by_sink(&self, sinks: Vec<SinkId>) -> Result<HashMap<SinkId, Holdings>> {
-        self.lanes(|lanes| {
-            let known = |sink: SinkId| lanes.holdings(&sink).map(|holdings| (sink, holdings));
-            sinks.into_iter().filter_map(known).collect()
-        })
-        .await
+        let stats = self.shared.recorder.stats();
+        let known = |sink: SinkId| {
+            let Counts { pending, dead, .. } = stats.counts(&sink)?;
+            Some((sink, Holdings { pending, dead }))
+        };
+        Ok(sinks.into_iter().filter_map(known).collect())
     }
 
     fn secrets_keys(&self) -> &SecretsKeys {

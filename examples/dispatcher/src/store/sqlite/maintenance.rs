@@ -16,7 +16,7 @@ use super::{Shared, backlog, clock_steps};
 use crate::activity::maintenance_succeeded;
 use crate::store::StoreError;
 use crate::store::backlog::{BacklogSizes, REFRESH_INTERVAL};
-use crate::store::figures::measure;
+use crate::store::overview::measure;
 use crate::store::sql::{oldest_failing, quarantine};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -150,7 +150,8 @@ fn probe_writes(writer: &Writer) {
 
 fn record_gauges(writer: &Writer) {
     let (now, lanes) = (writer.now(), &writer.lanes);
-    let failing = lanes.failing().filter_map(|sink| {
+    let failing = writer.shared.recorder.stats().failing();
+    let failing = failing.iter().filter_map(|sink| {
         let rows = run(&writer.db, &oldest_failing(sink)).ok()?;
         rows.first()?.get("first_at").ok()
     });

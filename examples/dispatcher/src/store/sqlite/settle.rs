@@ -10,12 +10,12 @@ use rusqlite::{OptionalExtension as _, params};
 use super::Sqlite;
 use super::statements::{execute, query, run};
 use super::writer::{Effects, Writer};
+use crate::activity::Counts;
 use crate::database::list;
 use crate::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
 use crate::model::{BLOCKED, Failure, MAX_FAILURES, Transition};
 use crate::routing::{Delivery, Lane, Outcome, Peers, Place, RouteStore, RouterState, Scope};
 use crate::store::StoreError;
-use crate::store::figures::Counts;
 use crate::store::lanes::Claimed;
 use crate::store::sql::Update;
 
@@ -176,10 +176,10 @@ impl Writer {
             scheduled: i64::from(is_scheduled) - i64::from(claimed.had_failed),
             dead: i64::from(state == Dead),
         };
-        tally.delivered += u32::from(state == Delivered);
-        tally.died += u32::from(state == Dead);
-        tally.failures += u32::from(change.failure.is_some());
-        tally.failed = change.failure.or(tally.failed.take());
+        tally.events.delivered += i64::from(state == Delivered);
+        tally.events.dead += i64::from(state == Dead);
+        tally.events.failed += i64::from(change.failure.is_some());
+        tally.last_failure = change.failure.or(tally.last_failure.take());
         Ok(())
     }
 
@@ -313,7 +313,7 @@ impl Writer {
             let tally = effects.sink(&row.sink);
             tally.counts.pending += i64::from(to == Pending) - i64::from(from == Pending);
             tally.counts.dead += i64::from(to == Dead) - i64::from(from == Dead);
-            tally.died += u32::from(to == Dead);
+            tally.events.dead += i64::from(to == Dead);
             if from == Pending && to != Pending {
                 tally.counts.scheduled -= i64::from(row.attempts > 0);
                 let lane = Lane::new(&row.sink, &row.tenant);

@@ -19,10 +19,9 @@ use super::disk::{BUSY_TIMEOUT, Disk, checkpoint};
 use super::retention::Retention;
 use super::statements::{execute, query};
 use super::{Shared, open};
-use crate::activity::{Events, last_hour};
+use crate::activity::{Counts, Events, Tally, select_last_hour};
 use crate::model::DeliveryState::{Dead, Pending};
 use crate::routing::{Lane, Place};
-use crate::store::figures::{Counts, Tally};
 use crate::store::lanes::{Fresh, Lanes, Pauses};
 use crate::store::{Settings, StoreError};
 
@@ -156,7 +155,7 @@ impl Writer {
             commits: histogram!("ankusa_wal_commit_duration_seconds"),
             _lock: lock,
         };
-        writer.restore_last_hour()?;
+        writer.load_last_hour()?;
         let known = writer.known()?;
         writer.committed(known);
         writer.lanes.set_pauses(Pauses {
@@ -166,19 +165,17 @@ impl Writer {
         Ok(writer)
     }
 
-    fn restore_last_hour(&mut self) -> rusqlite::Result<()> {
-        let rows = query(&self.db, &last_hour(self.now()), |row| {
-            let at = row.get("at")?;
-            if let Some(sink) = row.get("sink")? {
-                let tally = Tally {
-                    delivered: row.get("delivered")?,
-                    ..Tally::default()
-                };
-                self.lanes.count(&sink, tally, at);
-            } else {
-                self.lanes.accepted.add(at, row.get("accepted")?);
-                self.lanes.died.add(at, row.get("dead")?);
-            }
+    fn load_last_hour(&self) -> rusqlite::Result<()> {
+        let rows = query(&self.db, &select_last_hour(self.now()), |row| {
+            let sink: Option<Arc<str>> = row.get("sink")?;
+            let events = Events {
+                accepted: row.get("accepted")?,
+                delivered: row.get("delivered")?,
+                dead: row.get("dead")?,
+                ..Events::default()
+            };
+            let mut stats = self.shared.recorder.stats();
+            stats.add(sink.as_ref(), events, row.get("at")?);
             Ok(())
         });
         rows.map(drop)
@@ -349,7 +346,6 @@ impl Writer {
                 self.lanes.served(lane, 0, first);
             }
         }
-        self.lanes.accepted.add(now, effects.fresh.len() as u32);
         let accepted = Events {
             accepted: effects.fresh.len() as i64,
             ..Events::default()
@@ -361,14 +357,7 @@ impl Writer {
         }
         for (sink, tally) in effects.sinks {
             *self.shared.counts() += tally.counts;
-            let events = Events {
-                delivered: tally.delivered.into(),
-                failed: tally.failures.into(),
-                dead: tally.died.into(),
-                ..Events::default()
-            };
-            self.shared.recorder.count(Some(&sink), events, now);
-            self.lanes.count(&sink, tally, now);
+            self.shared.recorder.tally(&sink, tally, now);
         }
         self.shared.ended.notify_waiters();
         if !effects.waiting.is_empty() {

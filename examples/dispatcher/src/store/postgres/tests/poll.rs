@@ -9,8 +9,8 @@ type Cursors = BTreeMap<String, i64>;
 
 async fn polled(node: &Postgres) -> Cursors {
     node.poll_lanes().await.unwrap();
-    let sinks = node.state().lanes.overview(0).sinks;
-    assert!(sinks.iter().all(|sink| !sink.name.is_empty()));
+    let sinks = node.state().lanes.sink_states(0);
+    assert!(!sinks.contains_key(""));
     let mut cursors = Cursors::new();
     for (sink, lanes) in node.state().lanes.pending() {
         let due = lanes.due.iter();

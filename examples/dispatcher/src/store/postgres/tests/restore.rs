@@ -1,21 +1,27 @@
 //! Restores of SQLite backups. `tests/it/compat` serves every format after one.
 
+use dispatch_api::dispatch::Outbox as _;
 use indicatif::ProgressBar;
 use tempfile::TempDir;
 
 use super::*;
-use crate::model::Filter;
+use crate::model::{Filter, Period};
 use crate::store::backend::Queues as _;
-use crate::store::{Location, Store, restore_into_postgres};
+use crate::store::contract::fixture::dead;
+use crate::store::{Backend, Location, Store, restore_into_postgres};
 
-/// An SQLite store with the hooks `1` and `2`, which are also their dedupe keys.
-async fn backup() -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
+async fn open_backup(folder: &TempDir) -> Store {
     let settings = Settings {
         location: Location::File(folder.path().join("hooks.db")),
         ..Settings::default()
     };
-    let store = Store::open(&settings, &HostServices::new()).await.unwrap();
+    Store::open(&settings, &HostServices::new()).await.unwrap()
+}
+
+/// An SQLite store with the hooks `1` and `2`, which are also their dedupe keys.
+async fn backup() -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    let store = open_backup(&folder).await;
     for body in ["1", "2"] {
         store
             .keep(hook(envelope(body).with_dedupe_key(body)))
@@ -95,4 +101,43 @@ async fn a_blocked_key_stays_blocked() {
     let keys = node.blocked_keys(&Filter::default(), 10).await.unwrap();
     let keys = Vec::from_iter(keys.iter().map(|key| (&*key.key, key.waiting)));
     assert_eq!(keys, [("down/shop", 1)]);
+}
+
+/// The sums that the status and the charts show.
+async fn activity(store: &dyn Backend) -> Vec<[i64; 3]> {
+    let status = store.overview().await.unwrap();
+    let last_hour = [&status.accepted, &status.sinks[0].delivered, &status.dead];
+    let mut sums = vec![last_hour.map(|counts| counts.iter().sum::<u32>().into())];
+    for period in [Period::Hour, Period::Day] {
+        for sink in [None, Some("main")] {
+            let series = store.series(period, sink).await.unwrap();
+            sums.push(
+                [series.accepted, series.delivered, series.dead].map(|counts| counts.iter().sum()),
+            );
+        }
+    }
+    sums
+}
+
+#[tokio::test]
+async fn the_status_and_the_charts_keep_the_last_hour() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let backup = backup().await;
+    let store = open_backup(&backup).await;
+    let mut claim = ordered();
+    store.claim(&mut claim).await.unwrap();
+    let ends = claim.take_due().into_iter().zip([delivered(), dead()]);
+    let ended = Vec::from_iter(ends.map(|(delivery, end)| Ended::new(delivery, end)));
+    store.settle(&ended).await.unwrap();
+    store.backend().flush_activity().await.unwrap();
+    let before = activity(store.backend()).await;
+    assert_eq!(before[0], [2, 1, 1]);
+    store.close().await.unwrap();
+
+    restore(&backup, &db).await;
+    let node = db.node().await;
+    node.refresh_stats().await.unwrap();
+    assert_eq!(activity(&node).await, before);
 }
