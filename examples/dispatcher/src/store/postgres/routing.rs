@@ -10,6 +10,7 @@ use super::Postgres;
 use super::insert::stored_at;
 use super::query::{Commit, Query, json};
 use super::state::LEASE_MS;
+use super::state::{Basis, Next};
 use crate::model::{Feature, Result, Transition};
 use crate::routing::{
     Cursor, Delivery, Epoch, Lane, Outcome, Peer, Peers, Presence, Revision, RouteStore,
@@ -69,11 +70,14 @@ impl RouteStore for Postgres {
         if starts.is_empty() {
             return Ok(());
         }
-        self.wake(
-            &self
-                .query(include_str!("queries/next.sql"), &[&json(&starts)])
-                .await?,
-        )
+        let (starts, basis) = (json(&starts), json(&Basis::default()));
+        let rows = self.query(Next::SQL, &[&starts, &basis]).await?;
+        let mut state = self.state();
+        for cursor in Next::from_rows(&rows)?.into_cursors().into_values() {
+            state.wake(cursor);
+        }
+        self.0.due.notify_one();
+        Ok(())
     }
 
     async fn announce(&self, presence: &Presence) -> Result<()> {
