@@ -52,15 +52,16 @@ END
     allowed examples/dispatcher <<'END'
 notify admin config store
 admin config health http ingest model reload routing store
-reload config http ingest model routing store
+reload config http ingest jobs model routing store
 config claim_check http ingest model routing store
 ingest health http model routing store tenant
-claim_check http store
+claim_check http jobs store
 replay model routing store
 health store
 http tenant
-store activity connector database location model routing search store_error tenant
+store activity connector database jobs location model routing search store_error tenant
 search activity database model routing tenant
+jobs activity model
 activity database model
 connector database location store_error
 database model routing store_error tenant

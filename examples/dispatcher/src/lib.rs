@@ -17,6 +17,7 @@ mod database;
 mod health;
 mod http;
 mod ingest;
+mod jobs;
 mod location;
 pub mod log_sink;
 mod model;

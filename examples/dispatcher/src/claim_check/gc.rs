@@ -5,11 +5,10 @@ use std::time::Duration;
 use dispatch_api::plugin::RateLimitedLog;
 use futures_util::{StreamExt as _, stream};
 use host_common::claim_check::ObjectClaimCheck;
-use tokio::time::sleep;
 
+use crate::jobs::{self, Runner};
 use crate::store::Store;
 
-const INTERVAL: Duration = Duration::from_secs(1);
 const CONCURRENCY: usize = 16;
 
 /// Deletes bodies `grace` after they expire, and retries a failure after another `grace`. Never
@@ -26,10 +25,10 @@ pub(super) async fn run(bodies: &ObjectClaimCheck, store: &Store, grace: Duratio
             }
         }
     };
-    loop {
-        sleep(INTERVAL).await;
-        let paths = store.backend().bodies_to_delete(grace).await;
-        let paths = stream::iter(paths.unwrap_or_default());
+    let batch = || async {
+        let paths = stream::iter(store.backend().bodies_to_delete(grace).await?);
         paths.for_each_concurrent(CONCURRENCY, &delete).await;
-    }
+        Ok(false)
+    };
+    Runner::repeat(jobs::EXPIRE_BODIES, store.backend(), batch).await;
 }

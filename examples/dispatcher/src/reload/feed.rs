@@ -1,24 +1,18 @@
 //! Writes tenants and sources to the store, and applies the store's changes to this node.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use dispatch_api::plugin::RateLimitedLog;
 use dispatch_api::routes::{RouteChange, RouteTable};
+use futures_util::future::join;
 use tokio::sync::MutexGuard;
-use tokio::time::{Instant, sleep};
 
 use super::update::{Update, route_change};
 use super::{Applied, ChangeError, Live, blocking, detached};
 use crate::config::managed::{Compiled, Compiler, route_id};
+use crate::jobs::{self, Runner, whole};
 use crate::model::{ConfigChanges, ConfigKey, ConfigRow, Expect, Revision, Spec, Stored};
 use crate::routing::Change;
 use crate::store::StoreError;
-
-/// How often a node looks for the changes of other nodes.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How often broken tenants and sources are built again, in case a missing file has appeared.
-const REPAIR_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The exclusive right to change this node's configuration. Use it in a [`detached`] task.
 pub(super) struct Writer<'a> {
@@ -31,28 +25,26 @@ pub(super) struct Writer<'a> {
 impl Live {
     /// Applies the changes of other nodes, and retries what is broken. Never returns.
     pub(crate) async fn follow(self) {
-        let interval = match self.0.store.backend().cluster() {
-            Some(_) => POLL_INTERVAL,
-            None => REPAIR_INTERVAL,
-        };
-        let log = RateLimitedLog::new();
-        let mut repaired_at = Instant::now();
-        loop {
-            sleep(interval).await;
-            let round = async {
+        let store = self.0.store.backend();
+        let follow = || whole(async { self.writer().await?.store_renames().await });
+        // A missing file may have appeared.
+        let repair = || {
+            whole(async {
                 let mut writer = self.writer().await?;
-                if repaired_at.elapsed() >= REPAIR_INTERVAL {
-                    repaired_at = Instant::now();
-                    writer.repair().await?;
-                }
+                writer.repair().await?;
                 writer.store_renames().await
-            };
-            if let Err(error) = round.await
-                && let Some(count) = log.due()
-            {
-                tracing::warn!(count, %error, "cannot apply stored tenants and sources; retrying");
+            })
+        };
+        let following = async {
+            if store.cluster().is_some() {
+                Runner::repeat(jobs::FOLLOW_CONFIG, store, follow).await;
             }
-        }
+        };
+        join(
+            following,
+            Runner::repeat(jobs::REPAIR_CONFIG, store, repair),
+        )
+        .await;
     }
 
     /// Waits for other changes on this node, and applies those in the store.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::feed::POLL_INTERVAL;
 use super::{ChangeError, Live, Removed, check_tenant, detached};
+use crate::jobs;
 use crate::model::{Backlog, ConfigKey, Feature, Filter, HookQuery, Order};
 use crate::store::StoreError;
 
@@ -264,7 +264,7 @@ impl Live {
         self.refresh().await?;
         if self.0.store.backend().cluster().is_some() {
             // The other nodes close its URLs when they read the feed.
-            sleep(2 * POLL_INTERVAL).await;
+            sleep(2 * jobs::FOLLOW_CONFIG.interval).await;
         }
         self.router().wait_for_writes(deadline).await
     }

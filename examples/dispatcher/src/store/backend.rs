@@ -6,6 +6,7 @@
 //! operation gets a case in `contract`.
 
 use std::collections::{BTreeMap, HashMap};
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use super::Store;
 use super::overview::{Overview, PendingLanes};
 use super::report::{PeerReports, Resume, Retries, Unrouted};
 use crate::activity::{Activity, Counts};
+use crate::jobs::Host;
 use crate::model::{
     Backlog, BlockedKey, ConfigChanges, ConfigKey, DeadLetter, DeadLetterCursor, DeadLetterGroup,
     DeadLetterRef, DeadLettered, Erased, Expect, Feature, Filter, HookPage, HookQuery, HookRecord,
@@ -112,6 +114,20 @@ pub(crate) trait Backend:
             true => Arc::default(),
             false => dispatcher.report(),
         }
+    }
+}
+
+impl<B: Backend + ?Sized> Host for B {
+    fn is_leader(&self) -> bool {
+        self.cluster().is_none_or(Cluster::is_leader)
+    }
+
+    fn is_faulty(&self) -> bool {
+        self.fault().is_some()
+    }
+
+    fn record_failure(&self, step: &'static str, error: &dyn Display) {
+        self.record_maintenance_failure(step, error);
     }
 }
 

@@ -6,14 +6,12 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 
 use crate::activity::Counts;
 use crate::database::{Row, Statement};
 use crate::model::{NewHook, Result};
 use crate::tenant::TenantKey;
 
-pub(super) const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 /// A delivery with a smaller body counts as this many bytes, because its rows take space too.
 pub(super) const MIN_DELIVERY_BYTES: usize = 512;
 /// From this many pending deliveries on, their size matters to retention even if none has failed.

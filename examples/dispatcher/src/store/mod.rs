@@ -17,7 +17,6 @@ mod backlog;
 mod clock;
 #[cfg(test)]
 mod contract;
-mod jobs;
 mod lanes;
 pub(crate) mod monitor;
 mod newest;

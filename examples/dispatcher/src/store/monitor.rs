@@ -6,62 +6,40 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dispatch_api::dispatch::{Dispatcher, LaneReport, LaneState, OpenBreaker, SinkReport};
-use futures_util::future::join_all;
+use futures_util::future::join4;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::jobs::{Failure, Host, Job, Nodes, Pace, whole};
+use super::Store;
 use super::report::tenant_name;
-use super::{Backend, Store};
+use crate::jobs::{self, Runner, whole};
 use crate::model::{BreakerId, OutageCause, Result};
 
-const INTERVAL: Duration = Duration::from_secs(1);
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(60);
 /// An open circuit breaker that has had nothing to probe with for this long is closed.
 const STALE_BREAKER: Duration = Duration::from_secs(10);
 /// The index is pruned as it grows, so that an idle store reads nothing.
 const BLOCKS_BETWEEN_EXPIRIES: u64 = 50;
 
-const JOBS: [Job<Arc<Monitor>>; 4] = [
-    Job {
-        run: |monitor| whole(monitor.record()),
-        runs_on: Nodes::All,
-        interval: INTERVAL,
-        pace: Pace::Fixed,
-        failure: Failure::Step("activity"),
-    },
-    Job {
-        run: |monitor| whole(monitor.close_stale_breakers()),
-        runs_on: Nodes::All,
-        interval: INTERVAL,
-        pace: Pace::Fixed,
-        failure: Failure::Logged("cannot read which tenants have pending deliveries"),
-    },
-    Job {
-        run: |monitor| Box::pin(monitor.extend_index()),
-        runs_on: Nodes::LeaderUnlessFaulty,
-        interval: INTERVAL,
-        pace: Pace::Batches(1),
-        failure: Failure::Step("search_index"),
-    },
-    Job {
-        run: |monitor| whole(monitor.backend().expire_activity()),
-        runs_on: Nodes::LeaderUnlessFaulty,
-        interval: EXPIRY_INTERVAL,
-        pace: Pace::Fixed,
-        failure: Failure::Step("activity"),
-    },
-];
-
 /// Never returns.
 pub(crate) async fn run(store: Store, dispatcher: Arc<Dispatcher<Store>>) {
-    let monitor = Arc::new(Monitor {
+    let monitor = Monitor {
         store,
         dispatcher,
         unused_since: Mutex::default(),
         blocks: AtomicU64::new(0),
-    });
-    join_all(JOBS.map(|job| job.repeat(|| Some(Arc::clone(&monitor))))).await;
+    };
+    let store = monitor.store.backend();
+    join4(
+        Runner::repeat(jobs::RECORD_ACTIVITY, store, || whole(monitor.record())),
+        Runner::repeat(jobs::CLOSE_BREAKERS, store, || {
+            whole(monitor.close_stale_breakers())
+        }),
+        Runner::repeat(jobs::EXTEND_INDEX, store, || monitor.extend_index()),
+        Runner::repeat(jobs::EXPIRE_ACTIVITY, store, || {
+            whole(store.expire_activity())
+        }),
+    )
+    .await;
 }
 
 struct Monitor {
@@ -78,12 +56,6 @@ struct Probe {
     sink: Arc<str>,
     tenant: Option<String>,
     at: Instant,
-}
-
-impl Host for Arc<Monitor> {
-    fn backend(&self) -> &dyn Backend {
-        self.store.backend()
-    }
 }
 
 impl Monitor {

@@ -6,11 +6,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::state::POLL_INTERVAL;
 use super::{Postgres, Shared};
-use crate::activity::Activity as _;
+use crate::jobs::{DRAIN_INBOX, Runner};
 use crate::model::Result;
-use crate::store::jobs::jittered;
 
 /// `dispatch.enqueue` notifies at most every 50 ms, so the inbox is polled for a while after a
 /// notification or a hook.
@@ -30,22 +28,24 @@ impl Postgres {
 
 /// Drains the inbox until the store is dropped.
 pub(super) async fn drain(shared: Weak<Shared>, enqueued: Arc<Notify>) {
+    let mut runner = Runner::new(DRAIN_INBOX);
     let mut last_activity = Instant::now();
     while let Some(store) = shared.upgrade().map(Postgres) {
         let started = Instant::now();
-        match store.drain_inbox().await {
-            Ok(true) => last_activity = Instant::now(),
-            Ok(false) => {}
-            Err(error) => store.record_maintenance_failure("inbox", &error),
+        runner.run(&store, store.drain_inbox()).await;
+        if runner.has_more() {
+            last_activity = Instant::now();
         }
         drop(store);
         if last_activity.elapsed() < ACTIVE_PERIOD {
             // A backlog leaves at least half of the time to the application.
-            sleep(started.elapsed().clamp(ACTIVE_POLL_INTERVAL, POLL_INTERVAL)).await;
-        } else if timeout(jittered(POLL_INTERVAL), enqueued.notified())
-            .await
-            .is_ok()
-        {
+            sleep(
+                started
+                    .elapsed()
+                    .clamp(ACTIVE_POLL_INTERVAL, DRAIN_INBOX.interval),
+            )
+            .await;
+        } else if timeout(runner.delay(), enqueued.notified()).await.is_ok() {
             last_activity = Instant::now();
         }
     }

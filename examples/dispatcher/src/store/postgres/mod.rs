@@ -17,7 +17,6 @@ mod import;
 mod inbox;
 mod ingest;
 mod insert;
-mod jobs;
 mod lease;
 mod poll;
 mod preclaim;
@@ -31,6 +30,7 @@ mod settle;
 mod state;
 mod stats;
 mod strict;
+mod tasks;
 #[cfg(test)]
 pub(super) mod tests;
 mod totals;

@@ -11,7 +11,7 @@ use crate::model::Result;
 use crate::routing::Cursor;
 
 /// How often a poll reads every lane. No node therefore needs an older row of `lane_changes`.
-pub(super) const FULL_POLL_INTERVAL: Duration = Duration::from_secs(60);
+const FULL_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The most rows of `lane_changes` that one statement deletes.
 const EXPIRY_BATCH: i64 = 20_000;
 

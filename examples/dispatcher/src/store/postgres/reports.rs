@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::dispatch::{Dispatcher, RateShares};
+use futures_util::TryFutureExt as _;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
@@ -14,6 +15,7 @@ use super::Postgres;
 use super::query::{Commit, Query, json};
 use super::state::FromRow as _;
 use crate::database::Database as _;
+use crate::jobs::{self, Runner, whole};
 use crate::model::Result;
 use crate::routing::Lane;
 use crate::store::Store;
@@ -21,7 +23,6 @@ use crate::store::backend::{Backend as _, Queues as _};
 use crate::store::overview::PendingLanes;
 use crate::store::report::{Moment, NodeReport, PeerReports, Resume, SinkReport};
 
-const INTERVAL: Duration = Duration::from_millis(400);
 /// How long until the other nodes have seen that this one uses a rate limit, and it has seen them.
 const RATE_NOTICE: Duration = Duration::from_secs(1);
 
@@ -79,13 +80,12 @@ impl Postgres {
             resumes: HashMap::new(),
         };
         dispatcher.share_rates(self.equal_shares());
+        let mut runner = Runner::new(jobs::EXCHANGE_REPORTS);
         loop {
-            sleep(INTERVAL).await;
-            // The lease job reports an unavailable database.
-            if let Err(error) = self.exchange_once(&mut exchange, dispatcher).await {
-                tracing::debug!(%error, "cannot exchange reports with the other nodes");
-                dispatcher.share_rates(self.equal_shares());
-            }
+            sleep(runner.delay()).await;
+            let once = self.exchange_once(&mut exchange, dispatcher);
+            let once = once.inspect_err(|_| dispatcher.share_rates(self.equal_shares()));
+            runner.run(self, whole(once)).await;
         }
     }
 

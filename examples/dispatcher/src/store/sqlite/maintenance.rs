@@ -1,127 +1,148 @@
-//! Periodic work of the writer thread, done between transactions.
+//! Runs the [jobs](crate::jobs) of an SQLite store on its writer thread, between transactions.
 
+use std::error::Error;
 use std::fmt::Display;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::disk::DiskStatus;
 use super::open::VERSION;
 use super::retention::{delete_keys, delete_quarantined};
 use super::statements::run;
 use super::writer::Writer;
 use super::{Shared, backlog, clock_steps};
-use crate::activity::maintenance_succeeded;
+use crate::jobs::{self, Host, Job, Runner};
 use crate::store::StoreError;
-use crate::store::backlog::{BacklogSizes, REFRESH_INTERVAL};
+use crate::store::backlog::BacklogSizes;
 use crate::store::overview::measure;
 use crate::store::sql::{oldest_failing, quarantine};
 
-const INTERVAL: Duration = Duration::from_secs(1);
+/// Whether more work remains.
+type Outcome = Result<bool, Box<dyn Error>>;
+type Batch = fn(&mut Writer) -> Outcome;
+
+const BATCHES: [(Job, Batch); 8] = [
+    (jobs::SHRINK_WAL, shrink_wal),
+    (jobs::CHECK_DISK, check_disk),
+    (jobs::RECORD_GAUGES, |writer| {
+        record_gauges(writer);
+        record_quarantine(writer)?;
+        Ok(false)
+    }),
+    (jobs::SWEEP_HOOKS, |writer| Ok(delete_hooks(writer)?)),
+    (jobs::SWEEP_KEYS, |writer| {
+        Ok(delete_keys(&writer.db, writer.now())?)
+    }),
+    (jobs::SWEEP_QUARANTINE, |writer| {
+        Ok(delete_quarantined(&writer.db, writer.now())?)
+    }),
+    (jobs::SCAN_BACKLOG, |writer| {
+        Ok(writer.shared.backlog.is_used() && backlog::scan(&writer.db)?)
+    }),
+    (jobs::READ_BACKLOG, |writer| {
+        if writer.shared.backlog.is_used() {
+            refresh_backlog(writer)?;
+        }
+        Ok(false)
+    }),
+];
+
+struct Scheduled {
+    runner: Runner,
+    batch: Batch,
+    due: Instant,
+}
 
 pub(super) struct Maintenance {
-    next_backlog: Instant,
-    next_check: Instant,
-    next_sweep: Instant,
+    jobs: [Scheduled; BATCHES.len()],
     /// The last hook of earlier runs.
     started_after: i64,
-    shared: Arc<Shared>,
 }
 
 impl Maintenance {
-    pub(super) fn new(shared: Arc<Shared>, started_after: i64) -> Self {
+    pub(super) fn new(started_after: i64) -> Self {
+        let schedule = |(job, batch)| Scheduled {
+            runner: Runner::new(job),
+            batch,
+            due: Instant::now(),
+        };
         Self {
-            next_backlog: Instant::now(),
-            next_check: Instant::now(),
-            next_sweep: Instant::now(),
+            jobs: BATCHES.map(schedule),
             started_after,
-            shared,
         }
     }
 
-    /// Does what is due, and returns the time until more is.
+    /// Runs the jobs that are due, and returns the time until the next one is.
     pub(super) fn run(&mut self, writer: &mut Writer) -> Duration {
         clock_steps::follow(writer, self.started_after);
         let start = Instant::now();
-        if start >= self.next_check {
-            self.next_check = start + INTERVAL;
-            self.check_disk(writer);
-            probe_writes(writer);
-            record_gauges(writer);
-            self.report("quarantine", record_quarantine(writer));
-        }
-        let merged = writer
-            .keys
-            .merge(&writer.db, writer.last_hook, writer.now());
-        let has_more_keys = merged.is_ok() && writer.keys.is_over_limit();
-        if merged.is_err() {
-            self.report("dedupe_keys", merged);
-        }
-        let counts_backlog = writer.shared.backlog.is_used();
-        if start >= self.next_sweep {
-            let now = writer.now();
-            let hooks = self.report("hooks", delete_hooks(writer));
-            let keys = self.report("dedupe_keys", delete_keys(&writer.db, now));
-            let quarantined = self.report("quarantine", delete_quarantined(&writer.db, now));
-            let scan = counts_backlog.then(|| self.report("backlog", backlog::scan(&writer.db)));
-            let has_more = [hooks, keys, quarantined, scan.flatten()].contains(&Some(true));
-            self.next_sweep = match has_more {
-                // Half of the thread's time, which is enough to outpace any ingest in the other half.
-                true => Instant::now() + start.elapsed().min(INTERVAL),
-                false => start + INTERVAL,
-            };
-        }
-        let mut next = self.next_check.min(self.next_sweep);
-        if counts_backlog {
-            if start >= self.next_backlog {
-                self.next_backlog = start + REFRESH_INTERVAL;
-                self.report("backlog", refresh_backlog(writer));
+        let mut next_batch = None;
+        for job in self.jobs.iter_mut().filter(|job| job.due <= start) {
+            let outcome = (job.batch)(writer);
+            job.runner
+                .record(&*writer.shared, &outcome, start.elapsed());
+            job.due = Instant::now() + job.runner.delay();
+            if job.runner.has_more() {
+                next_batch = Some(job.due);
             }
-            next = next.min(self.next_backlog);
         }
-        match has_more_keys {
-            true => Duration::ZERO,
-            false => next.saturating_duration_since(Instant::now()),
+        // Unfinished jobs share half of the thread's time, which outpaces any ingest in the other half.
+        for job in self.jobs.iter_mut().filter(|job| job.runner.has_more()) {
+            job.due = next_batch.unwrap_or(job.due);
         }
+        match writer
+            .keys
+            .merge(&writer.db, writer.last_hook, writer.now())
+        {
+            Ok(()) if writer.keys.is_over_limit() => return Duration::ZERO,
+            Ok(()) => {}
+            Err(error) => writer.shared.record_failure("dedupe_keys", &error),
+        }
+        let next = self.jobs.iter().map(|job| job.due).min();
+        next.unwrap_or(start)
+            .saturating_duration_since(Instant::now())
+    }
+}
+
+impl Host for Shared {
+    fn is_leader(&self) -> bool {
+        true
     }
 
-    fn check_disk(&self, writer: &mut Writer) {
-        let Some(disk) = &writer.disk else {
-            return;
-        };
-        self.report("checkpoint", disk.shrink_wal(&writer.db));
-        let Some(DiskStatus {
-            fault,
-            available,
-            for_quarantine,
-            is_low,
-            ..
-        }) = self.report("disk", disk.status(&writer.db))
-        else {
-            return;
-        };
-        writer.retention.is_disk_low = is_low;
+    fn is_faulty(&self) -> bool {
+        self.is_failing.load(Ordering::Relaxed) || self.disk_fault().is_some()
+    }
+
+    fn record_failure(&self, step: &'static str, error: &dyn Display) {
+        self.recorder
+            .maintenance_failure(step, error, self.clock.now());
+    }
+}
+
+fn shrink_wal(writer: &mut Writer) -> Outcome {
+    if let Some(disk) = &writer.disk {
+        disk.shrink_wal(&writer.db)?;
+    }
+    Ok(false)
+}
+
+fn check_disk(writer: &mut Writer) -> Outcome {
+    let status = writer.disk.as_ref().map(|disk| disk.status(&writer.db));
+    if let Some(Ok(status)) = &status {
+        writer.retention.is_disk_low = status.is_low;
         let shared = &writer.shared;
-        shared.space.store(available as i64, Ordering::Relaxed);
+        shared
+            .space
+            .store(status.available as i64, Ordering::Relaxed);
         shared
             .quarantine_space
-            .store(for_quarantine as i64, Ordering::Relaxed);
-        shared.set_disk_fault(fault);
+            .store(status.for_quarantine as i64, Ordering::Relaxed);
+        shared.set_disk_fault(status.fault);
     }
-
-    /// Reports a failed step, which stops no other.
-    fn report<T>(&self, step: &'static str, result: Result<T, impl Display>) -> Option<T> {
-        let Shared {
-            recorder, clock, ..
-        } = &*self.shared;
-        match &result {
-            Ok(_) => maintenance_succeeded(step),
-            Err(error) => recorder.maintenance_failure(step, error, clock.now()),
-        }
-        result.ok()
-    }
+    probe_writes(writer);
+    status.transpose()?;
+    Ok(false)
 }
 
 /// One step of retention. Returns whether more may have expired.

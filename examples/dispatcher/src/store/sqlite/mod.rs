@@ -190,7 +190,7 @@ impl Sqlite {
         });
         let writer = Writer::new(db, disk, settings, Arc::clone(&shared), last_hook, lock)?;
         maintenance::refresh_backlog(&writer).map_err(std::io::Error::other)?;
-        let mut maintenance = Maintenance::new(Arc::clone(&shared), writer.last_hook);
+        let mut maintenance = Maintenance::new(writer.last_hook);
         let (commands, received) = mpsc::channel();
         std::thread::Builder::new()
             .name("store".to_owned())

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 /// How long a node's claims stay exclusive after a renewal.
 pub(in super::super) const LEASE_MS: i64 = 15_000;
-pub(in super::super) const RENEW_INTERVAL: Duration = Duration::from_secs(3);
+pub(in super::super) const RENEW_INTERVAL: Duration = crate::jobs::RENEW_LEASE.interval;
 
 #[derive(Debug, Default)]
 pub(in super::super) struct Lease {

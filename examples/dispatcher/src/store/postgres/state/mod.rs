@@ -9,7 +9,6 @@ mod spans;
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use dispatch_api::message::EnvelopeId;
 use tokio_postgres::Row;
@@ -28,9 +27,6 @@ use crate::model::{BLOCKED, Result, StoreError};
 use crate::routing::{Cursor, Lane};
 use crate::store::clock::Clock;
 use crate::store::lanes::{Claimed, Lanes};
-
-/// How often a node looks for the changes of other nodes.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(750);
 
 /// A value that has its own columns in a row.
 pub(super) trait FromRow: Sized {

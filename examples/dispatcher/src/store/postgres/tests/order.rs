@@ -43,7 +43,7 @@ async fn claims_keep_order_through_random_commits_polls_and_changes_of_owner() {
     let mut random = fastrand::Rng::with_seed(1);
     let late = db.begin("").await;
     let (mut in_flight, mut claims) = ([Vec::new(), Vec::new()], 0);
-    for step in 0..1_000 {
+    for step in 0..2_000 {
         let index = random.usize(..2);
         let (node, in_flight) = (&nodes[index], &mut in_flight[index]);
         match random.u8(..60) {
@@ -62,7 +62,9 @@ async fn claims_keep_order_through_random_commits_polls_and_changes_of_owner() {
             }
             38..48 => settle(node, &std::mem::take(in_flight), delivered()).await,
             _ => {
-                let mut claim = ordered();
+                let mut settings = DispatchSettings::default();
+                settings.max_inflight = random.usize(4..40).try_into().unwrap();
+                let mut claim = Claim::new(&settings);
                 node.claim(&mut claim).await.unwrap();
                 let claimed = claim.take_due();
                 assert_eq!(overtaken(&db, &claimed).await, 0, "step {step}");
