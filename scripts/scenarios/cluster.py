@@ -3,6 +3,8 @@
 Compares the drain rate of five nodes with that of one, at a destination whose 400 ms of
 latency limit each node. Then measures a cluster-wide rate limit while nodes join, leave
 and crash, and the delivery delay beside a node that cannot reach the destination.
+An ordered lane whose owner crashes waits for that node's lease: the gap is compared
+with the rest of the lease, and the rate is measured from the end of the gap.
 
 Fails if a hook is lost beside that node, if a sink that one node paused gets a request
 from another, or if its backlog is miscounted or reaches a FIFO queue out of order.
@@ -11,11 +13,11 @@ from another, or if its backlog is miscounted or reaches a FIFO queue out of ord
 import asyncio
 import time
 from argparse import ArgumentParser, Namespace
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 
-from .harness.checks import require
+from .harness.checks import require, wait_until
 from .harness.destination import (
     Behavior,
     Destination,
@@ -27,12 +29,16 @@ from .harness.node import Config, Node, configuration
 from .harness.options import add_size, add_store
 from .harness.report import Table, percentile, ratio, verdict
 from .harness.senders import HttpSender, send_all, send_at_rate
-from .harness.store import StoreKind, create_store
+from .harness.store import PostgresStore, Store, StoreKind, create_store
 from .harness.testbed import HOST, Testbed, testbed
 
 LATENCY = 0.4
 NODES = 5
 RATE_LIMIT = 40
+# Seconds.
+LEASE = 15
+# One poll of 750 ms finds the expired lease, and another the released deliveries.
+TAKEOVER = 1.5
 
 
 def add_arguments(parser: ArgumentParser) -> None:
@@ -44,6 +50,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 class Cluster:
     args: Namespace
     bed: Testbed
+    store: Store
     config: Config
     nodes: list[Node]
 
@@ -63,6 +70,18 @@ class Cluster:
         count = len(self.bed.ledger.arrival_times) - before
         return count / (time.monotonic() - started_at)
 
+    async def query(self, sql: str) -> list[int]:
+        assert isinstance(self.store, PostgresStore)
+        return await self.store.server.query(sql)
+
+    async def owner(self) -> Node:
+        """The node that has the only ordered lane. Crashed nodes must have expired."""
+        # Nodes get their IDs in the order in which they start.
+        ids = await self.query("SELECT id FROM nodes ORDER BY id")
+        running = [node for node in self.nodes if node.exit_status is None]
+        [owner] = await self.query("SELECT abs(node) FROM owners")
+        return dict(zip(ids, running, strict=True))[owner]
+
 
 @asynccontextmanager
 async def cluster(
@@ -72,7 +91,7 @@ async def cluster(
         destination = await Destination.start(bed, Behavior(latency))
         store = await create_store(bed, args.store)
         sink = destination.sink(SinkKind.HTTP) | options
-        started = Cluster(args, bed, configuration(store.url, main=sink), [])
+        started = Cluster(args, bed, store, configuration(store.url, main=sink), [])
         await started.add()
         yield started
 
@@ -94,6 +113,24 @@ async def scaling(args: Namespace, table: Table) -> None:
             )
 
 
+async def crash_owner(nodes: Cluster, table: Table) -> None:
+    """Kills the owner of the ordered lane, and returns when delivery resumes."""
+    owner = await nodes.owner()
+    await owner.kill()
+    killed_at = time.monotonic()
+    [lease_ms] = await nodes.query(
+        "SELECT leased_until - now_ms() FROM nodes JOIN owners ON id = abs(node)"
+    )
+    limit = min(lease_ms / 1000, LEASE) + TAKEOVER
+    # Its last requests may still arrive.
+    await asyncio.sleep(1)
+    arrivals = nodes.bed.ledger.arrival_times
+    before = len(arrivals)
+    await wait_until(lambda: len(arrivals) > before, "another node to take the lane")
+    gap = arrivals[before] - killed_at
+    table.row("owner's crash", f"{gap:.1f} s", f"{limit:.1f} s", verdict(gap <= limit))
+
+
 async def rate_limit(args: Namespace, table: Table, is_ordered: bool) -> None:
     limit = {"rate": RATE_LIMIT, "scope": "cluster"}
     key = {"ordered": True, "ordering_key": {"header": "x-event-id"}}
@@ -109,12 +146,20 @@ async def rate_limit(args: Namespace, table: Table, is_ordered: bool) -> None:
             await nodes.nodes[0].shut_down()
 
         async def crash() -> None:
-            await nodes.nodes[1].kill()
+            owner = await nodes.owner() if is_ordered else None
+            running = (node for node in nodes.nodes if node.exit_status is None)
+            await next(node for node in running if node is not owner).kill()
+
+        async def rate_during(change: Awaitable[None]) -> float:
+            rate, _ = await asyncio.gather(nodes.rate(), change)
+            return rate
 
         rates = [await nodes.rate()]
-        for change in (join, leave, crash):
-            rate, _ = await asyncio.gather(nodes.rate(), change())
-            rates.append(rate)
+        rates += [await rate_during(join()), await rate_during(leave())]
+        if is_ordered:
+            await crash_owner(nodes, table)
+            rates.append(await nodes.rate())
+        rates.append(await rate_during(crash()))
         low, high = min(rates) / RATE_LIMIT, max(rates) / RATE_LIMIT
         table.row(
             "ordered rate limit" if is_ordered else "rate limit",
