@@ -42,6 +42,13 @@ impl Load {
         }
     }
 
+    pub(super) fn max(self, other: Self) -> Self {
+        Self {
+            deliveries: self.deliveries.max(other.deliveries),
+            bytes: self.bytes.max(other.bytes),
+        }
+    }
+
     /// The number of deliveries that fit into this much room. One fits whatever its size.
     pub(super) fn fitting(self) -> usize {
         if self.bytes == 0 { 0 } else { self.deliveries }
@@ -79,6 +86,17 @@ impl Budget {
             max: Load {
                 deliveries: total.deliveries.div_ceil(4) * quarters,
                 bytes: total.bytes.div_ceil(4).saturating_mul(quarters),
+            },
+            ..Self::default()
+        }
+    }
+
+    /// A budget of `total` divided by `divisor`, which is empty if `total` is small.
+    pub(super) fn fraction(total: Load, divisor: usize) -> Self {
+        Self {
+            max: Load {
+                deliveries: total.deliveries / divisor,
+                bytes: total.bytes / divisor,
             },
             ..Self::default()
         }

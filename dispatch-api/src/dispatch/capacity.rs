@@ -17,6 +17,8 @@ const TENANT_HEADROOM: usize = 4;
 /// The quarters of all claims that slow and hanging lanes may hold, and hanging lanes alone.
 const SLOW_QUARTERS: usize = 3;
 const HANGING_QUARTERS: usize = 1;
+/// Lanes that fail quickly may hold all claims divided by this, even if the slow share is full.
+const QUICK_DIVISOR: usize = 16;
 
 /// Capacity only shrinks during a claim. An outbox that skips a delivery for lack of it therefore
 /// skips the later ones too, and keeps their order.
@@ -27,6 +29,7 @@ pub(super) struct Capacity {
     sinks: HashMap<Arc<str>, SinkLoad>,
     slow: Budget,
     hanging: Budget,
+    quick: Budget,
     /// `None` outside a dispatcher, where each sink gets [`PREFETCH`] deliveries in total.
     routes: Option<Arc<RouteSnapshot>>,
     windows: HashMap<Arc<str>, Windows>,
@@ -50,6 +53,7 @@ impl Capacity {
             max,
             slow: Budget::new(max, SLOW_QUARTERS),
             hanging: Budget::new(max, HANGING_QUARTERS),
+            quick: Budget::fraction(max, QUICK_DIVISOR),
             ..Self::default()
         }
     }
@@ -66,17 +70,21 @@ impl Capacity {
         self.has_filled_window = false;
         self.slow.begin_claim();
         self.hanging.begin_claim();
+        self.quick.begin_claim();
         for (name, sink) in &self.sinks {
             let Some(windows) = self.windows.get(name) else {
                 continue;
             };
             for (tenant, held) in &sink.tenants {
-                let class = windows.of(tenant).class;
-                if class >= Class::Slow {
+                let window = windows.of(tenant);
+                if window.class >= Class::Slow {
                     self.slow.hold(name, *held);
                 }
-                if class == Class::Hanging {
+                if window.class == Class::Hanging {
                     self.hanging.hold(name, *held);
+                }
+                if window.fails_quickly {
+                    self.quick.hold(name, *held);
                 }
             }
         }
@@ -84,7 +92,10 @@ impl Capacity {
 
     /// Returns whether the next claim may find more at once.
     pub(super) fn end_claim(&mut self) -> bool {
-        self.slow.end_claim() | self.hanging.end_claim() | self.has_filled_window
+        self.slow.end_claim()
+            | self.hanging.end_claim()
+            | self.quick.end_claim()
+            | self.has_filled_window
     }
 
     /// Whether slow or hanging lanes are waiting for each other's claims.
@@ -136,7 +147,11 @@ impl Capacity {
             deliveries,
             bytes: usize::MAX,
         });
-        let slow = (window.class >= Class::Slow).then(|| self.slow.room(sink, tenant));
+        let slow = (window.class >= Class::Slow).then(|| {
+            let quick = window.fails_quickly.then(|| self.quick.room(sink, tenant));
+            let quick = quick.filter(|room| room.fitting() > 0).unwrap_or_default();
+            self.slow.room(sink, tenant).max(quick)
+        });
         let hanging = (window.class == Class::Hanging).then(|| self.hanging.room(sink, tenant));
         [probes, slow, hanging]
             .into_iter()
@@ -163,11 +178,17 @@ impl Capacity {
         if !self.is_routed(sink) {
             return at_sink.min(own);
         }
+        let mut window = self.window(sink, tenant);
+        if window.fails_quickly {
+            // Beyond the slow share it gets one delivery, so that it keeps none if it turns slow.
+            let room = self.slow.room(sink, tenant).fitting();
+            window.size = window.size.min(room.max(usize::from(held == 0)));
+        }
         let restricted = self.restricted_room(sink, tenant);
         at_sink
             .saturating_sub(held / TENANT_HEADROOM)
             .min(own)
-            .min(self.window(sink, tenant).size)
+            .min(window.size)
             .min(restricted.map_or(usize::MAX, Load::fitting))
     }
 
@@ -185,6 +206,9 @@ impl Capacity {
         }
         if window.class == Class::Hanging {
             self.hanging.take(sink, &tenant, load);
+        }
+        if window.fails_quickly {
+            self.quick.take(sink, &tenant, load);
         }
 
         self.held.add(load);
@@ -237,5 +261,30 @@ impl Capacity {
         self.routes
             .as_ref()
             .is_some_and(|routes| routes.has_sink(sink))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lanes_that_fail_quickly_leave_a_reserve_beside_a_full_slow_share() {
+        let (mut capacity, sink) = (Capacity::new(&DispatchSettings::default()), "main".into());
+        let mut fill = |fails_quickly| {
+            let mut windows = Windows::uniform(PREFETCH);
+            windows.default.class = Class::Slow;
+            windows.default.fails_quickly = fails_quickly;
+            capacity.windows.insert(Arc::clone(&sink), windows);
+            for tenant in (0..4_096).map(|number| format!("{fails_quickly}-{number}")) {
+                if capacity.restricted_room(&sink, &tenant).unwrap().fitting() > 0 {
+                    capacity.take(&sink, Some(&tenant), 0);
+                }
+            }
+            capacity.in_flight()
+        };
+        // One sink may hold 2,048.
+        assert_eq!(fill(false), 1_536);
+        assert_eq!(fill(true), 1_536 + 128);
     }
 }

@@ -563,9 +563,16 @@ impl<T> Destination<T> {
                 true => self.yardstick.class(lane, now).min(Class::Slow),
                 false => self.yardstick.class(lane, now),
             };
+            let class = class.max(least);
+            // A running request does not change this: its claim must stay in the same budget.
+            let fails_quickly = class == Class::Slow
+                && lane.failing_since.is_some()
+                && !lane.is_hanging
+                && lane.latency <= Some(SLOW_TO_CLAIM);
             let mut window = Window {
                 size: lane.window(prefetch, now),
-                class: class.max(least),
+                class,
+                fails_quickly,
                 end: lane.end(),
                 probe: None,
             };

@@ -167,3 +167,33 @@ async fn an_attempt_that_gets_no_response_times_out() {
     sleep(31 * SECOND).await;
     assert_eq!(sink.calls()[1].at, 30 * SECOND + 100 * MILLI);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_tenant_with_quick_errors_does_not_wait_for_the_claims_of_slow_tenants() {
+    const SLOW: Duration = Duration::from_secs(5);
+    for (tenants, body_bytes) in [(60, 1_000_000), (300, 2)] {
+        let sink = Scripted::new(|call| match (call.number, call.attempt) {
+            (0, ..=3) => (MILLI, busy()),
+            (..100, _) => (MILLI, stored()),
+            _ => (SLOW, stored()),
+        });
+        let (outbox, body) = (MemoryOutbox::new(), Bytes::from(vec![b' '; body_bytes]));
+        for number in 100..100 + 20 * tenants {
+            let id = EnvelopeId::v7(number, &[0; 10]);
+            let envelope = Envelope::new(id, "github", number.cast_signed(), body.clone());
+            let tenant = (number % tenants).to_string();
+            outbox.push(&envelope.with_tenant(tenant), ["main"]);
+        }
+        let running = start(outbox, settings(), table([named("main", &sink)]));
+        // They are slow only beside a faster tenant.
+        for number in 1..=60 {
+            running.outbox.push(&hook(number, "globex"), ["main"]);
+            sleep(11 * SECOND).await;
+        }
+        running.outbox.push(&hook(0, "acme"), ["main"]);
+        // Each attempt may wait for the slot of one slow request.
+        sleep(4 * SLOW).await;
+        let attempts = sink.numbers().into_iter().filter(|number| *number == 0);
+        assert_eq!(attempts.count(), 4, "beside {tenants} tenants");
+    }
+}

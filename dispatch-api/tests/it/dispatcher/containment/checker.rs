@@ -162,14 +162,6 @@ impl<'a> Checker<'a> {
         ends.any(|end| *end < at && at - *end < 55 * SECOND)
     }
 
-    /// Hooks that queue up while a node learns can fail in a row, which makes theirs a failing tenant.
-    fn has_unlucky_tenant_failed_twice(&self) -> bool {
-        let requests = self.trace.requests.iter();
-        let own = requests.filter(|request| self.scenario.unlucky == Some(request.tenant));
-        let failed = Vec::from_iter(own.map(|request| request.behavior != Behavior::Healthy));
-        failed.windows(2).any(|pair| pair == [true, true])
-    }
-
     /// A hook waits for the first tries of the bad tenants at most, and for no later request.
     fn bad_tenants(&self, findings: &mut Findings) -> Checked {
         if self.scenario.outage.is_some() || self.has_bad_node() {
@@ -179,10 +171,7 @@ impl<'a> Checker<'a> {
         let first_tries = Vec::from_iter(requests.filter(|request| self.is_first_try(request)));
         // Each node learns for itself, and a hook that one releases waits again at the next.
         let learning_time = self.scenario.learning_time() * self.scenario.nodes.len() as u32;
-        let has_failed_twice = self.has_unlucky_tenant_failed_twice();
         let mut undisturbed = Vec::new();
-        // When each tenant's backlog from the first tries had drained.
-        let mut drained_at = vec![Duration::ZERO; self.scenario.tenants.len()];
         for wait in waits(self.scenario, self.trace) {
             let Wait { number, delay, .. } = wait;
             if self.scenario.poisoned == Some(wait.hook.tenant) {
@@ -192,13 +181,9 @@ impl<'a> Checker<'a> {
             let overlaps = |request: &&Request| {
                 request.during.start < accepted + delay && accepted < request.during.end + MARGIN
             };
-            let drained_at = &mut drained_at[wait.hook.tenant];
-            if first_tries.iter().any(overlaps) {
-                *drained_at = (accepted + delay).max(*drained_at);
-            }
-            let is_disturbed = accepted < *drained_at;
+            let is_disturbed = first_tries.iter().any(overlaps);
             let is_faultless = self.scenario.is_faultless(wait.hook.tenant);
-            let limit = match (is_faultless, is_disturbed || has_failed_twice) {
+            let limit = match (is_faultless, is_disturbed) {
                 (true, _) => learning_time + self.reference,
                 (false, true) => learning_time + self.allowed_delay_after_an_error(),
                 (false, false) => self.allowed_delay_after_an_error(),
