@@ -121,7 +121,7 @@ pub(crate) struct Stats {
 }
 
 impl Stats {
-    /// Adds events to the last hour, without storing them.
+    /// Adds events to the last hour, in memory only.
     pub(crate) fn add(&mut self, sink: Option<&Arc<str>>, events: Events, at: i64) {
         self.accepted.add(at, events.accepted as u32);
         self.dead.add(at, events.dead as u32);

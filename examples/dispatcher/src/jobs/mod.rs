@@ -39,7 +39,7 @@ jobs! {
 
     // `reload::feed`, in `serve`
     FOLLOW_CONFIG:         250, All, Exact, Logged("cannot apply stored tenants and sources");
-    REPAIR_CONFIG:       5_000, All, Exact, Logged("cannot apply stored tenants and sources");
+    REPAIR_CONFIG:       5_000, All, Exact, Logged("cannot retry broken tenants and sources");
 
     // `claim_check::gc`, in `serve`
     EXPIRE_BODIES:       1_000, All, Jittered, Logged("cannot read which bodies have expired");
@@ -47,7 +47,7 @@ jobs! {
     // `store::sqlite::maintenance`, on the writer thread
     SHRINK_WAL:          1_000, All, Exact, Step("checkpoint");
     CHECK_DISK:          1_000, All, Exact, Step("disk");
-    RECORD_GAUGES:       1_000, All, Exact, Step("quarantine");
+    RECORD_GAUGES:       1_000, All, Exact, Step("quarantine"); // Only its gauges can fail.
     SWEEP_HOOKS:         1_000, All, Batches(1), Step("hooks");
     SWEEP_KEYS:          1_000, All, Batches(1), Step("dedupe_keys");
     SWEEP_QUARANTINE:    1_000, All, Batches(1), Step("quarantine");

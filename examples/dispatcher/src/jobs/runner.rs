@@ -41,7 +41,7 @@ pub(super) enum Nodes {
 #[derive(Clone, Copy)]
 pub(super) enum Pace {
     Exact,
-    /// Keeps nodes from querying in step, as the following ones do.
+    /// The interval varies, so that nodes do not query in step. It also varies in the paces below.
     Jittered,
     /// Its cost can grow, for example beside a long transaction, so it gets a tenth of the time.
     Throttled,

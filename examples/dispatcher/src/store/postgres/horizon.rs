@@ -20,23 +20,28 @@ const WRITERS: &str = "
     SELECT ARRAY(
         SELECT virtualtransaction FROM pg_locks
         WHERE database = (SELECT oid FROM pg_database WHERE datname = current_database())
-            AND relation = 'hooks'::regclass AND mode = 'RowExclusiveLock') AS writers";
+            AND relation = $1::text::regclass AND mode = 'RowExclusiveLock') AS writers";
 
 impl Postgres {
     /// `None`: a transaction that writes hooks is taking long.
     pub(super) async fn await_horizon(&self) -> Result<Option<i64>> {
         let horizon = self.query(HORIZON, &[]).await?[0].try_get("horizon")?;
-        let mut awaited = self.writers().await?;
+        Ok(self.await_writers("hooks").await?.then_some(horizon))
+    }
+
+    /// Waits briefly for the transactions that are writing to a table. Returns whether all have ended.
+    pub(super) async fn await_writers(&self, table: &str) -> Result<bool> {
+        let mut awaited = self.writers(table).await?;
         let deadline = Instant::now() + TIMEOUT;
         while !awaited.is_empty() && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
-            let writers = self.writers().await?;
+            let writers = self.writers(table).await?;
             awaited.retain(|writer| writers.contains(writer));
         }
-        Ok(awaited.is_empty().then_some(horizon))
+        Ok(awaited.is_empty())
     }
 
-    async fn writers(&self) -> Result<Vec<String>> {
-        Ok(self.query(WRITERS, &[]).await?[0].try_get("writers")?)
+    async fn writers(&self, table: &str) -> Result<Vec<String>> {
+        Ok(self.query(WRITERS, &[&table]).await?[0].try_get("writers")?)
     }
 }

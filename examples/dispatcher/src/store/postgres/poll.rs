@@ -17,8 +17,8 @@ const EXPIRY_BATCH: i64 = 20_000;
 
 const MARK: &str = "INSERT INTO lane_changes VALUES('', '', 0) RETURNING xid::text, at";
 const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text AS snapshot";
-const FIND_MARK: &str =
-    "SELECT FROM lane_changes WHERE xid = $1::text::xid8 AND at = $2 AND sink = ''";
+/// The same test as in `starts.sql`.
+const FIND_MARK: &str = "SELECT FROM lane_changes WHERE xid = $1::text::xid8 AND at = $2 AND sink = '' AND at > now_ms() - 90000";
 /// Every node runs it, because the leader may be of an older version.
 const EXPIRE: &str = "
     WITH expired AS (
@@ -68,6 +68,9 @@ impl Postgres {
 
     async fn read_all_lanes(&self) -> Result<Progress> {
         let (started, node) = (Instant::now(), self.state().lease.node());
+        // Transactions from before the lease may not have recorded their changes.
+        let is_recording = self.state().spans.has_mark_of(node);
+        let is_recording = is_recording || self.await_writers("deliveries").await?;
         self.state().poll.begin_poll();
         let queries = [MARK, SNAPSHOT, include_str!("queries/lanes.sql")];
         let queries = queries.map(|sql| Query::new(sql, &[]));
@@ -87,7 +90,7 @@ impl Postgres {
             xid: mark[0].try_get("xid")?,
             at: mark[0].try_get("at")?,
         };
-        state.spans.restart(mark.clone());
+        state.spans.restart(is_recording.then(|| mark.clone()));
         Ok(Progress {
             snapshot: snapshot[0].try_get("snapshot")?,
             full_poll: FullPoll { started, mark },

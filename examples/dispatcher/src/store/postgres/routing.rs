@@ -9,8 +9,7 @@ use tokio_postgres::Row;
 use super::Postgres;
 use super::insert::stored_at;
 use super::query::{Commit, Query, json};
-use super::state::LEASE_MS;
-use super::state::{Basis, Next};
+use super::state::{Basis, LEASE_MS, Next};
 use crate::model::{Feature, Result, Transition};
 use crate::routing::{
     Cursor, Delivery, Epoch, Lane, Outcome, Peer, Peers, Presence, Revision, RouteStore,

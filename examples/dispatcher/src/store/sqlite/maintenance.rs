@@ -80,6 +80,7 @@ impl Maintenance {
         let mut next_batch = None;
         for job in self.jobs.iter_mut().filter(|job| job.due <= start) {
             let outcome = (job.batch)(writer);
+            // The time includes the earlier jobs of this pass, so that the delay covers them all.
             job.runner
                 .record(&*writer.shared, &outcome, start.elapsed());
             job.due = Instant::now() + job.runner.delay();

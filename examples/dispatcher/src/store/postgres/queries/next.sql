@@ -1,5 +1,6 @@
 -- Follows starts.sql. Returns one JSON object: the first unclaimed pending delivery of each span, the
--- changes since the basis, and the snapshot in which both were read.
+-- changes since the basis, and the snapshot in which both were read. Run it after all writes of its
+-- transaction, which the snapshot may count as seen.
 found AS (
     SELECT start.sink, start.tenant, d.due, d.hook, upper(span) AS until
     FROM start, unnest(spans) span CROSS JOIN LATERAL (

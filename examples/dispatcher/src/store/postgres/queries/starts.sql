@@ -6,8 +6,9 @@
 WITH locked_first AS (
     SELECT FROM hooks),
 basis AS MATERIALIZED (
-    -- Empty if changes have been lost, or are about to expire.
-    SELECT snapshot FROM json_to_record($2::text::json) AS mark(xid xid8, at bigint, snapshot pg_snapshot)
+    -- Empty if changes have been lost, or are about to expire: a mark is replaced after 60 seconds,
+    -- and changes are deleted after 120.
+    SELECT snapshot, sinks FROM json_to_record($2::text::json) AS mark(xid xid8, at bigint, snapshot pg_snapshot, sinks text[])
     WHERE mark.at > now_ms() - 90000
         AND (SELECT true FROM lane_changes c WHERE c.xid = mark.xid AND c.at = mark.at AND c.sink = '' LIMIT 1)),
 change AS MATERIALIZED (
@@ -15,7 +16,8 @@ change AS MATERIALIZED (
         SELECT * FROM lane_changes WHERE xid >= (SELECT pg_snapshot_xmax(snapshot) FROM basis)
         UNION ALL
         SELECT * FROM lane_changes WHERE xid = ANY(ARRAY(SELECT pg_snapshot_xip(snapshot) FROM basis))) unseen
-    WHERE last_due IS NOT NULL GROUP BY sink, tenant),
+    WHERE last_due IS NOT NULL AND (sink = ANY((SELECT sinks FROM basis)::text[])) IS NOT FALSE
+    GROUP BY sink, tenant),
 start AS MATERIALIZED (
     SELECT number, sink, tenant, skipped, ordering, max_rows, retry_delay, is_restricted, max_bytes, due,
         CASE WHEN spans IS NULL THEN hook ELSE 0 END AS hook,

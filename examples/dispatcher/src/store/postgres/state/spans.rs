@@ -10,16 +10,18 @@
 //! `starts.sql` combines the two in the statement that reads the lane, and `next.sql` advances both.
 //! A lane that the node has not read since its last full poll is read whole.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::model::BLOCKED;
-use crate::routing::{Cursor, Lane};
+use crate::routing::{Cursor, Lane, SinkId};
 
 /// Each costs an index lookup. A lane typically has one each for heads, new hooks and retries.
 const MAX_SPANS: usize = 4;
+/// A longer list would cost each statement more than the changes of the other sinks do.
+const MAX_LISTED_SINKS: usize = 64;
 
 /// Disjoint and ascending ranges of due times. They are serialized as an `int8multirange`.
 #[derive(Clone, Debug, Default)]
@@ -61,8 +63,8 @@ impl Serialize for Spans {
 /// or a failover has emptied the table, and may have undone transactions.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(in super::super) struct Mark {
-    /// Changes may not have been recorded while the node had no lease. They may also have expired
-    /// unseen, if their commit waited minutes for a standby: renewals wait with it, so every lease ends.
+    /// A mark is valid only under the lease that wrote it. Changes may not be recorded without a lease.
+    /// They may also expire unseen if their commit waits minutes for a standby, which ends every lease.
     pub(in super::super) node: i64,
     pub(in super::super) xid: String,
     pub(in super::super) at: i64,
@@ -75,6 +77,8 @@ pub(in super::super) struct Basis {
     mark: Option<Mark>,
     /// `None` while no lane has been read.
     snapshot: Option<String>,
+    /// The sinks whose changes are needed. `None`: all.
+    sinks: Option<BTreeSet<SinkId>>,
     #[serde(skip)]
     version: u64,
 }
@@ -111,7 +115,7 @@ struct SpanRow {
 impl Next {
     /// The first unclaimed pending delivery of each lane that has one.
     pub(in super::super) fn into_cursors(mut self) -> HashMap<Lane, Cursor> {
-        // The last entry of a lane stays.
+        // Latest first, so that the earliest of a lane overwrites the others.
         self.found.sort_by_key(|row| -row.first.due);
         let cursors = self.found.into_iter().map(|row| row.first);
         cursors.map(|at| (at.lane.clone(), at)).collect()
@@ -132,11 +136,13 @@ pub(in super::super) struct LaneSpans {
 }
 
 impl LaneSpans {
-    /// Forgets all lanes after a full poll, which also bounds their number.
-    pub(in super::super) fn restart(&mut self, mark: Mark) {
+    /// Forgets all lanes after a full poll, which also bounds their number. Without a mark, every
+    /// lane is read whole.
+    pub(in super::super) fn restart(&mut self, mark: Option<Mark>) {
         self.lanes = HashMap::new();
         self.basis = Basis {
-            mark: Some(mark),
+            mark,
+            sinks: Some(BTreeSet::new()),
             snapshot: None,
             version: self.basis.version + 1,
         };
@@ -144,6 +150,13 @@ impl LaneSpans {
 
     pub(in super::super) fn is_empty(&self) -> bool {
         self.lanes.is_empty()
+    }
+
+    pub(in super::super) fn has_mark_of(&self, node: i64) -> bool {
+        self.basis
+            .mark
+            .as_ref()
+            .is_some_and(|mark| mark.node == node)
     }
 
     /// Take it under the same lock as the spans that a statement uses.
@@ -175,28 +188,41 @@ impl LaneSpans {
         }
     }
 
-    /// Moves to the snapshot of a committed statement. Of concurrent statements only the first counts,
-    /// which is safe because older spans still hold with their snapshot.
+    /// Moves to the snapshot of a committed statement. Of concurrent statements that read lanes only the
+    /// first counts, which is safe because older spans still hold with their snapshot.
     pub(in super::super) fn advance<'a>(
         &mut self,
         basis: &Basis,
         starts: impl IntoIterator<Item = &'a Start>,
         next: &Next,
     ) {
+        let starts = starts.into_iter().filter(|start| start.spans.is_some());
         if basis.version != self.basis.version || next.snapshot.is_none() {
+            // Otherwise `resume` would find a skipped delivery, and wake its lane at once.
+            for start in starts.filter(|start| !start.skipped.is_empty()) {
+                self.set(start, self.get(&start.cursor.lane, &start.skipped));
+            }
             return;
         }
+        // Wider spans still hold with the previous snapshot, so this outdates no running statement.
         self.extend(&next.changed);
-        for start in starts.into_iter().filter(|start| start.spans.is_some()) {
-            let known = KnownLane {
-                spans: Spans::default(),
-                skipped: start.skipped.clone(),
-            };
-            self.lanes.insert(start.cursor.lane.clone(), known);
+        for start in starts {
+            self.set(start, Spans::default());
+            self.basis.version += 1;
         }
         self.extend(&next.found);
         self.basis.snapshot.clone_from(&next.snapshot);
-        self.basis.version += 1;
+    }
+
+    fn set(&mut self, start: &Start, spans: Spans) {
+        let (lane, skipped) = (start.cursor.lane.clone(), start.skipped.clone());
+        if let Some(sinks) = &mut self.basis.sinks {
+            sinks.insert(SinkId::clone(&lane.sink));
+        }
+        self.basis
+            .sinks
+            .take_if(|sinks| sinks.len() > MAX_LISTED_SINKS);
+        self.lanes.insert(lane, KnownLane { spans, skipped });
     }
 
     fn extend(&mut self, rows: &[SpanRow]) {
@@ -204,6 +230,47 @@ impl LaneSpans {
             if let Some(known) = self.lanes.get_mut(&first.lane) {
                 known.spans.add(first.due..*until);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lane() -> Lane {
+        Lane::new(&"main".into(), &"acme".into())
+    }
+
+    /// The result of a statement that found nothing.
+    fn drained() -> Next {
+        Next {
+            snapshot: Some("1:1:".to_owned()),
+            ..Next::default()
+        }
+    }
+
+    #[test]
+    fn a_concurrent_read_outdates_a_statement_but_a_poll_does_not() {
+        for reads_a_lane in [false, true] {
+            let mut known = LaneSpans::default();
+            let (basis, start) = (known.basis(0), known.resume(&lane()));
+            let other = known.resume(&Lane::new(&"audit".into(), &"acme".into()));
+            known.advance(&basis, reads_a_lane.then_some(&other), &drained());
+            known.advance(&basis, [&start], &drained());
+            assert_eq!(known.get(&lane(), &[]).0.is_empty(), !reads_a_lane);
+        }
+    }
+
+    #[test]
+    fn skipped_sources_are_remembered_and_read_whole_once_they_return() {
+        for next in [drained(), Next::default()] {
+            let mut known = LaneSpans::default();
+            let mut start = known.resume(&lane());
+            start.skipped.push("orders".to_owned());
+            known.advance(&known.basis(0), [&start], &next);
+            assert_eq!(known.resume(&lane()).skipped, ["orders"]);
+            assert_eq!(known.get(&lane(), &[]).0, Spans::all().0);
         }
     }
 }

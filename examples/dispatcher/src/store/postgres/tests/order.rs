@@ -65,7 +65,12 @@ async fn claims_keep_order_through_random_commits_polls_and_changes_of_owner() {
                 let mut settings = DispatchSettings::default();
                 settings.max_inflight = random.usize(4..40).try_into().unwrap();
                 let mut claim = Claim::new(&settings);
-                node.claim(&mut claim).await.unwrap();
+                let poll = async {
+                    if random.u8(..4) == 0 {
+                        node.poll_lanes().await.unwrap();
+                    }
+                };
+                tokio::join!(node.claim(&mut claim), poll).0.unwrap();
                 let claimed = claim.take_due();
                 assert_eq!(overtaken(&db, &claimed).await, 0, "step {step}");
                 claims += usize::from(!claimed.is_empty());
@@ -81,4 +86,23 @@ async fn claims_keep_order_through_random_commits_polls_and_changes_of_owner() {
     }
     settle(&nodes[0], &claim(&nodes[0], ordered()).await, delivered()).await;
     assert_eq!(db.count("deliveries WHERE state = 0").await, 0);
+}
+
+#[tokio::test]
+async fn a_transaction_from_before_the_first_node_is_not_overtaken() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let previous = db.node().await;
+    insert(&previous, &["1"]).await;
+    settle(&previous, &claim(&previous, ordered()).await, delivered()).await;
+    previous.close().await.unwrap();
+    let unrecorded = db.begin("UPDATE deliveries SET state = 0, due = 1").await;
+
+    let node = db.node().await;
+    insert(&node, &["2"]).await;
+    settle(&node, &claim(&node, ordered()).await, delivered()).await;
+    unrecorded.run("COMMIT").await;
+    insert(&node, &["3"]).await;
+    assert_eq!(bodies(&claim(&node, ordered()).await), ["1", "3"]);
 }
