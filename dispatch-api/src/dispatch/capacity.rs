@@ -192,6 +192,16 @@ impl Capacity {
             .min(restricted.map_or(usize::MAX, Load::fitting))
     }
 
+    /// The size of the bodies after which [`Capacity::left`] is 0.
+    pub(super) fn bytes_left(&self, sink: &str, tenant: &str) -> usize {
+        let sink = self.sinks.get(sink);
+        let at_sink = sink.map(|sink| sink.held).unwrap_or_default();
+        let own = sink.and_then(|sink| sink.tenants.get(tenant));
+        let own = (self.max.bytes / TENANT_BYTES).saturating_sub(own.map_or(0, |held| held.bytes));
+        // Each delivery takes its own room, and as much again for the other sinks.
+        own.min(Load::room(self.max, self.held, at_sink).bytes.div_ceil(2))
+    }
+
     /// Counts a claimed delivery with a body of this size.
     pub(super) fn take(&mut self, sink: &Arc<str>, tenant: Option<&str>, body: usize) {
         let (load, tenant) = (Load::of(body), Arc::from(tenant.unwrap_or_default()));

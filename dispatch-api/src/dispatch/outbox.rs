@@ -189,6 +189,14 @@ impl<K> Claim<K> {
             .restricted_room(sink, tenant.unwrap_or_default())
     }
 
+    /// Returns the size of the bodies after which [`left`](Claim::left) is 0. An outbox that claims
+    /// several deliveries before it calls [`push`](Claim::push) needs this.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes_left(&self, sink: &str, tenant: Option<&str>) -> usize {
+        self.capacity.bytes_left(sink, tenant.unwrap_or_default())
+    }
+
     /// Whether this sink may preserve order.
     ///
     /// If so, two dispatchers must not hold deliveries of the same tenant and source at the same

@@ -224,6 +224,15 @@ impl Gate {
         })?
     }
 
+    /// See [`Claim::bytes_left`].
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "for PostgreSQL"))]
+    pub(crate) fn bytes_left(&self, sink: &SinkId, tenant: &str) -> usize {
+        let left = self.named(sink, tenant, |name| {
+            self.claim.bytes_left(name, Some(tenant))
+        });
+        left.unwrap_or(usize::MAX)
+    }
+
     /// The sources whose deliveries a claim must pass over.
     pub(crate) fn skipped_sources(&self, sink: &SinkId, tenant: &str) -> Vec<String> {
         let claims = self.state.claims();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dispatch_api::dispatch::End;
+use dispatch_api::dispatch::{Claim, DispatchSettings, End, Outbox as _};
 
 use super::fixture::{
     Fixture, ORDERED, dead, delivered, hook, hook_of, ids, new_id, retry, transient,
@@ -14,6 +14,7 @@ on_both_stores!(
     a_corrupt_hook_is_dead_lettered_and_delays_no_other,
     only_the_last_hundred_failures_are_stored,
     a_move_adds_the_missing_sinks_or_dead_letters,
+    claims_stay_within_the_byte_limit_and_serve_every_tenant,
 );
 
 async fn a_corrupt_hook_is_dead_lettered_and_delays_no_other(mut store: Fixture) {
@@ -95,4 +96,21 @@ async fn a_move_adds_the_missing_sinks_or_dead_letters(store: Fixture) {
         [("a".into(), Delivered), ("c".into(), Dead)]
     );
     store.expect_counts(0, 0, 1).await;
+}
+
+async fn claims_stay_within_the_byte_limit_and_serve_every_tenant(store: Fixture) {
+    let body = "x".repeat(10_000);
+    for tenant in ["a", "b", "c"].repeat(3) {
+        store.add(hook_of(tenant, "github", &body, &["main"])).await;
+    }
+    let mut settings = DispatchSettings::default();
+    settings.max_inflight_bytes = (2 * body.len()).try_into().unwrap();
+    for tenant in ["a", "b", "c", "a"] {
+        let mut claim = Claim::new(&settings);
+        store.store.claim(&mut claim).await.unwrap();
+        let due = claim.take_due();
+        let tenants = Vec::from_iter(due.iter().map(|due| due.envelope.tenant_id()));
+        assert_eq!(tenants, [Some(tenant)]);
+        store.settle(due, delivered()).await;
+    }
 }

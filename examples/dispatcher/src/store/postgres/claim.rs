@@ -198,6 +198,7 @@ impl Postgres {
                 state.preclaims.allow(sink);
             }
             LaneRead {
+                max_bytes: claim.bytes_left(sink, tenant).clamp(1, MAX_BYTES),
                 start: Start {
                     skipped: claim.skipped_sources(sink, tenant),
                     cursor: first,
@@ -207,7 +208,6 @@ impl Postgres {
                 max_rows: quota,
                 retry_delay: 0,
                 is_restricted: false,
-                max_bytes: MAX_BYTES,
                 quota,
                 found: Vec::new(),
                 has_more: false,
@@ -383,7 +383,11 @@ impl Postgres {
                 .lanes
                 .cursor(lane)
                 .filter(|first| *first < read.start.cursor.place());
-            state.lanes.served(lane, count, unread);
+            // A lane that the byte limit has left out keeps its turn.
+            match count == 0 && read.has_more && !rows.is_empty() && !read.is_restricted {
+                true => state.lanes.set_cursor(lane, unread),
+                false => state.lanes.served(lane, count, unread),
+            }
             if let Some(next) = next {
                 state.wake(next);
             }
@@ -436,7 +440,7 @@ fn restrict(reads: Vec<LaneRead>, claim: &Gate, retry_delay: i64) -> Vec<LaneRea
             max_rows: quota,
             retry_delay,
             is_restricted: true,
-            max_bytes: room.bytes.div_ceil(2).min(MAX_BYTES),
+            max_bytes: room.bytes.div_ceil(2).min(read.max_bytes),
             ..read
         })
     });

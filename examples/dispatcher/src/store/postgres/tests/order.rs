@@ -84,7 +84,9 @@ async fn claims_keep_order_through_random_commits_polls_and_changes_of_owner() {
     for (node, in_flight) in nodes.iter().zip(&in_flight) {
         settle(node, in_flight, delivered()).await;
     }
-    settle(&nodes[0], &claim(&nodes[0], ordered()).await, delivered()).await;
+    while let claimed @ [_, ..] = &*claim(&nodes[0], ordered()).await {
+        settle(&nodes[0], claimed, delivered()).await;
+    }
     assert_eq!(db.count("deliveries WHERE state = 0").await, 0);
 }
 
