@@ -107,21 +107,22 @@ impl Postgres {
             .transaction(
                 Commit::Asynchronous,
                 [
+                    // Otherwise a rare ordered claim would have a minute of changes to read. It comes
+                    // first, because `hooks` must be locked before `deliveries`.
+                    Query::new(Next::SQL, &[&"[]", &json(&basis)]).only_if(has_spans),
                     Query::new(FIND_MARK, &[&full_poll.mark.xid, &full_poll.mark.at]),
                     Query::new(SNAPSHOT, &[]),
                     Query::new(
                         include_str!("queries/changed_lanes.sql"),
                         &[&last.snapshot, &json(&reads)],
                     ),
-                    // Otherwise a rare ordered claim would have a minute of changes to read.
-                    Query::new(Next::SQL, &[&"[]", &json(&basis)]).only_if(has_spans),
                 ],
             )
             .await;
 
         let mut state = self.state();
         let mut cursors = state.poll.take_woken_during_poll();
-        let [mark, snapshot, rows, next] = response?;
+        let [next, mark, snapshot, rows] = response?;
         if mark.is_empty() {
             return Ok(None);
         }

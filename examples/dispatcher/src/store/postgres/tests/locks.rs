@@ -55,6 +55,10 @@ async fn a_claim_locks_tables_in_the_order_of_partition_maintenance() {
         let maintenance = db.begin("LOCK ONLY hooks").await;
         let (claimed, ()) = tokio::join!(next_claim(&node, ordered()), async {
             db.until_blocked("Claims due").await;
+            if body == "2" {
+                // Polls also follow the lanes that the node has read.
+                db.until_blocked("Finds the next").await;
+            }
             let held = "pg_locks JOIN pg_locks waiting USING (pid, database)
                         WHERE pg_locks.relation = 'deliveries'::regclass
                             AND waiting.relation = 'hooks'::regclass AND NOT waiting.granted";
