@@ -25,6 +25,7 @@ impl LastHour {
         }
     }
 
+    #[cfg(feature = "postgres")]
     pub(crate) fn merge(&mut self, other: &Self) {
         if other.counts.is_empty() {
             return;

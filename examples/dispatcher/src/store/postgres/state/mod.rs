@@ -23,7 +23,7 @@ use self::rounds::Rounds;
 use self::spans::LaneSpans;
 pub(super) use self::spans::{Basis, Mark, Next, Start};
 use super::Postgres;
-use crate::model::{BLOCKED, Result, StoreError};
+use crate::model::{BLOCKED, Result};
 use crate::routing::{Cursor, Lane};
 use crate::store::clock::Clock;
 use crate::store::lanes::{Claimed, Lanes};
@@ -48,24 +48,6 @@ impl FromRow for Cursor {
             lane: Lane::from_row(row)?,
             due: row.try_get("due")?,
             hook: row.try_get("hook")?,
-        })
-    }
-}
-
-impl Next {
-    pub(super) const SQL: &str = concat!(
-        "-- Finds the next delivery of each lane.\n",
-        include_str!("../queries/starts.sql"),
-        include_str!("../queries/next.sql")
-    );
-
-    /// Empty if the statement was skipped.
-    pub(super) fn from_rows(rows: &[Row]) -> Result<Self> {
-        let Some(row) = rows.first() else {
-            return Ok(Self::default());
-        };
-        serde_json::from_str(row.try_get("next")?).map_err(|error| {
-            StoreError::Unavailable(format!("invalid lane positions: {error}").into())
         })
     }
 }

@@ -14,8 +14,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize, Serializer};
+use tokio_postgres::Row;
 
-use crate::model::BLOCKED;
+use crate::model::{BLOCKED, Result, StoreError};
 use crate::routing::{Cursor, Lane, SinkId};
 
 /// Each costs an index lookup. A lane typically has one each for heads, new hooks and retries.
@@ -61,7 +62,7 @@ impl Serialize for Spans {
 
 /// The row that a full poll adds to `lane_changes`. If it is gone, so are the changes since: a crash
 /// or a failover has emptied the table, and may have undone transactions.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Serialize)]
 pub(in super::super) struct Mark {
     /// A mark is valid only under the lease that wrote it. Changes may not be recorded without a lease.
     /// They may also expire unseen if their commit waits minutes for a standby, which ends every lease.
@@ -113,6 +114,22 @@ struct SpanRow {
 }
 
 impl Next {
+    pub(in super::super) const SQL: &str = concat!(
+        "-- Finds the next delivery of each lane.\n",
+        include_str!("../queries/starts.sql"),
+        include_str!("../queries/next.sql")
+    );
+
+    /// Empty if the statement was skipped.
+    pub(in super::super) fn from_rows(rows: &[Row]) -> Result<Self> {
+        let Some(row) = rows.first() else {
+            return Ok(Self::default());
+        };
+        serde_json::from_str(row.try_get("next")?).map_err(|error| {
+            StoreError::Unavailable(format!("invalid lane positions: {error}").into())
+        })
+    }
+
     /// The first unclaimed pending delivery of each lane that has one.
     pub(in super::super) fn into_cursors(mut self) -> HashMap<Lane, Cursor> {
         // Latest first, so that the earliest of a lane overwrites the others.

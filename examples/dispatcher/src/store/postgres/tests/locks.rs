@@ -49,24 +49,31 @@ async fn a_claim_locks_tables_in_the_order_of_partition_maintenance() {
         return;
     };
     let node = db.node().await;
+    let held = "pg_locks JOIN pg_locks waiting USING (pid, database)
+                WHERE pg_locks.relation = 'deliveries'::regclass
+                    AND waiting.relation = 'hooks'::regclass AND NOT waiting.granted";
     // The first claim parses the statement, and the second uses its cached plan.
     for body in ["1", "2"] {
         insert(&node, &[body]).await;
         let maintenance = db.begin("LOCK ONLY hooks").await;
         let (claimed, ()) = tokio::join!(next_claim(&node, ordered()), async {
             db.until_blocked("Claims due").await;
-            if body == "2" {
-                // Polls also follow the lanes that the node has read.
-                db.until_blocked("Finds the next").await;
-            }
-            let held = "pg_locks JOIN pg_locks waiting USING (pid, database)
-                        WHERE pg_locks.relation = 'deliveries'::regclass
-                            AND waiting.relation = 'hooks'::regclass AND NOT waiting.granted";
             assert_eq!(db.count(held).await, 0, "claim {body}");
             maintenance.run("COMMIT").await;
         });
         settle(&node, &claimed, delivered()).await;
     }
+
+    // A poll also follows the ordered lanes that the node has read.
+    insert(&node, &["3"]).await;
+    node.0.jobs.lock().await.shutdown().await;
+    assert_eq!(bodies(&claim(&node, ordered()).await), ["3"]);
+    let maintenance = db.begin("LOCK ONLY hooks").await;
+    let (_, ()) = tokio::join!(node.poll_lanes(), async {
+        db.until_blocked("Finds the next").await;
+        assert_eq!(db.count(held).await, 0, "poll");
+        maintenance.run("COMMIT").await;
+    });
 }
 
 #[tokio::test]
