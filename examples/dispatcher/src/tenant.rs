@@ -28,3 +28,18 @@ impl<'a> TenantKey<'a> {
         self.name() == DEFAULT_TENANT
     }
 }
+
+/// [`TenantKey::name`] as an SQL expression.
+pub(crate) mod sql {
+    use super::DEFAULT_TENANT;
+
+    /// For a column that is null for no tenant.
+    pub(crate) fn hook_tenant(column: &str) -> String {
+        format!("coalesce({column}, '{DEFAULT_TENANT}')")
+    }
+
+    /// For a column that is empty for no tenant.
+    pub(crate) fn lane_tenant(column: &str) -> String {
+        hook_tenant(&format!("nullif({column}, '')"))
+    }
+}

@@ -20,10 +20,10 @@ use async_trait::async_trait;
 use dispatch_api::plugin::RateLimitedLog;
 
 use self::buffer::{Buffer, Flush};
-#[cfg(feature = "postgres")]
 pub(crate) use self::last_hour::LastHour;
 pub(crate) use self::maintenance::maintenance_succeeded;
-use self::series::Kind;
+#[cfg(feature = "postgres")]
+pub(crate) use self::series::Kind;
 pub(crate) use self::series::{Events, select_last_hour};
 pub use self::stats::Counts;
 pub(crate) use self::stats::{LastError, SinkStats, Stats, Tally};

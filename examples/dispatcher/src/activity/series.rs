@@ -10,7 +10,7 @@ use crate::model::{Period, Result, Series};
 
 /// What a row of `activity` counts. The numbers are part of the stored format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     /// Everything in one minute.
     Total = 0,
     SinkByMinute = 1,

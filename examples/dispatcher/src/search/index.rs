@@ -16,6 +16,7 @@ use crate::database::row::first;
 use crate::database::{Statement, Value, list, values, with_rows};
 use crate::model::request::SearchFields;
 use crate::model::{HookQuery, Result};
+use crate::tenant::sql::hook_tenant;
 
 const BLOCKS_PER_DELETE: usize = 50;
 
@@ -112,8 +113,9 @@ pub(crate) async fn extend(db: &impl Searchable) -> Result<bool> {
 /// The last hook of the block that follows `after`, if that is full. Also records each source's last
 /// hook, which covers those that did not arrive through this version's ingest.
 async fn end_of_block(db: &impl Searchable, after: i64) -> Result<Option<i64>> {
+    let tenant = hook_tenant("tenant");
     let sql = format!(
-        "SELECT source, coalesce(tenant, 'default') AS tenant, max(seq) AS seq, max(kept_at) AS at, count(*) AS count
+        "SELECT source, {tenant} AS tenant, max(seq) AS seq, max(kept_at) AS at, count(*) AS count
          FROM (SELECT seq, kept_at, source, tenant FROM hooks WHERE seq > $1 ORDER BY seq LIMIT {BLOCK_HOOKS}) h
          GROUP BY 1, 2"
     );
@@ -149,8 +151,9 @@ async fn read_block(db: &impl Searchable, range: Range) -> Result<Summary> {
     {
         summary.add_term(Term::Unrouted);
     }
+    let tenant = hook_tenant("tenant");
     let sql = format!(
-        "SELECT kept_at, source, coalesce(tenant, 'default') AS tenant, request FROM hooks
+        "SELECT kept_at, source, {tenant} AS tenant, request FROM hooks
          WHERE seq > {after} AND seq <= {last}"
     );
     for row in db.read(Statement::new(sql, Vec::new())).await? {

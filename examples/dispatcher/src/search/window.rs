@@ -7,6 +7,7 @@ use crate::database::{Database, Row, Statement, Value};
 use crate::model::request::SearchFields;
 use crate::model::{Excerpt, HookQuery, Order, Result};
 use crate::routing::SinkId;
+use crate::tenant::sql::hook_tenant;
 
 /// A window of a text search ends with the body that reaches this size.
 const MAX_BODY_BYTES: i64 = 4 << 20;
@@ -90,7 +91,7 @@ fn select<D: Database>(
     let (filter, mut values) = (&query.filter, Vec::new());
     let tenant = and(
         &mut values,
-        "coalesce(tenant, 'default') = ?",
+        &format!("{} = ?", hook_tenant("tenant")),
         filter.tenant.as_deref(),
     );
     let mut conditions = and(&mut values, "source = ?", filter.source_id.as_deref());

@@ -11,6 +11,7 @@ use crate::activity::Counts;
 use crate::database::{Row, Statement};
 use crate::model::{NewHook, Result};
 use crate::tenant::TenantKey;
+use crate::tenant::sql::lane_tenant;
 
 /// A delivery with a smaller body counts as this many bytes, because its rows take space too.
 pub(super) const MIN_DELIVERY_BYTES: usize = 512;
@@ -61,8 +62,11 @@ impl BacklogSizes {
     }
 
     pub(super) fn query() -> Statement {
-        let sql = "SELECT coalesce(nullif(tenant, ''), 'default') AS tenant, CAST(sum(bytes) AS bigint) AS bytes
-                   FROM backlog_bytes WHERE bytes <> 0 GROUP BY 1 HAVING sum(bytes) > 0";
+        let sql = format!(
+            "SELECT {} AS tenant, CAST(sum(bytes) AS bigint) AS bytes
+             FROM backlog_bytes WHERE bytes <> 0 GROUP BY 1 HAVING sum(bytes) > 0",
+            lane_tenant("tenant")
+        );
         Statement::new(sql, Vec::new())
     }
 

@@ -10,9 +10,9 @@ use futures_util::TryStreamExt as _;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::{Client, Error};
 
-use super::Postgres;
 use super::query::{LONG_QUERY_TIMEOUT, QUERY_TIMEOUT};
 use super::state::Fault;
+use super::{Postgres, queries};
 use crate::activity::{Counts, Recorder, Recording};
 use crate::connector::{Parameter, portable};
 use crate::database::{Database, Row, Statement};
@@ -327,10 +327,7 @@ impl Postgres {
     /// Deletes the tenant's rows in the inbox. Returns how many hooks they were.
     async fn erase_enqueued(&self, tenant: &str) -> Result<u64> {
         const BATCH: i64 = 1_000;
-        let sql = "DELETE FROM inbox WHERE position = ANY(ARRAY(
-                       SELECT position FROM inbox WHERE coalesce(nullif(tenant, ''), 'default') = $1
-                       ORDER BY position LIMIT $2 FOR UPDATE))
-                   RETURNING body IS NOT NULL AS is_hook";
+        let sql = &queries::ERASE_ENQUEUED;
         let mut hooks = 0;
         loop {
             let rows = self.long_query(sql, &[&tenant, &BATCH]).await?;

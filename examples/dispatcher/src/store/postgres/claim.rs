@@ -12,9 +12,9 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep_until};
 use tokio_postgres::Row;
 
-use super::Postgres;
 use super::query::{Commit, Query, json};
 use super::state::{Basis, FromRow as _, Next, NodeState, Ordering, Start};
+use super::{Postgres, queries};
 use crate::model::{Key, Result, Transition, corrupt, request};
 use crate::routing::{Cursor, Delivery, Gate, Lane, Origin, Outcome, Place, Router, Target};
 use crate::store::lanes::LONGEST_TURN;
@@ -40,12 +40,6 @@ const PACED_CLAIMS: Range<usize> = 16..256;
 /// Keeps the node from being declared dead, or reconciled, until the transaction ends.
 pub(super) const HOLD_NODE: &str =
     "SELECT FROM nodes WHERE id = $1 AND may_claim(nodes) FOR KEY SHARE";
-
-const CLAIM: &str = concat!(
-    "-- Claims due deliveries.\n",
-    include_str!("queries/starts.sql"),
-    include_str!("queries/claim.sql")
-);
 
 /// A request for the deliveries of one lane.
 #[derive(Serialize)]
@@ -255,9 +249,7 @@ impl Postgres {
             }
         });
         let (lanes, limit) = (json(&Vec::from_iter(searches)), MAX_RETRIES_READ as i64);
-        let rows = self
-            .query(include_str!("queries/newest.sql"), &[&lanes, &limit])
-            .await?;
+        let rows = self.query(&queries::NEWEST, &[&lanes, &limit]).await?;
         let mut moved = HashSet::new();
         for row in &rows {
             let cursor = Cursor::from_row(row)?;
@@ -327,10 +319,9 @@ impl Postgres {
                 Commit::Asynchronous,
                 [
                     Query::new(HOLD_NODE, &[&node]),
-                    Query::new(include_str!("queries/own.sql"), &[&lanes, &node])
-                        .only_if(is_any_ordered),
-                    Query::new(CLAIM, &[&lanes, &basis_json, &node, &revision]),
-                    Query::new(Next::SQL, &[&lanes, &basis_json]),
+                    Query::new(&queries::OWN, &[&lanes, &node]).only_if(is_any_ordered),
+                    Query::new(&queries::CLAIM, &[&lanes, &basis_json, &node, &revision]),
+                    Query::new(&queries::NEXT, &[&lanes, &basis_json]),
                 ],
             )
             .await;

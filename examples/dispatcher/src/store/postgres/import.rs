@@ -7,6 +7,7 @@ use sha2::{Digest as _, Sha256};
 use tokio_postgres::binary_copy::BinaryCopyInWriter;
 use tokio_postgres::{Client, Config, Error};
 
+use super::queries;
 use super::query::Encoding;
 use super::schema::{UNFINISHED_RESTORE, check_version};
 use crate::connector::{Connector, Parameter, message};
@@ -190,9 +191,7 @@ impl Import {
 
     pub(in crate::store) async fn commit(self) -> Result<(), ImportError> {
         self.0.batch_execute("SELECT complete_restore()").await?;
-        self.0
-            .batch_execute(include_str!("queries/restore_last_hour.sql"))
-            .await?;
+        self.0.batch_execute(&queries::RESTORE_LAST_HOUR).await?;
         self.0
             .execute(
                 "DELETE FROM features WHERE name = $1",

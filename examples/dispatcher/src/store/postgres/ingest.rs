@@ -19,7 +19,7 @@ use super::insert::{Insert, Inserted, Outcome, stored_at};
 use super::lease::MAX_CLOCK_LEAD;
 use super::query::{Commit, QUERY_TIMEOUT, Query, RETRY_DELAY};
 use super::state::Fault;
-use super::{Postgres, Shared};
+use super::{Postgres, Shared, queries};
 use crate::model::{Kept, NewHook, Result, StoreError};
 use crate::routing::{Cursor, Lane, Origin, Target};
 use crate::tenant::TenantKey;
@@ -112,17 +112,6 @@ impl Postgres {
     ) -> Result<usize> {
         // A hook without deliveries has no other row whose lock would hold off retention.
         let exclude_retention = "SELECT FROM retention FOR SHARE";
-        let add = "WITH added AS (
-                       INSERT INTO deliveries AS d(hook, sink, tenant, state, due, replay, origin)
-                       SELECT seq, sink, coalesce(tenant, ''), 0, now_ms(), $3, origin
-                       FROM hooks, unnest($2::text[], $4::smallint[]) AS target(sink, origin) WHERE id = $1
-                       ON CONFLICT (hook, sink) DO UPDATE SET
-                           state = 0, due = excluded.due, attempts = 0, first_at = NULL, replay = $3, origin = $5
-                           WHERE excluded.origin = $5 AND d.state <> 0
-                       RETURNING sink, tenant, due, hook),
-                   progress AS (
-                       UPDATE replays SET moved = moved + 1 WHERE id = $3 AND EXISTS(SELECT FROM added))
-                   SELECT * FROM added";
         let targets = targets
             .iter()
             .map(|target| (&*target.sink, target.origin as i16));
@@ -134,7 +123,7 @@ impl Postgres {
                 [
                     Query::new(exclude_retention, &[]),
                     Query::new(
-                        add,
+                        &queries::ADD_TARGETS,
                         &[
                             &id.as_bytes().as_slice(),
                             &sinks,
@@ -176,9 +165,7 @@ impl Postgres {
 
     /// Requeues a hook's dead-lettered and discarded deliveries.
     async fn requeue_dead_letters(&self, id: EnvelopeId) -> Result<()> {
-        let sql = "UPDATE deliveries SET state = 0, due = now_ms(), attempts = 0, first_at = NULL, replay = NULL
-                   WHERE state IN (2, 3) AND hook = (SELECT seq FROM hooks WHERE id = $1 LIMIT 1)
-                   RETURNING sink, tenant, due, hook";
+        let sql = &queries::REQUEUE;
         self.wake(&self.query(sql, &[&id.as_bytes().as_slice()]).await?)
     }
 
@@ -324,11 +311,8 @@ impl Postgres {
     /// After a slow commit, nodes of earlier releases may have read past these hooks, and the senders'
     /// next hooks would overtake them.
     async fn move_to_present(&self, hooks: &[i64]) {
-        // `state + 0` keeps the planner from scanning the index of all pending deliveries.
-        let sql = "UPDATE deliveries SET due = greatest(due, (SELECT now_ms()))
-                   WHERE hook = ANY($1) AND state + 0 = 0 AND node IS NULL";
         // The hooks are stored even if this fails.
-        let _ = self.query(sql, &[&hooks]).await;
+        let _ = self.query(&queries::MOVE_TO_PRESENT, &[&hooks]).await;
     }
 }
 

@@ -7,6 +7,7 @@ use deadpool_postgres::StatementCache;
 use sha2::{Digest as _, Sha256};
 use tokio_postgres::{Client, Error};
 
+use super::queries;
 use super::query::Encoding;
 use super::state::NodeState;
 use crate::model::{NewHook, request};
@@ -62,7 +63,7 @@ pub(super) struct Outcome {
 
 /// When the hook with this sequence number was stored.
 pub(super) fn stored_at(seq: i64) -> i64 {
-    seq >> 20
+    seq >> queries::COUNTER_BITS
 }
 
 impl<'a> Insert<'a> {
@@ -151,9 +152,7 @@ impl<'a> Insert<'a> {
         let Self {
             hooks, deliveries, ..
         } = self;
-        let statement = statements
-            .prepare(client, include_str!("queries/insert.sql"))
-            .await?;
+        let statement = statements.prepare(client, &queries::INSERT).await?;
         let known = self.find_known(client, statements).await?;
         let row = client
             .query_one(

@@ -20,6 +20,7 @@ mod insert;
 mod lease;
 mod poll;
 mod preclaim;
+mod queries;
 mod query;
 mod recovery;
 mod reports;

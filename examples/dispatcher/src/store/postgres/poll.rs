@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Postgres;
 use super::query::{Commit, Query, json};
 use super::state::{FromRow as _, Mark, Next};
+use super::{Postgres, queries};
 use crate::model::Result;
 use crate::routing::Cursor;
 
@@ -72,7 +72,7 @@ impl Postgres {
         let is_recording = self.state().spans.has_mark_of(node);
         let is_recording = is_recording || self.await_writers("deliveries").await?;
         self.state().poll.begin_poll();
-        let queries = [MARK, SNAPSHOT, include_str!("queries/lanes.sql")];
+        let queries = [MARK, SNAPSHOT, &queries::LANES];
         let queries = queries.map(|sql| Query::new(sql, &[]));
         let response = self.transaction(Commit::Asynchronous, queries).await;
 
@@ -109,13 +109,10 @@ impl Postgres {
                 [
                     // Otherwise a rare ordered claim would have a minute of changes to read. It comes
                     // first, because `hooks` must be locked before `deliveries`.
-                    Query::new(Next::SQL, &[&"[]", &json(&basis)]).only_if(has_spans),
+                    Query::new(&queries::NEXT, &[&"[]", &json(&basis)]).only_if(has_spans),
                     Query::new(FIND_MARK, &[&full_poll.mark.xid, &full_poll.mark.at]),
                     Query::new(SNAPSHOT, &[]),
-                    Query::new(
-                        include_str!("queries/changed_lanes.sql"),
-                        &[&last.snapshot, &json(&reads)],
-                    ),
+                    Query::new(&queries::CHANGED_LANES, &[&last.snapshot, &json(&reads)]),
                 ],
             )
             .await;

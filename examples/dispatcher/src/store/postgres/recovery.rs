@@ -12,9 +12,9 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::Postgres;
 use super::query::{Commit, Query, json};
 use super::state::{LEASE_MS, NodeState, Reconciliation};
+use super::{Postgres, queries};
 use crate::model::{Feature, Result};
 use crate::routing::Lane;
 
@@ -73,7 +73,7 @@ impl Postgres {
                 Commit::Asynchronous,
                 [
                     Query::new(LOCK_NODE, &[&node]),
-                    Query::new(include_str!("queries/reconcile.sql"), &[&node, &in_flight]),
+                    Query::new(&queries::RECONCILE, &[&node, &in_flight]),
                 ],
             )
             .await?;
@@ -146,7 +146,7 @@ impl Postgres {
             if since.elapsed() < RECONNECT_TIME {
                 continue;
             }
-            let (release, node) = (include_str!("queries/release_unordered.sql"), [&node as _]);
+            let (release, node) = (&queries::RELEASE_UNORDERED, [&node as _]);
             let queries = [Query::new(LOCK_NODE, &node), Query::new(release, &node)];
             let [_, released] = self.transaction(Commit::Asynchronous, queries).await?;
             self.wake(&released)?;
@@ -168,7 +168,7 @@ impl Postgres {
                 Commit::Durable,
                 [
                     Query::new(LOCK_NODE, &[&node]),
-                    Query::new(include_str!("queries/remove_node.sql"), &[&node]),
+                    Query::new(&queries::REMOVE_NODE, &[&node]),
                 ],
             )
             .await?;

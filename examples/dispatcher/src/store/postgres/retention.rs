@@ -3,8 +3,8 @@
 
 use metrics::counter;
 
-use super::Postgres;
 use super::query::LONG_QUERY_TIMEOUT;
+use super::{Postgres, queries};
 use crate::database::Database as _;
 use crate::model::Result;
 use crate::store::sql::quarantine;
@@ -19,7 +19,7 @@ impl Postgres {
     pub(super) async fn fold_tallies(&self) -> Result<bool> {
         // Revisions must ascend in commit order, even while two nodes consider themselves the leader.
         let lock = "SELECT pg_advisory_xact_lock(hashtext('dispatch'), hashtext('tallies'))";
-        let fold = include_str!("queries/fold_tallies.sql");
+        let fold = &queries::FOLD_TALLIES;
         let folded = self.with_client(LONG_QUERY_TIMEOUT, async |client| {
             let transaction = client.transaction().await?;
             transaction.batch_execute(lock).await?;
@@ -80,7 +80,7 @@ impl Postgres {
 
     /// Deletes the oldest finished hooks while the store exceeds `keep_bytes`.
     pub(super) async fn limit_size(&self) -> Result<bool> {
-        let measure = include_str!("queries/measure_hooks.sql");
+        let measure = &queries::MEASURE_HOOKS;
         let bytes: i64 = self.long_query(measure, &[]).await?[0].try_get("bytes")?;
         let (backlog, counts) = (&self.0.backlog, self.totals().counts());
         let keep_bytes = backlog.size_limit(self.0.settings.keep_bytes, bytes as u64, counts);

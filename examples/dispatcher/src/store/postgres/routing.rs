@@ -6,10 +6,10 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use tokio_postgres::Row;
 
-use super::Postgres;
 use super::insert::stored_at;
 use super::query::{Commit, Query, json};
 use super::state::{Basis, LEASE_MS, Next};
+use super::{Postgres, queries};
 use crate::model::{Feature, Result, Transition};
 use crate::routing::{
     Cursor, Delivery, Epoch, Lane, Outcome, Peer, Peers, Presence, Revision, RouteStore,
@@ -70,7 +70,7 @@ impl RouteStore for Postgres {
             return Ok(());
         }
         let (starts, basis) = (json(&starts), json(&Basis::default()));
-        let rows = self.query(Next::SQL, &[&starts, &basis]).await?;
+        let rows = self.query(&queries::NEXT, &[&starts, &basis]).await?;
         let mut state = self.state();
         for cursor in Next::from_rows(&rows)?.into_cursors().into_values() {
             state.wake(cursor);

@@ -6,14 +6,19 @@ use std::sync::Arc;
 use dispatch_api::dispatch::{Ended, OutboxError};
 use serde::Serialize;
 
-use super::Postgres;
 use super::claim::HOLD_NODE;
 use super::query::{Commit, Encoding, Query, json};
 use super::state::{Basis, Next, NodeState, Reconciliation, Start};
+use super::{Postgres, queries};
 use crate::activity::Tally;
 use crate::model::{DeliveryState, Key, MAX_FAILURES, Result, Transition};
 use crate::routing::Lane;
 
+/// Holds the deliveries that one transaction both claims and settles, which distinguishes them from
+/// those that the node has in flight. It is never committed, and no node has this id.
+const THIS_TRANSACTION: i64 = 0;
+
+/// A lane without an owner keeps its row, with the negated id of its last owner.
 const RELEASE_LANES: &str = "
     UPDATE owners SET node = -node
     WHERE node = (SELECT id FROM nodes WHERE id = $2 AND may_claim(nodes)) AND ctid = ANY(ARRAY(
@@ -34,6 +39,8 @@ const LOCK_STRICT_LANES: &str = "
 struct Settlement<'a> {
     hook: i64,
     node: i64,
+    /// The delivery is changed only if `deliveries.node` has this value.
+    holder: i64,
     sink: &'a str,
     state: i64,
     backoff_ms: i64,
@@ -63,6 +70,7 @@ impl<'a> Settlement<'a> {
         Self {
             hook: transition.key.hook,
             node: transition.key.node,
+            holder: transition.key.node,
             sink: &transition.sink,
             state: transition.state as i64,
             backoff_ms: transition.backoff.as_millis() as i64,
@@ -208,8 +216,8 @@ impl Postgres {
         let node = self.state().lease.node();
         let settlements = json(&Vec::from_iter(transitions.iter().map(|transition| {
             Settlement {
-                // Distinguishes them from the deliveries that this node has in flight.
-                node: -node,
+                node,
+                holder: THIS_TRANSACTION,
                 ..Settlement::new(transition, self.0.encoding)
             }
         })));
@@ -222,13 +230,10 @@ impl Postgres {
                 [
                     Query::new(HOLD_NODE, &[&node]),
                     Query::new(LOCK_STRICT_LANES, &[&lanes]),
-                    Query::new(include_str!("queries/take.sql"), &[&settlements]),
-                    Query::new(include_str!("queries/move.sql"), &[&settlements]),
-                    Query::new(
-                        include_str!("queries/settle.sql"),
-                        &[&settlements, &MAX_FAILURES],
-                    )
-                    .only_if(has_orphans),
+                    Query::new(&queries::TAKE, &[&settlements]),
+                    Query::new(&queries::MOVE, &[&settlements]),
+                    Query::new(&queries::SETTLE, &[&settlements, &MAX_FAILURES])
+                        .only_if(has_orphans),
                 ],
             )
             .await?;
@@ -265,15 +270,11 @@ impl Postgres {
                 [
                     // Otherwise the settlement takes this lock.
                     Query::new(HOLD_NODE, &[&owned.node]).only_if(transitions.is_empty()),
-                    Query::new(include_str!("queries/move.sql"), &[&settlements])
-                        .only_if(has_moves),
+                    Query::new(&queries::MOVE, &[&settlements]).only_if(has_moves),
+                    Query::new(&queries::SETTLE, &[&settlements, &MAX_FAILURES])
+                        .only_if(!mixed.is_empty()),
                     Query::new(
-                        include_str!("queries/settle.sql"),
-                        &[&settlements, &MAX_FAILURES],
-                    )
-                    .only_if(!mixed.is_empty()),
-                    Query::new(
-                        include_str!("queries/settle_delivered.sql"),
+                        &queries::SETTLE_DELIVERED,
                         &[
                             &owned.node,
                             &delivered.hook,
@@ -289,7 +290,7 @@ impl Postgres {
                     Query::new(ANNOTATE_HOOKS, &[&settlements]).only_if(has_annotations),
                     Query::new(RELEASE_LANES, &[&json(&owned.released), &owned.node])
                         .only_if(!owned.released.is_empty()),
-                    Query::new(Next::SQL, &[&json(&owned.starts), &json(&owned.basis)])
+                    Query::new(&queries::NEXT, &[&json(&owned.starts), &json(&owned.basis)])
                         .only_if(!owned.starts.is_empty()),
                 ],
             )

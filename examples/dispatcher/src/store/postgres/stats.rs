@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::Postgres;
 use super::query::{Commit, Query, json};
 use super::totals::{MAX_COUNTED_ENQUEUED, Reading};
+use super::{Postgres, queries};
 use crate::database::Database as _;
 use crate::model::Result;
 use crate::store::backlog::BacklogSizes;
@@ -22,14 +22,6 @@ const PUBLISH_ERRORS: &str = "
     SELECT * FROM json_to_recordset($1::text::json) AS new(sink text, at bigint, error text)
     WHERE NOT EXISTS(SELECT FROM last_errors e WHERE e.sink = new.sink AND e.at >= new.at)
     ON CONFLICT (sink) DO UPDATE SET at = excluded.at, error = excluded.error WHERE excluded.at > last_errors.at";
-
-/// The oldest work that the lanes do not show: a delivery in backoff, or a hook in the inbox.
-const OLDEST: &str = "
-    SELECT least(min(failing.first_at), (SELECT enqueued_at FROM inbox ORDER BY position LIMIT 1)) AS since
-    FROM unnest($1::text[]) name CROSS JOIN LATERAL (
-        SELECT first_at FROM deliveries
-        WHERE state = 0 AND attempts > 0 AND sink = name AND first_at > 0
-        ORDER BY first_at LIMIT 1) failing";
 
 /// $1: the most hooks of the inbox to count.
 const READING: &str = "
@@ -91,7 +83,7 @@ impl Postgres {
         let changes = self.totals().changes(now);
         let errors = "SELECT sink, error FROM last_errors WHERE changed_at >= $1";
         let errors = self.query(errors, &[&changes.errors_since]).await?;
-        let tallies = include_str!("queries/tallies.sql");
+        let tallies = &queries::TALLIES;
         let tallies = self.long_query(tallies, &[&changes.after_revision]).await?;
         self.totals()
             .apply(now, &tallies, &errors, reading[0].try_get("enqueued")?)?;
@@ -135,7 +127,8 @@ impl Postgres {
     async fn update_gauges(&self) -> Result<()> {
         let failing = self.0.recorder.stats().failing();
         let failing = Vec::from_iter(failing.iter().map(|sink| &**sink));
-        let since: Option<i64> = self.query(OLDEST, &[&failing]).await?[0].try_get("since")?;
+        let since: Option<i64> =
+            self.query(&queries::OLDEST, &[&failing]).await?[0].try_get("since")?;
         let state = self.state();
         let now = state.clock.now();
         let oldest = since.into_iter().chain(state.lanes.oldest_due(now)).min();

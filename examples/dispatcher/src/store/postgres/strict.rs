@@ -7,9 +7,9 @@ use std::collections::HashSet;
 
 use serde::Serialize;
 
-use super::Postgres;
 use super::claim::{HOLD_NODE, LaneRead};
 use super::query::{Commit, Query, json};
+use super::{Postgres, queries};
 use crate::model::{BLOCKED, Result};
 use crate::routing::{Gate, Lane};
 
@@ -62,10 +62,7 @@ impl Postgres {
                 [
                     Query::new(HOLD_NODE, &[&node]),
                     Query::new(LOCK_LANES, &[&entries]),
-                    Query::new(
-                        include_str!("queries/enter_keys.sql"),
-                        &[&entries, &node, &BLOCKED],
-                    ),
+                    Query::new(&queries::ENTER_KEYS, &[&entries, &node, &BLOCKED]),
                 ],
             )
             .await?;

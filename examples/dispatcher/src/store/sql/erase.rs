@@ -13,6 +13,7 @@ use crate::database::{Statement, list, sequence_number, values};
 use crate::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
 use crate::model::{Erased, Filter, Result, StoreError};
 use crate::store::backend::Quarantine as _;
+use crate::tenant::sql::hook_tenant;
 
 /// How many hooks one query examines. An index by tenant would slow every insert instead.
 const WINDOW: i64 = if cfg!(test) { 250 } else { 10_000 };
@@ -56,9 +57,11 @@ async fn erase_hooks(db: &impl Storage, tenant: &str) -> Result<u64> {
         let sql = "SELECT seq FROM hooks WHERE seq <= $1 ORDER BY seq DESC LIMIT 1 OFFSET $2";
         let rows = db.read(Statement::new(sql, values![last, WINDOW])).await?;
         let rest: i64 = first(&rows, "seq")?.unwrap_or(0);
-        let sql = "SELECT seq, length(body) AS size FROM hooks
-                   WHERE seq > $1 AND seq <= $2 AND coalesce(tenant, 'default') = $3
-                   ORDER BY seq DESC";
+        let sql = format!(
+            "SELECT seq, length(body) AS size FROM hooks
+             WHERE seq > $1 AND seq <= $2 AND {} = $3 ORDER BY seq DESC",
+            hook_tenant("tenant")
+        );
         let rows = db
             .read(Statement::new(sql, values![rest, last, tenant]))
             .await?;

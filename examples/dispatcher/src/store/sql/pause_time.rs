@@ -8,6 +8,7 @@ use crate::database::row::first;
 use crate::database::{BULK_BATCH, Statement, list, values};
 use crate::model::DeliveryState::Pending;
 use crate::model::Result;
+use crate::tenant::sql::lane_tenant;
 
 #[derive(Clone, Copy)]
 pub(super) enum Paused<'a> {
@@ -48,12 +49,15 @@ pub(super) async fn discount(db: &impl Storage, paused: Paused<'_>) -> Result<bo
 }
 
 /// Whether the delivery belongs to the tenant `$1`, if there is one.
-const IS_OF_TENANT: &str =
-    "coalesce(nullif(tenant, ''), 'default') = coalesce($1, nullif(tenant, ''), 'default')";
+fn is_of_tenant() -> String {
+    let tenant = lane_tenant("tenant");
+    format!("{tenant} = coalesce($1, {tenant})")
+}
 
 async fn sinks_with_retries(db: &impl Storage, tenant: Option<&str>) -> Result<Vec<String>> {
+    let is_of_tenant = is_of_tenant();
     let sql = format!(
-        "SELECT DISTINCT sink FROM deliveries WHERE state = {Pending} AND attempts > 0 AND {IS_OF_TENANT}"
+        "SELECT DISTINCT sink FROM deliveries WHERE state = {Pending} AND attempts > 0 AND {is_of_tenant}"
     );
     let rows = db.read(Statement::new(sql, values![tenant])).await?;
     rows.iter().map(|row| row.get("sink")).collect()
@@ -61,9 +65,10 @@ async fn sinks_with_retries(db: &impl Storage, tenant: Option<&str>) -> Result<V
 
 /// Goes from the latest first attempt to the earliest, so that it meets no delivery twice.
 async fn shift(db: &impl Storage, sink: &str, tenant: Option<&str>, length: i64) -> Result<()> {
+    let is_of_tenant = is_of_tenant();
     let select = format!(
         "SELECT first_at, hook FROM deliveries
-         WHERE state = {Pending} AND attempts > 0 AND {IS_OF_TENANT} AND sink = $2
+         WHERE state = {Pending} AND attempts > 0 AND {is_of_tenant} AND sink = $2
              AND first_at > 0 AND first_at <= $3 AND (first_at < $3 OR hook < $4)
          ORDER BY first_at DESC, hook DESC LIMIT {BULK_BATCH}"
     );

@@ -12,6 +12,7 @@ use crate::model::{
     Quarantined, QuarantinedRequest, Result,
 };
 use crate::store::backend::Quarantine;
+use crate::tenant::sql::hook_tenant;
 
 /// Small, because each entry may have megabytes.
 const EXPIRY_BATCH: usize = 16;
@@ -89,7 +90,7 @@ pub(in crate::store) async fn insert<D: Storage>(
         "SELECT 1 FROM quarantine_usage WHERE source = '' {}",
         D::FOR_UPDATE
     );
-    let insert = "
+    let insert = format!("
         INSERT INTO quarantine(id, source, tenant, received_at, expires, reason, bytes, head, body)
         SELECT $1, $2, $3, $4, $5, $6, $7, $8, $9
         FROM quarantine_usage total LEFT JOIN quarantine_usage own ON own.source = $2
@@ -100,8 +101,8 @@ pub(in crate::store) async fn insert<D: Storage>(
             AND coalesce(own.entries, 0) < $13
             AND (coalesce(own.bytes, 0) + $7 <= $14 OR NOT EXISTS(
                 SELECT 1 FROM quarantine_shares share
-                WHERE share.source = $2 AND share.tenant = coalesce($3, 'default') AND share.bytes * 4 > $12 - own.bytes))
-        RETURNING seq";
+                WHERE share.source = $2 AND share.tenant = {tenant} AND share.bytes * 4 > $12 - own.bytes))
+        RETURNING seq", tenant = hook_tenant("$3"));
     let limit = |limit: u64| i64::try_from(limit).unwrap_or(i64::MAX);
     let keep_ms = i64::try_from(limits.keep.as_millis()).unwrap_or(i64::MAX);
     let unreserved = limits.max_source_bytes >> u32::from(limits.is_shared);
@@ -168,11 +169,11 @@ pub(super) async fn count(db: &impl Storage, filter: &Filter) -> Result<i64> {
 }
 
 fn matches(filter: &Filter, values: &mut Vec<Value>) -> String {
-    let of_tenant = "coalesce(tenant, 'default') = ?";
+    let of_tenant = format!("{} = ?", hook_tenant("tenant"));
     [
         and(values, "id = ?", filter.id),
         and(values, "source = ?", filter.source_id.as_deref()),
-        and(values, of_tenant, filter.tenant.as_deref()),
+        and(values, &of_tenant, filter.tenant.as_deref()),
         and(values, "received_at >= ?", filter.since),
         and(values, "received_at <= ?", filter.until),
     ]

@@ -19,6 +19,7 @@ use crate::search::{Pacing, scan};
 use crate::store::backend::Queues;
 use crate::store::overview::{Overview, PendingLanes, SinkState};
 use crate::tenant::DEFAULT_TENANT;
+use crate::tenant::sql::lane_tenant;
 
 /// The limit of counts that only inform a decision.
 const MAX_COUNTED: usize = 1_000;
@@ -43,9 +44,10 @@ impl<D: Storage> Queues for D {
             }
         }
         let names: Vec<_> = failing.keys().cloned().collect();
+        let tenant = lane_tenant("d.tenant");
         let oldest = format!(
             "FROM deliveries d WHERE state = {Pending} AND attempts > 0 AND d.sink = s.name AND first_at > 0
-                 AND coalesce(nullif(d.tenant, ''), '{DEFAULT_TENANT}') NOT IN (SELECT tenant FROM tenant_pauses)
+                 AND {tenant} NOT IN (SELECT tenant FROM tenant_pauses)
              ORDER BY first_at LIMIT 1"
         );
         let sql = format!(

@@ -18,6 +18,7 @@ use crate::routing::{
     PAGE, Route, RouteChanges, RouteRecords, Scope, SinkId, Transfer,
 };
 use crate::store::backend::Queues as _;
+use crate::tenant::sql::lane_tenant;
 
 const SOURCE: &str = "source";
 const TENANT: &str = "tenant";
@@ -382,7 +383,10 @@ pub(super) fn end_tenant<D: Storage>(db: &D, tenant: &str) -> Vec<Statement> {
         D::EXACT_TIME,
         D::GREATEST,
     );
-    let reset = "DELETE FROM backlog_bytes WHERE coalesce(nullif(tenant, ''), 'default') = $1";
+    let reset = format!(
+        "DELETE FROM backlog_bytes WHERE {} = $1",
+        lane_tenant("tenant")
+    );
     vec![
         Statement::new(append, values![fastrand::i64(..)]),
         Statement::new("DELETE FROM repeats WHERE tenant = $1", values![tenant]),

@@ -10,6 +10,6 @@ SELECT lane.*, d.due, d.hook
 FROM (SELECT sink, tenant, min(due) AS since FROM change GROUP BY sink, tenant) lane
 LEFT JOIN LATERAL (
     SELECT due, hook FROM deliveries d
-    WHERE d.state = 0 AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
-        AND d.due >= lane.since AND d.due < 253402300799999
+    WHERE d.state = {Pending} AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
+        AND d.due >= lane.since AND d.due < {BLOCKED}
     ORDER BY due, hook LIMIT 1) d ON true

@@ -7,14 +7,14 @@ lane AS MATERIALIZED (
         -- An ordered backlog is moving into or out of the lane.
         OR EXISTS(
             SELECT FROM transfers t WHERE (t.tenant = l.tenant OR t.tenant IS NULL) AND t.is_ordered = 1 AND l.sink IN (t.sink, t.successor))
-        OR EXISTS(SELECT FROM tenant_pauses p WHERE p.tenant = coalesce(nullif(l.tenant, ''), 'default')) AS is_fenced
+        OR EXISTS(SELECT FROM tenant_pauses p WHERE p.tenant = {lane_tenant(l.tenant)}) AS is_fenced
     FROM nodes, start l
     LEFT JOIN owner_of(l.sink, l.tenant) o ON true
     WHERE nodes.id = $3 AND may_claim(nodes) AND (ordering = 'none' OR o.node = $3)),
 due AS MATERIALIZED (
     SELECT number, ordering = 'strict' AS is_strict, is_restricted, max_bytes, d.* FROM lane CROSS JOIN LATERAL (
         SELECT d.hook, d.sink, d.due FROM deliveries d
-        WHERE d.state = 0 AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
+        WHERE d.state = {Pending} AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
             AND (d.due, d.hook) >= (lane.due, lane.hook) AND d.due <= (SELECT now_ms())
             AND (d.attempts = 0 OR d.due <= (SELECT now_ms()) - retry_delay)
             AND (skipped IS NULL OR ((SELECT source FROM hooks WHERE seq = d.hook) = ANY(skipped)) IS NOT TRUE)
@@ -26,7 +26,7 @@ due AS MATERIALIZED (
         -- The spans are disjoint and ascending, and a lateral join reads them in that order.
         SELECT d.* FROM unnest(lane.spans) span CROSS JOIN LATERAL (
             SELECT d.hook, d.sink, d.due FROM deliveries d
-            WHERE d.state = 0 AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
+            WHERE d.state = {Pending} AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
                 AND d.due >= lower(span) AND d.due <= least(upper(span) - 1, (SELECT now_ms()))
                 -- A throttled retry keeps its position, which only strict order protects by its key.
                 AND (d.attempts = 0 OR ordering <> 'strict' OR d.due <= (SELECT now_ms()) - retry_delay)

@@ -23,9 +23,9 @@ aged AS (
     WHERE minute > 0 AND minute <= (SELECT last_old_minute FROM clock) AND accepted + delivered + died > 0),
 archived AS (
     INSERT INTO activity AS a(kind, minute, sink, accepted, rejected, delivered, failed, dead)
-    SELECT 0, minute, '', sum(accepted), 0, sum(delivered), 0, sum(died) FROM aged GROUP BY 2
+    SELECT {Total}, minute, '', sum(accepted), 0, sum(delivered), 0, sum(died) FROM aged GROUP BY 2
     UNION ALL
-    SELECT 2, minute - minute % 60, sink, 0, 0, sum(delivered), 0, sum(died) FROM aged WHERE sink <> '' GROUP BY 2, 3
+    SELECT {SinkByHour}, minute - minute % 60, sink, 0, 0, sum(delivered), 0, sum(died) FROM aged WHERE sink <> '' GROUP BY 2, 3
     ORDER BY 1, 2, 3
     ON CONFLICT (kind, minute, sink) DO UPDATE SET
         accepted = a.accepted + excluded.accepted,

@@ -13,7 +13,7 @@ new AS MATERIALIZED (
 reserved AS (
     -- Sorted, so that two nodes cannot deadlock.
     INSERT INTO repeats SELECT DISTINCT ON (1, 2, 3)
-        coalesce(tenant, 'default'), source, key, id, (SELECT now_ms()) + ttl_ms
+        {hook_tenant(tenant)}, source, key, id, (SELECT now_ms()) + ttl_ms
     FROM new WHERE key IS NOT NULL ORDER BY 1, 2, 3, number
     ON CONFLICT (tenant, source, key) DO UPDATE SET hook = excluded.hook, expires = excluded.expires
         WHERE repeats.expires <= now_ms()
@@ -24,7 +24,7 @@ numbered AS MATERIALIZED (
     FROM new),
 stored AS (
     INSERT INTO hooks(seq, id, kept_at, source, tenant, request, body)
-    SELECT seq, id, seq >> 20, source, tenant, ($6::text[])[number], ($7::bytea[])[number]
+    SELECT seq, id, seq >> {COUNTER_BITS}, source, tenant, ($6::text[])[number], ($7::bytea[])[number]
     FROM numbered WHERE seq IS NOT NULL),
 delivery AS MATERIALIZED (
     SELECT (ARRAY(SELECT seq FROM numbered))[unnest($8::integer[])] AS hook, unnest($9::text[]) AS sink,
@@ -37,11 +37,11 @@ claimer AS MATERIALIZED (
         AND NOT EXISTS(SELECT FROM transfers WHERE is_ordered = 1 AND (sink = ANY($9) OR successor = ANY($9)))
         AND NOT EXISTS(
             SELECT FROM tenant_pauses
-            WHERE tenant = ANY(ARRAY(SELECT coalesce(nullif(tenant, ''), 'default') FROM delivery WHERE is_wanted)))
+            WHERE tenant = ANY(ARRAY(SELECT {lane_tenant(tenant)} FROM delivery WHERE is_wanted)))
     FOR KEY SHARE SKIP LOCKED),
 added AS (
     INSERT INTO deliveries(hook, sink, tenant, state, due, origin, node)
-    SELECT hook, sink, tenant, 0, hook >> 20, origin, CASE WHEN is_wanted THEN (SELECT id FROM claimer) END
+    SELECT hook, sink, tenant, {Pending}, hook >> {COUNTER_BITS}, origin, CASE WHEN is_wanted THEN (SELECT id FROM claimer) END
     FROM delivery WHERE hook IS NOT NULL),
 logged AS (
     INSERT INTO claim_log(node, hooks)

@@ -11,11 +11,11 @@ moved AS MATERIALIZED (
         -- The lock keeps two deliveries from each being deleted in favor of the other.
         WHERE NOT EXISTS(SELECT FROM deliveries d WHERE d.hook = e.hook AND d.sink = target FOR KEY SHARE)) AS missing
     FROM nodes, json_to_recordset($1::text::json) AS e(
-        hook bigint, node bigint, sink text, moved_to text[], origins smallint[], is_replaced boolean, successors text)
-    WHERE nodes.id = abs(e.node) FOR KEY SHARE OF nodes),
+        hook bigint, node bigint, holder bigint, sink text, moved_to text[], origins smallint[], is_replaced boolean, successors text)
+    WHERE nodes.id = e.node FOR KEY SHARE OF nodes),
 removed AS (
     DELETE FROM deliveries d USING moved m
-    WHERE d.hook = m.hook AND d.sink = m.sink AND d.node = m.node AND (m.missing <> '{}' OR m.is_replaced)
+    WHERE d.hook = m.hook AND d.sink = m.sink AND d.node = m.holder AND (m.missing <> '{}' OR m.is_replaced)
     RETURNING d.tenant, d.due, d.replay, m.*),
 entered AS (
     INSERT INTO reroutes SELECT hook, sink, (SELECT now_ms()), successors FROM removed WHERE successors IS NOT NULL
@@ -23,19 +23,19 @@ entered AS (
 target AS MATERIALIZED (
     SELECT r.hook, t.sink, t.origin, r.tenant, r.replay, r.is_replaced, t.sink = ANY(r.missing) AS is_missing, CASE
         -- The owner of the target lane may already have read past the old due time.
-        WHEN r.sink = '(unrouted)' THEN (SELECT now_ms())
+        WHEN r.sink = '{UNROUTED}' THEN (SELECT now_ms())
         -- The time of acceptance: its backoff ends, and it regains its position.
-        ELSE least(r.due, r.hook >> 20) END AS due
+        ELSE least(r.due, r.hook >> {COUNTER_BITS}) END AS due
     FROM removed r, unnest(r.moved_to, r.origins) AS t(sink, origin)),
 revived AS (
-    UPDATE deliveries d SET state = 0, due = t.due, attempts = 0, first_at = NULL, replay = t.replay, origin = t.origin
+    UPDATE deliveries d SET state = {Pending}, due = t.due, attempts = 0, first_at = NULL, replay = t.replay, origin = t.origin
     FROM target t
     -- `state + 0` keeps the planner from scanning the index of all dead letters.
-    WHERE t.is_replaced AND NOT t.is_missing AND d.hook = t.hook AND d.sink = t.sink AND d.state + 0 IN (2, 3)
+    WHERE t.is_replaced AND NOT t.is_missing AND d.hook = t.hook AND d.sink = t.sink AND d.state + 0 IN ({Dead}, {Discarded})
     RETURNING d.sink, d.tenant, d.due, d.hook),
 added AS (
     INSERT INTO deliveries(hook, sink, tenant, state, replay, due, origin)
-    SELECT hook, sink, tenant, 0, replay, due, origin FROM target WHERE is_missing
+    SELECT hook, sink, tenant, {Pending}, replay, due, origin FROM target WHERE is_missing
     ON CONFLICT (hook, sink) DO NOTHING
     RETURNING sink, tenant, due, hook)
 SELECT * FROM added UNION ALL SELECT * FROM revived

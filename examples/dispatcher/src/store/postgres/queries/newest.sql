@@ -10,17 +10,17 @@ CROSS JOIN LATERAL (
     SELECT due, hook FROM (
         SELECT *, row_number() OVER () AS number FROM (
             (SELECT due, hook, attempts FROM deliveries d
-            WHERE d.state = 0 AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
+            WHERE d.state = {Pending} AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
                 AND d.due > lane.last_skipped_due AND d.due <= (SELECT now_ms())
             ORDER BY due DESC, hook DESC LIMIT $2)
             UNION ALL
             (SELECT due, hook, attempts FROM deliveries d
-            WHERE d.state = 0 AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
+            WHERE d.state = {Pending} AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant
                 AND (d.due, d.hook) < (lane.due, lane.hook)
             ORDER BY due DESC, hook DESC LIMIT $2)) parts) recent
     WHERE attempts = 0 OR number = $2 LIMIT 1) newest
 CROSS JOIN LATERAL (
     SELECT due, hook, attempts FROM deliveries d
-    WHERE d.state = 0 AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant AND (d.due, d.hook) <= (newest.due, newest.hook)
+    WHERE d.state = {Pending} AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant AND (d.due, d.hook) <= (newest.due, newest.hook)
     ORDER BY due DESC, hook DESC LIMIT lane.max_rows) d
 ORDER BY d.due DESC, d.hook DESC

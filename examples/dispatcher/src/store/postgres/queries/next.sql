@@ -5,7 +5,7 @@ found AS (
     SELECT start.sink, start.tenant, d.due, d.hook, upper(span) AS until
     FROM start, unnest(spans) span CROSS JOIN LATERAL (
         SELECT due, hook FROM deliveries d
-        WHERE d.state = 0 AND d.node IS NULL AND d.sink = start.sink AND d.tenant = start.tenant
+        WHERE d.state = {Pending} AND d.node IS NULL AND d.sink = start.sink AND d.tenant = start.tenant
             AND (d.due, d.hook) >= (lower(span), start.hook) AND d.due < upper(span)
             AND (skipped IS NULL OR ((SELECT source FROM hooks WHERE seq = d.hook) = ANY(skipped)) IS NOT TRUE)
         ORDER BY due, hook LIMIT 1) d),

@@ -8,6 +8,6 @@ held AS (
     SELECT unnest(hooks) AS hook FROM claim_log WHERE node = $1
     UNION ALL
     -- Nodes of version 1 write no claim log.
-    SELECT hook FROM deliveries WHERE state = 0 AND node = $1 AND (SELECT version FROM removed) = 1)
+    SELECT hook FROM deliveries WHERE state = {Pending} AND node = $1 AND (SELECT version FROM removed) = 1)
 UPDATE deliveries SET node = NULL WHERE hook = ANY(ARRAY(SELECT hook FROM held)) AND node = $1
 RETURNING sink, tenant, due, hook

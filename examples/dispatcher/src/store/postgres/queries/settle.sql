@@ -7,15 +7,15 @@ WITH locked_first AS (
     SELECT FROM hooks),
 ended AS MATERIALIZED (
     SELECT e.* FROM nodes, json_to_recordset($1::text::json) AS e(
-        hook bigint, node bigint, sink text, state smallint, backoff_ms bigint, was_tried boolean, attempts integer,
+        hook bigint, node bigint, holder bigint, sink text, state smallint, backoff_ms bigint, was_tried boolean, attempts integer,
         first_at bigint, maybe_stored boolean, class text, outcome text, code text, reason text, took_ms bigint, receipt text,
         status bigint, response text, grace_at bigint)
-    WHERE nodes.id = abs(e.node) FOR KEY SHARE OF nodes),
+    WHERE nodes.id = e.node FOR KEY SHARE OF nodes),
 settled AS (
     UPDATE deliveries d SET
         node = NULL,
         state = e.state,
-        due = CASE WHEN e.state = 0 AND e.backoff_ms = 0 THEN d.due ELSE now_ms() + e.backoff_ms END,
+        due = CASE WHEN e.state = {Pending} AND e.backoff_ms = 0 THEN d.due ELSE now_ms() + e.backoff_ms END,
         attempts = e.attempts,
         first_at = CASE WHEN e.was_tried THEN e.first_at ELSE d.first_at END,
         maybe_stored = e.maybe_stored::integer,
@@ -24,7 +24,7 @@ settled AS (
         code = CASE WHEN e.was_tried THEN e.code ELSE d.code END,
         took = CASE WHEN e.was_tried THEN e.took_ms ELSE d.took END,
         receipt = e.receipt
-    FROM ended e WHERE d.hook = e.hook AND d.sink = e.sink AND d.node = e.node
+    FROM ended e WHERE d.hook = e.hook AND d.sink = e.sink AND d.node = e.holder
     RETURNING d.hook, d.sink, d.tenant, d.state, d.due, d.attempts, d.replay, d.took, d.class, e.outcome, d.code, e.reason,
         e.status, e.response),
 failed AS (
@@ -41,7 +41,7 @@ trimmed AS (
 replayed AS (
     UPDATE replays r SET delivered = r.delivered + s.delivered, dead = r.dead + s.dead
     FROM (
-        SELECT replay, count(*) FILTER (WHERE state = 1) AS delivered, count(*) FILTER (WHERE state = 2) AS dead
-        FROM settled WHERE replay IS NOT NULL AND state <> 0 GROUP BY replay) s
+        SELECT replay, count(*) FILTER (WHERE state = {Delivered}) AS delivered, count(*) FILTER (WHERE state = {Dead}) AS dead
+        FROM settled WHERE replay IS NOT NULL AND state <> {Pending} GROUP BY replay) s
     WHERE r.id = s.replay)
-SELECT sink, tenant, due, hook FROM settled WHERE state = 0
+SELECT sink, tenant, due, hook FROM settled WHERE state = {Pending}

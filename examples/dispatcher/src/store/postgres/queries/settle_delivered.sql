@@ -11,7 +11,7 @@ ended AS MATERIALIZED (
     FROM holder)
 UPDATE deliveries d SET
     node = NULL,
-    state = 1,
+    state = {Delivered},
     due = (SELECT now_ms()),
     attempts = e.attempts,
     first_at = e.first_at,

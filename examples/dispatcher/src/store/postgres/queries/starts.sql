@@ -22,7 +22,7 @@ start AS MATERIALIZED (
     SELECT number, sink, tenant, skipped, ordering, max_rows, retry_delay, is_restricted, max_bytes, due,
         CASE WHEN spans IS NULL THEN hook ELSE 0 END AS hook,
         -- Parked deliveries are left out.
-        '{[,253402300799999)}' * CASE
+        '{[,{BLOCKED})}' * CASE
             WHEN spans IS NULL THEN multirange(int8range(due, NULL))
             WHEN NOT EXISTS(SELECT FROM basis) THEN '{[0,)}'
             -- A join would compare every lane with every change.

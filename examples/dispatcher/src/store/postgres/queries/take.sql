@@ -3,10 +3,10 @@
 WITH locked_first AS (
     SELECT FROM hooks),
 free AS MATERIALIZED (
-    SELECT e.* FROM nodes, json_to_recordset($1::text::json) AS e(hook bigint, node bigint, sink text)
+    SELECT e.* FROM nodes, json_to_recordset($1::text::json) AS e(hook bigint, node bigint, holder bigint, sink text)
     CROSS JOIN LATERAL (
         -- With the state in this condition, the planner could choose the index of the whole lane.
         SELECT state FROM deliveries d WHERE d.hook = e.hook AND d.sink = e.sink AND d.node IS NULL LIMIT 1 FOR UPDATE SKIP LOCKED) d
-    WHERE nodes.id = abs(e.node) AND may_claim(nodes) AND d.state = 0)
-UPDATE deliveries d SET node = f.node FROM free f WHERE d.hook = f.hook AND d.sink = f.sink
+    WHERE nodes.id = e.node AND may_claim(nodes) AND d.state = {Pending})
+UPDATE deliveries d SET node = f.holder FROM free f WHERE d.hook = f.hook AND d.sink = f.sink
 RETURNING d.hook

@@ -114,12 +114,6 @@ struct SpanRow {
 }
 
 impl Next {
-    pub(in super::super) const SQL: &str = concat!(
-        "-- Finds the next delivery of each lane.\n",
-        include_str!("../queries/starts.sql"),
-        include_str!("../queries/next.sql")
-    );
-
     /// Empty if the statement was skipped.
     pub(in super::super) fn from_rows(rows: &[Row]) -> Result<Self> {
         let Some(row) = rows.first() else {

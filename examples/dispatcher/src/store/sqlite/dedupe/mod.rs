@@ -15,6 +15,7 @@ use rusqlite::{Connection, OptionalExtension as _, Params, params};
 use self::bucket::Entry;
 pub(super) use self::index::KeyIndex;
 use super::statements::execute;
+use crate::tenant::sql::hook_tenant;
 
 /// The most keys that one statement expires.
 const EXPIRY_BATCH: i64 = 128;
@@ -104,11 +105,13 @@ pub(super) fn detach(db: &Connection, seq: i64) -> rusqlite::Result<()> {
 /// Deletes the key of a hook that is still stored.
 pub(super) fn release(db: &Connection, hook: i64) -> rusqlite::Result<()> {
     execute(db, "DELETE FROM dedupe_keys WHERE seq = ?1", [hook])?;
-    let sql = "DELETE FROM repeats WHERE (tenant, source, key, hook) = (
-                   SELECT coalesce(tenant, 'default'), source,
-                       iif(json_valid(request), request ->> 'dedupe_key', NULL), id
-                   FROM hooks WHERE seq = ?1)";
-    execute(db, sql, [hook]).map(drop)
+    let sql = format!(
+        "DELETE FROM repeats WHERE (tenant, source, key, hook) = (
+             SELECT {}, source, iif(json_valid(request), request ->> 'dedupe_key', NULL), id
+             FROM hooks WHERE seq = ?1)",
+        hook_tenant("tenant")
+    );
+    execute(db, &sql, [hook]).map(drop)
 }
 
 /// Deletes some expired keys. Returns whether there may be more.

@@ -1,0 +1,4 @@
+-- Requeues the dead-lettered and discarded deliveries of the hook with the id $1, and returns them.
+UPDATE deliveries SET state = {Pending}, due = now_ms(), attempts = 0, first_at = NULL, replay = NULL
+WHERE state IN ({Dead}, {Discarded}) AND hook = (SELECT seq FROM hooks WHERE id = $1 LIMIT 1)
+RETURNING sink, tenant, due, hook
