@@ -24,6 +24,9 @@ mod watch;
 /// A firewall may have dropped a connection that has been idle for longer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// A session discards its plans after it has been lent for this long in total. A plan for a table that
+/// was nearly empty may read all of it, and the server keeps that plan until the next analyze.
+const PLAN_LIFETIME: Duration = Duration::from_secs(3);
 
 /// Applied after connecting, because poolers reject or drop startup options.
 ///
@@ -85,7 +88,10 @@ struct Session {
     /// Of its advisory lock.
     key: i64,
     began: Instant,
+    /// When it was last lent or returned.
     used: Instant,
+    /// How long it has been lent since it discarded its plans.
+    plans_used_for: Duration,
 }
 
 impl Pool {
@@ -206,7 +212,8 @@ impl Shared {
         {
             self.abandon(state, old.key);
         }
-        if let Some(session) = state.idle.pop_back() {
+        if let Some(mut session) = state.idle.pop_back() {
+            session.used = Instant::now();
             state.lent += 1;
             return Ok(Some(session));
         }
@@ -261,6 +268,7 @@ impl Shared {
             key,
             began: now,
             used: now,
+            plans_used_for: Duration::ZERO,
         })
     }
 
@@ -319,12 +327,24 @@ pub(crate) struct Connection<'a> {
 }
 
 impl Connection<'_> {
+    /// Lets the server plan the statements again if the plans have reached [`PLAN_LIFETIME`].
+    pub(crate) async fn expire_plans(&mut self) -> std::result::Result<(), tokio_postgres::Error> {
+        if let Some(session) = &mut self.session
+            && session.plans_used_for >= PLAN_LIFETIME
+        {
+            session.client.batch_execute("DISCARD PLANS").await?;
+            session.plans_used_for = Duration::ZERO;
+        }
+        Ok(())
+    }
+
     /// Returns it to the pool. It must not be in a transaction.
     pub(crate) fn release(mut self) {
         let mut state = self.pool.state();
         let is_usable =
             |session: &mut Session| !state.is_closed && state.suspect_before <= Some(session.began);
         if let Some(mut session) = self.session.take_if(is_usable) {
+            session.plans_used_for += session.used.elapsed();
             session.used = Instant::now();
             state.idle.push_back(session);
             state.lent -= 1;

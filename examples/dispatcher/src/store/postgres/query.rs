@@ -70,7 +70,11 @@ impl Postgres {
         };
         let client = self.0.pool.get().await;
         let mut client = client.inspect_err(|_| self.state().fault = Some(Fault::NoDatabase))?;
-        let response = timeout(limit, run(&mut client)).await;
+        let request = async {
+            client.expire_plans().await?;
+            run(&mut client).await
+        };
+        let response = timeout(limit, request).await;
         // A new connection may reach a server that accepts writes.
         let is_read_only = matches!(&response, Ok(Err(error))
             if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION));

@@ -147,3 +147,29 @@ async fn the_session_of_a_broken_connection_is_awaited() {
     standby.run("COMMIT").await;
     assert!(pool.settle(Duration::from_secs(60)).await);
 }
+
+#[tokio::test]
+async fn a_busy_session_replaces_a_plan_that_was_made_for_an_empty_table() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    db.run("CREATE TABLE growing(id bigint PRIMARY KEY) WITH (autovacuum_enabled = off)")
+        .await;
+    db.run("VACUUM ANALYZE growing").await;
+    let node = db.node().await;
+    // All further statements then use the same session.
+    node.0.jobs.lock().await.shutdown().await;
+    let prepare = "PREPARE find AS SELECT FROM json_to_recordset('[]') AS wanted(id bigint) JOIN growing USING (id)";
+    node.query(prepare, &[]).await.unwrap();
+    let reads_all = async || {
+        let plan = node.query("EXPLAIN EXECUTE find", &[]).await.unwrap();
+        !plan
+            .iter()
+            .any(|line| line.get::<_, &str>(0).contains("Index Cond"))
+    };
+    assert!(reads_all().await);
+    db.run("INSERT INTO growing SELECT generate_series(1, 20000)")
+        .await;
+    node.query("SELECT pg_sleep(3)", &[]).await.unwrap();
+    assert!(!reads_all().await);
+}
