@@ -15,17 +15,12 @@ const FULL_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The most rows of `lane_changes` that one statement deletes.
 const EXPIRY_BATCH: i64 = 20_000;
 
-const MARK: &str = "INSERT INTO lane_changes VALUES('', '', 0) RETURNING xid::text, at";
+/// A mark has no sink, and its snapshot in place of a tenant.
+const MARK: &str = "INSERT INTO lane_changes(sink, tenant, due, last_due)
+                    VALUES('', pg_current_snapshot()::text, 0, NULL) RETURNING xid::text, at";
 const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text AS snapshot";
 /// The same test as in `starts.sql`.
 const FIND_MARK: &str = "SELECT FROM lane_changes WHERE xid = $1::text::xid8 AND at = $2 AND sink = '' AND at > now_ms() - 90000";
-/// Every node runs it, because the leader may be of an older version.
-const EXPIRE: &str = "
-    WITH expired AS (
-        DELETE FROM lane_changes WHERE ctid = ANY(ARRAY(
-            SELECT ctid FROM lane_changes WHERE at < (SELECT now_ms() - $1) LIMIT $2 FOR UPDATE SKIP LOCKED))
-        RETURNING 1)
-    SELECT count(*) FROM expired";
 
 /// Where the next poll continues.
 #[derive(Debug)]
@@ -136,9 +131,12 @@ impl Postgres {
     }
 
     /// Deletes a batch of the changes that every node has read. Returns whether more remain.
+    /// Every node runs it, because the leader may be of an older version.
     pub(super) async fn expire_lane_changes(&self) -> Result<bool> {
         let age = 2 * FULL_POLL_INTERVAL.as_millis() as i64;
-        let rows = self.long_query(EXPIRE, &[&age, &EXPIRY_BATCH]).await?;
+        let rows = self
+            .long_query(&queries::EXPIRE_CHANGES, &[&age, &EXPIRY_BATCH])
+            .await?;
         Ok(rows[0].try_get::<_, i64>("count")? == EXPIRY_BATCH)
     }
 }

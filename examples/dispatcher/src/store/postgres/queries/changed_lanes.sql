@@ -7,7 +7,7 @@ WITH change AS (
     UNION ALL
     SELECT * FROM json_to_recordset($2::text::json) AS read(sink text, tenant text, due bigint))
 SELECT lane.*, d.due, d.hook
-FROM (SELECT sink, tenant, min(due) AS since FROM change GROUP BY sink, tenant) lane
+FROM (SELECT sink, tenant, min(due) AS since FROM change WHERE sink <> '' GROUP BY sink, tenant) lane
 LEFT JOIN LATERAL (
     SELECT due, hook FROM deliveries d
     WHERE d.state = {Pending} AND d.node IS NULL AND d.sink = lane.sink AND d.tenant = lane.tenant

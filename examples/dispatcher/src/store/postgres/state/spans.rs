@@ -65,7 +65,6 @@ impl Serialize for Spans {
 #[derive(Clone, Debug, Serialize)]
 pub(in super::super) struct Mark {
     /// A mark is valid only under the lease that wrote it. Changes may not be recorded without a lease.
-    /// They may also expire unseen if their commit waits minutes for a standby, which ends every lease.
     pub(in super::super) node: i64,
     pub(in super::super) xid: String,
     pub(in super::super) at: i64,

@@ -97,12 +97,15 @@ async fn an_unchanged_lane_is_not_read_and_old_changes_are_deleted() {
     let lanes = Vec::from_iter(polled(&node).await.into_keys());
     assert_eq!(lanes, ["main/before", "main/logged"]);
 
-    // As after a long wait for a standby, whose changes expire as soon as they are visible.
+    // Changes may not have been recorded without a lease.
     db.run("UPDATE nodes SET leased_until = 0").await;
     node.renew_lease().await.unwrap();
     assert!(polled(&node).await.contains_key("main/unlogged"));
 
-    for (age, left) in [(0, 1), (121_000, 0)] {
+    // As from the dump of another server.
+    db.run("INSERT INTO lane_changes VALUES('main', '', 1, '9000000000')")
+        .await;
+    for (age, left) in [(0, 2), (121_000, 0)] {
         db.run(&format!("UPDATE lane_changes SET at = at - {age}"))
             .await;
         node.expire_lane_changes().await.unwrap();
@@ -131,4 +134,23 @@ async fn a_claim_keeps_an_earlier_cursor_that_a_poll_has_found_meanwhile() {
     });
     claimed.unwrap();
     assert_eq!(node.state().lanes.pending()["main"].due["acme"], 1);
+}
+
+#[tokio::test]
+async fn a_change_that_commits_minutes_late_is_read_before_it_expires() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let node = db.node().await;
+    node.0.jobs.lock().await.shutdown().await;
+    let late =
+        "INSERT INTO deliveries(hook, sink, tenant, state, due) VALUES(1, 'main', 'acme', 0, 1);
+                UPDATE lane_changes SET at = at - 300000 WHERE sink = 'main'";
+    let late = db.begin(late).await;
+    node.poll_all_lanes().await.unwrap();
+    db.run("UPDATE lane_changes SET at = at - 200000").await;
+    node.poll_all_lanes().await.unwrap();
+    late.run("COMMIT").await;
+    node.expire_lane_changes().await.unwrap();
+    assert_eq!(polled(&node).await, stored(&db).await);
 }

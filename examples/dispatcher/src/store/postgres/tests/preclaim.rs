@@ -13,8 +13,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::*;
-use crate::model::Revision;
-use crate::routing::{RouteStore as _, Scope};
+use crate::routing::Scope;
 use crate::store::backend::Queues as _;
 
 const CLAIMED: &str = "deliveries WHERE node IS NOT NULL";
@@ -204,10 +203,7 @@ async fn nothing_is_preclaimed_in_a_lane_that_is_fenced_or_has_a_backlog() {
         "INSERT INTO tenants VALUES ('acme', '{}')",
     ] {
         let node = preclaiming_node(&db).await;
-        node.set_revision(Revision {
-            number: 1,
-            ..Revision::default()
-        });
+        node.state().rounds.set_revision(1);
         db.run(change).await;
         node.poll_lanes().await.unwrap();
         insert(&node, &["1"]).await;
