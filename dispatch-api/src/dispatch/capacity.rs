@@ -34,6 +34,7 @@ pub(super) struct Capacity {
     routes: Option<Arc<RouteSnapshot>>,
     windows: HashMap<Arc<str>, Windows>,
     has_filled_window: bool,
+    needs_settlement: bool,
     is_paused: bool,
 }
 
@@ -224,12 +225,27 @@ impl Capacity {
         self.held.add(load);
         let sink = self.sinks.entry(Arc::clone(sink)).or_default();
         sink.held.add(load);
-        sink.tenants.entry(tenant).or_default().add(load);
+        let lane = sink.tenants.entry(tenant).or_default();
+        lane.add(load);
+
+        let room = Load::room(self.max, self.held, sink.held);
+        let is_nearly_full = |held, limit: usize| held >= limit - limit / 4;
+        self.needs_settlement |= window.class >= Class::Slow
+            || is_nearly_full(lane.deliveries, TENANT_DELIVERIES)
+            || is_nearly_full(lane.bytes, self.max.bytes / TENANT_BYTES)
+            || is_nearly_full(self.max.deliveries - room.deliveries, self.max.deliveries)
+            || is_nearly_full(self.max.bytes - room.bytes, self.max.bytes);
+    }
+
+    /// Whether a delivery has been claimed near a limit since the last settlement.
+    pub(super) fn needs_settlement(&self) -> bool {
+        self.needs_settlement
     }
 
     /// Counts it as settled.
     pub(super) fn release(&mut self, name: &str, tenant: Option<&str>, body: usize) {
         let (load, tenant) = (Load::of(body), tenant.unwrap_or_default());
+        self.needs_settlement = false;
         self.held.subtract(load);
         let Some(sink) = self.sinks.get_mut(name) else {
             return;

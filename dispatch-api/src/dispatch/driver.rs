@@ -66,6 +66,7 @@ pub(super) struct Driver<'a, O: Outbox> {
     leased_until: Option<Instant>,
     /// Something changed that the current round may not have seen.
     needs_round: bool,
+    settled_at: Instant,
     next_report: Instant,
     outbox_errors: RateLimitedLog,
 }
@@ -95,6 +96,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             handover: Handover::default(),
             leased_until: None,
             needs_round: false,
+            settled_at: Instant::now(),
             next_report: Instant::now(),
             outbox_errors: RateLimitedLog::new(),
         };
@@ -111,7 +113,9 @@ impl<'a, O: Outbox> Driver<'a, O> {
         let mut backoff = OUTBOX_BACKOFF;
         loop {
             self.needs_round = false;
-            self.settle().await;
+            if self.settlement_delay().is_none() {
+                self.settle().await;
+            }
             if self.is_stopping() {
                 return;
             }
@@ -125,7 +129,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 backoff = OUTBOX_BACKOFF;
             }
             self.publish_breakers();
-            if self.needs_round || self.executor.has_ended() {
+            let settle_at = self.settlement_delay();
+            if self.needs_round || (self.executor.has_ended() && settle_at.is_none()) {
                 // An outbox that is always ready must not starve other tasks, or the events.
                 self.serve_until(tokio::task::yield_now()).await;
                 continue;
@@ -136,8 +141,21 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 () = self.serve_event() => {}
                 () = outbox.wait(), if retry_at.is_none() && !is_drained => {}
                 () = until(retry_at) => {}
+                () = until(settle_at) => {}
             }
         }
+    }
+
+    /// Until when the deliveries that have ended wait for others to share their settlement, if they do.
+    fn settlement_delay(&self) -> Option<Instant> {
+        let until = self
+            .settled_at
+            .checked_add(self.claim.settlement_interval)?;
+        let may_wait = self.executor.has_ended()
+            && Instant::now() < until
+            && !self.claim.capacity.needs_settlement()
+            && self.executor.has_only_successes();
+        may_wait.then_some(until)
     }
 
     /// Settles every claimed delivery. Attempts end at the stop's deadline at the latest.
@@ -156,6 +174,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
         self.observe();
         self.prepare_claim();
         let mut claim = std::mem::take(&mut self.claim);
+        claim.settlement_interval = Duration::ZERO;
         let paused_before = std::mem::take(&mut claim.paused);
         let result = self.serve_until(self.outbox.claim(&mut claim)).await;
         if let Some(time) = claim.time.take() {
@@ -252,6 +271,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
         }
         self.publish_breakers();
         let is_stored = self.store(&ended).await;
+        self.settled_at = Instant::now();
         for Ended {
             delivery,
             end,

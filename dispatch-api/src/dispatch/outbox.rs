@@ -100,6 +100,7 @@ pub struct Claim<K> {
     pub(super) moves_backlogs: bool,
     /// A reading of the outbox's clock.
     pub(super) time: Option<Reading>,
+    pub(super) settlement_interval: Duration,
     route_patience: Duration,
     due: Vec<DueDelivery<K>>,
 }
@@ -134,6 +135,7 @@ impl<K> Default for Claim<K> {
             has_peers: true,
             moves_backlogs: false,
             time: None,
+            settlement_interval: Duration::ZERO,
             route_patience: Duration::ZERO,
             due: Vec::new(),
         }
@@ -304,6 +306,13 @@ impl<K> Claim<K> {
     #[doc(hidden)]
     pub fn set_time(&mut self, unix_ms: u64) {
         self.time = Some(Reading::now(unix_ms));
+    }
+
+    /// Lets successful deliveries share a settlement, until this long after the previous one. Any other
+    /// result, a shortage of capacity or a stop ends the wait. It applies until the next claim.
+    #[doc(hidden)]
+    pub fn set_settlement_interval(&mut self, interval: Duration) {
+        self.settlement_interval = interval;
     }
 
     /// Adds a delivery to the claim. It is delivered even if no capacity was left.

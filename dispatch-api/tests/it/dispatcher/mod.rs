@@ -9,6 +9,7 @@ mod order;
 mod pausing;
 mod routing;
 mod routing_outbox;
+mod settling;
 mod simulation;
 mod stopping;
 mod swapping;

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use dispatch_api::Envelope;
 use dispatch_api::dispatch::{Claim, DueDelivery, Ended, Load, UNROUTED};
@@ -286,10 +287,9 @@ impl Gate {
         }
     }
 
-    /// How many deliveries the dispatcher has got.
-    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "for preclaims"))]
-    pub(crate) fn passed(&self) -> usize {
-        self.claim.deliveries().len()
+    #[cfg_attr(not(feature = "postgres"), allow(dead_code, reason = "for PostgreSQL"))]
+    pub(crate) fn set_settlement_interval(&mut self, interval: Duration) {
+        self.claim.set_settlement_interval(interval);
     }
 
     /// Takes a claimed delivery, whose hook has been read.

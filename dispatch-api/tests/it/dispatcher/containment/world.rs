@@ -207,6 +207,9 @@ impl Outbox for Connection {
         // No node wins every race for a delivery.
         let jitter = self.0.rng.lock().unwrap().u64(..3);
         sleep(STORE_LATENCY + Duration::from_millis(jitter)).await;
+        if self.0.scenario.nodes.len() > 1 {
+            claim.set_settlement_interval(Duration::from_millis(50));
+        }
         self.0.outbox.claim(claim).await
     }
 

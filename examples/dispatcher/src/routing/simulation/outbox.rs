@@ -11,7 +11,7 @@ use super::connection::Connection;
 use super::database::{Database, RowId, is_in};
 use super::model::{Name, Time};
 use super::world::pause;
-use crate::routing::{Delivery, Gate, Key, Router, Scope};
+use crate::routing::{Delivery, Gate, Key, RouteStore as _, Router, Scope};
 use crate::store_error::Result;
 
 const POLL_INTERVAL: Time = 1_500;
@@ -97,6 +97,9 @@ impl Connection {
             self.session().must_reconcile = false;
         }
         let reads = self.plan(gate);
+        if reads.is_empty() && self.is_shared() {
+            gate.set_settlement_interval(Duration::from_millis(50));
+        }
         if reads.is_empty() || !self.has_lease(lease) {
             return Ok(());
         }

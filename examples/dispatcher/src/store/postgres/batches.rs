@@ -12,7 +12,7 @@ use crate::model::{NewHook, Result};
 const MAX_BATCH_HOOKS: usize = 512;
 const MAX_BATCH_BYTES: usize = 4 << 20;
 /// A batch of either size is worth a concurrent transaction.
-const CONCURRENT_HOOKS: usize = 24;
+const CONCURRENT_HOOKS: usize = 32;
 const CONCURRENT_BYTES: usize = 256 << 10;
 /// How long a smaller batch waits for the running transaction.
 const MAX_DELAY: Duration = Duration::from_millis(10);

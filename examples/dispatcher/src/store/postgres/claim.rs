@@ -1,7 +1,6 @@
 //! Claims due deliveries, round-robin over the lanes.
 
 use std::collections::{HashMap, HashSet};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,7 @@ use dispatch_api::Envelope;
 use dispatch_api::dispatch::{Claim, OutboxError, Tries};
 use dispatch_api::message::EnvelopeId;
 use serde::Serialize;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 use tokio_postgres::Row;
 
 use super::query::{Commit, Query, json};
@@ -31,11 +30,8 @@ const ROWS_PER_CLAIM: usize = 512;
 const READ_AHEAD: [usize; 2] = [32, 256];
 /// A node on which a lane fails leaves its retries to the other nodes for more than one of their polls.
 const HEAD_START_MS: i64 = 1_000;
-/// Each round of the dispatcher commits a settlement. A busy node without a backlog leaves this much
-/// time between rounds, so that more deliveries share a commit.
-const ROUND_INTERVAL: Duration = Duration::from_millis(20);
-/// A smaller claim means that the node is not busy, and a larger one would gain nothing.
-const PACED_CLAIMS: Range<usize> = 16..256;
+/// How long successful deliveries may wait to share a commit. A crash repeats them.
+const SETTLEMENT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Keeps the node from being declared dead, or reconciled, until the transaction ends.
 pub(super) const HOLD_NODE: &str =
@@ -86,10 +82,6 @@ impl Postgres {
         &self,
         claim: &mut Claim<Key>,
     ) -> std::result::Result<(), OutboxError> {
-        let next_round = self.state().rounds.take_delay();
-        if let Some(at) = next_round.filter(|at| Instant::now() < *at) {
-            sleep_until(at).await;
-        }
         claim.set_time(self.state().clock.now().cast_unsigned());
         let router = Router::new(self);
         let mut gate = router.begin_claim(claim).await?;
@@ -121,13 +113,9 @@ impl Postgres {
         self.skip_to_newest(&mut reads, claim).await?;
         let mut unused = self.claim_lanes(node, reads, claim).await?;
         unused.extend(self.state().collect_preclaims(claim));
-        if !has_reads && unused.is_empty() && PACED_CLAIMS.contains(&claim.passed()) {
-            let mut state = self.state();
-            // The rate of an ordered lane depends on short rounds.
-            let is_paced = state.claims.owned().is_empty();
-            state
-                .rounds
-                .set_delay(is_paced.then(|| Instant::now() + ROUND_INTERVAL));
+        // The rate of an ordered lane depends on prompt settlements.
+        if !has_reads && self.state().claims.owned().is_empty() {
+            claim.set_settlement_interval(SETTLEMENT_INTERVAL);
         }
         // Also releases the lanes in which nothing was due.
         self.apply(&unused).await

@@ -17,8 +17,6 @@ pub(in super::super) struct Rounds {
     /// The lanes that `claim.sql` withheld, and when to ask again.
     fenced: HashMap<Lane, Instant>,
     next_due: Option<Instant>,
-    /// The next claim waits until then, so that more deliveries share its round.
-    delay: Option<Instant>,
 }
 
 impl Rounds {
@@ -59,13 +57,5 @@ impl Rounds {
     /// Only a notification starts the next round.
     pub(in super::super) fn suspend(&mut self) {
         self.next_due = None;
-    }
-
-    pub(in super::super) fn set_delay(&mut self, until: Option<Instant>) {
-        self.delay = until;
-    }
-
-    pub(in super::super) fn take_delay(&mut self) -> Option<Instant> {
-        self.delay.take()
     }
 }

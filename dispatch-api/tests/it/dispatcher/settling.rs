@@ -1,0 +1,106 @@
+//! Successful deliveries share a settlement if the outbox asks for it.
+
+use std::sync::Mutex;
+use std::time::Duration;
+
+use dispatch_api::dispatch::{Claim, Ended, MemoryOutbox, Outbox, OutboxError};
+use dispatch_api::plugin::Ordering;
+use tokio::time::{Instant, sleep};
+
+use crate::support::{SECOND, Scripted, hook, named, refused, settings, start, stored, table};
+
+const INTERVAL: Duration = Duration::from_secs(100);
+
+struct Sharing {
+    inner: MemoryOutbox,
+    began: Instant,
+    /// The second and the size of each settlement.
+    settlements: Mutex<Vec<(u64, usize)>>,
+}
+
+fn sharing(inner: MemoryOutbox) -> Sharing {
+    Sharing {
+        inner,
+        began: Instant::now(),
+        settlements: Mutex::default(),
+    }
+}
+
+impl Outbox for Sharing {
+    type Key = <MemoryOutbox as Outbox>::Key;
+
+    async fn claim(&self, claim: &mut Claim<Self::Key>) -> Result<(), OutboxError> {
+        claim.set_settlement_interval(INTERVAL);
+        self.inner.claim(claim).await
+    }
+
+    async fn settle(&self, ended: &[Ended<Self::Key>]) -> Result<(), OutboxError> {
+        let settlement = (self.began.elapsed().as_secs(), ended.len());
+        self.settlements.lock().unwrap().push(settlement);
+        self.inner.settle(ended).await
+    }
+
+    async fn wait(&self) {
+        self.inner.wait().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_successes_wait_and_no_delivery_does() {
+    let sink = Scripted::new(|call| match call.number {
+        320 => (Duration::ZERO, refused()),
+        _ => (Duration::ZERO, stored()),
+    });
+    let running = start(
+        sharing(MemoryOutbox::new()),
+        settings(),
+        table([named("main", &sink)]),
+    );
+    let outbox = &running.outbox;
+    // Each hook's number is the second at which it arrives.
+    for second in [10, 20, 30, 300, 310, 320, 330] {
+        tokio::time::sleep_until(outbox.began + Duration::from_secs(second)).await;
+        outbox.inner.push(&hook(second, "acme"), ["main"]);
+    }
+    sleep(10 * SECOND).await;
+    running.stop.by(Instant::now() + SECOND);
+    running.run.await.unwrap();
+    assert!(
+        sink.calls()
+            .iter()
+            .all(|call| call.at.as_secs() == call.number)
+    );
+    // The end of the interval, a success after a quiet time, a failure, and the stop.
+    let expected = [(100, 3), (300, 1), (320, 2), (340, 1)];
+    assert_eq!(*outbox.settlements.lock().unwrap(), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backlog_never_waits_for_the_capacity_of_unsettled_deliveries() {
+    for (deliveries, bytes, tenants) in [
+        (1, 1 << 20, 1),
+        (64, 1 << 20, 1),
+        (64, 1 << 20, 50),
+        (100_000, 1 << 20, 1),
+        (100_000, 400, 1),
+        (100_000, 400, 50),
+    ] {
+        let mut settings = settings();
+        settings.max_inflight = usize::try_into(deliveries).unwrap();
+        settings.max_inflight_bytes = usize::try_into(bytes).unwrap();
+        let backlog = MemoryOutbox::new();
+        for number in 0..3_000 {
+            backlog.push(&hook(number, &format!("t{}", number % tenants)), ["main"]);
+        }
+        let sink = Scripted::self_limited(Ordering::None, |call| {
+            (Duration::from_millis(1 + call.number % 7), stored())
+        });
+        let _running = start(sharing(backlog), settings, table([named("main", &sink)]));
+        sleep(INTERVAL / 2).await;
+        assert_eq!(
+            sink.calls().len(),
+            3_000,
+            "{deliveries}, {bytes}, {tenants}"
+        );
+    }
+}
