@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::destination::Destination;
 use super::plan::Protocol;
 use super::program::{Program, free_addr};
-use super::traffic::PATH;
+use super::traffic::path;
 use crate::Failure;
 use crate::client::{KEY_ID, REGION, SECRET, endpoint};
 
@@ -31,7 +31,7 @@ pub(super) fn start(
     let mut config = json!({
         "http": { "enabled": false },
         "metrics": { "none": {} },
-        "input": { "http_server": { "address": addr.to_string(), "path": PATH } },
+        "input": { "http_server": { "address": addr.to_string(), "path": path(0).to_string() } },
         "output": output(destination),
     });
     if let Some(path) = buffer {

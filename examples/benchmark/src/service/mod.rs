@@ -69,6 +69,9 @@ pub(crate) struct Options {
     /// The number of senders
     #[arg(long, default_value = "64")]
     connections: NonZeroUsize,
+    /// The number of tenants, which share the sink
+    #[arg(long, default_value = "1", conflicts_with = "bento")]
+    tenants: NonZeroUsize,
     /// The directory for SQLite files, and for the configuration and log of the last trial
     #[arg(long, default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/target/service"))]
     directory: PathBuf,
@@ -245,12 +248,13 @@ pub(crate) fn run(options: &Options) -> Result<(), Failure> {
 /// The text above the tables.
 fn conditions(options: &Options, setups: &[Setup]) -> Result<String, Failure> {
     let mut text = format!(
-        "{}. `--rounds {} --seconds {} --connections {} --hooks {}`.\n\
+        "{}. `--rounds {} --seconds {} --connections {} --tenants {} --hooks {}`.\n\
          Figures are medians. Ratios and their ranges compare trials of the same round.",
         Machine::this(),
         options.rounds,
         options.seconds,
         options.connections,
+        options.tenants,
         options.hooks,
     );
     if setups.iter().any(|setup| setup.system.is_dispatcher()) {

@@ -32,6 +32,7 @@ pub(super) struct Config<'a> {
     pub(super) keep: Duration,
     pub(super) destination: &'a Destination,
     pub(super) concurrency: Concurrency,
+    pub(super) tenants: usize,
 }
 
 impl fmt::Display for Config<'_> {
@@ -42,8 +43,7 @@ impl fmt::Display for Config<'_> {
 admin = {{ port = 0 }}
 store = {{ url = {url:?}, keep = "{keep}s", keep_bytes = 1_000_000_000_000 }}
 
-[tenants.tenant-0]
-
+{tenants}
 [sources.github]
 verify = {{ type = "github", secret = "{SECRET}" }}
 dedupe = "github"
@@ -51,6 +51,8 @@ sinks = ["main"]
 
 [sinks.main]
 "#,
+            tenants =
+                String::from_iter((0..self.tenants).map(|n| format!("[tenants.tenant-{n}]\n"))),
             url = self.store.url(),
             keep = self.keep.as_secs(),
         )?;

@@ -119,6 +119,7 @@ impl Seed<'_> {
             keep: DEFAULT_KEEP,
             destination: &Destination::start(Case::Full, Arc::default())?,
             concurrency: Concurrency::Default,
+            tenants: 1,
         };
         action(&mut Node::start(self.dispatcher, self.directory, &config)?.program)
     }

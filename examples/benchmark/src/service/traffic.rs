@@ -1,5 +1,6 @@
 //! The signed requests.
 
+use std::fmt;
 use std::io::{self, BufReader, Write as _};
 
 use fastrand::Rng;
@@ -12,11 +13,14 @@ use super::ledger::ID_MARKER;
 use super::plan::Case;
 use crate::{Failure, workload};
 
-pub(super) const PATH: &str = "/webhooks/tenant-0/github";
 pub(super) const ID_HEADER: &str = "X-GitHub-Delivery";
 pub(super) const SECRET: &str = "a-secret-for-the-benchmark";
 pub(super) const SMALL_BYTES: usize = 1_024;
 const GITHUB_PAYLOADS: &[u8] = include_bytes!("../../payloads/github.ndjson.gz");
+
+pub(super) fn path(tenant: usize) -> impl fmt::Display {
+    fmt::from_fn(move |f| write!(f, "/webhooks/tenant-{tenant}/github"))
+}
 
 fn payloads(case: Case) -> Result<Vec<Payload>, Failure> {
     if case == Case::Github {
@@ -69,13 +73,15 @@ impl Signed {
 
 pub(super) struct Traffic {
     requests: Vec<Signed>,
+    pub(super) tenants: usize,
 }
 
 impl Traffic {
-    pub(super) fn new(case: Case) -> Result<Self, Failure> {
+    pub(super) fn new(case: Case, tenants: usize) -> Result<Self, Failure> {
         let requests = payloads(case)?.into_iter().map(Signed::new);
         Ok(Self {
             requests: requests.collect::<Result<_, _>>()?,
+            tenants,
         })
     }
 
@@ -89,7 +95,8 @@ impl Traffic {
         // The id starts with random digits, so that keys are scattered over an index.
         write!(
             out,
-            "POST {PATH} HTTP/1.1\r\n{ID_HEADER}: {:08x}-{:04x}{ID_MARKER}{serial:012x}\r\n",
+            "POST {} HTTP/1.1\r\n{ID_HEADER}: {:08x}-{:04x}{ID_MARKER}{serial:012x}\r\n",
+            path(serial % self.tenants),
             random.u32(..),
             random.u16(..),
         )?;

@@ -95,7 +95,7 @@ impl<'a> Trial<'a> {
             connections: options.connections.get(),
             duration,
             attach: options.attach.as_deref(),
-            traffic: Arc::new(Traffic::new(case)?),
+            traffic: Arc::new(Traffic::new(case, options.tenants.get())?),
             destination: Destination::start(case, Arc::clone(&ledger))?,
             ledger,
         })
@@ -137,6 +137,7 @@ impl<'a> Trial<'a> {
             keep: expiry.as_ref().map_or(DEFAULT_KEEP, |expiry| expiry.keep),
             destination: &self.destination,
             concurrency,
+            tenants: self.traffic.tenants,
         };
         let node = Node::start(dispatcher, self.directory, &config)?;
         let program = &node.program;
