@@ -20,9 +20,9 @@ use async_trait::async_trait;
 use dispatch_api::plugin::RateLimitedLog;
 
 use self::buffer::{Buffer, Flush};
+#[cfg(feature = "postgres")]
 pub(crate) use self::last_hour::LastHour;
 pub(crate) use self::maintenance::maintenance_succeeded;
-#[cfg(feature = "postgres")]
 pub(crate) use self::series::Kind;
 pub(crate) use self::series::{Events, select_last_hour};
 pub use self::stats::Counts;
