@@ -34,7 +34,6 @@ pub(super) struct Capacity {
     routes: Option<Arc<RouteSnapshot>>,
     windows: HashMap<Arc<str>, Windows>,
     has_filled_window: bool,
-    needs_settlement: bool,
     is_paused: bool,
 }
 
@@ -102,6 +101,28 @@ impl Capacity {
     /// Whether slow or hanging lanes are waiting for each other's claims.
     pub(super) fn is_scarce(&self) -> bool {
         self.slow.is_exhausted() || self.hanging.is_exhausted()
+    }
+
+    /// Whether a shared limit is nearly reached, or that of a lane with deliveries to settle.
+    pub(super) fn needs_settlement(&self, has_ended: impl Fn(&str, &str) -> bool) -> bool {
+        let is_near = |held: Load, limit: Load| {
+            held.deliveries >= limit.deliveries - limit.deliveries / 4
+                || held.bytes >= limit.bytes - limit.bytes / 4
+        };
+        let lane_limit = Load {
+            deliveries: TENANT_DELIVERIES,
+            bytes: self.max.bytes / TENANT_BYTES,
+        };
+        self.is_scarce()
+            || self.sinks.iter().any(|(name, sink)| {
+                // As in `left_at`, a sink's own deliveries count twice.
+                let mut counted = self.held;
+                counted.add(sink.held);
+                let mut lanes = sink.tenants.iter();
+                is_near(counted, self.max)
+                    || lanes
+                        .any(|(tenant, held)| is_near(*held, lane_limit) && has_ended(name, tenant))
+            })
     }
 
     pub(super) fn routes(&self) -> Option<&Arc<RouteSnapshot>> {
@@ -225,27 +246,12 @@ impl Capacity {
         self.held.add(load);
         let sink = self.sinks.entry(Arc::clone(sink)).or_default();
         sink.held.add(load);
-        let lane = sink.tenants.entry(tenant).or_default();
-        lane.add(load);
-
-        let room = Load::room(self.max, self.held, sink.held);
-        let is_nearly_full = |held, limit: usize| held >= limit - limit / 4;
-        self.needs_settlement |= window.class >= Class::Slow
-            || is_nearly_full(lane.deliveries, TENANT_DELIVERIES)
-            || is_nearly_full(lane.bytes, self.max.bytes / TENANT_BYTES)
-            || is_nearly_full(self.max.deliveries - room.deliveries, self.max.deliveries)
-            || is_nearly_full(self.max.bytes - room.bytes, self.max.bytes);
-    }
-
-    /// Whether a delivery has been claimed near a limit since the last settlement.
-    pub(super) fn needs_settlement(&self) -> bool {
-        self.needs_settlement
+        sink.tenants.entry(tenant).or_default().add(load);
     }
 
     /// Counts it as settled.
     pub(super) fn release(&mut self, name: &str, tenant: Option<&str>, body: usize) {
         let (load, tenant) = (Load::of(body), tenant.unwrap_or_default());
-        self.needs_settlement = false;
         self.held.subtract(load);
         let Some(sink) = self.sinks.get_mut(name) else {
             return;

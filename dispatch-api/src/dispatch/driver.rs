@@ -151,9 +151,10 @@ impl<'a, O: Outbox> Driver<'a, O> {
         let until = self
             .settled_at
             .checked_add(self.claim.settlement_interval)?;
+        let has_ended = |sink: &str, tenant: &str| self.executor.has_ended_in(sink, tenant);
         let may_wait = self.executor.has_ended()
             && Instant::now() < until
-            && !self.claim.capacity.needs_settlement()
+            && !self.claim.capacity.needs_settlement(has_ended)
             && self.executor.has_only_successes();
         may_wait.then_some(until)
     }

@@ -398,13 +398,19 @@ impl<K: Send + Sync + 'static> Executor<K> {
         !self.ended.is_empty() || self.scheduler.has_released()
     }
 
+    pub(super) fn has_ended_in(&self, sink: &str, tenant: &str) -> bool {
+        self.ended.iter().any(|Ended { delivery, .. }| {
+            *delivery.sink == *sink && delivery.envelope.tenant_id().unwrap_or_default() == tenant
+        })
+    }
+
     /// Whether every delivery that has ended was delivered.
     pub(super) fn has_only_successes(&self) -> bool {
         let is_success = |ended: &Ended<K>| matches!(ended.end, End::Delivered(_));
         !self.scheduler.has_released() && self.ended.iter().all(is_success)
     }
 
-    /// Takes what must be settled before the next claim.
+    /// Takes the deliveries to settle.
     pub(super) fn take_ended(&mut self) -> Vec<Ended<K>> {
         for released in self.scheduler.take_released() {
             self.release(*released.delivery);

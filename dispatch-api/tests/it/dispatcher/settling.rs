@@ -3,7 +3,9 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use dispatch_api::Envelope;
 use dispatch_api::dispatch::{Claim, Ended, MemoryOutbox, Outbox, OutboxError};
+use dispatch_api::message::EnvelopeId;
 use dispatch_api::plugin::Ordering;
 use tokio::time::{Instant, sleep};
 
@@ -78,12 +80,12 @@ async fn only_successes_wait_and_no_delivery_does() {
 #[tokio::test(start_paused = true)]
 async fn a_backlog_never_waits_for_the_capacity_of_unsettled_deliveries() {
     for (deliveries, bytes, tenants) in [
-        (1, 1 << 20, 1),
-        (64, 1 << 20, 1),
-        (64, 1 << 20, 50),
-        (100_000, 1 << 20, 1),
-        (100_000, 400, 1),
-        (100_000, 400, 50),
+        (1, 1 << 30, 1),
+        (64, 1 << 30, 1),
+        (64, 1 << 30, 50),
+        (100_000, 1 << 30, 1),
+        (100_000, 400_000, 1),
+        (100_000, 400_000, 50),
     ] {
         let mut settings = settings();
         settings.max_inflight = usize::try_into(deliveries).unwrap();
@@ -103,4 +105,22 @@ async fn a_backlog_never_waits_for_the_capacity_of_unsettled_deliveries() {
             "{deliveries}, {bytes}, {tenants}"
         );
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lane_that_stays_full_after_a_settlement_does_not_wait_for_the_next() {
+    let mut settings = settings();
+    settings.max_inflight_bytes = 400_000.try_into().unwrap();
+    let backlog = MemoryOutbox::new();
+    for (number, size) in [(1, 10), (2, 100_000), (3, 10)] {
+        let (id, body) = (EnvelopeId::v7(number, &[0; 10]), vec![b' '; size]);
+        backlog.push(
+            &Envelope::new(id, "github", number.cast_signed(), body),
+            ["main"],
+        );
+    }
+    let sink = Scripted::new(|call| (Duration::from_secs(call.number), stored()));
+    let _running = start(sharing(backlog), settings, table([named("main", &sink)]));
+    sleep(INTERVAL / 2).await;
+    assert_eq!(sink.numbers(), [1, 2, 3]);
 }

@@ -16,10 +16,10 @@ const MAX_LAG_MS: i64 = 100;
 /// Nothing more is preclaimed while this much waits for the dispatcher.
 const MAX_WAITING: usize = 1_024;
 const MAX_WAITING_BYTES: usize = 16 << 20;
-/// How long a sink gets no preclaims after it had no capacity for one. If that lasts, its lanes lag by then.
-const CAPACITY_BACKOFF: Duration = Duration::from_millis(MAX_LAG_MS as u64);
-/// The same after the routes have changed.
-const ROUTES_BACKOFF: Duration = Duration::from_secs(1);
+/// How long a sink gets no preclaims after it could not take one, or the routes changed.
+const BACKOFF: Duration = Duration::from_secs(1);
+/// The same if only a healthy lane was full. If that lasts, the lane lags by then.
+const LANE_BACKOFF: Duration = Duration::from_millis(MAX_LAG_MS as u64);
 
 #[derive(Debug, Default)]
 pub(in super::super) struct Preclaims {
@@ -56,7 +56,7 @@ impl Preclaims {
     /// Stops preclaiming for a while.
     pub(in super::super) fn back_off(&mut self) {
         for from in self.sinks.values_mut() {
-            *from = Instant::now() + ROUTES_BACKOFF;
+            *from = Instant::now() + BACKOFF;
         }
     }
 
@@ -157,7 +157,15 @@ impl NodeState {
                 continue;
             }
             if let Some(from) = self.preclaims.sinks.get_mut(sink) {
-                *from = (*from).max(Instant::now() + CAPACITY_BACKOFF);
+                let is_only_lane_full = !is_withheld
+                    && claim.left_at(sink) > 0
+                    && claim.restricted_room(sink, tenant).is_none();
+                let backoff = if is_only_lane_full {
+                    LANE_BACKOFF
+                } else {
+                    BACKOFF
+                };
+                *from = (*from).max(Instant::now() + backoff);
             }
             releases.push(self.release(preclaim));
         }
