@@ -10,6 +10,7 @@ use futures_util::TryStreamExt as _;
 use tokio::time::{Instant, timeout};
 use tokio_postgres::{Client, Error};
 
+use super::claim::SETTLEMENT_INTERVAL;
 use super::query::{LONG_QUERY_TIMEOUT, QUERY_TIMEOUT};
 use super::state::Fault;
 use super::{Postgres, queries};
@@ -296,6 +297,18 @@ impl Storage for Postgres {
             let _ = self.poll_lanes().await;
         }
         Ok(changed.len())
+    }
+
+    async fn await_settlement(&self, hook: i64) -> Result<()> {
+        const MAX_INTERVALS: usize = 5;
+        let claimed = "SELECT FROM deliveries WHERE hook = $1 AND node IS NOT NULL";
+        for _ in 0..MAX_INTERVALS {
+            if self.long_query(claimed, &[&hook]).await?.is_empty() {
+                break;
+            }
+            tokio::time::sleep(SETTLEMENT_INTERVAL).await;
+        }
+        Ok(())
     }
 
     async fn lanes<T: Send + 'static>(

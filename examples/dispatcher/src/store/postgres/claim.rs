@@ -31,7 +31,7 @@ const READ_AHEAD: [usize; 2] = [32, 256];
 /// A node on which a lane fails leaves its retries to the other nodes for more than one of their polls.
 const HEAD_START_MS: i64 = 1_000;
 /// How long successful deliveries may wait to share a commit. A crash repeats them.
-const SETTLEMENT_INTERVAL: Duration = Duration::from_millis(50);
+pub(super) const SETTLEMENT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Keeps the node from being declared dead, or reconciled, until the transaction ends.
 pub(super) const HOLD_NODE: &str =

@@ -99,28 +99,41 @@ impl<D: Storage> Hooks for D {
         let Some(hook) = sequence_number(self, id).await? else {
             return Ok(false);
         };
-        let mut count = 0;
-        for state in [Delivered, Dead, Discarded] {
-            let mut values = values![self.now(), replay.to_string(), hook];
-            let selected = format!("hook = $3{}", and_sink(self, &mut values, "sink", sink));
-            // A delivery that an earlier round requeued may have finished already.
-            let condition = format!("{selected} AND coalesce(replay, '') <> $2");
-            let mut update = Update::requeue(state, &condition, values.clone());
-            if sink.is_some() {
-                let (unreadable, routed) = (Origin::Unreadable as i64, Origin::Routed as i64);
-                let approve = format!(
-                    "UPDATE deliveries SET origin = {routed} WHERE origin = {unreadable} AND due = $1 AND replay = $2 AND {selected}"
-                );
-                update.then.push(Statement::new(approve, values));
-            }
-            count += self.update(update).await?;
-        }
+        self.await_settlement(hook).await?;
+        let mut count = requeue_finished(self, hook, sink, replay).await?;
         // Last, so that a pending delivery that succeeds at once is not requeued as well.
         let mut values = values![Value::Null, hook];
         let condition = format!("hook = $2{}", and_sink(self, &mut values, "sink", sink));
         count += make_due(self, &condition, values.split_off(1)).await?;
-        Ok(count > 0)
+        // A delivery may have finished between the two steps.
+        Ok(count > 0 || requeue_finished(self, hook, sink, replay).await? > 0)
     }
+}
+
+/// Returns how many of the hook's deliveries it requeued.
+async fn requeue_finished(
+    db: &impl Storage,
+    hook: i64,
+    sink: Option<&str>,
+    replay: EnvelopeId,
+) -> Result<usize> {
+    let mut count = 0;
+    for state in [Delivered, Dead, Discarded] {
+        let mut values = values![db.now(), replay.to_string(), hook];
+        let selected = format!("hook = $3{}", and_sink(db, &mut values, "sink", sink));
+        // A delivery that an earlier round requeued may have finished already.
+        let condition = format!("{selected} AND coalesce(replay, '') <> $2");
+        let mut update = Update::requeue(state, &condition, values.clone());
+        if sink.is_some() {
+            let (unreadable, routed) = (Origin::Unreadable as i64, Origin::Routed as i64);
+            let approve = format!(
+                "UPDATE deliveries SET origin = {routed} WHERE origin = {unreadable} AND due = $1 AND replay = $2 AND {selected}"
+            );
+            update.then.push(Statement::new(approve, values));
+        }
+        count += db.update(update).await?;
+    }
+    Ok(count)
 }
 
 /// These hooks with their deliveries, newest first.

@@ -70,6 +70,11 @@ pub(super) trait Storage: Searchable {
     /// deliveries changed.
     async fn update(&self, update: Update) -> Result<usize>;
 
+    /// Waits briefly for the hook's claimed deliveries, if the store may record a success late.
+    async fn await_settlement(&self, _hook: i64) -> Result<()> {
+        Ok(())
+    }
+
     /// Gives access to the in-memory schedule.
     async fn lanes<T: Send + 'static>(
         &self,

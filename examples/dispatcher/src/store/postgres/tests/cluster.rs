@@ -3,6 +3,7 @@
 use super::*;
 use crate::model::{ConfigKey, Expect, Feature, HookQuery, Stored};
 use crate::store::StoreError;
+use crate::store::backend::Hooks as _;
 use crate::store::backend::{Configuration as _, Hooks as _};
 use crate::store::contract::fixture::{keys, spec, stored};
 use crate::store::sql::encryption;
@@ -107,4 +108,23 @@ async fn enqueued_hooks_are_erased_counted_and_given_an_event_type() {
     assert_eq!(hooks[0].summary.event_type.as_deref(), Some("paid"));
     let is_measured = "SELECT measure_hooks() = (SELECT sum(hook_size(request, body)) FROM hooks)";
     assert!(db.get::<bool>(is_measured).await);
+}
+
+#[tokio::test]
+async fn a_resend_repeats_a_delivery_that_another_node_is_about_to_settle() {
+    let Some(db) = Database::create().await else {
+        return;
+    };
+    let (node, other) = (db.node().await, db.node().await);
+    insert(&node, &["1"]).await;
+    let claimed = next_claim(&node, ordered()).await;
+    let mut resend = other.resend(claimed[0].envelope.id(), None, envelope("").id());
+    assert!(
+        timeout(Duration::from_millis(100), &mut resend)
+            .await
+            .is_err()
+    );
+    settle(&node, &claimed, delivered()).await;
+    assert!(resend.await.unwrap());
+    assert_eq!(bodies(&next_claim(&other, ordered()).await), ["1"]);
 }
