@@ -3,7 +3,6 @@
 use super::*;
 use crate::model::{ConfigKey, Expect, Feature, HookQuery, Stored};
 use crate::store::StoreError;
-use crate::store::backend::Hooks as _;
 use crate::store::backend::{Configuration as _, Hooks as _};
 use crate::store::contract::fixture::{keys, spec, stored};
 use crate::store::sql::encryption;
