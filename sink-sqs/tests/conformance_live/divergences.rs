@@ -1,5 +1,4 @@
-//! Where an emulator does otherwise than the service. A case that is listed and passes
-//! fails the run, as one does that fails and is not listed.
+//! Where an emulator differs from SQS. A listed case must fail, and every other one must pass.
 
 use sink_testkit::conformance::Divergence;
 

@@ -30,8 +30,8 @@ pub trait Adapter: Send + Sync + 'static {
     async fn fixture(&self, profile: &Profile) -> Result<Box<dyn Fixture>, FixtureError>;
 
     /// Returns the cases that fail in this mode because the test server behaves differently from
-    /// the service that it emulates, each with its reason. Such a case must fail, and is then
-    /// reported as ignored.
+    /// the service that it emulates, each with its reason. Such a case must fail in one of five
+    /// runs, and is then reported as ignored.
     fn divergences(&self, _profile: &Profile) -> Vec<Divergence> {
         Vec::new()
     }

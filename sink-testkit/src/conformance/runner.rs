@@ -13,6 +13,9 @@ use super::profile::Clock;
 use super::run::run_case;
 use super::sinks::histories::not_offered;
 
+/// How often a listed divergence is run before it counts as gone. It may depend on a race in the server.
+const DIVERGENCE_RUNS: usize = 5;
+
 /// A case in one mode of an adapter.
 pub(super) struct Play {
     /// `mode::case`.
@@ -23,6 +26,14 @@ pub(super) struct Play {
     pub(super) divergence: Option<&'static str>,
     /// Plays it with this seed.
     pub(super) run: Box<dyn Fn(u64) -> Checked + Send>,
+}
+
+impl Play {
+    /// Runs the case once, or a divergence until it fails.
+    fn result(&self, seed: u64) -> Checked {
+        let runs = self.divergence.map_or(1, |_| DIVERGENCE_RUNS);
+        (0..runs).try_for_each(|_| (self.run)(seed))
+    }
 }
 
 /// Runs the conformance suite as the main function of a test target.
@@ -145,7 +156,7 @@ pub(super) fn play_all(
         let tally = Arc::clone(&tally);
         Trial::ignorable_test(play.name.clone(), move || {
             let seed = seed.unwrap_or_else(|| fastrand::u64(..));
-            let result = (play.run)(seed);
+            let result = play.result(seed);
             lock(&tally).note(&play.name, &result);
             judged(result, play.divergence).map_err(|text| {
                 let Play { name, rule, .. } = &play;

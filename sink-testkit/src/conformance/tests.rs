@@ -4,6 +4,7 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use libtest_mimic::Arguments;
@@ -81,6 +82,20 @@ fn a_run_fails_for_a_case_that_fails_and_for_one_that_is_not_played() {
     assert_eq!(run(&[(passes, known)], 1, None), failed);
     assert_eq!(run(&[(not_there, known)], 1, None), failed);
     assert_eq!(run(&[(without_fixture, known)], 1, None), failed);
+}
+
+#[test]
+fn a_divergence_need_not_show_in_every_run() {
+    static RUNS: AtomicUsize = AtomicUsize::new(0);
+    let fails_the_fifth_time = || match RUNS.fetch_add(1, Ordering::Relaxed) % 5 {
+        4 => broken(),
+        _ => Ok(()),
+    };
+    let known = Some("the emulator has a race");
+    assert_eq!(run(&[(fails_the_fifth_time, known)], 1, None), Ok(()));
+    assert_eq!(RUNS.load(Ordering::Relaxed), 5);
+    assert_eq!(run(&[(fails_the_fifth_time, None)], 1, None), Ok(()));
+    assert_eq!(RUNS.load(Ordering::Relaxed), 6);
 }
 
 /// Why a case of these steps does not pass, and whose doing that is.
