@@ -215,13 +215,10 @@ impl<'a> Checker<'a> {
     /// The reserve of a shared sink is a quarter of its slots. A late hook is not late because of a
     /// fault in the rules if healthy requests have filled that reserve during all of its wait.
     fn is_behind_a_healthy_burst(&self, wait: &Wait<'_>) -> bool {
-        let slots = self.scenario.concurrency;
-        let Some(slots) = slots.filter(|_| self.scenario.layout == Layout::Shared) else {
-            return false;
-        };
-        if wait.delay <= self.allowed_delay() {
+        if self.scenario.layout != Layout::Shared || wait.delay <= self.allowed_delay() {
             return false;
         }
+        let slots = self.scenario.initial_slots();
         let (start, end) = (wait.hook.at, wait.hook.at + wait.delay);
         let requests = self.trace.requests.iter();
         let busy: Duration = requests

@@ -12,7 +12,7 @@ use self::scenario::Scenario;
 use crate::support::{block_on_paused, seeds};
 
 /// Seeds beyond the default range that have found a fault.
-const REGRESSIONS: [u64; 9] = [
+const REGRESSIONS: [u64; 10] = [
     1_626, // A tenant with poison that hangs has a success, beside a quiet tenant.
     1_851, // A burst of healthy hooks exceeds the reserve.
     2_288, // The retries of a run of poison hooks follow a good hook.
@@ -22,6 +22,7 @@ const REGRESSIONS: [u64; 9] = [
     4_393, // Failing tenants with large bodies return after what looked like an outage.
     5_276, // Tenants of a template recover, and hang again with large bodies.
     7_245, // Two quick errors in a row, while slow tenants hold large bodies.
+    8_631, // A hook follows its tenant's backlog from the learning time, at an adaptive limit.
 ];
 
 #[test]

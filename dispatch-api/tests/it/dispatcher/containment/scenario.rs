@@ -282,10 +282,15 @@ impl Scenario {
         tenants.filter(|it| **it != Behavior::Healthy).count()
     }
 
+    /// An adaptive limit does not fall below this while tenants share the sink.
+    pub(super) fn initial_slots(&self) -> usize {
+        self.concurrency.unwrap_or(INITIAL_LIMIT)
+    }
+
     /// How long a node may need to try every bad tenant: (bad tenants ÷ concurrency + 2) timeouts.
     pub(super) fn learning_time(&self) -> Duration {
         let slots = match self.layout {
-            Layout::Shared => self.concurrency.unwrap_or(INITIAL_LIMIT),
+            Layout::Shared => self.initial_slots(),
             // Only the claims are shared, and each tenant may have several requests in flight.
             Layout::Template | Layout::Own => {
                 (CLAIMED_BYTES / self.body_bytes).min(CLAIMED_DELIVERIES) / INITIAL_LIMIT
