@@ -15,9 +15,9 @@ const FULL_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// The most rows of `lane_changes` that one statement deletes.
 const EXPIRY_BATCH: i64 = 20_000;
 
-/// A mark has no sink, and its snapshot in place of a tenant.
+/// A mark has no sink. As long as it exists, no later change has been lost.
 const MARK: &str = "INSERT INTO lane_changes(sink, tenant, due, last_due)
-                    VALUES('', pg_current_snapshot()::text, 0, NULL) RETURNING xid::text, at";
+                    VALUES('', '', 0, NULL) RETURNING xid::text, at";
 const SNAPSHOT: &str = "SELECT pg_current_snapshot()::text AS snapshot";
 /// The same test as in `starts.sql`.
 const FIND_MARK: &str = "SELECT FROM lane_changes WHERE xid = $1::text::xid8 AND at = $2 AND sink = '' AND at > now_ms() - 90000";

@@ -102,10 +102,12 @@ async fn an_unchanged_lane_is_not_read_and_old_changes_are_deleted() {
     node.renew_lease().await.unwrap();
     assert!(polled(&node).await.contains_key("main/unlogged"));
 
+    // No full poll follows this change.
+    db.run(&insert(4, "last")).await;
     // As from the dump of another server.
     db.run("INSERT INTO lane_changes VALUES('main', '', 1, '9000000000')")
         .await;
-    for (age, left) in [(0, 2), (121_000, 0)] {
+    for (age, left) in [(0, 3), (121_000, 0)] {
         db.run(&format!("UPDATE lane_changes SET at = at - {age}"))
             .await;
         node.expire_lane_changes().await.unwrap();
@@ -147,7 +149,7 @@ async fn a_change_that_commits_minutes_late_is_read_before_it_expires() {
         "INSERT INTO deliveries(hook, sink, tenant, state, due) VALUES(1, 'main', 'acme', 0, 1);
                 UPDATE lane_changes SET at = at - 300000 WHERE sink = 'main'";
     let late = db.begin(late).await;
-    node.poll_all_lanes().await.unwrap();
+    node.expire_lane_changes().await.unwrap();
     db.run("UPDATE lane_changes SET at = at - 200000").await;
     node.poll_all_lanes().await.unwrap();
     late.run("COMMIT").await;
