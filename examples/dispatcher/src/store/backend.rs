@@ -177,8 +177,9 @@ pub(crate) trait Hooks {
     async fn sequence_number(&self, id: EnvelopeId) -> Result<Option<i64>>;
 
     /// Delivers a hook again, to one sink or to all. Naming the sink overrides a filter that cannot
-    /// read the body. Pending deliveries become due unless they are
-    /// blocked; finished ones are requeued as part of `replay`. Returns whether any matched.
+    /// read the body. Pending deliveries become due unless they are blocked; finished ones are requeued
+    /// as part of `replay`. On PostgreSQL a claimed one may have been sent already, so it is requeued
+    /// too if it is settled within 250 ms. Returns whether any matched.
     async fn resend(&self, id: EnvelopeId, sink: Option<&str>, replay: EnvelopeId) -> Result<bool>;
 }
 

@@ -16,7 +16,7 @@ use super::state::Fault;
 use super::{Postgres, queries};
 use crate::activity::{Counts, Recorder, Recording};
 use crate::connector::{Parameter, portable};
-use crate::database::{Database, Row, Statement};
+use crate::database::{Database, Row, Statement, Value};
 use crate::model::DeliveryState::Pending;
 use crate::model::{
     Erased, Feature, Kept, NewHook, QuarantineLimits, Quarantined, QuarantinedRequest, Result,
@@ -299,11 +299,12 @@ impl Storage for Postgres {
         Ok(changed.len())
     }
 
-    async fn await_settlement(&self, hook: i64) -> Result<()> {
+    async fn await_settlement(&self, condition: &str, values: Vec<Value>) -> Result<()> {
         const MAX_INTERVALS: usize = 5;
-        let claimed = "SELECT FROM deliveries WHERE hook = $1 AND node IS NOT NULL";
+        let claimed = format!("SELECT hook FROM deliveries WHERE {condition} AND node IS NOT NULL");
         for _ in 0..MAX_INTERVALS {
-            if self.long_query(claimed, &[&hook]).await?.is_empty() {
+            let statement = Statement::new(claimed.clone(), values.clone());
+            if self.read(statement).await?.is_empty() {
                 break;
             }
             tokio::time::sleep(SETTLEMENT_INTERVAL).await;

@@ -99,7 +99,9 @@ impl<D: Storage> Hooks for D {
         let Some(hook) = sequence_number(self, id).await? else {
             return Ok(false);
         };
-        self.await_settlement(hook).await?;
+        let mut values = values![hook];
+        let selected = format!("hook = $1{}", and_sink(self, &mut values, "sink", sink));
+        self.await_settlement(&selected, values).await?;
         let mut count = requeue_finished(self, hook, sink, replay).await?;
         // Last, so that a pending delivery that succeeds at once is not requeued as well.
         let mut values = values![Value::Null, hook];

@@ -70,8 +70,8 @@ pub(super) trait Storage: Searchable {
     /// deliveries changed.
     async fn update(&self, update: Update) -> Result<usize>;
 
-    /// Waits briefly for the hook's claimed deliveries, if the store may record a success late.
-    async fn await_settlement(&self, _hook: i64) -> Result<()> {
+    /// Waits briefly for the claimed deliveries that match, if the store may record a success late.
+    async fn await_settlement(&self, _condition: &str, _values: Vec<Value>) -> Result<()> {
         Ok(())
     }
 
