@@ -7,6 +7,7 @@ Each check starts its own server:
   takeover     time until the unordered claims of a killed node are delivered
   idle         WAL of an idle store with a year of hooks and 10,000 recently active sinks
   age          server CPU and memory with keep = "365d", after a year and after 3 days
+  partitions   server CPU with a year of the daily partitions that earlier releases created
   snapshot     buffers per hook of one strictly ordered key, beside an open snapshot
 
 Fails if a hook is lost, if logical replication or retention stops, or if a node exceeds
@@ -16,7 +17,7 @@ Fails if a hook is lost, if logical replication or retention stops, or if a node
 import asyncio
 import time
 from argparse import ArgumentParser, Namespace
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from .harness.checks import poll, require
 from .harness.destination import Destination, Fault, Reply, SinkKind
@@ -27,6 +28,7 @@ from .harness.postgres import (
     NODE_ROLE,
     OWNER_ROLE,
     Server,
+    Usage,
     connection_url,
     start_session_pooler,
 )
@@ -164,6 +166,25 @@ async def idle(cluster: Cluster) -> str:
     return f"{size / cluster.args.seconds / 1000:.2f} KB of WAL per second"
 
 
+async def live_traffic_cost(cluster: Cluster, node: Node) -> Usage:
+    """What the server uses for `--hooks` at 200 per second, after a warm-up."""
+    await send_all(cluster.sender(node), new_hooks(500))
+    before = await cluster.server.usage()
+    await send_at_rate(cluster.sender(node), new_hooks(cluster.args.hooks), 200)
+    await cluster.bed.ledger.verify()
+    after = await cluster.server.usage()
+    return replace(after, cpu_seconds=after.cpu_seconds - before.cpu_seconds)
+
+
+def compare(costs: list[Usage]) -> str:
+    first, last = costs
+    cpu, memory = (
+        last.cpu_seconds / first.cpu_seconds,
+        last.most_bytes / first.most_bytes,
+    )
+    return f"{cpu:.2f} x the CPU, {memory:.2f} x the memory"
+
+
 async def age(cluster: Cluster) -> str:
     """Server CPU per hook and memory with `keep = "365d"`, after a year and after 3 days."""
     server, costs = cluster.server, []
@@ -177,14 +198,29 @@ async def age(cluster: Cluster) -> str:
                 UPDATE deliveries SET state = 1 WHERE state = 0
             """)
         await node.restart()
-        await send_all(cluster.sender(node), new_hooks(500))
-        before = await server.usage()
-        await send_at_rate(cluster.sender(node), new_hooks(cluster.args.hooks), 200)
-        await cluster.bed.ledger.verify()
-        after = await server.usage()
-        costs.append((after.cpu_seconds - before.cpu_seconds, after.most_bytes))
-    [(cpu, memory), (later_cpu, later_memory)] = costs
-    return f"{later_cpu / cpu:.2f} x the CPU, {later_memory / memory:.2f} x the memory"
+        costs.append(await live_traffic_cost(cluster, node))
+    return compare(costs)
+
+
+async def partitions(cluster: Cluster) -> str:
+    """The same for a store that was upgraded after a year, and for one without daily partitions."""
+    server = cluster.server
+    node = await cluster.start(cluster.config(keep="365d"))
+    costs = [await live_traffic_cost(cluster, node)]
+    await node.kill()
+    [today] = await server.query("SELECT now_ms() / 86400000")
+    for day in range(today - 364, today):
+        first, end = (each * 86_400_000 << 20 for each in (day, day + 1))
+        for table in ("hooks", "deliveries", "failures"):
+            await server.query(
+                f"CREATE TABLE {table}_{day} PARTITION OF {table} FOR VALUES FROM ({first}) TO ({end})"
+            )
+        await server.query(f"""
+            INSERT INTO hooks VALUES({first}, uuid_send(gen_random_uuid()), {first >> 20}, 'main', 'acme', '{{}}', '')
+        """)
+    await node.restart()
+    costs.append(await live_traffic_cost(cluster, node))
+    return compare(costs)
 
 
 async def count_buffers(server: Server) -> None:
@@ -251,6 +287,7 @@ CHECKS = {
         takeover,
         idle,
         age,
+        partitions,
         polls,
         snapshot,
     )

@@ -24,9 +24,6 @@ mod watch;
 /// A firewall may have dropped a connection that has been idle for longer.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// A session discards its plans after it has been lent for this long in total. A plan for a table that
-/// was nearly empty may read all of it, and the server keeps that plan until the next analyze.
-const PLAN_LIFETIME: Duration = Duration::from_secs(3);
 
 /// Applied after connecting, because poolers reject or drop startup options.
 ///
@@ -327,10 +324,13 @@ pub(crate) struct Connection<'a> {
 }
 
 impl Connection<'_> {
-    /// Lets the server plan the statements again if the plans have reached [`PLAN_LIFETIME`].
-    pub(crate) async fn expire_plans(&mut self) -> std::result::Result<(), tokio_postgres::Error> {
+    /// Lets the server plan the statements again if the session has been lent for `lifetime` in total.
+    pub(crate) async fn expire_plans(
+        &mut self,
+        lifetime: Duration,
+    ) -> std::result::Result<(), tokio_postgres::Error> {
         if let Some(session) = &mut self.session
-            && session.plans_used_for >= PLAN_LIFETIME
+            && session.plans_used_for >= lifetime
         {
             session.client.batch_execute("DISCARD PLANS").await?;
             session.plans_used_for = Duration::ZERO;

@@ -77,6 +77,7 @@ struct Shared {
     /// Leaves some connections to the lease, ingest and claims.
     long_queries: Semaphore,
     encoding: Encoding,
+    plan_lifetime: Duration,
     settings: Settings,
     queue: mpsc::Sender<batches::Queued>,
     state: Mutex<NodeState>,
@@ -110,6 +111,9 @@ impl Postgres {
         let (queue, queued) = mpsc::channel(MAX_QUEUED);
         let store = Self(Arc::new(Shared {
             encoding: Encoding::of(&pool)
+                .await
+                .map_err(|error| error.to_string())?,
+            plan_lifetime: query::plan_lifetime(&pool)
                 .await
                 .map_err(|error| error.to_string())?,
             long_queries: Semaphore::new(pool.size() - RESERVED_CONNECTIONS),

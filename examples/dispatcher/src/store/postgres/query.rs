@@ -20,6 +20,9 @@ pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// For administration and maintenance. The server's `statement_timeout` is shorter.
 pub(super) const LONG_QUERY_TIMEOUT: Duration = Duration::from_secs(35);
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a session works before it discards its plans. A plan for a table that was nearly empty may
+/// read all of it, and the server keeps that plan until the next analyze.
+const PLAN_LIFETIME: Duration = Duration::from_secs(3);
 
 pub(super) type Parameters<'a> = &'a [&'a (dyn ToSql + Sync)];
 
@@ -52,6 +55,15 @@ pub(super) enum Commit {
     Asynchronous,
 }
 
+/// Planning costs in proportion to the partitions, of which earlier releases have created one per day.
+pub(super) async fn plan_lifetime(pool: &Pool) -> Result<Duration> {
+    let sql = "SELECT count(*)::int FROM pg_inherits WHERE inhparent = 'hooks'::regclass";
+    let client = pool.get().await?;
+    let row = client.query_one(sql, &[]).await?;
+    client.release();
+    Ok(PLAN_LIFETIME * row.try_get::<_, i32>("count")?.unsigned_abs())
+}
+
 impl Postgres {
     /// Lends a connection to `run`. On a timeout or cancellation the connection is closed, which
     /// stops the statement on the server.
@@ -71,7 +83,7 @@ impl Postgres {
         let client = self.0.pool.get().await;
         let mut client = client.inspect_err(|_| self.state().fault = Some(Fault::NoDatabase))?;
         let request = async {
-            client.expire_plans().await?;
+            client.expire_plans(self.0.plan_lifetime).await?;
             run(&mut client).await
         };
         let response = timeout(limit, request).await;
