@@ -310,6 +310,8 @@ impl<K> Claim<K> {
 
     /// Lets successful deliveries share a settlement, until this long after the previous one. Any other
     /// result, a shortage of capacity or a stop ends the wait. It applies until the next claim.
+    ///
+    /// Do not call it while a delivery to an ordered sink is claimed: the next one of its key would wait.
     #[doc(hidden)]
     pub fn set_settlement_interval(&mut self, interval: Duration) {
         self.settlement_interval = interval;
