@@ -25,8 +25,14 @@ pub(crate) enum RestoreError {
     Backup(#[from] BackupError),
     #[error("cannot read the backup: {0}; nothing was restored")]
     Read(#[from] FileError),
+    #[error("cannot restore into PostgreSQL: {0}; nothing was restored")]
+    Refused(ImportError),
     #[error(
-        "cannot restore into PostgreSQL: {0}; nothing was restored. If copying had begun, no node starts on the store until a restore succeeds"
+        "cannot copy the backup into its folder or into TMPDIR: {0}; nothing was restored, and no node starts on the store until a restore succeeds"
+    )]
+    NoFolder(std::io::Error),
+    #[error(
+        "cannot restore into PostgreSQL: {0}; nothing was restored, and no node starts on the store until a restore succeeds"
     )]
     Import(#[from] ImportError),
     #[error(transparent)]
@@ -41,8 +47,10 @@ pub(crate) async fn restore_into_postgres(
     progress: &ProgressBar,
 ) -> Result<Restored, RestoreError> {
     let key_ids = backup::inspect(backup, keys)?;
-    let import = Import::reserve(server).await?;
-    let folder = Export::folder(backup)?;
+    let import = Import::reserve(server)
+        .await
+        .map_err(RestoreError::Refused)?;
+    let folder = Export::folder(backup).map_err(RestoreError::NoFolder)?;
     let (backup, copy) = (backup.to_owned(), folder.path().join("store.db"));
     let present = import.present().await?;
     let mut export = spawn_blocking(move || Export::of(&backup, &copy, present)).await??;

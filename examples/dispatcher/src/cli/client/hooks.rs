@@ -1,6 +1,6 @@
 //! `resend` and `explain`.
 
-use anyhow::{Result, bail};
+use anyhow::{Context, Result, bail};
 
 use super::api::Api;
 use super::attempts::Attempts;
@@ -29,7 +29,8 @@ pub(super) async fn resend(api: &Api, args: ResendArgs) -> Result<Output> {
     if args.no_wait {
         return Ok(Output::lines(&hook, attempts.table(&hook)));
     }
-    let hook = attempts.wait(api, hook).await?;
+    let hook = attempts.wait(api, hook).await;
+    let hook = hook.context("the resend was queued, but its result is unknown")?;
     Ok(attempts.judge(&hook, Output::lines(&hook, attempts.table(&hook))))
 }
 

@@ -75,12 +75,10 @@ pub(in crate::store) struct Table {
 
 impl Export {
     /// A folder for the copy: beside the backup, or else in the temporary folder.
-    pub(in crate::store) fn folder(backup: &Path) -> Result<TempDir, BackupError> {
-        let beside = std::path::absolute(backup)
-            .map_err(at(backup))?
-            .with_file_name("");
+    pub(in crate::store) fn folder(backup: &Path) -> std::io::Result<TempDir> {
+        let beside = std::path::absolute(backup)?.with_file_name("");
         let folder = TempDir::with_prefix_in(".dispatcher-partial-", beside);
-        folder.or_else(|_| TempDir::new()).map_err(at(backup))
+        folder.or_else(|_| TempDir::new())
     }
 
     pub(in crate::store) fn of(

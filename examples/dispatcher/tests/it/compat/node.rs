@@ -125,6 +125,7 @@ impl Node {
         assert!(is_restored, "{error}");
         let (_, error) = run(&restore);
         assert!(error.contains("is not empty"), "{error}");
+        assert!(!error.contains("no node starts"), "{error}");
         let mut node = Self::start(fixture, workplace, &database.url).await;
         node.expected
             .responses
