@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::support::service::{Service, until};
 use crate::support::{Workplace, client, incompressible, server_with, sqs_sink};
 
-/// Large enough that the store reserves the log's whole limit.
-const DISK_BYTES: usize = 96 << 20;
+const DISK_BYTES: usize = 32 << 20;
 const BODY_BYTES: usize = 300_000;
 
 #[tokio::test]
@@ -81,12 +80,7 @@ sources.github = {{ verify.type = "none", sinks = ["main"] }}
     let accepted = fill().await;
     let needed = copies * accepted * BODY_BYTES;
     assert!((DISK_BYTES / 2..DISK_BYTES).contains(&needed), "{accepted}");
-    // Bodies that arrive during a scan of the backlog count twice until the next scan.
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !post(&service.url, "small".into()).await {
-        assert!(Instant::now() < deadline, "small hooks stay rejected");
-        sleep(Duration::from_millis(200)).await;
-    }
+    assert!(post(&service.url, "small".into()).await);
     assert!(post(&format!("{tenant}/resume"), "{}".into()).await);
     until("every hook is delivered", || delivered() == accepted + 1).await;
 

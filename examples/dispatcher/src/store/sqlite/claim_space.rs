@@ -19,7 +19,7 @@ use crate::activity::Counts;
 use crate::database::row::first;
 use crate::database::{Database as _, Statement, values};
 use crate::model::DeliveryState::{Dead, Pending};
-use crate::model::{NewHook, Result, StoreError};
+use crate::model::{Result, StoreError};
 
 /// Ingest waits while a store is converted to incremental vacuum, so a larger one is left as it is.
 const MAX_CONVERTED_BYTES: u64 = 32 << 20;
@@ -54,11 +54,11 @@ impl ClaimSpace {
         self.available.store(bytes as i64, Relaxed);
     }
 
-    /// Reserves the space of these hooks' bodies in the folder, and returns it. `None` if the disk
+    /// Reserves space in the folder for bodies of these sizes, and returns it. `None` if the disk
     /// lacks it.
-    pub(super) fn reserve(&self, hooks: &[NewHook]) -> Option<i64> {
+    pub(super) fn reserve(&self, sizes: &[usize]) -> Option<i64> {
         let inline_max = self.inline_max.load(Relaxed);
-        let sizes = hooks.iter().map(|hook| hook.envelope.body().len());
+        let sizes = sizes.iter().copied();
         let large = sizes.filter(|size| inline_max > 0 && *size > inline_max);
         let bytes = large.sum::<usize>() as i64;
         if bytes > 0 {

@@ -106,12 +106,12 @@ impl Disk {
         metrics::gauge!("ankusa_disk_free_bytes").set(free as f64);
         let capacity = disk.f_blocks * disk.f_frsize;
         let reserve = RESERVE.min(capacity / 20);
-        // Beside a reader the log grows to its limit, and must not do so at the expense of the bodies.
+        // The log grows to half its limit, and must not do so at the expense of the bodies.
         let promised = owed.map_or(0, |owed| {
             let wal = self.wal.path.metadata().map_or(0, |wal| wal.len());
-            owed + WAL_LIMIT.min(capacity / 8).saturating_sub(wal)
+            owed + (WAL_LIMIT / 2).min(capacity / 8).saturating_sub(wal)
         });
-        let unpromised = free.saturating_sub(promised);
+        let unpromised = free.saturating_sub(promised + self.pending_growth(db)?);
         let free_pages = pragma(db, "freelist_count");
         let reusable = free_pages.and_then(|pages| Ok(pages * pragma(db, "page_size")?));
         // Free pages are of no use unless the write-ahead log has space too.
@@ -126,6 +126,14 @@ impl Disk {
             is_low: usable < 2 * reserve,
             needs_free_pages: unpromised < 4 * reserve,
         })
+    }
+
+    /// How much the next checkpoint adds to the database file. New pages take no space before that,
+    /// because they overwrite the log.
+    fn pending_growth(&self, db: &Connection) -> io::Result<u64> {
+        let pages = pragma(db, "page_count").and_then(|pages| Ok(pages * pragma(db, "page_size")?));
+        let size = pages.unwrap_or_default().cast_unsigned();
+        Ok(size.saturating_sub(self.database.path.metadata()?.len()))
     }
 
     /// Truncates a log that grew while a reader was open. `journal_size_limit` alone would do so

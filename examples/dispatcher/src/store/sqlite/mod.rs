@@ -217,23 +217,19 @@ impl Sqlite {
             let fault = self.shared.disk_fault().unwrap_or(DiskFault::NoSpace);
             StoreError::Unavailable(fault.to_string().into())
         };
-        let in_folder = self
-            .shared
-            .claim_space
-            .reserve(&hooks)
-            .ok_or_else(no_space)?;
-        let bytes = hooks
-            .iter()
-            .map(|hook| hook.envelope.body().len() + HOOK_BYTES);
-        let bytes = bytes.sum::<usize>() as i64 + in_folder;
-        if self.shared.space.fetch_sub(bytes, Ordering::Relaxed) < bytes {
-            return Err(no_space());
-        }
+        let sizes = Vec::from_iter(hooks.iter().map(|hook| hook.envelope.body().len()));
         let queued = Queued::add(&self.shared, hooks.len())?;
         let mut placed = Vec::with_capacity(hooks.len());
         for hook in hooks {
             let hook = Router::new(self).place(hook).await?;
             placed.push(EncodedHook::new(hook, self.shared.path.is_none()).await);
+        }
+        // Nothing is awaited between this and the write, or a scan would erase the reservation.
+        let in_folder = self.shared.claim_space.reserve(&sizes);
+        let bytes = sizes.iter().map(|size| size + HOOK_BYTES).sum::<usize>() as i64;
+        let bytes = bytes + in_folder.ok_or_else(no_space)?;
+        if self.shared.space.fetch_sub(bytes, Ordering::Relaxed) < bytes {
+            return Err(no_space());
         }
         self.commit(move |writer, effects| {
             drop(queued);
