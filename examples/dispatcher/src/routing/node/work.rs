@@ -15,6 +15,7 @@ use crate::model::{Delivery, Lane, Outcome, Scope, SinkId, SinkNames as _};
 use crate::routing::rules::decide::Judge;
 use crate::routing::rules::mover::{Mover, Page, Read, Tally};
 use crate::routing::rules::view::{Staged, View};
+use crate::routing::table::lookup::Routes as _;
 use crate::store_error::Result;
 
 /// How often a node of a shared store looks for changes.
@@ -103,6 +104,9 @@ impl Router<'_> {
         self.end_backoffs(work).await?;
         self.unblock_keys(work).await?;
         self.follow_trials(work).await?;
+        if !self.state.view().abandoned.is_empty() {
+            self.load_trial_lanes().await?;
+        }
         self.run_transfers(work).await
     }
 
@@ -135,6 +139,12 @@ impl Router<'_> {
             let page = self.move_page(work, Read { from, before: None }).await?;
             page.tally.log(&name, Some(tenant));
         }
+        Ok(())
+    }
+
+    async fn load_trial_lanes(self) -> Result<()> {
+        let lanes = self.db.trial_lanes().await?;
+        self.state.view_mut().set_trial_lanes(lanes);
         Ok(())
     }
 
@@ -345,6 +355,15 @@ impl Router<'_> {
         if self.db.is_shared() {
             // After the claim: the routes are then as new as those that wrote the deliveries.
             self.refresh().await?;
+            // The node may never have seen the canary that had this tenant.
+            let is_of_unknown_tenant = |it: &Delivery| {
+                let view = self.state.view();
+                let route = view.routes().resolve(&it.source, &it.tenant);
+                it.sink.is_unrouted() && !route.admits(&it.tenant)
+            };
+            if aside.iter().any(is_of_unknown_tenant) {
+                self.load_trial_lanes().await?;
+            }
         }
         let overdue = self.overdue(1.0);
         let (_guard, generation) = {

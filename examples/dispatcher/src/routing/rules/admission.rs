@@ -2,7 +2,7 @@
 
 use super::agreement::{Peer, Role};
 use super::view::View;
-use crate::model::SinkId;
+use crate::model::{Lane, SinkId};
 use crate::routing::table::lookup::{Resolved, Routes as _};
 use crate::routing::table::route::Route;
 use crate::routing::table::trial;
@@ -13,7 +13,7 @@ pub(crate) enum Admission {
     Route,
     /// It has a route, but this node cannot tell the sinks yet.
     Defer,
-    /// Only the version of another node has its tenant.
+    /// Only the version of another node has its tenant, or had it and has left a backlog.
     AwaitTenant,
     /// An application may enqueue hooks before their route is configured.
     AwaitRoute,
@@ -54,7 +54,7 @@ impl View {
             Admission::AwaitRoute
         } else if !stored.admits(tenant)
             && !stored.source.source.keeps_sinks
-            && self.expects(tenant)
+            && (self.expects(tenant) || self.has_abandoned_backlog(source, tenant))
         {
             Admission::AwaitTenant
         } else if self.awaits_lapsed_nodes() && !own.selects_as(stored) {
@@ -88,6 +88,28 @@ impl View {
     pub(super) fn expects(&self, tenant: &str) -> bool {
         let has_tenant = |peer: &Peer| peer.presence.trials.tenants.contains(tenant);
         self.recent_tenants.contains(tenant) || self.peers.voters().any(has_tenant)
+    }
+
+    /// Such a backlog may yet move to a shared sink, where newer hooks must not have overtaken it.
+    fn has_abandoned_backlog(&self, source: &str, tenant: &str) -> bool {
+        self.abandoned.iter().any(|lane| {
+            *lane.tenant == *tenant && lane.sink.as_trial().is_some_and(|it| it.source == source)
+        })
+    }
+
+    /// Finds the abandoned ones among the trial lanes that have a backlog.
+    pub(crate) fn set_trial_lanes(&mut self, lanes: Vec<Lane>) {
+        let is_abandoned = |Lane { sink, tenant }: &Lane| {
+            sink.as_trial().is_some_and(|trial| {
+                let peers = self.peers.presences().map(|peer| &peer.trials);
+                let mut live = peers.chain([&self.standing.trials]);
+                !self.routes().resolve(trial.source, tenant).admits(tenant)
+                    && !live.any(|trials| trials.sinks.contains_key(trial.key))
+            })
+        };
+        let abandoned = lanes.into_iter().filter(is_abandoned).collect();
+        self.generation += u64::from(abandoned != self.abandoned);
+        self.abandoned = abandoned;
     }
 
     /// Whether the active version may be that of nodes that have gone. Within a lease their votes

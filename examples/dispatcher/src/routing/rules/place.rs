@@ -74,7 +74,10 @@ impl View {
             });
         }
         let is_active = stored.admits(tenant) || stored.route().is_some() && !own.admits(tenant);
-        if !is_active && !current.admits(tenant) && !self.is_new_route(source, tenant) {
+        // What was selected for a tenant's own sinks never falls back to the shared ones.
+        let is_removed = stored.is_lost(tenant) && own.tenant.exists();
+        let is_gone = is_removed || !is_active && !current.admits(tenant);
+        if is_gone && !self.is_new_route(source, tenant) {
             return None;
         }
         if (!is_active || self.is_new_route(source, tenant)) && self.is_behind(source, tenant) {

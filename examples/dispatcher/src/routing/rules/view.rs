@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock, Weak};
 
 use super::agreement::{Peers, Presence, Role, Version};
 use super::standing::{Comparison, Standing};
-use crate::model::{Revision, SinkId, SinkKind, WriteGuard};
+use crate::model::{Lane, Revision, SinkId, SinkKind, WriteGuard};
 use crate::routing::table::active::Active;
 use crate::routing::table::log::{Author, RouteChanges};
 use crate::routing::table::lookup::{Overlay, Routes, Table};
@@ -32,6 +32,8 @@ pub(crate) struct View {
     /// The tenants of the inactive versions that live nodes have, or have had lately. A canary that
     /// restarts leaves a gap in which their hooks must not reach the shared sinks.
     pub(crate) recent_tenants: BTreeSet<String>,
+    /// The trial lanes that a canary has left with a backlog of a tenant that the active version lacks.
+    pub(crate) abandoned: BTreeSet<Lane>,
     /// Changes whenever a delivery that the node had to leave alone may have become its business.
     pub(crate) generation: u64,
     /// Shared by the writes that were routed in the current epoch.

@@ -96,6 +96,8 @@ pub(super) struct Accepted {
 pub(super) struct Request {
     pub(super) node: NodeId,
     pub(super) arrived_at: Time,
+    /// The index of the load that was in effect at its arrival.
+    pub(super) load: usize,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -144,6 +144,9 @@ fn seeds_that_once_found_a_fault_pass() {
         202_107, // An embedder has the destination to which a canary swaps a new tenant.
         205_197, // A source becomes active while an undeclared tenant has hooks in its trial lane.
         205_486, // An ordered sink joins a route while the backlog of an earlier swap is moving.
+        207_861, // A canary returns with a swap after its new tenant's hooks have stopped waiting.
+        208_261, // A request spans the reload that removes its tenant, at a source that admits any.
+        208_587, // A node starts after a canary has left a backlog of a new tenant.
         209_300, // Nodes with different files start long after the last one has crashed.
         210_959, // A node without a new tenant has the destination of its trial lane.
     ] {

@@ -49,8 +49,15 @@ struct Config {
 struct Ingest {
     routes: Arc<Routes>,
     /// A URL closes before its route goes.
-    next: Option<Arc<Routes>>,
+    next: Option<Next>,
     load: Option<usize>,
+}
+
+struct Next {
+    routes: Arc<Routes>,
+    load: Option<usize>,
+    /// The serial number of the snapshot that it replaces.
+    replaces: u64,
 }
 
 impl Config {
@@ -299,7 +306,11 @@ impl Node {
 
     async fn apply(&self, applied: &mut Config, config: Config, change: &Change) -> Result<()> {
         let next = self.begin_load(&config);
-        lock(&self.ingest).next = Some(Arc::clone(&next.routes));
+        lock(&self.ingest).next = Some(Next {
+            routes: Arc::clone(&next.routes),
+            load: next.load,
+            replaces: self.routes.snapshot().serial(),
+        });
         let result = self.router().apply(&self.routes, change).await;
         let load = {
             let mut ingest = lock(&self.ingest);
@@ -395,7 +406,8 @@ impl Node {
         self.db.thaw().await;
         let is_admitted = {
             let ingest = lock(&self.ingest);
-            let mut versions = ingest.next.iter().chain([&ingest.routes]);
+            let next = ingest.next.iter().map(|next| &next.routes);
+            let mut versions = next.chain([&ingest.routes]);
             versions.all(|routes| routes.admits(hook.source, hook.tenant))
         };
         let skipped = match is_admitted {
@@ -412,11 +424,18 @@ impl Node {
     }
 
     async fn store(&self, hook: Hook) -> Result<Vec<Cursor>> {
+        let (envelope, routes) = (envelope(&self.db.world, hook), self.routes.snapshot());
+        let load = match &*lock(&self.ingest) {
+            Ingest {
+                next: Some(next), ..
+            } if next.replaces != routes.serial() => next.load,
+            ingest => ingest.load,
+        };
         let request = Request {
             node: self.db.node,
             arrived_at: self.db.world.now(),
+            load: load.unwrap_or_default(),
         };
-        let (envelope, routes) = (envelope(&self.db.world, hook), self.routes.snapshot());
         let routed = routes.route(&envelope, &[]).ok_or_else(rejected)?;
         let mut new = NewHook::new(routed.annotate(envelope), routed.sinks);
         *new.selection = Some(Selection {
