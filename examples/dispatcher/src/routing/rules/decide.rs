@@ -370,13 +370,12 @@ impl View {
     pub(crate) fn is_on_trial(&self, id: &SinkId, lane: Trial<'_>, tenant: &str) -> bool {
         let stored = self.routes().resolve(lane.source, tenant);
         let lacks_route = !stored.admits(tenant) || stored.is_lost(tenant);
-        // A file adds nothing to a route of the admin API, unless it takes the tenant over.
+        // A file adds nothing to a route of the admin API.
         let is_managed = stored.route().is_some_and(|route| route.is_managed);
         let has_lane = |trials: &Trials| {
-            let has_tenant = trials.tenants.contains(tenant);
             trials.sources.contains(lane.source)
-                || trials.sinks.contains_key(lane.key) && (!is_managed || has_tenant)
-                || lacks_route && has_tenant
+                || trials.sinks.contains_key(lane.key) && !is_managed
+                || lacks_route && trials.tenants.contains(tenant)
         };
         // The trials of a node are relative to its epoch.
         let epoch = match lacks_route {

@@ -149,6 +149,7 @@ fn seeds_that_once_found_a_fault_pass() {
         208_587, // A node starts after a canary has left a backlog of a new tenant.
         209_300, // Nodes with different files start long after the last one has crashed.
         210_959, // A node without a new tenant has the destination of its trial lane.
+        220_336, // The API creates a tenant that a canary has too, with a backlog.
     ] {
         let scenario = Scenario::draw(seed);
         let violations = checker::check(&scenario, &simulate(&scenario)).violations;

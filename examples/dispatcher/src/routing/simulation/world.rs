@@ -131,6 +131,8 @@ impl Process {
         while let Some(ended) = self.main.join_next().await {
             ended.expect("no task panics");
         }
+        // Like `serve`, it closes the store last.
+        self.others.shutdown().await;
         let _ = self.node.db.leave().await;
     }
 }
