@@ -113,8 +113,8 @@ stage_manual() {
     step "the demo, outside the checkout"
     run_demo "$dispatcher"
 
-    step "the quickstart"
-    scripts/quickstart.sh
+    step "the quickstart, tenants, send and a backup, in bash and zsh"
+    scripts/story.sh
 
     step "a plugin outside the workspace"
     scripts/external_plugin.sh
@@ -270,6 +270,14 @@ stage_install() {
 
     step "the example in the README of dispatch-api"
     scripts/readme.sh
+}
+
+# These programs are not optimized, so their archive is not kept.
+stage_archive() {
+    local output
+    output=$(mktemp -d)
+    FEATURES=kafka scripts/release.sh "$output"
+    rm -r "$output"
 }
 
 # That release is too old to run beside this one, and stores a transfer in another form.

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Checks the manual's links, configuration examples and generated pages. --write regenerates those pages.
+# Checks the manual's links, configuration examples, shell blocks and generated pages. --write
+# regenerates those pages.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/ci.sh

@@ -4,7 +4,7 @@ import argparse
 import subprocess
 from pathlib import Path
 
-from . import examples, links, reference
+from . import examples, links, reference, shell
 
 
 def main() -> None:
@@ -24,6 +24,7 @@ def main() -> None:
         ["git", "ls-files", "*.md"], text=True
     ).splitlines():
         problems += links.problems(Path(name))
+        problems += shell.problems(Path(name))
     for page in sorted(Path("docs").glob("*.md")):
         problems += examples.problems(page)
     if problems:

@@ -1,0 +1,216 @@
+"""Follows the manual's recipes in one folder. See scripts/story.sh."""
+
+import contextlib
+import json
+import re
+import socket
+import sys
+import tempfile
+import textwrap
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import Any
+from urllib.request import ProxyHandler, build_opener
+
+from .terminal import SHELLS, Terminal, require, wait_until
+
+HOST = "127.0.0.1"
+HANDLER_PORT, INGEST_PORT, ADMIN_PORT, SQS_PORT = 3000, 4000, 4002, 9324
+SQS_STARTED, SERVICE_STARTED = "SQS at", "dispatcher.db"
+STOP = "kill $sqs_pid $serve_pid"
+
+
+class Page:
+    """Hands out each code block once, so that none is forgotten."""
+
+    def __init__(self, name: str) -> None:
+        self._path = Path("docs", name)
+        self.text = self._path.read_text()
+        self._blocks: list[tuple[str, str, str]] = []
+        heading = ""
+        for found in re.finditer(
+            r"(?ms)^#+ ([^\n]+)|^ *```(\w*)\n(.*?)^ *```$", self.text
+        ):
+            if found[1]:
+                heading = found[1]
+            else:
+                self._blocks.append((heading, found[2], textwrap.dedent(found[3])))
+
+    def take(self, heading: str, language: str = "sh") -> str:
+        for block in self._blocks:
+            if block[:2] == (heading, language):
+                self._blocks.remove(block)
+                return block[2]
+        raise SystemExit(f"{self._path}: no further {language} block in `{heading}`")
+
+    def require_all_run(self) -> None:
+        left = [heading for heading, language, _ in self._blocks if language == "sh"]
+        require(not left, f"the story to run the blocks of {self._path} in {left}")
+
+
+@contextlib.contextmanager
+def handler() -> Iterator[list[bytes]]:
+    """The reader's own endpoint. Yields the bodies that it has received."""
+    bodies: list[bytes] = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            bodies.append(self.rfile.read(int(self.headers["Content-Length"])))
+            self.send_response(204)
+            self.end_headers()
+
+        def log_message(self, *_: object) -> None:
+            pass
+
+    with ThreadingHTTPServer((HOST, HANDLER_PORT), Handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            yield bodies
+        finally:
+            server.shutdown()
+
+
+def programs_have_stopped() -> bool:
+    try:
+        for port in (INGEST_PORT, ADMIN_PORT, SQS_PORT):
+            socket.create_server((HOST, port)).close()
+    except OSError:
+        return False
+    return True
+
+
+def api(path: str) -> Any:
+    url = f"http://{HOST}:{ADMIN_PORT}/v1/{path}"
+    with build_opener(ProxyHandler({})).open(url, timeout=30) as response:
+        return json.load(response)
+
+
+def stored_hooks() -> dict[str, Any]:
+    return {hook["id"]: hook for hook in api("hooks")["entries"]}
+
+
+class Story:
+    def __init__(self, shell: str, terminal: Terminal, folder: Path) -> None:
+        self._shell = shell
+        self._terminal = terminal
+        self._folder = folder
+        self._config = folder / "dispatcher.toml"
+        self._start_block = ""
+
+    def quickstart(self, page: Page) -> None:
+        run = self._terminal.run
+        with (
+            Terminal(self._shell, self._folder) as queue,
+            Terminal(self._shell, self._folder) as service,
+        ):
+            queue.paste(page.take("1. Start a local queue"))
+            queue.wait_for(SQS_STARTED)
+            service.paste(page.take("2. Start the dispatcher"))
+            service.wait_for(SERVICE_STARTED)
+            run(page.take("3. Send a hook"), '{"status":"accepted","id":"', "delivered")
+            shown = re.split("[…\n]", page.take("4. Consume it", "text"))
+            run(page.take("4. Consume it"), *shown)
+            service.interrupt()
+            queue.interrupt()
+            wait_until(programs_have_stopped, "Ctrl-C to stop the programs")
+
+    def _start(self) -> None:
+        self._terminal.run(self._start_block)
+        self._terminal.wait_for(SQS_STARTED, SERVICE_STARTED)
+
+    def tenants(self, page: Page, received: list[bytes]) -> None:
+        run = self._terminal.run
+        require(f"`{STOP}`" in page.text, f"the page to name `{STOP}`")
+
+        section = "A queue per tenant"
+        self._config.write_text(page.take(section, "toml"))
+        self._start_block = page.take(section)
+        self._start()
+        trigger = page.take(section)
+        run(trigger, "delivered")
+        run(page.take(section))
+        run(trigger.replace("acme", "initech"), "delivered")
+
+        run(page.take("A secret per tenant"), "delivered")
+        run(page.take("Rotate its secret"))
+        for secret in ("whsec_acme", "whsec_new"):
+            signed = f"DISPATCHER_SECRET={secret} dispatcher trigger billing"
+            run(f"{signed} --tenant acme", "delivered")
+
+        section = "Swap a destination"
+        run(page.take(section))
+        run(trigger, "delivered")
+        require(not received, "the dry run to change nothing")
+        run(page.take(section), "tenant acme: updated")
+        run(trigger, "delivered", "acme:out")
+        require(len(received) == 1, "the handler to receive the hook after the swap")
+
+        section = "Pause, delete or erase a tenant"
+        run(page.take(section))
+        run(trigger.replace("acme", "initech"), "delivered")
+        run(page.take(section))
+        tenants = json.dumps(api("tenants"))
+        require("acme" in tenants and "initech" not in tenants, "initech to be gone")
+
+    def send(self, page: Page, received: list[bytes]) -> None:
+        received.clear()
+        self._terminal.run(page.take("Sending from a file"))
+        require(received == [b'{"order":1}'], "the backfill to follow the swap")
+
+    def backup(self, page: Page, received: list[bytes]) -> None:
+        run = self._terminal.run
+        trigger = "dispatcher trigger shop --tenant acme"
+        run("dispatcher tenants pause acme")
+        run(f"{trigger} --no-wait")
+        saved = stored_hooks()
+        sources = {hook["source_id"] for hook in saved.values()}
+        require(sources == {"github", "shop", "acme.billing"}, "hooks of every recipe")
+        run(page.take("Back up"))
+        run("dispatcher tenants resume acme")
+        run(trigger, "delivered")
+
+        run(f"{STOP}; wait")
+        run(page.take("Restore"), "acme")
+        config = self._config.read_text()
+        self._config.write_text(config + page.take("Restore", "toml"))
+        received.clear()
+        self._start()
+        require(stored_hooks().keys() == saved.keys(), "exactly the backup's hooks")
+        run("dispatcher tenants resume acme")
+        wait_until(
+            lambda: any(
+                it["kind"] == "delivery_paused" for it in api("status")["problems"]
+            ),
+            "the status to show the pause",
+        )
+        require(not received, "no delivery while the service is paused")
+        self._config.write_text(config)
+        run("kill -HUP $serve_pid")
+        wait_until(lambda: received, "the restored pending hook at the swapped sink")
+
+
+def follow(shell: str) -> None:
+    require(programs_have_stopped(), "the default ports to be free")
+    names = ("quickstart.md", "tenants.md", "send.md", "maintenance.md")
+    pages = quickstart, tenants, send, maintenance = [Page(name) for name in names]
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        handler() as received,
+        Terminal(shell, Path(folder)) as terminal,
+    ):
+        story = Story(shell, terminal, Path(folder))
+        story.quickstart(quickstart)
+        story.tenants(tenants, received)
+        story.send(send, received)
+        story.backup(maintenance, received)
+    wait_until(programs_have_stopped, "the programs to end with their terminal")
+    for page in pages:
+        page.require_all_run()
+    print(f"ok: {shell}")
+
+
+for name in sys.argv[1:] or SHELLS:
+    require(name in SHELLS, "bash or zsh")
+    follow(name)
