@@ -6,7 +6,13 @@
 #
 # FEATURES adds cargo features, such as "kafka". PROGRAMS names a directory with prebuilt `dispatcher`
 # and `worker` binaries, and skips the build.
+#
+# Needs bash 4, GNU coreutils and GNU tar. For macOS, see docs/installation.md.
 set -euo pipefail
+if ((BASH_VERSINFO[0] < 4)) || [[ $(tar --version) != *GNU* ]] || ! install --version >/dev/null 2>&1; then
+    echo "release.sh: needs bash 4, GNU coreutils and GNU tar on the PATH; see docs/installation.md" >&2
+    exit 1
+fi
 if [ $# -gt 1 ] || [[ ${1:-} == -* ]]; then
     echo "usage: [FEATURES=LIST] [PROGRAMS=DIRECTORY] release.sh [DIRECTORY]" >&2
     exit 2

@@ -1,3 +1,4 @@
+# This workflow has never run. It is checked only with actionlint, and nothing has been built on macOS.
 name: CI
 
 on:
@@ -45,3 +46,50 @@ jobs:
         with:
           name: logs
           path: target/ci
+
+  # .ci/run needs Linux, so this job has only the tests that need no server.
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: rustup default 1.95
+      - run: cargo build --locked --bins
+      - run: target/debug/dispatcher demo
+      - name: cargo test
+        # The default limit of 256 open files is too low for tests that run side by side.
+        run: ulimit -n 10240 && cargo test --locked --no-fail-fast
+
+  archive:
+    if: github.ref_type == 'tag'
+    needs: checks
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          # The programs need a glibc as recent as this image's.
+          - { os: ubuntu-latest, container: "rust:1.95-bookworm" }
+          - { os: macos-latest, container: "" }
+    runs-on: ${{ matrix.os }}
+    container: ${{ matrix.container }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Install Rust and the tools of scripts/release.sh
+        if: runner.os == 'macOS'
+        run: |
+          rustup default 1.95
+          brew install bash coreutils gnu-tar
+          prefix=$(brew --prefix)
+          printf '%s\n' "$prefix/bin" "$prefix"/opt/{coreutils,gnu-tar}/libexec/gnubin >>"$GITHUB_PATH"
+      - run: scripts/release.sh
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dispatcher-${{ runner.os }}-${{ runner.arch }}
+          path: target/dist
+          if-no-files-found: error
