@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use dispatch_api::Outcome::{NotStored, Unknown};
 use dispatch_api::SinkError;
 use dispatch_api::retry::RETRY_AFTER_CEILING;
-use rustls::{AlertDescription, CertificateError};
+use rustls::{AlertDescription, CertificateError, InvalidMessage};
 
 use crate::connector::BoxError;
 use crate::proxy::TunnelError;
@@ -67,6 +67,9 @@ pub(crate) fn unreachable(error: BoxError) -> SinkError {
 
 fn connect_failed(cause: Option<&(dyn Error + 'static)>, advice: Option<&str>) -> SinkError {
     let option = match cause.and_then(|cause| cause.downcast_ref()) {
+        None if cause.is_some_and(is_not_tls) => {
+            "the server does not use TLS on this port: write http:// in url, or correct the port"
+        }
         None | Some(TunnelError::InvalidHost(_)) => "check url",
         Some(TunnelError::Rejected(_)) => "check url and proxy",
         Some(_) => "check proxy",
@@ -90,6 +93,16 @@ fn tls_cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> 
         None => error.source(),
     };
     error.downcast_ref().or_else(|| tls_cause(cause?))
+}
+
+/// Not part of [`tls_advice`], because after the handshake this error leaves the outcome unknown.
+fn is_not_tls(error: &(dyn Error + 'static)) -> bool {
+    matches!(
+        tls_cause(error),
+        Some(rustls::Error::InvalidMessage(
+            InvalidMessage::InvalidContentType
+        ))
+    )
 }
 
 fn tls_advice(error: &rustls::Error) -> Option<&'static str> {

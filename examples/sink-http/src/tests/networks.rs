@@ -205,6 +205,20 @@ async fn a_private_root_and_a_client_certificate_apply_only_to_their_own_sink() 
 }
 
 #[tokio::test]
+async fn https_to_a_plain_endpoint_names_the_scheme() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("https://{}", listener.local_addr().unwrap());
+    let reject = async {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        let response = b"HTTP/1.1 400 Bad Request\r\n\r\n";
+        stream.write_all(response).await.unwrap();
+        stream
+    };
+    let (found, _open) = tokio::join!(deliver(json!({ "url": url })), reject);
+    assert_says(&found, "write http:// in url");
+}
+
+#[tokio::test]
 async fn a_self_signed_ca_certificate_is_accepted_if_it_is_trusted_valid_and_of_this_host() {
     let pki = Pki::new();
     let mut expired = parameters("localhost", true);
