@@ -39,6 +39,9 @@ struct Sample {
     #[serde(default)]
     headers: BTreeMap<String, String>,
     body: String,
+    /// The bodies of further event types.
+    #[serde(default)]
+    events: BTreeMap<String, String>,
 }
 
 /// The part of a source's table that its sender needs.
@@ -113,6 +116,18 @@ impl Sender {
         })
     }
 
+    /// Whether there is a sample of this event type, and not only one of another type.
+    pub(crate) fn has_sample(&self, event_type: &str) -> bool {
+        let Sample {
+            headers,
+            body,
+            events,
+        } = self.sample;
+        events.contains_key(event_type)
+            || headers.values().any(|value| value == event_type)
+            || body.contains(&format!("\"{event_type}\""))
+    }
+
     /// The signed request. Its URI is a path, and its query may hold the source's token.
     pub(crate) fn compose(
         &self,
@@ -122,10 +137,15 @@ impl Sender {
         let unique = services.new_envelope_id().to_string();
         let fill = |text: &str| fill(text, &unique, services);
         let is_sample = hook.body.is_none();
+        let own = hook
+            .event_type
+            .as_ref()
+            .and_then(|it| self.sample.events.get(it));
+        let sample = own.unwrap_or(&self.sample.body);
         let request = hyper::Request::post(&hook.path).body(());
         let mut draft = Draft {
             head: request.map_err(|_| ComposeError::Target)?.into_parts().0,
-            body: hook.body.unwrap_or_else(|| fill(&self.sample.body).into()),
+            body: hook.body.unwrap_or_else(|| fill(sample).into()),
             now: services.unix_ms(),
             settings: &self.settings,
         };

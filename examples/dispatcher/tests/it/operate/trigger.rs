@@ -110,10 +110,20 @@ async fn every_provider_with_a_shared_secret_accepts_its_test_hook() {
         let second = delivered_hook(&ran, name);
         assert_ne!(second["id"], sample["id"], "{name}");
         assert_eq!(second["event_type"].as_str(), event_type, "{name}");
+        let is_warned = ran.stderr.contains("no sample of this type");
+        assert_eq!(is_warned, event_type.is_some(), "{name}");
     };
     stream::iter(&providers)
         .for_each_concurrent(4, &check)
         .await;
+
+    let line = "trigger stripe --event-type invoice.paid --json";
+    let ran = run_in(&workplace, &service, "", line).await;
+    assert!(!ran.stderr.contains("no sample"), "{}", ran.stderr);
+    let id = delivered_hook(&ran, "invoice")["id"].take();
+    let path = format!("/v1/hooks/{}/body", id.as_str().unwrap());
+    let event = Api(&service, support::client()).get(&path).await;
+    assert_eq!(event["data"]["object"]["amount_paid"], 2000);
 }
 
 async fn a_sources_own_scheme_and_a_users_body_are_signed() {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow};
 use dispatch_api::plugin::{HostServices, shown};
-use host_common::terminal::Exit;
+use host_common::terminal::{Exit, warn};
 use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode};
 use serde::{Deserialize, Serialize};
@@ -62,6 +62,14 @@ pub(super) async fn run(args: TriggerArgs) -> Result<Output> {
     let request = target.sender.compose(hook, &HostServices::new());
     let request = request.with_context(|| target.source_id.clone())?;
     let body = request.body().clone();
+    if let (Some(event_type), None) = (&args.event_type, &args.body)
+        && !target.sender.has_sample(event_type)
+    {
+        warn(
+            &"--event-type: there is no sample of this type, so the body has the fields of another \
+               event: to test a handler, pass a real one with --body",
+        );
+    }
 
     // An unusable admin API must not prevent the hook: the listener does not depend on it.
     let observer = match args.no_wait {
@@ -136,7 +144,10 @@ fn not_stored(report: &Report, receipt: &Receipt, target: &Target) -> Option<(Ex
     let undelivered = |note| Some((Exit::SomeNotDelivered, note));
     match report.status {
         401 => rejected(&wrong_secret(target)),
-        404 => rejected("the service has no such source or tenant; see `dispatcher sources`"),
+        404 => rejected(
+            "the service has no such source or tenant; see `dispatcher sources`, and send SIGHUP \
+             if you have edited its file",
+        ),
         300.. => rejected("the listener rejected the hook"),
         _ if receipt.status == "quarantined" => undelivered(wrong_secret(target)),
         _ if receipt.duplicate => undelivered(format!(
