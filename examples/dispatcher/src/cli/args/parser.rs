@@ -1,7 +1,7 @@
 //! The program's parser: [`Cli`], with the help pages, the full `resend` and a check that clap cannot
 //! express.
 
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 
@@ -10,6 +10,30 @@ use super::{Cli, Command, Operate, help};
 
 pub(crate) fn command() -> clap::Command {
     help::complete(Cli::command().mut_subcommand("resend", ResendArgs::augment))
+}
+
+/// Adds the option that a stray argument of the program was probably meant for.
+pub(crate) fn with_tip(mut error: clap::Error) -> clap::Error {
+    let is_stray = matches!(
+        error.get(ContextKind::InvalidArg),
+        Some(ContextValue::String(argument)) if !argument.starts_with('-')
+    );
+    if error.kind() != ErrorKind::UnknownArgument || !is_stray {
+        return error;
+    }
+    let partial = command().ignore_errors(true).try_get_matches().ok();
+    let tip = match partial.as_ref().and_then(ArgMatches::subcommand_name) {
+        Some("check" | "serve") => "to name the configuration file, use '--config <FILE>'",
+        Some("trigger") => {
+            "to set the event type, use '--event-type <TYPE>'; to send a file, '--body <FILE>'"
+        }
+        _ => return error,
+    };
+    error.insert(
+        ContextKind::Suggested,
+        ContextValue::StyledStrs(vec![tip.into()]),
+    );
+    error
 }
 
 pub(crate) fn read(matches: &ArgMatches) -> Result<Cli, clap::Error> {

@@ -22,6 +22,8 @@ use crate::cli::args::operate::{ReplayArgs, WhichArgs};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_POLLS: u32 = 8;
 const MAX_INSPECTED_HOOKS: usize = 1_000;
+const NO_DEAD_LETTERS: &str =
+    "no dead letter matches; to replay other hooks, add --delivered or --filtered";
 
 pub(super) async fn run(api: &Api, which: WhichArgs<ReplayArgs>, rate: u32) -> Result<Output> {
     let (sink, source, tenant) = (
@@ -36,6 +38,7 @@ pub(super) async fn run(api: &Api, which: WhichArgs<ReplayArgs>, rate: u32) -> R
     };
     let dry_run = which.more.dry_run;
     let request = request(which, (!dry_run).then_some(rate.into()));
+    let selects_dead_letters = matches!(request.filter, ReplayFilter::DeadLetters(_));
     let preview = async || {
         let preview = api.post(&["replays", "preview"]).json(&request)?;
         preview.send::<ReplayPreview>().await
@@ -49,7 +52,8 @@ pub(super) async fn run(api: &Api, which: WhichArgs<ReplayArgs>, rate: u32) -> R
     if dry_run {
         let preview = preview().await?;
         let row = [preview.total.to_string()];
-        return Ok(Output::table(&preview, ["MATCHED"], [row]));
+        let note = (preview.total == 0 && selects_dead_letters).then_some(NO_DEAD_LETTERS);
+        return Ok(Output::table(&preview, ["MATCHED"], [row]).with_notes(note));
     }
     let replay = submit(api, &request, rate).await?;
     Ok(report(&follow(api, replay).await?))
@@ -120,11 +124,16 @@ fn report(replay: &Replay) -> Output {
     if replay.skipped > 0 {
         output = output.with_notes([skipped(replay)]);
     }
-    let needs_sink = replay.kind == ReplayKind::Dlq && replay.filter.sink.is_none();
-    output.with_notes((replay.total == 0).then_some(match needs_sink {
-        true => "nothing matches; the dead letters of a replay with --to need --sink",
-        false => "nothing matches",
-    }))
+    let notes: &[&str] = match (replay.total, replay.kind, &replay.filter.sink) {
+        (0, ReplayKind::Dlq, None) => &[
+            NO_DEAD_LETTERS,
+            "the dead letters of a replay with --to need --sink",
+        ],
+        (0, ReplayKind::Dlq, _) => &[NO_DEAD_LETTERS],
+        (0, ..) => &["nothing matches"],
+        _ => &[],
+    };
+    output.with_notes(notes.iter().copied())
 }
 
 fn skipped(replay: &Replay) -> String {

@@ -32,7 +32,20 @@ async fn a_failed_command_names_the_cause() {
         (CANARY, "resend evt_1", 1, "no stored hook"),
         // The misspelled replays have not started.
         (CANARY, "replays", 0, "nothing matches"),
-        (CANARY, "replay --sink main --source github", 0, "nothing"),
+        (
+            CANARY,
+            "replay --sink main --source github",
+            0,
+            "add --delivered",
+        ),
+        (CANARY, "replay --dry-run", 0, "add --delivered"),
+        (CANARY, "serve other.toml", 2, "use '--config <FILE>'"),
+        (
+            CANARY,
+            "trigger github push",
+            2,
+            "use '--event-type <TYPE>'",
+        ),
     ] {
         let words: Vec<&str> = line.split(' ').chain(["--url", without_scheme]).collect();
         let mut command = support::command(&words);
