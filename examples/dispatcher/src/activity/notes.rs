@@ -13,6 +13,8 @@ use super::stats::LastError;
 pub(crate) struct Notes {
     /// Why the last reload failed.
     pub(crate) reload_error: Option<String>,
+    /// Whether the file on disk differs from the loaded one.
+    pub(crate) is_file_edited: bool,
     /// The sections of the loaded file whose changes require a restart.
     pub(crate) pending_sections: Vec<String>,
     /// The sinks of `[notify]` whose last attempt failed.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use axum::Router;
-use axum::http::{Uri, header};
+use axum::http::{Method, Uri, header};
 use axum::middleware::from_fn_with_state;
 use axum::response::IntoResponse;
 use axum::routing::get;
@@ -91,9 +91,10 @@ pub(crate) async fn serve(
         let text = [(header::CONTENT_TYPE, "text/plain; version=0.0.4")];
         (text, metrics.render())
     };
-    let asked = async move |path: Uri| match health.answer(path.path()) {
+    let ingest_port = operator.as_ref().and_then(|it| it.live.ingest_port());
+    let asked = async move |method: Method, path: Uri| match health.answer(path.path()) {
         Some((status, text)) => json_text_response(status, text).into_response(),
-        None => ApiError::not_found("not_found").into_response(),
+        None => no_route(&method, path.path(), ingest_port).into_response(),
     };
     let may_scrape = from_fn_with_state(Rule::Global(&[Scope::MetricsRead]), auth::authorize);
     let mut router = Router::new().route("/metrics", get(scraped).route_layer(may_scrape));
@@ -108,4 +109,15 @@ pub(crate) async fn serve(
         .fallback(asked.clone())
         .method_not_allowed_fallback(asked);
     listen(address, router).await
+}
+
+/// A POST outside the API is probably a hook.
+fn no_route(method: &Method, path: &str, ingest_port: Option<u16>) -> ApiError {
+    let error = ApiError::not_found("not_found");
+    match ingest_port {
+        Some(port) if method == Method::POST && !path.contains("/v1/") => error.with_message(
+            format!("this is the admin listener; post hooks to port {port} (http.port)"),
+        ),
+        _ => error,
+    }
 }

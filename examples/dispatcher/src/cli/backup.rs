@@ -6,7 +6,7 @@ use dispatch_api::plugin::HostServices;
 use host_common::terminal::{Exit, could_not_start, escape, print, problems_in, tell, warn};
 
 use crate::cli::args::StoreArgs;
-use crate::config::{DEFAULT_STORE, store_keys, store_url};
+use crate::config::{DEFAULT_STORE, store_keys, store_url, warn_of_second_store};
 use crate::model::ConfigKey;
 use crate::store::backup::{self, Action, BackupError, Change, Contents, Restored, Subject};
 use crate::store::{Location, SecretsKeys};
@@ -76,8 +76,8 @@ pub(crate) async fn restore(store: StoreArgs, input: &Path) -> Exit {
     }
     tell(
         &"pending hooks go to the destinations in the backup as soon as the service starts: start it \
-          with `dispatch.paused = true`, repeat the changes made since the backup, then remove the setting and \
-          send SIGHUP",
+          with `paused = true` under `[dispatch]`, repeat the changes made since the backup, then remove the \
+          setting and send SIGHUP",
     );
     exit
 }
@@ -169,9 +169,9 @@ fn describe(
 }
 
 fn location(args: StoreArgs) -> Result<Location, Error> {
-    let url = match args.config {
+    let url = match &args.config {
         Some(path) => {
-            store_url(&path).map_err(|problems| Error::Config(problems_in(&path, &problems)))?
+            store_url(path).map_err(|problems| Error::Config(problems_in(path, &problems)))?
         }
         None => args.store,
     };
@@ -182,8 +182,12 @@ fn location(args: StoreArgs) -> Result<Location, Error> {
         Err(error) if url.starts_with("postgres") && url.contains("://") => {
             Err(Error::Config(format!("store.url: {error}")))
         }
-        _ => Ok(Location::File(
-            url.strip_prefix("sqlite:").unwrap_or(&url).into(),
-        )),
+        _ => {
+            let location = Location::File(url.strip_prefix("sqlite:").unwrap_or(&url).into());
+            if let Some(config) = &args.config {
+                warn_of_second_store(config, &location);
+            }
+            Ok(location)
+        }
     }
 }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::admin::{self, Operator};
 use crate::claim_check::{self, gateway};
-use crate::config::{Config, ConfigFile, SinkFactory, default_store};
+use crate::config::{Config, ConfigFile, SinkFactory, default_store, warn_of_second_store};
 use crate::health::Health;
 use crate::ingest::Capture;
 use crate::reload::Live;
@@ -98,6 +98,7 @@ pub(super) async fn run_loaded(
         metrics,
     } = loaded;
     let settings = config.store.clone().unwrap_or_else(default_store);
+    warn_of_second_store(path, &settings.location);
     let store = tokio::select! {
         store = open_store(&settings, &config.services) => store?,
         () = signals.next() => return Ok(()),

@@ -20,7 +20,7 @@ use super::restrictions::{ManagedServices, RawRestrictions};
 use super::routes::{FileRoutes, RawTenant, SourceDefaults};
 use super::sinks::{SinkDefinition, SinkFactory};
 use super::store::{RawStore, default_store};
-use super::{Config, redact, under};
+use super::{Config, mistakes, redact, under};
 use crate::ingest::{RawHttp, RawQuarantine, RawRateLimits, RawSource};
 
 /// The sections that SIGHUP does not apply, apart from their [`RELOADED_KEYS`].
@@ -72,6 +72,7 @@ pub(super) struct RawConfig {
 pub(crate) struct ConfigFile {
     raw: RawConfig,
     document: Document,
+    text: Fingerprint,
     services: HostServices,
     is_reload: bool,
 }
@@ -81,6 +82,8 @@ pub(crate) struct Definitions {
     pub(crate) registry: Registry,
     pub(crate) routes: FileRoutes,
     pub(crate) notify: Option<NotifySettings>,
+    /// Identifies the text of the file.
+    pub(crate) text: Fingerprint,
     pub(super) managed: ManagedServices,
     pub(super) services: HostServices,
     pub(super) sinks: BTreeMap<String, SinkDefinition>,
@@ -106,6 +109,7 @@ impl ConfigFile {
         Ok(Self {
             raw: read_options(&document.value, &mut document.problems),
             document,
+            text: Fingerprint::of([text.as_bytes()]),
             services,
             is_reload: false,
         })
@@ -126,6 +130,7 @@ impl ConfigFile {
         let Self {
             raw,
             mut document,
+            text,
             mut services,
             is_reload,
         } = self;
@@ -182,12 +187,13 @@ impl ConfigFile {
         sources.set_quotas(raw.rate_limits.validate(problems));
 
         routes.sinks = built.values().map(|built| built.sink.clone()).collect();
+        let notify = raw.notify.map(|it| it.validate(&built, &routes, problems));
+        mistakes::warn_of_routes(&built, &routes, notify.as_ref(), problems);
         let definitions = Definitions {
             registry: factory.registry.clone(),
-            notify: raw
-                .notify
-                .map(|notify| notify.validate(&built, &routes, problems)),
+            notify,
             routes,
+            text,
             managed: raw
                 .managed_sinks
                 .validate(sinks.values(), &services, problems),
@@ -196,6 +202,7 @@ impl ConfigFile {
             source_defaults,
             startup_sections: STARTUP_SECTIONS.map(|name| fingerprint(&document.value[name])),
         };
+        mistakes::explain(&document.value, problems);
         let config = Config {
             settings,
             store,

@@ -8,6 +8,7 @@ mod dispatch;
 mod file;
 mod listeners;
 pub(crate) mod managed;
+mod mistakes;
 mod notify;
 pub(crate) mod redact;
 mod restrictions;
@@ -29,10 +30,13 @@ use serde_json::Value;
 
 pub(crate) use self::file::{ConfigFile, Definitions};
 pub(crate) use self::listeners::is_exposed;
+pub(crate) use self::mistakes::differs_in_case;
 pub(crate) use self::notify::{NotifyLevel, NotifySettings};
 pub(crate) use self::schema::{schema, sink_options_schema};
 pub(crate) use self::sinks::SinkFactory;
-pub(crate) use self::store::{DEFAULT_STORE, default_store, store_keys, store_url};
+pub(crate) use self::store::{
+    DEFAULT_STORE, default_store, store_keys, store_url, warn_of_second_store,
+};
 pub(crate) use self::unchanged::restore_sinks;
 use crate::claim_check::ClaimSettings;
 use crate::http::auth::Access;

@@ -115,6 +115,11 @@ impl FileRoutes {
         self.owners.get(sink).is_some_and(Option::is_some)
     }
 
+    /// Whether any route has this sink.
+    pub(super) fn uses(&self, sink: &str) -> bool {
+        self.owners.contains_key(sink)
+    }
+
     fn record_use(&mut self, sink: &str, tenant: Option<&str>) {
         let owner = self.owners.entry(sink.to_owned());
         let owner = owner.or_insert_with(|| tenant.map(str::to_owned));

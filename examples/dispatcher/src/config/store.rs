@@ -5,11 +5,13 @@ use std::path::Path;
 use dispatch_api::plugin::{HostServices, Problems};
 use dispatch_api::value;
 use host_common::document::{Document, environment, file};
+use host_common::terminal::warn;
 use schemars::JsonSchema;
 use secrecy::{ExposeSecret as _, SecretString};
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::location::without_uri;
 use crate::store::{Location, SecretsKeys, Settings};
 
 /// The SQLite file that is used if `store.url` is not set.
@@ -88,6 +90,29 @@ pub(crate) fn default_store() -> Settings {
     Settings {
         location: Location::File(DEFAULT_STORE.into()),
         ..Settings::default()
+    }
+}
+
+/// Warns if a relative path names one store here, and another in the folder of the configuration.
+pub(crate) fn warn_of_second_store(config: &Path, location: &Location) {
+    let paths = || {
+        let Location::File(path) = location else {
+            return None;
+        };
+        let path = without_uri(path).ok()?;
+        let other = config.parent()?.join(&path).canonicalize().ok()?;
+        let used = path.canonicalize().or_else(|_| std::path::absolute(&path));
+        Some((used.ok()?, other)).filter(|(used, other)| used != other)
+    };
+    if let Some((used, other)) = paths() {
+        warn(&format!(
+            "{}: store.url: a relative path starts at the working directory, so the store is {}, \
+             and the hooks in {} are ignored: run this command in the folder of the configuration, \
+             or set an absolute path",
+            config.display(),
+            used.display(),
+            other.display()
+        ));
     }
 }
 

@@ -42,6 +42,9 @@ jobs! {
     REPAIR_CONFIG:       5_000, All, Exact, Logged("cannot retry broken tenants and sources");
     RESUME_ERASURES:     5_000, Leader, Exact, Logged("cannot continue the unfinished erasures");
 
+    // `reload::edits`, in `serve`
+    CHECK_FILE:          1_000, All, Exact, Logged("cannot check the configuration file");
+
     // `claim_check::gc`, in `serve`
     EXPIRE_BODIES:       1_000, All, Jittered, Logged("cannot read which bodies have expired");
     SHORTEN_BODIES:      1_000, Leader, Batches(1), Logged("cannot apply store.keep to stored bodies");

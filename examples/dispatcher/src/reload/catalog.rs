@@ -83,6 +83,31 @@ impl Catalog {
         self.file.routes.tenants.contains_key(tenant) || self.entries_of(tenant).next().is_some()
     }
 
+    /// If there is no such tenant yet, one whose name differs only in case.
+    pub(super) fn other_spelling(&self, tenant: &str) -> Option<String> {
+        if self.has_tenant(tenant) {
+            return None;
+        }
+        let starts_a_name = |prefix: &String| {
+            let in_file = self.file.routes.tenants.range(prefix.clone()..).next();
+            let stored = self.entries().range(ConfigKey::tenant(prefix)..).next();
+            in_file.is_some_and(|(name, _)| name.starts_with(prefix))
+                || stored.is_some_and(|(key, _)| key.tenant.starts_with(prefix))
+        };
+        // Letter by letter, because a comparison with every name would slow a bulk import.
+        let mut prefixes = BTreeSet::from([String::new()]);
+        for letter in tenant.chars() {
+            let cases = [letter.to_ascii_lowercase(), letter.to_ascii_uppercase()];
+            let extend = |prefix: &String| cases.map(|case| format!("{prefix}{case}"));
+            prefixes = prefixes
+                .iter()
+                .flat_map(extend)
+                .filter(starts_a_name)
+                .collect();
+        }
+        prefixes.into_iter().find(|name| self.has_tenant(name))
+    }
+
     /// Adds, replaces or, with `None`, removes an entry.
     pub(super) fn set(&mut self, key: ConfigKey, entry: Option<Entry>) {
         self.broken.remove(&key);

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use dispatch_api::routes::RouteChange;
-use futures_util::future::join3;
+use futures_util::future::join4;
 use tokio::sync::MutexGuard;
 
 use super::owner::Overridden;
 use super::update::{Update, route_change};
 use super::{Applied, ChangeError, Live, blocking, detached, warnings};
+use crate::config::differs_in_case;
 use crate::config::managed::{Compiled, Compiler, route_id};
 use crate::jobs::{self, Runner, whole};
 use crate::model::{ConfigChanges, ConfigKey, ConfigRow, Expect, Revision, Spec, Stored};
@@ -30,7 +31,8 @@ pub(super) struct Effects {
 }
 
 impl Live {
-    /// Applies the changes of other nodes, and retries what is broken or unfinished. Never returns.
+    /// Applies the changes of other nodes, retries what is broken or unfinished, and notices edits of
+    /// the file. Never returns.
     pub(crate) async fn follow(self) {
         let store = self.0.store.backend();
         let follow = || {
@@ -54,8 +56,9 @@ impl Live {
                 Runner::repeat(jobs::FOLLOW_CONFIG, store, follow).await;
             }
         };
-        join3(
+        join4(
             following,
+            self.watch_file(),
             Runner::repeat(jobs::RESUME_ERASURES, store, || {
                 whole(self.resume_erasures())
             }),
@@ -139,6 +142,10 @@ impl Writer<'_> {
                 }
             }
         };
+        let other = self.live.catalog().other_spelling(&key.tenant);
+        let warning =
+            other.map(|other| format!("tenant: {}", differs_in_case(&key.tenant, &other)));
+        effects.warnings.extend(warning);
         self.live
             .add_destinations(&mut effects.moves, &compiled.own_sinks);
         Ok(effects)

@@ -7,6 +7,7 @@ mod catalog;
 mod checks;
 mod destinations;
 mod directory;
+mod edits;
 mod erasure;
 mod explain;
 mod feed;
@@ -186,11 +187,15 @@ impl Live {
         self.0.ingest_address.get_or_init(|| address);
     }
 
+    pub(crate) fn ingest_port(&self) -> Option<u16> {
+        self.0.ingest_address.get().map(SocketAddr::port)
+    }
+
     /// The file as written, with its secrets redacted.
     pub(crate) fn file(&self) -> Value {
         let mut file = self.catalog().redacted_file.clone();
-        if let Some(address) = self.0.ingest_address.get() {
-            file["http"]["port"] = address.port().into();
+        if let Some(port) = self.ingest_port() {
+            file["http"]["port"] = port.into();
         }
         file
     }

@@ -18,6 +18,7 @@ pub(super) fn problems(notes: &NotesByNode, broken: &[Broken]) -> Vec<Problem> {
     let of_file = [
         failed_reload(notes),
         pending_restart(notes),
+        pending_reload(notes),
         broken_elsewhere(notes, broken),
     ];
     of_file.into_iter().flatten().chain(failing).collect()
@@ -75,6 +76,19 @@ fn pending_restart(notes: &NotesByNode) -> Option<Problem> {
     let advice = "They require a restart. Restart the service, or undo them and reload.";
     (!sections.is_empty())
         .then(|| Problem::new(Kind::RestartRequired, Level::Warning, summary, advice))
+}
+
+/// Not a warning, because a file may be deployed well before its reload.
+fn pending_reload(notes: &NotesByNode) -> Option<Problem> {
+    let summary = format!(
+        "The configuration file has changed{}, but is not reloaded.",
+        on_nodes(notes, |it| it.is_file_edited)
+    );
+    let advice = "To apply it, send SIGHUP to the service, or restart it.";
+    notes.values().any(|it| it.is_file_edited).then(|| Problem {
+        command: Some("dispatcher check".to_owned()),
+        ..Problem::new(Kind::ReloadRequired, Level::Info, summary, advice)
+    })
 }
 
 fn broken_elsewhere(notes: &NotesByNode, broken: &[Broken]) -> Option<Problem> {

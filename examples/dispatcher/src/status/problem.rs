@@ -127,6 +127,7 @@ pub(crate) enum ProblemKind {
     Broken,
     ReloadFailed,
     RestartRequired,
+    ReloadRequired,
     Rollout,
     DeliveryPaused,
     SinkDown,

@@ -219,9 +219,67 @@ forward_headers = ["X-GitHub-*", "Authorization"]
         "sources.my shop.forward_headers",
         "sources.pay.secret",
         "tenants.acme.com",
+        "sinks.queue",
     ];
     assert_eq!(keys, expected, "{}", ran.stderr);
     has(&ran.stderr, "set allow_private = true");
+}
+
+#[tokio::test]
+async fn a_common_mistake_is_reported_with_its_remedy() {
+    let sqs = "kind = 'sqs'\nqueue_url = 'https://sqs.us-east-1.amazonaws.com/123456789012/q'";
+    let file =
+        format!("[sinks.main]\n{sqs}\n[sources.shop]\nverify.type = 'none'\nsinks = ['main']");
+    let misplaced =
+        "unknown key: `http.ip` became part of the table above it; write `ip` under `[http]`";
+    let in_sqs = format!("[sinks.b]\n{sqs}\nhttp.ip = '::'");
+    let misspelled = format!("[sinks.b]\n{sqs}\nhttp.porxy = ''");
+    let other_case =
+        "[tenants.Acme]\n[sources.b]\ntenant = 'acme'\nverify.type = 'none'\nsinks = ['main']";
+    for (appended, status, place, text) in [
+        (
+            "[store]\nkeep = 7",
+            1,
+            "store.keep",
+            "has no unit: expected a duration such as",
+        ),
+        ("http.ip = '::'", 1, "sources.shop.http", misplaced),
+        (&in_sqs, 1, "sinks.b.http.ip", misplaced),
+        (&misspelled, 1, "sinks.b.http.porxy", "unknown key `porxy`"),
+        (
+            "[sinks.b]\nkind = 'log'",
+            0,
+            "sinks.b",
+            "no route of this file uses",
+        ),
+        (
+            "[tenants.acme]\n[tenants.Acme]",
+            0,
+            "tenants.acme",
+            "`acme` and `Acme` are two",
+        ),
+        (
+            other_case,
+            0,
+            "sources.b.tenant",
+            "`acme` and `Acme` are two",
+        ),
+        (
+            "[notify]\nsinks = ['main']",
+            0,
+            "notify.sinks",
+            "each of these sinks also receives",
+        ),
+    ] {
+        let ran = Workplace::new(&format!("{file}\n{appended}")).check().await;
+        has(&ran.stderr, &format!("dispatcher.toml: {place}: {text}"));
+        assert_eq!(
+            (ran.status, ran.stderr.lines().count()),
+            (status, 1),
+            "{}",
+            ran.stderr
+        );
+    }
 }
 
 #[tokio::test]

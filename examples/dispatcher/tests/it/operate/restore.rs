@@ -81,7 +81,7 @@ async fn a_restore_requires_the_backups_key_and_lists_the_changes_that_it_undoes
             "tenant reused: deleted and created again after the backup; the deleted one exists again: delete the tenant before you create its successor",
         ]
     );
-    has(&restored.stderr, "`dispatch.paused = true`");
+    has(&restored.stderr, "`paused = true` under `[dispatch]`");
     assert!(
         !restored.stderr.contains("could not"),
         "{}",

@@ -4,6 +4,7 @@ mod broken;
 mod changes;
 mod embedder;
 mod fixture;
+mod mistakes;
 mod notifications;
 mod owners;
 mod references;

@@ -1,0 +1,128 @@
+//! Common mistakes in the file: better texts for their errors, and warnings for those that are valid.
+
+use std::collections::BTreeMap;
+
+use dispatch_api::plugin::{Problem, Problems, read_options};
+use dispatch_api::value::ValueError;
+use serde_json::{Value, json};
+
+use super::file::RawConfig;
+use super::notify::NotifySettings;
+use super::routes::FileRoutes;
+use super::sinks::ConfiguredSink;
+
+/// The sections with fixed keys, which the manual names by paths such as `http.ip`.
+const SECTIONS: [&str; 9] = [
+    "admin",
+    "claim_check",
+    "dispatch",
+    "http",
+    "managed_sinks",
+    "notify",
+    "quarantine",
+    "rate_limits",
+    "store",
+];
+
+/// The durations whose key names no unit.
+const DURATIONS: [(&str, &str); 2] = [("notify", "after"), ("store", "keep")];
+
+/// Replaces the errors whose general text would not lead to the remedy.
+pub(super) fn explain(file: &Value, problems: &mut Problems) {
+    if problems.is_empty() {
+        return;
+    }
+    for (section, key) in DURATIONS {
+        if file[section][key].is_number() {
+            let text = format!("has no unit: {}", ValueError::Duration);
+            problems.explain(&format!("{section}.{key}"), text);
+        }
+    }
+    for (name, section) in file.as_object().into_iter().flatten() {
+        explain_misplaced(section, name, problems);
+    }
+}
+
+/// Finds settings such as `http.ip = …` that were written below another table's header.
+fn explain_misplaced(value: &Value, path: &str, problems: &mut Problems) {
+    for (index, item) in value.as_array().into_iter().flatten().enumerate() {
+        explain_misplaced(item, &format!("{path}[{index}]"), problems);
+    }
+    for (name, member) in value.as_object().into_iter().flatten() {
+        let path = format!("{path}.{name}");
+        let settings = member.as_object().filter(|_| SECTIONS.contains(&&**name));
+        for (key, value) in settings.into_iter().flatten() {
+            // The table may have a key with the section's name, as `http` of an SQS sink.
+            let places = [path.clone(), format!("{path}.{key}")];
+            let is_unknown = |place: &&String| {
+                let mut all = problems.iter();
+                all.any(|it| it.path == **place && is_unknown_key(it))
+            };
+            if let Some(place) = places.iter().find(is_unknown)
+                && is_setting(name, key, value)
+            {
+                let text = format!(
+                    "unknown key: `{name}.{key}` became part of the table above it; write `{key}` \
+                     under `[{name}]` instead"
+                );
+                problems.explain(place, text);
+            }
+        }
+        explain_misplaced(member, &path, problems);
+    }
+}
+
+fn is_setting(section: &str, key: &str, value: &Value) -> bool {
+    let mut problems = Problems::new();
+    read_options::<RawConfig>(&json!({ section: { key: value } }), &mut problems);
+    !problems.iter().any(is_unknown_key)
+}
+
+fn is_unknown_key(problem: &Problem) -> bool {
+    problem.text.starts_with("unknown key")
+}
+
+/// Warns of routes that work, but probably not as intended.
+pub(super) fn warn_of_routes(
+    sinks: &BTreeMap<String, ConfiguredSink>,
+    routes: &FileRoutes,
+    notify: Option<&NotifySettings>,
+    problems: &mut Problems,
+) {
+    let notified = Vec::from_iter(notify.iter().flat_map(|it| &it.sinks).map(|it| it.name()));
+    // Templates, and the sinks of a file without sources, are usually meant for the admin API.
+    for (name, sink) in sinks.iter().filter(|_| !routes.sources.is_empty()) {
+        if !(sink.is_template || routes.uses(name) || notified.contains(&&**name)) {
+            let text = "no route of this file uses this sink, so it receives only what the admin \
+                        API sends to it: add it to the `sinks` of a source or tenant";
+            problems.warn(format!("sinks.{name}"), text);
+        }
+    }
+    if !notified.is_empty() && notified.iter().all(|name| routes.uses(name)) {
+        let text = "each of these sinks also receives hooks, so its consumer gets notifications \
+                    among them, and none arrives while it is down: add a sink that no route uses";
+        problems.warn("notify.sinks", text);
+    }
+    let mut spellings = BTreeMap::new();
+    for (name, tenant) in &routes.tenants {
+        if let Some(other) = spellings.insert(name.to_ascii_lowercase(), name) {
+            let mut sources = routes.sources.iter();
+            let source = sources.find(|(_, it)| it.source.tenant() == Some(name));
+            let path = match source {
+                Some((id, _)) if !tenant.is_declared => format!("sources.{id}.tenant"),
+                _ => format!("tenants.{name}"),
+            };
+            problems.warn(path, differs_in_case(name, other));
+        }
+    }
+}
+
+/// The warning for two tenants whose names differ only in case.
+pub(crate) fn differs_in_case(name: &str, other: &str) -> String {
+    format!(
+        "`{}` and `{}` are two tenants, because names are case-sensitive: use one spelling if you \
+         mean one tenant",
+        name.escape_debug(),
+        other.escape_debug()
+    )
+}
