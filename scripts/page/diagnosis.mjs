@@ -46,7 +46,7 @@ async function editFilter({ page, user, shop, picture, field, see, row, press, c
   await see('acme:out: ');
   await picture('edit-filter');
   await confirm('Save the sink');
-  await row(/^out .*order\.paid/).waitFor();
+  await row(/^out http:\S+ .*order\.paid/).waitFor();
   await shop.order(4732, 'acme/shop');
   await received('/second 4732');
 }

@@ -60,7 +60,7 @@ export async function walkTenants({ page, hooks, admin, picture, firstLine, conf
   await page.locator('#first').getByText('1 of 122 sinks is paused: t21:out9.').waitFor();
   await page.locator('#first').getByText('1 tenant is paused: t10.').waitFor();
   await page.getByRole('rowheader', { name: 't21:out9' }).waitFor();
-  assert.equal(await page.locator('tbody tr').count(), 100);
+  assert.equal(await page.getByRole('rowheader').count(), 100);
   await picture('many-sinks');
   await page.getByRole('searchbox', { name: 'Sink' }).fill('T21:out8');
   await page.getByRole('rowheader', { name: 't21:out8' }).waitFor();

@@ -107,6 +107,9 @@ secret_access_key = "test"
   await firstLine('1 of 1 sink is down: main. 4 hooks');
   await page.locator('#first summary').click();
   await page.locator('#first').getByText('main: QueueDoesNotExist: create the queue').first().waitFor();
+  await page.locator('main .excerpt', { hasText: 'the specified queue does not exist' }).waitFor();
+  const colour = (selector) => page.locator(selector).evaluate((node) => getComputedStyle(node).color);
+  assert.equal(await colour('.down .state a'), await colour('.down .state'), 'a state has the colour of its level');
   await picture('sinks');
 
   // One of those that wait is tried: it is delivered, and the others follow.

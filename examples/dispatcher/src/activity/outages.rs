@@ -18,6 +18,8 @@ const STALE_MS: i64 = 60_000;
 /// A breaker that opens again within this time continues its outage.
 const MAX_GAP_MS: i64 = 30_000;
 const MAX_ROWS_READ: usize = 5 * MAX_LISTED;
+/// Separates an error code from its HTTP status in the column `code`.
+const STATUS_SEPARATOR: &str = ", HTTP ";
 
 type OpenBreakers = BTreeMap<BreakerId, Option<OutageCause>>;
 
@@ -126,6 +128,17 @@ pub(super) fn record(db: &impl Recording, open: &OpenBreakers) {
     }
 }
 
+/// The error code and the HTTP status in the column `code`.
+fn split_cause(stored: Option<String>) -> (Option<String>, Option<u16>) {
+    match stored
+        .as_ref()
+        .and_then(|it| it.rsplit_once(STATUS_SEPARATOR))
+    {
+        Some((code, status)) => (Some(code.to_owned()), status.parse().ok()),
+        None => (stored, None),
+    }
+}
+
 pub(super) async fn read(
     db: &impl Recording,
     since: i64,
@@ -148,12 +161,15 @@ pub(super) async fn read(
         };
         let started_at: i64 = row.get("started_at")?;
         let seen_at: i64 = row.get("seen_at")?;
+        let (code, status) = split_cause(row.get("code")?);
         if let Some(later) = earliest.get(&breaker).map(|index| &mut outages[*index])
             && later.started_at - seen_at <= MAX_GAP_MS
         {
             if started_at < later.started_at {
                 later.started_at = started_at;
-                later.code = row.get::<Option<String>>("code")?.or(later.code.take());
+                if code.is_some() {
+                    (later.code, later.status) = (code, status);
+                }
             }
             continue;
         }
@@ -165,7 +181,8 @@ pub(super) async fn read(
             started_at,
             ended_at: (!is_ongoing).then_some(seen_at),
             throttled: row.get::<i64>("is_throttled")? != 0,
-            code: row.get("code")?,
+            code,
+            status,
         });
     }
     outages.truncate(MAX_LISTED);

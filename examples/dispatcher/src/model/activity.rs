@@ -61,6 +61,8 @@ pub(crate) struct Outage {
     pub(crate) throttled: bool,
     /// The error code with which the outage began.
     pub(crate) code: Option<String>,
+    /// The HTTP status of that error, if it had one.
+    pub(crate) status: Option<u16>,
 }
 
 /// A request that did not become a hook.

@@ -59,7 +59,7 @@ function row(outage) {
       [h('i', { class: `dot ${state}` }), outage.ended_at ? `was ${state}` : `still ${state}`],
       time(outage.started_at),
       duration((outage.ended_at ?? now()) - outage.started_at),
-      outage.code ?? '–',
+      [outage.code ?? '–', outage.status && ` (HTTP ${outage.status})`],
       link('Affected hooks', 'hooks', outageFilter(outage)),
     ],
   };

@@ -115,6 +115,9 @@ export function time(ms) {
   return h('time', { datetime: iso, title }, day + at.toLocaleTimeString('en-GB'));
 }
 
+/** `sqs hooks (us-east-1)`, or `https://example.com`, whose scheme already names the plugin. */
+export const destination = ({ kind, to }) => (to.startsWith(kind) && to.includes('://') ? to : `${kind} ${to}`);
+
 export const sum = (values) => values.reduce((total, value) => total + value, 0);
 
 /** With a capital letter and a full stop. */

@@ -5,7 +5,7 @@ import { LIVE_SINKS, get, live, now, request } from './api.js';
 import { charts } from './chart.js';
 import { nodeTable } from './nodes.js';
 import {
-  ask, button, count, duration, empty, errorCode, h, link, number, sentence, spark, sum, table, url,
+  ask, button, count, destination, duration, empty, errorCode, h, link, number, sentence, spark, sum, table, url,
 } from './parts.js';
 
 const CHART_REFRESH_MS = 5000;
@@ -18,7 +18,7 @@ const COLUMNS = {
   Oldest: 'number',
   'Delivered in 1 h': 'number rate',
   Dead: 'number',
-  'Last error': 'rest clip quiet',
+  'Last error': 'rest',
   Actions: 'actions',
 };
 
@@ -66,13 +66,13 @@ function row(sink) {
     is,
     cells: [
       [h('i', { class: `dot ${is}` }), link(name, 'activity', { sink: name })],
-      sink.kind ? `${sink.kind} ${sink.to}${sink.durable === false ? ' (not durable)' : ''}` : 'not configured',
+      sink.kind ? `${destination(sink)}${sink.durable === false ? ' (not durable)' : ''}` : 'not configured',
       state(sink),
       waiting ? link(number(waiting), 'hooks', { sink: name, state: 'waiting' }) : '0',
       oldest ? duration(oldest) : '–',
       [spark(sink.delivered, 'delivered'), h('span', null, number(sum(sink.delivered)))],
       dead ? link(number(dead), 'dead', { sink: name }) : '0',
-      error ? [errorCode(error), ' ', sentence(error.reason)] : '–',
+      error ? errorCode(error) : '–',
       [
         !['healthy', 'degraded', 'broken'].includes(is) && action(is === 'paused' ? 'probe' : 'retry', sink),
         action(is === 'paused' ? 'resume' : 'pause', sink),
@@ -80,6 +80,10 @@ function row(sink) {
     ],
   };
 }
+
+/** A column would be too narrow for the text of the last error, so it gets a row below its sink. */
+const reasonRow = ({ name, last_error: error }) =>
+  error ? [{ key: `reason of ${name}`, is: 'excerpt', note: sentence(error.reason) }] : [];
 
 // Kept across views, because each keystroke in the filter opens a new one.
 let series;
@@ -97,9 +101,9 @@ export function sinks({ find = '', limit }, { redraw }) {
   const changed = (sinks) => {
     const before = drawn;
     drawn = new Map(sinks.map((sink) => [sink.name, JSON.stringify(sink)]));
-    return sinks.map((sink) => {
+    return sinks.flatMap((sink) => {
       const same = condition(sink) === 'healthy' && before.get(sink.name) === drawn.get(sink.name);
-      return same ? { key: sink.name, same } : row(sink);
+      return [same ? { key: sink.name, same } : row(sink), ...reasonRow(sink)];
     });
   };
   let found;

@@ -5,7 +5,7 @@
 
 import { caller, may, mayOpen, ownTenant } from './access.js';
 import { get, live, request } from './api.js';
-import { NAME_INPUT, ask, button, empty, h, link, number, table, url } from './parts.js';
+import { NAME_INPUT, ask, button, destination, empty, h, link, number, table, url } from './parts.js';
 import { definitionOf, editSink, readTenant, removeSink } from './sink-editor.js';
 import { addSourceButton, sourceList } from './sources.js';
 import { badge, tenantState } from './tenant-health.js';
@@ -132,7 +132,7 @@ function sinkRow(record, entry, index, states) {
   return {
     cells: [
       name,
-      state ? `${state.kind} ${state.to}` : kind,
+      state ? destination(state) : kind,
       state ? badge(state.state) : '–',
       settings.join(', '),
       isEditable(record) && [

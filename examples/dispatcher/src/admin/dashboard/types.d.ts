@@ -135,6 +135,7 @@ export interface Outage {
   ended_at: number | null;
   throttled: boolean;
   code: string | null;
+  status: number | null;
 }
 
 export type Measure = 'accepted' | 'rejected' | 'delivered' | 'failed' | 'dead';
