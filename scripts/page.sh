@@ -2,6 +2,7 @@
 # Tests the dashboard in Chromium.
 #   --screenshots DIR  saves each view
 #   --assets DIR       serves the dashboard from DIR instead of the binary
+#   --picture          only retakes the README's screenshot
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/ci.sh
@@ -9,4 +10,8 @@ require_program chromium
 
 use_programs
 use_page_tools
-node scripts/page/walk.mjs "$@"
+if [ "${1:-}" = --picture ]; then
+    node scripts/page/picture.mjs
+else
+    node scripts/page/walk.mjs "$@"
+fi
