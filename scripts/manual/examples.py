@@ -25,7 +25,9 @@ def complete(fragment: str) -> str:
     document = tomllib.loads(fragment)
     if "sources" not in document:
         fragment += "\n[sources]\n"
-    if "main" not in document.get("sinks", {}):
+    # An unused sink would cause a warning.
+    needs_main = '"main"' in fragment or "sinks" not in document
+    if needs_main and "main" not in document.get("sinks", {}):
         fragment += f'\n[sinks.main]\nkind = "sqs"\nqueue_url = "{QUEUE_URL}"\n'
     return fragment
 

@@ -121,6 +121,7 @@ async function reviewLastNight({ page, user, shop, picture, link, see, row, pres
   await page.locator('main [aria-current]', { hasText: '3 days' }).waitFor();
   await see(/^3 rejected/);
   await see(/^1 dead-lettered/);
+  await see('Unavailable (HTTP 500)');
   await picture('last-night');
   await user.press(link('Affected hooks').first());
   await row(/order\.paid 4720/).waitFor();

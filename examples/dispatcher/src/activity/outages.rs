@@ -122,9 +122,16 @@ pub(super) fn record(db: &impl Recording, open: &OpenBreakers) {
             seen_at: now,
             is_open: open.contains_key(&key.breaker),
             is_throttled: cause.is_some_and(|cause| cause.is_throttle),
-            code: cause.map(|cause| cause.code.clone()),
+            code: cause.map(join_cause),
         };
         recorder.outages.add(key, observation);
+    }
+}
+
+fn join_cause(cause: &OutageCause) -> String {
+    match cause.status {
+        Some(status) => format!("{}{STATUS_SEPARATOR}{status}", cause.code),
+        None => cause.code.clone(),
     }
 }
 

@@ -45,6 +45,7 @@ pub(crate) struct BreakerId {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OutageCause {
     pub(crate) code: String,
+    pub(crate) status: Option<u16>,
     pub(crate) is_throttle: bool,
 }
 

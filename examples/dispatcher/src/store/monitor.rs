@@ -127,6 +127,7 @@ impl Monitor {
 fn open_breakers(sinks: &[SinkReport]) -> BTreeMap<BreakerId, Option<OutageCause>> {
     let cause = |lane: &LaneReport| OutageCause {
         code: lane.error.code().replace('\0', ""),
+        status: lane.error.status(),
         is_throttle: lane.state == LaneState::Throttled,
     };
     let mut open = BTreeMap::new();

@@ -97,6 +97,7 @@ async fn an_outage_continues_across_a_restart_ends_and_expires(mut store: Fixtur
         };
         let cause = OutageCause {
             code: code.to_owned(),
+            status: Some(429),
             is_throttle: true,
         };
         BTreeMap::from([(sink, Some(cause))])
@@ -116,6 +117,7 @@ async fn an_outage_continues_across_a_restart_ends_and_expires(mut store: Fixtur
     let first = observe(&store, open("SlowDown")).await.remove(0);
     assert!(first.throttled && first.ended_at.is_none());
     assert_eq!(first.code.as_deref(), Some("SlowDown"));
+    assert_eq!(first.status, Some(429));
 
     store.restart(|_| {}).await;
     observe(&store, open("Later")).await;
