@@ -90,7 +90,7 @@ impl View {
         self.recent_tenants.contains(tenant) || self.peers.voters().any(has_tenant)
     }
 
-    /// Such a backlog may yet move to a shared sink, where newer hooks must not have overtaken it.
+    /// Such a backlog may yet move to an ordered shared sink, where newer hooks must not have overtaken it.
     fn has_abandoned_backlog(&self, source: &str, tenant: &str) -> bool {
         self.abandoned.iter().any(|lane| {
             *lane.tenant == *tenant && lane.sink.as_trial().is_some_and(|it| it.source == source)
@@ -101,10 +101,15 @@ impl View {
     pub(crate) fn set_trial_lanes(&mut self, lanes: Vec<Lane>) {
         let is_abandoned = |Lane { sink, tenant }: &Lane| {
             sink.as_trial().is_some_and(|trial| {
+                let stored = self.routes().resolve(trial.source, tenant);
                 let peers = self.peers.presences().map(|peer| &peer.trials);
                 let mut live = peers.chain([&self.standing.trials]);
-                !self.routes().resolve(trial.source, tenant).admits(tenant)
-                    && !live.any(|trials| trials.sinks.contains_key(trial.key))
+                // A canary adds no second lane to the destination of an ordered sink.
+                let may_be_added = trial.find(stored.sinks()).is_none_or(|it| !it.keeps_order)
+                    && live.any(|trials| trials.sinks.contains_key(trial.key));
+                !stored.admits(tenant)
+                    && stored.sinks().iter().any(|sink| sink.keeps_order)
+                    && !may_be_added
             })
         };
         let abandoned = lanes.into_iter().filter(is_abandoned).collect();

@@ -150,6 +150,8 @@ fn seeds_that_once_found_a_fault_pass() {
         209_300, // Nodes with different files start long after the last one has crashed.
         210_959, // A node without a new tenant has the destination of its trial lane.
         220_336, // The API creates a tenant that a canary has too, with a backlog.
+        221_972, // A tenant breaks on a canary while a request to its new source waits.
+        222_089, // A canary swaps a new tenant's sink that had the destination of a shared one.
     ] {
         let scenario = Scenario::draw(seed);
         let violations = checker::check(&scenario, &simulate(&scenario)).violations;

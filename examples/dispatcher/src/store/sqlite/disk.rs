@@ -104,6 +104,7 @@ impl Disk {
         let disk = rustix::fs::statvfs(&self.database.path)?;
         let free = disk.f_bavail * disk.f_frsize;
         metrics::gauge!("ankusa_disk_free_bytes").set(free as f64);
+        let free = free.saturating_sub(self.pending_growth(db)?);
         let capacity = disk.f_blocks * disk.f_frsize;
         let reserve = RESERVE.min(capacity / 20);
         // The log grows to half its limit, and must not do so at the expense of the bodies.
@@ -111,7 +112,7 @@ impl Disk {
             let wal = self.wal.path.metadata().map_or(0, |wal| wal.len());
             owed + (WAL_LIMIT / 2).min(capacity / 8).saturating_sub(wal)
         });
-        let unpromised = free.saturating_sub(promised + self.pending_growth(db)?);
+        let unpromised = free.saturating_sub(promised);
         let free_pages = pragma(db, "freelist_count");
         let reusable = free_pages.and_then(|pages| Ok(pages * pragma(db, "page_size")?));
         // Free pages are of no use unless the write-ahead log has space too.

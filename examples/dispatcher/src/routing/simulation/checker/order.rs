@@ -70,7 +70,16 @@ impl Arrival<'_> {
     fn is_overtaken_by(&self, later: &Self) -> bool {
         later.receipt.position < self.receipt.position
             && (self.was_stranded(later)
-                || !self.joined_after(later) && !self.left_live_lane(later))
+                || self.case.applies(&[
+                    (
+                        self.joined_after(later),
+                        "inversions: a later change sent the earlier hook there",
+                    ),
+                    (
+                        self.left_live_lane(later),
+                        "inversions: the earlier hook came from a sibling",
+                    ),
+                ]))
     }
 
     /// Whether this hook was in a trial lane that the later one's sender had replaced.
@@ -157,8 +166,11 @@ impl Arrival<'_> {
         let is_meant =
             |sink: &Sink| sink.destination == destination && sink.takes(case.accepted.hook.kind);
         let changes_later = case.versions.windows(2).any(|pair| {
+            let (old, new) = (case.sinks(&pair[0].routes), case.sinks(&pair[1].routes));
+            // Merely adding another destination moves nothing.
             pair[1].span.from >= later.receipt.at
-                && case.sinks(&pair[0].routes) != case.sinks(&pair[1].routes)
+                && (old.iter().any(|sink| !new.contains(sink))
+                    || !old.iter().any(is_meant) && new.iter().any(is_meant))
         });
         // An embedder's routes decide about its own hooks only.
         let mut served = case.loads.iter().filter(|it| !it.is_embedder);
