@@ -49,6 +49,11 @@ pub(crate) fn and_repeated(
     }
 }
 
+/// The condition that a dead letter is a [failed export](Origin::Returned).
+pub(crate) fn is_failed_export() -> String {
+    format!("origin = {} AND delivered_at IS NOT NULL", Origin::Returned)
+}
+
 /// The parameters that hold the ids of the current and former sinks with this name.
 pub(crate) fn sink_ids(db: &impl Database, values: &mut Vec<Value>, name: &str) -> String {
     let parameters = db.sinks().ids(name).into_iter().map(|id| {

@@ -71,15 +71,16 @@ pub(crate) enum Origin {
     Routed = 0,
     /// It was moved from another destination.
     Moved = 1,
-    /// An operator chose the sink, which is not on the hook's route. Only a request that names the
-    /// sink repeats it.
+    /// An operator chose the sink, and the hook was not routed to it. Outside the hook's route, only a
+    /// request that names the sink repeats it.
     Directed = 2,
     /// The sink's filter could not read the body, so it is not sent until the filter selects it.
     Unreadable = 3,
     /// A version that was not active added it, in a trial lane, to those of the active version.
     Added = 4,
-    /// An operator chose a sink to which the hook was once routed. Any other request that repeats it
-    /// sends it to the hook's route.
+    /// An operator chose a sink to which the hook was once routed, so it also stands for that earlier
+    /// delivery. Repeating it sends it to the hook's route, unless it is a failed export: a dead letter
+    /// that had succeeded before, which a replay treats as directed.
     Returned = 5,
 }
 

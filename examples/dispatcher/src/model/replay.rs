@@ -36,13 +36,15 @@ pub(crate) struct Replay {
     pub(crate) finished_at: Option<i64>,
     /// The number of entries that matched when it was requested, counted up to a million.
     pub(crate) total: i64,
-    /// The number of entries that were requeued, or released as new hooks.
+    /// The number of entries that were requeued, or released as new hooks. A delivery that moves to
+    /// several sinks counts for each, here and in `total`.
     pub(crate) moved: i64,
     /// The sum of `moved`, `skipped` and `expired`.
     pub(crate) scanned: i64,
     /// The number of entries that the current filters reject, or that another operation requeued or
     /// discarded; for the quarantine, those that were duplicates or failed verification again. It
-    /// includes the hooks of deleted tenants. Zero until the replay is done.
+    /// includes the hooks of deleted tenants, and deliveries that merged with another. Zero until the
+    /// replay is done.
     pub(crate) skipped: i64,
     /// The number of entries whose hooks expired before their turn.
     #[serde(default)]

@@ -110,7 +110,7 @@ fn report(replay: &Replay) -> Output {
     if is_active(replay) {
         output.exit = Exit::SomeNotDelivered;
         output = output.with_notes([format!(
-            "filtered, merged or erased meanwhile: {}",
+            "filtered or erased meanwhile: {}",
             unsettled(replay)
         )]);
     }
@@ -145,7 +145,9 @@ fn skipped(replay: &Replay) -> String {
         }
         (None, ReplayKind::Filtered) => format!("still filtered: {count}, {deleted}"),
         (None, _) => {
-            format!("filtered, without a route, or repeated by another request: {count}, {deleted}")
+            format!(
+                "filtered, merged, without a route, or repeated by another request: {count}, {deleted}"
+            )
         }
     }
 }
@@ -232,7 +234,7 @@ pub(super) async fn follow(api: &Api, mut replay: Replay) -> Result<Replay> {
     let mut idle_polls: u32 = 0;
     let mut told = HashSet::new();
     while is_active(&replay) {
-        // A route change can filter or merge requeued deliveries, so the counts may never add up.
+        // A route change can filter requeued deliveries, so the counts may never add up.
         let is_stalled = idle_polls >= IDLE_POLLS && idle_polls.is_power_of_two();
         let is_settled = is_stalled && has_nothing_pending(api, &replay).await?;
         sleep(POLL_INTERVAL).await;

@@ -118,6 +118,8 @@ pub(super) struct Writer {
     pub(super) stop: Stop,
     /// The store outlives the run.
     pub(super) is_lasting: bool,
+    /// The number of dead letters in the store that the run has not retried.
+    pub(super) foreign_dead_letters: i64,
     pub(super) summary: Summary,
 }
 
@@ -194,7 +196,7 @@ impl Writer {
         // The store has the last word: it dead-letters some deliveries, such as corrupt ones, itself.
         let counts = store.counts();
         let pending = u64::try_from(counts.pending).unwrap_or_default();
-        let dead = u64::try_from(counts.dead).unwrap_or_default();
+        let dead = u64::try_from(counts.dead - self.foreign_dead_letters).unwrap_or_default();
         self.summary.unreported = dead.saturating_sub(self.summary.dead_lettered());
         if self.is_lasting {
             self.summary.waiting = pending;

@@ -63,6 +63,7 @@ pub(super) async fn send(
             bar: bar.clone(),
             stop: stop.clone(),
             is_lasting: config.store.is_some(),
+            foreign_dead_letters: store.counts().dead,
             summary: Summary::default(),
         }),
     });

@@ -7,9 +7,7 @@ use dispatch_api::Envelope;
 use super::decide::{Unread, unserved};
 use super::place::targets_of;
 use super::view::View;
-use crate::model::{
-    Delivery, Origin, Outcome, Replay, ReplayCandidate, ReplayKind, SinkId, Target,
-};
+use crate::model::{Delivery, Outcome, Replay, ReplayCandidate, ReplayKind, SinkId, Target};
 use crate::routing::table::lookup::Routes as _;
 
 /// Why a hook cannot be routed again.
@@ -59,7 +57,7 @@ impl View {
         let only = replay.filter.sink.as_deref();
         let targets = match (&replay.to, replay.kind) {
             (Some(name), _) => {
-                let target = self.judge().send_to(name, delivery)?;
+                let target = self.judge().send_to(name, delivery, &entry.served)?;
                 Vec::from_iter(target.filter(|it| !entry.pending.contains(&it.sink)))
             }
             (None, ReplayKind::Filtered) => {
@@ -87,9 +85,9 @@ impl View {
     /// Repeats a finished delivery, if the current filters still select its hook.
     fn repeat(&self, replay: &Replay, entry: &ReplayCandidate) -> Result<ReplayAction, Unread> {
         let delivery = &entry.delivery;
-        // Earlier releases also marked a delivery as directed if its sink was on the route.
-        let is_directed = delivery.origin == Origin::Directed
-            && !self.judge().is_on_route(&delivery.sink, delivery);
+        // A delivery to a sink on the route is repeated with the route's own.
+        let is_directed =
+            delivery.origin.is_directed() && !self.judge().is_on_route(&delivery.sink, delivery);
         if is_directed && replay.filter.sink.is_none() {
             return Ok(ReplayAction::Skip);
         }
@@ -132,7 +130,7 @@ impl View {
             filtered_at,
             ..
         } = entry;
-        // Earlier releases also marked a delivery as directed if its sink was on the route.
+        // A sink that an operator chose gets no second copy, but hides the hook from no other.
         let on_route = entry
             .directed
             .iter()
@@ -164,7 +162,7 @@ impl View {
                 return Err(Unroutable::NoSink);
             }
             sinks.retain(|sink| !served.contains(&sink.id));
-        } else if served.iter().any(|sink| !entry.added.contains(sink)) {
+        } else if entry.served.iter().any(|sink| !entry.added.contains(sink)) {
             if filtered_at.is_empty() {
                 return Err(Unroutable::Filtered);
             }

@@ -56,15 +56,13 @@ impl<'a> Judge<'a> {
             siblings,
             route: self.routes.resolve(source, tenant),
         };
-        let has_ended = self.view.active.has_ended(tenant, delivery.key.hook);
         if delivery.origin.is_directed() {
-            if self.view.is_by_name() || self.view.active.uses(sink) > 0 {
-                return Ok(Outcome::Stay);
-            }
-            if has_ended || case.route.lineage(sink).is_none() {
-                return case.redirect();
-            }
-        } else if has_ended {
+            return match self.view.is_by_name() || self.view.active.uses(sink) > 0 {
+                true => Ok(Outcome::Stay),
+                false => case.redirect(),
+            };
+        }
+        if self.view.active.has_ended(tenant, delivery.key.hook) {
             return Ok(Outcome::DeadLetter(tenant_deleted()));
         }
         if let Some(member) = case.route.member(sink) {
@@ -227,13 +225,18 @@ impl Case<'_> {
         ))
     }
 
-    /// The sink that an operator chose is gone, and the hook's route never had it. The delivery
-    /// does not end as filtered, because a replay of filtered hooks would send that to its route.
+    /// The sink that an operator chose is gone. The delivery does not end as filtered, because a
+    /// replay of filtered hooks would send that to its route.
     fn redirect(&self) -> Decision {
         let name = self.judge.view.label(&self.delivery.sink);
-        Ok(match self.judge.send_to(name, self.delivery)? {
+        // Moving it would erase the record that the hook was routed to this sink.
+        if self.delivery.origin == Origin::Returned {
+            return Ok(Outcome::DeadLetter(chosen_sink_removed(name)));
+        }
+        let served = self.siblings.ok_or(Unread)?;
+        Ok(match self.judge.send_to(name, self.delivery, served)? {
             Some(target) => self.end(vec![target]),
-            None => Outcome::DeadLetter(route_removed(name)),
+            None => Outcome::DeadLetter(chosen_sink_removed(name)),
         })
     }
 
@@ -282,9 +285,10 @@ impl Case<'_> {
             ..
         } = self.delivery;
         let lacks_tenant = !self.route.admits(tenant) || self.route.is_lost(tenant);
-        // The filter of a shared sink would split a new tenant's lane, and break its order.
-        let is_whole =
-            lacks_tenant && view.expects(tenant) && view.is_on_trial(sink, trial, tenant);
+        // While a canary has the tenant, no part of its lane goes to a shared sink.
+        let is_whole = lacks_tenant
+            && view.expects(tenant)
+            && (view.is_new_route(source, tenant) || view.is_on_trial(sink, trial, tenant));
         if let Some(sink) = trial.find(self.route.sinks()).filter(|_| !is_whole)
             && !self.offer(&[sink])?.is_empty()
         {
@@ -435,6 +439,13 @@ impl View {
 fn tenant_deleted() -> SinkError {
     let text = "the hook's tenant was deleted: replay it with `--to SINK` if it is still needed, then discard this dead letter";
     SinkError::config("TenantRemoved", text)
+}
+
+fn chosen_sink_removed(sink: &str) -> SinkError {
+    let text = format!(
+        "the sink `{sink}`, which a replay chose, was removed or has another destination: discard this dead letter, and replay the hook with `--to SINK` if it is still needed"
+    );
+    SinkError::config("RouteRemoved", text)
 }
 
 fn unreadable() -> SinkError {

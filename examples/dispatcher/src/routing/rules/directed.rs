@@ -9,13 +9,19 @@ use crate::routing::table::route::Member;
 
 impl<'a> Judge<'a> {
     /// The new delivery to the sink that has this name now, if that takes the hook. On the hook's
-    /// route, it is an ordinary one.
-    pub(super) fn send_to(self, name: &str, delivery: &Delivery) -> Result<Option<Target>, Unread> {
+    /// route, it is an ordinary one, unless the hook has been routed to no sink (`served`): that hook
+    /// must remain among the filtered ones.
+    pub(super) fn send_to(
+        self,
+        name: &str,
+        delivery: &Delivery,
+        served: &[SinkId],
+    ) -> Result<Option<Target>, Unread> {
         let mut sinks = self.view.ids(name).into_iter();
         let Some(sink) = sinks.find(|id| self.view.active.uses(id) > 0) else {
             return Ok(None);
         };
-        let origin = match self.is_on_route(&sink, delivery) {
+        let origin = match !served.is_empty() && self.is_on_route(&sink, delivery) {
             true => Origin::Moved,
             false => Origin::Directed,
         };

@@ -9,7 +9,7 @@ use dispatch_api::routes::RouteTable;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::fixture::{Fixture, dead, delivered, eventually, filter, hook, hook_of, new_id};
+use super::fixture::{Fixture, dead, delivered, eventually, filter, hook, hook_of, ids, new_id};
 use super::routes::{Serving, sinks, source};
 use crate::model::{
     DeliveryState, Filter, NewHook, NewReplay, Replay, ReplayChange, ReplayKind, ReplayStart,
@@ -28,6 +28,11 @@ on_both_stores!(
     a_delivery_to_a_named_sink_is_repeated_only_by_name_and_hides_no_filtered_hook,
     a_failed_replay_leaves_the_earlier_delivery_in_the_history,
     deleting_a_tenant_ends_its_part_of_earlier_replays,
+    an_export_follows_the_name_of_its_sink_and_never_the_route,
+    a_failed_export_to_an_earlier_sink_of_the_hook_stays_off_its_route,
+    a_named_sink_on_the_route_hides_no_filtered_hook,
+    a_replayed_delivery_that_moves_stays_behind_live_ones,
+    the_counts_of_a_replay_add_up_when_its_deliveries_split_or_merge,
 );
 
 /// Starts or extends a replay. `fields` are its filter, and its `kind` or `to`.
@@ -100,6 +105,19 @@ async fn run(store: &Fixture, end: End) -> Outcome {
 async fn replay(store: &Fixture, fields: Value) -> Outcome {
     start(store, fields).await;
     run(store, delivered()).await
+}
+
+/// Replays one entry without claiming. Without routes, a claim could take it before it has moved.
+async fn queue(store: &Fixture, fields: Value) {
+    let id = start(store, fields).await.id;
+    let queued = eventually("the entry is queued", async || {
+        store.replay(&id).await.unwrap().unwrap().is_listed
+            && store.rows("SELECT 1 FROM replay_entries").await.is_empty()
+    });
+    tokio::select! {
+        () = crate::replay::run(&**store, async |_, _| Ok(())) => {}
+        () = queued => {}
+    }
 }
 
 async fn a_replay_repeats_each_delivery_in_its_range_once_despite_a_pause_and_a_restart(
@@ -388,6 +406,8 @@ async fn a_failed_replay_leaves_the_earlier_delivery_in_the_history(store: Fixtu
         store.hook(id).await.unwrap().unwrap().reroutes[0].delivered_at,
         at
     );
+    assert_eq!(store.discard(&Filter::default()).await.unwrap(), 1);
+    replay(&store, json!({})).await.assert_sent(&[(id, "new")]);
 }
 
 async fn deleting_a_tenant_ends_its_part_of_earlier_replays(store: Fixture) {
@@ -418,4 +438,86 @@ async fn deleting_a_tenant_ends_its_part_of_earlier_replays(store: Fixture) {
     replay(&store, json!({"to": "main", "id": id}))
         .await
         .assert_sent(&[(id, "main")]);
+}
+
+/// A source with the sinks `shared`, beside the file's sink `own`.
+fn shared_and_own(shared: &str) -> RouteTable {
+    let all = sinks(&format!("{shared} own=9"));
+    source("github", shared).with_source("(all sinks)", all, HeaderForwarding::Default)
+}
+
+async fn an_export_follows_the_name_of_its_sink_and_never_the_route(store: Fixture) {
+    let routes = |shared| shared_and_own(shared).with_tenant("acme", sinks("own=9"));
+    let serving = Serving::start(&store.store, routes("main=1")).await;
+    let hook = hook_of("acme", "github", "{}", &["own"]);
+    let id = store.add_ended(hook, delivered()).await;
+    start(&store, json!({"to": "main"})).await;
+    run(&store, dead()).await;
+    serving.reload(routes("main=2")).await;
+    queue(&store, json!({"kind": "dlq", "sink": "main"})).await;
+    run(&store, delivered())
+        .await
+        .assert_sent(&[(id, "main#2")]);
+}
+
+async fn a_failed_export_to_an_earlier_sink_of_the_hook_stays_off_its_route(store: Fixture) {
+    let routes = |shared| shared_and_own(shared).with_tenant("acme", sinks("own=9"));
+    let serving = Serving::start(&store.store, shared_and_own("main=1")).await;
+    let id = store.add_ended(hook(), delivered()).await;
+    serving.reload(routes("main=1")).await;
+    start(&store, json!({"to": "main"})).await;
+    run(&store, dead()).await;
+    let unnamed = replay(&store, json!({"kind": "dlq"})).await;
+    unnamed.assert_sent(&[]);
+    assert_eq!(unnamed.replay.total, 0);
+    let named = || json!({"kind": "dlq", "sink": "main"});
+    start(&store, named()).await;
+    run(&store, dead()).await.assert_sent(&[(id, "main")]);
+
+    serving.reload(routes("main=2")).await;
+    queue(&store, named()).await;
+    run(&store, delivered()).await.assert_sent(&[]);
+    let code = store.deliveries(id).await.remove(0).code;
+    assert_eq!(code.as_deref(), Some("RouteRemoved"));
+    assert_eq!(store.discard(&Filter::default()).await.unwrap(), 1);
+    queue(&store, json!({})).await;
+    run(&store, delivered()).await.assert_sent(&[(id, "own")]);
+}
+
+async fn a_named_sink_on_the_route_hides_no_filtered_hook(store: Fixture) {
+    let _serving = Serving::start(&store.store, source("github", "archive=1 main=2")).await;
+    let id = store.add(hook_of("acme", "github", "{}", &[])).await;
+    replay(&store, json!({"to": "archive"}))
+        .await
+        .assert_sent(&[(id, "archive")]);
+    replay(&store, json!({"kind": "filtered"}))
+        .await
+        .assert_sent(&[(id, "main")]);
+}
+
+async fn a_replayed_delivery_that_moves_stays_behind_live_ones(store: Fixture) {
+    let serving = Serving::start(&store.store, source("github", "main=1")).await;
+    let id = store.add_ended(hook(), delivered()).await;
+    serving.reload(source("github", "new=2")).await;
+    let live = store.add(hook_of("acme", "github", "{}", &["new"])).await;
+    queue(&store, json!({})).await;
+    assert_eq!(ids(&store.claim(2).await), [live, id]);
+}
+
+async fn the_counts_of_a_replay_add_up_when_its_deliveries_split_or_merge(store: Fixture) {
+    let serving = Serving::start(&store.store, source("github", "main=1")).await;
+    store.add_ended(hook(), delivered()).await;
+    for (former, route, expected) in [("main", "a=2 b=3", (2, 2, 0)), ("a b", "c=4", (1, 1, 1))] {
+        serving.reload(source("github", route)).await;
+        for sink in former.split(' ') {
+            store.set_paused(sink, true).await.unwrap();
+        }
+        let Replay {
+            moved,
+            delivered,
+            skipped,
+            ..
+        } = replay(&store, json!({})).await.replay;
+        assert_eq!((moved, delivered, skipped), expected, "{route}");
+    }
 }

@@ -188,6 +188,14 @@ async fn load(
         let number = row.get("seq")?;
         let mut deliveries = deliveries.remove(&number).unwrap_or_default();
         deliveries.sort_by(|one, other| one.sink.cmp(&other.sink));
+        let reroutes = reroutes.remove(&number).unwrap_or_default();
+        for delivery in deliveries.iter_mut().filter(|it| it.state != Delivered) {
+            // A success that it has inherited is shown at the sink that had it.
+            let is_inherited = reroutes.iter().any(|it| {
+                it.delivered_at == delivery.delivered_at && it.successors.contains(&delivery.sink)
+            });
+            delivery.delivered_at.take_if(|_| is_inherited);
+        }
         let mut hook = decode_hook(row)?;
         for sink in &mut hook.skipped_sinks {
             *sink = db.sinks().label(&SinkId::from_text(&**sink)).to_string();
@@ -197,7 +205,7 @@ async fn load(
         Ok(HookRecord {
             filtered: deliveries.iter().all(|it| it.origin == Origin::Directed),
             deliveries,
-            reroutes: reroutes.remove(&number).unwrap_or_default(),
+            reroutes,
             excerpt: excerpts.remove(&number),
             ..hook
         })

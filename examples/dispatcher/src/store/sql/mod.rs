@@ -23,7 +23,8 @@ use async_trait::async_trait;
 
 pub(super) use self::config::decode_spec;
 pub(super) use self::erase::erase_tenant;
-pub(super) use self::queues::oldest_failing;
+pub(super) use self::queues::{BY_OPERATOR, oldest_failing};
+pub(super) use self::replays::COUNTS_DELIVERIES;
 use super::lanes::Lanes;
 use super::secrets::SecretsKeys;
 use crate::database::{Row, Statement, Value};
@@ -133,6 +134,16 @@ impl Update {
 
     /// Requeues finished deliveries. `$1` is the current time and `$2` the replay id.
     pub(super) fn requeue(from: DeliveryState, condition: &str, values: Vec<Value>) -> Self {
+        Self::requeue_keeping(from, "false", condition, values)
+    }
+
+    /// Likewise, but those that match `keeps_origin` do not return to their hook's route.
+    fn requeue_keeping(
+        from: DeliveryState,
+        keeps_origin: &str,
+        condition: &str,
+        values: Vec<Value>,
+    ) -> Self {
         let delivered_at = if from == Delivered {
             "due"
         } else {
@@ -140,7 +151,7 @@ impl Update {
         };
         let assignments = format!(
             "due = $1, attempts = 0, first_at = NULL, replay = $2, delivered_at = {delivered_at},
-             origin = CASE origin WHEN {Returned} THEN {Moved} ELSE origin END"
+             origin = CASE WHEN origin = {Returned} AND NOT ({keeps_origin}) THEN {Moved} ELSE origin END"
         );
         Self::new(from, Pending, &assignments, condition, values)
     }

@@ -23,13 +23,15 @@ use crate::tenant::sql::lane_tenant;
 
 /// The limit of counts that only inform a decision.
 const MAX_COUNTED: usize = 1_000;
+/// Comparing a delivery with more ranges would cost as much as looking up its hook.
+const MAX_RANGES: usize = 8;
 
 /// The failed deliveries `d` that head their ordering key `k`.
 const FAILED_HEADS: &str = "key_queue k CROSS JOIN deliveries d
     WHERE k.is_head = 1 AND d.hook = k.hook AND d.sink = k.sink AND d.attempts > 0";
 
 /// The error code of a delivery that an operator dead-lettered.
-const BY_OPERATOR: &str = "DeadLetteredByOperator";
+pub(in crate::store) const BY_OPERATOR: &str = "DeadLetteredByOperator";
 
 #[async_trait]
 impl<D: Storage> Queues for D {
@@ -253,6 +255,11 @@ impl<D: Storage> Queues for D {
             let sinks = sinks_of(self, tenant, &mut values).await?;
             matches += &format!(" AND d.sink IN ({sinks})");
         }
+        if let (Some(tenant), Some(source)) = (&filter.tenant, &filter.source_id) {
+            // Spares most deliveries of other sources the lookup of their hook.
+            let ranges = ranges_of_source(self, tenant, source).await?;
+            matches = format!("({}) AND {matches}", is_within(&ranges));
+        }
         // Backwards, so that blocked deliveries go before their head, whose removal would release them.
         let sql = format!(
             "SELECT d.sink, d.hook FROM deliveries d WHERE {matches}
@@ -355,9 +362,8 @@ async fn pending_in_lanes(
     Ok(first(&rows, "count")?.unwrap_or(0))
 }
 
-/// No index of deliveries has the source, because ingest would pay for it. So this reads the blocks
-/// in which the search index has the source, or the tenant's backlog if that is cheaper.
-async fn pending_of_source(db: &impl Storage, tenant: &str, source: &str) -> Result<i64> {
+/// The blocks in which the search index has the source, newest first.
+async fn ranges_of_source(db: &impl Storage, tenant: &str, source: &str) -> Result<Vec<Range>> {
     let query = HookQuery {
         filter: Filter {
             tenant: Some(tenant.to_owned()),
@@ -366,7 +372,25 @@ async fn pending_of_source(db: &impl Storage, tenant: &str, source: &str) -> Res
         },
         ..HookQuery::default()
     };
-    let ranges = ranges(db, &query, Order::NewestFirst).await?;
+    ranges(db, &query, Order::NewestFirst).await
+}
+
+/// A condition that holds for the deliveries `d` of these blocks, which are sorted newest first. To
+/// keep it short, it may include the blocks between them.
+fn is_within(ranges: &[Range]) -> String {
+    let groups = ranges.chunks(ranges.len().div_ceil(MAX_RANGES).max(1));
+    // `hook + 0` keeps the planner to the index of pending deliveries.
+    let bounds = groups.map(|group| {
+        let (after, last) = (group[group.len() - 1].after, group[0].last);
+        format!(" OR d.hook + 0 > {after} AND d.hook + 0 <= {last}")
+    });
+    format!("false{}", String::from_iter(bounds))
+}
+
+/// No index of deliveries has the source, because ingest would pay for it. So this reads the blocks
+/// in which the search index has the source, or the tenant's backlog if that is cheaper.
+async fn pending_of_source(db: &impl Storage, tenant: &str, source: &str) -> Result<i64> {
+    let ranges = ranges_of_source(db, tenant, source).await?;
     // Looking up the hook of a delivery costs about as much as scanning ten in a block.
     let cheaper = MAX_COUNTED.max(ranges.len() * BLOCK_HOOKS / 10);
     if pending_in_lanes(db, tenant, None, cheaper).await? < cheaper as i64 {
@@ -504,4 +528,29 @@ fn decode_blocked_key(db: &impl Storage, row: &Row) -> Result<BlockedKey> {
         next_try_at: row.get("due")?,
         waiting: row.get("waiting")?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_condition_for_many_blocks_covers_them_all() {
+        let db = rusqlite::Connection::open_in_memory().unwrap();
+        for count in [1, 8, 9, 100] {
+            let block = |index| Range {
+                after: 20 * index,
+                last: 20 * index + 10,
+            };
+            let ranges = Vec::from_iter((0..count).rev().map(block));
+            let sql = format!("SELECT {} FROM (SELECT ?1 AS hook) d", is_within(&ranges));
+            let has = |hook: i64| {
+                db.query_row(&sql, [hook], |row| row.get::<_, bool>(0))
+                    .unwrap()
+            };
+            assert!(ranges.iter().all(|it| has(it.after + 1) && has(it.last)));
+            assert!(!has(0) && !has(20 * count));
+            assert!(count > 8 || !has(15));
+        }
+    }
 }

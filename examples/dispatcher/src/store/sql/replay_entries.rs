@@ -132,7 +132,7 @@ impl<D: Storage> ReplayEntries for D {
             Ok(by_hook)
         };
         let deliveries = read(format!(
-            "SELECT hook, sink, state, due, origin, replay FROM deliveries WHERE hook IN ({hooks})"
+            "SELECT hook, sink, state, due, origin, replay, delivered_at FROM deliveries WHERE hook IN ({hooks})"
         ))
         .await?;
         let ledger = match replay.kind {
@@ -195,6 +195,7 @@ struct Stored {
     due: i64,
     origin: Origin,
     replay: Option<String>,
+    delivered_at: Option<i64>,
 }
 
 impl Stored {
@@ -205,7 +206,16 @@ impl Stored {
             due: row.get("due")?,
             origin: Origin::from_number(row.get("origin")?),
             replay: row.get("replay")?,
+            delivered_at: row.get("delivered_at")?,
         })
+    }
+
+    /// Its origin once a replay has requeued it.
+    fn next_origin(&self) -> Origin {
+        match (self.origin, self.state, self.delivered_at) {
+            (Origin::Returned, Delivered, _) | (Origin::Returned, _, None) => Origin::Moved,
+            (origin, ..) => origin,
+        }
     }
 
     fn is_of(&self, replay: &Replay) -> bool {
@@ -233,7 +243,7 @@ fn candidate(
 ) -> Result<Replayable> {
     let (sink, origin) = match &entry.repeats {
         Some(sink) => match deliveries.iter().find(|it| it.sink == *sink) {
-            Some(stored) if stored.is_due(replay, entry) => (sink.clone(), stored.origin),
+            Some(stored) if stored.is_due(replay, entry) => (sink.clone(), stored.next_origin()),
             _ => return Ok(Replayable::Handled),
         },
         None if replay.to.is_some() && deliveries.iter().any(|it| it.is_of(replay)) => {
@@ -250,11 +260,7 @@ fn candidate(
             key: Key::new(entry.hook, 0),
             id: hook.get("id")?,
             sink,
-            origin: if origin == Origin::Returned {
-                Origin::Moved
-            } else {
-                origin
-            },
+            origin,
             source: hook.get("source")?,
             tenant: Arc::clone(&entry.lane.tenant),
             due: 0,

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 
 use super::replayable::Selection;
 use super::{Storage, Update, quarantine, replayable};
-use crate::database::filter::{and_repeated, matches};
+use crate::database::filter::{and_repeated, is_failed_export, matches};
 use crate::database::{Row, Statement, Value, count, list, values};
 use crate::model::DeliveryState::{Dead, Delivered, Pending};
 use crate::model::{
@@ -27,6 +27,9 @@ const PREFIXED_KINDS: [ReplayKind; 3] = [
 ];
 /// Likewise for a replay with `to`, whose filter is stored together with that sink.
 const TO_PREFIX: &str = "to:";
+/// Selects the replays whose `moved` counts deliveries. The others count hooks.
+pub(in crate::store) const COUNTS_DELIVERIES: &str =
+    "filter NOT LIKE 'filtered:%' AND filter NOT LIKE 'quarantine:%'";
 /// Selects the replay `$1`, unless it has been requested again since its cutoff was `$2`.
 pub(super) const IS_AS_READ: &str = "id = $1 AND coalesce(cutoff, created_at) = $2";
 
@@ -138,13 +141,13 @@ impl<D: Storage> Replays for D {
                  WHERE state = {Pending} AND due = $1 AND replay = $2 AND {selected})
              WHERE id = $2"
         );
-        let from = if replay.kind == ReplayKind::Dlq {
-            Dead
-        } else {
-            Delivered
-        };
         let values = values![self.now(), &*replay.id, sink];
-        let mut update = Update::requeue(from, &condition, values.clone());
+        let mut update = match replay.kind {
+            ReplayKind::Dlq => {
+                Update::requeue_keeping(Dead, &is_failed_export(), &condition, values.clone())
+            }
+            _ => Update::requeue(Delivered, &condition, values.clone()),
+        };
         update.then.push(Statement::new(progress, values));
         self.update(update).await
     }
@@ -154,7 +157,10 @@ impl<D: Storage> Replays for D {
             ReplayKind::Dlq => {
                 let mut values = Vec::new();
                 let matches = matches(self, filter, Dead, &mut values);
-                let is_repeated = and_repeated(self, &mut values, filter.sink.as_deref());
+                let mut is_repeated = and_repeated(self, &mut values, filter.sink.as_deref());
+                if filter.sink.is_none() {
+                    is_repeated += &format!(" AND NOT ({})", is_failed_export());
+                }
                 let from = format!("deliveries d WHERE {matches}{is_repeated}");
                 count(self, &from, values, MAX_COUNTED).await
             }

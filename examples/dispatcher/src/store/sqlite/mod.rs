@@ -49,13 +49,15 @@ use self::writer::{Command, Effects, Writer, Writing};
 use super::backlog::BacklogSizes;
 use super::clock::WallClock;
 use super::secrets::SecretsKeys;
-use super::sql::{Storage as _, Update};
+use super::sql::{BY_OPERATOR, Storage as _, Update};
 use super::{Kept, Key, Location, NewHook, Settings, StoreError};
 use crate::activity::{Counts, Recorder};
 use crate::database::{Database as _, Value, values};
+use crate::model::Origin::{Directed, Returned};
 use crate::model::{DeliveryState, SinkId, SinkNames as _, Transition};
 use crate::routing::{Router, RouterState};
 use crate::search::SearchState;
+use crate::tenant::sql::lane_tenant;
 
 /// What a hook takes on the disk beside its body, about.
 const HOOK_BYTES: usize = 1_024;
@@ -273,11 +275,19 @@ impl Sqlite {
             .await
     }
 
-    /// Makes the deliveries that were given up begin anew.
+    /// Requeues the dead letters that `send` has left. The store may also be that of a service.
+    ///
+    /// A hook that arrived over HTTP has a verification result.
     pub(crate) async fn revive_dead_letters(&self) -> Result<(), StoreError> {
-        let values = values![self.now(), Value::Null];
-        let all = Update::requeue(DeliveryState::Dead, "true", values);
-        self.update(all).await.map(drop)
+        let tenant = lane_tenant("deliveries.tenant");
+        let is_own = format!(
+            r#"replay IS NULL AND origin NOT IN ({Directed}, {Returned}) AND code IS NOT $3
+               AND NOT EXISTS(SELECT 1 FROM ended_tenants e WHERE e.tenant = {tenant} AND hook <= e.last_hook)
+               AND (SELECT request NOT LIKE '%"verification":[%' FROM hooks WHERE seq = hook)"#
+        );
+        let values = values![self.now(), Value::Null, BY_OPERATOR];
+        let own = Update::requeue(DeliveryState::Dead, &is_own, values);
+        self.update(own).await.map(drop)
     }
 
     /// Returns up to 100 pending deliveries without claiming them, ordered by hook and then by

@@ -20,7 +20,7 @@ use crate::model::{
 use crate::routing::{Peers, RouteStore, RouterState};
 use crate::store::StoreError;
 use crate::store::lanes::Claimed;
-use crate::store::sql::Update;
+use crate::store::sql::{COUNTS_DELIVERIES, Update};
 
 /// A delivery after an [`Update`].
 struct Updated {
@@ -194,31 +194,43 @@ impl Writer {
         effects: &mut Effects,
     ) -> rusqlite::Result<bool> {
         let (hook, replay) = (change.key.hook, change.replay.as_deref());
-        // Its backoff ends, and it regains its position.
-        let mut select = self
-            .db
-            .prepare_cached("SELECT kept_at FROM hooks WHERE seq = ?1")?;
-        let kept_at = select
-            .query_row([hook], |row| row.get("kept_at"))
-            .optional()?;
         let place = Place {
-            due: kept_at.unwrap_or(claimed.due),
+            due: self.due_after_move(change, claimed)?,
             hook,
         };
-        let mut is_any_added = false;
+        let (mut is_any_added, mut queued) = (false, 0);
         for target in &change.moved_to {
             let one = std::slice::from_ref(target);
             if self.add_deliveries(one, &change.tenant, place, replay, effects)? {
                 is_any_added = true;
+                queued += 1;
             } else if change.is_replaced {
-                self.merge(target, place, replay, effects)?;
+                queued += self.merge(target, place, replay, effects)? as i64;
+            } else {
+                continue;
             }
+            // Otherwise discarding the successor would hide the hook from replays of delivered ones.
+            let inherit = "UPDATE deliveries SET delivered_at = old.delivered_at
+                           FROM (SELECT delivered_at FROM deliveries WHERE hook = ?1 AND sink = ?2 AND delivered_at IS NOT NULL) old
+                           WHERE hook = ?1 AND sink = ?3 AND +state = ?4 AND deliveries.delivered_at IS NULL";
+            execute(
+                &self.db,
+                inherit,
+                params![hook, change.sink, target.sink, Pending as i64],
+            )?;
         }
         if !is_any_added {
             if !change.is_replaced {
                 return Ok(false);
             }
             self.retention.released(&self.db, hook)?;
+        }
+        if let Some(replay) = replay.filter(|_| queued != 1 && !change.moved_to.is_empty()) {
+            // It has split or merged, and each delivery of the replay will count as delivered or dead.
+            let sql = format!(
+                "UPDATE replays SET moved = moved + ?2, total = total + max(?2, 0) WHERE id = ?1 AND {COUNTS_DELIVERIES}"
+            );
+            execute(&self.db, &sql, params![replay, queued - 1])?;
         }
         if let Some(successors) = change.successors() {
             let sql = "INSERT OR IGNORE INTO reroutes(hook, sink, at, successors, delivered_at)
@@ -237,14 +249,29 @@ impl Writer {
         Ok(true)
     }
 
-    /// Merges a moved delivery with the one that its hook has at the target.
+    /// A moved delivery's backoff ends, and it regains its position.
+    fn due_after_move(&self, change: &Transition, claimed: &Claimed) -> rusqlite::Result<i64> {
+        // A replayed one would look late, and pass live ones. If it has failed or is blocked, the
+        // time at which it was requeued is lost.
+        if change.replay.is_some() && !claimed.had_failed && claimed.due != BLOCKED {
+            return Ok(claimed.due);
+        }
+        let mut select = self
+            .db
+            .prepare_cached("SELECT kept_at FROM hooks WHERE seq = ?1")?;
+        let kept_at = select.query_row([change.key.hook], |row| row.get("kept_at"));
+        Ok(kept_at.optional()?.unwrap_or(claimed.due))
+    }
+
+    /// Merges a moved delivery with the one that its hook has at the target. Returns 1 if that was
+    /// requeued.
     fn merge(
         &self,
         target: &Target,
         place: Place,
         replay: Option<&str>,
         effects: &mut Effects,
-    ) -> rusqlite::Result<()> {
+    ) -> rusqlite::Result<usize> {
         // One that an operator directed there becomes the hook's own, but is no substitute for a
         // replay or resend.
         let adopt =
@@ -260,7 +287,6 @@ impl Writer {
             false => &[Dead, Discarded],
         };
         self.revive(target, states, place, replay, effects)
-            .map(drop)
     }
 
     fn save(&self, change: &Transition, due: i64) -> rusqlite::Result<()> {

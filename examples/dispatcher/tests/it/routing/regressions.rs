@@ -268,6 +268,56 @@ fn replays() -> Vec<Case> {
             ],
         ),
         (
+            "an export to a shared sink follows its name, and not the tenant's route",
+            vec![
+                Respond(U0, Unavailable),
+                put([own("out", U1)]),
+                post(&["invoice"]),
+                to("main"),
+                Reload(File {
+                    sinks: [("main", unordered(U2))].into(),
+                    ..file("main")
+                }),
+            ],
+        ),
+        (
+            "a failed export to a hook's earlier sink is no dead letter of its route",
+            vec![
+                put([entry(Target::File("main"))]),
+                post(&["invoice"]),
+                put([own("out", U1)]),
+                Respond(U0, Rejects),
+                to("main"),
+                replay(Replay::DeadLetters),
+                Discard(Scope::All),
+                replay(Replay::Delivered),
+            ],
+        ),
+        (
+            "a named sink on the route hides no filtered hook",
+            vec![
+                put([only(own("a", U1), "payroll"), only(own("b", U2), "payroll")]),
+                post(&["invoice"]),
+                put([own("a", U1), only(own("b", U2), "payroll")]),
+                to("acme:a"),
+                put([own("a", U1), own("b", U2)]),
+                replay(Replay::Filtered),
+            ],
+        ),
+        (
+            "discarding a replay that failed after a swap leaves the hook delivered",
+            vec![
+                put([own("out", U1)]),
+                post(&["invoice"]),
+                Respond(U2, Rejects),
+                put([own("out", U2)]),
+                replay(Replay::Delivered),
+                Discard(Scope::All),
+                Respond(U2, Works),
+                replay(Replay::Delivered),
+            ],
+        ),
+        (
             "a replay does not wait for the hooks that are pending at its sink",
             vec![
                 Operation::PauseSink("main".to_owned()),

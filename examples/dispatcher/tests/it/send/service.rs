@@ -188,3 +188,28 @@ async fn a_reference_to_a_sink_follows_its_destination_through_a_rename() {
     );
     assert_eq!(server.messages("one").unwrap().len(), 1);
 }
+
+#[tokio::test]
+async fn a_run_retries_no_dead_letter_that_the_service_or_an_operator_left() {
+    let server = crate::support::server_with(&[]).await;
+    let queue = crate::support::one_queue(&server.queue_url("hooks"));
+    let workplace = Workplace::new(&format!("store.url = 'sqlite:hooks.db'\n{queue}"));
+    let input = hooks("acme", 6) + &hooks("gone", 1);
+    assert_eq!(workplace.send(&input, &[]).await.status, 3);
+    let store = rusqlite::Connection::open(workplace.path("hooks.db")).unwrap();
+    let changes = r#"
+        UPDATE hooks SET request = json_set(request, '$.verification', json('["skipped",false]')) WHERE seq = 2;
+        UPDATE deliveries SET origin = 2 WHERE hook = 3;
+        UPDATE deliveries SET origin = 5 WHERE hook = 4;
+        UPDATE deliveries SET replay = 'earlier' WHERE hook = 5;
+        UPDATE deliveries SET code = 'DeadLetteredByOperator' WHERE hook = 6;
+        UPDATE deliveries SET took = -1;
+        INSERT INTO ended_tenants(tenant, last_hook, at, epoch) VALUES('gone', 7, 1, 1)"#;
+    store.execute_batch(changes).unwrap();
+    server.create_queue("hooks", []).await.unwrap();
+    let ran = workplace.send("", &[]).await;
+    assert_eq!(outcomes(&ran), ["acme main"], "{}", ran.stderr);
+    assert_eq!(ran.status, 0, "{}", ran.stderr);
+    let untouched = "SELECT count(*) FROM deliveries WHERE state = 2 AND took = -1";
+    assert_eq!(store.query_row(untouched, [], |row| row.get(0)), Ok(6));
+}

@@ -10,6 +10,7 @@ use dispatch_api::dispatch::UNROUTED;
 
 use crate::activity::Kind;
 use crate::model::{BLOCKED, DeliveryState, Origin, TRIAL_IDS};
+use crate::store::sql::COUNTS_DELIVERIES;
 use crate::tenant::sql::{hook_tenant, lane_tenant};
 
 /// A hook's sequence number is the time in milliseconds, followed by a counter of this width.
@@ -64,6 +65,7 @@ fn expand(text: &str) -> String {
         ("{SinkByHour}", &(Kind::SinkByHour as i64)),
         ("{BLOCKED}", &BLOCKED),
         ("{COUNTER_BITS}", &COUNTER_BITS),
+        ("{COUNTS_DELIVERIES}", &COUNTS_DELIVERIES),
         ("{TRIAL_IDS.0}", &TRIAL_IDS.0),
         ("{TRIAL_IDS.1}", &TRIAL_IDS.1),
         ("{UNROUTED}", &UNROUTED),

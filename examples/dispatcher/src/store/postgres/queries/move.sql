@@ -16,7 +16,7 @@ moved AS MATERIALIZED (
 removed AS (
     DELETE FROM deliveries d USING moved m
     WHERE d.hook = m.hook AND d.sink = m.sink AND d.node = m.holder AND (m.missing <> '{}' OR m.is_replaced)
-    RETURNING d.tenant, d.due, d.replay, d.delivered_at, m.*),
+    RETURNING d.tenant, d.due, d.attempts, d.replay, d.delivered_at, m.*),
 entered AS (
     INSERT INTO reroutes(hook, sink, at, successors, delivered_at)
     SELECT hook, sink, (SELECT now_ms()), successors, delivered_at FROM removed WHERE successors IS NOT NULL
@@ -25,27 +25,46 @@ target AS MATERIALIZED (
     SELECT r.hook, t.sink, t.origin, r.tenant, r.replay, r.is_replaced, t.sink = ANY(r.missing) AS is_missing, CASE
         -- The owner of the target lane may already have read past the old due time.
         WHEN r.sink = '{UNROUTED}' THEN (SELECT now_ms())
+        -- A replayed one would look late, and pass live ones. If it has failed or is blocked, the
+        -- time at which it was requeued is lost.
+        WHEN r.replay IS NOT NULL AND r.attempts = 0 AND r.due <> {BLOCKED} THEN r.due
         -- The time of acceptance: its backoff ends, and it regains its position.
-        ELSE least(r.due, r.hook >> {COUNTER_BITS}) END AS due
+        ELSE least(r.due, r.hook >> {COUNTER_BITS}) END AS due,
+        -- Otherwise discarding the successor would hide the hook from replays of delivered ones.
+        max(r.delivered_at) OVER (PARTITION BY r.hook, t.sink) AS delivered_at
     FROM removed r, unnest(r.moved_to, r.origins) AS t(sink, origin)),
 revived AS (
     UPDATE deliveries d SET state = {Pending}, due = t.due, attempts = 0, first_at = NULL, replay = t.replay, origin = t.origin,
-        delivered_at = CASE d.state WHEN {Delivered} THEN d.due ELSE d.delivered_at END
+        delivered_at = CASE d.state WHEN {Delivered} THEN d.due ELSE coalesce(d.delivered_at, t.delivered_at) END
     FROM target t
     -- `state + 0` keeps the planner from scanning the index of all dead letters.
     WHERE t.is_replaced AND NOT t.is_missing AND d.hook = t.hook AND d.sink = t.sink AND (
         d.state + 0 IN ({Dead}, {Discarded})
         -- A delivery that an operator directed there is no substitute for a replay or resend.
         OR d.state + 0 = {Delivered} AND d.origin = {Directed} AND t.replay IS NOT NULL)
-    RETURNING d.sink, d.tenant, d.due, d.hook),
-adopted AS (
-    -- Otherwise it becomes the hook's own.
-    UPDATE deliveries d SET origin = t.origin FROM target t
-    WHERE t.is_replaced AND NOT t.is_missing AND d.hook = t.hook AND d.sink = t.sink AND d.origin = {Directed}
-        AND (d.state + 0 = {Pending} OR d.state + 0 = {Delivered} AND t.replay IS NULL)),
+    RETURNING d.sink, d.tenant, d.due, d.hook, d.replay),
+merged AS (
+    -- Otherwise a directed one becomes the hook's own.
+    UPDATE deliveries d SET
+        origin = CASE d.origin WHEN {Directed} THEN t.origin ELSE d.origin END,
+        delivered_at = CASE d.state WHEN {Pending} THEN coalesce(d.delivered_at, t.delivered_at) ELSE d.delivered_at END
+    FROM target t
+    WHERE t.is_replaced AND NOT t.is_missing AND d.hook = t.hook AND d.sink = t.sink AND (
+        d.state + 0 = {Pending} AND (d.origin = {Directed} OR d.delivered_at IS NULL AND t.delivered_at IS NOT NULL)
+        OR d.state + 0 = {Delivered} AND d.origin = {Directed} AND t.replay IS NULL)),
 added AS (
-    INSERT INTO deliveries(hook, sink, tenant, state, replay, due, origin)
-    SELECT hook, sink, tenant, {Pending}, replay, due, origin FROM target WHERE is_missing
+    INSERT INTO deliveries(hook, sink, tenant, state, replay, due, origin, delivered_at)
+    SELECT hook, sink, tenant, {Pending}, replay, due, origin, delivered_at FROM target WHERE is_missing
     ON CONFLICT (hook, sink) DO NOTHING
-    RETURNING sink, tenant, due, hook)
-SELECT * FROM added UNION ALL SELECT * FROM revived
+    RETURNING sink, tenant, due, hook, replay),
+queued AS (
+    SELECT * FROM added UNION ALL SELECT * FROM revived),
+recounted AS (
+    -- Deliveries have split or merged, and each of a replay's will count as delivered or dead.
+    UPDATE replays r SET moved = r.moved + c.change, total = r.total + greatest(c.change, 0)
+    FROM (
+        SELECT replay, sum(n) AS change
+        FROM (SELECT replay, 1 AS n FROM queued UNION ALL SELECT replay, -1 FROM removed WHERE moved_to <> '{}') changes
+        WHERE replay IS NOT NULL GROUP BY replay) c
+    WHERE r.id = c.replay AND c.change <> 0 AND {COUNTS_DELIVERIES})
+SELECT sink, tenant, due, hook FROM queued

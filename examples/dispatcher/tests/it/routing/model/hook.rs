@@ -79,7 +79,7 @@ pub(super) enum Outcome {
     /// Its sink has the same URL, under any name.
     Stays(Sink),
     Moves(Vec<Sink>),
-    /// To a sink outside the route that has taken the name of its own.
+    /// To a sink that has taken the name of the one that a replay chose.
     Directed(Sink),
     Filtered,
     /// No sink took the place of its sink.
@@ -115,9 +115,20 @@ impl Delivery {
     /// The same delivery, when it is requeued in place of `earlier`.
     fn after(self, earlier: &Self) -> Self {
         Self {
-            was_delivered: earlier.was_delivered || earlier.state == State::Delivered,
+            was_delivered: self.was_delivered || earlier.has_succeeded(),
             ..self
         }
+    }
+
+    fn has_succeeded(&self) -> bool {
+        self.was_delivered || self.state == State::Delivered
+    }
+
+    /// Whether only a replay that names its sink repeats it. A failed export of a hook that its route
+    /// has delivered is no dead letter of that route.
+    pub(super) fn is_export(&self) -> bool {
+        self.place.sink.is_none()
+            && (self.returns_to.is_none() || self.state.is_dead() && self.was_delivered)
     }
 
     /// Its place on the hook's route, unless a replay sent it elsewhere.
@@ -138,28 +149,6 @@ impl Delivery {
 impl Context<'_> {
     pub(super) fn readings(&self, place: &Place) -> Vec<Successors> {
         self.route.successors(place, self.shared)
-    }
-
-    /// The places at the URL of a delivery outside the route that the route or its source has had,
-    /// with each reading of their successors.
-    pub(super) fn former_places(
-        &self,
-        outside: &Place,
-    ) -> impl Iterator<Item = (Place, Successors)> {
-        let mut places = Vec::new();
-        for place in self.route.places_at(outside.url) {
-            let readings = self.readings(&place).into_iter();
-            places.extend(readings.map(|successors| (place.clone(), successors)));
-        }
-        for shared in self
-            .shared
-            .into_iter()
-            .flat_map(|it| it.places_at(outside.url))
-        {
-            let readings = self.route.successors_of_shared(&shared, self.shared);
-            places.extend(readings.into_iter().map(|it| (outside.clone(), it)));
-        }
-        places.into_iter()
     }
 
     pub(super) fn may_lead_to(&self, place: &Place, name: &str) -> bool {
@@ -316,16 +305,17 @@ impl Hook {
                     let pending = Delivery::pending(context.route.place(&sink), behind);
                     self.deliveries.push(pending.after(&delivery));
                 }
-                Outcome::Stays(sink) => self.merge(&sink, delivery.behind, context, choices),
+                Outcome::Stays(sink) => self.merge(&sink, &delivery, context, choices),
                 Outcome::Moves(sinks) => {
                     self.reroutes.moved += 1;
                     for sink in sinks {
-                        self.merge(&sink, delivery.behind.clone(), context, choices);
+                        self.merge(&sink, &delivery, context, choices);
                     }
                 }
                 Outcome::Directed(sink) => {
                     self.reroutes.moved += usize::from(sink.url != delivery.place.url);
                     self.send_off_route(&sink, choices);
+                    self.deliveries.last_mut().unwrap().was_delivered |= delivery.has_succeeded();
                 }
                 Outcome::Filtered => {
                     self.reroutes.filtered += 1;
@@ -335,6 +325,7 @@ impl Hook {
                     self.deliveries.push(Delivery {
                         state: State::Dead(Some(code)),
                         last_name: delivery.last_name.clone(),
+                        returns_to: delivery.returns_to.clone(),
                         ..Delivery::pending(delivery.place.clone(), None).after(&delivery)
                     });
                 }
@@ -422,12 +413,12 @@ impl Hook {
     fn merge(
         &mut self,
         sink: &Sink,
-        behind: Option<BTreeSet<HookId>>,
+        moved: &Delivery,
         context: Context<'_>,
         choices: &mut Choices,
     ) {
-        let behind = behind.filter(|_| sink.is_ordered);
-        let delivery = Delivery::pending(context.route.place(sink), behind);
+        let behind = moved.behind.clone().filter(|_| sink.is_ordered);
+        let delivery = Delivery::pending(context.route.place(sink), behind).after(moved);
         let Some(index) = self.same_delivery(sink, context, choices) else {
             return self.deliveries.push(delivery);
         };
@@ -442,6 +433,7 @@ impl Hook {
             (existing.place, existing.last_name) = (delivery.place, delivery.last_name);
         }
         existing.behind = None;
+        existing.was_delivered |= moved.has_succeeded();
     }
 
     /// Makes the hook pending at a sink of its route, whatever became of it there before.
@@ -453,7 +445,7 @@ impl Hook {
         }
     }
 
-    /// Makes the hook pending at a sink outside its route.
+    /// Makes the hook pending at a sink that a replay chose, without routing it there.
     pub(super) fn send_off_route(&mut self, sink: &Sink, choices: &mut Choices) {
         let place = Place {
             sink: None,

@@ -315,7 +315,7 @@ impl Model {
         }
         // A named sink may have joined the route since, under any name.
         let mut joined = context.route.sinks().iter().filter(|sink| {
-            delivery.routed_place().is_none()
+            delivery.is_export()
                 && sink.url == delivery.place.url
                 && self.on_route(hook, &sink.name).is_some()
         });
@@ -323,14 +323,15 @@ impl Model {
             choices.either(format!("{:?} has joined as {}", delivery.place, sink.name))
         });
         let name = match scope {
-            _ if delivery.routed_place().is_some() => None,
+            _ if !delivery.is_export() => None,
             Scope::Sink(name) if delivery.last_name.is(name, choices) => Some(name.clone()),
             Scope::Sink(_) => Some(delivery.last_name.decide(choices)),
             _ => None,
         };
         let mut repeat = match joined {
-            Some(sink) => Repeat::Routed(context.route.place(sink), Outcome::Stays(sink.clone())),
-            None => self.repeat(hook, delivery, name.as_deref(), choices)?,
+            Some(sink) => Repeat::Named(sink.clone()),
+            None if delivery.is_export() => self.follow_name(hook, delivery, &name?, choices),
+            None => self.repeat(hook, delivery, None, choices)?,
         };
         if let Repeat::Routed(place, outcome @ Outcome::Orphaned) = &mut repeat {
             *outcome = hook.adopt(hook, place, context, choices);
@@ -406,7 +407,8 @@ impl Model {
         {
             return None;
         }
-        match self.on_route(hook, name) {
+        // A hook that was routed to no sink stays a filtered one.
+        match self.on_route(hook, name).filter(|_| hook.was_routed()) {
             Some(sink) => sink.selects(hook.event).then(|| Action::Send(vec![sink])),
             None => {
                 let sink = self.config.sinks().remove(name)?;
@@ -419,6 +421,9 @@ impl Model {
     /// The filter of the tenant's own sink always applies. A sink of the file may apply one that it
     /// has on another route, and may belong to another tenant.
     pub(super) fn takes_off_route(&self, hook: &Hook, name: &str, choices: &mut Choices) -> bool {
+        if let Some(sink) = self.on_route(hook, name) {
+            return sink.selects(hook.event);
+        }
         let mut is_rejected = false;
         for (tenant, sink) in self.config.places(name) {
             let is_foreign = tenant.is_some_and(|tenant| tenant != hook.tenant);

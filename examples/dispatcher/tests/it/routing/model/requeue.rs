@@ -35,16 +35,7 @@ impl Model {
     ) -> Option<Repeat> {
         let context = self.context(hook);
         let Some(place) = delivery.routed_place() else {
-            let repeat = self.follow_name(hook, delivery, name?, choices);
-            if let Repeat::Named(sink) = &repeat
-                && let Some(sink) = self.on_route(hook, &sink.name)
-            {
-                return Some(Repeat::Routed(
-                    context.route.place(&sink),
-                    Outcome::Stays(sink),
-                ));
-            }
-            return Some(repeat);
+            return Some(self.follow_name(hook, delivery, name?, choices));
         };
         let successors = hook.successors(place, context, choices);
         let outcome = hook.outcome(place, successors, context, choices);
@@ -52,8 +43,8 @@ impl Model {
     }
 
     /// A delivery outside its route stays with its sink, whose last name is `name`. When that is gone,
-    /// it follows the route if that has had the sink. Otherwise it goes to the sink that has the name
-    /// now and takes the hook, or is dead-lettered.
+    /// it goes to the sink that has the name now and takes the hook, and never follows the route. It is
+    /// dead-lettered if there is none, or if it also stands for a delivery on the route.
     pub(super) fn follow_name(
         &self,
         hook: &Hook,
@@ -61,28 +52,17 @@ impl Model {
         name: &str,
         choices: &mut Choices,
     ) -> Repeat {
-        let (context, place) = (self.context(hook), &delivery.place);
+        let place = &delivery.place;
         let namesake = self.config.sinks().remove(name);
         if let Some(sink) = namesake.clone().filter(|sink| sink.url == place.url) {
             return Repeat::Named(sink);
         }
-        let mut formers = Vec::from_iter(context.former_places(place).map(Some));
-        if hook.is_ended {
-            formers.clear();
-        }
-        if hook.is_ended || delivery.returns_to.is_none() {
-            formers.push(None);
-        }
-        let question = format!("{}/{} has had {place:?}", hook.tenant, hook.source);
-        if let Some((former, successors)) = choices.pick(question, formers) {
-            let outcome = hook.outcome(&former, successors, context, choices);
-            return Repeat::Routed(former, outcome);
-        }
         let outcome = match (self.on_route(hook, name), namesake) {
-            (Some(sink), _) if sink.selects(hook.event) => Outcome::Moves(vec![sink]),
-            (None, Some(sink)) if self.takes_off_route(hook, name, choices) => {
-                Outcome::Directed(sink)
+            _ if delivery.returns_to.is_some() => Outcome::Dead("RouteRemoved"),
+            (Some(sink), _) if sink.selects(hook.event) && hook.was_routed() => {
+                Outcome::Moves(vec![sink])
             }
+            (_, Some(sink)) if self.takes_off_route(hook, name, choices) => Outcome::Directed(sink),
             _ => Outcome::Dead("RouteRemoved"),
         };
         Repeat::Routed(place.clone(), outcome)

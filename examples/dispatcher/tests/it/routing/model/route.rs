@@ -33,7 +33,7 @@ pub(super) struct Route {
 /// Where a delivery was last pending.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
-    /// `None` if a replay sent the hook to a sink outside its route.
+    /// `None` if a replay chose a sink outside the route, or any sink for a hook that was routed to none.
     pub sink: Option<SinkId>,
     pub name: String,
     pub url: Url,
@@ -139,19 +139,6 @@ impl Route {
             list: self.lists.len() - 1,
             renamed: None,
         }
-    }
-
-    /// The last place of each sink that the route has had at this URL.
-    pub(super) fn places_at(&self, url: Url) -> Vec<Place> {
-        let mut places = Vec::new();
-        for (list, List { sinks, .. }) in self.lists.iter().enumerate() {
-            let is_last = |sink: &&Sink| sink.url == url && self.last_list_with(sink.id) == list;
-            places.extend(sinks.iter().filter(is_last).map(|sink| Place {
-                list,
-                ..self.place(sink)
-            }));
-        }
-        places
     }
 
     /// Makes `list` the current one, and assigns the ids of its sinks.
@@ -262,21 +249,6 @@ impl Route {
             }
         }
         distinct
-    }
-
-    /// Every reading of the successors of a place on the source's own route.
-    pub(super) fn successors_of_shared(
-        &self,
-        place: &Place,
-        shared: Option<&Self>,
-    ) -> Vec<Successors> {
-        let same_url = self.sinks().iter().find(|sink| sink.url == place.url);
-        let relayed = shared.and_then(|shared| shared.relay(place, self.sinks()));
-        same_url
-            .map(Successors::only)
-            .into_iter()
-            .chain(relayed)
-            .collect()
     }
 
     /// Follows the sink of `place` through this route, and from its current list to another's. A
