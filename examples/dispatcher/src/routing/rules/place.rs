@@ -74,11 +74,8 @@ impl View {
             });
         }
         let is_active = stored.admits(tenant) || stored.route().is_some() && !own.admits(tenant);
-        // What was selected for a tenant's own sinks never falls back to the shared ones.
-        let is_removed = stored.is_lost(tenant) && own.tenant.exists();
         let is_served = current.admits(tenant) && !current.is_suspended();
-        let is_gone = is_removed || !is_active && !is_served;
-        if is_gone && !self.is_new_route(source, tenant) {
+        if !is_active && !is_served && !self.is_new_route(source, tenant) {
             return None;
         }
         if (!is_active || self.is_new_route(source, tenant)) && self.is_behind(source, tenant) {

@@ -96,8 +96,8 @@ pub(super) struct Accepted {
 pub(super) struct Request {
     pub(super) node: NodeId,
     pub(super) arrived_at: Time,
-    /// The index of the load that was in effect at its arrival.
-    pub(super) load: usize,
+    /// The index of the load that was in effect when the node chose its lanes.
+    pub(super) load: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug)]

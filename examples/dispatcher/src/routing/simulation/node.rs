@@ -423,19 +423,18 @@ impl Node {
         self.db.world.skip(skipped);
     }
 
+    /// During a change, the new load takes effect together with its snapshot.
+    fn load_in_effect(&self) -> Option<usize> {
+        let ingest = lock(&self.ingest);
+        match &ingest.next {
+            Some(next) if next.replaces != self.routes.snapshot().serial() => next.load,
+            _ => ingest.load,
+        }
+    }
+
     async fn store(&self, hook: Hook) -> Result<Vec<Cursor>> {
         let (envelope, routes) = (envelope(&self.db.world, hook), self.routes.snapshot());
-        let load = match &*lock(&self.ingest) {
-            Ingest {
-                next: Some(next), ..
-            } if next.replaces != routes.serial() => next.load,
-            ingest => ingest.load,
-        };
-        let request = Request {
-            node: self.db.node,
-            arrived_at: self.db.world.now(),
-            load: load.unwrap_or_default(),
-        };
+        let arrived_at = self.db.world.now();
         let routed = routes.route(&envelope, &[]).ok_or_else(rejected)?;
         let mut new = NewHook::new(routed.annotate(envelope), routed.sinks);
         *new.selection = Some(Selection {
@@ -443,6 +442,11 @@ impl Node {
             undecided: routed.undecided,
         });
         let insert = |placed: NewHook| {
+            let request = Request {
+                node: self.db.node,
+                arrived_at,
+                load: self.load_in_effect(),
+            };
             self.db.query(move |db| {
                 if db.is_outdated(hook, placed.epoch()) {
                     return Written::Outdated;

@@ -189,11 +189,11 @@ impl<'a> Case<'a> {
 
     /// The loads of the node that first chose its sinks.
     fn placing_loads(&self) -> impl Iterator<Item = &'a Load> + Clone {
-        let first = self.accepted.request.map_or(0, |request| request.load);
-        let (loads, placement) = (self.run.history.loads[first..].iter(), self.placement);
-        loads.filter(move |load| {
-            placement.is_some_and(|it| load.node == it.node && load.span.overlaps(it.span))
-        })
+        let known = self.accepted.request.and_then(|request| request.load);
+        let known = known.map(|index| &self.run.history.loads[index]);
+        let placement = self.placement.filter(|_| known.is_none());
+        let possible = placement.into_iter().flat_map(|it| self.loads_of(it));
+        possible.chain(known)
     }
 
     /// Whether this version lacks the hook's source or tenant. A tenant that it has removed together
