@@ -13,6 +13,7 @@ mod meter;
 mod process;
 mod report;
 mod run;
+mod send;
 mod server;
 mod service;
 mod stored;
@@ -42,6 +43,8 @@ enum Command {
     Service(service::Options),
     /// Compares SQS clients
     Run(run::Options),
+    /// Compares `dispatcher send` with batches of aws-sdk-sqs that are filled by hand
+    Send(send::Options),
     /// Forwards webhooks from memory, with no store and no verification
     Floor(service::floor::Options),
     /// Runs the queue server on a free port until its standard input ends
@@ -96,6 +99,7 @@ fn execute(arguments: Arguments) -> Result<(), Failure> {
     match arguments.command {
         Command::Service(options) => service::run(&options),
         Command::Run(options) => run::run(&options),
+        Command::Send(options) => send::run(&options),
         Command::Floor(options) => service::floor::run(options),
         Command::Server { tls } => runtime.block_on(server::serve(tls.as_deref())),
         Command::Client {

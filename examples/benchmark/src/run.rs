@@ -196,15 +196,15 @@ fn output<T: DeserializeOwned>(command: &mut Command) -> Result<T, Failure> {
 }
 
 /// The server's process, which ends with its standard input.
-struct Server {
+pub(crate) struct Server {
     process: Child,
-    addr: SocketAddr,
+    pub(crate) addr: SocketAddr,
     /// What it shows; none where it speaks plainly.
     certificate: Option<Certificate>,
 }
 
 impl Server {
-    fn start(certificate: Option<Certificate>) -> Result<Self, Failure> {
+    pub(crate) fn start(certificate: Option<Certificate>) -> Result<Self, Failure> {
         let mut command = own()?;
         command.arg("server");
         if let Some(certificate) = &certificate {

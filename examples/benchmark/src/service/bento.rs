@@ -14,17 +14,23 @@ use crate::Failure;
 use crate::client::{KEY_ID, REGION, SECRET, endpoint};
 
 /// Bento's default.
-pub(super) const MAX_IN_FLIGHT: u32 = 64;
+const DEFAULT_IN_FLIGHT: usize = 64;
 const SQS_BATCH: u32 = 10;
 /// The most SQS batches that the default of 64 senders can fill.
 const BUFFER_BATCH: u32 = 6 * SQS_BATCH;
 const BATCH_PERIOD: &str = "5ms";
+
+/// Enough that no sender waits for a request slot.
+pub(super) fn max_in_flight(senders: usize) -> usize {
+    senders.max(DEFAULT_IN_FLIGHT)
+}
 
 /// Starts Bento, with an SQLite buffer in the file `buffer` if there is one.
 pub(super) fn start(
     bento: &Path,
     directory: &Path,
     destination: &Destination,
+    senders: usize,
     buffer: Option<&Path>,
 ) -> Result<Program, Failure> {
     let addr = free_addr()?;
@@ -32,7 +38,7 @@ pub(super) fn start(
         "http": { "enabled": false },
         "metrics": { "none": {} },
         "input": { "http_server": { "address": addr.to_string(), "path": path(0).to_string() } },
-        "output": output(destination),
+        "output": output(destination, max_in_flight(senders)),
     });
     if let Some(path) = buffer {
         // Bento's manual recommends batches for this buffer. They make it several times faster.
@@ -58,7 +64,7 @@ pub(super) fn start(
     Program::start_at(&mut command, directory, addr)
 }
 
-fn output(destination: &Destination) -> Value {
+fn output(destination: &Destination, in_flight: usize) -> Value {
     match destination.protocol {
         Protocol::Sqs => json!({ "aws_sqs": {
             "url": destination.url(),
@@ -66,12 +72,12 @@ fn output(destination: &Destination) -> Value {
             "region": REGION,
             "credentials": { "id": KEY_ID, "secret": SECRET },
             "batching": { "count": SQS_BATCH, "period": BATCH_PERIOD },
-            "max_in_flight": MAX_IN_FLIGHT,
+            "max_in_flight": in_flight,
         }}),
         Protocol::Http => json!({ "http_client": {
             "url": destination.url(),
             "metadata": { "include_prefixes": ["X-", "Content-Type"] },
-            "max_in_flight": MAX_IN_FLIGHT,
+            "max_in_flight": in_flight,
         }}),
     }
 }

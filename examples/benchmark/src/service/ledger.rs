@@ -21,6 +21,9 @@ struct Hooks {
     /// By serial number.
     states: Vec<State>,
     undelivered: u64,
+    delivered: u64,
+    /// The value that `delivered` must reach, if the accepted hooks are known only by their number.
+    expected: u64,
 }
 
 #[derive(Default)]
@@ -32,6 +35,23 @@ impl Ledger {
         let mut hooks = self.lock();
         hooks.states.push(State::Sent);
         hooks.states.len() - 1
+    }
+
+    /// Returns the first of this many serial numbers.
+    pub(super) fn reserve(&self, count: usize) -> usize {
+        let mut hooks = self.lock();
+        let first = hooks.states.len();
+        hooks.states.resize(first + count, State::Sent);
+        first
+    }
+
+    /// The number of different hooks that have been delivered.
+    pub(super) fn delivered(&self) -> u64 {
+        self.lock().delivered
+    }
+
+    pub(super) fn expect_delivered(&self, total: u64) {
+        self.lock().expected = total;
     }
 
     pub(super) fn accept(&self, serial: usize) {
@@ -49,16 +69,18 @@ impl Ledger {
             let mut hooks = self.lock();
             if let Some(serial) = parse_serial(&text[marker + ID_MARKER.len()..])
                 && let Some(state) = hooks.states.get_mut(serial)
-                && let State::Accepted = std::mem::replace(state, State::Delivered)
             {
-                hooks.undelivered -= 1;
+                let earlier = std::mem::replace(state, State::Delivered);
+                hooks.undelivered -= u64::from(matches!(earlier, State::Accepted));
+                hooks.delivered += u64::from(!matches!(earlier, State::Delivered));
             }
         }
     }
 
     /// The number of accepted hooks that have not been delivered.
     pub(super) fn undelivered(&self) -> u64 {
-        self.lock().undelivered
+        let hooks = self.lock();
+        hooks.undelivered + hooks.expected.saturating_sub(hooks.delivered)
     }
 
     fn lock(&self) -> MutexGuard<'_, Hooks> {

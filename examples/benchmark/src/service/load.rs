@@ -27,23 +27,22 @@ pub(super) struct Sender {
 
 #[derive(Default)]
 pub(super) struct Load {
-    /// The response time of each accepted hook.
-    latencies: Vec<Duration>,
+    pub(super) accepted: u64,
+    /// Of the response times of accepted hooks.
+    pub(super) p99: Option<Duration>,
     /// The total size of the accepted bodies.
     pub(super) body_bytes: u64,
     /// Requests that the system shed with a 429 or 503.
     pub(super) rejected: u64,
 }
 
-impl Load {
-    pub(super) fn accepted(&self) -> u64 {
-        self.latencies.len() as u64
-    }
-
-    pub(super) fn p99(&mut self) -> Option<Duration> {
-        self.latencies.sort_unstable();
-        self.latencies.get(self.latencies.len() * 99 / 100).copied()
-    }
+/// What one connection has sent.
+#[derive(Default)]
+struct Sent {
+    /// The response time of each accepted hook.
+    latencies: Vec<Duration>,
+    body_bytes: u64,
+    rejected: u64,
 }
 
 /// When the senders stop.
@@ -75,14 +74,23 @@ pub(super) fn generate(
         let loads = timeout(duration + RESPONSE_TIMEOUT, senders.join_all())
             .await
             .map_err(|_| "the system stopped responding")?;
-        let mut total = Load::default();
+        let mut total = Sent::default();
         for load in loads {
             let load = load?;
             total.latencies.extend(load.latencies);
             total.body_bytes += load.body_bytes;
             total.rejected += load.rejected;
         }
-        Ok(total)
+        total.latencies.sort_unstable();
+        Ok(Load {
+            accepted: total.latencies.len() as u64,
+            p99: total
+                .latencies
+                .get(total.latencies.len() * 99 / 100)
+                .copied(),
+            body_bytes: total.body_bytes,
+            rejected: total.rejected,
+        })
     })
 }
 
@@ -91,13 +99,13 @@ async fn send(
     until: Instant,
     hooks: u64,
     max_undelivered: u64,
-) -> Result<Load, Failure> {
+) -> Result<Sent, Failure> {
     let mut stream = TcpStream::connect(sender.addr).await?;
     stream.set_nodelay(true)?;
     let mut random = fastrand::Rng::new();
     let mut buffer = Vec::new();
-    let mut load = Load::default();
-    while Instant::now() < until && load.accepted() < hooks {
+    let mut load = Sent::default();
+    while Instant::now() < until && (load.latencies.len() as u64) < hooks {
         if sender.ledger.undelivered() >= max_undelivered {
             sleep(Duration::from_millis(5)).await;
             continue;

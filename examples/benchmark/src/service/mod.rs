@@ -15,6 +15,7 @@ mod seed;
 mod store;
 mod traffic;
 mod trial;
+mod wrk;
 
 use std::fs::{self, File};
 use std::num::NonZeroUsize;
@@ -25,8 +26,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum, value_parser};
 use rustix::process::{Resource, getrlimit, setrlimit};
 
-use self::node::Concurrency;
-use self::plan::{Build, Case, Protocol, Setup, System};
+use self::plan::{Build, Case, Setup, System};
 use self::results::Results;
 use self::seed::Seed;
 use self::store::Store;
@@ -36,8 +36,6 @@ use crate::{Failure, process};
 
 /// Long enough to include a round of retention on PostgreSQL.
 const MIN_POSTGRES_EXPIRY: Duration = Duration::from_secs(7);
-/// Replaces `"auto"` in a run with a baseline, which may not support it.
-const BASELINE_CONCURRENCY: u32 = 64;
 
 #[derive(Clone, Debug, Args)]
 #[command(args_override_self = true)]
@@ -48,7 +46,7 @@ pub(crate) struct Options {
     /// A Bento binary to compare with
     #[arg(long, value_name = "PATH")]
     bento: Option<PathBuf>,
-    /// Another dispatcher to compare with. Both then use `concurrency = 64` instead of "auto"
+    /// Another dispatcher to compare with
     #[arg(long, value_name = "PATH")]
     baseline: Option<PathBuf>,
     /// The systems [default: all; Bento only with --bento]
@@ -69,6 +67,9 @@ pub(crate) struct Options {
     /// The number of senders
     #[arg(long, default_value = "64")]
     connections: NonZeroUsize,
+    /// Post with `wrk`, which does not pause for the backlog. A loss is then found only by count
+    #[arg(long)]
+    wrk: bool,
     /// The number of tenants, which share the sink
     #[arg(long, default_value = "1", conflicts_with = "bento")]
     tenants: NonZeroUsize,
@@ -107,6 +108,9 @@ impl Options {
         if setup.system.is_bento() {
             version(self.bento()?)?;
         }
+        if self.wrk && (setup.case == Case::Backlog || self.tenants.get() > 1) {
+            return Err("--wrk supports neither `backlog` nor --tenants".into());
+        }
         if setup.system.is_dispatcher() {
             version(self.dispatcher(setup))?;
             self.store(setup)?;
@@ -138,7 +142,7 @@ impl Options {
             (Case::Full, Build::Baseline) => "full_baseline",
             _ => "empty",
         };
-        if setup.system != System::Postgres {
+        if !setup.system.is_on_postgres() {
             return Ok(Store::Sqlite(self.directory.join(format!("{name}.db"))));
         }
         let server = std::env::var("POSTGRES_URL").map_err(
@@ -162,16 +166,6 @@ impl Options {
     fn expiring(&self, setup: Setup) -> Result<u64, Failure> {
         let per_trial = expiry::per_trial(&self.store(setup)?, self.duration(setup));
         Ok(per_trial.saturating_mul(self.rounds))
-    }
-
-    fn concurrency(&self, case: Case) -> Concurrency {
-        if case.protocol() == Protocol::Sqs && case.latency().is_zero() {
-            Concurrency::Default
-        } else if self.baseline.is_some() {
-            Concurrency::Fixed(BASELINE_CONCURRENCY)
-        } else {
-            Concurrency::Auto
-        }
     }
 }
 
@@ -257,20 +251,15 @@ fn conditions(options: &Options, setups: &[Setup]) -> Result<String, Failure> {
         options.tenants,
         options.hooks,
     );
-    if setups.iter().any(|setup| setup.system.is_dispatcher()) {
-        let concurrency = match options.baseline {
-            Some(_) => BASELINE_CONCURRENCY.to_string(),
-            None => r#""auto""#.to_owned(),
-        };
-        text +=
-            &format!("\nThe dispatcher has `concurrency = {concurrency}` for HTTP and at 20 ms.");
+    if options.wrk {
+        text += "\nThe senders are those of `wrk`.";
     }
     if setups.iter().any(|setup| setup.system.is_bento()) {
         let version = version(options.bento()?)?;
         let version = version.rsplit(' ').next().unwrap_or_default();
         text += &format!(
             "\nBento {version} has `max_in_flight: {}`.",
-            bento::MAX_IN_FLIGHT
+            bento::max_in_flight(options.connections.get())
         );
     }
     Ok(text)
@@ -286,13 +275,13 @@ fn run_trial(options: &Options, setup: Setup) -> Result<Sample, Failure> {
             store.remove()?;
             trial.run_bento(options.bento()?, store.file())
         }
-        System::Sqlite | System::Postgres => {
+        System::Sqlite | System::SqliteAuto | System::Postgres | System::PostgresAuto => {
             let dispatcher = options.dispatcher(setup);
             match setup.case {
                 Case::Full => store.prewarm()?,
                 _ => store.reset(dispatcher)?,
             }
-            trial.run_dispatcher(dispatcher, &store, options.concurrency(setup.case))
+            trial.run_dispatcher(dispatcher, &store, setup.system.is_auto())
         }
     };
     // Leaves no writes that would run during another system's trial.

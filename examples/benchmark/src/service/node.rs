@@ -19,19 +19,12 @@ use crate::Failure;
 pub(super) const DEFAULT_KEEP: Duration = Duration::from_hours(72);
 const ADMIN_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// The sink's `concurrency`.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Concurrency {
-    Default,
-    Auto,
-    Fixed(u32),
-}
-
 pub(super) struct Config<'a> {
     pub(super) store: &'a Store,
     pub(super) keep: Duration,
     pub(super) destination: &'a Destination,
-    pub(super) concurrency: Concurrency,
+    /// Sets `concurrency = "auto"`.
+    pub(super) is_auto: bool,
     pub(super) tenants: usize,
 }
 
@@ -73,11 +66,10 @@ url = "{url}"
 allow_private = true"#
             )?,
         }
-        match self.concurrency {
-            Concurrency::Default => Ok(()),
-            Concurrency::Auto => writeln!(f, r#"concurrency = "auto""#),
-            Concurrency::Fixed(limit) => writeln!(f, "concurrency = {limit}"),
+        if self.is_auto {
+            writeln!(f, r#"concurrency = "auto""#)?;
         }
+        Ok(())
     }
 }
 

@@ -9,8 +9,12 @@ use clap::ValueEnum;
 pub(super) enum System {
     /// The dispatcher on SQLite
     Sqlite,
+    /// The same with `concurrency = "auto"`
+    SqliteAuto,
     /// The dispatcher on PostgreSQL
     Postgres,
+    /// The same with `concurrency = "auto"`
+    PostgresAuto,
     /// Bento without a buffer
     Bento,
     /// Bento with its SQLite buffer
@@ -21,7 +25,15 @@ pub(super) enum System {
 
 impl System {
     pub(super) fn is_dispatcher(self) -> bool {
-        matches!(self, Self::Sqlite | Self::Postgres)
+        matches!(self, Self::Sqlite | Self::SqliteAuto) || self.is_on_postgres()
+    }
+
+    pub(super) fn is_on_postgres(self) -> bool {
+        matches!(self, Self::Postgres | Self::PostgresAuto)
+    }
+
+    pub(super) fn is_auto(self) -> bool {
+        matches!(self, Self::SqliteAuto | Self::PostgresAuto)
     }
 
     pub(super) fn is_bento(self) -> bool {
@@ -31,7 +43,9 @@ impl System {
     pub(super) fn title(self) -> &'static str {
         match self {
             Self::Sqlite => "Dispatcher, SQLite",
+            Self::SqliteAuto => r#"Dispatcher, SQLite, `"auto"`"#,
             Self::Postgres => "Dispatcher, PostgreSQL",
+            Self::PostgresAuto => r#"Dispatcher, PostgreSQL, `"auto"`"#,
             Self::Bento => "Bento, no buffer",
             Self::BentoBuffer => "Bento, SQLite buffer",
             Self::Floor => "Floor",
@@ -41,7 +55,9 @@ impl System {
     /// What has happened to a hook when its sender gets the response.
     pub(super) fn acknowledgement(self) -> &'static str {
         match self {
-            Self::Sqlite | Self::Postgres => "Verified, deduplicated, synced to disk",
+            Self::Sqlite | Self::SqliteAuto | Self::Postgres | Self::PostgresAuto => {
+                "Verified, deduplicated, synced to disk"
+            }
             Self::Bento => "Delivered; not verified or stored",
             Self::BentoBuffer => "Written; not verified or synced",
             Self::Floor => "In memory; not verified or stored",
@@ -134,6 +150,10 @@ impl Setup {
     }
 
     pub(super) fn is_supported(self) -> bool {
+        // The trials of a full store must not share it.
+        if self.system.is_auto() && self.case == Case::Full {
+            return false;
+        }
         let needs_dispatcher =
             self.build == Build::Baseline || matches!(self.case, Case::Full | Case::Backlog);
         self.system.is_dispatcher() || !needs_dispatcher

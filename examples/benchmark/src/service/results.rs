@@ -23,6 +23,11 @@ const COSTS: [(&str, Figure); 6] = [
     ("Stored ÷ body", |sample| sample.stored_per_body),
 ];
 
+fn dispatchers() -> impl Iterator<Item = System> {
+    let systems = System::value_variants().iter().copied();
+    systems.filter(|system| system.is_dispatcher())
+}
+
 /// The samples of each setup, by round.
 #[derive(Default)]
 pub(super) struct Results(BTreeMap<Setup, BTreeMap<u64, Sample>>);
@@ -35,12 +40,13 @@ impl Results {
     pub(super) fn print(&self) {
         self.rates()
             .print("Hooks of 1 KiB that were accepted and delivered, per second:");
-        self.comparison()
-            .print("The rate of the dispatcher on SQLite, relative to:");
+        self.comparison().print("The ratios of those rates:");
         self.variations()
             .print("Hooks per second to SQS at 0 ms, and relative to 1 KiB and an empty store:");
-        self.costs()
+        self.costs(Case::Sqs)
             .print("Resources for hooks of 1 KiB to SQS at 0 ms:");
+        self.costs(Case::Github)
+            .print("Resources for GitHub payloads:");
         self.baseline().print("The rate relative to the baseline:");
     }
 
@@ -59,13 +65,15 @@ impl Results {
 
     fn comparison(&self) -> Table {
         let cases = [DESTINATIONS.as_slice(), &[Case::Github]].concat();
-        let mut table = Table::new(&["System"], cases.iter().map(|case| case.title()));
-        for system in [System::Bento, System::BentoBuffer, System::Floor] {
-            let ratio = |&case| {
-                let ours = Setup::current(case, System::Sqlite);
-                self.ratio_and_range(ours, Setup::current(case, system))
-            };
-            table.add(&[system.title()], cases.iter().map(ratio));
+        let labels = ["System", "Relative to"];
+        let mut table = Table::new(&labels, cases.iter().map(|case| case.title()));
+        for other in [System::Bento, System::BentoBuffer, System::Floor] {
+            for ours in dispatchers() {
+                let ratio = |&case| {
+                    self.ratio_and_range(Setup::current(case, ours), Setup::current(case, other))
+                };
+                table.add(&[ours.title(), other.title()], cases.iter().map(ratio));
+            }
         }
         table
     }
@@ -83,21 +91,22 @@ impl Results {
         table
     }
 
-    fn costs(&self) -> Table {
+    fn costs(&self, case: Case) -> Table {
         let mut table = Table::new(&["System"], COSTS.map(|(title, _)| title));
         for &system in System::value_variants() {
-            let setup = Setup::current(Case::Sqs, system);
-            let cells = COSTS.map(|(_, figure)| self.median(setup, figure).map(number));
-            table.add(&[system.title()], cells);
+            let setup = Setup::current(case, system);
+            for (setup, suffix) in [(setup, ""), (setup.baseline(), ", baseline")] {
+                let cells = COSTS.map(|(_, figure)| self.median(setup, figure).map(number));
+                table.add(&[&format!("{}{suffix}", system.title())], cells);
+            }
         }
         table
     }
 
     fn baseline(&self) -> Table {
-        let systems = [System::Sqlite, System::Postgres];
-        let mut table = Table::new(&["Case"], systems.map(System::title));
+        let mut table = Table::new(&["Case"], dispatchers().map(System::title));
         for &case in DESTINATIONS.iter().chain(&VARIATIONS) {
-            let setups = systems.map(|system| Setup::current(case, system));
+            let setups = dispatchers().map(|system| Setup::current(case, system));
             let cells = setups.map(|setup| self.ratio_and_range(setup, setup.baseline()));
             table.add(&[case.title()], cells);
         }
@@ -151,7 +160,8 @@ mod tests {
         }
         assert_eq!(
             results.comparison().to_string(),
-            "| System | HTTP, 0 ms |\n|---|---:|\n| Bento, no buffer | 0.75 × (0.50–1.00) |\n"
+            "| System | Relative to | HTTP, 0 ms |\n|---|---|---:|\n\
+             | Dispatcher, SQLite | Bento, no buffer | 0.75 × (0.50–1.00) |\n"
         );
     }
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::destination::Destination;
 use super::expiry;
-use super::node::{Concurrency, Config, DEFAULT_KEEP, Node};
+use super::node::{Config, DEFAULT_KEEP, Node};
 use super::plan::Case;
 use super::program::Program;
 use super::store::Store;
@@ -118,7 +118,7 @@ impl Seed<'_> {
             store: self.store,
             keep: DEFAULT_KEEP,
             destination: &Destination::start(Case::Full, Arc::default())?,
-            concurrency: Concurrency::Default,
+            is_auto: false,
             tenants: 1,
         };
         action(&mut Node::start(self.dispatcher, self.directory, &config)?.program)

@@ -85,6 +85,16 @@ impl Traffic {
         })
     }
 
+    /// Each request from the line after its delivery id.
+    pub(super) fn tails(&self) -> impl Iterator<Item = &str> {
+        self.requests.iter().map(|request| &*request.text)
+    }
+
+    pub(super) fn mean_body_bytes(&self) -> u64 {
+        let sizes = self.requests.iter().map(|request| request.body_bytes);
+        sizes.sum::<u64>() / self.requests.len() as u64
+    }
+
     /// Appends a request with a random payload, and returns the size of its body.
     pub(super) fn write(
         &self,

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::bento;
 use super::destination::Destination;
 use super::expiry::Expiry;
 use super::ledger::Ledger;
 use super::load::{self, Extent, Load};
-use super::node::{Concurrency, Config, DEFAULT_KEEP, Node};
+use super::node::{Config, DEFAULT_KEEP, Node};
 use super::plan::{Case, name};
 use super::program::{Program, free_addr};
 use super::store::Store;
 use super::traffic::Traffic;
+use super::{bento, wrk};
 use crate::Failure;
 use crate::process::{self, Process};
 
@@ -31,6 +31,7 @@ pub(super) struct Trial<'a> {
     /// Receives the system's configuration and log.
     directory: &'a Path,
     connections: usize,
+    uses_wrk: bool,
     duration: Duration,
     /// A shell command that runs during the measurement.
     attach: Option<&'a str>,
@@ -93,6 +94,7 @@ impl<'a> Trial<'a> {
             case,
             directory: &options.directory,
             connections: options.connections.get(),
+            uses_wrk: options.wrk,
             duration,
             attach: options.attach.as_deref(),
             traffic: Arc::new(Traffic::new(case, options.tenants.get())?),
@@ -111,13 +113,19 @@ impl<'a> Trial<'a> {
     }
 
     pub(super) fn run_bento(&self, bento: &Path, buffer: Option<&Path>) -> Result<Sample, Failure> {
-        let program = bento::start(bento, self.directory, &self.destination, buffer)?;
+        let program = bento::start(
+            bento,
+            self.directory,
+            &self.destination,
+            self.connections,
+            buffer,
+        )?;
         self.run_program(&program)
     }
 
     fn run_program(&self, program: &Program) -> Result<Sample, Failure> {
         self.warm_up(program)?;
-        let load = || self.generate(program, Extent::Time(self.duration));
+        let load = || self.apply_load(program);
         Ok(self.measure(program, None, load)?.sample)
     }
 
@@ -125,7 +133,7 @@ impl<'a> Trial<'a> {
         &self,
         dispatcher: &Path,
         store: &Store,
-        concurrency: Concurrency,
+        is_auto: bool,
     ) -> Result<Sample, Failure> {
         let postgres = store.server_pid()?;
         let expiry = (self.case == Case::Full)
@@ -136,7 +144,7 @@ impl<'a> Trial<'a> {
             store,
             keep: expiry.as_ref().map_or(DEFAULT_KEEP, |expiry| expiry.keep),
             destination: &self.destination,
-            concurrency,
+            is_auto,
             tenants: self.traffic.tenants,
         };
         let node = Node::start(dispatcher, self.directory, &config)?;
@@ -160,7 +168,7 @@ impl<'a> Trial<'a> {
             elapsed,
         } = self.measure(program, postgres, || match backlog {
             Some(load) => node.control_sink("resume").map(|()| load),
-            None => self.generate(program, Extent::Time(self.duration)),
+            None => self.apply_load(program),
         })?;
         let rows_after = remaining()?;
         let written = store.written(program.pid())? - written_before;
@@ -179,12 +187,28 @@ impl<'a> Trial<'a> {
     }
 
     fn generate(&self, program: &Program, extent: Extent) -> Result<Load, Failure> {
-        let sender = load::Sender {
+        load::generate(&self.sender(program), self.connections, extent)
+    }
+
+    /// The load that is measured.
+    fn apply_load(&self, program: &Program) -> Result<Load, Failure> {
+        match self.uses_wrk {
+            true => wrk::generate(
+                &self.sender(program),
+                self.connections,
+                self.duration,
+                self.directory,
+            ),
+            false => self.generate(program, Extent::Time(self.duration)),
+        }
+    }
+
+    fn sender(&self, program: &Program) -> load::Sender {
+        load::Sender {
             addr: program.addr,
             traffic: Arc::clone(&self.traffic),
             ledger: Arc::clone(&self.ledger),
-        };
-        load::generate(&sender, self.connections, extent)
+        }
     }
 
     fn warm_up(&self, program: &Program) -> Result<Load, Failure> {
@@ -203,7 +227,7 @@ impl<'a> Trial<'a> {
         let attached = self.attach.map(|line| attach(line, program)).transpose()?;
         let before = Cpu::read(program, postgres)?;
         let start = Instant::now();
-        let mut load = apply_load()?;
+        let load = apply_load()?;
         self.drain()?;
         let elapsed = start.elapsed();
         let after = Cpu::read(program, postgres)?;
@@ -211,7 +235,7 @@ impl<'a> Trial<'a> {
             attached.interrupt()?;
         }
 
-        let accepted = load.accepted() as f64;
+        let accepted = load.accepted as f64;
         let per_hook = |of: fn(&Cpu) -> Duration| {
             of(&after).saturating_sub(of(&before)).as_secs_f64() * 1e6 / accepted
         };
@@ -220,7 +244,7 @@ impl<'a> Trial<'a> {
             cpu_us: per_hook(|cpu| cpu.system),
             postgres_cpu_us: postgres.map(|_| per_hook(|cpu| cpu.postgres)),
             harness_cpu_us: per_hook(|cpu| cpu.harness),
-            p99_ms: load.p99().ok_or("no hook was accepted")?.as_secs_f64() * 1e3,
+            p99_ms: load.p99.ok_or("no hook was accepted")?.as_secs_f64() * 1e3,
             peak_rss_mib: process::peak_rss_mib(program.pid())?,
             rejected: load.rejected,
             ..Sample::default()
