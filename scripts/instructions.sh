@@ -51,6 +51,7 @@ count() {
 
 count batched 10000 >"$scratch/measured"
 count single 2000 >>"$scratch/measured"
+count engine 10000 >>"$scratch/measured"
 
 if [ "${1-}" = --record ]; then
     {

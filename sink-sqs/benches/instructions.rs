@@ -1,7 +1,7 @@
 //! A deterministic workload of 1 KiB hooks, whose instructions `scripts/instructions.sh` counts.
 //!
-//! Usage: `instructions batched|single MESSAGES`. The server runs in a child process, so that its
-//! instructions are not counted.
+//! Usage: `instructions batched|single|engine MESSAGES`. `engine` sends batches through routes, an
+//! outbox in memory and a dispatcher. The server runs in a child process, which is not counted.
 
 #![allow(
     clippy::unwrap_used,
@@ -13,9 +13,12 @@ use std::num::NonZeroU32;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
+use dispatch_api::dispatch::{Dispatcher, MemoryOutbox, Stop};
 use dispatch_api::message::{HeaderField, Verification};
-use dispatch_api::plugin::HostServices;
+use dispatch_api::plugin::{BuiltSink, HostServices};
+use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use dispatch_api::{DeliveryContext, Envelope, Sink as _};
 use sink_sqs::{SinkOptions, SqsSink};
 use sink_testkit::sqs::SqsServer;
@@ -40,14 +43,13 @@ fn main() {
         .unwrap();
     match &*arguments.iter().map(|text| &**text).collect::<Vec<_>>() {
         ["server"] => runtime.block_on(serve()),
-        [mode @ ("batched" | "single"), messages] => {
-            let batch = *mode == "batched";
+        [mode @ ("batched" | "single" | "engine"), messages] => {
             let messages: usize = messages.parse().unwrap();
             assert!(
                 messages > 0 && messages.is_multiple_of(OUTSTANDING),
                 "MESSAGES has to be a multiple of {OUTSTANDING}"
             );
-            send(&runtime, batch, messages);
+            send(&runtime, mode, messages);
         }
         _ => println!("run scripts/instructions.sh"),
     }
@@ -77,7 +79,8 @@ fn server() -> (Child, String) {
     (server, queue_url.trim().to_owned())
 }
 
-fn send(runtime: &Runtime, batch: bool, messages: usize) {
+fn send(runtime: &Runtime, mode: &str, messages: usize) {
+    let batch = mode != "single";
     let (mut server, queue_url) = server();
     let services = HostServices::new().with_seed(7);
     let options = SinkOptions {
@@ -94,7 +97,25 @@ fn send(runtime: &Runtime, batch: bool, messages: usize) {
     let outstanding = if batch { OUTSTANDING } else { 1 };
     let warm_up = hooks(&services, WARM_UP);
     let hooks = hooks(&services, messages);
-    let deliver = |hooks| deliver_all(Arc::clone(&sink), hooks, outstanding);
+    let table = RouteTable::new().with_source(
+        "github",
+        [NamedSink::new(
+            "main",
+            BuiltSink::new(Arc::clone(&sink) as _),
+        )],
+        Default::default(),
+    );
+    let routes = Arc::new(TenantRoutes::new(table));
+    let outbox = Arc::new(MemoryOutbox::new());
+    if mode == "engine" {
+        let (outbox, routes) = (Arc::clone(&outbox), Arc::clone(&routes));
+        let dispatcher = Dispatcher::new(outbox, routes, services.clone(), Default::default());
+        runtime.spawn(async move { dispatcher.run(Stop::new()).await });
+    }
+    let deliver = |hooks| match mode {
+        "engine" => dispatch_all(Arc::clone(&routes), Arc::clone(&outbox), hooks),
+        _ => deliver_all(Arc::clone(&sink), hooks, outstanding),
+    };
     runtime.block_on(deliver(warm_up));
     counted(runtime, deliver(Arc::clone(&hooks)));
     // Free the hooks outside the measurement.
@@ -128,6 +149,21 @@ fn deliver_all(
         }
         while let Some(ended) = workers.join_next().await {
             ended.unwrap();
+        }
+    })
+}
+
+fn dispatch_all(
+    routes: Arc<TenantRoutes>,
+    outbox: Arc<MemoryOutbox>,
+    hooks: Arc<Vec<Envelope>>,
+) -> std::pin::Pin<Box<dyn Future<Output = ()>>> {
+    Box::pin(async move {
+        for hook in hooks.iter() {
+            outbox.push(hook, routes.route(hook).unwrap().sinks);
+        }
+        while !outbox.is_empty() {
+            tokio::time::sleep(Duration::from_millis(100)).await;
         }
     })
 }
