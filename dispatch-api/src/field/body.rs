@@ -109,7 +109,12 @@ fn text_parts(content_type: &str, body: &[u8]) -> Option<Vec<FormField<'static>>
     if !media_type(content_type).eq_ignore_ascii_case(MULTIPART) {
         return None;
     }
-    let boundary = multer::parse_boundary(content_type).ok()?;
+    let boundary = multer::parse_boundary(content_type).ok();
+    // Some senders do not quote a boundary that contains `=`.
+    let boundary = boundary.or_else(|| {
+        let (_, rest) = content_type.split_once("boundary=")?;
+        Some(rest.split(';').next()?.trim().trim_matches('"').to_owned())
+    })?;
     let chunks = stream::iter([Ok::<_, Infallible>(body.to_vec())]);
     let mut multipart = multer::Multipart::new(chunks, boundary);
     let mut parts = Vec::new();

@@ -126,6 +126,17 @@ fn reads_forms() {
 }
 
 #[test]
+fn a_multipart_boundary_need_not_be_quoted() {
+    let body = b"--=_1\r\nContent-Disposition: form-data; name=\"id\"\r\n\r\n7\r\n--=_1--\r\n";
+    for form in [
+        "multipart/form-data; boundary==_1",
+        "multipart/form-data ; boundary=\"=_1\"; charset=utf-8",
+    ] {
+        assert_reads(Some(form), body, "id", &text("7"));
+    }
+}
+
+#[test]
 fn reads_the_text_parts_of_a_multipart_form() {
     let form = Some("Multipart/Form-Data; boundary=\"b\"");
     let part = |disposition: &str, content: &[u8]| {

@@ -93,8 +93,8 @@ pub(super) fn warn_of_routes(
     // Templates, and the sinks of a file without sources, are usually meant for the admin API.
     for (name, sink) in sinks.iter().filter(|_| !routes.sources.is_empty()) {
         if !(sink.is_template || routes.uses(name) || notified.contains(&&**name)) {
-            let text = "no route of this file uses this sink, so it receives only what the admin \
-                        API sends to it: add it to the `sinks` of a source or tenant";
+            let text = "no route of this file uses this sink: unless it is meant for the admin API \
+                        or `replay --to`, add it to the `sinks` of a source or tenant";
             problems.warn(format!("sinks.{name}"), text);
         }
     }

@@ -37,6 +37,7 @@ pub(super) fn missing_routes(groups: &[Unrouted], is_partial: bool) -> Option<Pr
         names(&sources, sources.len()),
     );
     let advice = "Configure the source and the tenant, or correct the call of dispatch.enqueue. \
+                  After a rollback, the hooks of the canary's tenants wait five minutes for its return. \
                   Hooks without a route become dead letters.";
     let problem = Problem::new(Kind::UnknownSource, Level::Warning, summary, advice);
     Some(Problem {

@@ -31,7 +31,7 @@ use super::args::SendArgs;
 use super::serve;
 use crate::admin;
 use crate::claim_check;
-use crate::config::Config;
+use crate::config::{Config, default_store, warn_of_second_store};
 use crate::health::Health;
 use crate::http::auth::Access;
 use crate::store::{Sqlite, Store};
@@ -107,6 +107,8 @@ async fn open_for_send(args: &SendArgs, registry: &Registry) -> Result<(Service,
     let config = Config::load_for_routing(path, registry, HostServices::new())
         .map_err(|problems| problems_in(path, &problems))?;
     config.warn(path);
+    let store = config.store.clone().unwrap_or_else(default_store);
+    warn_of_second_store(path, &store.location);
     if config.settings.paused {
         return Err(
             "`send` would never finish with `dispatch.paused = true`: remove that setting, or use \

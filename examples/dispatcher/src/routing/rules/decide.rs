@@ -449,6 +449,6 @@ fn chosen_sink_removed(sink: &str) -> SinkError {
 }
 
 fn unreadable() -> SinkError {
-    let text = "the sink's filter cannot read the body: inspect the hook, and resend it to the sinks that should get it";
+    let text = "the sink's filter cannot read the body: inspect the hook, and resend it with `--sink` to each sink that should get it";
     SinkError::permanent("UnreadableBody", text)
 }

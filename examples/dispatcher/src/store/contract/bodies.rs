@@ -30,4 +30,17 @@ async fn a_compressible_body_keeps_its_content_and_size(mut store: Fixture) {
     })
     .await;
     assert!(store.claim(1).await[0].envelope.body() == &body);
+
+    if store.cluster().is_none() {
+        for size in ["'x'", "-1", "1 << 40"] {
+            let sql = format!("UPDATE hooks SET body_size = {size}");
+            store.tamper(&sql, Vec::new()).await;
+            let all = HookQuery {
+                text: None,
+                ..query.clone()
+            };
+            let found = store.list_hooks(&all).await.unwrap().entries;
+            assert!((1..2_000).contains(&found[0].summary.size), "{size}");
+        }
+    }
 }

@@ -145,7 +145,10 @@ impl Backend for Sqlite {
 impl Database for Sqlite {
     const GREATEST: &str = "max";
     const BODY: &str = "body, body_size";
-    const BODY_SIZE: &str = "coalesce(body_size, length(body))";
+    // A corrupt size must not break a listing or a quota. An LZ4 block expands at most 255 times.
+    const BODY_SIZE: &str =
+        "(CASE WHEN typeof(body_size) = 'integer' AND body_size BETWEEN 0 AND 255 * length(body)
+                              THEN body_size ELSE length(body) END)";
 
     fn contains(column: &str) -> String {
         format!("instr({column}, ?) > 0")
