@@ -3,6 +3,7 @@
 use serde_json::json;
 
 use super::fixture::{Fixture, eventually, hook_of};
+use crate::database::values;
 use crate::model::HookQuery;
 
 on_both_stores!(a_compressible_body_keeps_its_content_and_size);
@@ -32,15 +33,14 @@ async fn a_compressible_body_keeps_its_content_and_size(mut store: Fixture) {
     assert!(store.claim(1).await[0].envelope.body() == &body);
 
     if store.cluster().is_none() {
-        for size in ["'x'", "-1", "1 << 40"] {
-            let sql = format!("UPDATE hooks SET body_size = {size}");
-            store.tamper(&sql, Vec::new()).await;
+        for size in [values!["x"], values![-1_i64], values![1_i64 << 40]] {
+            store.tamper("UPDATE hooks SET body_size = $1", size).await;
             let all = HookQuery {
                 text: None,
                 ..query.clone()
             };
             let found = store.list_hooks(&all).await.unwrap().entries;
-            assert!((1..2_000).contains(&found[0].summary.size), "{size}");
+            assert!((1..2_000).contains(&found[0].summary.size));
         }
     }
 }
