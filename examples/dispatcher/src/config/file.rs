@@ -202,7 +202,8 @@ impl ConfigFile {
             source_defaults,
             startup_sections: STARTUP_SECTIONS.map(|name| fingerprint(&document.value[name])),
         };
-        mistakes::explain(&document.value, problems);
+        let read = |file: &_, problems: &mut _| drop(read_options::<RawConfig>(file, problems));
+        mistakes::explain(&document.value, read, problems);
         let config = Config {
             settings,
             store,

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use dispatch_api::plugin::{Problem, Problems, read_options};
+use dispatch_api::plugin::{Problem, Problems};
 use dispatch_api::value::ValueError;
 use serde_json::{Value, json};
 
-use super::file::RawConfig;
 use super::notify::NotifySettings;
 use super::routes::FileRoutes;
 use super::sinks::ConfiguredSink;
@@ -27,8 +26,10 @@ const SECTIONS: [&str; 9] = [
 /// The durations whose key names no unit.
 const DURATIONS: [(&str, &str); 2] = [("notify", "after"), ("store", "keep")];
 
-/// Replaces the errors whose general text would not lead to the remedy.
-pub(super) fn explain(file: &Value, problems: &mut Problems) {
+type Reader = fn(&Value, &mut Problems);
+
+/// Replaces the errors whose general text would not lead to the remedy. `read` reports the problems of a file.
+pub(super) fn explain(file: &Value, read: Reader, problems: &mut Problems) {
     if problems.is_empty() {
         return;
     }
@@ -39,14 +40,14 @@ pub(super) fn explain(file: &Value, problems: &mut Problems) {
         }
     }
     for (name, section) in file.as_object().into_iter().flatten() {
-        explain_misplaced(section, name, problems);
+        explain_misplaced(section, name, read, problems);
     }
 }
 
 /// Finds settings such as `http.ip = …` that were written below another table's header.
-fn explain_misplaced(value: &Value, path: &str, problems: &mut Problems) {
+fn explain_misplaced(value: &Value, path: &str, read: Reader, problems: &mut Problems) {
     for (index, item) in value.as_array().into_iter().flatten().enumerate() {
-        explain_misplaced(item, &format!("{path}[{index}]"), problems);
+        explain_misplaced(item, &format!("{path}[{index}]"), read, problems);
     }
     for (name, member) in value.as_object().into_iter().flatten() {
         let path = format!("{path}.{name}");
@@ -59,7 +60,7 @@ fn explain_misplaced(value: &Value, path: &str, problems: &mut Problems) {
                 all.any(|it| it.path == **place && is_unknown_key(it))
             };
             if let Some(place) = places.iter().find(is_unknown)
-                && is_setting(name, key, value)
+                && is_setting(name, key, value, read)
             {
                 let text = format!(
                     "unknown key: `{name}.{key}` became part of the table above it; write `{key}` \
@@ -68,13 +69,13 @@ fn explain_misplaced(value: &Value, path: &str, problems: &mut Problems) {
                 problems.explain(place, text);
             }
         }
-        explain_misplaced(member, &path, problems);
+        explain_misplaced(member, &path, read, problems);
     }
 }
 
-fn is_setting(section: &str, key: &str, value: &Value) -> bool {
+fn is_setting(section: &str, key: &str, value: &Value, read: Reader) -> bool {
     let mut problems = Problems::new();
-    read_options::<RawConfig>(&json!({ section: { key: value } }), &mut problems);
+    read(&json!({ section: { key: value } }), &mut problems);
     !problems.iter().any(is_unknown_key)
 }
 

@@ -362,8 +362,17 @@ fn configurations_that_lose_or_admit_hooks_later_get_a_warning() {
         ("store.keep = '12h'", "provider = 'mailgun', sinks = ['main']", ""),
     ];
     for (more, source, expected) in cases {
-        let warnings =
-            config(&format!("{more}\nsources.a = {{ secret = 's', {source} }}")).warnings;
+        // Every sink must be in use, or it would get a warning of its own.
+        let other = "sources.z = { provider = 'github', secret = 's', sinks = ['main', 'app'] }";
+        let more = if more.contains("sinks.app") {
+            more.to_owned()
+        } else {
+            format!("{more}\n{APP}")
+        };
+        let warnings = config(&format!(
+            "{more}\n{other}\nsources.a = {{ secret = 's', {source} }}"
+        ))
+        .warnings;
         let found: String = warnings.iter().map(ToString::to_string).collect();
         assert!(
             found.starts_with(expected) && found.is_empty() == expected.is_empty(),

@@ -221,15 +221,8 @@ impl Gate {
 
     /// In outdated routes, the name of a renamed sink may be that of another.
     fn may_be_strict(&self, sink: &SinkId) -> bool {
-        let view = self.state.view();
-        !self.is_outdated(&view) || sink.as_trial().is_none() && !view.active.is_lenient(sink)
-    }
-
-    /// Whether the node's routes have changed during this claim. It may then have read a trial lane
-    /// without its [`Precedence`], and must neither order nor send those deliveries.
-    fn is_outdated(&self, view: &View) -> bool {
-        let routes = self.claim.routes();
-        routes.is_some_and(|routes| routes.serial() < view.serial)
+        let (view, routes) = (self.state.view(), self.claim.routes());
+        routes.is_none_or(|routes| routes.serial() >= view.serial) || !view.active.is_lenient(sink)
     }
 
     /// See [`Claim::strict_key`].
@@ -290,7 +283,6 @@ impl Gate {
         let view = self.state.view();
         if is_barred
             || delivery.sink.is_unrouted()
-            || delivery.sink.as_trial().is_some() && self.is_outdated(&view)
             || !matches!(view.judge().decide(delivery, None), Ok(Outcome::Stay))
         {
             return None;

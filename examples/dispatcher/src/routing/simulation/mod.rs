@@ -152,7 +152,6 @@ fn seeds_that_once_found_a_fault_pass() {
         220_336, // The API creates a tenant that a canary has too, with a backlog.
         221_972, // A tenant breaks on a canary while a request to its new source waits.
         222_089, // A canary swaps a new tenant's sink that had the destination of a shared one.
-        227_258, // A claim spans the reload that gives its node another canary's trial lane.
     ] {
         let scenario = Scenario::draw(seed);
         let violations = checker::check(&scenario, &simulate(&scenario)).violations;

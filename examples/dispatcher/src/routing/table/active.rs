@@ -173,10 +173,11 @@ impl Active {
         let Some(ending) = self.ending(tenant) else {
             // Earlier releases deleted tenants without ending them. If the file set the last sinks,
             // it has taken the tenant over and removed it.
-            let is_own = |id: &SinkId| is_managed_by(id.as_str(), tenant);
+            let is_own = |name: &str| is_managed_by(name, tenant);
             return match route.since {
-                0 => route.history().any(is_own),
-                _ => route.members.iter().any(|sink| is_own(&sink.id)),
+                0 => route.history().any(|id| is_own(id.as_str())),
+                // The file's sink may have kept the id of the one that it replaced.
+                _ => route.members.iter().any(|sink| is_own(&sink.name)),
             };
         };
         let mut routes = self.table.sources_of(tenant).chain([route]);

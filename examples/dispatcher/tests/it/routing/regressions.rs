@@ -417,7 +417,24 @@ fn owners() -> Vec<Case> {
         file.tenants.insert("acme", Some(sinks));
         file
     };
+    let sharing = |mut file: File| {
+        file.sinks.insert("own", unordered(U2));
+        let sinks = ["main", "own"].map(|name| entry(Target::File(name)));
+        file.sources.insert("shop", sinks.into());
+        file
+    };
     vec![
+        (
+            "a tenant that the file took over with its destination, and removed, was not deleted",
+            vec![
+                Respond(U2, Unavailable),
+                put([own("out", U2)]),
+                post(&["invoice"]),
+                Reload(sharing(overriding())),
+                Reload(sharing(file("main"))),
+                put([own("next", U2)]),
+            ],
+        ),
         (
             "a definition that the file has overridden does not come back",
             vec![

@@ -14,11 +14,15 @@ async fn an_edit_is_reported_until_it_is_reloaded() {
     host.service
         .says("dispatcher.toml has changed, but is not reloaded")
         .await;
-    let status = host.get("/v1/status").await;
-    assert_eq!(status["problems"][0]["kind"], "reload_required");
-    assert_eq!(status["level"], "info");
+    let level = async |host: &Host| {
+        let status = host.get("/v1/status").await;
+        let mut problems = status["problems"].as_array().unwrap().iter();
+        let problem = problems.find(|it| it["kind"] == "reload_required");
+        problem.map(|it| it["level"].clone())
+    };
+    assert_eq!(level(&host).await, Some(json!("info")));
     host.reload("configuration reloaded").await;
-    assert_eq!(host.get("/v1/status").await["level"], "ok");
+    assert_eq!(level(&host).await, None);
 }
 
 async fn a_hook_at_the_admin_listener_is_told_the_right_port() {
