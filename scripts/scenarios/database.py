@@ -33,7 +33,13 @@ from .harness.postgres import (
     start_session_pooler,
 )
 from .harness.report import Table
-from .harness.senders import HttpSender, send_all, send_at_rate, traffic
+from .harness.senders import (
+    HttpSender,
+    enqueue_together,
+    send_all,
+    send_at_rate,
+    traffic,
+)
 from .harness.store import StoreKind
 from .harness.testbed import Testbed, testbed
 
@@ -259,7 +265,7 @@ async def polls(cluster: Cluster) -> str:
 
 async def snapshot(cluster: Cluster) -> str:
     """Buffers per strictly ordered hook of one key, after `--hooks` beside an open snapshot."""
-    server, sample = cluster.server, 300
+    server, sample, batch = cluster.server, 300, 400
     await count_buffers(server)
     node = await cluster.start(cluster.config({"ordered": True}))
 
@@ -271,11 +277,21 @@ async def snapshot(cluster: Cluster) -> str:
         await cluster.bed.ledger.verify()
         return await take_buffers(server) / count
 
-    usual = await deliver(sample)
+    async def deliver_batch() -> float:
+        url = connection_url(OWNER_ROLE, server)
+        await take_buffers(server)
+        await enqueue_together(cluster.bed, url, new_hooks(batch))
+        await cluster.bed.ledger.verify()
+        return await take_buffers(server) / batch
+
+    usual, usual_batch = await deliver(sample), await deliver_batch()
     async with server.open_snapshot():
         during = await deliver(cluster.args.hooks)
-        after = await deliver(sample)
-    return f"{after / usual:.1f} x the usual {usual:.0f} buffers; {during / usual:.1f} x for the backlog before"
+        after, after_batch = await deliver(sample), await deliver_batch()
+    return (
+        f"{after / usual:.1f} x the usual {usual:.0f} buffers; {during / usual:.1f} x for the backlog before; "
+        f"{after_batch / usual_batch:.1f} x the usual {usual_batch:.0f} for {batch} hooks enqueued together"
+    )
 
 
 CHECKS = {

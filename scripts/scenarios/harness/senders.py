@@ -76,17 +76,29 @@ class SqlSender:
         if self._connection is None or self._connection.closed:
             self._connection = await psycopg.AsyncConnection.connect(self._url)
             self._cleanup.push_async_callback(self._connection.close)
-        headers = Jsonb({EVENT_HEADER: hook.event_id})
         async with self._connection.transaction():
             await self._connection.execute(
                 "INSERT INTO orders VALUES (%s) ON CONFLICT DO NOTHING", [hook.event_id]
             )
-            cursor = await self._connection.execute(
-                "SELECT dispatch.enqueue(%s, %s, %s, headers => %s, dedupe_key => %s)",
-                [hook.source, hook.tenant, hook.body, headers, hook.event_id],
-            )
-            [(stored_id,)] = await cursor.fetchall()
-        return str(stored_id)
+            return await _enqueue(self._connection, hook)
+
+
+async def _enqueue(connection: psycopg.AsyncConnection, hook: Hook) -> str:
+    headers = Jsonb({EVENT_HEADER: hook.event_id})
+    cursor = await connection.execute(
+        "SELECT dispatch.enqueue(%s, %s, %s, headers => %s, dedupe_key => %s)",
+        [hook.source, hook.tenant, hook.body, headers, hook.event_id],
+    )
+    [(stored_id,)] = await cursor.fetchall()
+    return str(stored_id)
+
+
+async def enqueue_together(bed: Testbed, url: str, hooks: Iterable[Hook]) -> None:
+    """Enqueues the hooks in one transaction."""
+    async with await psycopg.AsyncConnection.connect(url) as connection:
+        for hook in hooks:
+            bed.ledger.record_send(hook)
+            bed.ledger.record_receipt(hook, await _enqueue(connection, hook))
 
 
 async def send_at_rate(sender: Sender, hooks: Iterable[Hook], rate: float) -> None:
