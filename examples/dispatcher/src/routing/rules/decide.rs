@@ -159,7 +159,11 @@ impl Case<'_> {
     fn follow(&self) -> Decision {
         let Delivery { sink, source, .. } = self.delivery;
         let lineage = self.route.lineage(sink);
-        let was_of_tenant = lineage.as_ref().is_none_or(|lineage| lineage.is_of_tenant);
+        // A sink can be both the tenant's own and a shared one. Its shared successors are not the
+        // tenant's, unless the source still accepts that tenant's hooks.
+        let was_own = !self.route.admits(&self.delivery.tenant)
+            && self.route.tenant.members.iter().any(|own| own.id == *sink);
+        let was_of_tenant = was_own || lineage.as_ref().is_none_or(|it| it.is_of_tenant);
         if was_of_tenant && self.route.has_lost_tenant() {
             let was_deleted = is_managed_by(self.judge.view.label(sink), &self.delivery.tenant);
             let error = if was_deleted {
