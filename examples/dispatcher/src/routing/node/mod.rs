@@ -70,8 +70,8 @@ struct Host {
     differs_since: Option<i64>,
     /// Since when this node has seen, without a gap, that all have the active routes.
     agreed_since: Option<Instant>,
-    /// When a live node last had a tenant on trial.
-    tenants_seen_at: Option<Instant>,
+    /// Since when this node has seen the others without a gap.
+    observed_since: Option<Instant>,
     /// The deliveries that routing has ended and `send` has yet to report.
     ended: Vec<Rerouted>,
     /// The names of the trial lanes that the node has seen.

@@ -179,7 +179,7 @@ impl Preview {
         });
         let ids = BTreeSet::<RouteId>::from_iter(staged.routes.ids());
         wanted.retain(|id, _| ids.contains(id));
-        let plan = Plan::new(&view.active, &wanted, 0);
+        let plan = Plan::new(&view.active, &wanted, 0, i64::MAX);
 
         let rebuilt = view
             .rebuilt_sinks(&staged)

@@ -100,19 +100,10 @@ impl Router<'_> {
         let mut host = self.state.host();
         let has_gap =
             self.db.is_shared() && previous.is_none_or(|at| now - at > MAX_OBSERVATION_GAP);
-        let since = host.agreed_since.filter(|_| !has_gap).unwrap_or(now);
-        host.agreed_since = view.is_agreed().then_some(since);
-        let patience = host.patience.unwrap_or_default();
-        if view.note_tenants() {
-            host.tenants_seen_at = Some(now);
-        } else if host
-            .tenants_seen_at
-            .take_if(|at| now - *at >= patience)
-            .is_some()
-        {
-            view.recent_tenants.clear();
-            view.generation += 1;
-        }
+        let continued = |since: Option<Instant>| since.filter(|_| !has_gap).unwrap_or(now);
+        host.observed_since = Some(continued(host.observed_since));
+        host.agreed_since = view.is_agreed().then_some(continued(host.agreed_since));
+        view.note_tenants(now, host.patience.unwrap_or_default());
     }
 
     fn note_differences(self) {
@@ -260,12 +251,10 @@ impl Router<'_> {
 
     /// What the node should store now, if anything.
     async fn propose(self, staged: &Staged) -> Result<Option<Proposal>> {
-        let presence = self.presence(staged);
+        let (presence, now) = (self.presence(staged), self.db.time());
         if self.state.view().active.exists() {
-            return Ok(self
-                .state
-                .view()
-                .propose(staged, &presence, self.db.is_shared()));
+            let is_shared = self.db.is_shared();
+            return Ok(self.state.view().propose(staged, &presence, is_shared, now));
         }
         if self.state.view().peers.mandate(&presence, Author::Nobody) != Mandate::All {
             return Ok(None);
@@ -273,7 +262,7 @@ impl Router<'_> {
         let history = self.db.legacy_history().await?;
         // Otherwise the node would undo a change that it has not applied yet.
         let is_current = !presence.has_vote || history.revision <= staged.identity.revision.number;
-        Ok(is_current.then(|| self.state.view().propose_first(staged, history)))
+        Ok(is_current.then(|| self.state.view().propose_first(staged, history, now)))
     }
 
     /// Returns false if another node was faster.

@@ -12,7 +12,7 @@ use super::progress::Work;
 use super::router::Router;
 use super::store::PAGE;
 use crate::model::{Delivery, Lane, Outcome, Scope, SinkId, SinkNames as _};
-use crate::routing::rules::decide::Judge;
+use crate::routing::rules::decide::{Judge, Overdue};
 use crate::routing::rules::mover::{Mover, Page, Read, Tally};
 use crate::routing::rules::view::{Staged, View};
 use crate::routing::table::lookup::Routes as _;
@@ -397,16 +397,18 @@ impl Router<'_> {
         Ok(())
     }
 
-    /// The latest time of acceptance of a hook that has waited for a route for this multiple of the
-    /// patience. Only the time since the last rollout counts.
-    fn overdue(self, factor: f64) -> i64 {
+    /// The hooks that have waited for a route for this multiple of the patience.
+    fn overdue(self, factor: f64) -> Overdue {
         let host = self.state.host();
-        let patience = host.patience.unwrap_or_default();
-        let (since, now) = (host.agreed_since, self.db.time());
-        match since.filter(|since| since.elapsed() >= patience) {
+        let (patience, now) = (host.patience.unwrap_or_default(), self.db.time());
+        let latest = |since: Option<Instant>| match since.filter(|it| it.elapsed() >= patience) {
             None => i64::MIN,
             Some(_) if patience.is_zero() => i64::MAX,
             Some(_) => now.saturating_sub((patience.as_millis() as f64 * factor) as i64),
+        };
+        Overdue {
+            without_rollout: latest(host.agreed_since),
+            observed: latest(host.observed_since),
         }
     }
 

@@ -87,7 +87,7 @@ impl View {
     /// Whether a version that is not active gives the tenant its own sinks, or did so lately.
     pub(super) fn expects(&self, tenant: &str) -> bool {
         let has_tenant = |peer: &Peer| peer.presence.trials.tenants.contains(tenant);
-        self.recent_tenants.contains(tenant) || self.peers.voters().any(has_tenant)
+        self.recent_tenants.contains_key(tenant) || self.peers.voters().any(has_tenant)
     }
 
     /// Such a backlog may yet move to an ordered shared sink, where newer hooks must not have overtaken it.

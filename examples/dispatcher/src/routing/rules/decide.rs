@@ -25,8 +25,16 @@ pub(crate) struct Judge<'a> {
     /// The active routes and the node's own, or what a previewed change would make of them.
     pub(crate) routes: &'a dyn Routes,
     pub(crate) own: &'a dyn Routes,
-    /// Hooks that were accepted up to this time have waited long enough for a route.
-    pub(crate) overdue: i64,
+    pub(crate) overdue: Overdue,
+}
+
+/// Hooks that were accepted up to these times have waited long enough for a route.
+#[derive(Clone, Copy)]
+pub(crate) struct Overdue {
+    /// Counts the time in which the node has seen no rollout.
+    pub(crate) without_rollout: i64,
+    /// Counts the time in which the node would have seen a canary.
+    pub(crate) observed: i64,
 }
 
 impl View {
@@ -36,7 +44,10 @@ impl View {
             view: self,
             routes: self.routes(),
             own: &self.own,
-            overdue: i64::MIN,
+            overdue: Overdue {
+                without_rollout: i64::MIN,
+                observed: i64::MIN,
+            },
         }
     }
 }
@@ -159,12 +170,8 @@ impl Case<'_> {
     fn follow(&self) -> Decision {
         let Delivery { sink, source, .. } = self.delivery;
         let lineage = self.route.lineage(sink);
-        // A sink can be both the tenant's own and a shared one. Its shared successors are not the
-        // tenant's, unless the source still accepts that tenant's hooks.
-        let was_own = !self.route.admits(&self.delivery.tenant)
-            && self.route.tenant.members.iter().any(|own| own.id == *sink);
-        let was_of_tenant = was_own || lineage.as_ref().is_none_or(|it| it.is_of_tenant);
-        if was_of_tenant && self.route.has_lost_tenant() {
+        let is_of_tenant = lineage.as_ref().is_none_or(|it| it.is_of_tenant);
+        if self.route.has_lost_tenant() && (is_of_tenant || self.was_at_own_sink()?) {
             let was_deleted = is_managed_by(self.judge.view.label(sink), &self.delivery.tenant);
             let error = if was_deleted {
                 tenant_deleted()
@@ -203,6 +210,17 @@ impl Case<'_> {
             .filter_map(|id| self.route.member(id));
         let targets = self.offer(&Vec::from_iter(heirs))?;
         Ok(self.end(self.with_trial_copies(targets)?))
+    }
+
+    /// A sink can be both the tenant's own and a shared one, and a delivery does not record by which
+    /// list it came. The time of its hook tells.
+    fn was_at_own_sink(&self) -> Result<bool, Unread> {
+        let tenant = self.route.tenant;
+        let has_sink = tenant.history().any(|id| *id == self.delivery.sink);
+        match tenant.used_until.filter(|_| has_sink) {
+            Some(until) => Ok(self.hook()?.received_at() <= until),
+            None => Ok(false),
+        }
     }
 
     /// Lets the new deliveries merge with those that their sinks got while they were on trial.
@@ -273,7 +291,16 @@ impl Case<'_> {
 
     /// No node has the hook's route, but one may still get it.
     fn expire(&self, error: SinkError) -> Decision {
-        Ok(match self.hook()?.received_at() > self.judge.overdue {
+        let Self { judge, route, .. } = self;
+        let tenant = &self.delivery.tenant;
+        // The enqueued hooks of an unknown tenant wait for this one, so only its own canary counts.
+        let is_abandoned =
+            !route.sinks().is_empty() && !route.is_lost(tenant) && !judge.view.expects(tenant);
+        let overdue = match is_abandoned {
+            true => judge.overdue.observed,
+            false => judge.overdue.without_rollout,
+        };
+        Ok(match self.hook()?.received_at() > overdue {
             true => Outcome::Wait,
             false => Outcome::DeadLetter(error),
         })
@@ -380,8 +407,10 @@ impl View {
         let lacks_route = !stored.admits(tenant) || stored.is_lost(tenant);
         // A file adds nothing to a route of the admin API.
         let is_managed = stored.route().is_some_and(|route| route.is_managed);
+        // A version that only changes the source's options has no other lanes for an unknown tenant.
+        let follows_source = !lacks_route || stored.sinks().is_empty();
         let has_lane = |trials: &Trials| {
-            trials.sources.contains(lane.source)
+            follows_source && trials.sources.contains(lane.source)
                 || trials.sinks.contains_key(lane.key) && !is_managed
                 || lacks_route && trials.tenants.contains(tenant)
         };

@@ -31,7 +31,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    pub(crate) fn new(active: &Active, wanted: &Wanted, revision: i64) -> Self {
+    pub(crate) fn new(active: &Active, wanted: &Wanted, revision: i64, now: i64) -> Self {
         let ids = assign_ids(active, wanted);
         let mut plan = Self {
             routes: Table::default(),
@@ -53,8 +53,8 @@ impl Plan {
                 revision,
                 ..Route::clone(route)
             };
-            plan.routes
-                .set(id, Arc::new(advance(old, new, active.epoch.number + 1)));
+            let new = advance(old, new, active.epoch.number + 1, now);
+            plan.routes.set(id, Arc::new(new));
         }
         let (mut transfers, mut late_transfers) = (BTreeSet::new(), BTreeSet::new());
         for id in wanted.keys().filter(|id| **id != catalog_id()) {
@@ -350,7 +350,7 @@ fn stored_member(sink: &Member, id: &SinkId, old: &Route, active: &Active) -> Me
 }
 
 /// Adds the history of `old` to its next definition.
-fn advance(old: &Route, mut new: Route, epoch: i64) -> Route {
+fn advance(old: &Route, mut new: Route, epoch: i64, now: i64) -> Route {
     new.began = if new.exists() && !old.exists() {
         epoch
     } else {
@@ -372,6 +372,7 @@ fn advance(old: &Route, mut new: Route, epoch: i64) -> Route {
         });
         new.members = last.collect();
         new.formers.clone_from(&old.formers);
+        new.used_until = old.is_in_use().then_some(now).or(old.used_until);
         new.source.keeps_sinks = old.source.keeps_sinks;
         new.source.tenant.clone_from(&old.source.tenant);
         // A replay can still send its hooks through the filter of another sink.

@@ -76,6 +76,7 @@ impl View {
         staged: &Staged,
         presence: &Presence,
         is_shared: bool,
+        now: i64,
     ) -> Option<Proposal> {
         let is_idle = staged.routes.ids().next().is_none() && self.standing.differing.is_empty();
         let mandate = self.peers.mandate(presence, self.active.author);
@@ -98,7 +99,7 @@ impl View {
         if wanted.is_empty() && author == self.active.author {
             return None;
         }
-        let mut plan = Plan::new(&self.active, &wanted, staged.identity.revision.number);
+        let mut plan = Plan::new(&self.active, &wanted, staged.identity.revision.number, now);
         // The admin API can give a tenant of a canary its sinks through a node that is active.
         let has_canary = !presence.is_active || self.peers.presences().any(|peer| !peer.is_active);
         if is_shared && has_canary {
@@ -108,7 +109,7 @@ impl View {
     }
 
     /// The first active routes continue the history that older versions recorded, if any.
-    pub(crate) fn propose_first(&self, staged: &Staged, history: History) -> Proposal {
+    pub(crate) fn propose_first(&self, staged: &Staged, history: History, now: i64) -> Proposal {
         let history = history.into_routes(&Overlay {
             base: &self.own,
             changes: &staged.routes,
@@ -148,7 +149,7 @@ impl View {
         } else {
             Author::Embedder
         };
-        let plan = Plan::new(&active, &wanted, staged.identity.revision.number);
+        let plan = Plan::new(&active, &wanted, staged.identity.revision.number, now);
         let kept_names = Vec::from_iter(
             names
                 .into_iter()

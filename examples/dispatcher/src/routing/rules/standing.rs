@@ -1,5 +1,6 @@
 //! How a node's own routes differ from the active ones, and which differences it may store.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
@@ -36,7 +37,7 @@ pub(crate) struct Standing {
     pub(crate) trials: Trials,
 }
 
-impl Comparison<'_> {
+impl<'a> Comparison<'a> {
     /// Compares the routes that may differ.
     pub(crate) fn standing(self, candidates: impl IntoIterator<Item = RouteId>) -> Standing {
         let differing = candidates.into_iter().filter(|id| self.differs(id));
@@ -100,6 +101,7 @@ impl Comparison<'_> {
     /// The definitions that the node should store now.
     pub(crate) fn wanted(self, standing: &Standing, mandate: Mandate) -> Wanted {
         let changes_catalog = mandate == Mandate::All && standing.differing.contains(&catalog_id());
+        let active_sinks = LazyCell::new(|| self.active_sinks());
         let mut wanted = Wanted::new();
         for id in &standing.differing {
             let (own, stored) = (self.own.get(id), self.active.table.get(id));
@@ -116,7 +118,7 @@ impl Comparison<'_> {
             }
             let route = match changes_catalog {
                 true => Arc::clone(own),
-                false => Arc::new(self.with_active_catalog(own, standing)),
+                false => Arc::new(with_sinks(own, &active_sinks)),
             };
             if !self.follows_api(id) || !route.is_defined_as(stored) {
                 wanted.insert(id.clone(), route);
@@ -136,23 +138,30 @@ impl Comparison<'_> {
         stored.revision <= self.revision && own.sinks().iter().any(is_missed)
     }
 
-    /// Defines the sinks that a route takes from the node's file as the active version does.
-    fn with_active_catalog(self, route: &Route, standing: &Standing) -> Route {
-        let catalog = self.active.table.source(CATALOG).sinks();
-        let mut route = route.clone();
-        for sink in &mut route.members {
-            let own_name = |stored: &'_ Member| {
-                Arc::clone(standing.renamed.get(&stored.id).unwrap_or(&stored.name))
-            };
-            if let Some(stored) = catalog.iter().find(|stored| own_name(stored) == sink.name) {
-                *sink = Member {
-                    filter: sink.filter.take(),
-                    ..stored.clone()
-                };
-            }
-        }
-        route
+    /// The active version of each sink in the node's file, by the node's name for it. References in the
+    /// admin API follow the same pairs.
+    fn active_sinks(self) -> HashMap<&'a str, &'a Member> {
+        let (stored, own) = (self.active.table.source(CATALOG), self.own.source(CATALOG));
+        let pairing = Pairing::by_definition(stored.sinks(), own.sinks());
+        let pairs = pairing.pairs();
+        pairs
+            .filter_map(|(stored, own)| Some((&*own?.name, stored)))
+            .collect()
     }
+}
+
+/// Replaces the sinks of a route that have these names, and keeps their filters.
+fn with_sinks(route: &Route, replacements: &HashMap<&str, &Member>) -> Route {
+    let mut route = route.clone();
+    for sink in &mut route.members {
+        if let Some(&replacement) = replacements.get(&*sink.name) {
+            *sink = Member {
+                filter: sink.filter.take(),
+                ..replacement.clone()
+            };
+        }
+    }
+    route
 }
 
 impl Trials {

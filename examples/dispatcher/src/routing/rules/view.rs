@@ -1,7 +1,10 @@
 //! Everything that a node routes by, and the translation between the ids and names of sinks.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::{Arc, LazyLock, Weak};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::agreement::{Peers, Presence, Role, Version};
 use super::standing::{Comparison, Standing};
@@ -29,9 +32,9 @@ pub(crate) struct View {
     pub(crate) serial: u64,
     pub(crate) standing: Standing,
     pub(crate) peers: Peers,
-    /// The tenants of the inactive versions that live nodes have, or have had lately. A canary that
+    /// When a live node last had each tenant in an inactive version, if that was lately. A canary that
     /// restarts leaves a gap in which their hooks must not reach the shared sinks.
-    pub(crate) recent_tenants: BTreeSet<String>,
+    pub(crate) recent_tenants: HashMap<String, Instant>,
     /// The trial lanes that a canary has left with a backlog of a tenant that the active version lacks.
     pub(crate) abandoned: BTreeSet<Lane>,
     /// Changes whenever a delivery that the node had to leave alone may have become its business.
@@ -164,18 +167,18 @@ impl View {
         self.peers = peers;
     }
 
-    /// Adds the tenants that are on trial now to the recent ones. Returns whether there are any.
-    pub(crate) fn note_tenants(&mut self) -> bool {
+    /// Remembers the tenants that are on trial now, and forgets those that have not been for the
+    /// patience.
+    pub(crate) fn note_tenants(&mut self, now: Instant, patience: Duration) {
         let live = self.peers.voters().filter(|peer| !peer.has_lapsed);
         let own = (self.identity.role == Role::Serve).then_some(&self.standing.trials);
-        let mut has_any = false;
-        for trials in live.map(|peer| &peer.presence.trials).chain(own) {
-            has_any |= !trials.tenants.is_empty();
-            if !trials.tenants.is_subset(&self.recent_tenants) {
-                self.recent_tenants.extend(trials.tenants.iter().cloned());
-            }
-        }
-        has_any
+        let trials = live.map(|peer| &peer.presence.trials).chain(own);
+        let tenants = trials.flat_map(|trials| &trials.tenants);
+        let recent = &mut self.recent_tenants;
+        recent.extend(tenants.map(|tenant| (tenant.clone(), now)));
+        let count = recent.len();
+        recent.retain(|_, seen_at| now - *seen_at <= patience);
+        self.generation += u64::from(recent.len() < count);
     }
 
     /// Whether all nodes that have a say route by the active version, and this is one of them.

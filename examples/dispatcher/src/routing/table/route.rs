@@ -30,6 +30,10 @@ pub(crate) struct Route {
     pub(crate) since: i64,
     /// The epoch at which a sink last joined or left it.
     pub(crate) changed: i64,
+    /// The time at which it gave up its members, if it is not in use. Releases up to 0.1.2 may have
+    /// left it out. It must not appear in a node's own routes, whose JSON is compared between releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) used_until: Option<i64>,
     /// Most recent first.
     pub(crate) formers: Vec<Former>,
 }

@@ -423,7 +423,49 @@ fn owners() -> Vec<Case> {
         file.sources.insert("shop", sinks.into());
         file
     };
+    let with_shared = |shared: &[Name], tenant: Option<Option<Vec<Entry>>>| {
+        let mut file = file("main");
+        file.sinks.insert("other", unordered(U2));
+        let sinks = shared.iter().map(|name| entry(Target::File(name)));
+        file.sources.insert("shop", sinks.collect());
+        file.tenants.extend(tenant.map(|sinks| ("acme", sinks)));
+        Reload(file)
+    };
+    let both = |tenant| with_shared(&["main", "other"], tenant);
+    let owning = |name| both(Some(Some(vec![entry(Target::File(name))])));
+    let offboarded = |behaviour, before: &[Operation], kind| {
+        let last = [
+            both(None),
+            with_shared(&["other"], None),
+            Operation::Replay(kind, Scope::All),
+        ];
+        [&[Respond(U0, behaviour)], before, &last].concat()
+    };
+    let hooks = || post(&["invoice", "invoice"]);
     vec![
+        (
+            "a removed tenant's dead letters do not follow a shared sink that was also its own",
+            offboarded(Rejects, &[owning("main"), hooks()], Replay::DeadLetters),
+        ),
+        (
+            "neither do its delivered hooks, from an earlier list of its sinks",
+            offboarded(
+                Works,
+                &[owning("main"), hooks(), owning("other")],
+                Replay::Delivered,
+            ),
+        ),
+        (
+            "a removed tenant's backlog follows a shared sink that was no longer its own",
+            vec![
+                Respond(U0, Unavailable),
+                owning("main"),
+                with_shared(&["main"], Some(None)),
+                hooks(),
+                with_shared(&["main"], None),
+                with_shared(&["other"], None),
+            ],
+        ),
         (
             "a tenant that the file took over with its destination, and removed, was not deleted",
             vec![

@@ -3,7 +3,7 @@
 use super::{Case, MAX_DELAY, RECOVERY, Violation, count_at};
 use crate::routing::simulation::database::LEASE;
 use crate::routing::simulation::history::{Lane, Load, Reroute, RerouteEnd, Span, Vote};
-use crate::routing::simulation::model::{File, Routes, Sink};
+use crate::routing::simulation::model::{File, Routes, Sink, Time};
 
 pub(super) fn check(case: &Case<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -23,6 +23,10 @@ pub(super) fn check(case: &Case<'_>) -> Vec<Violation> {
             forbid(
                 case.passes_over_canary(reroute),
                 "only a node that has a new tenant routes its hooks",
+            );
+            forbid(
+                case.waits_for_nothing(reroute),
+                "an enqueued hook waits only for a canary that has its tenant",
             );
             forbid(
                 case.follows_dead_node(reroute),
@@ -105,7 +109,40 @@ impl<'a> Case<'a> {
         self.knows_route(reroute) && !self.loads_of(reroute.placement()).any(decides)
     }
 
-    /// Whether it got the sinks of the active version, although all nodes that were still alive had
+    /// Whether a hook of an undeclared tenant stayed unrouted long after the last node that had the
+    /// tenant. A node that starts must first watch the others for the patience.
+    fn waits_for_nothing(&self, reroute: &Reroute) -> bool {
+        let (history, tenant) = (self.run.history, self.accepted.hook.tenant);
+        let earlier = history.loads.iter();
+        let earlier = earlier.filter(|it| it.span.from <= reroute.span.until);
+        let with_tenant = earlier.clone();
+        let with_tenant = with_tenant.filter(|it| it.routes.tenants.contains_key(tenant));
+        let started = earlier.filter(|it| it.node == reroute.node).take(1);
+        let since = with_tenant
+            .map(|it| it.span.until)
+            .chain(started.map(|it| it.span.from))
+            .fold(self.accepted.at, Time::max);
+        let wait = Span {
+            from: since,
+            until: reroute.span.from,
+        };
+        wait.until - wait.from > self.run.scenario.patience * 11 / 10 + MAX_DELAY
+            && self
+                .versions_in(wait)
+                .all(|version| !self.sinks(&version.routes).is_empty() && !self.is_lost_in(version))
+            && self.applies(&[
+                (
+                    self.has_node_fault(Span {
+                        from: since - RECOVERY,
+                        ..wait
+                    }),
+                    "checks of delay: after a fault",
+                ),
+                (self.accepted.is_replayed, "checks of delay: replayed"),
+            ])
+    }
+
+    /// Whether it got the sinks of a dead node's version, although all nodes that were still alive had
     /// a file with other sinks.
     fn follows_dead_node(&self, reroute: &Reroute) -> bool {
         let (history, hook, span) = (self.run.history, self.accepted.hook, reroute.span);
@@ -123,8 +160,10 @@ impl<'a> Case<'a> {
         };
         let routes = own.file.routes();
         let mut versions = history.versions.iter().zip(&self.run.files);
-        self.votes(span)
-            .all(|vote| is_long_dead(vote) || vote.file.agrees_with(&own.file))
+        self.votes(span).any(is_long_dead)
+            && self
+                .votes(span)
+                .all(|vote| is_long_dead(vote) || vote.file.agrees_with(&own.file))
             && !versions.any(|(version, file)| {
                 version.span.overlaps(span)
                     && (file.agrees_with(&own.file)

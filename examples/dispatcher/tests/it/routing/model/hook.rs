@@ -6,7 +6,7 @@ use super::HookId;
 use super::choices::Choices;
 use super::names::LastName;
 use super::replays::ReplayId;
-use super::route::{Place, Route, Sink, SinkId, Successors};
+use super::route::{List, Place, Route, Sink, SinkId, Successors};
 use crate::routing::operation::{Event, Key, Name, Scope, Tenant, Url};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +39,8 @@ pub(crate) struct Hook {
     pub tenant: Tenant,
     pub source: Name,
     pub event: Event,
+    /// The position in [`Route::lists`] at its acceptance.
+    pub(super) first_list: usize,
     /// Its tenant was deleted through the API.
     pub is_ended: bool,
     /// The URLs that may have seen a request for it.
@@ -233,7 +235,14 @@ impl Hook {
             });
         }
         let since = &route.lists[place.list..];
-        if context.is_tenant_removed && since.iter().any(|list| list.is_own) {
+        // A shared sink that was also its own counts as that for the hooks of that time.
+        let is_own_url =
+            |list: &List| list.is_own && list.sinks.iter().any(|it| it.url == place.url);
+        let was_own = route.lists.iter().any(is_own_url)
+            && route.lists[self.first_list..]
+                .iter()
+                .any(|list| list.is_own);
+        if context.is_tenant_removed && (was_own || since.iter().any(|list| list.is_own)) {
             // A sink of the file can be both the tenant's own and a shared one, also after a rename.
             let mut shared = route.sinks().iter();
             let is_shared = shared.any(|sink| sink.name == place.name || sink.url == place.url);

@@ -342,6 +342,7 @@ impl Model {
                 tenant,
                 source,
                 event,
+                first_list: route.lists.len() - 1,
                 is_ended: false,
                 attempted: BTreeSet::new(),
                 reroutes: Reroutes::default(),
