@@ -45,6 +45,9 @@ impl Service {
         let (is_served, is_outdated) = (observed.is_served, observed.is_outdated);
         let is_unfinished = observed.unfinished_inputs.contains(input);
         let tenants = Tenants::load(&mut config, observed, None);
+        if !is_served && config.store.is_some() {
+            warn_of_default_store().await;
+        }
 
         let mut store = None;
         if let Some(settings) = config.store.take() {
@@ -166,6 +169,24 @@ impl Service {
             bar.suspend(|| terminal::warn(&text));
         }
         Ok(())
+    }
+}
+
+/// A run with a store of its own does not follow the service that runs in its folder.
+async fn warn_of_default_store() {
+    let mut observer = Observer::new(default_store());
+    // That store may belong to another service, so an error must not stop the run.
+    if let Ok(Some(found)) = observer.poll().await
+        && found.is_served
+        && !(found.definitions.is_empty()
+            && found.paused_tenants.is_empty()
+            && found.paused_sinks.is_empty())
+    {
+        terminal::warn(&format!(
+            "this run has a store of its own, and does not follow the tenants and pauses of {}; \
+             remove `[store]` to follow them",
+            observer.location()
+        ));
     }
 }
 

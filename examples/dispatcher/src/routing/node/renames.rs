@@ -117,9 +117,12 @@ impl Renames {
         Some(active)
     }
 
-    /// Whether the active file gives this name to a sink that this node's file has renamed.
+    /// Whether the active file gives this name to another sink than the node's file does, and one of the
+    /// two is in only one file.
     pub(crate) fn is_taken(&self, name: &str) -> bool {
-        self.pending.contains_key(name) && self.active_name(name).is_none()
+        let view = self.state.view();
+        view.active.table.source(CATALOG).named(name).is_some()
+            && self.pending.contains_key(name) != self.active_name(name).is_some()
     }
 
     /// Whether the active file lacks this sink of the node's file, under any name.

@@ -86,7 +86,9 @@ impl View {
 
     /// Whether a version that is not active gives the tenant its own sinks, or did so lately.
     pub(super) fn expects(&self, tenant: &str) -> bool {
-        let has_tenant = |peer: &Peer| peer.presence.trials.tenants.contains(tenant);
+        let has_tenant = |Peer { presence, .. }: &Peer| {
+            presence.trials.tenants.contains(tenant) || presence.awaited_tenants.contains(tenant)
+        };
         self.recent_tenants.contains_key(tenant) || self.peers.voters().any(has_tenant)
     }
 

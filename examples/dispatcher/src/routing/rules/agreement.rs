@@ -37,6 +37,9 @@ pub(crate) struct Presence {
     /// run a dispatcher, and so does not follow changes promptly.
     pub(crate) confirmed: Option<i64>,
     pub(crate) trials: Trials,
+    /// The tenants that the active version lacks, and that it has lately seen on a live node. A node that
+    /// starts while that one restarts learns of them here.
+    pub(crate) awaited_tenants: BTreeSet<String>,
     /// The names of the sinks whose circuit breakers are open.
     pub(crate) failing: BTreeSet<Arc<str>>,
 }

@@ -215,12 +215,12 @@ impl Case<'_> {
     /// A sink can be both the tenant's own and a shared one, and a delivery does not record by which
     /// list it came. The time of its hook tells.
     fn was_at_own_sink(&self) -> Result<bool, Unread> {
-        let tenant = self.route.tenant;
-        let has_sink = tenant.history().any(|id| *id == self.delivery.sink);
-        match tenant.used_until.filter(|_| has_sink) {
-            Some(until) => Ok(self.hook()?.received_at() <= until),
-            None => Ok(false),
-        }
+        let (Delivery { sink, tenant, .. }, own) = (self.delivery, self.route.tenant);
+        Ok(own.history().any(|id| id == sink)
+            && match own.used_until {
+                Some(until) => self.hook()?.received_at() <= until,
+                None => !self.route.admits(tenant),
+            })
     }
 
     /// Lets the new deliveries merge with those that their sinks got while they were on trial.
@@ -271,15 +271,16 @@ impl Case<'_> {
             return Ok(Outcome::DeadLetter(tenant_deleted()));
         }
         let is_alone = view.is_guest() && !view.peers.has_voter();
+        let overdue = self.judge.overdue.without_rollout;
         let (stored, own) = view.both(source, tenant);
         let (placement, mut routed) = match view.admission(source, tenant) {
             Admission::Route if is_alone && !own.sinks().is_empty() => view.route_by_own(hook),
             Admission::Route => view.route(hook),
             Admission::Defer | Admission::AwaitTenant => return Ok(Outcome::Wait),
             Admission::AwaitRoute if stored.is_lost(tenant) => {
-                return self.expire(tenant_removed());
+                return self.expire(overdue, tenant_removed());
             }
-            Admission::AwaitRoute => return self.expire(no_route(source)),
+            Admission::AwaitRoute => return self.expire(overdue, no_route(source)),
         };
         routed.skipped = placement.skipped;
         Ok(Outcome::Replace {
@@ -290,16 +291,7 @@ impl Case<'_> {
     }
 
     /// No node has the hook's route, but one may still get it.
-    fn expire(&self, error: SinkError) -> Decision {
-        let Self { judge, route, .. } = self;
-        let tenant = &self.delivery.tenant;
-        // The enqueued hooks of an unknown tenant wait for this one, so only its own canary counts.
-        let is_abandoned =
-            !route.sinks().is_empty() && !route.is_lost(tenant) && !judge.view.expects(tenant);
-        let overdue = match is_abandoned {
-            true => judge.overdue.observed,
-            false => judge.overdue.without_rollout,
-        };
+    fn expire(&self, overdue: i64, error: SinkError) -> Decision {
         Ok(match self.hook()?.received_at() > overdue {
             true => Outcome::Wait,
             false => Outcome::DeadLetter(error),
@@ -315,7 +307,7 @@ impl Case<'_> {
             tenant,
             ..
         } = self.delivery;
-        let lacks_tenant = !self.route.admits(tenant) || self.route.is_lost(tenant);
+        let lacks_tenant = self.route.lacks(tenant);
         // While a canary has the tenant, no part of its lane goes to a shared sink.
         let is_whole = lacks_tenant
             && view.expects(tenant)
@@ -344,13 +336,19 @@ impl Case<'_> {
                 false => self.follow_own(),
             };
         }
+        let overdue = self.judge.overdue;
         if self.route.sinks().is_empty() {
-            return self.expire(no_route(source));
+            return self.expire(overdue.without_rollout, no_route(source));
         }
         let is_added = self.delivery.origin == Origin::Added;
         // The active version must not send the hooks of an unknown tenant to a shared sink.
         if !is_added && lacks_tenant {
-            return self.expire(tenant_removed());
+            // An unknown tenant's enqueued hooks wait for this one, so only its own canary counts.
+            let overdue = match self.route.is_lost(tenant) || view.expects(tenant) {
+                true => overdue.without_rollout,
+                false => overdue.observed,
+            };
+            return self.expire(overdue, tenant_removed());
         }
         let mut unserved = self.unserved()?;
         if is_added {
@@ -404,7 +402,7 @@ impl View {
     /// Whether some node may still deliver from this trial lane, or will move it to its own.
     pub(crate) fn is_on_trial(&self, id: &SinkId, lane: Trial<'_>, tenant: &str) -> bool {
         let stored = self.routes().resolve(lane.source, tenant);
-        let lacks_route = !stored.admits(tenant) || stored.is_lost(tenant);
+        let lacks_route = stored.lacks(tenant);
         // A file adds nothing to a route of the admin API.
         let is_managed = stored.route().is_some_and(|route| route.is_managed);
         // A version that only changes the source's options has no other lanes for an unknown tenant.
@@ -457,7 +455,7 @@ impl View {
                 };
                 // Only a node that has a new tenant knows which lanes precede the tenant's.
                 let is_of_canary = delivery.origin != Origin::Added
-                    && (!stored.admits(tenant) || stored.is_lost(tenant))
+                    && stored.lacks(tenant)
                     && self.expects(tenant);
                 !sender.keeps_order
                     || self.is_guest()

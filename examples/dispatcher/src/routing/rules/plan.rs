@@ -202,9 +202,7 @@ impl Plan {
                 let before = active.table.resolve(source, lookup);
                 let sinks = routes.resolve(source, lookup).sinks();
                 for sink in sinks.iter().filter(|sink| sink.keeps_order) {
-                    let is_new = before.member(&sink.id).is_none()
-                        || !before.admits(lookup)
-                        || before.is_lost(lookup);
+                    let is_new = before.member(&sink.id).is_none() || before.lacks(lookup);
                     transfers.extend(is_new.then(|| Transfer {
                         from: Scope {
                             sink: trial::lane(source, sinks, sink),

@@ -117,10 +117,12 @@ impl<'a> Comparison<'a> {
                 continue;
             }
             let route = match changes_catalog {
-                true => Arc::clone(own),
-                false => Arc::new(with_sinks(own, &active_sinks)),
+                true => Some(Arc::clone(own)),
+                false => with_active_sinks(own, &active_sinks).map(Arc::new),
             };
-            if !self.follows_api(id) || !route.is_defined_as(stored) {
+            if let Some(route) =
+                route.filter(|it| !self.follows_api(id) || !it.is_defined_as(stored))
+            {
                 wanted.insert(id.clone(), route);
             }
         }
@@ -138,30 +140,34 @@ impl<'a> Comparison<'a> {
         stored.revision <= self.revision && own.sinks().iter().any(is_missed)
     }
 
-    /// The active version of each sink in the node's file, by the node's name for it. References in the
-    /// admin API follow the same pairs.
-    fn active_sinks(self) -> HashMap<&'a str, &'a Member> {
+    /// The active version of each sink in the node's file, by the node's name for it. That is `None` if
+    /// the file renames one sink to the name of another that it removes, as a reference may mean either.
+    fn active_sinks(self) -> ActiveSinks<'a> {
         let (stored, own) = (self.active.table.source(CATALOG), self.own.source(CATALOG));
-        let pairing = Pairing::by_definition(stored.sinks(), own.sinks());
-        let pairs = pairing.pairs();
-        pairs
-            .filter_map(|(stored, own)| Some((&*own?.name, stored)))
-            .collect()
+        let mut sinks = ActiveSinks::new();
+        for (stored, own) in Pairing::by_definition(stored.sinks(), own.sinks()).pairs() {
+            let entry = sinks.entry(&own.unwrap_or(stored).name);
+            entry.and_modify(|it| *it = None).or_insert(Some(stored));
+        }
+        sinks
     }
 }
 
-/// Replaces the sinks of a route that have these names, and keeps their filters.
-fn with_sinks(route: &Route, replacements: &HashMap<&str, &Member>) -> Route {
+type ActiveSinks<'a> = HashMap<&'a str, Option<&'a Member>>;
+
+/// Defines the sinks that a route takes from the node's file as the active version does, if the node
+/// can tell how.
+fn with_active_sinks(route: &Route, active: &ActiveSinks<'_>) -> Option<Route> {
     let mut route = route.clone();
     for sink in &mut route.members {
-        if let Some(&replacement) = replacements.get(&*sink.name) {
+        if let Some(&stored) = active.get(&*sink.name) {
             *sink = Member {
                 filter: sink.filter.take(),
-                ..replacement.clone()
+                ..stored?.clone()
             };
         }
     }
-    route
+    Some(route)
 }
 
 impl Trials {

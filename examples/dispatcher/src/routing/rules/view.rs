@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::agreement::{Peers, Presence, Role, Version};
+use super::agreement::{Peer, Peers, Presence, Role, Version};
 use super::standing::{Comparison, Standing};
 use crate::model::{Lane, Revision, SinkId, SinkKind, WriteGuard};
 use crate::routing::table::active::Active;
@@ -105,6 +105,8 @@ impl View {
     }
 
     pub(crate) fn presence(&self, identity: &Identity, standing: &Standing) -> Presence {
+        let recent = self.recent_tenants.keys();
+        let awaited = recent.filter(|tenant| !self.active.table.tenant(tenant).exists());
         Presence {
             program: env!("CARGO_PKG_VERSION").to_owned(),
             process: PROCESS.clone(),
@@ -114,6 +116,7 @@ impl View {
             epoch: self.active.epoch.number,
             confirmed: Some(self.confirmed()),
             trials: standing.trials.clone(),
+            awaited_tenants: awaited.cloned().collect(),
             failing: BTreeSet::new(),
         }
     }
@@ -158,10 +161,15 @@ impl View {
 
     pub(crate) fn set_peers(&mut self, peers: Peers) {
         let relevant = |peers: &Peers| {
-            let peers = peers.others.iter();
-            Vec::from_iter(
-                peers.map(|peer| (peer.presence.version, peer.presence.epoch, peer.has_lapsed)),
-            )
+            let state = |Peer {
+                             presence,
+                             has_lapsed,
+                             ..
+                         }: &Peer| {
+                let awaited = presence.awaited_tenants.len();
+                (presence.version, presence.epoch, awaited, *has_lapsed)
+            };
+            Vec::from_iter(peers.others.iter().map(state))
         };
         self.generation += u64::from(relevant(&peers) != relevant(&self.peers));
         self.peers = peers;
@@ -173,9 +181,13 @@ impl View {
         let live = self.peers.voters().filter(|peer| !peer.has_lapsed);
         let own = (self.identity.role == Role::Serve).then_some(&self.standing.trials);
         let trials = live.map(|peer| &peer.presence.trials).chain(own);
-        let tenants = trials.flat_map(|trials| &trials.tenants);
         let recent = &mut self.recent_tenants;
-        recent.extend(tenants.map(|tenant| (tenant.clone(), now)));
+        for tenant in trials.flat_map(|trials| &trials.tenants) {
+            match recent.get_mut(tenant) {
+                Some(seen_at) => *seen_at = now,
+                None => _ = recent.insert(tenant.clone(), now),
+            }
+        }
         let count = recent.len();
         recent.retain(|_, seen_at| now - *seen_at <= patience);
         self.generation += u64::from(recent.len() < count);

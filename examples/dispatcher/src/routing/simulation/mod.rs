@@ -12,6 +12,7 @@ mod checker;
 mod connection;
 mod database;
 mod destination;
+mod fixed;
 mod history;
 mod model;
 mod node;
@@ -21,15 +22,14 @@ mod statements;
 mod world;
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use self::checker::Violation;
 use self::history::{Counts, History};
-use self::model::{File, Name, Order, Sink};
-use self::scenario::{Action, Scenario, Step, Traffic};
+use self::scenario::Scenario;
 use super::node::lock;
 
 const THREADS: usize = 2;
@@ -158,61 +158,6 @@ fn seeds_that_once_found_a_fault_pass() {
         let scenario = Scenario::draw(seed);
         let violations = checker::check(&scenario, &simulate(&scenario)).violations;
         assert!(violations.is_empty(), "seed {seed}: {}", violations[0]);
-    }
-}
-
-/// Few seeds draw a long rollout right after a rollback.
-#[test]
-fn a_rollout_does_not_prolong_the_wait_for_an_earlier_canary() {
-    let sink = |name: &str, destination| Sink {
-        name: name.to_owned(),
-        destination,
-        filter: None,
-        order: Order::Strict,
-    };
-    let with_tenants = |tenants: &[Name]| File {
-        sinks: vec![sink("shared", 0), sink("own", 1)],
-        sources: [("billing", vec![0])].into(),
-        tenants: tenants.iter().map(|name| (*name, Some(vec![1]))).collect(),
-        secret: 0,
-    };
-    let enqueue = Action::Traffic(Traffic {
-        source: "billing",
-        tenant: "initech",
-        is_enqueued: true,
-        slot: None,
-        count: 3,
-        gap: 100,
-    });
-    let fail = Action::Fail {
-        destination: 1,
-        lasts: 4_000,
-        is_permanent: false,
-    };
-    for leaves_backlog in [false, true] {
-        let steps = [
-            Some((0, Action::Reload { slot: 0, file: 1 })),
-            leaves_backlog.then(|| (500, fail.clone())),
-            Some((1_000, enqueue.clone())),
-            Some((3_000, Action::Reload { slot: 0, file: 2 })),
-            Some((4_000, enqueue.clone())),
-            Some((40_000, Action::Reload { slot: 1, file: 2 })),
-        ];
-        let files = [&[][..], &["initech"], &["globex"]].map(with_tenants);
-        let steps = steps.into_iter().flatten();
-        let scenario = Scenario {
-            nodes: 2,
-            files: files.map(Arc::new).into(),
-            last_file: 2,
-            patience: 3_000,
-            steps: steps.map(|(at, action)| Step { at, action }).collect(),
-            ..Scenario::default()
-        };
-        let history = simulate(&scenario);
-        let violations = checker::check(&scenario, &history).violations;
-        let trace = history.trace(|_| true);
-        assert!(violations.is_empty(), "{trace}{}", violations[0]);
-        assert_eq!(history.hooks.len(), 6);
     }
 }
 

@@ -214,6 +214,11 @@ impl<'a> Resolved<'a> {
             && !TenantKey::of_lane(tenant).is_default()
     }
 
+    /// Whether the routes reject this tenant's new hooks, or have lost its own sinks.
+    pub(crate) fn lacks(self, tenant: &str) -> bool {
+        !self.admits(tenant) || self.is_lost(tenant)
+    }
+
     /// The sinks that the source and the tenant have or had.
     pub(crate) fn history(self) -> impl Iterator<Item = &'a SinkId> {
         [self.source, self.tenant]

@@ -47,13 +47,14 @@ impl<D: Storage> Tenants for D {
     }
 
     async fn pending_by_sink(&self, tenant: &str, limit: i64) -> Result<Vec<(SinkId, i64)>> {
-        let (sinks, directed) = (sinks_with_backlog(), Origin::Directed as i64);
+        let (sinks, directed, returned) =
+            (sinks_with_backlog(), Origin::Directed, Origin::Returned);
         let sql = format!(
             "{sinks}
              SELECT name, (
                  SELECT count(*) FROM (
                      SELECT 1 FROM deliveries d
-                     WHERE d.state = {Pending} AND d.sink = s.name AND d.tenant = $1 AND d.origin <> {directed}
+                     WHERE d.state = {Pending} AND d.sink = s.name AND d.tenant = $1 AND d.origin NOT IN ({directed}, {returned})
                      LIMIT $2) lane) AS count
              FROM sinks s WHERE name IS NOT NULL"
         );

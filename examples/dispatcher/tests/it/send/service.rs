@@ -172,6 +172,21 @@ async fn the_store_of_a_stopped_service_records_the_run() {
 }
 
 #[tokio::test]
+async fn a_run_with_its_own_store_warns_of_the_tenants_of_the_default_store() {
+    let workplace = Workplace::new(CONFIG);
+    let service = Service::start(&workplace, &[]).await;
+    let own = format!("store.url = 'sqlite:backfill.db'\n{CONFIG}");
+    workplace.write("dispatcher.toml", &own);
+    let warning = "does not follow the tenants and pauses of";
+    let ran = workplace.send(&hooks("default", 1), &[]).await;
+    assert!(!ran.stderr.contains(warning), "{}", ran.stderr);
+
+    set_sinks(&service, "default", own_sink()).await;
+    let ran = workplace.send(&hooks("default", 1), &[]).await;
+    has(&ran.stderr, warning);
+}
+
+#[tokio::test]
 async fn a_reference_to_a_sink_follows_its_destination_through_a_rename() {
     let server = crate::support::server_with(&["one", "two"]).await;
     let config = |a: &str, b: &str| {

@@ -172,10 +172,8 @@ impl Arrival<'_> {
                 && (old.iter().any(|sink| !new.contains(sink))
                     || !old.iter().any(is_meant) && new.iter().any(is_meant))
         });
-        // An embedder sends what it has routed to its own sink, without waiting for other lanes.
-        let is_by_embedder = |it: &Placement| {
-            it.node == later.receipt.node && case.loads_of(*it).any(|load| load.is_embedder)
-        };
+        // A hook that an embedder has routed to its own sink keeps its place there.
+        let is_by_embedder = |it: &Placement| case.loads_of(*it).any(|load| load.is_embedder);
         let by_embedder = later.case.placement.filter(is_by_embedder);
         let arrived_at = by_embedder.map_or(later.receipt.at, |it| it.span.until);
         // An embedder's routes decide about its own hooks only.

@@ -1,0 +1,123 @@
+//! Scenarios that few seeds draw. The checker judges them like any other.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::history::History;
+use super::model::{Entry, File, Name, Order, Sink, Time};
+use super::scenario::Action::{Fail, Leave, Put, Reload, Start};
+use super::scenario::{Action, Scenario, Step, Traffic};
+use super::{checker, simulate};
+
+const SOURCE: Name = "billing";
+
+/// The source has the first sink, and each tenant the one at its position.
+fn file(sinks: &[(Name, u8)], tenants: &[(Name, usize)]) -> File {
+    let sinks = sinks.iter().map(|&(name, destination)| Sink {
+        name: name.to_owned(),
+        destination,
+        filter: None,
+        order: Order::Strict,
+    });
+    let tenants = tenants.iter();
+    File {
+        sinks: sinks.collect(),
+        sources: [(SOURCE, vec![0])].into(),
+        tenants: tenants.map(|&(it, sink)| (it, Some(vec![sink]))).collect(),
+        secret: 0,
+    }
+}
+
+fn enqueue(tenant: Name) -> Action {
+    Action::Traffic(Traffic {
+        source: SOURCE,
+        tenant,
+        is_enqueued: true,
+        slot: None,
+        count: 3,
+        gap: 100,
+    })
+}
+
+/// Three nodes begin with the first file, and end with the last.
+fn run(files: &[File], steps: impl IntoIterator<Item = (Time, Action)>) -> History {
+    let steps = steps.into_iter();
+    let scenario = Scenario {
+        nodes: 3,
+        files: files.iter().cloned().map(Arc::new).collect(),
+        last_file: files.len() - 1,
+        patience: 3_000,
+        steps: steps.map(|(at, action)| Step { at, action }).collect(),
+        ..Scenario::default()
+    };
+    let history = simulate(&scenario);
+    let violations = checker::check(&scenario, &history).violations;
+    let trace = history.trace(|_| true);
+    assert!(violations.is_empty(), "{trace}{}", violations[0]);
+    history
+}
+
+fn destinations(history: &History) -> BTreeSet<u8> {
+    let receipts = history.hooks.values().flat_map(|hook| &hook.receipts);
+    receipts.map(|receipt| receipt.destination).collect()
+}
+
+#[test]
+fn a_rollout_does_not_prolong_the_wait_for_an_earlier_canary() {
+    let sinks = [("shared", 0), ("a", 1), ("b", 2)];
+    let files = [&[][..], &[("initech", 1)], &[("globex", 2)]].map(|it| file(&sinks, it));
+    // Without a failure, the first canary leaves no backlog.
+    for (lasts, expected) in [(0, &[0, 1][..]), (4_000, &[0])] {
+        let fail = Fail {
+            destination: 1,
+            lasts,
+            is_permanent: false,
+        };
+        let steps = [
+            (0, Reload { slot: 0, file: 1 }),
+            (500, fail),
+            (1_000, enqueue("initech")),
+            (3_000, Reload { slot: 0, file: 2 }),
+            (4_000, enqueue("initech")),
+            (40_000, Reload { slot: 1, file: 2 }),
+        ];
+        assert!(destinations(&run(&files, steps)).iter().eq(expected));
+    }
+}
+
+#[test]
+fn a_node_that_starts_while_a_canary_restarts_waits_for_it() {
+    let sinks = [("shared", 0), ("a", 1)];
+    let files = [&[][..], &[("initech", 1)]].map(|it| file(&sinks, it));
+    let steps = [
+        (0, Reload { slot: 0, file: 1 }),
+        (1_000, Leave(0)),
+        (1_200, Start { slot: 1, file: 0 }),
+        (1_500, enqueue("initech")),
+        (3_000, Start { slot: 0, file: 1 }),
+    ];
+    assert_eq!(destinations(&run(&files, steps)), [1].into());
+}
+
+#[test]
+fn a_canary_that_gives_a_name_to_another_sink_swaps_no_reference() {
+    for (kept, removed) in [("a", "b"), ("b", "a")] {
+        let active = file(&[("shared", 0), (kept, 1), (removed, 2)], &[]);
+        let canary = file(&[("shared", 0), (kept, 2)], &[]);
+        let put = |tenant, sinks| Put {
+            slot: 1,
+            tenant,
+            sinks,
+        };
+        let reference = vec![Entry::Configured(kept.to_owned())];
+        let steps = [
+            (0, put("acme", Some(reference))),
+            (500, put("globex", None)),
+            (1_000, Reload { slot: 0, file: 1 }),
+            (2_000, enqueue("acme")),
+            (5_000, Reload { slot: 0, file: 2 }),
+        ];
+        let history = run(&[active.clone(), canary, active], steps);
+        assert_eq!(destinations(&history), [1].into(), "{kept} is kept");
+    }
+}
