@@ -186,11 +186,13 @@ impl Ingest {
             Err(NoEndpoint::Unknown) => return Ok(Release::Held("unknown_source")),
             Err(NoEndpoint::Unavailable) => return Ok(Release::Held("source_unavailable")),
         };
-        let life = store.router().state.life(&endpoint.tenant);
-        if !life.has_time(entry.received_at) {
+        let (routing, source) = (store.router().state, &*endpoint.source);
+        if !routing.life(&endpoint.tenant).has_time(entry.received_at) {
             return Ok(Release::Held("tenant_deleted"));
         }
-        let source = &*endpoint.source;
+        if routing.has_lost_sinks(&source.id, &endpoint.tenant, entry.received_at) {
+            return Ok(Release::Held("tenant_removed"));
+        }
         // Turning verification off must not release the forgeries.
         let Some(verifier) = &source.verifier else {
             return Ok(Release::Held("no_verification"));

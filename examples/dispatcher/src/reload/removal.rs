@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{ChangeError, Live, Removed, check_tenant, detached};
 use crate::jobs;
-use crate::model::{Backlog, ConfigKey, Filter};
+use crate::model::{Backlog, ConfigKey, Filter, Lives as _, Tenant};
 use crate::store::StoreError;
 
 /// How long a deletion waits for deliveries in flight.
@@ -129,10 +129,23 @@ impl Live {
             || is_paused
             || backlog.pending > 0
             || self.is_stored(tenant)
+            || self.has_past(tenant).await?
         {
             true => Ok(backlog),
             false => Err(ChangeError::TenantNotFound),
         }
+    }
+
+    /// Whether the next tenant with this name would continue an earlier one, which the file has removed
+    /// or which was never declared.
+    async fn has_past(&self, tenant: &str) -> Result<bool, StoreError> {
+        let routing = self.router().state;
+        if routing.is_vacant(tenant) {
+            return Ok(false);
+        }
+        let (name, life) = (tenant.to_owned(), routing.life(tenant));
+        let hooks = Tenant { name, life }.restrict(Filter::default());
+        Ok(routing.has_known(tenant) || self.0.store.backend().count_hooks(&hooks).await? > 0)
     }
 
     fn is_stored(&self, tenant: &str) -> bool {

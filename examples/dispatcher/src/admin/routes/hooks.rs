@@ -148,7 +148,8 @@ fn unroutable(cause: Unroutable) -> ApiError {
         Unroutable::TenantDeleted => ApiError::conflict("tenant_deleted").with_message(
             "the hook's tenant was deleted; start a replay with `to` if it is still needed",
         ),
-        Unroutable::TenantRemoved => ApiError::not_found("tenant_not_found"),
+        Unroutable::TenantRemoved => ApiError::not_found("tenant_not_found")
+            .with_message("the hook's tenant was removed with its own sinks; configure it again"),
         Unroutable::NoRoute => ApiError::not_found("source_not_found"),
         Unroutable::NoSink => ApiError::not_found("sink_not_found"),
         Unroutable::Filtered => ApiError::conflict("hook_filtered")

@@ -160,6 +160,11 @@ impl Service {
                 .set_paused(sink, new.paused_sinks.contains(sink))
                 .await?;
         }
+        if !old.file_routes.is_empty() && new.file_routes != old.file_routes {
+            let text = "the service has loaded a file with other routes, and this run keeps those \
+                        of its own file: to follow them, stop it and send the rest again";
+            bar.suspend(|| terminal::warn(&text));
+        }
         let tenants = new.paused.difference(&old.paused);
         for name in tenants.chain(new.paused_sinks.difference(&old.paused_sinks)) {
             let text = format!(

@@ -12,7 +12,7 @@ use crate::config::{Config, SinkFactory};
 use crate::ingest::{NoEndpoint, Source, Sources};
 use crate::model::ConfigKey;
 use crate::reload::{Broken, add_stored_routes};
-use crate::routing::Renames;
+use crate::routing::{Renames, Route};
 use crate::store::Observed;
 use crate::tenant::{DEFAULT_TENANT, TenantKey};
 
@@ -31,6 +31,8 @@ pub(super) struct Tenants {
     endings: BTreeMap<String, i64>,
     /// The tenants that were deleted during the run.
     deleted: BTreeSet<String>,
+    /// The active routes of the service's file.
+    pub(super) file_routes: BTreeMap<RouteId, Route>,
     pub(super) paused: BTreeSet<String>,
     pub(super) paused_sinks: BTreeSet<String>,
 }
@@ -55,6 +57,9 @@ impl Tenants {
         {
             lost.remove(&row.key.tenant);
         }
+        let routes = observed.routes.iter();
+        let file_routes = routes.filter(|(_, route)| route.exists() && !route.is_managed);
+        let file_routes = file_routes.cloned().collect();
         let renames = Renames::of_routes(observed.routes, &file.routes.sinks);
         let paused_sinks = observed.paused_sinks.iter();
         let paused_sinks = paused_sinks.map(|name| renames.own_name(name).to_owned());
@@ -87,6 +92,7 @@ impl Tenants {
             lost,
             endings: observed.endings,
             deleted: BTreeSet::new(),
+            file_routes,
             paused: observed.paused_tenants,
             paused_sinks,
         }

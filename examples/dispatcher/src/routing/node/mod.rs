@@ -41,6 +41,7 @@ use crate::model::{Delivery, Life, Lives, Outcome, SinkId, SinkNames};
 use crate::routing::rules::agreement::Role;
 use crate::routing::rules::mover::Tally;
 use crate::routing::rules::view::View;
+use crate::routing::table::lookup::Routes as _;
 
 /// A node's routing state. Its store owns it.
 ///
@@ -145,6 +146,19 @@ impl RouterState {
     /// Whether the tenant with this name was deleted, and none has been created since.
     pub(crate) fn is_vacant(&self, tenant: &str) -> bool {
         self.view().active.is_vacant(tenant)
+    }
+
+    /// Whether the active routes have or once had a tenant with this name.
+    pub(crate) fn has_known(&self, tenant: &str) -> bool {
+        self.view().active.table.tenant(tenant).since != 0
+    }
+
+    /// Whether a request that arrived at this time was meant for the own sinks of a tenant that has
+    /// been removed since.
+    pub(crate) fn has_lost_sinks(&self, source: &str, tenant: &str, arrived_at: i64) -> bool {
+        let view = self.view();
+        let route = view.routes().resolve(source, tenant);
+        route.is_lost(tenant) && Some(arrived_at) <= route.tenant.used_until
     }
 
     /// The active epoch, if its file sets the tenant's sinks.

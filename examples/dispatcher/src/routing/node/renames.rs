@@ -167,6 +167,36 @@ mod tests {
     use crate::routing::table::route::State;
 
     #[tokio::test]
+    async fn a_name_is_taken_if_a_reference_to_it_could_mean_two_sinks() {
+        let sinks = |list: &str| {
+            let mut text = String::new();
+            for (name, path) in list.split(' ').filter_map(|sink| sink.split_once('=')) {
+                text += &format!(
+                    "sinks.{name} = {{ kind = 'http', url = 'https://example.com/{path}' }}\n"
+                );
+            }
+            text += "[sources]";
+            let config = Config::parse(&text, &Registry::linked().unwrap(), HostServices::new());
+            config.unwrap().definitions.routes.sinks.clone()
+        };
+        for (active, own, is_taken) in [
+            ("a=1", "a=2", false),
+            ("b=1", "a=1", false),
+            ("a=1 b=2", "a=2 b=1", false),
+            ("a=1", "a=2 b=1", true),
+            ("a=1 b=2", "a=2", true),
+        ] {
+            let catalog = Route {
+                state: State::Own,
+                members: members(&sinks(active)),
+                ..Route::default()
+            };
+            let renames = Renames::of_routes(vec![(catalog_id(), catalog)], &sinks(own));
+            assert_eq!(renames.is_taken("a"), is_taken, "{active} to {own}");
+        }
+    }
+
+    #[tokio::test]
     async fn the_sinks_are_compared_again_only_after_the_active_ones_have_changed() {
         let text = "sinks.new = { kind = 'http', url = 'https://example.com/' }\n[sources]";
         let config = Config::parse(text, &Registry::linked().unwrap(), HostServices::new());

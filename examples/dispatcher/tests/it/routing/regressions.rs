@@ -478,6 +478,17 @@ fn owners() -> Vec<Case> {
             ],
         ),
         (
+            "a tenant that the file has removed can be deleted, so that its name can be reused",
+            vec![
+                Reload(overriding()),
+                hooks(),
+                Reload(file("main")),
+                Operation::Write("acme", Write::DeleteTenant(Removal::IfDrained)),
+                put([own("next", U3)]),
+                Operation::Replay(Replay::Delivered, Scope::All),
+            ],
+        ),
+        (
             "a definition that the file has overridden does not come back",
             vec![
                 Respond(U2, Unavailable),

@@ -172,6 +172,22 @@ async fn the_store_of_a_stopped_service_records_the_run() {
 }
 
 #[tokio::test]
+async fn a_run_warns_when_the_service_loads_other_routes() {
+    let workplace = Workplace::new(CONFIG);
+    let mut service = Service::start(&workplace, &[]).await;
+    let mut run = workplace.start_send(&hooks("default", 1), &[]).await;
+    let mut results = BufReader::new(run.stdout.take().unwrap()).lines();
+    results.next_line().await.unwrap().unwrap();
+
+    service.child.kill().await.unwrap();
+    workplace.write("dispatcher.toml", &CONFIG.replace("main", "next"));
+    let _service = Service::start(&workplace, &[]).await;
+    let mut log = BufReader::new(run.stderr.take().unwrap()).lines();
+    let warning = "the service has loaded a file with other routes";
+    while !log.next_line().await.unwrap().unwrap().contains(warning) {}
+}
+
+#[tokio::test]
 async fn a_run_with_its_own_store_warns_of_the_tenants_of_the_default_store() {
     let workplace = Workplace::new(CONFIG);
     let service = Service::start(&workplace, &[]).await;

@@ -204,7 +204,54 @@ async fn a_new_tenant_does_not_inherit_hooks_of_a_transaction_that_outlasts_the_
     host.expect("new", &["for the new tenant"]).await;
 }
 
+async fn an_undeclared_tenant_with_delivered_hooks_can_be_deleted() {
+    let host = Host::start("[sources.open]\ntrust_url_tenant = true\nsinks = ['main']").await;
+    host.delete("/v1/tenants/acme", 404).await;
+    host.send("acme/open", "hook").await;
+    host.wait_for("/v1/hooks?state=waiting", "entries", json!([]))
+        .await;
+    host.delete("/v1/tenants/acme", 200).await;
+    host.delete("/v1/tenants/acme", 404).await;
+}
+
+async fn a_removed_tenants_quarantined_requests_do_not_reach_the_shared_sinks() {
+    // Of the body `hook`, with the secret `right`.
+    const SIGNATURE: &str =
+        "sha256=89f347a765cf757bce360814cc2bd3472a5300f51a41a4cc3113410d463cfb9c";
+    let tenant = "[tenants.acme]\nsinks = ['own']";
+    let mut host = Host::start(&format!(
+        "[sources.open]\ntrust_url_tenant = true\nsinks = ['main']\n\
+         verify = {{ type = 'github', secret = 'wrong' }}\non_verify_failure = 'quarantine'\n\
+         [sinks.own]\nkind = 'log'\n{tenant}"
+    ))
+    .await;
+    let quarantine = async |host: &Host| {
+        let url = host.service.url.replace("github", "acme/open");
+        let request = host.client.post(url).body("hook");
+        let response = request.header("x-hub-signature-256", SIGNATURE).send();
+        assert_eq!(response.await.unwrap().status(), 202);
+    };
+    quarantine(&host).await;
+    host.edit_file(tenant, "");
+    host.reload("configuration reloaded").await;
+    // This one would have gone to the shared sink.
+    quarantine(&host).await;
+    let later = host.get("/v1/quarantine").await["entries"][0]["id"].clone();
+    host.edit_file("'wrong'", "'right'");
+    host.reload("configuration reloaded").await;
+
+    let release = json!({"kind": "quarantine"});
+    let replay = host.call(Method::POST, "/v1/replays", release, 202).await;
+    let path = format!("/v1/replays/{}", replay["id"].as_str().unwrap());
+    host.wait_for(&path, "state", json!("done")).await;
+    host.expect("main", &["hook"]).await;
+    assert_eq!(host.get("/v1/hooks").await["entries"][0]["id"], later);
+    assert_eq!(host.get(&path).await["moved"], 1);
+}
+
 on_both_stores!(
+    an_undeclared_tenant_with_delivered_hooks_can_be_deleted,
+    a_removed_tenants_quarantined_requests_do_not_reach_the_shared_sinks,
     the_backlog_of_a_deleted_tenant_is_dead_lettered_before_the_response,
     a_deletion_recalls_the_deliveries_that_were_claimed_ahead,
     a_new_tenant_does_not_inherit_a_pause,

@@ -2,7 +2,7 @@
 
 use super::choices::Choices;
 use super::config::{Config, Verdict, file_sinks};
-use super::hook::{Outcome, State};
+use super::hook::{Hook, Outcome, State};
 use super::names::LastName;
 use super::requeue::Repeat;
 use super::route::{Sink, Successors, pair};
@@ -76,11 +76,20 @@ impl Model {
                 let has_backlog = backlog.next().is_some();
                 let is_blocked = has_backlog && *removal == Removal::IfDrained;
                 let is_in_file = config.file.tenants.contains_key(tenant);
+                let is_living = !self.vacant.contains(tenant);
+                let hooks = self.hooks.values();
+                let hooks = Vec::from_iter(hooks.filter(|it| it.tenant == tenant && !it.is_ended));
+                let is_kept = |hook: &&Hook| !(self.has_short_retention && hook.is_finished());
                 let exists = config.has_tenant(tenant)
                     || has_source
                     || has_backlog
-                    || self.pauses.tenants.contains(tenant);
+                    || self.pauses.tenants.contains(tenant)
+                    || is_living && (self.declared.contains(tenant) || hooks.iter().any(is_kept));
                 let is_unknown = !exists && *removal != Removal::Erase;
+                if is_unknown && is_living && !hooks.is_empty() {
+                    // Retention may have deleted its last hook since the last step.
+                    return vec![200, 404];
+                }
                 [(404, is_unknown), (409, is_in_file || is_blocked)]
             }
         };
@@ -168,6 +177,8 @@ impl Model {
     }
 
     pub(super) fn advance_routes(&mut self) {
+        let declared = TENANTS.into_iter().filter(|it| self.config.has_tenant(it));
+        self.declared.extend(declared);
         for tenant in TENANTS.into_iter().chain([SHARED]) {
             for source in FILE_SOURCES.into_iter().chain([API_SOURCE]) {
                 let route = self.routes.entry((tenant, source)).or_default();

@@ -96,6 +96,8 @@ pub(crate) struct Model {
     routes: BTreeMap<(Tenant, Name), Route>,
     keys: BTreeMap<(Tenant, Name, Key), HookId>,
     behaviours: [Behaviour; URLS.len()],
+    /// The names of the tenants that the file or the API has ever declared.
+    declared: BTreeSet<Tenant>,
     /// The names of the tenants that were ever deleted through the API.
     deleted: BTreeSet<Tenant>,
     /// Those of them that have not been used again.
