@@ -9,6 +9,7 @@ use super::{ChangeError, Live, Removed, check_tenant, detached};
 use crate::jobs;
 use crate::model::{Backlog, ConfigKey, Filter, Lives as _, Tenant};
 use crate::store::StoreError;
+use crate::tenant::DEFAULT_TENANT;
 
 /// How long a deletion waits for deliveries in flight.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -140,7 +141,8 @@ impl Live {
     /// or which was never declared.
     async fn has_past(&self, tenant: &str) -> Result<bool, StoreError> {
         let routing = self.router().state;
-        if routing.is_vacant(tenant) {
+        // The default tenant has no successor, as every shared source serves it.
+        if routing.is_vacant(tenant) || tenant == DEFAULT_TENANT {
             return Ok(false);
         }
         let (name, life) = (tenant.to_owned(), routing.life(tenant));

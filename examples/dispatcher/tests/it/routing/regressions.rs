@@ -20,6 +20,7 @@ pub(crate) fn all() -> Vec<(&'static str, Sequence)> {
         merges(),
         filters(),
         pairs(),
+        renames(),
         tenants(),
         owners(),
         replays(),
@@ -187,6 +188,34 @@ fn pairs() -> Vec<Case> {
             ],
         ),
     ]
+}
+
+/// Several sinks of the file have one URL.
+fn renames() -> Vec<Case> {
+    let named = |name| entry(Target::File(name));
+    let reload = |sinks: &[Name], source: Name, entries: &[Entry]| {
+        Reload(File {
+            sinks: sinks.iter().map(|name| (*name, unordered(U0))).collect(),
+            sources: [(source, entries.to_vec())].into(),
+            ..File::default()
+        })
+    };
+    vec![(
+        "a dead letter stays with a sink that was renamed while its source was gone",
+        vec![
+            Respond(U0, Rejects),
+            reload(&["a"], "shop", &[named("a")]),
+            post(&["refund"]),
+            reload(&["b"], "crm", &[named("b")]),
+            Respond(U0, Works),
+            reload(
+                &["a", "b"],
+                "shop",
+                &[named("a"), only(named("b"), "invoice")],
+            ),
+            Operation::Replay(Replay::DeadLetters, Scope::All),
+        ],
+    )]
 }
 
 fn tenants() -> Vec<Case> {

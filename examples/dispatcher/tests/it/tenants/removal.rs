@@ -207,9 +207,12 @@ async fn a_new_tenant_does_not_inherit_hooks_of_a_transaction_that_outlasts_the_
 async fn an_undeclared_tenant_with_delivered_hooks_can_be_deleted() {
     let host = Host::start("[sources.open]\ntrust_url_tenant = true\nsinks = ['main']").await;
     host.delete("/v1/tenants/acme", 404).await;
-    host.send("acme/open", "hook").await;
+    for path in ["acme/open", "open"] {
+        host.send(path, "hook").await;
+    }
     host.wait_for("/v1/hooks?state=waiting", "entries", json!([]))
         .await;
+    host.delete("/v1/tenants/default", 404).await;
     host.delete("/v1/tenants/acme", 200).await;
     host.delete("/v1/tenants/acme", 404).await;
 }

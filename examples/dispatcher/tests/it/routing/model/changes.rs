@@ -128,7 +128,7 @@ impl Model {
     }
 
     pub(super) fn skip_of_file(&self, file: &File, is_start: bool) -> Option<Skip> {
-        let (config, verdict) = self.config.with_file(file);
+        let (config, verdict) = self.config.with_file(file, &mut Choices::default());
         match verdict {
             Verdict::Invalid | Verdict::Doubtful if is_start => Some(Skip::StartBreaksTenant),
             Verdict::Invalid => None,
@@ -164,7 +164,7 @@ impl Model {
         response: &Response,
         choices: &mut Choices,
     ) -> Result {
-        let (config, verdict) = self.config.with_file(file);
+        let (config, verdict) = self.config.with_file(file, choices);
         response.expect(match verdict {
             Verdict::Valid => &[200],
             Verdict::Doubtful => &[200, 400],

@@ -2,14 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use super::choices::Choices;
 use super::route::{List, Sink, pair};
 use crate::routing::operation::{
-    API_SOURCE, Entry, File, Filter, Name, Options, Target, Tenant, placeholder_name,
+    API_SOURCE, Entry, File, Filter, Name, Options, Target, Tenant, URLS, placeholder_name,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Config {
     pub file: File,
+    /// The [`Sink::file_id`] of each sink in the file, and how many have been given.
+    file_ids: BTreeMap<Name, usize>,
+    file_id_count: usize,
     pub tenants: BTreeMap<Tenant, Option<Vec<Entry>>>,
     /// The sinks of each tenant's API-managed source.
     pub sources: BTreeMap<Tenant, Vec<Entry>>,
@@ -115,18 +119,22 @@ impl Config {
                     (placeholder_name(tenant, url), Options { url, is_ordered })
                 }
             };
-            sink(name, options, entry.filter)
+            Sink {
+                file_id: self.file_ids.get(&*name).copied(),
+                ..sink(name, options, entry.filter)
+            }
         };
         entries.iter().map(resolve).collect()
     }
 
     /// The configuration with another file, in which references have followed their sinks' renames.
     /// The file takes over the tenants whose sinks it sets.
-    pub(super) fn with_file(&self, file: &File) -> (Self, Verdict) {
+    pub(super) fn with_file(&self, file: &File, choices: &mut Choices) -> (Self, Verdict) {
         let mut next = Self {
             file: file.clone(),
             ..self.clone()
         };
+        next.identify_sinks(&self.file, choices);
         next.tenants
             .retain(|tenant, _| file.tenants.get(tenant).is_none_or(Option::is_none));
         let new_names: Vec<Name> = file.sinks.keys().copied().collect();
@@ -157,6 +165,35 @@ impl Config {
         }
         (next, verdict)
     }
+
+    /// A new name for a URL that another name has given up is a rename. Among several such names the
+    /// rules allow any pairs, but the same ones on all routes.
+    fn identify_sinks(&mut self, old: &File, choices: &mut Choices) {
+        let is_in =
+            |file: &File, name: &str, url| file.sinks.get(name).is_some_and(|it| it.url == url);
+        let old_ids = std::mem::take(&mut self.file_ids);
+        for url in URLS {
+            let only_in = |file: &File, other: &File| {
+                let names = file.sinks.keys().copied();
+                Vec::from_iter(names.filter(|it| is_in(file, it, url) && !is_in(other, it, url)))
+            };
+            let (left, joined) = (only_in(old, &self.file), only_in(&self.file, old));
+            let mut origins = Vec::from_iter(left.into_iter().map(Some));
+            origins.resize(origins.len().max(joined.len()), None);
+            for name in joined {
+                let mut distinct = origins.clone();
+                distinct.dedup();
+                let origin = choices.pick(format!("the origin of {name}"), distinct);
+                origins.remove(origins.iter().position(|it| *it == origin).unwrap());
+                self.file_id_count += 1;
+                let id = origin.map_or(self.file_id_count, |origin| old_ids[origin]);
+                self.file_ids.insert(name, id);
+            }
+        }
+        for name in self.file.sinks.keys() {
+            self.file_ids.entry(name).or_insert_with(|| old_ids[name]);
+        }
+    }
 }
 
 /// The sinks of a file, by name. Their ids are their positions.
@@ -172,6 +209,7 @@ pub(super) fn file_sinks(file: &File) -> Vec<Sink> {
 fn sink(name: String, options: Options, filter: Filter) -> Sink {
     Sink {
         id: 0,
+        file_id: None,
         name,
         url: options.url,
         is_ordered: options.is_ordered,

@@ -131,7 +131,7 @@ impl Model {
             has_short_retention,
             ..Self::default()
         };
-        model.config.file = file.clone();
+        (model.config, _) = model.config.with_file(file, &mut Choices::default());
         model.advance_routes();
         model
     }

@@ -8,6 +8,8 @@ pub(super) type SinkId = usize;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Sink {
     pub id: SinkId,
+    /// Identifies a sink of the file on all routes. It survives a rename too.
+    pub file_id: Option<usize>,
     /// The full name, such as `acme:a`.
     pub name: String,
     pub url: Url,
@@ -74,7 +76,8 @@ impl Sink {
 
 /// The position in `new` of the partner of each sink in `old`.
 pub(super) fn pair(old: &[Sink], new: &[Sink]) -> Vec<Option<usize>> {
-    let rules: [fn(&Sink, &Sink) -> bool; 3] = [
+    let rules: [fn(&Sink, &Sink) -> bool; 4] = [
+        |old, new| old.file_id.is_some() && old.file_id == new.file_id,
         |old, new| old.is(&new.name, new.url),
         |old, new| old.url == new.url,
         |old, new| old.name == new.name,
