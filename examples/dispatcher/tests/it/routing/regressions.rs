@@ -193,29 +193,42 @@ fn pairs() -> Vec<Case> {
 /// Several sinks of the file have one URL.
 fn renames() -> Vec<Case> {
     let named = |name| entry(Target::File(name));
-    let reload = |sinks: &[Name], source: Name, entries: &[Entry]| {
-        Reload(File {
-            sinks: sinks.iter().map(|name| (*name, unordered(U0))).collect(),
-            sources: [(source, entries.to_vec())].into(),
-            ..File::default()
-        })
+    let file_with = |sinks: &[Name], source: Name, entries: &[Entry]| File {
+        sinks: sinks.iter().map(|name| (*name, unordered(U0))).collect(),
+        sources: [(source, entries.to_vec())].into(),
+        ..File::default()
     };
-    vec![(
-        "a dead letter stays with a sink that was renamed while its source was gone",
-        vec![
-            Respond(U0, Rejects),
-            reload(&["a"], "shop", &[named("a")]),
-            post(&["refund"]),
-            reload(&["b"], "crm", &[named("b")]),
-            Respond(U0, Works),
-            reload(
-                &["a", "b"],
-                "shop",
-                &[named("a"), only(named("b"), "invoice")],
-            ),
-            Operation::Replay(Replay::DeadLetters, Scope::All),
-        ],
-    )]
+    let filtering = [named("a"), only(named("b"), "invoice")];
+    vec![
+        (
+            "a dead letter stays with a sink that was renamed while its source was gone",
+            vec![
+                Respond(U0, Unavailable),
+                Reload(file_with(&["a", "b"], "shop", &[named("a"), named("b")])),
+                Operation::Write("acme", Write::PutTenant(None)),
+                post(&["refund"]),
+                Reload(file_with(&["a", "b"], "crm", &[named("a"), named("b")])),
+                Reload(file_with(&["a", "b"], "shop", &filtering)),
+                Operation::Replay(Replay::DeadLetters, Scope::All),
+                Operation::Abandon(Scope::All),
+                Reload(file_with(&["a"], "crm", &[named("a")])),
+                Reload(file_with(&["b"], "crm", &[named("b")])),
+                Reload(file_with(&["a", "b"], "shop", &filtering)),
+                Operation::Replay(Replay::DeadLetters, Scope::All),
+            ],
+        ),
+        (
+            "a rename pairs the same sinks on every route",
+            vec![
+                put([named("main"), own("out", U1)]),
+                Operation::PauseSink("acme:out".to_owned()),
+                Reload(File {
+                    tenants: [("acme", Some(vec![named("a"), named("b")]))].into(),
+                    ..file_with(&["a", "b"], "shop", &[named("b")])
+                }),
+            ],
+        ),
+    ]
 }
 
 fn tenants() -> Vec<Case> {
