@@ -8,7 +8,7 @@ use dispatch_api::routes::RouteId;
 
 use crate::model::{Lane, Scope, SinkId, Transfer};
 use crate::routing::table::active::Active;
-use crate::routing::table::lookup::{Overlay, Resolved, Routes as _, Table, catalog_id};
+use crate::routing::table::lookup::{CATALOG, Overlay, Resolved, Routes as _, Table, catalog_id};
 use crate::routing::table::pairing::Pairing;
 use crate::routing::table::route::{Former, Member, Route, may_be_equal};
 use crate::routing::table::trial;
@@ -57,6 +57,9 @@ impl Plan {
             plan.routes.set(id, Arc::new(new));
         }
         let (mut transfers, mut late_transfers) = (BTreeSet::new(), BTreeSet::new());
+        if wanted.contains_key(&catalog_id()) {
+            transfers.extend(plan.transfers_outside_routes(active));
+        }
         for id in wanted.keys().filter(|id| **id != catalog_id()) {
             plan.add_transfers(active, id, &mut transfers);
             plan.add_late_transfers(active, id, &mut late_transfers);
@@ -149,6 +152,21 @@ impl Plan {
                 }
             }
         }
+    }
+
+    /// A sink that no route uses can still have a pause, and the deliveries of a replay with `to`.
+    fn transfers_outside_routes(&self, active: &Active) -> Vec<Transfer> {
+        let (old, new) = (active.table.source(CATALOG), self.routes.source(CATALOG));
+        let pairing = Pairing::of_stored(old.sinks(), new.sinks());
+        let left = pairing
+            .pairs()
+            .filter(|(sink, _)| new.member(&sink.id).is_none() && active.routes_to(&sink.id) == 0);
+        let transfers = left.map(|(sink, pair)| Transfer {
+            from: Scope::sink(&sink.id),
+            successor: pair.map(|pair| pair.id.clone()),
+            is_ordered: false,
+        });
+        transfers.collect()
     }
 
     fn add_late_transfers(

@@ -199,10 +199,10 @@ impl Driver<'_> {
         }
         self.finish_background_work().await?;
         response.pauses = self.client.pauses().await?;
-        let mut candidates = self.candidates(operation, &response)?;
+        let mut candidates = self.candidates(operation, &response).await?;
         if candidates.iter().any(|it| it.model.must_cancel_replays) {
             response.queued_before_cancel = Some(self.client.cancel_replays().await?);
-            candidates = self.candidates(operation, &response)?;
+            candidates = self.candidates(operation, &response).await?;
             self.counts.cancellations += 1;
         }
         for (hook, _) in &response.receipts {
@@ -257,27 +257,16 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// Every outcome of the operation that the rules and the response allow.
-    fn candidates(&self, operation: &Operation, response: &Response) -> Result<Vec<Candidate>> {
-        let (mut candidates, mut rejection) = (Vec::new(), None);
-        for before in &self.models {
-            let results = Choices::explore(MAX_OUTCOMES / self.models.len(), |choices| {
-                let mut model = before.clone();
-                model.apply(operation, response, choices).map(|()| model)
-            });
-            for result in results.ok_or_else(|| Kind::TooManyOutcomes.fault(""))? {
-                let origin = before.origin_of(operation);
-                match result.map(|model| Candidate::new(origin, model)) {
-                    Ok(candidate) if candidates.contains(&candidate) => {}
-                    Ok(candidate) => candidates.push(candidate),
-                    Err(fault) => _ = rejection.get_or_insert(fault),
-                }
-            }
-        }
-        match rejection {
-            Some(fault) if candidates.is_empty() => Err(fault),
-            _ => Ok(candidates),
-        }
+    /// On another thread, because this can take long enough to time out the other sequences' requests.
+    async fn candidates(
+        &self,
+        operation: &Operation,
+        response: &Response,
+    ) -> Result<Vec<Candidate>> {
+        let (models, operation, response) =
+            (self.models.clone(), operation.clone(), response.clone());
+        let explore = move || candidates(&models, &operation, &response);
+        tokio::task::spawn_blocking(explore).await.unwrap()
     }
 
     /// Waits until the service matches a candidate.
@@ -406,6 +395,33 @@ impl Candidate {
 
     fn faults(&self, observation: &Observation) -> Vec<Fault> {
         observation.faults(&self.model, &self.rerouted)
+    }
+}
+
+/// Every outcome of the operation that the rules and the response allow.
+fn candidates(
+    models: &[Model],
+    operation: &Operation,
+    response: &Response,
+) -> Result<Vec<Candidate>> {
+    let (mut candidates, mut rejection) = (Vec::new(), None);
+    for before in models {
+        let results = Choices::explore(MAX_OUTCOMES / models.len(), |choices| {
+            let mut model = before.clone();
+            model.apply(operation, response, choices).map(|()| model)
+        });
+        for result in results.ok_or_else(|| Kind::TooManyOutcomes.fault(""))? {
+            let origin = before.origin_of(operation);
+            match result.map(|model| Candidate::new(origin, model)) {
+                Ok(candidate) if candidates.contains(&candidate) => {}
+                Ok(candidate) => candidates.push(candidate),
+                Err(fault) => _ = rejection.get_or_insert(fault),
+            }
+        }
+    }
+    match rejection {
+        Some(fault) if candidates.is_empty() => Err(fault),
+        _ => Ok(candidates),
     }
 }
 

@@ -423,6 +423,27 @@ fn exports() -> Vec<Case> {
                 put([own("out", U2)]),
             ],
         ),
+        (
+            "a pause follows the swap of a sink that no route uses",
+            vec![
+                file_with("export", U2, None),
+                Operation::PauseSink("export".to_owned()),
+                file_with("export", U3, None),
+                put([export]),
+                post(&["invoice"]),
+            ],
+        ),
+        (
+            "the pause of a removed sink that no route used does not show on its namesake",
+            vec![
+                file_with("export", U2, None),
+                Operation::PauseSink("export".to_owned()),
+                Reload(file("main")),
+                file_with("export", U3, None),
+                put([export]),
+                post(&["invoice"]),
+            ],
+        ),
         case(
             "an export follows a rename",
             &[file_with("archive", U2, None)],

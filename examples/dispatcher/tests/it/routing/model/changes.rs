@@ -181,10 +181,15 @@ impl Model {
         self.declared.extend(declared);
         for tenant in TENANTS.into_iter().chain([SHARED]) {
             for source in FILE_SOURCES.into_iter().chain([API_SOURCE]) {
+                let shared = self.routes.get(&(SHARED, source));
+                let last_shared = shared.and_then(|route| route.lists.last()).cloned();
                 let route = self.routes.entry((tenant, source)).or_default();
                 route.has_source = self.config.has_source(tenant, source);
                 if let Some(list) = self.config.list(tenant, source) {
                     route.advance(list);
+                } else if route.lists.last().is_some_and(|list| list.is_own) {
+                    // The tenant has given up its own sinks for the last ones of a removed source.
+                    last_shared.into_iter().for_each(|list| route.advance(list));
                 }
             }
         }
