@@ -54,7 +54,7 @@ END
 notify config model status store
 admin config health http ingest model reload routing status store
 status config health ingest model reload routing store
-reload claim_check config http ingest jobs model routing store
+reload claim_check config http ingest jobs model routing store tenant
 config claim_check http ingest location model routing store
 ingest health http model routing store tenant
 claim_check http jobs model store

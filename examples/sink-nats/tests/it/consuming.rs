@@ -310,7 +310,10 @@ async fn a_message_that_cannot_be_moved_stays() {
     let mut dead = create_dead_stream(&server).await;
     soon(async {
         while dead.info().await.unwrap().state.messages == 0 {
-            assert!(subscription.receive(at_most(5)).await.unwrap().is_empty());
+            // The server occasionally does not count a redelivery. That one is left to expire.
+            for delivery in subscription.receive(at_most(5)).await.unwrap() {
+                assert_eq!(delivery.received().redelivery_count(), Some(1));
+            }
         }
     })
     .await;

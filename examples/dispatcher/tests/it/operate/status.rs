@@ -164,7 +164,8 @@ async fn a_source_that_worked_and_quarantines_everything_is_critical() {
     let service = Service::start(&workplace, &[]).await;
     let api = Api(&service, support::client());
     assert_eq!(post(&api.1, &service.url, 0).await, Some(201));
-    for _ in 0..20 {
+    // More than 20, because the first ones may not have a later timestamp than the hook.
+    for _ in 0..40 {
         assert_eq!(api.1.post(&service.url).send().await.unwrap().status(), 202);
     }
     for path in ["/v1/status", "/v1/status?tenant=default"] {
