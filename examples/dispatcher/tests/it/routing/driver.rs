@@ -194,8 +194,6 @@ impl Driver<'_> {
         self.prepare_destinations(operation);
         self.client.note_stopped_replays().await?;
         let mut response = self.client.perform(operation, &self.models[0]).await?;
-        response.had_killed_peer =
-            matches!(operation, Operation::Crash(_)) && self.client.node.database.is_some();
         if step.then_kill {
             self.client.crash(None).await?;
         }

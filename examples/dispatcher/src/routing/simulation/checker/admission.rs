@@ -142,7 +142,7 @@ impl<'a> Case<'a> {
             ])
     }
 
-    /// Whether it got the sinks of a dead node's version, although all nodes that were still alive had
+    /// Whether it got the sinks of the active version, although all nodes that were still alive had
     /// a file with other sinks.
     fn follows_dead_node(&self, reroute: &Reroute) -> bool {
         let (history, hook, span) = (self.run.history, self.accepted.hook, reroute.span);
@@ -160,10 +160,8 @@ impl<'a> Case<'a> {
         };
         let routes = own.file.routes();
         let mut versions = history.versions.iter().zip(&self.run.files);
-        self.votes(span).any(is_long_dead)
-            && self
-                .votes(span)
-                .all(|vote| is_long_dead(vote) || vote.file.agrees_with(&own.file))
+        self.votes(span)
+            .all(|vote| is_long_dead(vote) || vote.file.agrees_with(&own.file))
             && !versions.any(|(version, file)| {
                 version.span.overlaps(span)
                     && (file.agrees_with(&own.file)

@@ -190,14 +190,8 @@ impl<'a> Case<'a> {
                 && !self.sinks(&version.routes).is_empty()
                 && loads.any(|load| !self.is_decided_by(&load.file, version))
         };
-        // A new route may use an active sink, whose backlog follows the active version.
-        let moves_it = |version: &Version| {
-            let mut moves = self.accepted.reroutes.iter();
-            moves.any(|it| matches!(it.lane, Lane::Sink(_)) && it.span.overlaps(version.span))
-        };
         let versions = self.versions.iter();
-        let versions =
-            versions.filter(|it| !is_new || !self.is_new_to(it) || may_decide(it) || moves_it(it));
+        let versions = versions.filter(|it| !is_new || !self.is_new_to(it) || may_decide(it));
         let decides = |load: &&&Load| {
             is_new
                 && self

@@ -172,10 +172,6 @@ impl Arrival<'_> {
                 && (old.iter().any(|sink| !new.contains(sink))
                     || !old.iter().any(is_meant) && new.iter().any(is_meant))
         });
-        // A hook that an embedder has routed to its own sink keeps its place there.
-        let is_by_embedder = |it: &Placement| case.loads_of(*it).any(|load| load.is_embedder);
-        let by_embedder = later.case.placement.filter(is_by_embedder);
-        let arrived_at = by_embedder.map_or(later.receipt.at, |it| it.span.until);
         // An embedder's routes decide about its own hooks only.
         let mut served = case.loads.iter().filter(|it| !it.is_embedder);
         let was_unknown = routes
@@ -183,7 +179,8 @@ impl Arrival<'_> {
             .all(|sinks| count_at(sinks, destination) == 0)
             && !case.placing_loads().any(|it| it.is_embedder)
             && served.all(|it| {
-                it.span.from > arrived_at || count_at(case.sinks(&it.routes), destination) == 0
+                it.span.from > later.receipt.at
+                    || count_at(case.sinks(&it.routes), destination) == 0
             });
         was_unknown || changes_later && !routes.all(|sinks| sinks.iter().any(is_meant))
     }

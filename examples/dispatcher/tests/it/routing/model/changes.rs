@@ -170,22 +170,10 @@ impl Model {
             Verdict::Doubtful => &[200, 400],
             Verdict::Invalid => &[400],
         })?;
-        if response.status != 200 {
-            return Ok(());
+        match response.status {
+            200 => self.change(config, &response.pauses, choices),
+            _ => Ok(()),
         }
-        // Nodes that differ only in options send to their own destinations, without a move.
-        let old = &self.config.file;
-        let may_send_first = response.had_killed_peer
-            && (&old.sources, &old.tenants) == (&file.sources, &file.tenants)
-            && old.sinks.keys().eq(file.sinks.keys());
-        let before = may_send_first.then(|| self.hooks.clone());
-        self.change(config, &response.pauses, choices)?;
-        for (id, old) in before.into_iter().flatten() {
-            let reroutes = &mut self.hooks.get_mut(&id).unwrap().reroutes;
-            reroutes.is_lower_bound |= reroutes.moved > old.reroutes.moved;
-            reroutes.moved = old.reroutes.moved;
-        }
-        Ok(())
     }
 
     pub(super) fn advance_routes(&mut self) {

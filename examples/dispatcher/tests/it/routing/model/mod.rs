@@ -48,8 +48,6 @@ pub(crate) struct Response {
     pub receipts: Vec<(HookId, HookId)>,
     /// The pauses afterwards. The rules bound how a route change passes them on.
     pub pauses: Pauses,
-    /// A killed node has kept its vote, so the new file was not active at once.
-    pub had_killed_peer: bool,
     /// The output of a restore that replaced a store.
     pub listing: Option<String>,
     /// Present if the driver has cancelled the replays: the hooks and sinks that they had queued.
