@@ -312,8 +312,11 @@ impl Case<'_> {
         let is_whole = lacks_tenant
             && view.expects(tenant)
             && (view.is_new_route(source, tenant) || view.is_on_trial(sink, trial, tenant));
+        // What its nodes would send anyway must not reach an ordered destination by a second lane.
+        let is_second_lane =
+            |member: &Member| member.keeps_order && view.is_on_trial(sink, trial, tenant);
         if let Some(sink) = trial.find(self.route.sinks()).filter(|_| !is_whole)
-            && !self.offer(&[sink])?.is_empty()
+            && (is_second_lane(sink) || !self.offer(&[sink])?.is_empty())
         {
             return Ok(Outcome::Replace {
                 targets: vec![self.continue_at(sink)],

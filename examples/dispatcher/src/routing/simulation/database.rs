@@ -46,7 +46,7 @@ pub(super) struct Row {
 #[derive(Clone, Debug)]
 pub(super) struct Queued {
     pub(super) key: String,
-    /// It stays the head even if an older hook joins the lane.
+    /// While it is in flight, it stays the head even if an older hook joins the lane.
     pub(super) is_head: bool,
 }
 
@@ -381,10 +381,7 @@ impl Database {
 
     fn replace(&mut self, id: &RowId, targets: &[Target]) -> RerouteEnd {
         let (row, mut merged) = (self.pending[id].clone(), Vec::new());
-        let due = match id.1.is_unrouted() {
-            true => self.now(),
-            false => row.due.min(self.history.hooks[&id.0].at),
-        };
+        let due = row.due.min(self.history.hooks[&id.0].at);
         for Target { sink, origin } in targets {
             let target = (id.0, sink.clone());
             if self.delivered.contains(&target) {

@@ -154,6 +154,8 @@ fn seeds_that_once_found_a_fault_pass() {
         221_972, // A tenant breaks on a canary while a request to its new source waits.
         222_089, // A canary swaps a new tenant's sink that had the destination of a shared one.
         227_667, // The API refers to a sink to which a canary gives another destination.
+        241_088, // An embedder has no filter for the destination of an ordered sink.
+        241_331, // A swap is undone when it has moved only part of an ordered backlog.
     ] {
         let scenario = Scenario::draw(seed);
         let violations = checker::check(&scenario, &simulate(&scenario)).violations;

@@ -328,13 +328,27 @@ impl Database {
     pub(super) fn enter_keys(&mut self, entries: &[KeyEntry], lease: i64) -> HashSet<RowId> {
         let id = |entry: &KeyEntry| (entry.hook, entry.lane.sink.clone());
         self.run_triggers();
-        let mut claimed = Vec::new();
+        let (mut claimed, mut joined) = (Vec::new(), Vec::new());
         for entry in entries {
             let row = self.pending.get_mut(&id(entry));
             if let Some(row) = row.filter(|row| row.lease == Some(lease)) {
+                joined.extend(row.entry.is_none().then_some(entry));
                 let (key, is_head) = (entry.key.clone(), false);
                 row.entry.get_or_insert(Queued { key, is_head });
                 claimed.push(id(entry));
+            }
+        }
+        for (id, row) in &mut self.pending {
+            let is_in_flight = row.lease.is_some() && !claimed.contains(id);
+            let lane = Lane::new(&id.1, &row.hook.tenant.into());
+            if let Some(Queued { key, is_head }) = &mut row.entry
+                && *is_head
+                && !is_in_flight
+                && joined
+                    .iter()
+                    .any(|it| it.hook < id.0 && it.lane == lane && it.key == *key)
+            {
+                (*is_head, row.is_parked) = (false, true);
             }
         }
         self.promote_heads();

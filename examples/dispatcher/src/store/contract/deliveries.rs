@@ -14,6 +14,7 @@ on_both_stores!(
     a_corrupt_hook_is_dead_lettered_and_delays_no_other,
     only_the_last_hundred_failures_are_stored,
     a_move_adds_the_missing_sinks_or_dead_letters,
+    an_older_hook_that_is_moved_to_a_key_goes_before_a_head_that_is_not_in_flight,
     claims_stay_within_the_byte_limit_and_serve_every_tenant,
 );
 
@@ -98,6 +99,39 @@ async fn a_move_adds_the_missing_sinks_or_dead_letters(store: Fixture) {
         [("a".into(), Delivered), ("c".into(), Dead)]
     );
     store.expect_counts(0, 0, 1).await;
+}
+
+async fn an_older_hook_that_is_moved_to_a_key_goes_before_a_head_that_is_not_in_flight(
+    store: Fixture,
+) {
+    let add = async |sink| {
+        store
+            .add(hook_of("acme", "github", r#"{"key":1}"#, &[sink]))
+            .await
+    };
+    for (head_ends, expected) in [
+        (Some(End::NotTried), [0, 1, 2]),
+        (Some(retry(Duration::from_secs(3_600))), [0, 1, 2]),
+        (None, [1, 0, 2]),
+    ] {
+        let older = add("main").await;
+        let moving = store.claim(1).await;
+        let hooks = [older, add(ORDERED).await, add(ORDERED).await];
+        let (mut head, mut order) = (store.claim(1).await, Vec::new());
+        if let Some(end) = head_ends {
+            store.settle(std::mem::take(&mut head), end).await;
+        }
+        store
+            .settle(moving, End::Moved(vec![ORDERED.into()], transient()))
+            .await;
+        head.extend(store.claim(1 - head.len()).await);
+        while !head.is_empty() {
+            order.extend(ids(&head));
+            store.settle(head, delivered()).await;
+            head = store.claim(usize::from(order.len() < 3)).await;
+        }
+        assert_eq!(order, expected.map(|index| hooks[index]));
+    }
 }
 
 async fn claims_stay_within_the_byte_limit_and_serve_every_tenant(store: Fixture) {

@@ -284,7 +284,12 @@ impl Writer {
                 bytes += envelope.as_ref().map_or(0, |hook| hook.body().len());
                 // Corrupt hooks share the empty key, and are dead-lettered when they are claimed.
                 let key = envelope.and_then(|hook| claim.strict_key(sink, &hook));
-                self.join_key_queue(lane, row.place(), &key.unwrap_or_default())?;
+                self.join_key_queue(
+                    lane,
+                    row.place(),
+                    &key.unwrap_or_default(),
+                    row.replay.is_some(),
+                )?;
             }
         }
         Ok(())

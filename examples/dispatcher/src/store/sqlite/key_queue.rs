@@ -3,7 +3,7 @@
 //! A delivery joins its key's queue when a claim first reaches it, so ingest needs no key. Unless
 //! it is the head, it leaves its lane until its turn, so a blocked key costs other keys nothing.
 
-use rusqlite::params;
+use rusqlite::{OptionalExtension as _, params};
 
 use super::statements::execute;
 use super::writer::{Effects, Writer};
@@ -15,26 +15,37 @@ impl Writer {
         self.db.prepare_cached(sql)?.exists(params![hook, sink])
     }
 
-    /// Makes a delivery the head of its key, or blocks it if the key has a head.
+    /// Makes a delivery the head of its key, or blocks it if the key has a head. An older hook that is
+    /// not replayed takes the place of a head that is not in flight.
     pub(super) fn join_key_queue(
         &self,
         Lane { sink, tenant }: &Lane,
         Place { due, hook }: Place,
         key: &str,
+        is_replayed: bool,
     ) -> rusqlite::Result<()> {
-        let mut head = self.db.prepare_cached(
-            "SELECT 1 FROM key_queue WHERE is_head = 1 AND sink = ?1 AND tenant = ?2 AND key = ?3",
+        let mut select = self.db.prepare_cached(
+            "SELECT hook FROM key_queue WHERE is_head = 1 AND sink = ?1 AND tenant = ?2 AND key = ?3",
         )?;
-        let is_head = !head.exists(params![sink, tenant, key])?;
+        let head = select.query_row(params![sink, tenant, key], |row| row.get::<_, i64>("hook"));
+        let is_claimed = |head| self.lanes.claimed.contains_key(&(head, sink.clone()));
+        let blocked = match head.optional()? {
+            Some(head) if head > hook && !is_replayed && !is_claimed(head) => {
+                let sql = "UPDATE key_queue SET is_head = 0 WHERE hook = ?1 AND sink = ?2";
+                execute(&self.db, sql, params![head, sink])?;
+                Some(head)
+            }
+            head => head.and(Some(hook)),
+        };
         let sql = "INSERT INTO key_queue VALUES(?1, ?2, ?3, ?4, ?5, ?6)";
         execute(
             &self.db,
             sql,
-            params![hook, sink, tenant, key, due, is_head],
+            params![hook, sink, tenant, key, due, blocked != Some(hook)],
         )?;
-        if !is_head {
+        if let Some(blocked) = blocked {
             let sql = "UPDATE deliveries SET due = ?3 WHERE hook = ?1 AND sink = ?2";
-            execute(&self.db, sql, params![hook, sink, BLOCKED])?;
+            execute(&self.db, sql, params![blocked, sink, BLOCKED])?;
         }
         Ok(())
     }

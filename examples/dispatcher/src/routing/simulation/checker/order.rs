@@ -24,7 +24,7 @@ pub(super) fn check(cases: &[Case<'_>]) -> Vec<Violation> {
             if !case.is_strict_at(destination) {
                 continue;
             }
-            // An enqueued hook takes its place when it is routed.
+            // A received hook can be sent before an earlier enqueued one is routed.
             let is_enqueued = case.accepted.request.is_none();
             let key = (hook.source, hook.tenant, hook.key, is_enqueued);
             let (earlier, later) = (keys.entry(key).or_default(), Arrival { case, receipt });
