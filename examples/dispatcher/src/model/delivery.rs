@@ -80,7 +80,7 @@ pub(crate) enum Origin {
     Added = 4,
     /// An operator chose a sink to which the hook was once routed, so it also stands for that earlier
     /// delivery. Repeating it sends it to the hook's route, unless it is a failed export: a dead letter
-    /// that had succeeded before, which a replay treats as directed.
+    /// that had succeeded before, which replays and duplicates treat as directed.
     Returned = 5,
 }
 

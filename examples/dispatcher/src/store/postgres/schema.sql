@@ -1,5 +1,5 @@
 -- The schema that the migrations in this folder produce. It is for reading, and is never run.
--- Version 13, without privileges. Every object is in the schema `dispatch`.
+-- Version 14, without privileges. Every object is in the schema `dispatch`.
 --
 -- Generated: do not edit. To regenerate it:
 --   UPDATE_SCHEMA=1 scripts/with_postgres.sh cargo test --lib schema_sql_is_current -- --include-ignored
@@ -906,7 +906,8 @@ BEGIN
         RETURN QUERY
         UPDATE deliveries SET state = 0, due = now_ms(), attempts = 0, first_at = NULL, replay = NULL,
             origin = CASE origin WHEN 5 THEN 1 ELSE origin END
-        WHERE state IN (2, 3) AND origin <> 2 AND hook IN (SELECT seq FROM hooks WHERE id = ANY(duplicates))
+        WHERE state IN (2, 3) AND origin <> 2 AND NOT (origin = 5 AND delivered_at IS NOT NULL)
+            AND hook IN (SELECT seq FROM hooks WHERE id = ANY(duplicates))
         RETURNING sink, tenant, due, hook;
     END IF;
 

@@ -7,6 +7,7 @@ use tokio::task::spawn_blocking;
 use super::dedupe::{self, DedupeKey, Holder};
 use super::statements::execute;
 use super::writer::{Effects, Writer};
+use crate::database::filter::is_failed_export;
 use crate::database::{Value, body, values};
 use crate::model::DeliveryState::{self, Dead, Delivered, Discarded, Pending};
 use crate::model::Origin::{Directed, Returned};
@@ -144,8 +145,10 @@ impl Writer {
         };
         for sink in sinks {
             for state in [Dead, Discarded] {
-                let condition =
-                    format!("hook = $3 AND (sink = $4 OR $4 IS NULL AND origin <> {Directed})");
+                let condition = format!(
+                    "hook = $3 AND (sink = $4 OR $4 IS NULL AND origin <> {Directed} AND NOT ({}))",
+                    is_failed_export()
+                );
                 let values = values![now, Value::Null, seq, sink];
                 self.update(Update::requeue(state, &condition, values), effects)?;
             }
