@@ -29,7 +29,7 @@ impl<'a> TenantKey<'a> {
     }
 }
 
-/// [`TenantKey::name`] as an SQL expression.
+/// SQL expressions. The first two are [`TenantKey::name`].
 pub(crate) mod sql {
     use super::DEFAULT_TENANT;
 
@@ -41,5 +41,11 @@ pub(crate) mod sql {
     /// For a column that is empty for no tenant.
     pub(crate) fn lane_tenant(column: &str) -> String {
         hook_tenant(&format!("nullif({column}, '')"))
+    }
+
+    /// [`Life::has_hook`](crate::model::Life::has_hook) for the tenant that has a name now. Qualify a
+    /// column `tenant` with its table.
+    pub(crate) fn is_of_current_life(hook: &str, name: &str) -> String {
+        format!("{hook} > coalesce((SELECT last_hook FROM ended_tenants WHERE tenant = {name}), 0)")
     }
 }

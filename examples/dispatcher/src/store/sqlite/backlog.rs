@@ -7,7 +7,7 @@ use super::statements::execute;
 use crate::database::Database as _;
 use crate::model::DeliveryState::{Dead, Pending};
 use crate::store::backlog::MIN_DELIVERY_BYTES;
-use crate::tenant::sql::lane_tenant;
+use crate::tenant::sql::{is_of_current_life, lane_tenant};
 
 /// How many older deliveries one step of the scan examines.
 const SCAN_BATCH: i64 = 1_000;
@@ -81,7 +81,5 @@ fn delivery_size(row: &str) -> String {
 /// The deliveries of a deleted tenant do not count toward the backlog of its namesake.
 fn is_of_current_tenant(row: &str) -> String {
     let tenant = lane_tenant(&format!("{row}.tenant"));
-    format!(
-        "{row}.hook > coalesce((SELECT last_hook FROM ended_tenants WHERE tenant = {tenant}), 0)"
-    )
+    is_of_current_life(&format!("{row}.hook"), &tenant)
 }

@@ -6,6 +6,7 @@ use rusqlite::Connection;
 
 use super::writer::Writer;
 use crate::model::DeliveryState::Pending;
+use crate::tenant::sql::is_of_current_life;
 
 /// A smaller step is not worth the writes, and counts as time that has passed.
 const MIN_DISCOUNTED_MS: i64 = 60_000;
@@ -40,6 +41,7 @@ pub(super) fn follow(writer: &mut Writer, started_after: i64) {
 /// The index of `dedupe_keys` has its own copy of each expiry, so their keys continue in `repeats`.
 fn extend_deadlines(db: &Connection, now: i64, step: i64, after: i64) -> rusqlite::Result<()> {
     let is_running = format!("expires > {now} AND expires < {}", i64::MAX - step);
+    let is_current = is_of_current_life("seq", "k.tenant");
     db.execute_batch(&format!(
         "UPDATE deliveries INDEXED BY failing
          SET first_at = min(first_at, {now}) + {step}, grace_at = iif(grace_at > 0, min(grace_at, {now}) + {step}, grace_at)
@@ -51,8 +53,7 @@ fn extend_deadlines(db: &Connection, now: i64, step: i64, after: i64) -> rusqlit
              SELECT min(expires) FROM (SELECT expires FROM repeats ORDER BY expires DESC LIMIT {MAX_KEYS}));
 
          INSERT INTO repeats SELECT tenant, source, key, hook, expires + {step} FROM dedupe_keys k NOT INDEXED
-         WHERE seq > {after} AND {is_running}
-             AND seq > coalesce((SELECT last_hook FROM ended_tenants e WHERE e.tenant = k.tenant), 0)
+         WHERE seq > {after} AND {is_running} AND {is_current}
          ON CONFLICT DO UPDATE SET hook = excluded.hook, expires = excluded.expires WHERE excluded.expires > expires"
     ))
 }

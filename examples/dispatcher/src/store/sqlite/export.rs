@@ -10,6 +10,7 @@ use super::open::{self, FileError};
 use crate::database::Value;
 use crate::database::body::decompress;
 use crate::model::BLOCKED;
+use crate::tenant::sql::is_of_current_life;
 
 /// The tables that both stores have, in an order that suits PostgreSQL's triggers. Both derive their
 /// other tables from these, except `inputs`, which only `send` uses.
@@ -54,10 +55,13 @@ const RENUMBER: &str = "
     FROM hooks";
 
 /// Gathers all dedupe keys in `repeats`, except those of deleted tenants.
-const MERGE_KEYS: &str = "
-    INSERT INTO repeats SELECT tenant, source, key, hook, expires FROM dedupe_keys k
-    WHERE seq > coalesce((SELECT last_hook FROM ended_tenants e WHERE e.tenant = k.tenant), 0)
-    ON CONFLICT DO UPDATE SET hook = excluded.hook, expires = excluded.expires WHERE excluded.expires > expires";
+fn merge_keys() -> String {
+    let is_current = is_of_current_life("seq", "k.tenant");
+    format!(
+        "INSERT INTO repeats SELECT tenant, source, key, hook, expires FROM dedupe_keys k WHERE {is_current}
+         ON CONFLICT DO UPDATE SET hook = excluded.hook, expires = excluded.expires WHERE excluded.expires > expires"
+    )
+}
 
 /// A temporary copy of a backup, in the current format.
 pub(in crate::store) struct Export {
@@ -96,7 +100,7 @@ impl Export {
         let db = open::read_write(Some(path))?;
         db.execute_batch("PRAGMA synchronous = OFF")?;
         set_back(&db, present)?;
-        db.execute_batch(&format!("{RENUMBER}; {MERGE_KEYS}"))?;
+        db.execute_batch(&format!("{RENUMBER}; {}", merge_keys()))?;
         let mut tables = Vec::new();
         for name in TABLES {
             let mut columns =

@@ -57,7 +57,7 @@ use crate::model::Origin::{Directed, Returned};
 use crate::model::{DeliveryState, SinkId, SinkNames as _, Transition};
 use crate::routing::{Router, RouterState};
 use crate::search::SearchState;
-use crate::tenant::sql::lane_tenant;
+use crate::tenant::sql::{is_of_current_life, lane_tenant};
 
 /// What a hook takes on the disk beside its body, about.
 const HOOK_BYTES: usize = 1_024;
@@ -279,10 +279,9 @@ impl Sqlite {
     ///
     /// A hook that arrived over HTTP has a verification result.
     pub(crate) async fn revive_dead_letters(&self) -> Result<(), StoreError> {
-        let tenant = lane_tenant("deliveries.tenant");
+        let is_current = is_of_current_life("hook", &lane_tenant("deliveries.tenant"));
         let is_own = format!(
-            r#"replay IS NULL AND origin NOT IN ({Directed}, {Returned}) AND code IS NOT $3
-               AND NOT EXISTS(SELECT 1 FROM ended_tenants e WHERE e.tenant = {tenant} AND hook <= e.last_hook)
+            r#"replay IS NULL AND origin NOT IN ({Directed}, {Returned}) AND code IS NOT $3 AND {is_current}
                AND (SELECT request NOT LIKE '%"verification":[%' FROM hooks WHERE seq = hook)"#
         );
         let values = values![self.now(), Value::Null, BY_OPERATOR];

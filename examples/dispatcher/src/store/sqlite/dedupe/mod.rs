@@ -15,7 +15,7 @@ use rusqlite::{Connection, OptionalExtension as _, Params, params};
 use self::bucket::Entry;
 pub(super) use self::index::KeyIndex;
 use super::statements::execute;
-use crate::tenant::sql::hook_tenant;
+use crate::tenant::sql::{hook_tenant, is_of_current_life};
 
 /// The most keys that one statement expires.
 const EXPIRY_BATCH: i64 = 128;
@@ -52,11 +52,13 @@ pub(super) fn register(
         key,
     } = key;
     for candidate in index.candidates(db, hash, now)? {
-        let sql = "SELECT hook FROM dedupe_keys
-                   WHERE tenant = ?1 AND source = ?2 AND key = ?3 AND expires > ?4 AND seq = ?5
-                       AND seq > coalesce((SELECT last_hook FROM ended_tenants WHERE tenant = ?1), 0)";
+        let sql = format!(
+            "SELECT hook FROM dedupe_keys
+             WHERE tenant = ?1 AND source = ?2 AND key = ?3 AND expires > ?4 AND seq = ?5 AND {}",
+            is_of_current_life("seq", "?1")
+        );
         if let Some(original) =
-            select_hook(db, sql, params![tenant, source, key, now, candidate.seq])?
+            select_hook(db, &sql, params![tenant, source, key, now, candidate.seq])?
         {
             return Ok(Some(original));
         }
