@@ -275,7 +275,7 @@ async fn bind_ingest(
     store: &Store,
     health: &Health,
 ) -> Result<Capture> {
-    Capture::bind(
+    let capture = Capture::bind(
         config.http.clone(),
         Arc::clone(live.sources()),
         Arc::clone(live.routes()),
@@ -284,7 +284,20 @@ async fn bind_ingest(
         health.clone(),
     )
     .await
-    .with_context(|| format!("cannot listen at {}", config.http.address))
+    .with_context(|| format!("cannot listen at {}", config.http.address))?;
+    if store.backend().cluster().is_some() {
+        let (live, store) = (live.clone(), store.clone());
+        capture.ingest().refresh_with(move || {
+            let (live, is_available) = (live.clone(), store.backend().fault().is_none());
+            Box::pin(async move {
+                if is_available {
+                    // The job that follows the store logs its failures.
+                    _ = live.refresh().await;
+                }
+            })
+        });
+    }
+    Ok(capture)
 }
 
 /// The dispatcher stops after the listener, so that it still delivers the last hooks.

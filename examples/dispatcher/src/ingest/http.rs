@@ -105,7 +105,19 @@ impl Intake {
 
     async fn receive(&self, head: &Parts, mut body: impl RequestBody) -> Response {
         let started = Instant::now();
-        if let Err(response) = self.resolve(head, body.size_hint().lower()) {
+        let length = body.size_hint().lower();
+        let mut rejection = self.resolve(head, length).err();
+        if let Some(refresh) = self.refresh.get()
+            && rejection
+                .as_ref()
+                .is_some_and(|it| it.status() == StatusCode::NOT_FOUND)
+            && head.uri.path().starts_with(&self.settings.prefix)
+        {
+            // Boxed, to keep the future of every request small.
+            Box::pin(refresh.wait()).await;
+            rejection = self.resolve(head, length).err();
+        }
+        if let Some(response) = rejection {
             // A sender that waits for `100 Continue` has not started its body.
             if !head.headers.contains_key(EXPECT) {
                 discard(body, &self.settings);

@@ -19,6 +19,7 @@ mod options;
 mod providers;
 mod quarantine;
 mod quota;
+mod refresh;
 mod rejections;
 mod request;
 mod response;

@@ -1,7 +1,7 @@
 //! Ingest without a listener, for mounting in an axum application.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use axum::Router;
@@ -9,10 +9,12 @@ use axum::extract::Request;
 use axum::routing::any;
 use dispatch_api::plugin::HostServices;
 use dispatch_api::routes::TenantRoutes;
+use futures_util::future::BoxFuture;
 
 use super::body::Memory;
 use super::limiter::Limiter;
 use super::meters::Meters;
+use super::refresh::Refresh;
 use super::settings::HttpSettings;
 use super::sources::Sources;
 use crate::routing::Role;
@@ -36,6 +38,8 @@ pub(super) struct Intake {
     pub(super) meters: Meters,
     pub(super) tenant_rates: Limiter,
     pub(super) quarantine_rates: Limiter,
+    /// Present if other nodes can add sources and tenants.
+    pub(super) refresh: OnceLock<Refresh>,
 }
 
 impl fmt::Debug for Ingest {
@@ -77,7 +81,16 @@ impl Ingest {
             meters,
             tenant_rates: Limiter::default(),
             quarantine_rates: Limiter::default(),
+            refresh: OnceLock::new(),
         }))
+    }
+
+    /// Lets `read` update the sources before a URL is rejected as unknown.
+    pub(crate) fn refresh_with(
+        &self,
+        read: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) {
+        self.0.refresh.get_or_init(|| Refresh::new(read));
     }
 
     /// Returns a router for all paths below [`HttpSettings::prefix`], to merge or nest into another.

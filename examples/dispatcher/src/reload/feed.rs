@@ -95,7 +95,7 @@ impl Live {
     }
 
     /// Lets a read see every change that any node has acknowledged.
-    pub(super) async fn refresh(&self) -> Result<(), StoreError> {
+    pub(crate) async fn refresh(&self) -> Result<(), StoreError> {
         let live = self.clone();
         detached(async move { live.writer().await.map(drop) }).await
     }

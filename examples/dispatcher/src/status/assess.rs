@@ -38,6 +38,7 @@ pub(super) fn assess(snapshot: &Snapshot) -> Assessment {
         found.extend(of_records(records, status.at));
     }
     found.extend(is_incomplete.then(problems::incomplete));
+    sinks.retain(|sink| !awaits_canary(sink, snapshot));
     found.extend(sink_problems::of_sinks(&sinks, sinks.len()));
     found.extend(problems::over_quota(&snapshot.over_quota));
     found.extend(problems::of_status(&status));
@@ -49,6 +50,12 @@ pub(super) fn assess(snapshot: &Snapshot) -> Assessment {
     status.level = found.first().map_or(Level::Ok, |worst| worst.level);
     status.problems = found;
     Assessment { status, sinks }
+}
+
+/// No node has such a sink, so neither its last error nor its lag is the problem.
+fn awaits_canary(Assessed { status: sink, .. }: &Assessed, snapshot: &Snapshot) -> bool {
+    let rollout = snapshot.records.as_ref().and_then(|it| it.rollout.as_ref());
+    sink.kind.is_none() && rollout.is_some_and(|it| it.awaiting_canary.contains_key(&*sink.name))
 }
 
 /// The status of the whole service, without its sinks and problems.

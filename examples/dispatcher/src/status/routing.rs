@@ -52,7 +52,7 @@ pub(super) fn missing_routes(groups: &[Unrouted], is_partial: bool) -> Option<Pr
 
 pub(super) fn rollout(rollout: &Rollout, now: i64) -> impl Iterator<Item = Problem> {
     let versions = versions(rollout, now).or_else(|| upgrade(rollout));
-    let problems = [versions, transfers(rollout, now)];
+    let problems = [versions, transfers(rollout, now), awaiting_canary(rollout)];
     problems.into_iter().flatten().map(|problem| Problem {
         command: Some("dispatcher nodes".to_owned()),
         ..problem
@@ -111,6 +111,21 @@ fn versions(rollout: &Rollout, now: i64) -> Option<Problem> {
         Level::Info
     };
     Some(Problem::new(Kind::Rollout, level, summary, advice))
+}
+
+fn awaiting_canary(rollout: &Rollout) -> Option<Problem> {
+    let tenants = rollout.awaiting_canary.values().flatten();
+    let tenants = BTreeSet::from_iter(tenants.map(tenant_name));
+    if tenants.is_empty() {
+        return None;
+    }
+    let summary = format!(
+        "Hooks of {} are held, because no running node has the routes that accepted them.",
+        names(&tenants, tenants.len())
+    );
+    let advice = "Start a node with those routes. Otherwise the hooks become dead letters five minutes \
+                  after the rollback; configure their source and tenant, and replay them.";
+    Some(Problem::new(Kind::Rollout, Level::Warning, summary, advice).with_tenants(tenants))
 }
 
 fn upgrade(rollout: &Rollout) -> Option<Problem> {

@@ -1,13 +1,14 @@
 //! What an operator is told about the nodes and their routes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::router::Router;
-use crate::model::SinkNames as _;
+use crate::model::{Lane, SinkNames as _};
 use crate::routing::rules::admission::Admission;
 use crate::routing::rules::agreement::Peer;
 use crate::routing::rules::view::Staged;
+use crate::routing::table::lookup::Routes as _;
 use crate::store_error::Result;
 
 /// The nodes of a store, this one first.
@@ -26,6 +27,8 @@ pub(crate) struct Rollout {
     pub(crate) held_sinks: BTreeSet<Arc<str>>,
     /// The nodes that those transfers wait for.
     pub(crate) lagging: Vec<i64>,
+    /// The tenants whose hooks wait for a canary to return, by the name of its sink.
+    pub(crate) awaiting_canary: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
 }
 
 impl Router<'_> {
@@ -45,9 +48,31 @@ impl Router<'_> {
         matches!(admission, Admission::AwaitRoute | Admission::AwaitTenant)
     }
 
+    async fn awaiting_canary(self) -> Result<BTreeMap<Arc<str>, BTreeSet<Arc<str>>>> {
+        let (lanes, mut tenants) = (
+            self.db.trial_lanes().await?,
+            BTreeMap::<_, BTreeSet<_>>::new(),
+        );
+        for Lane { sink, tenant } in lanes {
+            let is_waiting = sink.as_trial().is_some_and(|trial| {
+                let view = self.state.view();
+                view.routes().resolve(trial.source, &tenant).lacks(&tenant)
+                    && !view.is_on_trial(&sink, trial, &tenant)
+            });
+            if is_waiting {
+                tenants
+                    .entry(self.state.label(&sink))
+                    .or_default()
+                    .insert(tenant);
+            }
+        }
+        Ok(tenants)
+    }
+
     pub(crate) async fn rollout(self) -> Result<Rollout> {
         let (peers, transfers) = (self.db.peers().await?, self.db.transfers().await?);
         let has_previous_release = self.db.has_previous_release().await?;
+        let awaiting_canary = self.awaiting_canary().await?;
         let identity = self.state.view().identity.clone();
         let presence = self.presence(&Staged {
             identity,
@@ -79,6 +104,7 @@ impl Router<'_> {
             transfers_since: transfers.iter().map(|open| open.began_at).min(),
             held_sinks: held.map(|id| self.state.label(id)).collect(),
             lagging: lagging.map(|node| node.id).collect(),
+            awaiting_canary,
             nodes,
         })
     }

@@ -1,5 +1,6 @@
 //! The store in PostgreSQL. Each test creates a database on the server that `POSTGRES_URL` names.
 
+mod changes;
 mod orders;
 mod rates;
 

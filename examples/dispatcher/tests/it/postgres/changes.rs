@@ -1,0 +1,79 @@
+//! How one node follows the changes that were made on another.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn a_new_tenant_or_source_is_accepted_on_every_node_at_once() {
+    let queues = server_with(&["hooks"]).await;
+    let workplace = Workplace::new(&config(&sqs_sink(&queues.queue_url("hooks"))).await);
+    let first = Service::start(&workplace, &[]).await;
+    let second = Service::start(&workplace, &[]).await;
+    let client = support::client();
+    let source =
+        json!({"name": "own", "provider": "github", "secret": "github-demo", "sinks": ["main"]});
+    for event in 0..6 {
+        let url = format!("{}/v1/tenants/t{event}", first.admin);
+        let (request, name) = match event % 2 {
+            0 => (
+                client.put(url + "/sinks").body(r#"{"sinks": null}"#),
+                "github",
+            ),
+            _ => (
+                client.post(url + "/sources").body(source.to_string()),
+                "own",
+            ),
+        };
+        let request = request.header("content-type", "application/json");
+        let url = second.url.replace("github", &format!("t{event}/{name}"));
+        assert_eq!(post(&client, &url, event).await, Some(404));
+        request.send().await.unwrap().error_for_status().unwrap();
+        assert_eq!(post(&client, &url, event).await, Some(201), "{url}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn after_a_rollback_the_status_names_the_missing_routes_and_not_their_sink() {
+    let queues = server_with(&["hooks"]).await;
+    let config = config(&sqs_sink(&queues.queue_url("hooks"))).await;
+    let (workplace, client) = (Workplace::new(&config), support::client());
+    let service = Service::start(&workplace, &[]).await;
+    let unreachable = sqs_sink(&format!(
+        "http://127.0.0.1:{}/000000000000/own",
+        free_port()
+    ));
+    let changed = Workplace::new(&format!(
+        "{config}[tenants.acme]\nsinks = ['own']\n[sinks.own]\n{unreachable}"
+    ));
+    let canary = Service::start(&changed, &[]).await;
+    let url = canary.url.replace("github", "acme/github");
+    assert_eq!(post(&client, &url, 0).await, Some(201));
+
+    let warns_of = async |expected: Value| {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        loop {
+            let response = client.get(format!("{}/v1/status", service.admin)).send();
+            let status: Value = response
+                .await
+                .unwrap()
+                .text()
+                .await
+                .unwrap()
+                .parse()
+                .unwrap();
+            let problems = status["problems"].as_array().unwrap().iter();
+            let warnings = problems.filter(|it| it["level"] != "info");
+            if Value::from_iter(warnings.map(|it| json!([it["kind"], it["tenants"]]))) == expected {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{}", status["problems"]);
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    warns_of(json!([["sink_failing", ["acme"]]])).await;
+    signal(&canary.child, "-TERM");
+    warns_of(json!([["rollout", ["acme"]]])).await;
+}
