@@ -2,11 +2,13 @@
 
 use anyhow::{Result, ensure};
 use dispatch_api::message::EnvelopeId;
-use reqwest::StatusCode;
+use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
 use super::api::{Api, Rejection};
-use crate::admin::types::{HookFilter, HookRecord, Page};
+use crate::admin::types::{
+    DeleteTenant, DryRun, Filtered, HookFilter, HookRecord, Page, PendingDeliveries,
+};
 use crate::cli::args::operate::{Operate, QuarantineCommand};
 
 /// The source and tenant by which a command filters.
@@ -91,8 +93,25 @@ pub(super) async fn check_tenant(api: &Api, tenant: Option<&str>) -> Result<()> 
     Ok(())
 }
 
-pub(super) async fn exists(api: &Api, segments: &[&str]) -> Result<bool> {
-    let Err(error) = if_permitted(api.get(segments).bytes().await) else {
+/// A tenant that the file has removed has no definition, but exists until it is deleted.
+pub(super) async fn can_be_deleted(api: &Api, tenant: &str) -> Result<bool> {
+    let request = api.request(Method::DELETE, &["tenants", tenant]);
+    let query = Filtered {
+        filter: DeleteTenant {
+            deliveries: Some(PendingDeliveries::DeadLetter),
+            erase: false,
+        },
+        options: DryRun { dry_run: true },
+    };
+    is_found(request.query(&query)?.bytes().await)
+}
+
+async fn exists(api: &Api, segments: &[&str]) -> Result<bool> {
+    is_found(api.get(segments).bytes().await)
+}
+
+fn is_found<T>(response: Result<T>) -> Result<bool> {
+    let Err(error) = if_permitted(response) else {
         return Ok(true);
     };
     let rejection = error.downcast::<Rejection>()?;

@@ -174,7 +174,7 @@ async fn pause_or_resume(api: &Api, tenant: &str, action: &str, dry_run: bool) -
 
 async fn delete(api: &Api, tenant: &str, options: DeleteTenant, dry_run: bool) -> Result<Output> {
     // The API erases any name, so that an interrupted erasure can be repeated.
-    let is_known = !options.erase || names::exists(api, &["tenants", tenant, "sinks"]).await?;
+    let is_known = !options.erase || names::can_be_deleted(api, tenant).await?;
     let request = api.request(Method::DELETE, &["tenants", tenant]);
     let query = Filtered {
         filter: options,

@@ -68,6 +68,17 @@ async fn a_tenant_is_created_swapped_and_erased_by_commands() {
     assert_eq!(erased.json_lines()[0]["erased"], 1);
     api.command("tenants show acme", 1).await;
     api.command("tenants delete acmee --erase", 1).await;
+
+    let config = std::fs::read_to_string(workplace.path("dispatcher.toml")).unwrap();
+    let (without_tenant, _) = config.split_once("[tenants.fixed]").unwrap();
+    workplace.write("dispatcher.toml", without_tenant);
+    support::signal(&service.child, "-HUP");
+    while support::run(&["tenants", "show", "fixed", "--url", &service.admin])
+        .await
+        .status
+        == 0
+    {}
+    api.command("tenants delete fixed --erase", 0).await;
 }
 
 async fn a_filtered_hook_is_explained_and_resent_but_never_to_a_shared_sink() {
