@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::tenants::Tenants;
 use crate::config::{Config, default_store};
-use crate::store::{Backend, Observer, Settings, Sqlite, StoreError};
+use crate::store::{Backend, Observed, Observer, Settings, Sqlite, StoreError};
 
 /// How long a replaced sink may take to finish its requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -92,20 +92,23 @@ impl Service {
             // The run has locked the store.
             return std::future::pending().await;
         }
-        let (mut delay, mut is_failing) = (POLL_INTERVAL, false);
+        let (mut delay, mut last_took, mut is_failing) = (POLL_INTERVAL, Duration::ZERO, false);
         loop {
             sleep(delay).await;
             let started = Instant::now();
-            let result = self.catch_up(store, bar).await;
-            delay = match &result {
-                Ok(()) => POLL_INTERVAL
-                    .max(started.elapsed() * POLL_SHARE)
-                    .min(30 * POLL_INTERVAL),
-                Err(_) => {
-                    self.observer.forget();
-                    POLL_INTERVAL
-                }
+            let observed = self.observer.poll().await;
+            // A busy machine slows some reads, and a large store all of them.
+            let took = started.elapsed();
+            delay = (took.min(last_took) * POLL_SHARE).clamp(POLL_INTERVAL, 30 * POLL_INTERVAL);
+            last_took = took;
+            let result = match observed {
+                Ok(Some(observed)) => self.catch_up(observed, store, bar).await,
+                result => result.map(drop),
             };
+            if result.is_err() {
+                self.observer.forget();
+                delay = POLL_INTERVAL;
+            }
             if let Err(error) = &result
                 && !is_failing
             {
@@ -120,10 +123,12 @@ impl Service {
         }
     }
 
-    async fn catch_up(&mut self, store: &dyn Backend, bar: &ProgressBar) -> Result<(), StoreError> {
-        let Some(observed) = self.observer.poll().await? else {
-            return Ok(());
-        };
+    async fn catch_up(
+        &mut self,
+        observed: Observed,
+        store: &dyn Backend,
+        bar: &ProgressBar,
+    ) -> Result<(), StoreError> {
         let mut new = Tenants::load(&mut self.config, observed, Some(&self.routes));
         let deleted = new.succeed(&self.tenants.load());
         let new = Arc::new(new);
