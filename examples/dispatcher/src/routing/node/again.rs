@@ -3,7 +3,7 @@
 use dispatch_api::Envelope;
 
 use super::router::Router;
-use super::work::MAX_BODY_BYTES;
+use super::work::batch_len;
 use crate::model::{Delivery, Key, Replay, ReplayCandidate, ReplayEntry, SinkId, Target};
 use crate::routing::rules::again::{ReplayAction, Unroutable};
 use crate::routing::table::log::Epoch;
@@ -23,13 +23,7 @@ impl Router<'_> {
         let mut actions = Vec::with_capacity(entries.len());
         let mut rest = entries;
         while !rest.is_empty() {
-            let mut bytes = 0;
-            let fitting = rest.iter().take_while(|entry| {
-                let has_room = bytes < MAX_BODY_BYTES;
-                bytes += entry.delivery.body_bytes;
-                has_room
-            });
-            let count = fitting.count();
+            let count = batch_len(rest.iter().map(|entry| &entry.delivery));
             let (batch, later) = rest.split_at_mut(count);
             let decide = |entry: &ReplayCandidate| self.state.view().replay(replay, entry).ok();
             let unread = batch.iter().filter(|entry| decide(entry).is_none());

@@ -26,7 +26,18 @@ const TRANSFER_INTERVAL: Duration = Duration::from_millis(50);
 const STEP_TIME: Duration = Duration::from_millis(25);
 const STEP_PAGES: usize = 32;
 /// About the most body bytes that are in memory for filters.
-pub(super) const MAX_BODY_BYTES: usize = 8 << 20;
+const MAX_BODY_BYTES: usize = 8 << 20;
+
+/// How many of the first of these deliveries may have their hooks read together. At least one may.
+pub(super) fn batch_len<'a>(deliveries: impl IntoIterator<Item = &'a Delivery>) -> usize {
+    let mut bytes = 0;
+    let fitting = deliveries.into_iter().take_while(|delivery| {
+        let has_room = bytes < MAX_BODY_BYTES;
+        bytes += delivery.body_bytes;
+        has_room
+    });
+    fitting.count()
+}
 
 /// When a node does its steps.
 #[derive(Debug, Default)]
@@ -259,6 +270,22 @@ impl Router<'_> {
         Ok(())
     }
 
+    /// Dead-letters what a deleted tenant has in a lane. No claim would find that during a pause or a
+    /// backoff.
+    pub(crate) async fn end_backlog(self, lane: &Scope) -> Result<()> {
+        let mut before = None;
+        loop {
+            let work = &mut *self.state.work.lock().await;
+            let mut deliveries = self.db.pending_before(lane, before.as_ref()).await?;
+            before = deliveries.get(PAGE - 1).map(Delivery::cursor);
+            deliveries.retain(|it| self.state.has_ended(&it.tenant, it.key.hook));
+            self.move_unclaimed(work, deliveries).await?;
+            if before.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
     /// Ends the finished transfers, and the pauses of the sinks that they have emptied for good.
     async fn close_transfers(self, work: &mut Work) -> Result<()> {
         let finished = work.mover.finished();
@@ -322,13 +349,7 @@ impl Router<'_> {
         let siblings = self.db.sinks_of_hooks(&all).await?;
         deliveries = decide(deliveries, Some(&siblings));
         while !deliveries.is_empty() {
-            let mut bytes = 0;
-            let fits = deliveries.iter().take_while(|delivery| {
-                let has_room = bytes < MAX_BODY_BYTES;
-                bytes += delivery.body_bytes;
-                has_room
-            });
-            let rest = deliveries.split_off(fits.count());
+            let rest = deliveries.split_off(batch_len(&deliveries));
             let unread = deliveries
                 .iter()
                 .filter(|delivery| delivery.envelope.is_none());

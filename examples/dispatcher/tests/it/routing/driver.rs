@@ -9,9 +9,9 @@ use super::check::Observation;
 use super::client::{Client, POLL_INTERVAL};
 use super::destinations::Destinations;
 use super::fault::{Fault, Kind, Result};
-use super::model::{Choices, HookId, Model, Response, Skip, State};
+use super::model::{Choices, HookId, Model, Response, Skip, State, UNROUTED};
 use super::node::{Node, SHORT_KEEP, Store};
-use super::operation::{Behaviour, Operation, Replay, Sequence, Step, TENANTS, URLS};
+use super::operation::{Behaviour, Operation, Replay, Scope, Sequence, Step, TENANTS, URLS};
 
 /// How long a difference must last, while nothing is left to do, before it is a fault.
 const CONFIRMATION_TIME: Duration = Duration::from_secs(2);
@@ -158,6 +158,11 @@ impl Driver<'_> {
                 let operation = Operation::Respond(url, Behaviour::Works);
                 self.step(&operation.into()).await?;
             }
+        }
+        let mut hooks = self.models[0].hooks.values();
+        if hooks.any(|hook| hook.states().any(|it| it == (UNROUTED, State::Pending))) {
+            let operation = Operation::Abandon(Scope::Sink(UNROUTED.to_owned()));
+            self.step(&operation.into()).await?;
         }
         Ok(())
     }

@@ -25,6 +25,7 @@ pub(crate) fn all() -> Vec<(&'static str, Sequence)> {
         owners(),
         replays(),
         exports(),
+        unrouted(),
     ]
     .concat();
     let sequences = cases.into_iter().map(|(rule, operations)| {
@@ -331,6 +332,8 @@ fn replays() -> Vec<Case> {
                 Respond(U0, Rejects),
                 to("main"),
                 replay(Replay::DeadLetters),
+                post(&["invoice"]),
+                enqueue(&["invoice"]),
                 Discard(Scope::All),
                 replay(Replay::Delivered),
             ],
@@ -578,6 +581,56 @@ fn owners() -> Vec<Case> {
     ]
 }
 
+fn unrouted() -> Vec<Case> {
+    let delete = || Operation::Write("acme", Write::DeleteTenant(Removal::DeadLetter));
+    let shared = || Operation::Write("acme", Write::PutTenant(None));
+    let abandon = || Operation::Abandon(Scope::All);
+    vec![
+        (
+            "a paused tenant's enqueued hooks take the route that it has when it is resumed",
+            vec![
+                put([own("out", U1)]),
+                Operation::PauseTenant("acme"),
+                enqueue(&["invoice", "refund"]),
+                put([only(own("out", U2), "invoice")]),
+            ],
+        ),
+        (
+            "a new tenant gets no hook that was enqueued for a deleted one",
+            vec![
+                put([own("out", U1)]),
+                delete(),
+                enqueue(&["invoice"]),
+                put([own("out", U2)]),
+                Operation::Replay(Replay::DeadLetters, Scope::All),
+            ],
+        ),
+        (
+            "the reuse of a name ends the backlog at a paused shared sink",
+            vec![
+                shared(),
+                delete(),
+                Operation::PauseSink("main".to_owned()),
+                enqueue(&["invoice"]),
+                shared(),
+            ],
+        ),
+        (
+            "an abandoned enqueued hook is routed by a duplicate, a resend and a replay",
+            vec![
+                shared(),
+                Operation::PauseTenant("acme"),
+                enqueue(&["invoice", "refund", "payroll"]),
+                abandon(),
+                Operation::ResumeTenant("acme"),
+                post(&["invoice"]),
+                Operation::Resend(1, None),
+                Operation::Replay(Replay::DeadLetters, Scope::All),
+            ],
+        ),
+    ]
+}
+
 fn file(sink: Name) -> File {
     File {
         sinks: [(sink, unordered(U0))].into(),
@@ -617,9 +670,18 @@ fn put(entries: impl Into<Vec<Entry>>) -> Operation {
 
 /// Posts hooks with the keys 0, 1 and so on.
 fn post(events: &[Event]) -> Operation {
-    Operation::Post(Batch {
+    Operation::Post(batch(events))
+}
+
+/// Likewise with SQL. The step is skipped on SQLite.
+fn enqueue(events: &[Event]) -> Operation {
+    Operation::Enqueue(batch(events))
+}
+
+fn batch(events: &[Event]) -> Batch {
+    Batch {
         tenant: "acme",
         source: "shop",
         hooks: events.iter().copied().enumerate().collect(),
-    })
+    }
 }

@@ -115,7 +115,6 @@ impl Model {
             self.hooks.retain(|_, hook| hook.tenant != tenant);
             self.erased_since_backup.insert(tenant);
         }
-        self.deleted.insert(tenant);
         self.config.tenants.remove(tenant);
         self.config.sources.remove(tenant);
         self.follow_last_names(&before);
@@ -179,6 +178,10 @@ impl Model {
     pub(super) fn advance_routes(&mut self) {
         let declared = TENANTS.into_iter().filter(|it| self.config.has_tenant(it));
         self.declared.extend(declared);
+        let with_sinks = TENANTS
+            .into_iter()
+            .filter(|it| self.config.own_sinks(it).is_some());
+        self.had_own_sinks.extend(with_sinks);
         for tenant in TENANTS.into_iter().chain([SHARED]) {
             for source in FILE_SOURCES.into_iter().chain([API_SOURCE]) {
                 let shared = self.routes.get(&(SHARED, source));
@@ -195,24 +198,34 @@ impl Model {
         }
     }
 
+    /// The hooks that have arrived since the deletion belong to the deleted tenant.
+    fn reuse_name(&mut self, tenant: Tenant, choices: &mut Choices) {
+        self.vacant.remove(tenant);
+        self.keys.retain(|(owner, ..), _| *owner != tenant);
+        for hook in self.hooks.values_mut().filter(|hook| hook.tenant == tenant) {
+            hook.is_ended = true;
+            // What an operator has sent to a named sink continues.
+            for delivery in hook.pending_mut().filter(|it| it.place.sink.is_some()) {
+                delivery.state = State::Dead(Some("TenantRemoved"));
+            }
+            if !hook.listed_by.is_empty()
+                && choices.either("a new tenant ends the replays of its predecessor")
+            {
+                hook.listed_by.clear();
+            }
+        }
+    }
+
     /// Moves every pending delivery to its place under a new configuration.
     fn change(&mut self, config: Config, pauses: &Pauses, choices: &mut Choices) -> Result {
+        for tenant in self.vacant.clone() {
+            if config.has_tenant(tenant) || config.has_source(tenant, API_SOURCE) {
+                self.reuse_name(tenant, choices);
+            }
+        }
         let before = self.clone();
         self.config = config;
         self.advance_routes();
-        for tenant in &before.vacant {
-            if self.config.has_tenant(tenant) || self.config.has_source(tenant, API_SOURCE) {
-                self.vacant.remove(tenant);
-                let hooks = self.hooks.values_mut();
-                for hook in
-                    hooks.filter(|hook| hook.tenant == *tenant && !hook.listed_by.is_empty())
-                {
-                    if choices.either("a new tenant ends the replays of its predecessor") {
-                        hook.listed_by.clear();
-                    }
-                }
-            }
-        }
         self.pass_pauses_on(&before, pauses)?;
         self.follow_renames(&before);
         self.follow_last_names(&before.config);
@@ -224,6 +237,9 @@ impl Model {
                 let (place, State::Pending) = (&delivery.place, delivery.state) else {
                     continue;
                 };
+                if place.is_unrouted() {
+                    continue;
+                }
                 let Some(sink) = place.sink else {
                     let (hook, delivery) = (&self.hooks[id], &self.hooks[id].deliveries[index]);
                     let name = delivery.last_name.decide(choices);

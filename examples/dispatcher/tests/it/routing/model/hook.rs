@@ -81,6 +81,8 @@ pub(super) enum Outcome {
     /// Its sink has the same URL, under any name.
     Stays(Sink),
     Moves(Vec<Sink>),
+    /// An enqueued hook gets its first sinks.
+    Routes(Vec<Sink>),
     /// To a sink that has taken the name of the one that a replay chose.
     Directed(Sink),
     Filtered,
@@ -321,6 +323,7 @@ impl Hook {
                         self.merge(&sink, &delivery, context, choices);
                     }
                 }
+                Outcome::Routes(sinks) => self.route(&sinks, context, choices),
                 Outcome::Directed(sink) => {
                     self.reroutes.moved += usize::from(sink.url != delivery.place.url);
                     self.send_off_route(&sink, choices);
@@ -419,7 +422,7 @@ impl Hook {
     }
 
     /// Moves a delivery to `sink`. It merges with a pending or delivered one, and requeues any other.
-    fn merge(
+    pub(super) fn merge(
         &mut self,
         sink: &Sink,
         moved: &Delivery,

@@ -13,6 +13,7 @@ mod replays;
 mod requeue;
 mod restore;
 mod route;
+mod unrouted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,8 @@ use self::config::Config;
 use self::hook::{Context, Delivery};
 pub(crate) use self::hook::{Hook, Reroutes, State};
 use self::replays::{ReplayId, Request};
-use self::route::Route;
+use self::route::{Route, Sink};
+pub(crate) use self::unrouted::UNROUTED;
 use crate::routing::fault::{Kind, Result};
 use crate::routing::operation::{
     API_SOURCE, Batch, Behaviour, File, Key, Name, Operation, QUOTA, Scope, Tenant, URLS, Url,
@@ -59,8 +61,6 @@ pub(crate) struct Response {
 pub(crate) enum Skip {
     /// A delivery would stay at a sink that has left its route, until a pause ends.
     HeldAtFormerSink,
-    /// An enqueued hook would be stored without being routed.
-    Unrouted,
     /// The service would start with a file that lacks a sink of a stored definition.
     StartBreaksTenant,
     /// The shrinker has removed the backup.
@@ -98,9 +98,9 @@ pub(crate) struct Model {
     behaviours: [Behaviour; URLS.len()],
     /// The names of the tenants that the file or the API has ever declared.
     declared: BTreeSet<Tenant>,
-    /// The names of the tenants that were ever deleted through the API.
-    deleted: BTreeSet<Tenant>,
-    /// Those of them that have not been used again.
+    /// The names under which a tenant has ever had its own sinks.
+    had_own_sinks: BTreeSet<Tenant>,
+    /// The names of the tenants that were deleted through the API, and have not been used again.
     vacant: BTreeSet<Tenant>,
     replays: BTreeMap<ReplayId, Request>,
     /// A replay has reached a destination that responds with 503.
@@ -139,9 +139,7 @@ impl Model {
     /// Why the model cannot judge the operation now, if it cannot.
     pub(crate) fn skip(&self, operation: &Operation) -> Option<Skip> {
         match operation {
-            Operation::Post(batch) => self.skip_of_duplicates(batch),
-            Operation::Enqueue(batch) if !self.routes_at_once(batch) => Some(Skip::Unrouted),
-            Operation::Enqueue(batch) => self.skip_of_duplicates(batch),
+            Operation::Post(batch) | Operation::Enqueue(batch) => self.skip_of_duplicates(batch),
             Operation::Reload(file) => self.skip_of_file(file, false),
             Operation::Restart(file) | Operation::Crash(file) => self.skip_of_file(file, true),
             Operation::Restore(file) => match &self.backup {
@@ -167,9 +165,8 @@ impl Model {
             Operation::Post(batch) if !self.config.accepts(batch.tenant, batch.source) => {
                 response.expect(&[404])?;
             }
-            Operation::Post(batch) | Operation::Enqueue(batch) => {
-                self.accept(batch, response, choices)?;
-            }
+            Operation::Post(batch) => self.accept(batch, false, response, choices)?,
+            Operation::Enqueue(batch) => self.accept(batch, true, response, choices)?,
             Operation::Respond(url, behaviour) => self.behaviours[url.0] = *behaviour,
             Operation::Write(tenant, write) => self.write(tenant, write, response, choices)?,
             Operation::DryRun(tenant, write) => response.expect(&self.statuses(tenant, write))?,
@@ -210,6 +207,7 @@ impl Model {
             let text = format!("found {:?}, expected {:?}", response.pauses, self.pauses);
             return Err(Kind::Pause.fault(text));
         }
+        self.route_enqueued(choices);
         self.advance_replays(response, choices);
         for (hook, index) in self.unpaused() {
             if !self.is_blocked(hook, index) {
@@ -274,21 +272,6 @@ impl Model {
         self.hooks.insert(id, hook);
     }
 
-    /// An enqueued hook needs no declared tenant, but the route of a removed one is lost. The hook
-    /// of a paused tenant is routed when that is resumed.
-    fn routes_at_once(&self, batch: &Batch) -> bool {
-        let Batch { tenant, source, .. } = *batch;
-        let mut routes = self
-            .routes
-            .iter()
-            .filter(|((owner, _), _)| *owner == tenant);
-        let is_new = !self.deleted.contains(tenant)
-            && !routes.any(|(_, route)| route.lists.iter().any(|list| list.is_own));
-        !self.pauses.tenants.contains(tenant)
-            && (self.config.accepts(tenant, source)
-                || is_new && self.config.has_source(tenant, source))
-    }
-
     fn skip_of_duplicates(&self, batch: &Batch) -> Option<Skip> {
         let keys = batch.hooks.iter();
         let originals =
@@ -301,6 +284,7 @@ impl Model {
                 let may_stay_behind = self.may_wait_for_pause(hook)
                     && hook.deliveries.iter().any(|Delivery { place, state, .. }| {
                         !matches!(state, State::Pending | State::Delivered)
+                            && !place.is_unrouted()
                             && (place.list + 1 < route.lists.len() || !route.has_source)
                     });
                 may_stay_behind.then_some(Skip::HeldAtFormerSink)
@@ -312,7 +296,13 @@ impl Model {
         self.has_short_retention && self.hooks.get(&id).is_some_and(Hook::frees_key)
     }
 
-    fn accept(&mut self, batch: &Batch, response: &Response, choices: &mut Choices) -> Result {
+    fn accept(
+        &mut self,
+        batch: &Batch,
+        is_enqueued: bool,
+        response: &Response,
+        choices: &mut Choices,
+    ) -> Result {
         let Batch { tenant, source, .. } = *batch;
         for (&(key, event), &(id, named)) in batch.hooks.iter().zip(&response.receipts) {
             if let Some(&holder) = self.keys.get(&(tenant, source, key))
@@ -333,18 +323,21 @@ impl Model {
                 continue;
             }
             let route = &self.routes[&(tenant, source)];
-            let sinks = route.sinks().iter().filter(|sink| sink.selects(event));
-            let deliveries = sinks.map(|sink| {
-                let behind = sink.is_ordered.then(|| self.queue(batch, &sink.name));
-                Delivery::pending(route.place(sink), behind)
-            });
-            let skipped = route.sinks().iter().filter(|sink| !sink.selects(event));
+            let unrouted = [Sink::unrouted()];
+            let sinks = if is_enqueued {
+                &unrouted
+            } else {
+                route.sinks()
+            };
+            let selected = sinks.iter().filter(|sink| sink.selects(event));
+            let deliveries = selected.map(|sink| Delivery::pending(route.place(sink), None));
+            let skipped = sinks.iter().filter(|sink| !sink.selects(event));
             let hook = Hook {
                 key,
                 tenant,
                 source,
                 event,
-                first_list: route.lists.len() - 1,
+                first_list: route.lists.len().saturating_sub(1),
                 is_ended: false,
                 attempted: BTreeSet::new(),
                 reroutes: Reroutes::default(),
@@ -355,6 +348,7 @@ impl Model {
                 is_live: true,
             };
             self.hooks.insert(id, hook);
+            self.enter_queues(id);
         }
         response.expect(match self.backlog(tenant) >= QUOTA {
             true => &[200, 429],
@@ -370,15 +364,6 @@ impl Model {
         states
             .filter(|(_, state)| *state == State::Pending || state.is_dead())
             .count()
-    }
-
-    /// The hooks with the ordering key of this batch that are pending at a sink.
-    fn queue(&self, batch: &Batch, sink: &str) -> BTreeSet<HookId> {
-        let queued = self.hooks.iter().filter(|(_, hook)| {
-            (hook.tenant, hook.source) == (batch.tenant, batch.source)
-                && hook.states().any(|it| it == (sink, State::Pending))
-        });
-        queued.map(|(id, _)| *id).collect()
     }
 
     /// A sink that has left the configuration can be named while it has dead letters.
@@ -429,7 +414,8 @@ impl Model {
 
     fn unpaused(&self) -> Vec<(HookId, usize)> {
         let pending = self.pending();
-        let unpaused = pending.filter(|(.., hook, sink)| !self.pauses.holds(hook.tenant, sink));
+        let unpaused = pending
+            .filter(|(.., hook, sink)| *sink != UNROUTED && !self.pauses.holds(hook.tenant, sink));
         unpaused.map(|(id, index, ..)| (id, index)).collect()
     }
 
@@ -503,7 +489,8 @@ impl Model {
             Scope::All | Scope::Sink(_) => true,
             Scope::Tenant(tenant) => hook.tenant == tenant,
             Scope::Source(source) => hook.source == source,
-            Scope::Event(event) => hook.event == event,
+            // Routing reads the event type of an enqueued hook.
+            Scope::Event(event) => hook.event == event && !hook.is_unrouted(),
             Scope::Hook(key) => self.find(key) == Some(**id),
         });
         hooks.map(|(id, _)| *id).collect()

@@ -49,7 +49,8 @@ impl Action {
                 | Repeat::Named(sink),
             )
             | Self::SendOffRoute(sink) => std::slice::from_ref(sink),
-            Self::Repeat(Repeat::Routed(_, Outcome::Moves(sinks))) | Self::Send(sinks) => sinks,
+            Self::Repeat(Repeat::Routed(_, Outcome::Moves(sinks) | Outcome::Routes(sinks)))
+            | Self::Send(sinks) => sinks,
             Self::Repeat(Repeat::Routed(..)) => &[],
         }
     }
@@ -241,8 +242,8 @@ impl Model {
         let Some(queued) = &response.queued_before_cancel else {
             let is_failing = |sink: &Sink| {
                 !matches!(
-                    self.behaviours[sink.url.0],
-                    Behaviour::Works | Behaviour::Rejects
+                    self.behaviours.get(sink.url.0),
+                    Some(Behaviour::Works | Behaviour::Rejects)
                 )
             };
             let is_failing = sinks.iter().any(is_failing);

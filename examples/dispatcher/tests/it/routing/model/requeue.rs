@@ -19,7 +19,9 @@ impl Model {
     /// A duplicate requeues the dead letters of its original, including discarded ones.
     pub(super) fn redeliver(&mut self, id: HookId, choices: &mut Choices) {
         if self.hooks.contains_key(&id) {
-            let is_wanted = |_, it: &Delivery| it.state.is_dead() || it.state == State::Discarded;
+            let is_wanted = |_, it: &Delivery| {
+                (it.state.is_dead() || it.state == State::Discarded) && !it.is_export()
+            };
             self.requeue_all(id, is_wanted, None, choices);
             self.update(id, |hook, _| hook.is_live = true);
         }
@@ -37,6 +39,15 @@ impl Model {
         let Some(place) = delivery.routed_place() else {
             return Some(self.follow_name(hook, delivery, name?, choices));
         };
+        if place.is_unrouted() {
+            let question = "routes a paused tenant's hook";
+            let is_held = self.pauses.tenants.contains(hook.tenant) && !choices.either(question);
+            let outcome = match is_held {
+                true => Outcome::Stays(Sink::unrouted()),
+                false => self.admit(hook),
+            };
+            return Some(Repeat::Routed(place.clone(), outcome));
+        }
         let successors = hook.successors(place, context, choices);
         let outcome = hook.outcome(place, successors, context, choices);
         Some(Repeat::Routed(place.clone(), outcome))

@@ -139,7 +139,7 @@ impl Route {
             sink: Some(sink.id),
             name: sink.name.clone(),
             url: sink.url,
-            list: self.lists.len() - 1,
+            list: self.lists.len().saturating_sub(1),
             renamed: None,
         }
     }
@@ -206,6 +206,9 @@ impl Route {
     /// Every reading of "the successors of this place" that the rules allow. `shared` is the
     /// source's own route, which keeps changing while the tenant has its own sinks.
     pub(super) fn successors(&self, place: &Place, shared: Option<&Self>) -> Vec<Successors> {
+        if place.is_unrouted() {
+            return vec![Successors::default()];
+        }
         let mut readings = Vec::new();
         if let Some(id) = place.sink {
             let since = &self.lists[place.list..];
