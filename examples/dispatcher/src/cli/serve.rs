@@ -286,15 +286,11 @@ async fn bind_ingest(
     .await
     .with_context(|| format!("cannot listen at {}", config.http.address))?;
     if store.backend().cluster().is_some() {
-        let (live, store) = (live.clone(), store.clone());
+        let live = live.clone();
         capture.ingest().refresh_with(move || {
-            let (live, is_available) = (live.clone(), store.backend().fault().is_none());
-            Box::pin(async move {
-                if is_available {
-                    // The job that follows the store logs its failures.
-                    _ = live.refresh().await;
-                }
-            })
+            let live = live.clone();
+            // The job that follows the store logs its failures.
+            Box::pin(async move { live.refresh().await.is_ok() })
         });
     }
     Ok(capture)

@@ -114,8 +114,12 @@ impl Intake {
             && head.uri.path().starts_with(&self.settings.prefix)
         {
             // Boxed, to keep the future of every request small.
-            Box::pin(refresh.wait()).await;
-            rejection = self.resolve(head, length).err();
+            rejection = match Box::pin(refresh.wait()).await {
+                true => self.resolve(head, length).err(),
+                false => Some(Box::new(refuse(&ApiError::unavailable(
+                    "store_unavailable",
+                )))),
+            };
         }
         if let Some(response) = rejection {
             // A sender that waits for `100 Continue` has not started its body.

@@ -1,6 +1,7 @@
 //! Reads the tenants and sources that other nodes have stored, before a URL is rejected as unknown.
 //! Some senders do not retry after 404.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -9,52 +10,57 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// However many requests have unknown URLs, they cause one read in this time.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
-/// After this time, the node responds by the definitions that it has.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(super) struct Refresh {
-    read: Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>,
-    reads: Mutex<Reads>,
+    /// Returns whether it succeeded.
+    read: Box<dyn Fn() -> BoxFuture<'static, bool> + Send + Sync>,
+    last: Arc<Mutex<Option<Read>>>,
 }
 
-struct Reads {
-    /// When the last read began that has finished.
-    covered: Option<Instant>,
-    next: Instant,
+#[derive(Clone, Copy)]
+struct Read {
+    began: Instant,
+    has_succeeded: bool,
 }
 
 impl Refresh {
-    pub(super) fn new(read: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static) -> Self {
+    pub(super) fn new(read: impl Fn() -> BoxFuture<'static, bool> + Send + Sync + 'static) -> Self {
         Self {
             read: Box::new(read),
-            reads: Mutex::new(Reads {
-                covered: None,
-                next: Instant::now(),
-            }),
+            last: Arc::default(),
         }
     }
 
-    /// Waits for a read that began after this call. Concurrent calls share it.
-    pub(super) async fn wait(&self) {
+    /// Waits for a read that began after this call, which concurrent calls share. Returns whether
+    /// that succeeded in time.
+    pub(super) async fn wait(&self) -> bool {
         let called = Instant::now();
-        let read = async {
-            let mut reads = self.reads.lock().await;
-            if reads.covered.is_some_and(|covered| covered > called) {
-                return;
+        let wait = async {
+            let mut last = Arc::clone(&self.last).lock_owned().await;
+            match *last {
+                Some(read) if read.began > called => return read.has_succeeded,
+                Some(read) => sleep_until(read.began + MIN_INTERVAL).await,
+                None => {}
             }
-            sleep_until(reads.next).await;
-            let began = Instant::now();
-            reads.next = began + MIN_INTERVAL;
-            (self.read)().await;
-            reads.covered = Some(began);
+            let (began, read) = (Instant::now(), (self.read)());
+            // It keeps the lock if it outlasts this call, so that stalled reads do not pile up.
+            let read = tokio::spawn(async move {
+                let has_succeeded = read.await;
+                *last = Some(Read {
+                    began,
+                    has_succeeded,
+                });
+                has_succeeded
+            });
+            read.await.unwrap_or(false)
         };
-        _ = timeout(TIMEOUT, read).await;
+        timeout(TIMEOUT, wait).await.unwrap_or(false)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use futures_util::future::join_all;
@@ -63,19 +69,29 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn requests_share_a_read_that_began_after_them_and_outwait_no_stalled_one() {
+    async fn requests_share_a_read_that_began_after_them_and_give_up_on_a_stalled_one() {
         let quick = Duration::from_millis(1);
-        for (takes, most_waited) in [(quick, MIN_INTERVAL + quick), (60 * TIMEOUT, TIMEOUT)] {
+        for (takes, result, waited, reads) in [
+            (quick, true, MIN_INTERVAL + quick, 2),
+            (quick, false, MIN_INTERVAL + quick, 2),
+            (60 * TIMEOUT, true, TIMEOUT, 1),
+        ] {
             let count = Arc::new(AtomicUsize::new(0));
-            let reads = Arc::clone(&count);
+            let counter = Arc::clone(&count);
             let refresh = Refresh::new(move || {
-                reads.fetch_add(1, Ordering::Relaxed);
-                Box::pin(sleep(takes))
+                counter.fetch_add(1, Ordering::Relaxed);
+                Box::pin(async move {
+                    sleep(takes).await;
+                    result
+                })
             });
             let started = Instant::now();
-            join_all((0..1_000).map(|_| refresh.wait())).await;
-            assert_eq!(started.elapsed(), most_waited);
-            assert!(count.load(Ordering::Relaxed) <= 2);
+            let results = join_all((0..100).map(|_| refresh.wait())).await;
+            assert_eq!(results, [result && takes < TIMEOUT; 100]);
+            assert_eq!(
+                (started.elapsed(), count.load(Ordering::Relaxed)),
+                (waited, reads)
+            );
         }
     }
 }

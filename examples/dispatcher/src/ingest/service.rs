@@ -85,10 +85,11 @@ impl Ingest {
         }))
     }
 
-    /// Lets `read` update the sources before a URL is rejected as unknown.
+    /// Lets `read` update the sources before a URL is rejected as unknown. If it fails, the sender
+    /// gets 503.
     pub(crate) fn refresh_with(
         &self,
-        read: impl Fn() -> BoxFuture<'static, ()> + Send + Sync + 'static,
+        read: impl Fn() -> BoxFuture<'static, bool> + Send + Sync + 'static,
     ) {
         self.0.refresh.get_or_init(|| Refresh::new(read));
     }

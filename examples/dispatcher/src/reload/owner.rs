@@ -2,7 +2,7 @@
 
 use super::{ChangeError, Live};
 use crate::config::Definitions;
-use crate::model::{ConfigKey, ErasureStage, Scope, SinkNames as _};
+use crate::model::{ConfigKey, ErasureStage, SinkNames as _};
 use crate::routing::{BacklogMove, MoveOutcome};
 use crate::store::{Store, StoreError};
 
@@ -88,19 +88,8 @@ impl Live {
     /// creates another with its name.
     pub(super) async fn prepare_name(&self, tenant: &str) -> Result<(), StoreError> {
         if self.reuses_name(tenant) {
-            self.reuse_name(tenant).await?;
-        }
-        Ok(())
-    }
-
-    async fn reuse_name(&self, tenant: &str) -> Result<(), StoreError> {
-        let backend = self.0.store.backend();
-        backend.reuse_name(tenant).await?;
-        self.router().refresh().await?;
-        for (sink, _) in backend.pending_by_sink(tenant, 1).await? {
-            self.router()
-                .end_backlog(&Scope::lane(&sink, tenant))
-                .await?;
+            self.0.store.backend().reuse_name(tenant).await?;
+            self.router().refresh().await?;
         }
         Ok(())
     }
@@ -110,7 +99,7 @@ impl Live {
         let backend = self.0.store.backend();
         for tenant in file.routes.tenants.keys() {
             if self.router().state.is_vacant(tenant) && !backend.is_name_reused(tenant).await? {
-                self.reuse_name(tenant).await?;
+                backend.reuse_name(tenant).await?;
                 // The erasure lifts the pauses only while the name is vacant.
                 if self.has_rows_to_erase(tenant).await? {
                     self.lift_pauses(tenant).await?;

@@ -55,7 +55,12 @@ pub(super) fn assess(snapshot: &Snapshot) -> Assessment {
 /// No node has such a sink, so neither its last error nor its lag is the problem.
 fn awaits_canary(Assessed { status: sink, .. }: &Assessed, snapshot: &Snapshot) -> bool {
     let rollout = snapshot.records.as_ref().and_then(|it| it.rollout.as_ref());
-    sink.kind.is_none() && rollout.is_some_and(|it| it.awaiting_canary.contains_key(&*sink.name))
+    sink.kind.is_none()
+        && rollout.is_some_and(|it| {
+            it.awaiting_canary
+                .iter()
+                .any(|lane| *lane.sink == *sink.name)
+        })
 }
 
 /// The status of the whole service, without its sinks and problems.

@@ -114,18 +114,24 @@ fn versions(rollout: &Rollout, now: i64) -> Option<Problem> {
 }
 
 fn awaiting_canary(rollout: &Rollout) -> Option<Problem> {
-    let tenants = rollout.awaiting_canary.values().flatten();
-    let tenants = BTreeSet::from_iter(tenants.map(tenant_name));
+    let lanes = rollout.awaiting_canary.iter();
+    let sources = BTreeSet::from_iter(lanes.clone().map(|lane| &lane.source));
+    let tenants = BTreeSet::from_iter(lanes.map(|lane| tenant_name(&lane.tenant)));
     if tenants.is_empty() {
         return None;
     }
     let summary = format!(
-        "Hooks of {} are held, because no running node has the routes that accepted them.",
-        names(&tenants, tenants.len())
+        "Hooks of {} from {} are held, because no running node has the routes that accepted them.",
+        names(&tenants, tenants.len()),
+        names(&sources, sources.len()),
     );
     let advice = "Start a node with those routes. Otherwise the hooks become dead letters five minutes \
                   after the rollback; configure their source and tenant, and replay them.";
-    Some(Problem::new(Kind::Rollout, Level::Warning, summary, advice).with_tenants(tenants))
+    Some(
+        Problem::new(Kind::Rollout, Level::Warning, summary, advice)
+            .with_sources(sources)
+            .with_tenants(tenants),
+    )
 }
 
 fn upgrade(rollout: &Rollout) -> Option<Problem> {

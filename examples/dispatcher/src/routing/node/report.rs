@@ -1,6 +1,6 @@
 //! What an operator is told about the nodes and their routes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::router::Router;
@@ -27,8 +27,16 @@ pub(crate) struct Rollout {
     pub(crate) held_sinks: BTreeSet<Arc<str>>,
     /// The nodes that those transfers wait for.
     pub(crate) lagging: Vec<i64>,
-    /// The tenants whose hooks wait for a canary to return, by the name of its sink.
-    pub(crate) awaiting_canary: BTreeMap<Arc<str>, BTreeSet<Arc<str>>>,
+    pub(crate) awaiting_canary: Vec<HeldLane>,
+}
+
+/// A trial lane whose hooks have no route unless their canary returns.
+#[derive(Debug)]
+pub(crate) struct HeldLane {
+    /// The name that its sink had.
+    pub(crate) sink: Arc<str>,
+    pub(crate) source: String,
+    pub(crate) tenant: Arc<str>,
 }
 
 impl Router<'_> {
@@ -48,25 +56,26 @@ impl Router<'_> {
         matches!(admission, Admission::AwaitRoute | Admission::AwaitTenant)
     }
 
-    async fn awaiting_canary(self) -> Result<BTreeMap<Arc<str>, BTreeSet<Arc<str>>>> {
-        let (lanes, mut tenants) = (
-            self.db.trial_lanes().await?,
-            BTreeMap::<_, BTreeSet<_>>::new(),
-        );
-        for Lane { sink, tenant } in lanes {
-            let is_waiting = sink.as_trial().is_some_and(|trial| {
+    async fn awaiting_canary(self) -> Result<Vec<HeldLane>> {
+        let held = |Lane { sink, tenant }| {
+            let trial = sink.as_trial().filter(|trial| {
                 let view = self.state.view();
                 view.routes().resolve(trial.source, &tenant).lacks(&tenant)
-                    && !view.is_on_trial(&sink, trial, &tenant)
-            });
-            if is_waiting {
-                tenants
-                    .entry(self.state.label(&sink))
-                    .or_default()
-                    .insert(tenant);
-            }
-        }
-        Ok(tenants)
+                    && !view.is_on_trial(&sink, *trial, &tenant)
+            })?;
+            Some(HeldLane {
+                sink: self.state.label(&sink),
+                source: trial.source.to_owned(),
+                tenant,
+            })
+        };
+        Ok(self
+            .db
+            .trial_lanes()
+            .await?
+            .into_iter()
+            .filter_map(held)
+            .collect())
     }
 
     pub(crate) async fn rollout(self) -> Result<Rollout> {

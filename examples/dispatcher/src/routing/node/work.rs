@@ -223,8 +223,11 @@ impl Router<'_> {
     }
 
     async fn move_page(self, work: &mut Work, Read { from, before }: Read) -> Result<Page> {
-        let deliveries = self.db.pending_before(&from, before.as_ref()).await?;
+        let mut deliveries = self.db.pending_before(&from, before.as_ref()).await?;
         let next = deliveries.get(PAGE - 1).map(Delivery::cursor);
+        // Only claims route enqueued hooks, because they go in order.
+        deliveries
+            .retain(|it| !it.sink.is_unrouted() || self.state.has_ended(&it.tenant, it.key.hook));
         let page = self.move_unclaimed(work, deliveries).await?;
         Ok(Page { next, ..page })
     }
@@ -268,22 +271,6 @@ impl Router<'_> {
             self.move_unclaimed(work, deliveries).await?;
         }
         Ok(())
-    }
-
-    /// Dead-letters what a deleted tenant has in a lane. No claim would find that during a pause or a
-    /// backoff.
-    pub(crate) async fn end_backlog(self, lane: &Scope) -> Result<()> {
-        let mut before = None;
-        loop {
-            let work = &mut *self.state.work.lock().await;
-            let mut deliveries = self.db.pending_before(lane, before.as_ref()).await?;
-            before = deliveries.get(PAGE - 1).map(Delivery::cursor);
-            deliveries.retain(|it| self.state.has_ended(&it.tenant, it.key.hook));
-            self.move_unclaimed(work, deliveries).await?;
-            if before.is_none() {
-                return Ok(());
-            }
-        }
     }
 
     /// Ends the finished transfers, and the pauses of the sinks that they have emptied for good.

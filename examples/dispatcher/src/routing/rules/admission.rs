@@ -143,8 +143,11 @@ impl View {
         let own_lanes = sinks
             .iter()
             .map(|sink| trial::lane(lane.source, sinks, sink));
+        let kept = sinks
+            .iter()
+            .filter_map(|sink| self.active_lane(sink, own, stored, tenant));
         let left = stored.sinks().iter();
-        let left = left.filter(|old| !sinks.iter().any(|sink| self.delivers_for(sink, old)));
+        let left = left.filter(|old| kept.clone().all(|sink| sink.id != old.id));
         Some(Precedence {
             own_lanes: own_lanes.collect(),
             left_sinks: left.map(|old| old.id.clone()).collect(),

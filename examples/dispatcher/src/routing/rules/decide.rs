@@ -79,7 +79,13 @@ impl<'a> Judge<'a> {
         if let Some(member) = case.route.member(sink) {
             return case.stay(member);
         }
-        if case.route.is_suspended() || self.own.resolve(source, tenant).is_suspended() {
+        // The node that runs a transfer may be one that cannot load the route.
+        let own = self.own.resolve(source, tenant);
+        let can_follow = || match sink.as_trial() {
+            Some(_) => case.route.stands_in_for(own),
+            None => case.route.lineage(sink).is_some(),
+        };
+        if case.route.is_suspended() || own.is_suspended() && !can_follow() {
             return match sink.as_trial() {
                 Some(_) => Ok(Outcome::Stay),
                 None => Ok(Outcome::Wait),
@@ -270,9 +276,9 @@ impl Case<'_> {
         if view.active.life(tenant).began_later(hook.received_at()) {
             return Ok(Outcome::DeadLetter(tenant_deleted()));
         }
-        let is_alone = view.is_guest() && !view.peers.has_voter();
         let overdue = self.judge.overdue.without_rollout;
         let (stored, own) = view.both(source, tenant);
+        let is_alone = view.is_guest() && !view.peers.has_voter() && !stored.is_managed();
         let (placement, mut routed) = match view.admission(source, tenant) {
             Admission::Route if is_alone && !own.sinks().is_empty() => view.route_by_own(hook),
             Admission::Route => view.route(hook),
@@ -313,8 +319,10 @@ impl Case<'_> {
             && view.expects(tenant)
             && (view.is_new_route(source, tenant) || view.is_on_trial(sink, trial, tenant));
         // What its nodes would send anyway must not reach an ordered destination by a second lane.
-        let is_second_lane =
-            |member: &Member| member.keeps_order && view.is_on_trial(sink, trial, tenant);
+        let is_sent_here = view.is_guest() && view.lane_name(sink, tenant).is_some();
+        let is_second_lane = |member: &Member| {
+            member.keeps_order && (is_sent_here || view.is_on_trial(sink, trial, tenant))
+        };
         if let Some(sink) = trial.find(self.route.sinks()).filter(|_| !is_whole)
             && (is_second_lane(sink) || !self.offer(&[sink])?.is_empty())
         {
@@ -407,7 +415,7 @@ impl View {
         let stored = self.routes().resolve(lane.source, tenant);
         let lacks_route = stored.lacks(tenant);
         // A file adds nothing to a route of the admin API.
-        let is_managed = stored.route().is_some_and(|route| route.is_managed);
+        let is_managed = stored.is_managed();
         // A version that only changes the source's options has no other lanes for an unknown tenant.
         let follows_source = !lacks_route || stored.sinks().is_empty();
         let has_lane = |trials: &Trials| {

@@ -89,6 +89,9 @@ impl Mover {
                 (scan.cursor, scan.is_final, scan.is_clean) = (None, is_confirmed, true);
             } else if scan.cursor.is_some() {
                 self.queue.push_back(open.id);
+            } else if scan.is_finished() {
+                // It waits for another transfer. After A → B → A each waits for the other, and passes
+                // that kept restarting might never end in the same round.
             } else if is_confirmed || !scan.is_clean {
                 (scan.is_final, scan.is_clean) = (is_confirmed, true);
                 self.queue.push_back(open.id);
@@ -121,10 +124,9 @@ impl Mover {
 
     /// The transfers that can be closed at the end of a round.
     pub(crate) fn finished(&self) -> Vec<(OpenTransfer, Tally)> {
-        let (mut done, mut unfinished): (Vec<_>, Vec<_>) = self
-            .scans
-            .values()
-            .partition(|scan| scan.cursor.is_none() && scan.is_final && scan.is_clean);
+        let scans = self.scans.values();
+        let (mut done, mut unfinished): (Vec<_>, Vec<_>) =
+            scans.partition(|scan| scan.is_finished());
         // After A → B → C, the backlog of A goes straight to C, which must stay held for it.
         while let Some(earlier) = unfinished.pop() {
             if let Some(to) = earlier.open.transfer.to() {
@@ -147,6 +149,53 @@ impl Scan {
             is_clean: false,
             pages_left: 0,
             tally: Tally::default(),
+        }
+    }
+
+    fn is_finished(&self) -> bool {
+        self.cursor.is_none() && self.is_final && self.is_clean
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Lane, SinkId, Transfer};
+
+    /// Both lanes have deliveries that stay, as those of other sources do.
+    #[test]
+    fn the_transfers_of_a_swap_and_its_reversal_end_whatever_the_lengths_of_their_passes() {
+        let transfer = |id, from: &str, to: &str| OpenTransfer {
+            id,
+            epoch: id,
+            began_at: 0,
+            transfer: Transfer {
+                from: Scope::sink(&SinkId::from_text(from)),
+                successor: Some(SinkId::from_text(to)),
+                is_ordered: true,
+            },
+        };
+        let open = [transfer(1, "a", "b"), transfer(2, "b", "a")];
+        for pages in 1..=3 * PAGES_PER_ROUND as i64 {
+            let mut mover = Mover::default();
+            let mut run_round = |open: &[OpenTransfer], confirmed| {
+                mover.begin_round(open, confirmed, &HashSet::from([1, 2]));
+                while let Some(Read { from, before }) = mover.next_read() {
+                    let left = before.map_or(pages, |cursor| cursor.hook) - 1;
+                    mover.record(Page {
+                        next: (left > 0).then(|| Cursor {
+                            lane: Lane::new(&from.sink, &"acme".into()),
+                            due: 0,
+                            hook: left,
+                        }),
+                        is_clean: true,
+                        tally: Tally::default(),
+                    });
+                }
+                mover.finished().len()
+            };
+            run_round(&open[..1], 1);
+            assert!((0..10).any(|_| run_round(&open, 2) == 2), "{pages} pages");
         }
     }
 }

@@ -58,11 +58,10 @@ impl View {
             names,
             undecided: selection.map_or(&[], |selection| &selection.undecided),
         };
-        let is_managed = stored.route().is_some_and(|route| route.is_managed);
         if selection.is_none()
             || self.is_by_name()
             || stored.is_suspended()
-            || self.is_guest() && !is_managed
+            || self.is_guest() && !stored.is_managed()
         {
             return Some(self.place_by_own(&chosen));
         }
@@ -103,7 +102,7 @@ impl View {
             && !self.is_guest()
             && has_tenant
             && !own.is_suspended()
-            && !stored.route().is_some_and(|route| route.is_managed)
+            && !stored.is_managed()
             && !self.is_behind(source, tenant)
         {
             let selected = own.source.select(hook, &Vec::from_iter(own.sinks()));
@@ -122,6 +121,22 @@ impl View {
         (placement, routed)
     }
 
+    /// The active sink in whose lane the node stores the hooks for a sink of its route `own`.
+    ///
+    /// The ordered sinks of a tenant that the active version rejects have trial lanes, because only
+    /// those wait for a backlog that a corrected file moves to them.
+    pub(super) fn active_lane<'a>(
+        &self,
+        sink: &Member,
+        own: Resolved<'_>,
+        stored: Resolved<'a>,
+        tenant: &str,
+    ) -> Option<&'a Member> {
+        let is_apart = sink.keeps_order && own.tenant.is_in_use() && !stored.admits(tenant);
+        let mut sinks = stored.sinks().iter();
+        sinks.find(|stored| !is_apart && self.delivers_for(sink, stored))
+    }
+
     fn place_by_own(&self, chosen: &Chosen<'_>) -> Placement {
         let lane = |name: &Arc<str>| {
             if self.is_by_name() || **name == *UNROUTED {
@@ -131,8 +146,8 @@ impl View {
                 let id = self.ids(name).into_iter().next();
                 return id.unwrap_or_else(|| SinkId::first_named(name));
             };
-            let mut stored = chosen.stored.sinks().iter();
-            match stored.find(|stored| self.delivers_for(own, stored)) {
+            let tenant = chosen.hook.tenant_id().unwrap_or_default();
+            match self.active_lane(own, chosen.own, chosen.stored, tenant) {
                 Some(stored) => stored.id.clone(),
                 None => chosen.trial_lane(own),
             }

@@ -93,7 +93,12 @@ impl<'a> Comparison<'a> {
     fn follows_api(self, id: &RouteId) -> bool {
         let (own, stored) = (self.own.get(id), self.active.table.get(id));
         match stored.is_managed {
-            true => own.is_managed || !own.exists() || stored.revision > self.revision,
+            // A file that sets the sinks overrides even a definition that the node has yet to read.
+            true => {
+                own.is_managed
+                    || !own.exists()
+                    || !own.is_in_use() && stored.revision > self.revision
+            }
             false => own.is_managed && !stored.is_in_use(),
         }
     }

@@ -156,6 +156,10 @@ fn seeds_that_once_found_a_fault_pass() {
         227_667, // The API refers to a sink to which a canary gives another destination.
         241_088, // An embedder has no filter for the destination of an ordered sink.
         241_331, // A swap is undone when it has moved only part of an ordered backlog.
+        245_148, // A file that takes a tenant from the API becomes active on a node that lags.
+        245_366, // A corrected canary moves its new tenant's backlog to a shared ordered sink.
+        245_624, // An embedder that runs alone lacks a tenant, but has its destination.
+        246_115, // The node that runs a transfer cannot load its tenant.
     ] {
         let scenario = Scenario::draw(seed);
         let violations = checker::check(&scenario, &simulate(&scenario)).violations;

@@ -338,17 +338,18 @@ impl Database {
                 claimed.push(id(entry));
             }
         }
-        for (id, row) in &mut self.pending {
-            let is_in_flight = row.lease.is_some() && !claimed.contains(id);
-            let lane = Lane::new(&id.1, &row.hook.tenant.into());
-            if let Some(Queued { key, is_head }) = &mut row.entry
-                && *is_head
-                && !is_in_flight
-                && joined
-                    .iter()
-                    .any(|it| it.hook < id.0 && it.lane == lane && it.key == *key)
-            {
-                (*is_head, row.is_parked) = (false, true);
+        for entry in joined {
+            let mut queue = self.pending.iter_mut().filter(|((_, sink), row)| {
+                (sink, row.hook.tenant) == (&entry.lane.sink, &*entry.lane.tenant)
+                    && row.entry.as_ref().is_some_and(|it| it.key == entry.key)
+            });
+            let is_oldest = queue.next().is_some_and(|(oldest, _)| *oldest == id(entry));
+            for (id, row) in queue.filter(|_| is_oldest) {
+                if let Some(queued) = row.entry.as_mut().filter(|it| it.is_head)
+                    && (row.lease.is_none() || claimed.contains(id))
+                {
+                    (queued.is_head, row.is_parked) = (false, true);
+                }
             }
         }
         self.promote_heads();

@@ -169,6 +169,11 @@ impl<'a> Resolved<'a> {
         self.route()?.member(id)
     }
 
+    /// Whether the admin API has set its sinks.
+    pub(crate) fn is_managed(self) -> bool {
+        self.route().is_some_and(|route| route.is_managed)
+    }
+
     pub(crate) fn is_suspended(self) -> bool {
         self.is_served && [self.source.state, self.tenant.state].contains(&State::Suspended)
     }

@@ -15,6 +15,7 @@ on_both_stores!(
     only_the_last_hundred_failures_are_stored,
     a_move_adds_the_missing_sinks_or_dead_letters,
     an_older_hook_that_is_moved_to_a_key_goes_before_a_head_that_is_not_in_flight,
+    a_moved_hook_does_not_pass_an_older_one_that_is_blocked,
     claims_stay_within_the_byte_limit_and_serve_every_tenant,
 );
 
@@ -132,6 +133,31 @@ async fn an_older_hook_that_is_moved_to_a_key_goes_before_a_head_that_is_not_in_
         }
         assert_eq!(order, expected.map(|index| hooks[index]));
     }
+}
+
+async fn a_moved_hook_does_not_pass_an_older_one_that_is_blocked(store: Fixture) {
+    let add = async |sink| {
+        store
+            .add(hook_of("acme", "github", r#"{"key":1}"#, &[sink]))
+            .await
+    };
+    let to_ordered = || End::Moved(vec![ORDERED.into()], transient());
+    let (first, second) = (add("main").await, add("main").await);
+    let mut moving = store.claim(2).await;
+    let third = add(ORDERED).await;
+    let head = store.claim(1).await;
+    store.settle([moving.remove(0)], to_ordered()).await;
+    store.claim(0).await;
+    store.settle(head, End::NotTried).await;
+    store.settle(moving, to_ordered()).await;
+    let mut order = Vec::new();
+    for _ in 0..3 {
+        let head = store.claim(1).await;
+        order.extend(ids(&head));
+        store.settle(head, delivered()).await;
+    }
+    order.retain(|id| *id != third);
+    assert_eq!(order, [first, second]);
 }
 
 async fn claims_stay_within_the_byte_limit_and_serve_every_tenant(store: Fixture) {

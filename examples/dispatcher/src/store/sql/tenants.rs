@@ -25,7 +25,20 @@ impl<D: Storage> Tenants for D {
     async fn reuse_name(&self, tenant: &str) -> Result<()> {
         let mark = "UPDATE ended_tenants SET reused_epoch = epoch WHERE tenant = $1";
         let mark = Statement::new(mark, values![tenant]);
-        let statements = [vec![encryption::lock::<D>()], end(self, tenant), vec![mark]];
+        // They dead-letter the backlog, which no claim would find during a pause or a backoff.
+        let transfers = format!(
+            "{} INSERT INTO transfers(sink, tenant, is_ordered, is_from_file, revision, began_at, epoch)
+             SELECT s.name, e.tenant, 0, 0, 0, e.at, e.epoch FROM sinks s, ended_tenants e
+             WHERE e.tenant = $1 AND (
+                 SELECT 1 FROM deliveries d WHERE d.state = {Pending} AND d.sink = s.name AND d.tenant = $1 LIMIT 1) = 1",
+            sinks_with_backlog()
+        );
+        let transfers = Statement::new(transfers, values![tenant]);
+        let statements = [
+            vec![encryption::lock::<D>()],
+            end(self, tenant),
+            vec![mark, transfers],
+        ];
         self.write_all(statements.concat()).await.map(drop)
     }
 

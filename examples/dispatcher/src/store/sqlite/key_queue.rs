@@ -15,8 +15,8 @@ impl Writer {
         self.db.prepare_cached(sql)?.exists(params![hook, sink])
     }
 
-    /// Makes a delivery the head of its key, or blocks it if the key has a head. An older hook that is
-    /// not replayed takes the place of a head that is not in flight.
+    /// Makes a delivery the head of its key, or blocks it if the key has a head. The oldest hook of a
+    /// key takes the place of a head that is not in flight, unless it is replayed.
     pub(super) fn join_key_queue(
         &self,
         Lane { sink, tenant }: &Lane,
@@ -29,8 +29,16 @@ impl Writer {
         )?;
         let head = select.query_row(params![sink, tenant, key], |row| row.get::<_, i64>("hook"));
         let is_claimed = |head| self.lanes.claimed.contains_key(&(head, sink.clone()));
+        let is_oldest = || {
+            let sql = "SELECT 1 FROM key_queue WHERE is_head = 0 AND sink = ?1 AND tenant = ?2 AND key = ?3 AND hook < ?4";
+            let older = self
+                .db
+                .prepare_cached(sql)?
+                .exists(params![sink, tenant, key, hook]);
+            older.map(|exists| !exists)
+        };
         let blocked = match head.optional()? {
-            Some(head) if head > hook && !is_replayed && !is_claimed(head) => {
+            Some(head) if head > hook && !is_replayed && !is_claimed(head) && is_oldest()? => {
                 let sql = "UPDATE key_queue SET is_head = 0 WHERE hook = ?1 AND sink = ?2";
                 execute(&self.db, sql, params![head, sink])?;
                 Some(head)

@@ -10,22 +10,23 @@ keyed AS MATERIALIZED (
     SELECT *, CASE WHEN hook = min(hook) OVER (PARTITION BY sink, tenant, key) THEN coalesce((
         SELECT q.hook FROM key_queue q WHERE (q.sink, q.tenant, q.key) = (c.sink, c.tenant, c.key)
         ORDER BY is_head DESC, hook LIMIT 1), hook) END AS found_head
-    FROM claimed c),
+    FROM claimed c WHERE entered_as IS DISTINCT FROM 1),
 challenged AS MATERIALIZED (
-    -- An older hook that is not replayed takes the place of a head that is not in flight. Whoever has
-    -- locked that head may be waiting for `strict_lanes`.
+    -- The oldest hook of a key takes the place of a head that is not in flight, unless it is replayed.
+    -- Whoever has locked that head may be waiting for `strict_lanes`.
     SELECT k.*, CASE WHEN found_head > hook AND replay IS NULL AND entered_as IS NULL THEN (
         SELECT d.hook FROM deliveries d
         WHERE d.hook = k.found_head AND d.sink = k.sink
             AND (d.node IS NULL OR (d.hook, d.sink) IN (SELECT hook, sink FROM claimed))
+            AND coalesce(k.hook < (
+                SELECT q.hook FROM key_queue q WHERE (q.sink, q.tenant, q.key, q.is_head) = (k.sink, k.tenant, k.key, 0)
+                ORDER BY q.hook LIMIT 1), true)
         FOR NO KEY UPDATE SKIP LOCKED) END AS displaced
     FROM keyed k),
 decided AS MATERIALIZED (
-    SELECT *, hook > head AS is_newer, CASE WHEN has_new_head THEN hook = head ELSE coalesce(entered_as = 1, hook = head) END AS is_head
-    FROM (
-        SELECT *, max(CASE WHEN displaced IS NULL THEN found_head ELSE hook END) OVER same_key AS head,
-            count(displaced) OVER same_key > 0 AS has_new_head
-        FROM challenged WINDOW same_key AS (PARTITION BY sink, tenant, key)) keys),
+    SELECT *, entered_as IS NULL AND hook = head AS is_head, hook > head AS is_newer FROM (
+        SELECT *, max(CASE WHEN displaced IS NULL THEN found_head ELSE hook END) OVER (PARTITION BY sink, tenant, key) AS head
+        FROM challenged) keys),
 demoted AS (
     UPDATE key_queue q SET is_head = 0, is_newer = 1 FROM decided c WHERE q.hook = c.displaced AND q.sink = c.sink),
 entered AS (
@@ -36,3 +37,5 @@ parked AS (
     UPDATE deliveries d SET node = NULL, due = $3 FROM decided c
     WHERE (NOT c.is_head OR c.displaced IS NOT NULL) AND d.hook = coalesce(c.displaced, c.hook) AND d.sink = c.sink)
 SELECT hook, sink FROM decided WHERE is_head
+UNION ALL
+(SELECT hook, sink FROM claimed WHERE entered_as = 1 EXCEPT SELECT displaced, sink FROM decided)

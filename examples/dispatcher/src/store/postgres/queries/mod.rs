@@ -6,6 +6,8 @@
 use std::fmt::Display;
 use std::sync::LazyLock;
 
+use dispatch_api::dispatch::UNROUTED;
+
 use crate::activity::Kind;
 use crate::model::{BLOCKED, DeliveryState, Origin, TRIAL_IDS};
 use crate::store::sql::COUNTS_DELIVERIES;
@@ -66,6 +68,7 @@ fn expand(text: &str) -> String {
         ("{COUNTS_DELIVERIES}", &COUNTS_DELIVERIES),
         ("{TRIAL_IDS.0}", &TRIAL_IDS.0),
         ("{TRIAL_IDS.1}", &TRIAL_IDS.1),
+        ("{UNROUTED}", &UNROUTED),
         ("{hook_tenant(tenant)}", &hook_tenant("tenant")),
         ("{lane_tenant(tenant)}", &lane_tenant("tenant")),
         ("{lane_tenant(l.tenant)}", &lane_tenant("l.tenant")),
