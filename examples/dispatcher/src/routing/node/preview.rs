@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::router::{Change, Router};
-use super::store::PAGE;
 use crate::model::{Delivery, Holdings, Outcome, Scope, SinkId, SinkNames as _};
 use crate::routing::rules::agreement::Mandate;
 use crate::routing::rules::decide::Judge;
@@ -116,8 +115,8 @@ impl Router<'_> {
                     true => self.db.dead_before(scope, cursor.as_ref()).await?,
                     false => self.db.pending_before(scope, cursor.as_ref()).await?,
                 };
-                cursor = page.get(PAGE - 1).map(Delivery::cursor);
-                examined += PAGE;
+                cursor = page.get(self.db.page_len() - 1).map(Delivery::cursor);
+                examined += self.db.page_len();
                 let outcomes =
                     self.decide_all(page, |view, decide| preview.with_judge(view, decide));
                 for (_, outcome) in outcomes.await? {

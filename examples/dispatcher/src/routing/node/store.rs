@@ -55,7 +55,12 @@ pub(crate) trait RouteRecords {
 
     async fn pause_tenant(&self, tenant: &str) -> Result<()>;
 
-    /// One [`PAGE`] of pending deliveries, claimed or not, without their requests. It goes
+    /// The length of a full page of pending or dead deliveries.
+    fn page_len(&self) -> usize {
+        PAGE
+    }
+
+    /// One page of pending deliveries, claimed or not, without their requests. It goes
     /// backwards, so that a scan ends under traffic, and the head of an ordering key stays until
     /// the deliveries behind it have left.
     async fn pending_before(&self, scope: &Scope, before: Option<&Cursor>)

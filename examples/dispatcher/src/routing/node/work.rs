@@ -224,7 +224,7 @@ impl Router<'_> {
 
     async fn move_page(self, work: &mut Work, Read { from, before }: Read) -> Result<Page> {
         let mut deliveries = self.db.pending_before(&from, before.as_ref()).await?;
-        let next = deliveries.get(PAGE - 1).map(Delivery::cursor);
+        let next = deliveries.get(self.db.page_len() - 1).map(Delivery::cursor);
         // Only claims route enqueued hooks, because they go in order.
         deliveries
             .retain(|it| !it.sink.is_unrouted() || self.state.has_ended(&it.tenant, it.key.hook));

@@ -188,7 +188,7 @@ fn page(
     }));
     page.retain(|delivery| before.is_none_or(|before| delivery.cursor() < *before));
     page.sort_by_cached_key(|delivery| std::cmp::Reverse(delivery.cursor()));
-    page.truncate(PAGE);
+    page.truncate(db.page_len);
     page
 }
 
@@ -257,6 +257,10 @@ impl RouteRecords for Connection {
 
     async fn pause_tenant(&self, _: &str) -> Result<()> {
         Ok(())
+    }
+
+    fn page_len(&self) -> usize {
+        self.world.db().page_len
     }
 
     async fn pending_before(

@@ -91,6 +91,7 @@ pub(super) struct Database {
     started: Instant,
     pub(super) history: History,
     last_id: i64,
+    pub(super) page_len: usize,
     pub(super) envelopes: BTreeMap<i64, Envelope>,
     pub(super) numbers: HashMap<EnvelopeId, i64>,
     pub(super) pending: BTreeMap<RowId, Row>,
@@ -120,11 +121,12 @@ pub(super) struct Look {
 }
 
 impl Database {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(page_len: usize) -> Self {
         Self {
             started: Instant::now(),
             history: History::default(),
             last_id: 0,
+            page_len,
             envelopes: BTreeMap::new(),
             numbers: HashMap::new(),
             pending: BTreeMap::new(),

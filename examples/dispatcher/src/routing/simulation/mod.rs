@@ -161,7 +161,10 @@ fn seeds_that_once_found_a_fault_pass() {
         245_624, // An embedder that runs alone lacks a tenant, but has its destination.
         246_115, // The node that runs a transfer cannot load its tenant.
     ] {
-        let scenario = Scenario::draw(seed);
+        let scenario = Scenario {
+            page_len: None,
+            ..Scenario::draw(seed)
+        };
         let violations = checker::check(&scenario, &simulate(&scenario)).violations;
         assert!(violations.is_empty(), "seed {seed}: {}", violations[0]);
     }

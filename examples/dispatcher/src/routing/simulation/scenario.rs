@@ -93,6 +93,8 @@ pub(super) struct Scenario {
     pub(super) rollouts: usize,
     /// How long an enqueued hook waits for a route.
     pub(super) patience: Time,
+    /// Replaces the length of a page, so that a small backlog moves in many steps like a large one.
+    pub(super) page_len: Option<usize>,
     pub(super) steps: Vec<Step>,
 }
 
@@ -120,6 +122,7 @@ impl Scenario {
         };
         author.write();
         author.scenario.steps.sort_by_key(|step| step.at);
+        author.scenario.page_len = author.one_in(2).then(|| author.rng.usize(1..=4));
         author.scenario
     }
 }
@@ -131,6 +134,9 @@ impl fmt::Display for Scenario {
             f,
             "{nodes} nodes begin with file 0, and end with file {last}"
         )?;
+        if let Some(len) = self.page_len {
+            writeln!(f, "a page has {len} deliveries")?;
+        }
         for (number, file) in self.files.iter().enumerate() {
             let routes = file.routes();
             let (sinks, sources, tenants) = (&file.sinks, routes.sources, routes.tenants);

@@ -156,7 +156,9 @@ struct Cluster {
 pub(super) async fn run(scenario: &Scenario) -> History {
     let world = Arc::new(World {
         started: Instant::now(),
-        db: Mutex::new(Database::new()),
+        db: Mutex::new(Database::new(
+            scenario.page_len.unwrap_or(crate::routing::PAGE),
+        )),
         rng: Mutex::new(Rng::with_seed(!scenario.seed)),
         outage_end: Mutex::default(),
         failures: Mutex::default(),
