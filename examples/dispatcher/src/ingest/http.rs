@@ -105,23 +105,7 @@ impl Intake {
 
     async fn receive(&self, head: &Parts, mut body: impl RequestBody) -> Response {
         let started = Instant::now();
-        let length = body.size_hint().lower();
-        let mut rejection = self.resolve(head, length).err();
-        if let Some(refresh) = self.refresh.get()
-            && rejection
-                .as_ref()
-                .is_some_and(|it| it.status() == StatusCode::NOT_FOUND)
-            && head.uri.path().starts_with(&self.settings.prefix)
-        {
-            // Boxed, to keep the future of every request small.
-            rejection = match Box::pin(refresh.wait()).await {
-                true => self.resolve(head, length).err(),
-                false => Some(Box::new(refuse(&ApiError::unavailable(
-                    "store_unavailable",
-                )))),
-            };
-        }
-        if let Some(response) = rejection {
+        if let Err(response) = self.resolve(head, body.size_hint().lower()).await {
             // A sender that waits for `100 Continue` has not started its body.
             if !head.headers.contains_key(EXPECT) {
                 discard(body, &self.settings);
@@ -138,7 +122,7 @@ impl Intake {
             }
         };
         // Again, because the tenant or the source may have been removed while the body arrived.
-        let endpoint = match self.resolve(head, 0) {
+        let endpoint = match self.resolve(head, 0).await {
             Ok(endpoint) => endpoint,
             Err(response) => return *response,
         };
@@ -151,9 +135,21 @@ impl Intake {
     }
 
     /// Makes the checks that need no body.
-    fn resolve(&self, head: &Parts, length: u64) -> Result<Endpoint, Box<Response>> {
-        let limit = self.settings.max_body_bytes;
-        let response = match self.find(head.uri.path()) {
+    async fn resolve(&self, head: &Parts, length: u64) -> Result<Endpoint, Box<Response>> {
+        let (path, limit) = (head.uri.path(), self.settings.max_body_bytes);
+        let mut found = self.find(path);
+        if let (Err(NoEndpoint::Unknown), Some(refresh)) = (&found, self.refresh.get())
+            && path.starts_with(&self.settings.prefix)
+        {
+            // Boxed, to keep the future of every request small.
+            if !Box::pin(refresh.wait()).await {
+                return Err(Box::new(refuse(&ApiError::unavailable(
+                    "store_unavailable",
+                ))));
+            }
+            found = self.find(path);
+        }
+        let response = match found {
             _ if length > limit as u64 => refuse(&ApiError::too_large(limit)),
             // The sink that sent it dead-letters it. It would retry after 508.
             Ok(_) if hops(head).is_some_and(|hops| hops >= MAX_HOPS) => refuse(&ApiError::new(

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::tenants::Tenants;
 use crate::config::{Config, default_store};
-use crate::store::{Backend, Observed, Observer, Settings, Sqlite, StoreError};
+use crate::store::{Backend, Observer, Settings, Sqlite, StoreError};
 
 /// How long a replaced sink may take to finish its requests.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -96,19 +96,17 @@ impl Service {
         loop {
             sleep(delay).await;
             let started = Instant::now();
-            let observed = self.observer.poll().await;
+            let result = self.catch_up(store, bar).await;
             // A busy machine slows some reads, and a large store all of them.
             let took = started.elapsed();
-            delay = (took.min(last_took) * POLL_SHARE).clamp(POLL_INTERVAL, 30 * POLL_INTERVAL);
-            last_took = took;
-            let result = match observed {
-                Ok(Some(observed)) => self.catch_up(observed, store, bar).await,
-                result => result.map(drop),
+            let cost = took.min(std::mem::replace(&mut last_took, took));
+            delay = match &result {
+                Ok(()) => (cost * POLL_SHARE).clamp(POLL_INTERVAL, 30 * POLL_INTERVAL),
+                Err(_) => {
+                    self.observer.forget();
+                    POLL_INTERVAL
+                }
             };
-            if result.is_err() {
-                self.observer.forget();
-                delay = POLL_INTERVAL;
-            }
             if let Err(error) = &result
                 && !is_failing
             {
@@ -123,12 +121,10 @@ impl Service {
         }
     }
 
-    async fn catch_up(
-        &mut self,
-        observed: Observed,
-        store: &dyn Backend,
-        bar: &ProgressBar,
-    ) -> Result<(), StoreError> {
+    async fn catch_up(&mut self, store: &dyn Backend, bar: &ProgressBar) -> Result<(), StoreError> {
+        let Some(observed) = self.observer.poll().await? else {
+            return Ok(());
+        };
         let mut new = Tenants::load(&mut self.config, observed, Some(&self.routes));
         let deleted = new.succeed(&self.tenants.load());
         let new = Arc::new(new);
