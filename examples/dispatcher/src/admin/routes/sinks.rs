@@ -140,7 +140,11 @@ pub(super) async fn pause_sink(
     operator: Context,
     Path(name): Path<String>,
 ) -> ApiResult<Json<SinkStatus>> {
-    find(&operator, &name).await?;
+    let sink = find(&operator, &name).await?;
+    // A removed sink without a backlog sends nothing, and its pause would pass to a later sink.
+    if sink.kind.is_none() && sink.waiting == 0 {
+        return Ok(Json(sink));
+    }
     operator.store.backend().set_paused(&name, true).await?;
     tracing::info!(sink = name, "paused a sink");
     find(&operator, &name).await.map(Json)

@@ -264,7 +264,8 @@ impl Router<'_> {
     pub(crate) async fn follow_requeued(self, hook: i64, tenant: &str) -> Result<()> {
         let work = &mut *self.state.work.lock().await;
         let sinks = self.db.sinks_of_hooks(&[hook]).await?;
-        for sink in sinks.into_values().flatten() {
+        let sinks = sinks.into_values().flatten();
+        for sink in sinks.filter(|sink| !sink.is_unrouted()) {
             let lane = Scope::lane(&sink, tenant);
             let mut deliveries = self.db.pending_before(&lane, None).await?;
             deliveries.retain(|delivery| delivery.key.hook == hook);

@@ -39,6 +39,8 @@ pub(crate) struct Client {
     has_crashed: bool,
     /// The replays that had stopped before the current step.
     stopped_replays: BTreeSet<String>,
+    /// How often replays had found that they must wait, just after the current operation.
+    replay_waits: Option<usize>,
 }
 
 impl Client {
@@ -58,6 +60,7 @@ impl Client {
             derived_names: BTreeMap::new(),
             has_crashed: false,
             stopped_replays: BTreeSet::new(),
+            replay_waits: None,
         }
     }
 
@@ -331,9 +334,17 @@ impl Client {
             return Ok(Some("a replay"));
         }
         let metrics = text(&self.get("/metrics").await?);
-        let mut gauges = metrics.lines();
-        let gauge = gauges.find(|line| line.starts_with("ankusa_queue_transfers"));
-        let is_moving = gauge.is_some_and(|line| !line.ends_with(" 0"));
+        let value_of = |name| {
+            let mut lines = metrics.lines();
+            let line = lines.find(|line| line.starts_with(name))?;
+            line.rsplit_once(' ')?.1.parse::<usize>().ok()
+        };
+        // A replay's `waiting` may date from before the operation, until it has looked again.
+        let waits = value_of("ankusa_replay_throttled_total").unwrap_or(0);
+        if waits < *self.replay_waits.get_or_insert(waits) + 2 * replays.len() {
+            return Ok(Some("the check of a waiting replay"));
+        }
+        let is_moving = value_of("ankusa_queue_transfers").is_some_and(|count| count > 0);
         Ok(is_moving.then_some("moving the backlogs"))
     }
 
@@ -343,8 +354,8 @@ impl Client {
         Ok(running.cloned().collect())
     }
 
-    /// Call this before a step.
-    pub(crate) async fn note_stopped_replays(&mut self) -> Result {
+    pub(crate) async fn begin_step(&mut self) -> Result {
+        self.replay_waits = None;
         let all = self.get("/v1/replays").await?;
         let stopped = items(&all["replays"]).filter(|replay| replay["state"] != "running");
         self.stopped_replays = stopped.map(|replay| text(&replay["id"])).collect();

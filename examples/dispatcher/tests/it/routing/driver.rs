@@ -197,7 +197,7 @@ impl Driver<'_> {
         let (operation, started) = (&step.operation, Instant::now());
         self.step_started = started;
         self.prepare_destinations(operation);
-        self.client.note_stopped_replays().await?;
+        self.client.begin_step().await?;
         let mut response = self.client.perform(operation, &self.models[0]).await?;
         if step.then_kill {
             self.client.crash(None).await?;

@@ -202,6 +202,18 @@ fn renames() -> Vec<Case> {
     let filtering = [named("a"), only(named("b"), "invoice")];
     vec![
         (
+            "a sink gets no pause from a removed one with its name",
+            vec![
+                Respond(U1, Rejects),
+                put([own("out", U1)]),
+                post(&["invoice"]),
+                Operation::Write("acme", Write::PutTenant(None)),
+                Operation::PauseSink("acme:out".to_owned()),
+                put([own("out", U2)]),
+                post(&["invoice", "refund"]),
+            ],
+        ),
+        (
             "a dead letter stays with a sink that was renamed while its source was gone",
             vec![
                 Respond(U0, Unavailable),

@@ -188,6 +188,8 @@ impl Model {
                 let last_shared = shared.and_then(|route| route.lists.last()).cloned();
                 let route = self.routes.entry((tenant, source)).or_default();
                 route.has_source = self.config.has_source(tenant, source);
+                self.known_sources
+                    .extend(route.has_source.then_some((tenant, source)));
                 if let Some(list) = self.config.list(tenant, source) {
                     route.advance(list);
                 } else if route.lists.last().is_some_and(|list| list.is_own) {

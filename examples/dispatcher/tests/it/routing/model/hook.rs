@@ -27,6 +27,8 @@ pub(super) struct Delivery {
     pub behind: Option<BTreeSet<HookId>>,
     /// It had succeeded before it was requeued.
     pub was_delivered: bool,
+    /// A replay or a resend has queued it, or the delivery that moved here.
+    pub is_replayed: bool,
     /// The place on its route that it had before a replay sent it to a named sink.
     pub returns_to: Option<Place>,
     /// The replays that have yet to repeat it.
@@ -111,8 +113,25 @@ impl Delivery {
             state: State::Pending,
             behind,
             was_delivered: false,
+            is_replayed: false,
             returns_to: None,
             listed_by: BTreeSet::new(),
+        }
+    }
+
+    fn replayed(place: Place) -> Self {
+        Self {
+            is_replayed: true,
+            ..Self::pending(place, None)
+        }
+    }
+
+    /// This delivery at another place.
+    fn moved(&self, sink: &Sink, context: Context<'_>) -> Self {
+        let behind = self.behind.clone().filter(|_| sink.is_ordered);
+        Self {
+            is_replayed: self.is_replayed,
+            ..Self::pending(context.route.place(sink), behind).after(self)
         }
     }
 
@@ -312,9 +331,7 @@ impl Hook {
             };
             match outcome {
                 Outcome::Stays(sink) if is_same_sink(&sink) => {
-                    let behind = delivery.behind.clone().filter(|_| sink.is_ordered);
-                    let pending = Delivery::pending(context.route.place(&sink), behind);
-                    self.deliveries.push(pending.after(&delivery));
+                    self.deliveries.push(delivery.moved(&sink, context));
                 }
                 Outcome::Stays(sink) => self.merge(&sink, &delivery, context, choices),
                 Outcome::Moves(sinks) => {
@@ -323,7 +340,7 @@ impl Hook {
                         self.merge(&sink, &delivery, context, choices);
                     }
                 }
-                Outcome::Routes(sinks) => self.route(&sinks, context, choices),
+                Outcome::Routes(sinks) => self.route(&sinks, &delivery, context, choices),
                 Outcome::Directed(sink) => {
                     self.reroutes.moved += usize::from(sink.url != delivery.place.url);
                     self.send_off_route(&sink, choices);
@@ -429,16 +446,14 @@ impl Hook {
         context: Context<'_>,
         choices: &mut Choices,
     ) {
-        let behind = moved.behind.clone().filter(|_| sink.is_ordered);
-        let delivery = Delivery::pending(context.route.place(sink), behind).after(moved);
+        let delivery = moved.moved(sink, context);
         let Some(index) = self.same_delivery(sink, context, choices) else {
             return self.deliveries.push(delivery);
         };
         let existing = &mut self.deliveries[index];
         // A delivery outside the route becomes the hook's own, and is no substitute for a replay.
         let is_adopted = existing.routed_place().is_none();
-        let is_repeated =
-            existing.state == State::Delivered && is_adopted && choices.either("moves a replay");
+        let is_repeated = existing.state == State::Delivered && is_adopted && moved.is_replayed;
         if is_repeated || !matches!(existing.state, State::Pending | State::Delivered) {
             *existing = delivery.after(existing);
         } else if is_adopted {
@@ -450,7 +465,7 @@ impl Hook {
 
     /// Makes the hook pending at a sink of its route, whatever became of it there before.
     pub(super) fn send(&mut self, sink: &Sink, context: Context<'_>, choices: &mut Choices) {
-        let delivery = Delivery::pending(context.route.place(sink), None);
+        let delivery = Delivery::replayed(context.route.place(sink));
         match self.same_delivery(sink, context, choices) {
             Some(index) => self.deliveries[index] = delivery.after(&self.deliveries[index]),
             None => self.deliveries.push(delivery),
@@ -477,7 +492,7 @@ impl Hook {
                 is_same || may_be_same && choices.either(format!("{question} {old:?}"))
             },
         );
-        let mut delivery = Delivery::pending(place, None);
+        let mut delivery = Delivery::replayed(place);
         if let Some(earlier) = same.map(|index| self.deliveries.remove(index)) {
             delivery = delivery.after(&earlier);
             delivery.returns_to = earlier.routed_place().cloned();

@@ -98,6 +98,8 @@ pub(crate) struct Model {
     behaviours: [Behaviour; URLS.len()],
     /// The names of the tenants that the file or the API has ever declared.
     declared: BTreeSet<Tenant>,
+    /// The sources that have ever existed, for each tenant.
+    known_sources: BTreeSet<(Tenant, Name)>,
     /// The names under which a tenant has ever had its own sinks.
     had_own_sinks: BTreeSet<Tenant>,
     /// The names of the tenants that were deleted through the API, and have not been used again.
@@ -377,11 +379,9 @@ impl Model {
     fn pause_sink(&mut self, name: &str, is_paused: bool, response: &Response) -> Result {
         response.expect(self.statuses_of_sink(name))?;
         match (response.status, is_paused) {
-            (200, true) => {
+            (200, true) if self.has_sink(name) => {
                 self.paused_names.insert(name.to_owned());
-                if self.has_sink(name) {
-                    self.pauses.sinks.insert(name.to_owned());
-                }
+                self.pauses.sinks.insert(name.to_owned());
             }
             (200, false) => {
                 self.pauses.sinks.remove(name);

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::choices::Choices;
 use super::hook::{Delivery, Hook, Outcome, State};
-use super::requeue::Repeat;
+use super::requeue::{Cause, Repeat};
 use super::route::Sink;
 use super::{HookId, Model, Pauses, Response};
 use crate::routing::fault::Result;
@@ -214,7 +214,7 @@ impl Model {
                 }
             }
         }
-        self.requeue(hook, repeats, choices);
+        self.requeue(hook, repeats, Cause::Operator, choices);
     }
 
     /// Whether a pause may keep the replay from noticing that it has nothing to do for a hook.
@@ -425,15 +425,17 @@ impl Model {
         if let Some(sink) = self.on_route(hook, name) {
             return sink.selects(hook.event);
         }
+        // Only its source says where a hook has its event type.
+        let has_type = self.known_sources.contains(&(hook.tenant, hook.source));
+        let event = if has_type { hook.event } else { "" };
         let mut is_rejected = false;
         for (tenant, sink) in self.config.places(name) {
             let is_foreign = tenant.is_some_and(|tenant| tenant != hook.tenant);
-            is_rejected |= is_foreign || !sink.selects(hook.event);
+            is_rejected |= is_foreign || !sink.selects(event);
         }
         let Hook {
             tenant,
             source,
-            event,
             is_ended,
             ..
         } = hook;

@@ -15,6 +15,13 @@ pub(super) enum Repeat {
     Named(Sink),
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    Duplicate,
+    /// A replay or a resend.
+    Operator,
+}
+
 impl Model {
     /// A duplicate requeues the dead letters of its original, including discarded ones.
     pub(super) fn redeliver(&mut self, id: HookId, choices: &mut Choices) {
@@ -22,7 +29,7 @@ impl Model {
             let is_wanted = |_, it: &Delivery| {
                 (it.state.is_dead() || it.state == State::Discarded) && !it.is_export()
             };
-            self.requeue_all(id, is_wanted, None, choices);
+            self.requeue_all(id, is_wanted, None, Cause::Duplicate, choices);
             self.update(id, |hook, _| hook.is_live = true);
         }
     }
@@ -84,6 +91,7 @@ impl Model {
         &mut self,
         id: HookId,
         repeats: Vec<(usize, Repeat)>,
+        cause: Cause,
         choices: &mut Choices,
     ) {
         self.update(id, |hook, context| {
@@ -92,6 +100,7 @@ impl Model {
                 match repeat {
                     Repeat::Routed(place, outcome) => {
                         hook.deliveries[index].place = place;
+                        hook.deliveries[index].is_replayed = cause == Cause::Operator;
                         outcomes.push((index, outcome));
                     }
                     Repeat::Named(sink) => named.push(sink),
@@ -109,6 +118,7 @@ impl Model {
         id: HookId,
         is_wanted: impl Fn(usize, &Delivery) -> bool,
         name: Option<&str>,
+        cause: Cause,
         choices: &mut Choices,
     ) {
         let hook = &self.hooks[&id];
@@ -117,7 +127,7 @@ impl Model {
         let repeats =
             wanted.filter_map(|(index, it)| Some((index, self.repeat(hook, it, name, choices)?)));
         let repeats = repeats.collect();
-        self.requeue(id, repeats, choices);
+        self.requeue(id, repeats, cause, choices);
     }
 
     pub(super) fn resend(
@@ -147,7 +157,7 @@ impl Model {
         if is_meant.contains(&true) {
             let is_wanted =
                 |index: usize, it: &Delivery| it.state != State::Pending && is_meant[index];
-            self.requeue_all(id, is_wanted, sink, choices);
+            self.requeue_all(id, is_wanted, sink, Cause::Operator, choices);
             return response.expect(&[200]);
         }
         let mut sinks = self.selecting(hook, choices);

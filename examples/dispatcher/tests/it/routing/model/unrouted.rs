@@ -36,7 +36,13 @@ impl Hook {
     }
 
     /// Gives an enqueued hook the sinks that have selected it.
-    pub(super) fn route(&mut self, sinks: &[Sink], context: Context<'_>, choices: &mut Choices) {
+    pub(super) fn route(
+        &mut self,
+        sinks: &[Sink],
+        unrouted: &Delivery,
+        context: Context<'_>,
+        choices: &mut Choices,
+    ) {
         let skipped = context
             .route
             .sinks()
@@ -44,8 +50,7 @@ impl Hook {
             .filter(|it| !sinks.contains(it));
         self.skipped = skipped.map(|sink| sink.id).collect();
         for sink in sinks {
-            let delivery = Delivery::pending(context.route.place(sink), None);
-            self.merge(sink, &delivery, context, choices);
+            self.merge(sink, unrouted, context, choices);
         }
     }
 }
