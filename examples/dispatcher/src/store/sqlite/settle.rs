@@ -272,8 +272,7 @@ impl Writer {
         replay: Option<&str>,
         effects: &mut Effects,
     ) -> rusqlite::Result<usize> {
-        // One that an operator directed there becomes the hook's own, but is no substitute for a
-        // replay or resend.
+        // One that an operator directed there becomes the hook's own.
         let adopt =
             "UPDATE deliveries SET origin = ?3 WHERE hook = ?1 AND sink = ?2 AND origin = ?4";
         let row = params![
@@ -282,7 +281,9 @@ impl Writer {
             target.origin as i64,
             Origin::Directed as i64
         ];
-        let states: &[_] = match execute(&self.db, adopt, row)? > 0 && replay.is_some() {
+        // An earlier delivery is no substitute for a replay or resend if an operator directed either.
+        let is_directed = execute(&self.db, adopt, row)? > 0 || target.origin == Origin::Directed;
+        let states: &[_] = match is_directed && replay.is_some() {
             true => &[Delivered, Dead, Discarded],
             false => &[Dead, Discarded],
         };

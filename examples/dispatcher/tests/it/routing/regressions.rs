@@ -336,6 +336,21 @@ fn replays() -> Vec<Case> {
             ],
         ),
         (
+            "an export that follows its sink back to an earlier destination is sent there again",
+            vec![
+                put([entry(Target::File("main"))]),
+                post(&["invoice"]),
+                put([own("out", U2)]),
+                Respond(U1, Unavailable),
+                Reload(File {
+                    sinks: [("main", unordered(U1))].into(),
+                    ..file("main")
+                }),
+                to("main"),
+                Reload(file("main")),
+            ],
+        ),
+        (
             "a failed export to a hook's earlier sink is no dead letter of its route",
             vec![
                 put([entry(Target::File("main"))]),

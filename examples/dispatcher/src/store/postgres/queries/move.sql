@@ -34,14 +34,18 @@ target AS MATERIALIZED (
         max(r.delivered_at) OVER (PARTITION BY r.hook, t.sink) AS delivered_at
     FROM removed r, unnest(r.moved_to, r.origins) AS t(sink, origin)),
 revived AS (
-    UPDATE deliveries d SET state = {Pending}, due = t.due, attempts = 0, first_at = NULL, replay = t.replay, origin = t.origin,
+    UPDATE deliveries d SET state = {Pending}, due = t.due, attempts = 0, first_at = NULL, replay = t.replay,
+        -- As in add_targets.sql.
+        origin = CASE
+            WHEN t.origin <> {Directed} OR d.origin = {Directed} OR EXISTS(SELECT FROM nodes WHERE version < 13) THEN t.origin
+            ELSE {Returned} END,
         delivered_at = CASE d.state WHEN {Delivered} THEN d.due ELSE coalesce(d.delivered_at, t.delivered_at) END
     FROM target t
     -- `state + 0` keeps the planner from scanning the index of all dead letters.
     WHERE t.is_replaced AND NOT t.is_missing AND d.hook = t.hook AND d.sink = t.sink AND (
         d.state + 0 IN ({Dead}, {Discarded})
-        -- A delivery that an operator directed there is no substitute for a replay or resend.
-        OR d.state + 0 = {Delivered} AND d.origin = {Directed} AND t.replay IS NOT NULL)
+        -- An earlier delivery is no substitute for a replay or resend if an operator directed either.
+        OR d.state + 0 = {Delivered} AND {Directed} IN (d.origin, t.origin) AND t.replay IS NOT NULL)
     RETURNING d.sink, d.tenant, d.due, d.hook, d.replay),
 merged AS (
     -- Otherwise a directed one becomes the hook's own.
