@@ -1,9 +1,10 @@
 //! Decides which page of which backlog is moved next, and when a transfer has ended.
 //!
-//! A state machine without I/O or a clock. It works in rounds, in which each transfer gets a few
+//! A state machine without I/O or a clock. It works in rounds, in which each backlog gets a few
 //! pages.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::iter::{once, repeat};
 use std::ops::AddAssign;
 
 use crate::model::{Cursor, OpenTransfer, Scope};
@@ -12,16 +13,17 @@ const PAGES_PER_ROUND: usize = 4;
 
 #[derive(Debug, Default)]
 pub(crate) struct Mover {
-    /// By the id of their transfer.
-    scans: BTreeMap<i64, Scan>,
-    /// The transfers that still get pages in this round.
-    queue: VecDeque<i64>,
+    scans: BTreeMap<Scope, Scan>,
+    /// The backlogs that still get pages in this round.
+    queue: VecDeque<Scope>,
 }
 
-/// The passes over one backlog. The transfer ends with a final pass that finds nothing to move.
-#[derive(Debug)]
+/// The passes over one backlog. Its transfers end with a final pass that finds nothing to move.
+#[derive(Debug, Default)]
 struct Scan {
-    open: OpenTransfer,
+    transfers: Vec<OpenTransfer>,
+    /// That of the newest transfer.
+    epoch: i64,
     /// `None` between passes.
     cursor: Option<Cursor>,
     /// The pass began after all nodes had stopped adding to the backlog.
@@ -82,35 +84,36 @@ impl Mover {
     ) {
         let mut earlier = std::mem::take(&mut self.scans);
         for open in open {
-            let mut scan = earlier.remove(&open.id).unwrap_or_else(|| Scan::new(open));
-            let is_confirmed = open.epoch <= confirmed;
-            scan.pages_left = PAGES_PER_ROUND;
-            if !with_backlog.contains(&open.id) {
-                (scan.cursor, scan.is_final, scan.is_clean) = (None, is_confirmed, true);
-            } else if scan.cursor.is_some() {
-                self.queue.push_back(open.id);
-            } else if scan.is_finished() {
-                // It waits for another transfer. After A → B → A each waits for the other, and passes
-                // that kept restarting might never end in the same round.
-            } else if is_confirmed || !scan.is_clean {
-                (scan.is_final, scan.is_clean) = (is_confirmed, true);
-                self.queue.push_back(open.id);
+            let from = &open.transfer.from;
+            let scan = self.scans.entry(from.clone()).or_insert_with(|| {
+                self.queue.push_back(from.clone());
+                Scan {
+                    transfers: Vec::new(),
+                    ..earlier.remove(from).unwrap_or_default()
+                }
+            });
+            if open.epoch > scan.epoch {
+                (scan.epoch, scan.is_final, scan.is_clean) = (open.epoch, false, false);
             }
-            self.scans.insert(open.id, scan);
+            scan.transfers.push(open.clone());
         }
+        self.queue.retain(|from| {
+            let scan = self.scans.get_mut(from);
+            scan.is_some_and(|scan| scan.begin_round(confirmed, with_backlog))
+        });
     }
 
     /// The same until it is [recorded](Mover::record).
     pub(crate) fn next_read(&self) -> Option<Read> {
-        let scan = self.scans.get(self.queue.front()?)?;
+        let from = self.queue.front()?;
         Some(Read {
-            from: scan.open.transfer.from.clone(),
-            before: scan.cursor.clone(),
+            from: from.clone(),
+            before: self.scans.get(from)?.cursor.clone(),
         })
     }
 
     pub(crate) fn record(&mut self, page: Page) {
-        let Some(scan) = self.queue.front().and_then(|id| self.scans.get_mut(id)) else {
+        let Some(scan) = self.queue.front().and_then(|from| self.scans.get_mut(from)) else {
             return;
         };
         scan.cursor = page.next;
@@ -122,34 +125,52 @@ impl Mover {
         }
     }
 
-    /// The transfers that can be closed at the end of a round.
+    /// The transfers that can be closed at the end of a round, by id. The first of a backlog has its tally.
     pub(crate) fn finished(&self) -> Vec<(OpenTransfer, Tally)> {
-        let scans = self.scans.values();
+        let scans = self.scans.iter();
         let (mut done, mut unfinished): (Vec<_>, Vec<_>) =
-            scans.partition(|scan| scan.is_finished());
+            scans.partition(|(_, scan)| scan.is_finished());
         // After A → B → C, the backlog of A goes straight to C, which must stay held for it.
-        while let Some(earlier) = unfinished.pop() {
-            if let Some(to) = earlier.open.transfer.to() {
-                unfinished
-                    .extend(done.extract_if(.., |later| later.open.transfer.from.overlaps(&to)));
+        while let Some((_, earlier)) = unfinished.pop() {
+            for to in earlier
+                .transfers
+                .iter()
+                .filter_map(|open| open.transfer.to())
+            {
+                unfinished.extend(done.extract_if(.., |(from, _)| from.overlaps(&to)));
             }
         }
-        done.iter()
-            .map(|scan| (scan.open.clone(), scan.tally))
-            .collect()
+        let mut finished = Vec::new();
+        for (_, scan) in done {
+            let tallies = once(scan.tally).chain(repeat(Tally::default()));
+            finished.extend(scan.transfers.iter().cloned().zip(tallies));
+        }
+        finished.sort_by_key(|(open, _)| open.id);
+        finished
     }
 }
 
 impl Scan {
-    fn new(open: &OpenTransfer) -> Self {
-        Self {
-            open: open.clone(),
-            cursor: None,
-            is_final: false,
-            is_clean: false,
-            pages_left: 0,
-            tally: Tally::default(),
+    /// Returns whether it has pages to read.
+    fn begin_round(&mut self, confirmed: i64, with_backlog: &HashSet<i64>) -> bool {
+        let is_confirmed = self.epoch <= confirmed;
+        self.pages_left = PAGES_PER_ROUND;
+        if !self
+            .transfers
+            .iter()
+            .any(|it| with_backlog.contains(&it.id))
+        {
+            (self.cursor, self.is_final, self.is_clean) = (None, is_confirmed, true);
+            return false;
         }
+        // A finished one waits for another. After A → B → A each waits for the other, and passes that
+        // kept restarting might never end in the same round.
+        let restarts =
+            self.cursor.is_none() && !self.is_finished() && (is_confirmed || !self.is_clean);
+        if restarts {
+            (self.is_final, self.is_clean) = (is_confirmed, true);
+        }
+        restarts || self.cursor.is_some()
     }
 
     fn is_finished(&self) -> bool {

@@ -168,6 +168,7 @@ fn with_active_sinks(route: &Route, active: &ActiveSinks<'_>) -> Option<Route> {
         if let Some(&stored) = active.get(&*sink.name) {
             *sink = Member {
                 filter: sink.filter.take(),
+                instance: sink.instance.take(),
                 ..stored?.clone()
             };
         }

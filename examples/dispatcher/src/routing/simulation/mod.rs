@@ -160,6 +160,8 @@ fn seeds_that_once_found_a_fault_pass() {
         245_366, // A corrected canary moves its new tenant's backlog to a shared ordered sink.
         245_624, // An embedder that runs alone lacks a tenant, but has its destination.
         246_115, // The node that runs a transfer cannot load its tenant.
+        251_444, // An embedder without a canary's tenant has the destination of its trial lane.
+        251_915, // A removed route returns with a sink that has become ordered meanwhile.
     ] {
         let scenario = Scenario {
             page_len: None,
