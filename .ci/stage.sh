@@ -190,8 +190,11 @@ stage_test() {
     done <<<"$commands"
 }
 
+# These tests share one server and keep every core busy. More of them at once, or a checkpoint that
+# waits for the disk, only triggers the product's timeouts. They crash processes, never the machine.
 stage_ignored() {
-    scripts/with_postgres.sh scripts/with_nats.sh scripts/run_tests.py '*' -- --ignored
+    RUST_TEST_THREADS=8 POSTGRES_OPTIONS='-c fsync=off' \
+        scripts/with_postgres.sh scripts/with_nats.sh scripts/run_tests.py '*' -- --ignored
 }
 
 stage_examples() {

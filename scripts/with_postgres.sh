@@ -6,7 +6,7 @@
 # POSTGRES_CRASH (a program that crashes and restarts the server).
 #
 # POSTGRES_BIN selects the directory of the server's programs. The default is the newest installed
-# version.
+# version. POSTGRES_OPTIONS adds options of the server, such as `-c fsync=off`.
 set -euo pipefail
 
 newest() {
@@ -32,7 +32,7 @@ trap stop EXIT
 port=$(python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])')
 (cd / && "${as_owner[@]}" "$bin/initdb" --pgdata "$folder/data" --no-sync --encoding UTF8 --auth trust --username postgres >"$folder/log"
     "${as_owner[@]}" "$bin/pg_ctl" --pgdata "$folder/data" --wait --log "$folder/data/log" \
-        --options "-p $port -k $folder -c listen_addresses=127.0.0.1 -c max_connections=300 -c ssl=on -c ssl_cert_file=$folder/cert -c ssl_key_file=$folder/key" start >>"$folder/log") || { cat "$folder/log" >&2; exit 1; }
+        --options "-p $port -k $folder -c listen_addresses=127.0.0.1 -c max_connections=300 -c ssl=on -c ssl_cert_file=$folder/cert -c ssl_key_file=$folder/key ${POSTGRES_OPTIONS:-}" start >>"$folder/log") || { cat "$folder/log" >&2; exit 1; }
 {
     echo '#!/usr/bin/env bash'
     echo 'cd /'

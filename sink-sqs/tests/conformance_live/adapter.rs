@@ -16,6 +16,8 @@ use crate::service::variable;
 const MAX_MESSAGE_BYTES: usize = 262_144;
 /// Long enough for a slow emulator to complete an extension in half of it.
 const LEASE: Duration = Duration::from_secs(6);
+/// An emulator may serve all cases on one core, and a case delivers dozens of messages at once.
+const SEND_TIMEOUT: Duration = Duration::from_secs(25);
 
 const MIN_SINK_CASES: usize = 121;
 const MIN_SOURCE_CASES: usize = 108;
@@ -89,6 +91,7 @@ fn of_sink(mode: &str) -> Profile {
     let mut profile = sink_profile(mode, MAX_MESSAGE_BYTES);
     // The in-process suite covers trimming; reading a backlog back takes too long here.
     profile.backlog = 0;
+    profile.timeout = SEND_TIMEOUT;
     profile
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -26,6 +27,7 @@ pub(crate) struct LiveFixture {
     prefix: String,
     is_fifo: bool,
     is_batched: bool,
+    timeout: Duration,
     /// The messages read from each queue so far. Reading deletes them from the queue.
     read: Mutex<BTreeMap<String, Vec<StoredMessage>>>,
     nowhere: Nowhere,
@@ -42,6 +44,7 @@ impl LiveFixture {
             queues,
             is_fifo,
             is_batched: profile.mode.ends_with("batched"),
+            timeout: profile.timeout,
             read: Mutex::default(),
             nowhere: Nowhere::open()?,
         })
@@ -124,6 +127,7 @@ impl Fixture for LiveFixture {
             "queue_url": self.queue_url(destination),
             "max_message_bytes": 262_144,
             "batch": self.is_batched,
+            "timeout_ms": self.timeout.as_millis() as u64,
         }))
     }
 
