@@ -100,7 +100,13 @@ impl Client {
                 self.node.stop().await?;
                 self.start(file).await.map(|()| 200)?
             }
-            Operation::Crash(file) => self.crash(Some(file)).await.map(|()| 200)?,
+            Operation::Crash(file) => {
+                return self.crash(Some(file)).await.map(|()| Response {
+                    status: 200,
+                    follows_killed_node: self.node.database.is_some(),
+                    ..Response::default()
+                });
+            }
             Operation::Backup => self.node.back_up().await.map(|()| 200)?,
             Operation::Restore(file) => return self.restore(file).await,
             Operation::PauseSink(sink) => self.command_sink(sink, "pause").await?,

@@ -194,6 +194,18 @@ impl Behaviour {
 }
 
 impl File {
+    /// Everything but the options of its sinks, and their order in a list.
+    pub(crate) fn shape(&self) -> Self {
+        let mut shape = self.clone();
+        for options in shape.sinks.values_mut() {
+            (options.url, options.is_ordered) = (URLS[0], false);
+        }
+        shape
+            .lists_mut()
+            .for_each(|list| list.sort_by_key(Entry::to_string));
+        shape
+    }
+
     pub(crate) fn lists_mut(&mut self) -> impl Iterator<Item = &mut Vec<Entry>> {
         let of_tenants = self.tenants.values_mut().flatten();
         self.sources.values_mut().chain(of_tenants)

@@ -1,11 +1,9 @@
 //! Route changes, through the API and through the file.
 
 use super::choices::Choices;
-use super::config::{Config, Verdict, file_sinks};
-use super::hook::{Hook, Outcome, State};
-use super::names::LastName;
-use super::requeue::Repeat;
-use super::route::{Sink, Successors, pair};
+use super::config::{Config, Verdict};
+use super::hook::{Hook, Origin, Outcome, State};
+use super::route::{Route, Sink, Successors};
 use super::{Model, Pauses, Response, SHARED, Skip};
 use crate::routing::fault::{Kind, Result};
 use crate::routing::operation::{
@@ -43,6 +41,7 @@ impl Model {
                 return Ok(());
             }
         }
+        config.identify_sinks();
         self.change(config, &response.pauses, choices)
     }
 
@@ -105,7 +104,6 @@ impl Model {
     /// Ends a tenant's generation: a new tenant of that name inherits nothing.
     fn delete_tenant(&mut self, tenant: Tenant, removal: Removal) {
         self.abandon(&Scope::Tenant(tenant));
-        let before = self.config.clone();
         for hook in self.hooks.values_mut().filter(|hook| hook.tenant == tenant) {
             hook.is_ended = true;
             hook.listed_by.clear();
@@ -117,9 +115,8 @@ impl Model {
         }
         self.config.tenants.remove(tenant);
         self.config.sources.remove(tenant);
-        self.follow_last_names(&before);
+        self.config.identify_sinks();
         self.keys.retain(|(owner, ..), _| *owner != tenant);
-        self.routes.retain(|(owner, _), _| *owner != tenant);
         self.pauses.tenants.remove(tenant);
         self.pauses.sinks.retain(|sink| !sink.starts_with(tenant));
         self.paused_names.retain(|sink| !sink.starts_with(tenant));
@@ -127,7 +124,7 @@ impl Model {
     }
 
     pub(super) fn skip_of_file(&self, file: &File, is_start: bool) -> Option<Skip> {
-        let (config, verdict) = self.config.with_file(file, &mut Choices::default());
+        let (config, verdict) = self.config.with_file(file);
         match verdict {
             Verdict::Invalid | Verdict::Doubtful if is_start => Some(Skip::StartBreaksTenant),
             Verdict::Invalid => None,
@@ -135,24 +132,23 @@ impl Model {
         }
     }
 
-    /// Not if a shared source's paused sink is replaced by one in use.
+    /// Not if a shared source's paused sink is replaced by one that is in use and not paused.
     fn can_pass_pauses_on(&self, config: &Config) -> bool {
+        let is_paused = |sink: &Sink| self.pauses.sinks.contains(&sink.name);
+        let routes = self.routes.values().filter(|route| route.has_source);
+        let running = Vec::from_iter(routes.flat_map(Route::sinks).filter(|it| !is_paused(it)));
         FILE_SOURCES.iter().all(|source| {
-            let old = self.routes[&(SHARED, *source)].sinks();
-            let new = config.list(SHARED, source).map(|list| list.sinks);
-            let new = new.unwrap_or_default();
-            let mut paused = old.iter().filter(|it| self.pauses.sinks.contains(&it.name));
-            paused.all(|sink| {
-                let successors = Successors::in_change(old, &new, sink.id);
-                // A sink in use may take the paused one's name.
-                let is_other = |name: &String, new: &Sink, old: &Sink| {
-                    *name != sink.name
-                        && (*name == new.name || old.url == new.url && new.url != sink.url)
-                };
-                !successors.all().any(|new| {
-                    let mut sinks = self.config.sinks().into_iter();
-                    sinks.any(|(name, old)| is_other(&name, new, &old) && self.is_on_a_route(&name))
-                })
+            let (old, new) = (
+                self.config.list(SHARED, source),
+                config.list(SHARED, source),
+            );
+            let Some((old, new)) = old.zip(new) else {
+                return true;
+            };
+            old.sinks.iter().filter(|it| is_paused(it)).all(|sink| {
+                let successors = Successors::in_change(&old.sinks, &new.sinks, sink.id);
+                let mut successors = successors.all();
+                successors.all(|new| running.iter().all(|it| it.id != new.id))
             })
         })
     }
@@ -163,25 +159,37 @@ impl Model {
         response: &Response,
         choices: &mut Choices,
     ) -> Result {
-        let (config, verdict) = self.config.with_file(file, choices);
+        let (config, verdict) = self.config.with_file(file);
         response.expect(match verdict {
             Verdict::Valid => &[200],
             Verdict::Doubtful => &[200, 400],
             Verdict::Invalid => &[400],
         })?;
-        match response.status {
-            200 => self.change(config, &response.pauses, choices),
-            _ => Ok(()),
+        if response.status != 200 {
+            return Ok(());
+        }
+        if response.follows_killed_node && file.shape() == self.config.file.shape() {
+            self.send_by_own_options(&config, choices);
+        }
+        self.change(config, &response.pauses, choices)
+    }
+
+    /// Nodes that differ only in options agree, and each sends the backlog to its own destination.
+    fn send_by_own_options(&mut self, config: &Config, choices: &mut Choices) {
+        let sinks = config.sinks();
+        for (id, index) in self.unpaused() {
+            let place = &self.hooks[&id].deliveries[index].place;
+            if sinks.values().all(|sink| sink.id != place.sink)
+                && choices.either(format!("sends {index} of {id} before the change"))
+            {
+                self.attempt_at(sinks[&place.name].url, id, index);
+            }
         }
     }
 
     pub(super) fn advance_routes(&mut self) {
         let declared = TENANTS.into_iter().filter(|it| self.config.has_tenant(it));
         self.declared.extend(declared);
-        let with_sinks = TENANTS
-            .into_iter()
-            .filter(|it| self.config.own_sinks(it).is_some());
-        self.had_own_sinks.extend(with_sinks);
         for tenant in TENANTS.into_iter().chain([SHARED]) {
             for source in FILE_SOURCES.into_iter().chain([API_SOURCE]) {
                 let shared = self.routes.get(&(SHARED, source));
@@ -207,7 +215,7 @@ impl Model {
         for hook in self.hooks.values_mut().filter(|hook| hook.tenant == tenant) {
             hook.is_ended = true;
             // What an operator has sent to a named sink continues.
-            for delivery in hook.pending_mut().filter(|it| it.place.sink.is_some()) {
+            for delivery in hook.pending_mut().filter(|it| it.origin == Origin::Routed) {
                 delivery.state = State::Dead(Some("TenantRemoved"));
             }
             if !hook.listed_by.is_empty()
@@ -229,95 +237,42 @@ impl Model {
         self.config = config;
         self.advance_routes();
         self.pass_pauses_on(&before, pauses)?;
-        self.follow_renames(&before);
-        self.follow_last_names(&before.config);
-        for (id, hook) in &before.hooks {
-            let context = self.context(hook);
-            let (mut outcomes, mut named) = (Vec::new(), Vec::new());
-            let mut may_add_entry = false;
+        self.follow_renames();
+        for (id, earlier) in &before.hooks {
+            let hook = &self.hooks[id];
+            let (context, mut outcomes) = (self.context(hook), Vec::new());
             for (index, delivery) in hook.deliveries.iter().enumerate() {
-                let (place, State::Pending) = (&delivery.place, delivery.state) else {
-                    continue;
-                };
-                if place.is_unrouted() {
+                let place = &delivery.place;
+                if delivery.state != State::Pending || place.is_unrouted() {
                     continue;
                 }
-                let Some(sink) = place.sink else {
-                    let (hook, delivery) = (&self.hooks[id], &self.hooks[id].deliveries[index]);
-                    let name = delivery.last_name.decide(choices);
-                    named.push((index, self.follow_name(hook, delivery, &name, choices)));
+                if delivery.origin != Origin::Routed {
+                    outcomes.push((index, self.follow_name(hook, delivery, choices).outcome));
                     continue;
-                };
-                let (old, new) = (&context.route.lists[place.list], context.route.lists.last());
-                may_add_entry |= new.is_some_and(|new| new.is_own != old.is_own);
+                }
+                let (old, new) = (&context.route.lists[place.list], context.route.sinks());
                 let successors = match self.switches_with_source(&before, hook.tenant, hook.source)
                 {
                     true => hook.successors(place, context, choices),
-                    false => Successors::in_change(&old.sinks, context.route.sinks(), sink),
+                    false => Successors::in_change(&old.sinks, new, place.sink),
                 };
                 let outcome = hook.outcome(place, successors, context, choices);
-                if before.pauses.sinks.contains(&place.name) {
-                    self.check_still_held(hook.tenant, &place.name, &outcome)?;
-                }
-                if let Outcome::Stays(sink) = &outcome {
-                    may_add_entry |= !self.is_rename(&before, &place.name, &sink.name);
+                let old_name = &earlier.deliveries[index].place.name;
+                if before.pauses.sinks.contains(old_name) {
+                    self.check_still_held(hook.tenant, old_name, &outcome)?;
                 }
                 outcomes.push((index, outcome));
             }
-            self.update(*id, |hook, context| {
-                hook.reroutes.is_lower_bound |= may_add_entry;
-                for (index, repeat) in named {
-                    let delivery = &mut hook.deliveries[index];
-                    match repeat {
-                        Repeat::Named(sink) => {
-                            delivery.last_name = LastName::new(&sink.name, sink.url);
-                            delivery.place.name = sink.name;
-                        }
-                        Repeat::Routed(place, outcome) => {
-                            delivery.place = place;
-                            hook.reroutes.is_lower_bound = true;
-                            outcomes.push((index, outcome));
-                        }
-                    }
-                }
-                hook.follow(outcomes, context, choices);
-            });
+            self.update(*id, |hook, context| hook.follow(outcomes, context, choices));
         }
         Ok(())
     }
 
-    fn follow_last_names(&mut self, before: &Config) {
+    fn follow_renames(&mut self) {
         let hooks = self.hooks.values_mut();
         for delivery in hooks.flat_map(|hook| &mut hook.deliveries) {
-            delivery.last_name.follow(before, &self.config);
-        }
-    }
-
-    /// A finished delivery stays with its sink when the file renames that, on a route or not.
-    fn follow_renames(&mut self, before: &Self) {
-        let (old, new) = (
-            file_sinks(&before.config.file),
-            file_sinks(&self.config.file),
-        );
-        let partners = pair(&old, &new);
-        let deliveries = self
-            .hooks
-            .values_mut()
-            .flat_map(|hook| &mut hook.deliveries);
-        for delivery in deliveries.filter(|it| it.state != State::Pending) {
-            for place in [&mut delivery.place]
-                .into_iter()
-                .chain(&mut delivery.returns_to)
-            {
-                let sink = old
-                    .iter()
-                    .position(|it| it.name == place.label() && it.url == place.url);
-                let partner = sink
-                    .and_then(|index| partners[index])
-                    .map(|index| &new[index]);
-                if let Some(partner) = partner.filter(|it| it.url == place.url) {
-                    place.renamed = Some(partner.name.clone()).filter(|name| *name != place.name);
-                }
+            if let Some(name) = self.config.identities.last_name(delivery.place.sink) {
+                delivery.place.name.clone_from(name);
             }
         }
     }
@@ -330,35 +285,8 @@ impl Model {
         is_own(before) != is_own(self) && shared(before) != shared(self)
     }
 
-    /// Whether two paired names with one URL are certainly one sink. A sink of the file is one with
-    /// its partner in the file, whatever a route pairs it with. Among several that give up one URL,
-    /// the order on some route decides.
-    fn is_rename(&self, before: &Self, old: &str, new: &str) -> bool {
-        let (old_sinks, new_sinks) = (
-            file_sinks(&before.config.file),
-            file_sinks(&self.config.file),
-        );
-        let new_position = new_sinks.iter().position(|sink| sink.name == new);
-        match old_sinks.iter().position(|sink| sink.name == old) {
-            Some(index) => {
-                let leaving = old_sinks.iter().filter(|it| {
-                    it.url == old_sinks[index].url
-                        && !new_sinks.iter().any(|new| new.is(&it.name, it.url))
-                });
-                new_position.is_some()
-                    && pair(&old_sinks, &new_sinks)[index] == new_position
-                    && (old == new || leaving.count() == 1)
-            }
-            None => new_position.is_none(),
-        }
-    }
-
     fn check_still_held(&self, tenant: Tenant, paused: &str, outcome: &Outcome) -> Result {
-        let sinks = match outcome {
-            Outcome::Stays(sink) => std::slice::from_ref(sink),
-            Outcome::Moves(sinks) => sinks,
-            _ => &[],
-        };
+        let sinks = outcome.sinks();
         match sinks.iter().find(|it| !self.pauses.holds(tenant, &it.name)) {
             Some(Sink { name, .. }) => Err(Kind::Pause.fault(format!(
                 "the backlog of {tenant} at the paused sink {paused} is not paused at {name}"
@@ -379,10 +307,7 @@ impl Model {
             sinks: before.paused_names.clone(),
             tenants: before.pauses.tenants.clone(),
         };
-        let files = (
-            file_sinks(&before.config.file),
-            file_sinks(&self.config.file),
-        );
+        let files = (before.config.file_sinks(), self.config.file_sinks());
         let routes = self.routes.iter();
         let changes = routes.map(|(key, new)| (key.0, before.routes[key].sinks(), new.sinks()));
         for (tenant, old, new) in changes.chain([(SHARED, &*files.0, &*files.1)]) {

@@ -2,18 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::choices::Choices;
-use super::route::{List, Sink, pair};
+use super::identities::{Identities, ListId};
+use super::route::{List, Sink, pair_by_definition};
 use crate::routing::operation::{
-    API_SOURCE, Entry, File, Filter, Name, Options, Target, Tenant, URLS, placeholder_name,
+    API_SOURCE, Entry, File, Filter, Name, Options, Target, Tenant, placeholder_name, source_id,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Config {
     pub file: File,
-    /// The [`Sink::file_id`] of each sink in the file, and how many have been given.
-    file_ids: BTreeMap<Name, usize>,
-    file_id_count: usize,
+    pub identities: Identities,
     pub tenants: BTreeMap<Tenant, Option<Vec<Entry>>>,
     /// The sinks of each tenant's API-managed source.
     pub sources: BTreeMap<Tenant, Vec<Entry>>,
@@ -101,7 +99,7 @@ impl Config {
         let of_tenants = self.tenants.keys().filter_map(|it| self.own_sinks(it));
         let of_sources = self.sources.keys();
         let of_sources = of_sources.filter_map(|tenant| Some(self.list(tenant, API_SOURCE)?.sinks));
-        let all = of_tenants.chain(of_sources).chain([file_sinks(&self.file)]);
+        let all = of_tenants.chain(of_sources).chain([self.file_sinks()]);
         let unfiltered = all.flatten().map(|sink| Sink {
             filter: Filter::All,
             ..sink
@@ -119,26 +117,22 @@ impl Config {
                     (placeholder_name(tenant, url), Options { url, is_ordered })
                 }
             };
-            Sink {
-                file_id: self.file_ids.get(&*name).copied(),
-                ..sink(name, options, entry.filter)
-            }
+            self.sink(name, options, entry.filter)
         };
         entries.iter().map(resolve).collect()
     }
 
     /// The configuration with another file, in which references have followed their sinks' renames.
     /// The file takes over the tenants whose sinks it sets.
-    pub(super) fn with_file(&self, file: &File, choices: &mut Choices) -> (Self, Verdict) {
+    pub(super) fn with_file(&self, file: &File) -> (Self, Verdict) {
         let mut next = Self {
             file: file.clone(),
             ..self.clone()
         };
-        next.identify_sinks(&self.file, choices);
         next.tenants
             .retain(|tenant, _| file.tenants.get(tenant).is_none_or(Option::is_none));
         let new_names: Vec<Name> = file.sinks.keys().copied().collect();
-        let partners = pair(&file_sinks(&self.file), &file_sinks(file));
+        let partners = pair_by_definition(&self.file_sinks(), &next.file_sinks());
         let partners: BTreeMap<_, _> = self.file.sinks.keys().copied().zip(partners).collect();
         let mut verdict = Verdict::Valid;
         let lists = next.tenants.values_mut().flatten();
@@ -163,56 +157,44 @@ impl Config {
                 referenced.push(*name);
             }
         }
+        if verdict != Verdict::Invalid {
+            next.identify_sinks();
+        }
         (next, verdict)
     }
 
-    /// A new name for a URL that another name has given up is a rename. Among several such names the
-    /// rules allow any pairs, but the same ones on all routes.
-    fn identify_sinks(&mut self, old: &File, choices: &mut Choices) {
-        let is_in =
-            |file: &File, name: &str, url| file.sinks.get(name).is_some_and(|it| it.url == url);
-        let old_ids = std::mem::take(&mut self.file_ids);
-        for url in URLS {
-            let only_in = |file: &File, other: &File| {
-                let names = file.sinks.keys().copied();
-                Vec::from_iter(names.filter(|it| is_in(file, it, url) && !is_in(other, it, url)))
-            };
-            let (left, joined) = (only_in(old, &self.file), only_in(&self.file, old));
-            let mut origins = Vec::from_iter(left.into_iter().map(Some));
-            origins.resize(origins.len().max(joined.len()), None);
-            for name in joined {
-                let mut distinct = origins.clone();
-                distinct.dedup();
-                let origin = choices.pick(format!("the origin of {name}"), distinct);
-                origins.remove(origins.iter().position(|it| *it == origin).unwrap());
-                self.file_id_count += 1;
-                let id = origin.map_or(self.file_id_count, |origin| old_ids[origin]);
-                self.file_ids.insert(name, id);
-            }
+    /// Call this after every change.
+    pub(super) fn identify_sinks(&mut self) {
+        let mut lists = BTreeMap::from([(ListId::File, self.file_sinks())]);
+        for (source, entries) in &self.file.sources {
+            let list = ListId::Source((*source).to_owned());
+            lists.insert(list, self.resolve("", "", entries));
         }
-        for name in self.file.sinks.keys() {
-            self.file_ids.entry(name).or_insert_with(|| old_ids[name]);
+        for tenant in self.sources.keys() {
+            let list = ListId::Source(source_id(tenant, API_SOURCE));
+            lists.insert(list, self.list(tenant, API_SOURCE).unwrap().sinks);
         }
+        for tenant in self.tenants.keys().chain(self.file.tenants.keys()) {
+            let sinks = self.own_sinks(tenant);
+            lists.extend(sinks.map(|sinks| (ListId::Tenant(tenant), sinks)));
+        }
+        self.identities.assign(lists);
     }
-}
 
-/// The sinks of a file, by name. Their ids are their positions.
-pub(super) fn file_sinks(file: &File) -> Vec<Sink> {
-    let sinks = file.sinks.iter().enumerate();
-    let sinks = sinks.map(|(id, (name, options))| Sink {
-        id,
-        ..sink((*name).to_owned(), *options, Filter::All)
-    });
-    sinks.collect()
-}
+    /// The sinks of the file, by name.
+    pub(super) fn file_sinks(&self) -> Vec<Sink> {
+        let sinks = self.file.sinks.iter();
+        let sinks = sinks.map(|(name, options)| self.sink((*name).into(), *options, Filter::All));
+        sinks.collect()
+    }
 
-fn sink(name: String, options: Options, filter: Filter) -> Sink {
-    Sink {
-        id: 0,
-        file_id: None,
-        name,
-        url: options.url,
-        is_ordered: options.is_ordered,
-        filter,
+    fn sink(&self, name: String, options: Options, filter: Filter) -> Sink {
+        Sink {
+            id: self.identities.id(&name, options.url),
+            name,
+            url: options.url,
+            is_ordered: options.is_ordered,
+            filter,
+        }
     }
 }

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 
 use super::HookId;
 use super::choices::Choices;
-use super::names::LastName;
 use super::replays::ReplayId;
-use super::route::{List, Place, Route, Sink, SinkId, Successors};
+use super::route::{Place, Route, Sink, SinkId, Successors, with_id};
 use crate::routing::operation::{Event, Key, Name, Scope, Tenant, Url};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,10 +17,21 @@ pub(crate) enum State {
     Discarded,
 }
 
+/// Who chose the sink of a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Origin {
+    Routed,
+    /// A replay chose a sink outside the route, or any sink for a hook that was routed to none.
+    Directed,
+    /// A replay chose a sink to which the hook was once routed.
+    Returned,
+}
+
+/// A hook has at most one at each sink.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Delivery {
     pub place: Place,
-    pub last_name: LastName,
+    pub origin: Origin,
     pub state: State,
     /// The hooks that must arrive first. `None` once strict order no longer covers the delivery.
     pub behind: Option<BTreeSet<HookId>>,
@@ -29,8 +39,6 @@ pub(super) struct Delivery {
     pub was_delivered: bool,
     /// A replay or a resend has queued it, or the delivery that moved here.
     pub is_replayed: bool,
-    /// The place on its route that it had before a replay sent it to a named sink.
-    pub returns_to: Option<Place>,
     /// The replays that have yet to repeat it.
     pub listed_by: BTreeSet<ReplayId>,
 }
@@ -72,7 +80,8 @@ pub(crate) struct Reroutes {
 #[derive(Clone, Copy)]
 pub(super) struct Context<'a> {
     pub route: &'a Route,
-    pub shared: Option<&'a Route>,
+    /// The source's own route.
+    pub of_source: &'a Route,
     /// The tenant was removed from the file.
     pub is_tenant_removed: bool,
 }
@@ -80,8 +89,10 @@ pub(super) struct Context<'a> {
 /// Where a pending or requeued delivery goes.
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
-    /// Its sink has the same URL, under any name.
+    /// At its sink, under any name.
     Stays(Sink),
+    /// At another sink with the same URL, whatever the filter of that.
+    Continues(Sink),
     Moves(Vec<Sink>),
     /// An enqueued hook gets its first sinks.
     Routes(Vec<Sink>),
@@ -99,6 +110,19 @@ impl State {
     }
 }
 
+impl Outcome {
+    /// The sinks at which the delivery is afterwards.
+    pub(super) fn sinks(&self) -> &[Sink] {
+        match self {
+            Self::Stays(sink) | Self::Continues(sink) | Self::Directed(sink) => {
+                std::slice::from_ref(sink)
+            }
+            Self::Moves(sinks) | Self::Routes(sinks) => sinks,
+            Self::Filtered | Self::Orphaned | Self::Dead(_) => &[],
+        }
+    }
+}
+
 impl Reroutes {
     pub(crate) fn count(self) -> usize {
         self.moved + self.filtered
@@ -108,13 +132,12 @@ impl Reroutes {
 impl Delivery {
     pub(super) fn pending(place: Place, behind: Option<BTreeSet<HookId>>) -> Self {
         Self {
-            last_name: LastName::new(&place.name, place.url),
             place,
+            origin: Origin::Routed,
             state: State::Pending,
             behind,
             was_delivered: false,
             is_replayed: false,
-            returns_to: None,
             listed_by: BTreeSet::new(),
         }
     }
@@ -150,34 +173,26 @@ impl Delivery {
     /// Whether only a replay that names its sink repeats it. A failed export of a hook that its route
     /// has delivered is no dead letter of that route.
     pub(super) fn is_export(&self) -> bool {
-        self.place.sink.is_none()
-            && (self.returns_to.is_none() || self.state.is_dead() && self.was_delivered)
+        match self.origin {
+            Origin::Routed => false,
+            Origin::Directed => true,
+            Origin::Returned => self.state.is_dead() && self.was_delivered,
+        }
     }
 
-    /// Its place on the hook's route, unless a replay sent it elsewhere.
-    pub(super) fn routed_place(&self) -> Option<&Place> {
-        let own = Some(&self.place).filter(|place| place.sink.is_some());
-        own.or(self.returns_to.as_ref())
+    pub(super) fn was_routed(&self) -> bool {
+        self.origin != Origin::Directed
     }
 
     /// Whether a scope that selects its hook also selects this delivery.
-    pub(super) fn is_in(&self, scope: &Scope, choices: &mut Choices) -> bool {
-        match scope {
-            Scope::Sink(name) => self.last_name.is(name, choices),
-            _ => true,
-        }
+    pub(super) fn is_in(&self, scope: &Scope) -> bool {
+        !matches!(scope, Scope::Sink(name) if *name != self.place.name)
     }
 }
 
 impl Context<'_> {
     pub(super) fn readings(&self, place: &Place) -> Vec<Successors> {
-        self.route.successors(place, self.shared)
-    }
-
-    pub(super) fn may_lead_to(&self, place: &Place, name: &str) -> bool {
-        let readings = self.readings(place);
-        let mut successors = readings.iter().flat_map(Successors::all);
-        successors.any(|sink| sink.name == name)
+        self.route.successors(place, self.of_source)
     }
 
     /// Whether the hooks of a removed tenant must be kept from the shared sinks.
@@ -206,7 +221,7 @@ impl Hook {
     }
 
     pub(super) fn was_routed(&self) -> bool {
-        self.deliveries.iter().any(|it| it.routed_place().is_some())
+        self.deliveries.iter().any(Delivery::was_routed)
     }
 
     /// Whether its dedupe key expires with it.
@@ -255,28 +270,22 @@ impl Hook {
                 false => "NoRoute",
             });
         }
-        let since = &route.lists[place.list..];
-        // A shared sink that was also its own counts as that for the hooks of that time.
-        let is_own_url =
-            |list: &List| list.is_own && list.sinks.iter().any(|it| it.url == place.url);
-        let was_own = route.lists.iter().any(is_own_url)
-            && route.lists[self.first_list..]
-                .iter()
-                .any(|list| list.is_own);
-        if context.is_tenant_removed && (was_own || since.iter().any(|list| list.is_own)) {
-            // A sink of the file can be both the tenant's own and a shared one, also after a rename.
-            let mut shared = route.sinks().iter();
-            let is_shared = shared.any(|sink| sink.name == place.name || sink.url == place.url);
-            let is_only_own = since[0].is_own && !is_shared;
-            if is_only_own || choices.either(self.question("is its own sink", place)) {
-                return Outcome::Dead("TenantRemoved");
-            }
+        if let Some(sink) = with_id(route.sinks(), place.sink) {
+            return Outcome::Stays(sink.clone());
+        }
+        // A shared sink that was also the tenant's own counts as that for the hooks of that time.
+        let mut own = route.history(true).into_iter();
+        if context.is_tenant_removed
+            && own.any(|sinks| with_id(sinks, place.sink).is_some())
+            && route.lists[self.first_list..].iter().any(|it| it.is_own)
+        {
+            return Outcome::Dead("TenantRemoved");
         }
         let is_orphaned = successors.all().next().is_none();
         let mut joined = successors.joined;
         joined.retain(|sink| sink.selects(self.event));
         match successors.paired {
-            Some(sink) if sink.url == place.url => Outcome::Stays(sink),
+            Some(sink) if sink.url == place.url => Outcome::Continues(sink),
             Some(sink) if sink.selects(self.event) => Outcome::Moves(vec![sink]),
             _ if is_orphaned => Outcome::Orphaned,
             _ if joined.is_empty() => Outcome::Filtered,
@@ -298,10 +307,7 @@ impl Hook {
             !outcomes.iter().any(|(index, _)| Some(*index) == position)
         });
         // A move merges with the deliveries that stay, not the other way round.
-        outcomes.sort_by_key(|(index, outcome)| {
-            let place = &before.deliveries[*index].place;
-            !matches!(outcome, Outcome::Stays(sink) if place.sink == Some(sink.id))
-        });
+        outcomes.sort_by_key(|(_, outcome)| !matches!(outcome, Outcome::Stays(_)));
         for (index, outcome) in outcomes {
             let mut delivery = before.deliveries[index].clone();
             if delivery.state != State::Pending {
@@ -312,39 +318,28 @@ impl Hook {
                 Outcome::Orphaned => self.adopt(&before, &delivery.place, context, choices),
                 outcome => outcome,
             };
-            // A sink with another name may also be one at which the hook has a finished delivery,
-            // or one outside its route.
-            let mut is_same_sink = |sink: &Sink| {
-                let place = &delivery.place;
-                let may_merge = |it: &Delivery| {
-                    it.place.url == sink.url
-                        && (it.state != State::Pending || it.place.sink.is_none())
-                };
-                // Two deliveries that reach one sink merge, however they came to it.
-                let is_there =
-                    |it: &Delivery| it.state == State::Pending && it.place.sink == Some(sink.id);
-                place.sink == Some(sink.id)
-                    && !self.deliveries.iter().any(is_there)
-                    && (place.name == sink.name
-                        || !self.deliveries.iter().any(may_merge)
-                        || choices.either(self.question("is renamed", place)))
-            };
             match outcome {
-                Outcome::Stays(sink) if is_same_sink(&sink) => {
-                    self.deliveries.push(delivery.moved(&sink, context));
+                Outcome::Stays(sink) => {
+                    let mut stayed = delivery.moved(&sink, context);
+                    if delivery.origin != Origin::Routed {
+                        (stayed.origin, stayed.place) = (delivery.origin, delivery.place);
+                    }
+                    self.deliveries.push(stayed);
                 }
-                Outcome::Stays(sink) => self.merge(&sink, &delivery, context, choices),
+                Outcome::Continues(sink) => {
+                    self.reroutes.moved += 1;
+                    self.merge(&sink, &delivery, context);
+                }
                 Outcome::Moves(sinks) => {
                     self.reroutes.moved += 1;
                     for sink in sinks {
-                        self.merge(&sink, &delivery, context, choices);
+                        self.merge(&sink, &delivery, context);
                     }
                 }
-                Outcome::Routes(sinks) => self.route(&sinks, &delivery, context, choices),
+                Outcome::Routes(sinks) => self.route(&sinks, &delivery, context),
                 Outcome::Directed(sink) => {
-                    self.reroutes.moved += usize::from(sink.url != delivery.place.url);
-                    self.send_off_route(&sink, choices);
-                    self.deliveries.last_mut().unwrap().was_delivered |= delivery.has_succeeded();
+                    self.reroutes.moved += 1;
+                    self.send_off_route(&sink).was_delivered |= delivery.has_succeeded();
                 }
                 Outcome::Filtered => {
                     self.reroutes.filtered += 1;
@@ -353,8 +348,7 @@ impl Hook {
                 Outcome::Dead(code) => {
                     self.deliveries.push(Delivery {
                         state: State::Dead(Some(code)),
-                        last_name: delivery.last_name.clone(),
-                        returns_to: delivery.returns_to.clone(),
+                        origin: delivery.origin,
                         ..Delivery::pending(delivery.place.clone(), None).after(&delivery)
                     });
                 }
@@ -375,7 +369,11 @@ impl Hook {
         others.deliveries.retain(|other| other.place != *orphan);
         let mut sinks = others.unserved(context.route.sinks(), context, choices);
         // Another orphan of this hook has just moved there.
-        let is_taken = |sink: &Sink| self.delivery_at(sink).is_some();
+        let is_taken = |sink: &Sink| {
+            self.deliveries
+                .iter()
+                .any(|it| it.place.sink == sink.id && it.was_routed())
+        };
         if sinks.iter().any(is_taken) && choices.either(self.question("second orphan", orphan)) {
             sinks.retain(|sink| !is_taken(sink));
         }
@@ -385,7 +383,7 @@ impl Hook {
         }
     }
 
-    /// Those of `sinks` that select the hook, and have no delivery of it, nor had a predecessor.
+    /// Those of `sinks` that select the hook, and to which it was not routed, nor to a predecessor.
     pub(super) fn unserved<'a>(
         &self,
         sinks: impl IntoIterator<Item = &'a Sink>,
@@ -395,108 +393,66 @@ impl Hook {
         let mut serves = |place: &Place, sink: &Sink| {
             let readings = context.readings(place);
             let is_paired = |reading: &Successors| reading.paired.as_ref() == Some(sink);
-            if place.sink.is_some() && readings.iter().all(is_paired) {
-                return true;
-            }
-            let is_related = place.name == sink.name || context.may_lead_to(place, &sink.name);
-            is_related && choices.either(self.question(&format!("serves {}", sink.name), place))
+            let mut successors = readings.iter().flat_map(Successors::all);
+            readings.iter().all(is_paired)
+                || successors.any(|it| it == sink)
+                    && choices.either(self.question(&format!("serves {}", sink.name), place))
         };
         let mut sinks: Vec<_> = sinks.into_iter().cloned().collect();
         sinks.retain(|sink| {
-            sink.selects(self.event) && !self.deliveries.iter().any(|it| serves(&it.place, sink))
+            let mut routed = self.deliveries.iter().filter(|it| it.was_routed());
+            sink.selects(self.event) && !routed.any(|it| serves(&it.place, sink))
         });
         sinks
     }
 
-    fn delivery_at(&self, sink: &Sink) -> Option<usize> {
+    pub(super) fn delivery_at(&self, sink: &Sink) -> Option<usize> {
         let mut deliveries = self.deliveries.iter();
-        deliveries.rposition(|delivery| delivery.place.sink == Some(sink.id))
-    }
-
-    /// The delivery that counts as this sink's own: the rules are open on whether a sink that took
-    /// over a URL is the same as an earlier sink with that URL.
-    fn same_delivery(
-        &self,
-        sink: &Sink,
-        context: Context<'_>,
-        choices: &mut Choices,
-    ) -> Option<usize> {
-        let is_certain = |index: &usize| {
-            let name = &self.deliveries[*index].place.name;
-            *name == sink.name
-                || name.starts_with(self.tenant) && sink.name.starts_with(self.tenant)
-        };
-        self.delivery_at(sink).filter(is_certain).or_else(|| {
-            self.deliveries.iter().position(|Delivery { place, .. }| {
-                let mut current = context.route.sinks().iter().filter(|it| it.id != sink.id);
-                let is_other_sink = current.any(|other| place.sink == Some(other.id))
-                    && !context.route.has_switched_since(place);
-                place.url == sink.url
-                    && (!is_other_sink || place.name == sink.name)
-                    && choices.either(self.question(&format!("is {}", sink.name), place))
-            })
-        })
+        deliveries.position(|delivery| delivery.place.sink == sink.id)
     }
 
     /// Moves a delivery to `sink`. It merges with a pending or delivered one, and requeues any other.
-    pub(super) fn merge(
-        &mut self,
-        sink: &Sink,
-        moved: &Delivery,
-        context: Context<'_>,
-        choices: &mut Choices,
-    ) {
+    pub(super) fn merge(&mut self, sink: &Sink, moved: &Delivery, context: Context<'_>) {
         let delivery = moved.moved(sink, context);
-        let Some(index) = self.same_delivery(sink, context, choices) else {
+        let Some(index) = self.delivery_at(sink) else {
             return self.deliveries.push(delivery);
         };
         let existing = &mut self.deliveries[index];
         // A delivery outside the route becomes the hook's own, and is no substitute for a replay.
-        let is_adopted = existing.routed_place().is_none();
+        let is_adopted = !existing.was_routed();
         let is_repeated = existing.state == State::Delivered && is_adopted && moved.is_replayed;
         if is_repeated || !matches!(existing.state, State::Pending | State::Delivered) {
             *existing = delivery.after(existing);
         } else if is_adopted {
-            (existing.place, existing.last_name) = (delivery.place, delivery.last_name);
+            (existing.place, existing.origin) = (delivery.place, delivery.origin);
         }
         existing.behind = None;
         existing.was_delivered |= moved.has_succeeded();
     }
 
     /// Makes the hook pending at a sink of its route, whatever became of it there before.
-    pub(super) fn send(&mut self, sink: &Sink, context: Context<'_>, choices: &mut Choices) {
+    pub(super) fn send(&mut self, sink: &Sink, context: Context<'_>) {
         let delivery = Delivery::replayed(context.route.place(sink));
-        match self.same_delivery(sink, context, choices) {
+        match self.delivery_at(sink) {
             Some(index) => self.deliveries[index] = delivery.after(&self.deliveries[index]),
             None => self.deliveries.push(delivery),
         }
     }
 
     /// Makes the hook pending at a sink that a replay chose, without routing it there.
-    pub(super) fn send_off_route(&mut self, sink: &Sink, choices: &mut Choices) {
-        let place = Place {
-            sink: None,
-            name: sink.name.clone(),
-            url: sink.url,
-            list: 0,
-            renamed: None,
+    pub(super) fn send_off_route(&mut self, sink: &Sink) -> &mut Delivery {
+        let mut delivery = Delivery {
+            origin: Origin::Directed,
+            ..Delivery::replayed(Route::default().place(sink))
         };
-        let question = self.question("replaces", &place);
-        let same = self.deliveries.iter().position(
-            |Delivery {
-                 place: old, state, ..
-             }| {
-                let may_be_same = *state != State::Pending && old.url == sink.url;
-                let is_same =
-                    old.sink.is_none() && (old.label(), old.url) == (&*sink.name, sink.url);
-                is_same || may_be_same && choices.either(format!("{question} {old:?}"))
-            },
-        );
-        let mut delivery = Delivery::replayed(place);
-        if let Some(earlier) = same.map(|index| self.deliveries.remove(index)) {
+        if let Some(index) = self.delivery_at(sink) {
+            let earlier = self.deliveries.remove(index);
             delivery = delivery.after(&earlier);
-            delivery.returns_to = earlier.routed_place().cloned();
+            if earlier.was_routed() {
+                (delivery.origin, delivery.place) = (Origin::Returned, earlier.place);
+            }
         }
         self.deliveries.push(delivery);
+        self.deliveries.last_mut().unwrap()
     }
 }

@@ -8,7 +8,7 @@ mod changes;
 mod choices;
 mod config;
 mod hook;
-mod names;
+mod identities;
 mod replays;
 mod requeue;
 mod restore;
@@ -50,6 +50,8 @@ pub(crate) struct Response {
     pub receipts: Vec<(HookId, HookId)>,
     /// The pauses afterwards. The rules bound how a route change passes them on.
     pub pauses: Pauses,
+    /// The service has started while a killed node still had its vote.
+    pub follows_killed_node: bool,
     /// The output of a restore that replaced a store.
     pub listing: Option<String>,
     /// Present if the driver has cancelled the replays: the hooks and sinks that they had queued.
@@ -59,7 +61,7 @@ pub(crate) struct Response {
 /// Why a step that was drawn is not performed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Skip {
-    /// A delivery would stay at a sink that has left its route, until a pause ends.
+    /// A backlog would stay at a paused sink that has left its route, until that is resumed.
     HeldAtFormerSink,
     /// The service would start with a file that lacks a sink of a stored definition.
     StartBreaksTenant,
@@ -100,8 +102,6 @@ pub(crate) struct Model {
     declared: BTreeSet<Tenant>,
     /// The sources that have ever existed, for each tenant.
     known_sources: BTreeSet<(Tenant, Name)>,
-    /// The names under which a tenant has ever had its own sinks.
-    had_own_sinks: BTreeSet<Tenant>,
     /// The names of the tenants that were deleted through the API, and have not been used again.
     vacant: BTreeSet<Tenant>,
     replays: BTreeMap<ReplayId, Request>,
@@ -133,7 +133,7 @@ impl Model {
             has_short_retention,
             ..Self::default()
         };
-        (model.config, _) = model.config.with_file(file, &mut Choices::default());
+        (model.config, _) = model.config.with_file(file);
         model.advance_routes();
         model
     }
@@ -141,7 +141,6 @@ impl Model {
     /// Why the model cannot judge the operation now, if it cannot.
     pub(crate) fn skip(&self, operation: &Operation) -> Option<Skip> {
         match operation {
-            Operation::Post(batch) | Operation::Enqueue(batch) => self.skip_of_duplicates(batch),
             Operation::Reload(file) => self.skip_of_file(file, false),
             Operation::Restart(file) | Operation::Crash(file) => self.skip_of_file(file, true),
             Operation::Restore(file) => match &self.backup {
@@ -191,7 +190,7 @@ impl Model {
             }
             Operation::Discard(scope) => {
                 response.expect(&[200])?;
-                self.discard(scope, choices);
+                self.discard(scope);
             }
             Operation::Resend(key, sink) => {
                 self.resend(*key, sink.as_deref(), response, choices)?;
@@ -259,9 +258,14 @@ impl Model {
     }
 
     fn context(&self, hook: &Hook) -> Context<'_> {
+        let owner = if hook.source == API_SOURCE {
+            hook.tenant
+        } else {
+            SHARED
+        };
         Context {
             route: &self.routes[&(hook.tenant, hook.source)],
-            shared: self.routes.get(&(SHARED, hook.source)),
+            of_source: &self.routes[&(owner, hook.source)],
             is_tenant_removed: hook.source != API_SOURCE && !self.config.has_tenant(hook.tenant),
         }
     }
@@ -272,25 +276,6 @@ impl Model {
         let context = self.context(&hook);
         change(&mut hook, context);
         self.hooks.insert(id, hook);
-    }
-
-    fn skip_of_duplicates(&self, batch: &Batch) -> Option<Skip> {
-        let keys = batch.hooks.iter();
-        let originals =
-            keys.filter_map(|(key, _)| self.keys.get(&(batch.tenant, batch.source, *key)));
-        originals
-            .filter_map(|id| self.hooks.get(id))
-            .find_map(|hook| {
-                // A requeued delivery stays at its former sink until that and its tenant are resumed.
-                let route = self.context(hook).route;
-                let may_stay_behind = self.may_wait_for_pause(hook)
-                    && hook.deliveries.iter().any(|Delivery { place, state, .. }| {
-                        !matches!(state, State::Pending | State::Delivered)
-                            && !place.is_unrouted()
-                            && (place.list + 1 < route.lists.len() || !route.has_source)
-                    });
-                may_stay_behind.then_some(Skip::HeldAtFormerSink)
-            })
     }
 
     /// Whether retention may have deleted the hook together with its key since the last step.
@@ -441,9 +426,12 @@ impl Model {
     }
 
     fn attempt(&mut self, id: HookId, index: usize) {
+        self.attempt_at(self.hooks[&id].deliveries[index].place.url, id, index);
+    }
+
+    fn attempt_at(&mut self, url: Url, id: HookId, index: usize) {
         let hook = self.hooks.get_mut(&id).unwrap();
         let delivery = &mut hook.deliveries[index];
-        let url = delivery.place.url;
         hook.attempted.insert(url);
         match self.behaviours[url.0].status(hook.event) {
             503 => {}
@@ -463,17 +451,17 @@ impl Model {
     fn abandon(&mut self, scope: &Scope) {
         for id in self.select(scope) {
             for delivery in self.hooks.get_mut(&id).unwrap().pending_mut() {
-                if !matches!(scope, Scope::Sink(name) if *name != delivery.place.name) {
+                if delivery.is_in(scope) {
                     delivery.state = State::Dead(None);
                 }
             }
         }
     }
 
-    fn discard(&mut self, scope: &Scope, choices: &mut Choices) {
+    fn discard(&mut self, scope: &Scope) {
         for id in self.select(scope) {
             for delivery in &mut self.hooks.get_mut(&id).unwrap().deliveries {
-                if delivery.state.is_dead() && delivery.is_in(scope, choices) {
+                if delivery.state.is_dead() && delivery.is_in(scope) {
                     delivery.state = match delivery.was_delivered {
                         true => State::Delivered,
                         false => State::Discarded,

@@ -44,14 +44,9 @@ enum Action {
 impl Action {
     fn sinks(&self) -> &[Sink] {
         match self {
-            Self::Repeat(
-                Repeat::Routed(_, Outcome::Stays(sink) | Outcome::Directed(sink))
-                | Repeat::Named(sink),
-            )
-            | Self::SendOffRoute(sink) => std::slice::from_ref(sink),
-            Self::Repeat(Repeat::Routed(_, Outcome::Moves(sinks) | Outcome::Routes(sinks)))
-            | Self::Send(sinks) => sinks,
-            Self::Repeat(Repeat::Routed(..)) => &[],
+            Self::Repeat(Repeat { outcome, .. }) => outcome.sinks(),
+            Self::Send(sinks) => sinks,
+            Self::SendOffRoute(sink) => std::slice::from_ref(sink),
         }
     }
 }
@@ -91,7 +86,7 @@ impl Model {
                 }
             };
             for delivery in &mut hook.deliveries {
-                if is_wanted(delivery.state) && delivery.is_in(scope, choices) {
+                if is_wanted(delivery.state) && delivery.is_in(scope) {
                     delivery.listed_by.insert(id);
                 }
             }
@@ -197,7 +192,7 @@ impl Model {
                 if !ready.is_empty() {
                     self.note_repeat(hook);
                 }
-                self.send(hook, &ready, choices);
+                self.send(hook, &ready);
                 continue;
             }
             let Some(action) = action.filter(|it| self.is_queued(hook, it, response, choices))
@@ -208,9 +203,9 @@ impl Model {
             self.note_repeat(hook);
             match action {
                 Action::Repeat(repeat) => repeats.push((entry.delivery.unwrap(), repeat)),
-                Action::Send(sinks) => self.send(hook, &sinks, choices),
+                Action::Send(sinks) => self.send(hook, &sinks),
                 Action::SendOffRoute(sink) => {
-                    self.update(hook, |hook, _| hook.send_off_route(&sink, choices));
+                    self.update(hook, |hook, _| _ = hook.send_off_route(&sink));
                 }
             }
         }
@@ -257,12 +252,8 @@ impl Model {
             return true;
         }
         // A delivery that ends or merges leaves no trace of its replay at a sink.
-        let may_merge = |sink: &Sink| hook.deliveries.iter().any(|it| it.place.url == sink.url);
-        let may_end = match action {
-            Action::Repeat(Repeat::Routed(place, Outcome::Stays(sink))) => place.name != sink.name,
-            Action::Repeat(Repeat::Routed(..)) => sinks.iter().all(may_merge),
-            _ => false,
-        };
+        let may_end = matches!(action, Action::Repeat(it) if !matches!(it.outcome, Outcome::Stays(_)))
+            && sinks.iter().all(|sink| hook.delivery_at(sink).is_some());
         may_end && choices.either(format!("has ended {id} before the cancellation"))
     }
 
@@ -314,35 +305,27 @@ impl Model {
         if delivery.state.is_dead() != is_dead || delivery.state == State::Discarded {
             return None;
         }
-        // A named sink may have joined the route since, under any name.
-        let mut joined = context.route.sinks().iter().filter(|sink| {
-            delivery.is_export()
-                && sink.url == delivery.place.url
-                && self.on_route(hook, &sink.name).is_some()
-        });
-        let joined = joined.find(|sink| {
-            choices.either(format!("{:?} has joined as {}", delivery.place, sink.name))
-        });
-        let name = match scope {
-            _ if !delivery.is_export() => None,
-            Scope::Sink(name) if delivery.last_name.is(name, choices) => Some(name.clone()),
-            Scope::Sink(_) => Some(delivery.last_name.decide(choices)),
-            _ => None,
+        // An export is repeated if the request names its sink, or that has joined the route since.
+        let place = &delivery.place;
+        let on_route = self.on_route(hook, &place.name);
+        let has_joined = on_route.is_some_and(|sink| sink.id == place.sink);
+        let mut repeat = match (delivery.is_export(), scope) {
+            (false, _) => self.repeat(hook, delivery, choices),
+            (true, Scope::Sink(_)) => self.follow_name(hook, delivery, choices),
+            (true, _) if has_joined => self.follow_name(hook, delivery, choices),
+            (true, _) => return None,
         };
-        let mut repeat = match joined {
-            Some(sink) => Repeat::Named(sink.clone()),
-            None if delivery.is_export() => self.follow_name(hook, delivery, &name?, choices),
-            None => self.repeat(hook, delivery, None, choices)?,
-        };
-        if let Repeat::Routed(place, outcome @ Outcome::Orphaned) = &mut repeat {
-            *outcome = hook.adopt(hook, place, context, choices);
+        if let Outcome::Orphaned = repeat.outcome {
+            repeat.outcome = hook.adopt(hook, place, context, choices);
         }
-        let is_selected = match &repeat {
-            Repeat::Routed(_, Outcome::Stays(sink)) => sink.selects(hook.event),
-            Repeat::Routed(_, Outcome::Moves(_) | Outcome::Directed(_)) => true,
+        let is_selected = match &repeat.outcome {
+            Outcome::Stays(sink) if delivery.is_export() => {
+                self.takes_off_route(hook, &sink.name, choices)
+            }
+            Outcome::Stays(sink) | Outcome::Continues(sink) => sink.selects(hook.event),
+            Outcome::Moves(_) | Outcome::Directed(_) => true,
             // A dead letter ends as filtered, or gets the current reason.
-            Repeat::Routed(..) => is_dead,
-            Repeat::Named(sink) => self.takes_off_route(hook, &sink.name, choices),
+            _ => is_dead,
         };
         is_selected.then_some(Action::Repeat(repeat))
     }
@@ -355,7 +338,7 @@ impl Model {
         choices: &mut Choices,
     ) -> Option<Action> {
         let context = self.context(hook);
-        let mut sinks = self.selecting(hook, choices);
+        let mut sinks = self.selecting(hook);
         if let Scope::Sink(name) = scope {
             sinks.retain(|sink| sink.name == *name);
         }
@@ -373,23 +356,9 @@ impl Model {
                         && (hook.skipped.contains(&sink.id) || choices.either(&question))
             });
         }
-        // A delivery outside the route hides no hook, but its sink may have joined since.
-        sinks.retain(|sink| {
-            let mut outside = hook
-                .deliveries
-                .iter()
-                .filter(|it| it.routed_place().is_none());
-            !outside.any(|it| {
-                it.place.url == sink.url
-                    && choices.either(format!("{:?} is {}", it.place, sink.name))
-            })
-        });
-        let mut routed = hook.clone();
-        routed.deliveries.retain(|it| it.routed_place().is_some());
-        for delivery in &mut routed.deliveries {
-            delivery.place = delivery.routed_place().unwrap().clone();
-        }
-        let sinks = routed.unserved(&sinks, context, choices);
+        // A delivery outside the route hides no hook, unless its sink has joined since.
+        sinks.retain(|sink| hook.delivery_at(sink).is_none());
+        let sinks = hook.unserved(&sinks, context, choices);
         (!sinks.is_empty()).then_some(Action::Send(sinks))
     }
 

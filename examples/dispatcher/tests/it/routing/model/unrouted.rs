@@ -5,7 +5,7 @@ use super::choices::Choices;
 use super::hook::{Context, Delivery, Hook, Outcome, State};
 use super::route::{Place, Sink, SinkId};
 use super::{HookId, Model};
-use crate::routing::operation::{API_SOURCE, Filter, URLS, Url};
+use crate::routing::operation::{Filter, URLS, Url};
 
 pub(crate) const UNROUTED: &str = "(unrouted)";
 const UNROUTED_ID: SinkId = SinkId::MAX;
@@ -15,7 +15,6 @@ impl Sink {
     pub(super) fn unrouted() -> Self {
         Self {
             id: UNROUTED_ID,
-            file_id: None,
             name: UNROUTED.to_owned(),
             url: Url(URLS.len()),
             is_ordered: false,
@@ -26,7 +25,7 @@ impl Sink {
 
 impl Place {
     pub(super) fn is_unrouted(&self) -> bool {
-        self.sink == Some(UNROUTED_ID)
+        self.sink == UNROUTED_ID
     }
 }
 
@@ -36,13 +35,7 @@ impl Hook {
     }
 
     /// Gives an enqueued hook the sinks that have selected it.
-    pub(super) fn route(
-        &mut self,
-        sinks: &[Sink],
-        unrouted: &Delivery,
-        context: Context<'_>,
-        choices: &mut Choices,
-    ) {
+    pub(super) fn route(&mut self, sinks: &[Sink], unrouted: &Delivery, context: Context<'_>) {
         let skipped = context
             .route
             .sinks()
@@ -50,7 +43,7 @@ impl Hook {
             .filter(|it| !sinks.contains(it));
         self.skipped = skipped.map(|sink| sink.id).collect();
         for sink in sinks {
-            self.merge(sink, unrouted, context, choices);
+            self.merge(sink, unrouted, context);
         }
     }
 }
@@ -59,14 +52,11 @@ impl Model {
     /// An enqueued hook needs no declared tenant, but the route of one that has gone together with its
     /// own sinks is lost.
     pub(super) fn admit(&self, hook: &Hook) -> Outcome {
-        let Hook { tenant, source, .. } = *hook;
-        let is_lost = source != API_SOURCE
-            && !self.config.has_tenant(tenant)
-            && self.had_own_sinks.contains(tenant);
-        if is_lost || !self.config.has_source(tenant, source) {
+        let context = self.context(hook);
+        if context.has_lost_own_sinks() || !context.route.has_source {
             return Outcome::Stays(Sink::unrouted());
         }
-        let mut sinks = self.context(hook).route.sinks().to_vec();
+        let mut sinks = context.route.sinks().to_vec();
         sinks.retain(|sink| sink.selects(hook.event));
         Outcome::Routes(sinks)
     }
