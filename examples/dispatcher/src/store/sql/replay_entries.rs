@@ -178,9 +178,12 @@ impl<D: Storage> ReplayEntries for D {
         let Some(row) = self.read(Statement::new(sql, Vec::new())).await?.pop() else {
             return Ok(false);
         };
+        // A range, because PostgreSQL may compare every entry with every key of a list.
         let sql = format!(
-            "DELETE FROM replay_entries WHERE replay = $1 AND ({KEY}) IN (
-                 SELECT {KEY} FROM replay_entries WHERE replay = $1 LIMIT {BULK_BATCH})"
+            "DELETE FROM replay_entries WHERE replay = $1 AND ({KEY}) <= (
+                 SELECT {KEY} FROM (
+                     SELECT {KEY} FROM replay_entries WHERE replay = $1 ORDER BY {KEY} LIMIT {BULK_BATCH}) page
+                 ORDER BY sink DESC, tenant DESC, dead_at DESC, hook DESC, repeats DESC LIMIT 1)"
         );
         self.write(Statement::new(sql, values![row.get::<String>("id")?]))
             .await?;
