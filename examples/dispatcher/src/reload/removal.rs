@@ -37,8 +37,7 @@ impl Removal {
     }
 }
 
-/// The deletions in progress on this node. A tenant or source that was created again meanwhile would
-/// have its new hooks erased or dead-lettered.
+/// The deletions in progress on this node, during which it does not create them again.
 #[derive(Default)]
 pub(super) struct Removals(Mutex<Vec<Weak<ConfigKey>>>);
 
@@ -179,9 +178,10 @@ impl Live {
             tenant: Some(tenant.clone()),
             ..Filter::default()
         };
+        let key = ConfigKey::tenant(&tenant);
         let dead_before = backend.count_dead_letters(&filter, MAX_COUNTED).await?;
 
-        let _in_progress = self.0.removals.begin(ConfigKey::tenant(&tenant));
+        let _in_progress = self.0.removals.begin(key.clone());
         match removal {
             Removal::Erase => backend.begin_erasure(&tenant).await?,
             _ => _ = backend.delete_tenant(&tenant).await?,
@@ -202,7 +202,7 @@ impl Live {
             removed.erased = self.erase(&tenant).await?;
             removed.warnings = self.warnings_of_erasure().await;
         } else {
-            self.dead_letter(&tenant, &filter, deadline).await?;
+            self.dead_letter(&key, &filter, deadline).await?;
             let dead = backend.count_dead_letters(&filter, MAX_COUNTED).await?;
             removed.dead_lettered = u64::try_from(dead - dead_before).unwrap_or(0);
             self.lift_pauses(&tenant).await?;
@@ -235,7 +235,7 @@ impl Live {
                 source_id: Some(id.clone()),
                 ..Filter::default()
             };
-            self.dead_letter(&key.tenant, &filter, deadline).await?;
+            self.dead_letter(&key, &filter, deadline).await?;
         }
         tracing::info!(source = id, "deleted a source");
         Ok(())
@@ -255,16 +255,22 @@ impl Live {
     /// one, and are dead-lettered here, once their attempts in flight have ended.
     async fn dead_letter(
         &self,
-        tenant: &str,
+        key: &ConfigKey,
         filter: &Filter,
         deadline: Instant,
     ) -> Result<(), StoreError> {
-        let backend = self.0.store.backend();
+        let (backend, tenant) = (self.0.store.backend(), &*key.tenant);
         if backend.backlog_of(tenant, None).await?.pending == 0 {
             return Ok(());
         }
         self.router().wait_for_transfers(tenant, deadline).await?;
-        let mut as_of = None;
+        // Another node may have created it again, and accepted hooks for it.
+        self.refresh().await?;
+        let mut as_of = match key.source {
+            None => self.router().state.life(tenant).began_after(),
+            Some(_) if self.find_source(key).is_ok() => return Ok(()),
+            Some(_) => None,
+        };
         loop {
             let batch = backend.dead_letter(filter, as_of).await?;
             as_of = Some(batch.as_of);

@@ -7,8 +7,8 @@ use reqwest::{Client, Method};
 use serde_json::{Value, json};
 
 use super::fixture::{ACME, Host, with};
-use crate::support::service::until;
-use crate::support::stores::on_both_stores;
+use crate::support::service::{Service, until};
+use crate::support::stores::{on_both_stores, on_postgres};
 use crate::support::{has, stored_bodies};
 
 const CLAIM_CHECK: &str = "[claim_check]\nurl = \"file://{dir}claims\"\nport = 0";
@@ -186,10 +186,13 @@ async fn an_interrupted_erasure_is_reported_and_completed_without_the_successors
     );
     host.edit_file("[store]", &own);
     host.resume().await;
-    has(
-        &host.get("/v1/status").await.to_string(),
-        "The erasure of 1 tenant is not complete: acme.",
-    );
+    let status = loop {
+        let status = host.get("/v1/status").await.to_string();
+        if !status.contains("status_incomplete") {
+            break status;
+        }
+    };
+    has(&status, "The erasure of 1 tenant is not complete: acme.");
     host.send("acme/shop", "of the new tenant").await;
     until("a reference", || stored_bodies(&host.sqs, "new").len() == 2).await;
 
@@ -201,6 +204,32 @@ async fn an_interrupted_erasure_is_reported_and_completed_without_the_successors
     let bodies = Vec::from_iter(bodies.map(|it| fs::read_to_string(it.unwrap().path()).unwrap()));
     assert_eq!(bodies, ["of the new tenant"]);
 }
+
+async fn a_deletion_spares_the_hooks_of_a_successor_on_another_node() {
+    let host = Host::start("").await;
+    let other = Service::start(&host.workplace, &[]).await;
+    host.post("/v1/sinks/main/pause").await;
+    let source = json!({"name": "own", "sinks": ["main"]});
+    let (sources, own) = ("/v1/tenants/acme/sources", "/v1/tenants/acme/sources/own");
+    host.create_source(source.clone()).await;
+    for deleted in ["/v1/tenants/acme", own] {
+        let url = format!("{}{deleted}?deliveries=dead_letter", other.admin);
+        let deletion = tokio::spawn(host.client.delete(url).send());
+        while host.get(sources).await.to_string().contains("acme.own") {
+            tokio::task::yield_now().await;
+        }
+        host.create_source(source.clone()).await;
+        host.send("acme/own", deleted).await;
+        assert!(deletion.await.unwrap().unwrap().status().is_success());
+        host.post("/v1/sinks/main/probe").await;
+        until("the hook", || {
+            stored_bodies(&host.sqs, "main").contains(&deleted.to_owned())
+        })
+        .await;
+    }
+}
+
+on_postgres!(a_deletion_spares_the_hooks_of_a_successor_on_another_node);
 
 on_both_stores!(
     the_token_of_a_new_tenant_sees_nothing_of_its_predecessor,
