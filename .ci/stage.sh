@@ -169,6 +169,8 @@ stage_upgrade() {
     scenarios <<EOF
 upgrade --baseline "$baseline" --hooks 80 --rate 80
 $(transfers "$baseline")
+replay_upgrade --baseline "$baseline" --store postgres
+replay_upgrade --baseline "$baseline" --store sqlite
 EOF
 }
 
