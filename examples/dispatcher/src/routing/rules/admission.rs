@@ -2,7 +2,7 @@
 
 use super::agreement::{Peer, Role};
 use super::view::View;
-use crate::model::{Lane, SinkId};
+use crate::model::{Lane, SinkId, Trial};
 use crate::routing::table::lookup::{Resolved, Routes as _};
 use crate::routing::table::route::Route;
 use crate::routing::table::trial;
@@ -127,15 +127,20 @@ impl View {
             && self.peers.voters().any(|peer| peer.has_lapsed)
     }
 
+    /// Whether the node is an embedder, and no `serve` has this lane. Only that would move a backlog
+    /// into it.
+    pub(super) fn has_lane_to_itself(&self, lane: Trial<'_>) -> bool {
+        let has_lane = |peer: &Peer| peer.presence.trials.sinks.contains_key(lane.key);
+        self.is_guest() && !self.peers.voters().any(has_lane)
+    }
+
     /// `None` unless this is an ordered trial lane of a new route.
     pub(crate) fn precedence(&self, lane: &SinkId, tenant: &str) -> Option<Precedence> {
         let lane = lane.as_trial()?;
         let (stored, own) = self.both(lane.source, tenant);
         let sinks = own.sinks();
-        // Only a `serve` with this lane would move a backlog into it.
-        let has_lane = |peer: &Peer| peer.presence.trials.sinks.contains_key(lane.key);
         if !lane.find(sinks)?.keeps_order
-            || self.is_guest() && !self.peers.voters().any(has_lane)
+            || self.has_lane_to_itself(lane)
             || !self.is_new_route(lane.source, tenant)
         {
             return None;

@@ -4,7 +4,7 @@ use dispatch_api::routes::{no_route, route_removed, tenant_removed};
 use dispatch_api::{Envelope, SinkError};
 
 use super::admission::Admission;
-use super::agreement::{Peer, Presence, Trials};
+use super::agreement::{Presence, Trials};
 use super::place::Placement;
 use super::place::targets_of;
 use super::view::View;
@@ -468,12 +468,10 @@ impl View {
                 let is_of_canary = delivery.origin != Origin::Added
                     && stored.lacks(tenant)
                     && self.expects(tenant);
-                let key = sink.as_trial()?.key;
-                let has_lane = |peer: &Peer| peer.presence.trials.sinks.contains_key(key);
                 !sender.keeps_order
-                    || self.is_guest() && !(is_of_canary && self.peers.voters().any(has_lane))
+                    || self.has_lane_to_itself(sink.as_trial()?)
                     || self.is_new_route(source, tenant)
-                    || pairing.pairs().all(is_kept) && !is_of_canary
+                    || !is_of_canary && (self.is_guest() || pairing.pairs().all(is_kept))
             }
         };
         (may_send && !own.is_suspended() && sender.instance.is_some()).then_some(sender)

@@ -190,8 +190,15 @@ impl<'a> Case<'a> {
                 && !self.sinks(&version.routes).is_empty()
                 && loads.any(|load| !self.is_decided_by(&load.file, version))
         };
+        // A delivery at one of the source's sinks follows the active route, whatever its tenant.
+        let is_from_sink = |it: &&Reroute| matches!(it.lane, Lane::Sink(_));
+        let has_moved_it = |version: &Version| {
+            let mut moves = self.accepted.reroutes.iter().filter(is_from_sink);
+            moves.any(|it| it.span.overlaps(version.span))
+        };
         let versions = self.versions.iter();
-        let versions = versions.filter(|it| !is_new || !self.is_new_to(it) || may_decide(it));
+        let versions = versions
+            .filter(|it| !is_new || !self.is_new_to(it) || may_decide(it) || has_moved_it(it));
         let decides = |load: &&&Load| {
             is_new
                 && self
