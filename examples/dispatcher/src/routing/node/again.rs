@@ -1,10 +1,12 @@
-//! Routes stored hooks again, for replays and resends.
+//! Routes stored hooks again, for replays, resends and duplicates.
 
 use dispatch_api::Envelope;
 
 use super::router::Router;
 use super::work::batch_len;
-use crate::model::{Delivery, Key, Replay, ReplayCandidate, ReplayEntry, SinkId, Target};
+use crate::model::{
+    Cursor, Delivery, Key, Replay, ReplayCandidate, ReplayEntry, Scope, SinkId, Target,
+};
 use crate::routing::rules::again::{ReplayAction, Unroutable};
 use crate::routing::table::log::Epoch;
 use crate::store_error::Result;
@@ -63,6 +65,40 @@ impl Router<'_> {
     pub(crate) async fn move_requeued(self, deliveries: Vec<Delivery>) -> Result<()> {
         let work = &mut *self.state.work.lock().await;
         self.move_unclaimed(work, deliveries).await.map(drop)
+    }
+
+    /// The same for all pending deliveries of a hook that was resent.
+    pub(crate) async fn follow_resend(self, hook: i64, tenant: &str) -> Result<()> {
+        let sinks = self.db.sinks_of_hooks(&[hook]).await?;
+        for sink in sinks.into_values().flatten() {
+            self.move_requeued_hook(hook, &sink, tenant).await?;
+        }
+        Ok(())
+    }
+
+    /// The same for the deliveries that duplicates have requeued. Those that a claim can find are
+    /// left to it, so that ingest does not wait for them.
+    pub(crate) async fn follow_duplicates(self, requeued: Vec<Cursor>) -> Result<()> {
+        for Cursor { lane, hook, .. } in requeued {
+            if self.db.is_paused(lane.clone()).await? {
+                self.move_requeued_hook(hook, &lane.sink, &lane.tenant)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn move_requeued_hook(self, hook: i64, sink: &SinkId, tenant: &str) -> Result<()> {
+        // Only claims route enqueued hooks, because they go in order.
+        if sink.is_unrouted() {
+            return Ok(());
+        }
+        let mut newest = self
+            .db
+            .pending_before(&Scope::lane(sink, tenant), None)
+            .await?;
+        newest.retain(|delivery| delivery.key.hook == hook);
+        self.move_requeued(newest).await
     }
 
     /// Whether a deletion of the hook's tenant has left it in the replay.

@@ -51,6 +51,9 @@ pub(crate) trait RouteRecords {
 
     async fn paused_sinks(&self) -> Result<HashSet<SinkId>>;
 
+    /// Whether its sink or its tenant is paused.
+    async fn is_paused(&self, lane: Lane) -> Result<bool>;
+
     async fn pause_sink(&self, sink: &SinkId, is_paused: bool) -> Result<()>;
 
     async fn pause_tenant(&self, tenant: &str) -> Result<()>;

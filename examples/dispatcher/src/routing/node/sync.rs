@@ -284,11 +284,14 @@ impl Router<'_> {
         if !commit.transfers.is_empty() {
             self.db.load_pauses().await?;
             let paused = self.db.paused_sinks().await?;
-            for transfer in std::mem::take(&mut commit.transfers) {
-                if self.pass_pause_on(&transfer, &paused, &in_use).await? {
-                    commit.transfers.push(transfer);
+            let mut held = HashSet::new();
+            for transfer in &commit.transfers {
+                if !self.pass_pause_on(transfer, &paused, &in_use).await? {
+                    held.insert(transfer.from.clone());
                 }
             }
+            // Any transfer from a backlog would move all of it.
+            commit.transfers.retain(|it| !held.contains(&it.from));
         }
         let open = open.iter().map(|open| &open.transfer);
         let all = BTreeSet::from_iter(open.chain(&commit.transfers));

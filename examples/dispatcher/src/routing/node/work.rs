@@ -259,21 +259,6 @@ impl Router<'_> {
         })
     }
 
-    /// Moves the deliveries of a hook that were just requeued at former sinks. No claim would find
-    /// them while such a sink or their tenant is paused.
-    pub(crate) async fn follow_requeued(self, hook: i64, tenant: &str) -> Result<()> {
-        let work = &mut *self.state.work.lock().await;
-        let sinks = self.db.sinks_of_hooks(&[hook]).await?;
-        let sinks = sinks.into_values().flatten();
-        for sink in sinks.filter(|sink| !sink.is_unrouted()) {
-            let lane = Scope::lane(&sink, tenant);
-            let mut deliveries = self.db.pending_before(&lane, None).await?;
-            deliveries.retain(|delivery| delivery.key.hook == hook);
-            self.move_unclaimed(work, deliveries).await?;
-        }
-        Ok(())
-    }
-
     /// Ends the finished transfers, and the pauses of the sinks that they have emptied for good.
     async fn close_transfers(self, work: &mut Work) -> Result<()> {
         let finished = work.mover.finished();

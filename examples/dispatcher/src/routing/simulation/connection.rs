@@ -251,6 +251,10 @@ impl RouteRecords for Connection {
         Ok(HashSet::new())
     }
 
+    async fn is_paused(&self, _: Lane) -> Result<bool> {
+        Ok(false)
+    }
+
     async fn pause_sink(&self, _: &SinkId, _: bool) -> Result<()> {
         Ok(())
     }

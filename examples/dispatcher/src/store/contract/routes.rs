@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dispatch_api::dispatch::DueDelivery;
+use dispatch_api::dispatch::{DueDelivery, End};
 use dispatch_api::filter::Filter;
 use dispatch_api::message::HeaderForwarding;
 use dispatch_api::routes::{DeliveryOptions, NamedSink, RouteChange, RouteTable, TenantRoutes};
 use serde_json::json;
 
 use super::fixture::{
-    Fixture, HOUR, ORDERED, delivered, eventually, hook_of, ids, retry, with_key,
+    Fixture, HOUR, ORDERED, delivered, eventually, hook_of, ids, retry, transient, with_key,
 };
 use super::swaps::Endpoint;
 use crate::routing::Change;
@@ -24,6 +24,8 @@ on_both_stores!(
     a_preview_predicts_what_is_moved_and_filtered,
     a_removed_tenant_is_dead_lettered_although_paused_or_in_flight,
     a_pause_follows_a_tenant_to_a_shared_sink_and_stops_no_other,
+    a_backlog_that_stays_with_a_paused_sink_stays_whole,
+    a_duplicate_takes_its_dead_letter_from_a_paused_former_sink,
     a_backlog_follows_swaps_back_to_earlier_sinks_and_records_each_move,
     retention_counts_from_the_time_at_which_a_delivery_was_filtered_out,
     a_deleted_tenant_leaves_no_dedupe_key_or_hook_to_its_successor,
@@ -284,6 +286,38 @@ async fn a_pause_follows_a_tenant_to_a_shared_sink_and_stops_no_other(mut store:
     store.set_tenant_paused("acme", false).await.unwrap();
     let due = store.claim(1).await;
     assert_eq!((ids(&due), names(&due)), (vec![paused], vec!["main"]));
+}
+
+/// The sources `github`, `crm` and `shop`.
+fn three_sources([github, crm, shop]: [&str; 3]) -> RouteTable {
+    source("github", github)
+        .with_source("crm", sinks(crm), HeaderForwarding::Default)
+        .with_source("shop", sinks(shop), HeaderForwarding::Default)
+}
+
+async fn a_backlog_that_stays_with_a_paused_sink_stays_whole(store: Fixture) {
+    let router = Serving::start(&store.store, three_sources(["old=1", "old=1", "busy=2"])).await;
+    store.set_paused("old", true).await.unwrap();
+    let id = store.add(hook_of("acme", "github", "{}", &["old"])).await;
+    // The pause can pass to `new`, but not to `busy`.
+    router
+        .reload(three_sources(["busy=2", "new=3", "busy=2"]))
+        .await;
+    until_moved(&store).await;
+    assert_eq!(store.deliveries(id).await[0].sink, "old");
+}
+
+async fn a_duplicate_takes_its_dead_letter_from_a_paused_former_sink(store: Fixture) {
+    let router = Serving::start(&store.store, three_sources(["old=1", "old=1", "old=1"])).await;
+    let hook = || with_key(hook_of("acme", "github", "{}", &["old"]), "event", HOUR);
+    store.add_ended(hook(), End::Dead(transient())).await;
+    router
+        .reload(three_sources(["new=2", "old=1", "old=1"]))
+        .await;
+    until_moved(&store).await;
+    store.set_paused("old", true).await.unwrap();
+    store.insert(hook()).await.unwrap();
+    assert_eq!(names(&store.claim(1).await), ["new"]);
 }
 
 async fn a_backlog_follows_swaps_back_to_earlier_sinks_and_records_each_move(store: Fixture) {

@@ -6,9 +6,11 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::rows::FromRow as _;
 use super::{Postgres, Shared};
 use crate::jobs::{DRAIN_INBOX, Runner};
-use crate::model::Result;
+use crate::model::{Cursor, Result};
+use crate::routing::Router;
 
 /// `dispatch.enqueue` notifies at most every 50 ms, so the inbox is polled for a while after a
 /// notification or a hook.
@@ -22,6 +24,9 @@ impl Postgres {
         let has_drained = !rows.is_empty();
         rows.retain(|row| !matches!(row.try_get("hook"), Ok(None::<i64>)));
         self.wake(&rows)?;
+        let mut requeued = Cursor::from_rows(&rows)?;
+        requeued.retain(|it| !it.lane.sink.is_unrouted());
+        Router::new(self).follow_duplicates(requeued).await?;
         Ok(has_drained)
     }
 }

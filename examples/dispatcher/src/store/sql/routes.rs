@@ -242,6 +242,11 @@ impl<D: Storage> RouteRecords for D {
             .await
     }
 
+    async fn is_paused(&self, lane: Lane) -> Result<bool> {
+        self.lanes(move |lanes| lanes.pauses().has_lane(&lane.sink, &lane.tenant))
+            .await
+    }
+
     async fn pause_sink(&self, sink: &SinkId, is_paused: bool) -> Result<()> {
         set_paused(self, vec![sink.clone()], is_paused).await
     }

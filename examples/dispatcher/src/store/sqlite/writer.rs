@@ -104,7 +104,7 @@ pub(super) struct Writer {
 /// What a transaction changes in memory once it is committed.
 #[derive(Default)]
 pub(super) struct Effects {
-    waiting: Vec<(SinkId, String, Place)>,
+    pub(super) waiting: Vec<(SinkId, String, Place)>,
     pub(super) settled: Vec<(i64, SinkId)>,
     /// Lanes that lost deliveries which were not claimed.
     pub(super) shortened: HashSet<Lane>,
