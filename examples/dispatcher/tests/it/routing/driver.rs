@@ -227,7 +227,17 @@ impl Driver<'_> {
             _ => started,
         };
         let observation = loop {
-            let observation = self.settle(step, &candidates).await?;
+            let observation = match self.settle(step, &candidates).await {
+                Ok(observation) => observation,
+                Err(fault) => {
+                    response.has_interleaved_replays = true;
+                    match self.candidates(operation, &response).await {
+                        Ok(more) if more.len() > candidates.len() => candidates = more,
+                        _ => return Err(fault),
+                    }
+                    continue;
+                }
+            };
             if Instant::now() >= watch_until {
                 break observation;
             }

@@ -52,6 +52,9 @@ pub(crate) struct Response {
     pub pauses: Pauses,
     /// The service has started while a killed node still had its vote.
     pub follows_killed_node: bool,
+    /// Replays that have hooks in common may have taken each in another order. That allows so many
+    /// outcomes that the driver tries it last.
+    pub has_interleaved_replays: bool,
     /// The output of a restore that replaced a store.
     pub listing: Option<String>,
     /// Present if the driver has cancelled the replays: the hooks and sinks that they had queued.

@@ -4,7 +4,7 @@
 //! How far a replay gets at a destination that responds with 503 depends on timing. The driver then
 //! cancels it, and tells the model which deliveries it has queued.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::choices::Choices;
 use super::hook::{Delivery, Hook, Outcome, State};
@@ -127,21 +127,25 @@ impl Model {
 
     /// Queues every entry whose destinations take it.
     pub(super) fn advance_replays(&mut self, response: &Response, choices: &mut Choices) {
-        let mut ids = Vec::from_iter(self.replays.keys().copied());
-        if ids.len() > 1 && choices.either("the later replay is first") {
-            ids.reverse();
+        let has_lost_sink = |model: &Self, id| matches!(&model.replays[&id].replay, Replay::To(name) if !model.has_sink(name));
+        let ids = Vec::from_iter(self.replays.keys().copied());
+        let mut by_hook = BTreeMap::<HookId, BTreeSet<ReplayId>>::new();
+        for &id in ids.iter().filter(|id| !has_lost_sink(self, **id)) {
+            for entry in self.entries(id) {
+                by_hook.entry(entry.hook).or_default().insert(id);
+            }
+        }
+        for &id in &ids {
+            let listed = self.entries(id).len();
+            let has_rival = by_hook.values().any(|it| it.len() > 1 && it.contains(&id));
+            let request = self.replays.get_mut(&id).unwrap();
+            request.has_lost_entries |= listed < request.waiting || has_rival;
+        }
+        for (hook, ids) in by_hook {
+            self.advance_in_any_order(Vec::from_iter(ids), hook, response, choices);
         }
         for id in ids {
-            let has_lost_sink =
-                matches!(&self.replays[&id].replay, Replay::To(name) if !self.has_sink(name));
-            let listed = self.entries(id).len();
-            if !has_lost_sink {
-                let hooks = BTreeSet::from_iter(self.entries(id).iter().map(|entry| entry.hook));
-                for hook in hooks {
-                    self.advance(id, hook, response, choices);
-                }
-            }
-            let is_stopped = has_lost_sink || response.queued_before_cancel.is_some();
+            let is_stopped = has_lost_sink(self, id) || response.queued_before_cancel.is_some();
             if is_stopped {
                 self.entries(id)
                     .into_iter()
@@ -149,13 +153,38 @@ impl Model {
             }
             let waiting = self.entries(id).len();
             let request = self.replays.get_mut(&id).unwrap();
-            request.has_lost_entries |= listed < request.waiting;
             request.waiting = waiting;
             let may_wait = request.has_lost_entries && self.pauses != Pauses::default();
             if is_stopped || waiting == 0 && !may_wait {
                 self.replays.remove(&id);
             }
         }
+    }
+
+    /// Any of the replays may be the first to take the hook.
+    fn advance_in_any_order(
+        &mut self,
+        mut ids: Vec<ReplayId>,
+        hook: HookId,
+        response: &Response,
+        choices: &mut Choices,
+    ) {
+        let (before, mut results) = (self.hooks[&hook].clone(), Vec::new());
+        for turn in 0..2 * ids.len() {
+            for &id in &ids {
+                self.advance(id, hook, response, choices);
+            }
+            let mut after = self.hooks.insert(hook, before.clone()).unwrap();
+            after.deliveries.sort_by_key(|it| it.place.sink);
+            if !results.contains(&after) {
+                results.push(after);
+            }
+            ids.reverse();
+            ids.rotate_left(turn % 2);
+        }
+        let subject = response.has_interleaved_replays.then_some(hook);
+        let after = choices.pick(format!("the order of the replays of {subject:?}"), results);
+        self.hooks.insert(hook, after);
     }
 
     fn advance(&mut self, id: ReplayId, hook: HookId, response: &Response, choices: &mut Choices) {
