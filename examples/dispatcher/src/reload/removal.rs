@@ -178,18 +178,17 @@ impl Live {
             tenant: Some(tenant.clone()),
             ..Filter::default()
         };
-        let key = ConfigKey::tenant(&tenant);
         let dead_before = backend.count_dead_letters(&filter, MAX_COUNTED).await?;
 
-        let _in_progress = self.0.removals.begin(key.clone());
+        let _in_progress = self.0.removals.begin(ConfigKey::tenant(&tenant));
         match removal {
             Removal::Erase => backend.begin_erasure(&tenant).await?,
             _ => _ = backend.delete_tenant(&tenant).await?,
         }
         self.propagate(deadline).await?;
-        // Unless another node has created it again, the hooks accepted meanwhile are its last.
+        // Unless a file or another node has created it again, the hooks accepted meanwhile are its last.
         self.refresh().await?;
-        if !self.is_stored(&tenant) {
+        if !self.is_stored(&tenant) && !backend.is_name_reused(&tenant).await? {
             match removal {
                 Removal::Erase => backend.begin_erasure(&tenant).await?,
                 _ => backend.end_tenant(&tenant).await?,
@@ -202,7 +201,9 @@ impl Live {
             removed.erased = self.erase(&tenant).await?;
             removed.warnings = self.warnings_of_erasure().await;
         } else {
-            self.dead_letter(&key, &filter, deadline).await?;
+            let ended_at = self.router().state.life(&tenant).began_after();
+            self.dead_letter(&tenant, &filter, ended_at, deadline)
+                .await?;
             let dead = backend.count_dead_letters(&filter, MAX_COUNTED).await?;
             removed.dead_lettered = u64::try_from(dead - dead_before).unwrap_or(0);
             self.lift_pauses(&tenant).await?;
@@ -216,7 +217,10 @@ impl Live {
     pub(super) async fn lift_pauses(&self, tenant: &str) -> Result<(), StoreError> {
         let backend = self.0.store.backend();
         self.router().resume_former_sinks(tenant).await?;
-        if backend.paused_tenants().await?.contains_key(tenant) {
+        let life = self.router().state.life(tenant);
+        let is_of_successor = |at: &i64| life.has_time(*at) && self.catalog().has_tenant(tenant);
+        let paused_at = backend.paused_tenants().await?.remove(tenant);
+        if paused_at.is_some_and(|at| !is_of_successor(&at)) {
             backend.set_tenant_paused(tenant, false).await?;
         }
         Ok(())
@@ -227,15 +231,23 @@ impl Live {
         let backend = self.0.store.backend();
         let _in_progress = self.0.removals.begin(key.clone());
         backend.delete_config(&key).await?;
-        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        let (deleted_at, deadline) = (self.router().time(), Instant::now() + SETTLE_TIMEOUT);
         self.propagate(deadline).await?;
+        // Unless another node has created it again, the hooks accepted meanwhile are its last.
+        let checked_at = self.router().time();
+        self.refresh().await?;
+        let ended_at = match self.find_source(&key) {
+            Ok(_) => deleted_at,
+            Err(_) => checked_at,
+        };
         if backend.backlog_of(&key.tenant, Some(&id)).await?.pending > 0 {
             let filter = Filter {
                 tenant: Some(key.tenant.clone()),
                 source_id: Some(id.clone()),
                 ..Filter::default()
             };
-            self.dead_letter(&key, &filter, deadline).await?;
+            self.dead_letter(&key.tenant, &filter, Some(ended_at), deadline)
+                .await?;
         }
         tracing::info!(source = id, "deleted a source");
         Ok(())
@@ -252,25 +264,21 @@ impl Live {
     }
 
     /// Routing dead-letters the deliveries that lost their route. Those to shared sinks still have
-    /// one, and are dead-lettered here, once their attempts in flight have ended.
+    /// one, and are dead-lettered here, once their attempts in flight have ended. Hooks that were
+    /// accepted after `ended_at` belong to a successor.
     async fn dead_letter(
         &self,
-        key: &ConfigKey,
+        tenant: &str,
         filter: &Filter,
+        ended_at: Option<i64>,
         deadline: Instant,
     ) -> Result<(), StoreError> {
-        let (backend, tenant) = (self.0.store.backend(), &*key.tenant);
+        let backend = self.0.store.backend();
         if backend.backlog_of(tenant, None).await?.pending == 0 {
             return Ok(());
         }
         self.router().wait_for_transfers(tenant, deadline).await?;
-        // Another node may have created it again, and accepted hooks for it.
-        self.refresh().await?;
-        let mut as_of = match key.source {
-            None => self.router().state.life(tenant).began_after(),
-            Some(_) if self.find_source(key).is_ok() => return Ok(()),
-            Some(_) => None,
-        };
+        let mut as_of = ended_at;
         loop {
             let batch = backend.dead_letter(filter, as_of).await?;
             as_of = Some(batch.as_of);

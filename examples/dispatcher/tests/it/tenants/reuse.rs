@@ -1,10 +1,12 @@
 //! A tenant that takes the name of a deleted one.
 
 use std::fs;
+use std::time::Duration;
 
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::fixture::{ACME, Host, with};
 use crate::support::service::{Service, until};
@@ -186,12 +188,7 @@ async fn an_interrupted_erasure_is_reported_and_completed_without_the_successors
     );
     host.edit_file("[store]", &own);
     host.resume().await;
-    let status = loop {
-        let status = host.get("/v1/status").await.to_string();
-        if !status.contains("status_incomplete") {
-            break status;
-        }
-    };
+    let status = until_text(&host, "/v1/status", |it| !it.contains("status_incomplete")).await;
     has(&status, "The erasure of 1 tenant is not complete: acme.");
     host.send("acme/shop", "of the new tenant").await;
     until("a reference", || stored_bodies(&host.sqs, "new").len() == 2).await;
@@ -205,31 +202,60 @@ async fn an_interrupted_erasure_is_reported_and_completed_without_the_successors
     assert_eq!(bodies, ["of the new tenant"]);
 }
 
-async fn a_deletion_spares_the_hooks_of_a_successor_on_another_node() {
-    let host = Host::start("").await;
+/// The first response that meets the condition.
+async fn until_text(host: &Host, path: &str, is_wanted: impl Fn(&str) -> bool) -> String {
+    let wait = async {
+        loop {
+            let text = host.get(path).await.to_string();
+            if is_wanted(&text) {
+                break text;
+            }
+        }
+    };
+    timeout(Duration::from_secs(60), wait).await.expect(path)
+}
+
+async fn a_deletion_spares_the_hooks_and_the_pause_of_a_successor() {
+    let mut host = Host::start("").await;
     let other = Service::start(&host.workplace, &[]).await;
     host.post("/v1/sinks/main/pause").await;
     let source = json!({"name": "own", "sinks": ["main"]});
-    let (sources, own) = ("/v1/tenants/acme/sources", "/v1/tenants/acme/sources/own");
-    host.create_source(source.clone()).await;
-    for deleted in ["/v1/tenants/acme", own] {
-        let url = format!("{}{deleted}?deliveries=dead_letter", other.admin);
+    let begin_deletion = async |host: &Host, path: &str| {
+        let url = format!("{}/v1/tenants/{path}", other.admin);
         let deletion = tokio::spawn(host.client.delete(url).send());
-        while host.get(sources).await.to_string().contains("acme.own") {
-            tokio::task::yield_now().await;
-        }
-        host.create_source(source.clone()).await;
-        host.send("acme/own", deleted).await;
-        assert!(deletion.await.unwrap().unwrap().status().is_success());
-        host.post("/v1/sinks/main/probe").await;
-        until("the hook", || {
-            stored_bodies(&host.sqs, "main").contains(&deleted.to_owned())
+        until_text(host, "/v1/tenants/acme/sources", |it| {
+            !it.contains("acme.own")
         })
         .await;
+        async move { assert!(deletion.await.unwrap().unwrap().status().is_success()) }
+    };
+    let pending = async |host: &Host| {
+        let hooks = host.get("/v1/hooks").await;
+        let hooks = hooks["entries"].as_array().unwrap().iter();
+        Vec::from_iter(hooks.map(|hook| hook["deliveries"][0]["state"] == "waiting"))
+    };
+
+    host.create_source(source.clone()).await;
+    host.send("acme/own", "of the predecessor").await;
+    for path in ["acme/sources/own", "acme"] {
+        let deletion = begin_deletion(&host, &format!("{path}?deliveries=dead_letter")).await;
+        host.create_source(source.clone()).await;
+        host.send("acme/own", "of the successor").await;
+        deletion.await;
+        assert_eq!(pending(&host).await[..2], [true, false], "{path}");
     }
+
+    let deletion = begin_deletion(&host, "acme?deliveries=dead_letter").await;
+    host.edit_file("[store]", "[tenants.acme]\n[store]");
+    host.reload("configuration reloaded").await;
+    host.post("/v1/tenants/acme/pause").await;
+    host.send("acme/shop", "of the file's tenant").await;
+    deletion.await;
+    assert_eq!(pending(&host).await[..2], [true, false]);
+    has(&host.get("/v1/status").await.to_string(), "tenant_paused");
 }
 
-on_postgres!(a_deletion_spares_the_hooks_of_a_successor_on_another_node);
+on_postgres!(a_deletion_spares_the_hooks_and_the_pause_of_a_successor);
 
 on_both_stores!(
     the_token_of_a_new_tenant_sees_nothing_of_its_predecessor,
