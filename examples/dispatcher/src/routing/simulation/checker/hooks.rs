@@ -190,15 +190,8 @@ impl<'a> Case<'a> {
                 && !self.sinks(&version.routes).is_empty()
                 && loads.any(|load| !self.is_decided_by(&load.file, version))
         };
-        // A delivery at one of the source's sinks follows the active route, whatever its tenant.
-        let is_from_sink = |it: &&Reroute| matches!(it.lane, Lane::Sink(_));
-        let has_moved_it = |version: &Version| {
-            let mut moves = self.accepted.reroutes.iter().filter(is_from_sink);
-            moves.any(|it| it.span.overlaps(version.span))
-        };
         let versions = self.versions.iter();
-        let versions = versions
-            .filter(|it| !is_new || !self.is_new_to(it) || may_decide(it) || has_moved_it(it));
+        let versions = versions.filter(|it| !is_new || !self.is_new_to(it) || may_decide(it));
         let decides = |load: &&&Load| {
             is_new
                 && self
@@ -231,7 +224,20 @@ impl<'a> Case<'a> {
                     self.may_be_diverted(destination),
                     "checks of loss: nodes differ in the sink's options",
                 ),
+                (
+                    self.has_followed_source(destination),
+                    "checks of loss: a new tenant's hook followed a sink of its source",
+                ),
             ])
+    }
+
+    /// Whether a version that lacks the hook's tenant moved it from a sink at this destination.
+    fn has_followed_source(&self, destination: u8) -> bool {
+        self.accepted.reroutes.iter().any(|reroute| {
+            let mut sinks = self.versions.iter().flat_map(|version| &version.ids);
+            sinks.any(|(&(_, at), id)| at == destination && reroute.lane == Lane::Sink(id.clone()))
+                && self.versions_in(reroute.span).any(|it| self.is_new_to(it))
+        })
     }
 
     fn is_late_at(&self, destination: u8) -> bool {
