@@ -11,7 +11,7 @@ use super::list::{List, Planned, plan};
 use super::pace::{MAX_BATCH, Pace, STEP};
 use super::window::{Room, Window};
 use crate::model::{
-    Addition, Delivery, EntryChanges, Lane, Replay, Result, SinkId, SinkNames as _, StoreError,
+    Addition, EntryChanges, Lane, Replay, Result, SinkId, SinkNames as _, StoreError,
 };
 use crate::routing::ReplayAction;
 use crate::store::Backend;
@@ -283,10 +283,8 @@ impl Step<'_> {
             let moving = entries
                 .iter()
                 .filter(|planned| planned.action.sinks() != [sink]);
-            let moving: Vec<Delivery> = moving.map(|planned| planned.delivery.clone()).collect();
-            if !moving.is_empty() {
-                store.router().move_requeued(moving).await?;
-            }
+            let moving = moving.map(|planned| planned.delivery.clone()).collect();
+            store.router().move_requeued(moving).await?;
         }
         counter!("ankusa_replay_moved_total", "kind" => replay.kind.as_str())
             .increment(queued as u64);

@@ -5,7 +5,7 @@ use dispatch_api::Envelope;
 use super::router::Router;
 use super::work::batch_len;
 use crate::model::{
-    Cursor, Delivery, Key, Replay, ReplayCandidate, ReplayEntry, Scope, SinkId, Target,
+    Cursor, Delivery, Key, Outcome, Replay, ReplayCandidate, ReplayEntry, Scope, SinkId, Target,
 };
 use crate::routing::rules::again::{ReplayAction, Unroutable};
 use crate::routing::table::log::Epoch;
@@ -60,45 +60,65 @@ impl Router<'_> {
         self.state.view().route_again(hook, &entry, only)
     }
 
-    /// Moves deliveries of one former sink that were just requeued. No claim would find them while
-    /// that sink or their tenant is paused.
+    /// Moves deliveries of one sink that were just requeued, if that has left their route. No claim
+    /// would find them while it or their tenant is paused.
     pub(crate) async fn move_requeued(self, deliveries: Vec<Delivery>) -> Result<()> {
-        let work = &mut *self.state.work.lock().await;
-        self.move_unclaimed(work, deliveries).await.map(drop)
+        if !deliveries.is_empty() {
+            let work = &mut *self.state.work.lock().await;
+            self.move_unclaimed(work, deliveries, |_, _| true).await?;
+        }
+        Ok(())
     }
 
     /// The same for all pending deliveries of a hook that was resent.
     pub(crate) async fn follow_resend(self, hook: i64, tenant: &str) -> Result<()> {
         let sinks = self.db.sinks_of_hooks(&[hook]).await?;
-        for sink in sinks.into_values().flatten() {
-            self.move_requeued_hook(hook, &sink, tenant).await?;
+        let sinks = sinks.into_values().flatten();
+        for sink in sinks.filter(|sink| !sink.is_unrouted()) {
+            let lane = Scope::lane(&sink, tenant);
+            let mut newest = self.db.pending_before(&lane, None).await?;
+            newest.retain(|delivery| delivery.key.hook == hook);
+            self.move_requeued(newest).await?;
         }
         Ok(())
     }
 
-    /// The same for the deliveries that duplicates have requeued. Those that a claim can find are
-    /// left to it, so that ingest does not wait for them.
-    pub(crate) async fn follow_duplicates(self, requeued: Vec<Cursor>) -> Result<()> {
-        for Cursor { lane, hook, .. } in requeued {
-            if self.db.is_paused(lane.clone()).await? {
-                self.move_requeued_hook(hook, &lane.sink, &lane.tenant)
-                    .await?;
+    /// The same for the deliveries that duplicates have requeued. After an error they wait for the
+    /// end of the pause.
+    pub(crate) async fn follow_duplicates(self, mut requeued: Vec<Cursor>) {
+        requeued.retain(|it| !it.lane.sink.is_unrouted());
+        requeued.sort();
+        for of_lane in requeued.chunk_by(|one, other| one.lane == other.lane) {
+            if let Err(error) = self.follow_in_paused_lane(of_lane).await {
+                return tracing::debug!(%error, "cannot route the deliveries of a duplicate");
             }
         }
-        Ok(())
     }
 
-    async fn move_requeued_hook(self, hook: i64, sink: &SinkId, tenant: &str) -> Result<()> {
-        // Only claims route enqueued hooks, because they go in order.
-        if sink.is_unrouted() {
-            return Ok(());
+    /// Ingest waits for this, so it leaves to claims what they can find.
+    async fn follow_in_paused_lane(self, mut requeued: &[Cursor]) -> Result<()> {
+        while let Some(newest) = requeued.last()
+            && self.db.is_paused(newest.lane.clone()).await?
+        {
+            let lane = Scope::lane(&newest.lane.sink, &newest.lane.tenant);
+            let end = Cursor {
+                hook: newest.hook + 1,
+                ..newest.clone()
+            };
+            let mut page = self.db.pending_before(&lane, Some(&end)).await?;
+            let oldest = page.last().map(Delivery::cursor);
+            page.retain(|it| {
+                requeued.binary_search(&it.cursor()).is_ok()
+                    && !matches!(
+                        self.state.view().judge().decide(it, None),
+                        Ok(Outcome::Stay)
+                    )
+            });
+            self.move_requeued(page).await?;
+            let older = oldest.map_or(0, |oldest| requeued.partition_point(|it| *it < oldest));
+            requeued = &requeued[..older];
         }
-        let mut newest = self
-            .db
-            .pending_before(&Scope::lane(sink, tenant), None)
-            .await?;
-        newest.retain(|delivery| delivery.key.hook == hook);
-        self.move_requeued(newest).await
+        Ok(())
     }
 
     /// Whether a deletion of the hook's tenant has left it in the replay.

@@ -281,22 +281,20 @@ impl Router<'_> {
             let earlier = transfers_from_earlier_trials(&commit.transfers, &pending);
             commit.transfers.extend(earlier);
         }
+        let mut late = late_transfers;
         if !commit.transfers.is_empty() {
             self.db.load_pauses().await?;
             let paused = self.db.paused_sinks().await?;
-            let mut held = HashSet::new();
-            for transfer in &commit.transfers {
-                if !self.pass_pause_on(transfer, &paused, &in_use).await? {
-                    held.insert(transfer.from.clone());
+            for transfer in std::mem::take(&mut commit.transfers) {
+                match self.pass_pause_on(&transfer, &paused, &in_use).await? {
+                    true => commit.transfers.push(transfer),
+                    false => _ = late.remove(&transfer),
                 }
             }
-            // Any transfer from a backlog would move all of it.
-            commit.transfers.retain(|it| !held.contains(&it.from));
         }
         let open = open.iter().map(|open| &open.transfer);
         let all = BTreeSet::from_iter(open.chain(&commit.transfers));
         let moving = BTreeSet::from_iter(all.iter().map(|transfer| transfer.from.clone()));
-        let mut late = late_transfers;
         late.retain(|late| late.from.overlaps_any(&moving) && !all.contains(late));
         commit.transfers.extend(late);
         self.db.commit_routes(&commit).await

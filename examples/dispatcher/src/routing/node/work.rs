@@ -228,7 +228,13 @@ impl Router<'_> {
         // Only claims route enqueued hooks, because they go in order.
         deliveries
             .retain(|it| !it.sink.is_unrouted() || self.state.has_ended(&it.tenant, it.key.hook));
-        let page = self.move_unclaimed(work, deliveries).await?;
+        let is_paused = self.db.paused_sinks().await?.contains(&from.sink);
+        let open = is_paused.then(|| work.transfers.clone());
+        let may_leave = |delivery: &Delivery, outcome: &Outcome| {
+            let is_held = |open: &[_]| self.state.view().is_held(delivery, outcome, open);
+            !open.as_deref().is_some_and(is_held)
+        };
+        let page = self.move_unclaimed(work, deliveries, may_leave).await?;
         Ok(Page { next, ..page })
     }
 
@@ -236,6 +242,7 @@ impl Router<'_> {
         self,
         work: &mut Work,
         deliveries: Vec<Delivery>,
+        may_leave: impl Fn(&Delivery, &Outcome) -> bool,
     ) -> Result<Page> {
         if self.db.is_shared() {
             // After the read: the routes are then as new as those that wrote the deliveries.
@@ -245,7 +252,9 @@ impl Router<'_> {
         let mut outcomes = self
             .decide_all(deliveries, |view, decide| decide(view.judge()))
             .await?;
-        outcomes.retain(|(_, outcome)| !matches!(outcome, Outcome::Stay | Outcome::Wait));
+        outcomes.retain(|(delivery, outcome)| {
+            !matches!(outcome, Outcome::Stay | Outcome::Wait) && may_leave(delivery, outcome)
+        });
         let (is_clean, mut tally) = (outcomes.is_empty(), Tally::default());
         if !is_clean {
             let settled = self.db.settle_unclaimed(&outcomes).await?;

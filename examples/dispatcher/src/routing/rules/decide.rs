@@ -174,7 +174,7 @@ impl Case<'_> {
 
     /// The delivery's sink has left the route.
     fn follow(&self) -> Decision {
-        let Delivery { sink, source, .. } = self.delivery;
+        let sink = &self.delivery.sink;
         let lineage = self.route.lineage(sink);
         let is_of_tenant = lineage.as_ref().is_none_or(|it| it.is_of_tenant);
         if self.route.has_lost_tenant() && (is_of_tenant || self.was_at_own_sink()?) {
@@ -187,7 +187,7 @@ impl Case<'_> {
             return Ok(Outcome::DeadLetter(error));
         }
         if self.route.sinks().is_empty() {
-            return Ok(Outcome::DeadLetter(no_route(source)));
+            return Ok(Outcome::DeadLetter(self.no_route()));
         }
         let Lineage {
             destination,
@@ -286,7 +286,7 @@ impl Case<'_> {
             Admission::AwaitRoute if stored.is_lost(tenant) => {
                 return self.expire(overdue, tenant_removed());
             }
-            Admission::AwaitRoute => return self.expire(overdue, no_route(source)),
+            Admission::AwaitRoute => return self.expire(overdue, self.no_route()),
         };
         routed.skipped = placement.skipped;
         Ok(Outcome::Replace {
@@ -294,6 +294,15 @@ impl Case<'_> {
             entry: None,
             routed: Some(routed),
         })
+    }
+
+    fn no_route(&self) -> SinkError {
+        let Delivery { source, tenant, .. } = self.delivery;
+        if !is_managed_by(source, tenant) {
+            return no_route(source);
+        }
+        let text = format!("the source `{source}` does not exist: create it through the admin API");
+        SinkError::config("NoRoute", text)
     }
 
     /// No node has the hook's route, but one may still get it.
@@ -349,7 +358,7 @@ impl Case<'_> {
         }
         let overdue = self.judge.overdue;
         if self.route.sinks().is_empty() {
-            return self.expire(overdue.without_rollout, no_route(source));
+            return self.expire(overdue.without_rollout, self.no_route());
         }
         let is_added = self.delivery.origin == Origin::Added;
         // The active version must not send the hooks of an unknown tenant to a shared sink.

@@ -6,13 +6,14 @@
 //! - `decide` finds where a stored delivery belongs.
 //! - `again` decides where replays and resends go, and `directed` which hooks a named sink takes.
 //! - `standing` and `agreement` decide which version becomes active.
-//! - `mover` schedules the transfers of backlogs.
+//! - `mover` schedules the transfers of backlogs, and `held` finds what a pause keeps from them.
 
 pub(super) mod admission;
 pub(super) mod again;
 pub(super) mod agreement;
 pub(super) mod decide;
 mod directed;
+mod held;
 pub(super) mod mover;
 pub(super) mod place;
 pub(super) mod plan;

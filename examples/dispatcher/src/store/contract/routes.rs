@@ -24,7 +24,7 @@ on_both_stores!(
     a_preview_predicts_what_is_moved_and_filtered,
     a_removed_tenant_is_dead_lettered_although_paused_or_in_flight,
     a_pause_follows_a_tenant_to_a_shared_sink_and_stops_no_other,
-    a_backlog_that_stays_with_a_paused_sink_stays_whole,
+    only_a_backlog_that_its_pause_can_follow_leaves_a_paused_sink,
     a_duplicate_takes_its_dead_letter_from_a_paused_former_sink,
     a_backlog_follows_swaps_back_to_earlier_sinks_and_records_each_move,
     retention_counts_from_the_time_at_which_a_delivery_was_filtered_out,
@@ -295,16 +295,19 @@ fn three_sources([github, crm, shop]: [&str; 3]) -> RouteTable {
         .with_source("shop", sinks(shop), HeaderForwarding::Default)
 }
 
-async fn a_backlog_that_stays_with_a_paused_sink_stays_whole(store: Fixture) {
+async fn only_a_backlog_that_its_pause_can_follow_leaves_a_paused_sink(store: Fixture) {
     let router = Serving::start(&store.store, three_sources(["old=1", "old=1", "busy=2"])).await;
     store.set_paused("old", true).await.unwrap();
-    let id = store.add(hook_of("acme", "github", "{}", &["old"])).await;
+    let held = store.add(hook_of("acme", "github", "{}", &["old"])).await;
+    let moved = store.add(hook_of("acme", "crm", "{}", &["old"])).await;
     // The pause can pass to `new`, but not to `busy`.
     router
         .reload(three_sources(["busy=2", "new=3", "busy=2"]))
         .await;
     until_moved(&store).await;
-    assert_eq!(store.deliveries(id).await[0].sink, "old");
+    for (id, sink) in [(held, "old"), (moved, "new")] {
+        assert_eq!(store.deliveries(id).await[0].sink, sink);
+    }
 }
 
 async fn a_duplicate_takes_its_dead_letter_from_a_paused_former_sink(store: Fixture) {

@@ -24,9 +24,10 @@ impl Postgres {
         let has_drained = !rows.is_empty();
         rows.retain(|row| !matches!(row.try_get("hook"), Ok(None::<i64>)));
         self.wake(&rows)?;
-        let mut requeued = Cursor::from_rows(&rows)?;
-        requeued.retain(|it| !it.lane.sink.is_unrouted());
-        Router::new(self).follow_duplicates(requeued).await?;
+        // The rows outside the unrouted lane are those that duplicates have requeued.
+        Router::new(self)
+            .follow_duplicates(Cursor::from_rows(&rows)?)
+            .await;
         Ok(has_drained)
     }
 }

@@ -164,7 +164,8 @@ impl Postgres {
         let rows = self.query(sql, &[&id.as_bytes().as_slice()]).await?;
         self.wake(&rows)?;
         // Boxed, to keep the future of every insert small.
-        Box::pin(Router::new(self).follow_duplicates(Cursor::from_rows(&rows)?)).await
+        Box::pin(Router::new(self).follow_duplicates(Cursor::from_rows(&rows)?)).await;
+        Ok(())
     }
 
     /// Inserts hooks together or, if that fails, individually: a hook that the server rejects or

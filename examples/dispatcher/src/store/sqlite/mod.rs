@@ -263,7 +263,7 @@ impl Sqlite {
         let (result, requeued) = self.commit(write).await?;
         if !requeued.is_empty() {
             // Boxed, to keep the future of every insert small.
-            Box::pin(Router::new(self).follow_duplicates(requeued)).await?;
+            Box::pin(Router::new(self).follow_duplicates(requeued)).await;
         }
         Ok(result)
     }
