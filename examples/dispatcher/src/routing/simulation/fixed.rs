@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::history::History;
-use super::model::{Entry, File, Name, Order, Sink, Time};
+use super::model::{DEFAULT_TENANT, Entry, File, Name, Order, Sink, Time};
 use super::scenario::Action::{Fail, Leave, Put, Reload, Start};
 use super::scenario::{Action, Scenario, Step, Traffic};
 use super::{checker, simulate};
@@ -97,6 +97,33 @@ fn a_node_that_starts_while_a_canary_restarts_waits_for_it() {
         (3_000, Start { slot: 0, file: 1 }),
     ];
     assert_eq!(destinations(&run(&files, steps)), [1].into());
+}
+
+#[test]
+fn the_backlog_of_a_new_source_follows_a_swap_on_its_canary() {
+    let sinks = [("shared", 0), ("a", 1), ("b", 2)];
+    let with_source = |sources: &[(Name, usize)]| File {
+        sources: sources.iter().map(|&(it, sink)| (it, vec![sink])).collect(),
+        ..file(&sinks, &[])
+    };
+    let files = [
+        with_source(&[("crm", 0)]),
+        with_source(&[("crm", 0), (SOURCE, 1)]),
+        with_source(&[("crm", 0), (SOURCE, 2)]),
+    ];
+    let fail = Fail {
+        destination: 1,
+        lasts: 60_000,
+        is_permanent: false,
+    };
+    let steps = [
+        (0, Reload { slot: 0, file: 1 }),
+        (500, fail),
+        (1_000, enqueue(DEFAULT_TENANT)),
+        (3_000, Reload { slot: 0, file: 2 }),
+        (30_000, Reload { slot: 1, file: 2 }),
+    ];
+    assert_eq!(destinations(&run(&files, steps)), [2].into());
 }
 
 #[test]
