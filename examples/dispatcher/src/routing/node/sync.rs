@@ -316,8 +316,10 @@ impl Router<'_> {
         if !paused.contains(&from.sink) {
             return Ok(true);
         }
-        // A new tenant formally leaves the shared sinks, but has nothing paused there.
-        if in_use.after.contains(&from.sink) {
+        // Without a backlog, the pause stays with a sink that is still in use, and stops no other
+        // routes. A new tenant, for example, formally leaves the shared sinks.
+        let stops_others = in_use.before.contains(successor) && from.tenant.is_none();
+        if in_use.after.contains(&from.sink) || stops_others {
             let has_ended = |it: &Delivery| self.state.has_ended(&it.tenant, it.key.hook);
             let newest = self.db.pending_before(from, None).await?;
             if newest.iter().all(has_ended) {

@@ -132,7 +132,8 @@ impl Model {
         }
     }
 
-    /// Not if a shared source's paused sink is replaced by one that is in use and not paused.
+    /// Not if a shared source has a backlog at a paused sink, and replaces that with one that is in
+    /// use and not paused.
     fn can_pass_pauses_on(&self, config: &Config) -> bool {
         let is_paused = |sink: &Sink| self.pauses.sinks.contains(&sink.name);
         let routes = self.routes.values().filter(|route| route.has_source);
@@ -145,11 +146,18 @@ impl Model {
             let Some((old, new)) = old.zip(new) else {
                 return true;
             };
-            old.sinks.iter().filter(|it| is_paused(it)).all(|sink| {
-                let successors = Successors::in_change(&old.sinks, &new.sinks, sink.id);
-                let mut successors = successors.all();
-                successors.all(|new| running.iter().all(|it| it.id != new.id))
-            })
+            let has_backlog = |sink: &Sink| {
+                let mut pending = self.pending();
+                pending.any(|(.., hook, name)| hook.source == *source && name == sink.name)
+            };
+            old.sinks
+                .iter()
+                .filter(|it| is_paused(it) && has_backlog(it))
+                .all(|sink| {
+                    let successors = Successors::in_change(&old.sinks, &new.sinks, sink.id);
+                    let mut successors = successors.all();
+                    successors.all(|new| running.iter().all(|it| it.id != new.id))
+                })
         })
     }
 
