@@ -227,7 +227,7 @@ async fn a_deletion_spares_the_hooks_and_the_pause_of_a_successor() {
             !it.contains("acme.own")
         })
         .await;
-        async move { assert!(deletion.await.unwrap().unwrap().status().is_success()) }
+        async move || assert!(deletion.await.unwrap().unwrap().status().is_success())
     };
     let pending = async |host: &Host| {
         let hooks = host.get("/v1/hooks").await;
@@ -238,19 +238,19 @@ async fn a_deletion_spares_the_hooks_and_the_pause_of_a_successor() {
     host.create_source(source.clone()).await;
     host.send("acme/own", "of the predecessor").await;
     for path in ["acme/sources/own", "acme"] {
-        let deletion = begin_deletion(&host, &format!("{path}?deliveries=dead_letter")).await;
+        let finish = begin_deletion(&host, &format!("{path}?deliveries=dead_letter")).await;
         host.create_source(source.clone()).await;
         host.send("acme/own", "of the successor").await;
-        deletion.await;
+        finish().await;
         assert_eq!(pending(&host).await[..2], [true, false], "{path}");
     }
 
-    let deletion = begin_deletion(&host, "acme?deliveries=dead_letter").await;
+    let finish = begin_deletion(&host, "acme?deliveries=dead_letter").await;
     host.edit_file("[store]", "[tenants.acme]\n[store]");
     host.reload("configuration reloaded").await;
     host.post("/v1/tenants/acme/pause").await;
     host.send("acme/shop", "of the file's tenant").await;
-    deletion.await;
+    finish().await;
     assert_eq!(pending(&host).await[..2], [true, false]);
     has(&host.get("/v1/status").await.to_string(), "tenant_paused");
 }

@@ -101,6 +101,8 @@ pub(super) enum Outcome {
     Filtered,
     /// No sink took the place of its sink.
     Orphaned,
+    /// An orphan moves to these sinks, which lack the hook.
+    Adopted(Vec<Sink>),
     Dead(&'static str),
 }
 
@@ -117,7 +119,7 @@ impl Outcome {
             Self::Stays(sink) | Self::Continues(sink) | Self::Directed(sink) => {
                 std::slice::from_ref(sink)
             }
-            Self::Moves(sinks) | Self::Routes(sinks) => sinks,
+            Self::Moves(sinks) | Self::Adopted(sinks) | Self::Routes(sinks) => sinks,
             Self::Filtered | Self::Orphaned | Self::Dead(_) => &[],
         }
     }
@@ -330,7 +332,7 @@ impl Hook {
                     self.reroutes.moved += 1;
                     self.merge(&sink, &delivery, context);
                 }
-                Outcome::Moves(sinks) => {
+                Outcome::Moves(sinks) | Outcome::Adopted(sinks) => {
                     self.reroutes.moved += 1;
                     for sink in sinks {
                         self.merge(&sink, &delivery, context);
@@ -379,7 +381,7 @@ impl Hook {
         }
         match sinks.is_empty() {
             true => Outcome::Dead("RouteRemoved"),
-            false => Outcome::Moves(sinks),
+            false => Outcome::Adopted(sinks),
         }
     }
 

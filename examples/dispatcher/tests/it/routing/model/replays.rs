@@ -238,7 +238,34 @@ impl Model {
                 }
             }
         }
+        self.keep_first_orphan(hook, &mut repeats, choices);
         self.requeue(hook, repeats, Cause::Operator, choices);
+    }
+
+    /// The first orphan takes the sinks that lack the hook, and leaves the others without any. A
+    /// replay skips those that were delivered, unless it has already requeued them.
+    fn keep_first_orphan(
+        &self,
+        hook: HookId,
+        repeats: &mut Vec<(usize, Repeat)>,
+        choices: &mut Choices,
+    ) {
+        let orphans = repeats
+            .iter()
+            .filter(|(_, it)| matches!(it.outcome, Outcome::Adopted(_)));
+        let mut later = Vec::from_iter(orphans.map(|(index, _)| *index));
+        if later.len() > 1 {
+            let first = choices.pick("the first orphan".to_owned(), later.clone());
+            later.retain(|index| *index != first);
+            repeats.retain_mut(|(index, repeat)| {
+                if !later.contains(index) {
+                    return true;
+                }
+                repeat.outcome = Outcome::Dead("RouteRemoved");
+                self.hooks[&hook].deliveries[*index].state.is_dead()
+                    || choices.either(format!("has requeued {index} of {hook}"))
+            });
+        }
     }
 
     /// Whether a pause may keep the replay from noticing that it has nothing to do for a hook.
@@ -352,7 +379,7 @@ impl Model {
                 self.takes_off_route(hook, &sink.name, choices)
             }
             Outcome::Stays(sink) | Outcome::Continues(sink) => sink.selects(hook.event),
-            Outcome::Moves(_) | Outcome::Directed(_) => true,
+            Outcome::Moves(_) | Outcome::Adopted(_) | Outcome::Directed(_) => true,
             // A dead letter ends as filtered, or gets the current reason.
             _ => is_dead,
         };
