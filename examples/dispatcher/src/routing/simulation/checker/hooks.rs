@@ -231,12 +231,14 @@ impl<'a> Case<'a> {
             ])
     }
 
-    /// Whether a version that lacks the hook's tenant moved it from a sink at this destination.
+    /// Whether a version that lacks the hook's tenant has dropped this destination, and moved it from there.
     fn has_followed_source(&self, destination: u8) -> bool {
         self.accepted.reroutes.iter().any(|reroute| {
             let mut sinks = self.versions.iter().flat_map(|version| &version.ids);
             sinks.any(|(&(_, at), id)| at == destination && reroute.lane == Lane::Sink(id.clone()))
-                && self.versions_in(reroute.span).any(|it| self.is_new_to(it))
+                && self.versions_in(reroute.span).any(|it| {
+                    self.is_new_to(it) && !self.selects(self.sinks(&it.routes), destination)
+                })
         })
     }
 
