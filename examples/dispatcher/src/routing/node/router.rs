@@ -1,6 +1,6 @@
 //! The operations through which a host and a store use routing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -203,12 +203,20 @@ impl<'a> Router<'a> {
     /// Returns the claim to the dispatcher, and settles the deliveries that it did not get.
     pub(crate) async fn end_claim(self, gate: Gate, claim: &mut Claim<Key>) -> Result<()> {
         *claim = gate.claim;
-        if gate.aside.is_empty() {
+        let mut parked = std::mem::take(&mut self.state.claims().strays);
+        if gate.aside.is_empty() && parked.is_empty() {
             return Ok(());
         }
+        let aside = HashSet::<_>::from_iter(gate.aside.iter().map(|it| (it.key.hook, &it.sink)));
+        parked.retain(|it| !aside.contains(&(it.key.hook, &it.sink)));
         self.state.claims().aside.extend(gate.aside);
         self.state.wake.notify_one();
-        self.settle_aside().await
+        self.settle_aside().await?;
+        // No claim would find them while the head of their key fails, as that of an export may.
+        for of_sink in parked.chunk_by(|one, other| one.sink == other.sink) {
+            self.move_requeued(of_sink.to_vec()).await?;
+        }
+        Ok(())
     }
 
     /// The store's clock, in unix milliseconds.

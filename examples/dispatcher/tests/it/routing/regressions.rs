@@ -302,6 +302,10 @@ fn tenants() -> Vec<Case> {
 }
 
 fn replays() -> Vec<Case> {
+    let second_hook = Batch {
+        hooks: vec![(1, "invoice")],
+        ..batch(&[])
+    };
     let replay = |kind| Operation::Replay(kind, Scope::All);
     let to = |sink: &str| replay(Replay::To(sink.to_owned()));
     let with_export = |url| {
@@ -320,6 +324,29 @@ fn replays() -> Vec<Case> {
                 with_export(U3),
                 replay(Replay::Delivered),
                 Operation::Resend(0, None),
+            ],
+        ),
+        (
+            "a requeued delivery does not wait behind a failing export at its former sink",
+            vec![
+                Reload(File {
+                    sinks: [(
+                        "main",
+                        Options {
+                            url: U0,
+                            is_ordered: true,
+                        },
+                    )]
+                    .into(),
+                    ..file("main")
+                }),
+                post(&["invoice"]),
+                Respond(U0, Rejects),
+                Operation::Post(second_hook.clone()),
+                put([own("out", U1)]),
+                Respond(U0, Unavailable),
+                Operation::Replay(Replay::To("main".to_owned()), Scope::Hook(0)),
+                Operation::Post(second_hook.clone()),
             ],
         ),
         (

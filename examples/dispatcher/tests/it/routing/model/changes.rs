@@ -325,7 +325,8 @@ impl Model {
             {
                 for successor in Successors::in_change(old, new, sink.id).all() {
                     allowed.sinks.insert(successor.name.clone());
-                    if successor.name != sink.name {
+                    let mut in_use = before.routes.values().flat_map(Route::sinks);
+                    if successor.id != sink.id && in_use.any(|it| it.id == successor.id) {
                         allowed.tenants.insert(tenant.to_owned());
                     }
                 }
