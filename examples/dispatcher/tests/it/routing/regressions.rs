@@ -329,6 +329,7 @@ fn replays() -> Vec<Case> {
         (
             "a requeued delivery does not wait behind a failing export at its former sink",
             vec![
+                Operation::Write("acme", Write::PutTenant(None)),
                 Reload(File {
                     sinks: [(
                         "main",
