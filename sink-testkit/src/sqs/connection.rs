@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -32,24 +33,21 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: TcpStream) {
         .auto_date_header(false)
         .serve_connection(TokioIo::new(stream), service);
     let mut cuts = shared.cuts.subscribe();
-    let ended = tokio::select! {
-        ended = &mut connection => ended,
-        // Dropping the connection closes it, without notice to the client.
-        () = idle_too_long(&shared, &idle_since) => return,
-        () = shared.stopped() => return,
-        _ = cuts.changed() => return,
+    let error = tokio::select! {
+        ended = &mut connection => ended.err(),
+        () = idle_too_long(&shared, &idle_since) => None,
+        () = shared.stopped() => None,
+        _ = cuts.changed() => None,
     };
-    let Err(error) = ended else {
-        return;
+    let ending = error.and_then(|error| error.source()?.downcast_ref::<Ending>().cloned());
+    let mut stream = connection.into_parts().io.into_inner();
+    let closed = match ending {
+        Some(ending) => ending.carry_out(stream).await,
+        // Dropping it would not close it while a child process that is starting shares the socket.
+        None => stream.shutdown().await,
     };
-    let ending = error
-        .source()
-        .and_then(|source| source.downcast_ref::<Ending>());
-    if let Some(ending) = ending.cloned() {
-        let stream = connection.into_parts().io.into_inner();
-        if let Err(error) = ending.carry_out(stream).await {
-            tracing::debug!(connection = id, %error, "the client was gone first");
-        }
+    if let Err(error) = closed {
+        tracing::debug!(connection = id, %error, "the client was gone first");
     }
 }
 
