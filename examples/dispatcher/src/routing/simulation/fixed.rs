@@ -148,3 +148,39 @@ fn a_canary_that_gives_a_name_to_another_sink_swaps_no_reference() {
         assert_eq!(destinations(&history), [1].into(), "{kept} is kept");
     }
 }
+
+#[test]
+fn the_backlog_of_a_restored_tenant_follows_a_corrected_canary() {
+    // This source accepts any tenant, and the first canary has its sink's destination.
+    let source = "shop";
+    let files = [Some(0), None, Some(0), Some(1)].map(|own| File {
+        sources: [(source, vec![0])].into(),
+        ..file(
+            &[("shared", 0), ("own", own.unwrap_or(0))],
+            own.map(|_| ("initech", 1)).as_slice(),
+        )
+    });
+    let fail = Fail {
+        destination: 0,
+        lasts: 60_000,
+        is_permanent: false,
+    };
+    let traffic = Action::Traffic(Traffic {
+        source,
+        tenant: "initech",
+        is_enqueued: false,
+        slot: Some(0),
+        count: 3,
+        gap: 100,
+    });
+    let removal = (0..3).map(|slot| (0, Reload { slot, file: 1 }));
+    let steps = [
+        (2_000, Reload { slot: 0, file: 2 }),
+        (2_500, fail),
+        (3_000, traffic),
+        (5_000, Reload { slot: 0, file: 3 }),
+        (30_000, Reload { slot: 1, file: 3 }),
+    ];
+    let history = run(&files, removal.chain(steps));
+    assert_eq!(destinations(&history), [1].into());
+}

@@ -184,7 +184,7 @@ impl<'a> Case<'a> {
             let is_removed = !routes.tenants.contains_key(hook.tenant)
                 && self
                     .versions_in(reroute.span)
-                    .any(|it| it.routes.tenants.contains_key(hook.tenant));
+                    .any(|it| it.routes.tenants.contains_key(hook.tenant) || self.is_lost_in(it));
             routes.admits(hook.source, hook.tenant)
                 && !is_removed
                 && count_at(sinks, destination) == 1
