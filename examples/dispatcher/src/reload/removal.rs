@@ -186,18 +186,13 @@ impl Live {
             _ => _ = backend.delete_tenant(&tenant).await?,
         }
         self.propagate(deadline).await?;
-        // Unless a file or another node has created it again, the hooks accepted meanwhile are its last.
+        let is_erased = removal == Removal::Erase;
+        backend.complete_deletion(&tenant, is_erased).await?;
         self.refresh().await?;
-        if !self.is_stored(&tenant) && !backend.is_name_reused(&tenant).await? {
-            match removal {
-                Removal::Erase => backend.begin_erasure(&tenant).await?,
-                _ => backend.end_tenant(&tenant).await?,
-            }
-            self.router().refresh().await?;
-        }
+        self.router().refresh().await?;
 
         let mut removed = Removed::default();
-        if removal == Removal::Erase {
+        if is_erased {
             removed.erased = self.erase(&tenant).await?;
             removed.warnings = self.warnings_of_erasure().await;
         } else {
@@ -218,7 +213,10 @@ impl Live {
         let backend = self.0.store.backend();
         self.router().resume_former_sinks(tenant).await?;
         let life = self.router().state.life(tenant);
-        let is_of_successor = |at: &i64| life.has_time(*at) && self.catalog().has_tenant(tenant);
+        // The successor may be in the file of another node.
+        let has_successor =
+            self.catalog().has_tenant(tenant) || backend.is_name_reused(tenant).await?;
+        let is_of_successor = |at: &i64| has_successor && life.has_time(*at);
         let paused_at = backend.paused_tenants().await?.remove(tenant);
         if paused_at.is_some_and(|at| !is_of_successor(&at)) {
             backend.set_tenant_paused(tenant, false).await?;
@@ -230,8 +228,8 @@ impl Live {
         let (id, _) = self.check_source_removal(&key, removal).await?;
         let backend = self.0.store.backend();
         let _in_progress = self.0.removals.begin(key.clone());
-        backend.delete_config(&key).await?;
         let (deleted_at, deadline) = (self.router().time(), Instant::now() + SETTLE_TIMEOUT);
+        backend.delete_config(&key).await?;
         self.propagate(deadline).await?;
         // Unless another node has created it again, the hooks accepted meanwhile are its last.
         let checked_at = self.router().time();

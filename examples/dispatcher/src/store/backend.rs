@@ -384,7 +384,11 @@ pub(crate) trait Tenants {
     /// hooks so far belong to no later tenant with its name. Returns whether any of them existed.
     async fn delete_tenant(&self, tenant: &str) -> Result<bool>;
 
-    /// Ends a tenant, or moves its end past the hooks that were accepted while it was deleted.
+    /// Moves the end of a deleted tenant, and that of its erasure if it `is_erased`, past the hooks
+    /// that were accepted meanwhile. Does nothing if a file or another node has created it again.
+    async fn complete_deletion(&self, tenant: &str, is_erased: bool) -> Result<()>;
+
+    /// Ends a tenant without deleting its definitions.
     async fn end_tenant(&self, tenant: &str) -> Result<()>;
 
     /// The same, for a new tenant that takes the name.

@@ -11,10 +11,23 @@ use crate::model::{Cutoff, Erasure, ErasureStage, Origin, Result, SinkId};
 use crate::store::backend::Tenants;
 use crate::tenant::sql::lane_tenant;
 
+/// Whether no new tenant has the name `$1` of a deleted one.
+const IS_VACANT: &str = "NOT EXISTS(
+    SELECT 1 FROM ended_tenants WHERE tenant = $1 AND reused_epoch = epoch
+    UNION ALL SELECT 1 FROM tenants WHERE tenant = $1
+    UNION ALL SELECT 1 FROM sources WHERE tenant = $1)";
+
 #[async_trait]
 impl<D: Storage> Tenants for D {
     async fn delete_tenant(&self, tenant: &str) -> Result<bool> {
         delete(self, tenant, None).await
+    }
+
+    async fn complete_deletion(&self, tenant: &str, is_erased: bool) -> Result<()> {
+        let mut statements = vec![encryption::lock::<D>()];
+        statements.extend(end_if(self, tenant, IS_VACANT));
+        statements.extend(is_erased.then(|| record_erasure(tenant)));
+        self.write_all(statements).await.map(drop)
     }
 
     async fn end_tenant(&self, tenant: &str) -> Result<()> {
@@ -85,11 +98,8 @@ impl<D: Storage> Tenants for D {
     }
 
     async fn begin_erasure(&self, tenant: &str) -> Result<()> {
-        let sql = "UPDATE ended_tenants
-                   SET erased_hook = last_hook, erased_at = at, erasure_stage = $2, erasure_error = NULL
-                   WHERE tenant = $1";
-        let record = Statement::new(sql, values![tenant, ErasureStage::Rows as i64]);
-        delete(self, tenant, Some(record)).await.map(drop)
+        let record = Some(record_erasure(tenant));
+        delete(self, tenant, record).await.map(drop)
     }
 
     async fn unfinished_erasures(&self) -> Result<Vec<Erasure>> {
@@ -131,9 +141,24 @@ async fn delete<D: Storage>(db: &D, tenant: &str, then: Option<Statement>) -> Re
     Ok(results[1..=2].iter().any(|rows| !rows.is_empty()))
 }
 
+/// Records that the hooks up to the end of a tenant must be erased, unless it has a successor.
+fn record_erasure(tenant: &str) -> Statement {
+    let sql = format!(
+        "UPDATE ended_tenants
+         SET erased_hook = last_hook, erased_at = at, erasure_stage = $2, erasure_error = NULL
+         WHERE tenant = $1 AND {IS_VACANT}"
+    );
+    Statement::new(sql, values![tenant, ErasureStage::Rows as i64])
+}
+
 /// Ends a tenant: its hooks so far no longer count toward its backlog, or belong to a later tenant
 /// with its name. The caller holds the lock of `encryption`.
 fn end<D: Storage>(db: &D, tenant: &str) -> Vec<Statement> {
+    end_if(db, tenant, "true")
+}
+
+/// An earlier end is moved only if the condition holds.
+fn end_if<D: Storage>(db: &D, tenant: &str, condition: &str) -> Vec<Statement> {
     let latest = "FROM route_log ORDER BY epoch DESC LIMIT 1";
     let append = format!(
         "INSERT INTO route_log(epoch, nonce, author)
@@ -141,18 +166,20 @@ fn end<D: Storage>(db: &D, tenant: &str) -> Vec<Statement> {
     );
     let end = format!(
         "INSERT INTO ended_tenants AS e(tenant, last_hook, at, epoch) VALUES($1, {}, {}, (SELECT epoch {latest}))
-         ON CONFLICT(tenant) DO UPDATE SET last_hook = {}(e.last_hook, excluded.last_hook), at = excluded.at, epoch = excluded.epoch",
+         ON CONFLICT(tenant) DO UPDATE SET last_hook = {}(e.last_hook, excluded.last_hook), at = excluded.at, epoch = excluded.epoch
+         WHERE {condition}",
         D::LAST_HOOK,
         D::EXACT_TIME,
         D::GREATEST,
     );
     let reset = format!(
-        "DELETE FROM backlog_bytes WHERE {} = $1",
+        "DELETE FROM backlog_bytes WHERE {} = $1 AND {condition}",
         lane_tenant("tenant")
     );
+    let delete_keys = format!("DELETE FROM repeats WHERE tenant = $1 AND {condition}");
     vec![
         Statement::new(append, values![fastrand::i64(..)]),
-        Statement::new("DELETE FROM repeats WHERE tenant = $1", values![tenant]),
+        Statement::new(delete_keys, values![tenant]),
         Statement::new(
             format!("SELECT 1 FROM backlog_scan {}", D::FOR_UPDATE),
             Vec::new(),
