@@ -47,7 +47,7 @@ pub(crate) use self::replay::{
 };
 pub(crate) use self::sink_id::{SinkId, SinkKind, SinkNames, TRIAL_IDS, Trial};
 pub(crate) use self::tenant::{Cutoff, Ending, Erasure, ErasureStage, Life, Lives, Tenant};
-pub(crate) use self::transfer::{Holdings, OpenTransfer, Transfer};
+pub(crate) use self::transfer::{Holdings, OpenTransfer, RequeueMarker, Transfer};
 pub(crate) use self::transition::{MAX_FAILURES, Transition, corrupt};
 
 pub(super) use crate::store_error::Result;

@@ -35,6 +35,15 @@ pub(crate) struct OpenTransfer {
     pub(crate) transfer: Transfer,
 }
 
+/// Stored together with a requeued delivery, until routing has checked that its sink is still on its
+/// route. No claim would find it while that sink is paused, or behind the head of an ordering key.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RequeueMarker {
+    pub(crate) at: i64,
+    pub(crate) hook: i64,
+    pub(crate) sink: SinkId,
+}
+
 /// The numbers of a sink's deliveries.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Holdings {

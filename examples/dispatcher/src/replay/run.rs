@@ -277,14 +277,15 @@ impl Step<'_> {
         if !additions.is_empty() {
             queued += store.add_deliveries(additions, id).await?;
         }
+        let mut must_move = false;
         for (sink, entries) in by_sink {
             let hooks = Vec::from_iter(entries.iter().map(|planned| planned.entry.hook));
             queued += store.requeue(replay, sink, &hooks).await?;
-            let moving = entries
-                .iter()
-                .filter(|planned| planned.action.sinks() != [sink]);
-            let moving = moving.map(|planned| planned.delivery.clone()).collect();
-            store.router().move_requeued(moving).await?;
+            must_move |= entries.iter().any(|it| it.action.sinks() != [sink]);
+        }
+        if must_move {
+            // The window looks for them in the lanes of their new sinks.
+            store.router().follow_requeued().await?;
         }
         counter!("ankusa_replay_moved_total", "kind" => replay.kind.as_str())
             .increment(queued as u64);

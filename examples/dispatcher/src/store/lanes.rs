@@ -28,10 +28,6 @@ impl Pauses {
     fn has_tenant(&self, tenant: &str) -> bool {
         self.tenants.contains_key(TenantKey::of_lane(tenant).name())
     }
-
-    pub(super) fn has_lane(&self, sink: &SinkId, tenant: &str) -> bool {
-        self.sinks.contains_key(sink) || self.has_tenant(tenant)
-    }
 }
 
 /// Deliveries that the dispatcher claimed ahead, and must release.
@@ -213,7 +209,7 @@ impl Lanes {
 
     /// For how long the tenant's oldest delivery to this sink has been due; `None`: either is paused.
     pub(super) fn lag(&self, sink: &SinkId, tenant: &str, now: i64) -> Option<i64> {
-        if self.pauses.has_lane(sink, tenant) {
+        if self.pauses.sinks.contains_key(sink) || self.pauses.has_tenant(tenant) {
             return None;
         }
         let oldest = self

@@ -2,11 +2,10 @@
 
 use dispatch_api::Envelope;
 
+use super::progress::Work;
 use super::router::Router;
 use super::work::batch_len;
-use crate::model::{
-    Cursor, Delivery, Key, Outcome, Replay, ReplayCandidate, ReplayEntry, Scope, SinkId, Target,
-};
+use crate::model::{Delivery, Key, Replay, ReplayCandidate, ReplayEntry, SinkId, Target};
 use crate::routing::rules::again::{ReplayAction, Unroutable};
 use crate::routing::table::log::Epoch;
 use crate::store_error::Result;
@@ -60,63 +59,25 @@ impl Router<'_> {
         self.state.view().route_again(hook, &entry, only)
     }
 
-    /// Moves deliveries of one sink that were just requeued, if that has left their route. No claim
-    /// would find them while it or their tenant is paused.
-    pub(crate) async fn move_requeued(self, deliveries: Vec<Delivery>) -> Result<()> {
-        if !deliveries.is_empty() {
-            let work = &mut *self.state.work.lock().await;
-            self.move_unclaimed(work, deliveries, |_, _| true).await?;
-        }
-        Ok(())
+    /// Moves the deliveries that were just requeued to their routes, without waiting for the mover.
+    pub(crate) async fn follow_requeued(self) -> Result<()> {
+        self.move_requeued(&mut *self.state.work.lock().await).await
     }
 
-    /// The same for all pending deliveries of a hook that was resent.
-    pub(crate) async fn follow_resend(self, hook: i64, tenant: &str) -> Result<()> {
-        let sinks = self.db.sinks_of_hooks(&[hook]).await?;
-        let sinks = sinks.into_values().flatten();
-        for sink in sinks.filter(|sink| !sink.is_unrouted()) {
-            let lane = Scope::lane(&sink, tenant);
-            let mut newest = self.db.pending_before(&lane, None).await?;
-            newest.retain(|delivery| delivery.key.hook == hook);
-            self.move_requeued(newest).await?;
+    /// Moves one page of marked deliveries, if their sinks have left their routes.
+    pub(super) async fn move_requeued(self, work: &mut Work) -> Result<()> {
+        let markers = self.db.requeue_markers().await?;
+        work.has_markers = !markers.is_empty();
+        if markers.is_empty() {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    /// The same for the deliveries that duplicates have requeued. After an error they wait for the
-    /// end of the pause.
-    pub(crate) async fn follow_duplicates(self, mut requeued: Vec<Cursor>) {
-        requeued.retain(|it| !it.lane.sink.is_unrouted());
-        requeued.sort();
-        for of_lane in requeued.chunk_by(|one, other| one.lane == other.lane) {
-            if let Err(error) = self.follow_in_paused_lane(of_lane).await {
-                return tracing::debug!(%error, "cannot route the deliveries of a duplicate");
-            }
-        }
-    }
-
-    /// Ingest waits for this, so it leaves to claims what they can find.
-    async fn follow_in_paused_lane(self, mut requeued: &[Cursor]) -> Result<()> {
-        while let Some(newest) = requeued.last()
-            && self.db.is_paused(newest.lane.clone()).await?
-        {
-            let lane = Scope::lane(&newest.lane.sink, &newest.lane.tenant);
-            let end = Cursor {
-                hook: newest.hook + 1,
-                ..newest.clone()
-            };
-            let mut page = self.db.pending_before(&lane, Some(&end)).await?;
-            let oldest = page.last().map(Delivery::cursor);
-            page.retain(|it| {
-                requeued.binary_search(&it.cursor()).is_ok()
-                    && !matches!(
-                        self.state.view().judge().decide(it, None),
-                        Ok(Outcome::Stay)
-                    )
-            });
-            self.move_requeued(page).await?;
-            let older = oldest.map_or(0, |oldest| requeued.partition_point(|it| *it < oldest));
-            requeued = &requeued[..older];
+        let mut deliveries = self.db.marked_deliveries(&markers).await?;
+        // Claims route enqueued hooks in order, to which a replay is an exception.
+        deliveries.retain(|it| !it.sink.is_unrouted() || it.replay.is_some());
+        let moves = self.move_unclaimed(work, deliveries, |_, _| true).await?;
+        // A claim can be released before routing has seen its delivery.
+        if !moves.has_claimed {
+            self.db.delete_markers(&markers).await?;
         }
         Ok(())
     }

@@ -27,8 +27,6 @@ type ByLane<T> = HashMap<SinkId, HashMap<Arc<str>, T>>;
 pub(super) struct Claims {
     /// The deliveries that are claimed, and that routing has yet to settle.
     pub(super) aside: Vec<Delivery>,
-    /// Those that must leave their sink, and that this claim has entered in the queue of a key.
-    pub(super) strays: Vec<Delivery>,
     pub(super) skipped: Skipped,
     /// The deliveries that the dispatcher must release.
     pub(super) recalls: Vec<Recall>,
@@ -227,16 +225,11 @@ impl Gate {
         routes.is_none_or(|routes| routes.serial() >= view.serial) || !view.active.is_lenient(sink)
     }
 
-    /// The [key](Claim::strict_key) in whose queue the store must now enter a delivery.
-    pub(crate) fn enter_key(&self, delivery: &Delivery) -> Option<String> {
-        let (Delivery { sink, tenant, .. }, hook) = (delivery, delivery.envelope.as_ref()?);
+    /// See [`Claim::strict_key`].
+    pub(crate) fn strict_key(&self, sink: &SinkId, hook: &Envelope) -> Option<String> {
+        let tenant = hook.tenant_id().unwrap_or_default();
         let key = self.named(sink, tenant, |name| self.claim.strict_key(name, hook))?;
-        let key = key.filter(|_| self.may_be_strict(sink))?;
-        let stays = |view: &View| matches!(view.judge().decide(delivery, None), Ok(Outcome::Stay));
-        if sink.as_trial().is_none() && !stays(&self.state.view()) {
-            self.state.claims().strays.push(delivery.clone());
-        }
-        Some(key)
+        key.filter(|_| self.may_be_strict(sink))
     }
 
     pub(crate) fn recall(&mut self, lanes: &Scope) {

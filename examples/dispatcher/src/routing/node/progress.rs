@@ -24,5 +24,7 @@ pub(super) struct Work {
     pub(super) rebuilt: BTreeSet<Arc<str>>,
     /// A sink may have lost its strict order.
     pub(super) may_unblock: bool,
+    /// The last step found requeue markers, so more may be left.
+    pub(super) has_markers: bool,
     pub(super) failures: dispatch_api::plugin::RateLimitedLog,
 }

@@ -1,6 +1,6 @@
 //! The operations through which a host and a store use routing.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -203,20 +203,12 @@ impl<'a> Router<'a> {
     /// Returns the claim to the dispatcher, and settles the deliveries that it did not get.
     pub(crate) async fn end_claim(self, gate: Gate, claim: &mut Claim<Key>) -> Result<()> {
         *claim = gate.claim;
-        let mut parked = std::mem::take(&mut self.state.claims().strays);
-        if gate.aside.is_empty() && parked.is_empty() {
+        if gate.aside.is_empty() {
             return Ok(());
         }
-        let aside = HashSet::<_>::from_iter(gate.aside.iter().map(|it| (it.key.hook, &it.sink)));
-        parked.retain(|it| !aside.contains(&(it.key.hook, &it.sink)));
         self.state.claims().aside.extend(gate.aside);
         self.state.wake.notify_one();
-        self.settle_aside().await?;
-        // No claim would find them while the head of their key fails, as that of an export may.
-        for of_sink in parked.chunk_by(|one, other| one.sink == other.sink) {
-            self.move_requeued(of_sink.to_vec()).await?;
-        }
-        Ok(())
+        self.settle_aside().await
     }
 
     /// The store's clock, in unix milliseconds.

@@ -8,7 +8,7 @@ use dispatch_api::Envelope;
 
 use super::RouterState;
 use crate::model::{
-    Cursor, Delivery, Holdings, Lane, OpenTransfer, Outcome, Revision, Scope, SinkId,
+    Cursor, Delivery, Holdings, Lane, OpenTransfer, Outcome, RequeueMarker, Revision, Scope, SinkId,
 };
 use crate::routing::rules::agreement::{Peers, Presence};
 use crate::routing::table::legacy::History;
@@ -43,6 +43,14 @@ pub(crate) trait RouteRecords {
 
     async fn close_transfers(&self, ids: &[i64]) -> Result<()>;
 
+    /// One page of markers, newest first.
+    async fn requeue_markers(&self) -> Result<Vec<RequeueMarker>>;
+
+    /// Those of their deliveries that are pending, claimed or not, without their requests.
+    async fn marked_deliveries(&self, markers: &[RequeueMarker]) -> Result<Vec<Delivery>>;
+
+    async fn delete_markers(&self, markers: &[RequeueMarker]) -> Result<()>;
+
     /// Waits for the transaction that this node is committing, if any.
     async fn finish_writes(&self) -> Result<()>;
 
@@ -50,9 +58,6 @@ pub(crate) trait RouteRecords {
     async fn set_holds(&self, holds: HashSet<Scope>) -> Result<()>;
 
     async fn paused_sinks(&self) -> Result<HashSet<SinkId>>;
-
-    /// Whether its sink or its tenant is paused.
-    async fn is_paused(&self, lane: Lane) -> Result<bool>;
 
     async fn pause_sink(&self, sink: &SinkId, is_paused: bool) -> Result<()>;
 

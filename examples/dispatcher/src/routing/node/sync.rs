@@ -245,8 +245,7 @@ impl Router<'_> {
         work.may_unblock |= !view.standing.renamed.is_empty();
         drop(view);
         self.state.claims().recalls.extend(recalls);
-        self.state.steps().hasten();
-        self.state.wake.notify_one();
+        self.state.hasten();
     }
 
     /// What the node should store now, if anything.

@@ -1,12 +1,13 @@
 //! The work that a node does between its claims: it settles the deliveries that it set aside,
 //! follows the other nodes, and carries out the mover's decisions.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use super::RouterState;
 use super::gate::Recall;
 use super::progress::Work;
 use super::router::Router;
@@ -44,16 +45,41 @@ pub(super) fn batch_len<'a>(deliveries: impl IntoIterator<Item = &'a Delivery>) 
 pub(super) struct Steps {
     pub(super) next: Option<Instant>,
     last: Option<Instant>,
+    /// Something has changed since the last step began.
+    has_change: bool,
 }
 
 impl Steps {
-    /// Schedules a step for a change. A series of changes shares its steps.
-    pub(super) fn hasten(&mut self) {
+    fn hasten(&mut self) {
         let soon = self
             .last
             .map_or_else(Instant::now, |last| last + TRANSFER_INTERVAL);
         self.next = Some(self.next.map_or(soon, |next| next.min(soon)));
+        self.has_change = true;
     }
+
+    fn finish(&mut self, delay: Option<Duration>) {
+        let now = Instant::now();
+        (self.next, self.last) = (delay.map(|delay| now + delay), Some(now));
+        if self.has_change {
+            self.hasten();
+        }
+    }
+}
+
+impl RouterState {
+    /// Schedules a step for a route change or a requeue. A series of them shares its steps.
+    pub(crate) fn hasten(&self) {
+        self.steps().hasten();
+        self.wake.notify_one();
+    }
+}
+
+/// The result of moving deliveries without claiming them.
+pub(super) struct Moves {
+    tally: Tally,
+    /// Some that had to leave were claimed, or had just ended.
+    pub(super) has_claimed: bool,
 }
 
 impl Router<'_> {
@@ -73,12 +99,13 @@ impl Router<'_> {
             return;
         };
         let started = Instant::now();
+        self.state.steps().has_change = false;
         let delay = match self.advance(&mut work).await {
             // Leaves the store to ingest and delivery for a part of the time.
             Ok(()) if work.mover.is_scanning() || !work.rebuilt.is_empty() || work.may_unblock => {
                 Some((started.elapsed() / 2).clamp(Duration::from_millis(1), TRANSFER_INTERVAL))
             }
-            Ok(()) if !work.transfers.is_empty() => {
+            Ok(()) if !work.transfers.is_empty() || work.has_markers => {
                 Some((started.elapsed() * 4).clamp(TRANSFER_INTERVAL, 2 * POLL_INTERVAL))
             }
             Ok(()) => self.db.is_shared().then_some(POLL_INTERVAL),
@@ -89,11 +116,7 @@ impl Router<'_> {
                 Some(2 * POLL_INTERVAL)
             }
         };
-        let now = Instant::now();
-        *self.state.steps() = Steps {
-            next: delay.map(|delay| now + delay),
-            last: Some(now),
-        };
+        self.state.steps().finish(delay);
     }
 
     /// Stands in for the claims of a dispatcher.
@@ -118,7 +141,16 @@ impl Router<'_> {
         if !self.state.view().abandoned.is_empty() {
             self.load_trial_lanes().await?;
         }
-        self.run_transfers(work).await
+        let presence = self.presence(&Staged {
+            identity: self.state.view().identity.clone(),
+            ..Staged::default()
+        });
+        if !self.state.view().peers.is_mover(&presence) {
+            (work.mover, work.has_markers) = (Mover::default(), false);
+            return Ok(());
+        }
+        self.run_transfers(work).await?;
+        self.move_requeued(work).await
     }
 
     /// Moves the trial lanes whose sinks have left the node's new routes, without waiting for their
@@ -189,16 +221,12 @@ impl Router<'_> {
     }
 
     async fn run_transfers(self, work: &mut Work) -> Result<()> {
-        let presence = self.presence(&Staged {
-            identity: self.state.view().identity.clone(),
-            ..Staged::default()
-        });
-        let (is_mover, confirmed) = {
+        let (is_by_name, confirmed) = {
             let view = self.state.view();
-            let is_mover = !view.is_by_name() && view.peers.is_mover(&presence);
-            (is_mover, view.confirmed().min(view.peers.confirmed()))
+            let confirmed = view.confirmed().min(view.peers.confirmed());
+            (view.is_by_name(), confirmed)
         };
-        if work.transfers.is_empty() || !is_mover {
+        if work.transfers.is_empty() || is_by_name {
             work.mover = Mover::default();
             return Ok(());
         }
@@ -234,8 +262,12 @@ impl Router<'_> {
             let is_held = |open: &[_]| self.state.view().is_held(delivery, outcome, open);
             !open.as_deref().is_some_and(is_held)
         };
-        let page = self.move_unclaimed(work, deliveries, may_leave).await?;
-        Ok(Page { next, ..page })
+        let Moves { tally, has_claimed } = self.move_unclaimed(work, deliveries, may_leave).await?;
+        Ok(Page {
+            next,
+            is_clean: !has_claimed && tally == Tally::default(),
+            tally,
+        })
     }
 
     pub(super) async fn move_unclaimed(
@@ -243,7 +275,7 @@ impl Router<'_> {
         work: &mut Work,
         deliveries: Vec<Delivery>,
         may_leave: impl Fn(&Delivery, &Outcome) -> bool,
-    ) -> Result<Page> {
+    ) -> Result<Moves> {
         if self.db.is_shared() {
             // After the read: the routes are then as new as those that wrote the deliveries.
             self.synchronize(work).await?;
@@ -255,17 +287,19 @@ impl Router<'_> {
         outcomes.retain(|(delivery, outcome)| {
             !matches!(outcome, Outcome::Stay | Outcome::Wait) && may_leave(delivery, outcome)
         });
-        let (is_clean, mut tally) = (outcomes.is_empty(), Tally::default());
-        if !is_clean {
-            let settled = self.db.settle_unclaimed(&outcomes).await?;
-            outcomes.retain(|(delivery, _)| settled.contains(&delivery.key.hook));
-            tally = self.state.report(outcomes);
+        let mut by_sink = BTreeMap::<SinkId, Vec<_>>::new();
+        for (delivery, outcome) in outcomes {
+            let of_sink = by_sink.entry(delivery.sink.clone()).or_default();
+            of_sink.push((delivery, outcome));
         }
-        Ok(Page {
-            next: None,
-            is_clean,
-            tally,
-        })
+        let (mut tally, mut has_claimed) = (Tally::default(), false);
+        for mut outcomes in by_sink.into_values() {
+            let settled = self.db.settle_unclaimed(&outcomes).await?;
+            has_claimed |= settled.len() < outcomes.len();
+            outcomes.retain(|(delivery, _)| settled.contains(&delivery.key.hook));
+            tally += self.state.report(outcomes);
+        }
+        Ok(Moves { tally, has_claimed })
     }
 
     /// Ends the finished transfers, and the pauses of the sinks that they have emptied for good.

@@ -128,7 +128,7 @@ impl Peers {
         }
     }
 
-    /// Whether this node runs the transfers: the oldest `serve`, or else the oldest embedder.
+    /// Whether this node moves backlogs and requeued deliveries: the oldest `serve`, or else the oldest embedder.
     pub(crate) fn is_mover(&self, own: &Presence) -> bool {
         let rank = |presence: &Presence, id| (!presence.has_vote, id);
         self.others.iter().all(|Peer { id, presence, .. }| {

@@ -14,7 +14,8 @@ use super::model::Time;
 use super::outbox::Progress;
 use super::world::{World, pause};
 use crate::model::{
-    Cursor, Delivery, Holdings, Lane, OpenTransfer, Outcome, Revision, Scope, SinkId, Transition,
+    Cursor, Delivery, Holdings, Lane, OpenTransfer, Outcome, RequeueMarker, Revision, Scope,
+    SinkId, Transition,
 };
 use crate::routing::node::lock;
 use crate::routing::{
@@ -175,6 +176,13 @@ fn remove_absent(db: &mut Database) {
     }
 }
 
+fn unread(db: &Database, id: &RowId, row: &Row) -> Delivery {
+    Delivery {
+        envelope: None,
+        ..db.delivery(id, row)
+    }
+}
+
 fn page(
     db: &Database,
     rows: &BTreeMap<RowId, Row>,
@@ -182,10 +190,7 @@ fn page(
     before: Option<&Cursor>,
 ) -> Vec<Delivery> {
     let rows = rows.iter().filter(|(id, row)| is_in(scope, id, row));
-    let mut page = Vec::from_iter(rows.map(|(id, row)| Delivery {
-        envelope: None,
-        ..db.delivery(id, row)
-    }));
+    let mut page = Vec::from_iter(rows.map(|(id, row)| unread(db, id, row)));
     page.retain(|delivery| before.is_none_or(|before| delivery.cursor() < *before));
     page.sort_by_cached_key(|delivery| std::cmp::Reverse(delivery.cursor()));
     page.truncate(db.page_len);
@@ -237,6 +242,27 @@ impl RouteRecords for Connection {
         .await
     }
 
+    async fn requeue_markers(&self) -> Result<Vec<RequeueMarker>> {
+        self.query(|db| Vec::from_iter(db.markers.iter().rev().take(db.page_len).cloned()))
+            .await
+    }
+
+    async fn marked_deliveries(&self, markers: &[RequeueMarker]) -> Result<Vec<Delivery>> {
+        self.query(|db| {
+            self.session().page_read_at = db.now();
+            let is_marked =
+                |id: &RowId| markers.iter().any(|it| it.hook == id.0 && it.sink == id.1);
+            let rows = db.pending.iter().filter(|(id, _)| is_marked(id));
+            rows.map(|(id, row)| unread(db, id, row)).collect()
+        })
+        .await
+    }
+
+    async fn delete_markers(&self, markers: &[RequeueMarker]) -> Result<()> {
+        self.query(|db| db.markers.retain(|it| !markers.contains(it)))
+            .await
+    }
+
     async fn finish_writes(&self) -> Result<()> {
         Ok(())
     }
@@ -249,10 +275,6 @@ impl RouteRecords for Connection {
 
     async fn paused_sinks(&self) -> Result<HashSet<SinkId>> {
         Ok(HashSet::new())
-    }
-
-    async fn is_paused(&self, _: Lane) -> Result<bool> {
-        Ok(false)
     }
 
     async fn pause_sink(&self, _: &SinkId, _: bool) -> Result<()> {

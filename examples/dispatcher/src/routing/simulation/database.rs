@@ -18,7 +18,9 @@ use super::history::{
 use super::model::{Entry, File, Hook, Name, Routes, Tenant, Time};
 use super::scenario::DESTINATIONS;
 use super::statements::LaneTables;
-use crate::model::{Delivery, Ending, Key, OpenTransfer, Origin, Outcome, Scope, SinkId, Target};
+use crate::model::{
+    Delivery, Ending, Key, OpenTransfer, Origin, Outcome, RequeueMarker, Scope, SinkId, Target,
+};
 use crate::routing::table::lookup::CATALOG;
 use crate::routing::table::route::State;
 use crate::routing::{Author, Commit, Epoch, Presence, Route, RouteChanges};
@@ -111,6 +113,7 @@ pub(super) struct Database {
     names: BTreeMap<SinkId, Written<Arc<str>>>,
     endings: BTreeMap<Name, Written<Ending>>,
     pub(super) transfers: Vec<OpenTransfer>,
+    pub(super) markers: BTreeSet<RequeueMarker>,
 }
 
 /// A node's last look at the other nodes.
@@ -143,6 +146,7 @@ impl Database {
             names: BTreeMap::new(),
             endings: BTreeMap::new(),
             transfers: Vec::new(),
+            markers: BTreeSet::new(),
         }
     }
 
@@ -334,7 +338,9 @@ impl Database {
         for (id, row) in std::mem::take(&mut self.dead) {
             self.history.hook(id.0).is_replayed = true;
             self.log(Some(id.0), format!("replayed at {}", id.1));
-            let row = Row::new(row.hook, self.now(), row.origin);
+            let (at, hook, sink) = (self.now(), id.0, id.1.clone());
+            self.markers.insert(RequeueMarker { at, hook, sink });
+            let row = Row::new(row.hook, at, row.origin);
             self.pending.insert(id, row);
         }
     }
@@ -420,7 +426,13 @@ impl Database {
         self.end_tenant(tenant);
     }
 
-    pub(super) fn end_tenant(&mut self, tenant: Name) {
+    pub(super) fn complete_deletion(&mut self, tenant: Name) {
+        if !self.specs.contains_key(tenant) {
+            self.end_tenant(tenant);
+        }
+    }
+
+    fn end_tenant(&mut self, tenant: Name) {
         self.epoch.number += 1;
         let (last_hook, at) = (self.envelopes.len() as i64, self.now());
         let epoch = self.epoch.number;

@@ -394,11 +394,9 @@ impl Node {
         self.is_stored(tenant).await?;
         pause(2 * FEED_INTERVAL).await;
         self.router().wait_for_writes(deadline).await?;
-        if !self.is_stored(tenant).await? {
-            self.db.query(|db| db.end_tenant(tenant)).await?;
-            self.router().refresh().await?;
-        }
-        Ok(())
+        self.db.query(|db| db.complete_deletion(tenant)).await?;
+        self.is_stored(tenant).await?;
+        self.router().refresh().await
     }
 
     /// Handles a request to ingest.

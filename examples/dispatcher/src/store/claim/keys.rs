@@ -33,7 +33,8 @@ impl Plan {
                 .iter()
                 .filter(|it| it.delivery.key.hook >= oldest)
             {
-                let key = claim.enter_key(&found.delivery);
+                let hook = found.delivery.envelope.as_ref();
+                let key = hook.and_then(|hook| claim.strict_key(&lane.sink, hook));
                 entries.extend(key.map(|key| KeyEntry {
                     lane: lane.clone(),
                     hook: found.delivery.key.hook,

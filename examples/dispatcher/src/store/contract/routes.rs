@@ -10,9 +10,10 @@ use dispatch_api::routes::{DeliveryOptions, NamedSink, RouteChange, RouteTable, 
 use serde_json::json;
 
 use super::fixture::{
-    Fixture, HOUR, ORDERED, delivered, eventually, hook_of, ids, retry, transient, with_key,
+    Fixture, HOUR, ORDERED, delivered, eventually, hook_of, ids, new_id, retry, transient, with_key,
 };
 use super::swaps::Endpoint;
+use crate::model::{ConfigKey, Kept};
 use crate::routing::Change;
 use crate::store::{Key, Store};
 
@@ -25,10 +26,11 @@ on_both_stores!(
     a_removed_tenant_is_dead_lettered_although_paused_or_in_flight,
     a_pause_follows_a_tenant_to_a_shared_sink_and_stops_no_other,
     only_a_backlog_that_its_pause_can_follow_leaves_a_paused_sink,
-    a_duplicate_takes_its_dead_letter_from_a_paused_former_sink,
+    a_requeued_delivery_leaves_a_paused_former_sink_after_a_restart,
     a_backlog_follows_swaps_back_to_earlier_sinks_and_records_each_move,
     retention_counts_from_the_time_at_which_a_delivery_was_filtered_out,
     a_deleted_tenant_leaves_no_dedupe_key_or_hook_to_its_successor,
+    a_deletion_takes_the_hooks_accepted_meanwhile_unless_the_name_is_in_use_again,
 );
 
 /// `a=1 b=2`: the sinks `a` and `b`, with the destinations 1 and 2.
@@ -310,17 +312,28 @@ async fn only_a_backlog_that_its_pause_can_follow_leaves_a_paused_sink(store: Fi
     }
 }
 
-async fn a_duplicate_takes_its_dead_letter_from_a_paused_former_sink(store: Fixture) {
+async fn a_requeued_delivery_leaves_a_paused_former_sink_after_a_restart(mut store: Fixture) {
     let router = Serving::start(&store.store, three_sources(["old=1", "old=1", "old=1"])).await;
-    let hook = || with_key(hook_of("acme", "github", "{}", &["old"]), "event", HOUR);
-    store.add_ended(hook(), End::Dead(transient())).await;
-    router
-        .reload(three_sources(["new=2", "old=1", "old=1"]))
-        .await;
+    let hook = |key| with_key(hook_of("acme", "github", "{}", &["old"]), key, HOUR);
+    let dead = || End::Dead(transient());
+    store.add_ended(hook("duplicated"), dead()).await;
+    let resent = store.add_ended(hook("resent"), dead()).await;
+    let swapped = || three_sources(["new=2", "old=1", "old=1"]);
+    router.reload(swapped()).await;
     until_moved(&store).await;
+    drop(router);
     store.set_paused("old", true).await.unwrap();
-    store.insert(hook()).await.unwrap();
-    assert_eq!(names(&store.claim(1).await), ["new"]);
+    store.insert(hook("duplicated")).await.unwrap();
+    assert!(store.resend(resent, None, new_id()).await.unwrap());
+
+    store.restart(|_| {}).await;
+    let _router = Serving::start(&store.store, swapped()).await;
+    eventually("no marker is left", async || {
+        store.router().step_now().await;
+        store.rows("SELECT 1 FROM requeued").await.is_empty()
+    })
+    .await;
+    assert_eq!(names(&store.claim(2).await), ["new", "new"]);
 }
 
 async fn a_backlog_follows_swaps_back_to_earlier_sinks_and_records_each_move(store: Fixture) {
@@ -366,5 +379,33 @@ async fn a_deleted_tenant_leaves_no_dedupe_key_or_hook_to_its_successor(store: F
     for (id, has_ended) in [(old, true), (new, false)] {
         let number = store.sequence_number(id).await.unwrap().unwrap();
         assert_eq!(store.router().state.has_ended("acme", number), has_ended);
+    }
+}
+
+async fn a_deletion_takes_the_hooks_accepted_meanwhile_unless_the_name_is_in_use_again(
+    store: Fixture,
+) {
+    let _router = Serving::start(&store.store, source("github", "a=1")).await;
+    for (tenant, is_taken) in [("vacant", true), ("reused", false), ("stored", false)] {
+        store.begin_erasure(tenant).await.unwrap();
+        match tenant {
+            "reused" => store.reuse_name(tenant).await.unwrap(),
+            "stored" => store.put(&ConfigKey::tenant(tenant), "secret").await,
+            _ => {}
+        }
+        let hook = || with_key(hook_of(tenant, "github", "{}", &["a"]), "event", HOUR);
+        let id = store.add(hook()).await;
+        store.complete_deletion(tenant, true).await.unwrap();
+
+        store.router().refresh().await.unwrap();
+        let number = store.sequence_number(id).await.unwrap().unwrap();
+        let erasures = store.unfinished_erasures().await.unwrap();
+        let erasure = erasures.iter().find(|it| it.tenant == tenant).unwrap();
+        let taken = [
+            store.router().state.has_ended(tenant, number),
+            number <= erasure.cutoff.last_hook,
+            store.insert(hook()).await.unwrap() == Kept::New,
+        ];
+        assert_eq!(taken, [is_taken; 3], "{tenant}");
     }
 }

@@ -267,11 +267,19 @@ impl Storage for Postgres {
     }
 
     async fn update(&self, mut update: Update) -> Result<usize> {
+        let is_requeue = update.is_requeue();
         let sql = update.statement.sql.to_mut();
         if update.skip_claimed.is_some() {
             *sql += " AND node IS NULL";
         }
         *sql += " RETURNING sink, tenant, due, hook";
+        if is_requeue {
+            *sql = format!(
+                "WITH changed AS ({sql}),
+                 marked AS (INSERT INTO requeued SELECT due, hook, sink FROM changed ON CONFLICT DO NOTHING)
+                 SELECT * FROM changed"
+            );
+        }
         let changed = self.with_client(LONG_QUERY_TIMEOUT, async |client| {
             let transaction = client.transaction().await?;
             if let Some(sink) = update.skip_claimed.as_ref() {

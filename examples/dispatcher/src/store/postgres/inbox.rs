@@ -6,11 +6,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::rows::FromRow as _;
 use super::{Postgres, Shared};
 use crate::jobs::{DRAIN_INBOX, Runner};
-use crate::model::{Cursor, Result};
-use crate::routing::Router;
+use crate::model::Result;
 
 /// `dispatch.enqueue` notifies at most every 50 ms, so the inbox is polled for a while after a
 /// notification or a hook.
@@ -24,10 +22,6 @@ impl Postgres {
         let has_drained = !rows.is_empty();
         rows.retain(|row| !matches!(row.try_get("hook"), Ok(None::<i64>)));
         self.wake(&rows)?;
-        // The rows outside the unrouted lane are those that duplicates have requeued.
-        Router::new(self)
-            .follow_duplicates(Cursor::from_rows(&rows)?)
-            .await;
         Ok(has_drained)
     }
 }

@@ -19,10 +19,9 @@ use super::insert::{Insert, Inserted, Outcome, stored_at};
 use super::intake::Fault;
 use super::lease::MAX_CLOCK_LEAD;
 use super::query::{Commit, QUERY_TIMEOUT, Query, RETRY_DELAY};
-use super::rows::FromRow as _;
 use super::{Postgres, Shared, queries};
 use crate::model::{Addition, Cursor, Kept, Lane, NewHook, Result, StoreError, Target};
-use crate::routing::{Router, Written};
+use crate::routing::Written;
 use crate::tenant::TenantKey;
 
 /// How many hooks of a failed batch are retried concurrently.
@@ -161,11 +160,7 @@ impl Postgres {
     /// Requeues a hook's dead-lettered and discarded deliveries.
     async fn requeue_dead_letters(&self, id: EnvelopeId) -> Result<()> {
         let sql = &queries::REQUEUE;
-        let rows = self.query(sql, &[&id.as_bytes().as_slice()]).await?;
-        self.wake(&rows)?;
-        // Boxed, to keep the future of every insert small.
-        Box::pin(Router::new(self).follow_duplicates(Cursor::from_rows(&rows)?)).await;
-        Ok(())
+        self.wake(&self.query(sql, &[&id.as_bytes().as_slice()]).await?)
     }
 
     /// Inserts hooks together or, if that fails, individually: a hook that the server rejects or

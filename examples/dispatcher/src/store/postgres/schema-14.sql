@@ -1,4 +1,13 @@
--- Version 14: a duplicate does not requeue a failed export, whose hook its route has delivered.
+-- Version 14: requeued deliveries are marked for routing. A duplicate does not requeue a failed export,
+-- whose hook its route has delivered.
+
+-- The requeued deliveries whose sinks may have left their routes.
+CREATE TABLE requeued(
+    at   bigint NOT NULL,
+    hook bigint NOT NULL,
+    sink text COLLATE "C" NOT NULL,
+    PRIMARY KEY(at, hook, sink)
+);
 
 CREATE OR REPLACE FUNCTION drain_inbox()
  RETURNS TABLE(sink text, tenant text, due bigint, hook bigint)
@@ -57,11 +66,15 @@ BEGIN
     -- As over HTTP, a duplicate requeues the dead-lettered and discarded deliveries of its hook.
     IF duplicates IS NOT NULL THEN
         RETURN QUERY
-        UPDATE deliveries SET state = 0, due = now_ms(), attempts = 0, first_at = NULL, replay = NULL,
-            origin = CASE origin WHEN 5 THEN 1 ELSE origin END
-        WHERE state IN (2, 3) AND origin <> 2 AND NOT (origin = 5 AND delivered_at IS NOT NULL)
-            AND hook IN (SELECT seq FROM hooks WHERE id = ANY(duplicates))
-        RETURNING sink, tenant, due, hook;
+        WITH changed AS (
+            UPDATE deliveries SET state = 0, due = now_ms(), attempts = 0, first_at = NULL, replay = NULL,
+                origin = CASE origin WHEN 5 THEN 1 ELSE origin END
+            WHERE state IN (2, 3) AND origin <> 2 AND NOT (origin = 5 AND delivered_at IS NOT NULL)
+                AND hook IN (SELECT seq FROM hooks WHERE id = ANY(duplicates))
+            RETURNING sink, tenant, due, hook),
+        marked AS (
+            INSERT INTO requeued SELECT due, hook, sink FROM changed ON CONFLICT DO NOTHING)
+        SELECT * FROM changed;
     END IF;
 
     IF numbers IS NULL THEN

@@ -69,8 +69,8 @@ pub(super) trait Storage: Searchable {
 
     fn secrets_keys(&self) -> &SecretsKeys;
 
-    /// Commits an update, and brings counts, lanes and key queues up to date. Returns how many
-    /// deliveries changed.
+    /// Commits an update, and brings counts, lanes, key queues and requeue markers up to date. Returns
+    /// how many deliveries changed.
     async fn update(&self, update: Update) -> Result<usize>;
 
     /// Waits briefly for the claimed deliveries that match, if the store may record a success late.
@@ -130,6 +130,10 @@ impl Update {
             skip_claimed: None,
             then: Vec::new(),
         }
+    }
+
+    pub(super) fn is_requeue(&self) -> bool {
+        self.from != Pending && self.to == Pending
     }
 
     /// Requeues finished deliveries. `$1` is the current time and `$2` the replay id.

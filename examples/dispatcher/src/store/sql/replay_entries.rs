@@ -225,13 +225,11 @@ impl Stored {
         self.replay.as_ref() == Some(&replay.id)
     }
 
-    /// Whether the replay has yet to repeat it. One that it requeued just before a crash may still
-    /// have to leave a former sink.
+    /// Whether the replay has yet to repeat it.
     fn is_due(&self, replay: &Replay, entry: &ReplayEntry) -> bool {
         match (self.state, replay.kind) {
             (Dead, ReplayKind::Dlq) => self.due == entry.dead_at,
             (Delivered, ReplayKind::Delivered) => self.due <= replay.cutoff && !self.is_of(replay),
-            (Pending, _) => self.is_of(replay) && self.sink != entry.lane.sink,
             _ => false,
         }
     }

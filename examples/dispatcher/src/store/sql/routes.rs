@@ -12,8 +12,8 @@ use super::{Storage, Update, encryption};
 use crate::database::{Row, Statement, Value, body, count, list, values, with_rows};
 use crate::model::DeliveryState::{self, Dead, Pending};
 use crate::model::{
-    BLOCKED, Cursor, Delivery, Ending, Holdings, Key, Lane, OpenTransfer, Origin, Result, Scope,
-    SinkId, TRIAL_IDS, Transfer, request,
+    BLOCKED, Cursor, Delivery, Ending, Holdings, Key, Lane, OpenTransfer, Origin, RequeueMarker,
+    Result, Scope, SinkId, TRIAL_IDS, Transfer, request,
 };
 use crate::routing::{Author, Commit, Epoch, History, PAGE, Route, RouteChanges, RouteRecords};
 use crate::store::backend::Queues as _;
@@ -226,6 +226,38 @@ impl<D: Storage> RouteRecords for D {
         self.write(Statement::new(sql, Vec::new())).await.map(drop)
     }
 
+    async fn requeue_markers(&self) -> Result<Vec<RequeueMarker>> {
+        let sql =
+            format!("SELECT * FROM requeued ORDER BY at DESC, hook DESC, sink DESC LIMIT {PAGE}");
+        let rows = self.read(Statement::new(sql, Vec::new())).await?;
+        rows.iter().map(decode_marker).collect()
+    }
+
+    async fn marked_deliveries(&self, markers: &[RequeueMarker]) -> Result<Vec<Delivery>> {
+        // `state + 0` keeps the planner from scanning the index of all pending deliveries.
+        let hooks = list(markers.iter().map(|it| it.hook));
+        let selection = format!("WHERE state + 0 = {Pending} AND hook IN ({hooks})");
+        let order = "sink, tenant DESC, due DESC, hook DESC";
+        let mut deliveries = read_deliveries(self, &selection, order, Vec::new()).await?;
+        let marked = HashSet::<_>::from_iter(markers.iter().map(|it| (it.hook, &it.sink)));
+        deliveries.retain(|it| marked.contains(&(it.key.hook, &it.sink)));
+        Ok(deliveries)
+    }
+
+    async fn delete_markers(&self, markers: &[RequeueMarker]) -> Result<()> {
+        let oldest = markers.iter().map(|it| it.at).min().unwrap_or_default();
+        // The bound keeps PostgreSQL from comparing every older marker with every row.
+        let sql = format!(
+            "WITH done(its_at, its_hook, its_sink) AS (VALUES {{rows}})
+             DELETE FROM requeued WHERE at >= {oldest} AND (at, hook, sink) IN (
+                 SELECT CAST(its_at AS bigint), CAST(its_hook AS bigint), its_sink FROM done)"
+        );
+        let statements = with_rows(&sql, markers, |it| {
+            values![it.at.to_string(), it.hook.to_string(), &it.sink]
+        });
+        self.write_all(statements).await.map(drop)
+    }
+
     async fn finish_writes(&self) -> Result<()> {
         self.lanes(|_| ()).await
     }
@@ -239,11 +271,6 @@ impl<D: Storage> RouteRecords for D {
 
     async fn paused_sinks(&self) -> Result<HashSet<SinkId>> {
         self.lanes(|lanes| lanes.pauses().sinks.keys().cloned().collect())
-            .await
-    }
-
-    async fn is_paused(&self, lane: Lane) -> Result<bool> {
-        self.lanes(move |lanes| lanes.pauses().has_lane(&lane.sink, &lane.tenant))
             .await
     }
 
@@ -401,6 +428,17 @@ async fn page<D: Storage>(
     order: &str,
     values: Vec<Value>,
 ) -> Result<Vec<Delivery>> {
+    let selection =
+        format!("WHERE state = {state} AND sink = $1 {range} ORDER BY {order} LIMIT {PAGE}");
+    read_deliveries(db, &selection, order, values).await
+}
+
+async fn read_deliveries<D: Storage>(
+    db: &D,
+    selection: &str,
+    order: &str,
+    values: Vec<Value>,
+) -> Result<Vec<Delivery>> {
     let size = D::BODY_SIZE;
     // `hooks` comes first, in the order in which retention locks the tables.
     let sql = format!(
@@ -408,8 +446,7 @@ async fn page<D: Storage>(
              SELECT d.*, h.id, h.source, {size} AS body_bytes
              FROM hooks h JOIN (
                  SELECT hook, sink, tenant, due, origin, attempts, first_at, maybe_stored, replay FROM deliveries
-                 WHERE state = {state} AND sink = $1 {range}
-                 ORDER BY {order} LIMIT {PAGE}) d ON h.seq = d.hook) page
+                 {selection}) d ON h.seq = d.hook) page
          ORDER BY {order}"
     );
     let rows = db.read(Statement::new(sql, values)).await?;
@@ -455,7 +492,15 @@ fn decode_transfer(row: &Row) -> Result<OpenTransfer> {
     })
 }
 
-/// The columns that [`page`] selects.
+fn decode_marker(row: &Row) -> Result<RequeueMarker> {
+    Ok(RequeueMarker {
+        at: row.get("at")?,
+        hook: row.get("hook")?,
+        sink: row.get("sink")?,
+    })
+}
+
+/// The columns that [`read_deliveries`] selects.
 fn decode_delivery(row: &Row) -> Result<Delivery> {
     let mut tries = Tries::default();
     tries.attempts = row.get::<i64>("attempts")? as u32;

@@ -60,12 +60,12 @@ impl Backend for Sqlite {
         let (hook, replay) = (self.router().place(hook).await?, replay.map(str::to_owned));
         let id = hook.envelope.id();
         let hook = EncodedHook::new(hook, self.shared.path.is_none()).await;
-        self.commit_hooks(move |writer, effects, requeued| {
+        self.commit(move |writer, effects| {
             let delete = "DELETE FROM quarantine WHERE id = ?1";
             if execute(&writer.db, delete, [id.as_bytes()])? == 0 {
                 return Ok(None);
             }
-            let kept = writer.insert(hook, replay.as_deref(), effects, requeued)?;
+            let kept = writer.insert(hook, replay.as_deref(), effects)?;
             if kept == Kept::New {
                 let progress = "UPDATE replays SET moved = moved + 1 WHERE id = ?1";
                 execute(&writer.db, progress, [replay])?;

@@ -283,10 +283,13 @@ impl Writer {
                 let envelope = read_hook(&self.db, row.hook)?.ok();
                 bytes += envelope.as_ref().map_or(0, |hook| hook.body().len());
                 // Corrupt hooks share the empty key, and are dead-lettered when they are claimed.
-                let (place, is_replayed) = (row.place(), row.replay.is_some());
-                let delivery = envelope.map(|hook| row.into_delivery(hook, sink.clone()));
-                let key = delivery.and_then(|delivery| claim.enter_key(&delivery));
-                self.join_key_queue(lane, place, &key.unwrap_or_default(), is_replayed)?;
+                let key = envelope.and_then(|hook| claim.strict_key(sink, &hook));
+                self.join_key_queue(
+                    lane,
+                    row.place(),
+                    &key.unwrap_or_default(),
+                    row.replay.is_some(),
+                )?;
             }
         }
         Ok(())

@@ -14,7 +14,7 @@ use crate::tenant::sql::is_of_current_life;
 
 /// The tables that both stores have, in an order that suits PostgreSQL's triggers. Both derive their
 /// other tables from these, except `inputs`, which only `send` uses.
-const TABLES: [&str; 30] = [
+const TABLES: [&str; 31] = [
     "encryption",
     "tenants",
     "sources",
@@ -34,6 +34,7 @@ const TABLES: [&str; 30] = [
     "failures",
     "key_queue",
     "reroutes",
+    "requeued",
     "repeats",
     "claims",
     "replays",
@@ -132,7 +133,7 @@ impl Export {
     ) -> Result<(), FileError> {
         let columns = table.columns.iter().map(|column| match (table.name, &**column) {
             // A delivery whose hook is missing keeps its number.
-            ("hooks", "seq") | ("deliveries" | "failures" | "key_queue" | "reroutes" | "replay_entries", "hook") => {
+            ("hooks", "seq") | ("deliveries" | "failures" | "key_queue" | "reroutes" | "requeued" | "replay_entries", "hook") => {
                 format!("coalesce((SELECT new FROM numbers WHERE old = {column}), {column})")
             }
             ("ended_tenants", "last_hook" | "erased_hook") => {

@@ -11,7 +11,7 @@ use crate::database::filter::is_failed_export;
 use crate::database::{Value, body, values};
 use crate::model::DeliveryState::{self, Dead, Delivered, Discarded, Pending};
 use crate::model::Origin::{Directed, Returned};
-use crate::model::{Addition, Cursor, Lane, Place, Target, request};
+use crate::model::{Addition, Place, Target, request};
 use crate::store::sql::Update;
 use crate::store::{Kept, NewHook};
 use crate::tenant::TenantKey;
@@ -54,7 +54,6 @@ struct StoredHook {
 }
 
 impl Writer {
-    /// Adds the deliveries that a duplicate requeues to `requeued`.
     pub(super) fn insert(
         &mut self,
         EncodedHook {
@@ -64,12 +63,11 @@ impl Writer {
         }: EncodedHook,
         replay: Option<&str>,
         effects: &mut Effects,
-        requeued: &mut Vec<Cursor>,
     ) -> rusqlite::Result<Kept> {
         let (envelope, now) = (&hook.envelope, self.now());
         let (id, seq) = (envelope.id(), self.last_hook + 1);
         if let Some(original) = self.register_key(&hook, seq, now)? {
-            return self.duplicate(&hook, original, effects, requeued);
+            return self.duplicate(&hook, original, effects);
         }
         let sql = "INSERT INTO hooks(seq, id, kept_at, source, tenant, request, body, body_size)
                    VALUES(?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8)
@@ -86,7 +84,7 @@ impl Writer {
         ];
         if execute(&self.db, sql, row)? == 0 {
             dedupe::detach(&self.db, seq)?;
-            return self.duplicate(&hook, id, effects, requeued);
+            return self.duplicate(&hook, id, effects);
         }
         self.last_hook = seq;
         let tenant = envelope.tenant_id().unwrap_or_default();
@@ -135,7 +133,6 @@ impl Writer {
         hook: &NewHook,
         original: EnvelopeId,
         effects: &mut Effects,
-        requeued: &mut Vec<Cursor>,
     ) -> rusqlite::Result<Kept> {
         let Some(StoredHook { seq, tenant }) = self.find(original)? else {
             // A dedupe key may outlive its hook.
@@ -146,7 +143,6 @@ impl Writer {
             true => Vec::from_iter(hook.targets().iter().map(|target| Some(&target.sink))),
             false => vec![None],
         };
-        let earlier = effects.waiting.len();
         for sink in sinks {
             for state in [Dead, Discarded] {
                 let condition = format!(
@@ -156,13 +152,6 @@ impl Writer {
                 let values = values![now, Value::Null, seq, sink];
                 self.update(Update::requeue(state, &condition, values), effects)?;
             }
-        }
-        for (sink, tenant, Place { due, hook }) in &effects.waiting[earlier..] {
-            requeued.push(Cursor {
-                lane: Lane::new(sink, &tenant.as_str().into()),
-                due: *due,
-                hook: *hook,
-            });
         }
         if hook.adds_sinks
             && self.add_deliveries(

@@ -54,7 +54,7 @@ use super::{Kept, Key, Location, NewHook, Settings, StoreError};
 use crate::activity::{Counts, Recorder};
 use crate::database::{Database as _, Value, values};
 use crate::model::Origin::{Directed, Returned};
-use crate::model::{Cursor, DeliveryState, SinkId, SinkNames as _, Transition};
+use crate::model::{DeliveryState, SinkId, SinkNames as _, Transition};
 use crate::routing::{Router, RouterState};
 use crate::search::SearchState;
 use crate::tenant::sql::{is_of_current_life, lane_tenant};
@@ -233,11 +233,11 @@ impl Sqlite {
         if self.shared.space.fetch_sub(bytes, Ordering::Relaxed) < bytes {
             return Err(no_space());
         }
-        self.commit_hooks(move |writer, effects, requeued| {
+        self.commit(move |writer, effects| {
             drop(queued);
             let kept = placed
                 .into_iter()
-                .map(|hook| writer.insert(hook, None, effects, requeued));
+                .map(|hook| writer.insert(hook, None, effects));
             let kept = kept.collect::<rusqlite::Result<_>>()?;
             if let Some(read) = read {
                 let sql = "INSERT OR REPLACE INTO inputs VALUES(?1, ?2, ?3, ?4)";
@@ -247,25 +247,6 @@ impl Sqlite {
             Ok(kept)
         })
         .await
-    }
-
-    /// Commits the insertion of hooks, and routes the deliveries that duplicates have requeued.
-    async fn commit_hooks<T: Send + 'static>(
-        &self,
-        insert: impl FnOnce(&mut Writer, &mut Effects, &mut Vec<Cursor>) -> rusqlite::Result<T>
-        + Send
-        + 'static,
-    ) -> Result<T, StoreError> {
-        let write = move |writer: &mut Writer, effects: &mut Effects| {
-            let mut requeued = Vec::new();
-            insert(writer, effects, &mut requeued).map(|result| (result, requeued))
-        };
-        let (result, requeued) = self.commit(write).await?;
-        if !requeued.is_empty() {
-            // Boxed, to keep the future of every insert small.
-            Box::pin(Router::new(self).follow_duplicates(requeued)).await;
-        }
-        Ok(result)
     }
 
     /// How far this input was read by a run that did not end.

@@ -16,7 +16,7 @@ use super::path::sibling;
 pub(super) const WAL_LIMIT: u64 = 8 << 20;
 
 /// Each migrates the previous version to its own.
-const MIGRATIONS: [&str; 8] = [
+const MIGRATIONS: [&str; 9] = [
     include_str!("schema-1.sql"),
     include_str!("schema-2.sql"),
     include_str!("schema-3.sql"),
@@ -25,6 +25,7 @@ const MIGRATIONS: [&str; 8] = [
     include_str!("schema-6.sql"),
     include_str!("schema-7.sql"),
     include_str!("schema-8.sql"),
+    include_str!("schema-9.sql"),
 ];
 pub(super) const VERSION: i64 = MIGRATIONS.len() as i64;
 

@@ -1,5 +1,5 @@
 -- The schema that the migrations in this folder produce. It is for reading, and is never run.
--- Version 8. `backlog.rs` adds its triggers when a backlog quota is first used.
+-- Version 9. `backlog.rs` adds its triggers when a backlog quota is first used.
 --
 -- Generated: do not edit. To regenerate it:
 --   UPDATE_SCHEMA=1 scripts/with_postgres.sh cargo test --lib schema_sql_is_current -- --include-ignored
@@ -273,6 +273,13 @@ CREATE TABLE replays(
     dead_before INTEGER NOT NULL DEFAULT 0,
     error       TEXT
 , cutoff INTEGER, listed_cutoff INTEGER, expired INTEGER NOT NULL DEFAULT 0, waiting TEXT) WITHOUT ROWID;
+
+CREATE TABLE requeued(
+    at   INTEGER NOT NULL,
+    hook INTEGER NOT NULL,
+    sink TEXT NOT NULL,
+    PRIMARY KEY(at, hook, sink)
+) WITHOUT ROWID;
 
 CREATE TABLE reroutes(
     hook       INTEGER NOT NULL,

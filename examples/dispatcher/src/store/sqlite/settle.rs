@@ -377,6 +377,11 @@ impl Writer {
                 effects.shortened.insert(lane);
                 self.leave_key_queue(row.hook, &row.sink, effects)?;
             }
+            if update.is_requeue() {
+                let mark = "INSERT OR IGNORE INTO requeued VALUES(?1, ?2, ?3)";
+                execute(&self.db, mark, params![row.due, row.hook, row.sink])?;
+                effects.has_requeued = true;
+            }
             match to {
                 Pending if row.due != BLOCKED => {
                     effects.wakes(

@@ -104,11 +104,12 @@ pub(super) struct Writer {
 /// What a transaction changes in memory once it is committed.
 #[derive(Default)]
 pub(super) struct Effects {
-    pub(super) waiting: Vec<(SinkId, String, Place)>,
+    waiting: Vec<(SinkId, String, Place)>,
     pub(super) settled: Vec<(i64, SinkId)>,
     /// Lanes that lost deliveries which were not claimed.
     pub(super) shortened: HashSet<Lane>,
     pub(super) fresh: Vec<(i64, Envelope)>,
+    pub(super) has_requeued: bool,
     sinks: HashMap<SinkId, Tally>,
 }
 
@@ -379,6 +380,9 @@ impl Writer {
             self.shared.recorder.tally(&sink, tally, now);
         }
         self.shared.ended.notify_waiters();
+        if effects.has_requeued {
+            self.shared.routing.hasten();
+        }
         if !effects.waiting.is_empty() {
             self.shared.due.notify_one();
         }
