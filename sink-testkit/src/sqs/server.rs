@@ -422,3 +422,27 @@ impl SqsServerBuilder {
         Ok(SqsServer { shared, accepting })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt as _;
+    use tokio::net::TcpStream;
+
+    use super::*;
+
+    /// A child process shares the server's sockets until it executes its program.
+    #[tokio::test]
+    async fn a_cut_connection_is_closed_for_its_client_even_if_its_socket_is_shared() {
+        let server = SqsServer::start().await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let socket = listener.accept().await.unwrap().0.into_std().unwrap();
+        let stream = TcpStream::from_std(socket.try_clone().unwrap()).unwrap();
+        let serving = connection::serve(Arc::clone(&server.shared), stream);
+        tokio::join!(biased; serving, async { server.cut_connections() });
+        let mut buffer = [0];
+        let read = tokio::time::timeout(Duration::from_secs(30), client.read(&mut buffer)).await;
+        assert_eq!(read.unwrap().unwrap(), 0);
+    }
+}

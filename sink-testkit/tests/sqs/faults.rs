@@ -261,30 +261,3 @@ async fn a_fault_rule_needs_both_its_queue_and_its_condition() {
         .assert_error(403, "RequestThrottled");
     send(&client).await.unwrap().ok();
 }
-
-/// A child process shares the server's sockets until it executes its program.
-#[cfg(unix)]
-#[tokio::test]
-async fn a_cut_connection_is_closed_for_its_client_while_the_test_starts_processes() {
-    use std::io::Read as _;
-
-    let (server, _) = standard().await;
-    let spawner = std::thread::spawn(|| {
-        for _ in 0..200 {
-            std::process::Command::new("true").status().unwrap();
-        }
-    });
-    while !spawner.is_finished() {
-        let known = server.connections();
-        let mut client = std::net::TcpStream::connect(server.address()).unwrap();
-        while server.connections() == known {
-            tokio::task::yield_now().await;
-        }
-        server.cut_connections();
-        server.all_connections_closed().await;
-        // Only Linux closes a loopback connection within the call.
-        client.set_nonblocking(cfg!(target_os = "linux")).unwrap();
-        assert_eq!(client.read(&mut [0]).unwrap(), 0);
-    }
-    spawner.join().unwrap();
-}

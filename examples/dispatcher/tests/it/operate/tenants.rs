@@ -18,7 +18,7 @@ fn queue_sink(server: &SqsServer, queue: &str) -> Value {
 
 async fn a_tenant_is_created_swapped_and_erased_by_commands() {
     let server = server_with(&["hooks", "old", "new"]).await;
-    let (workplace, service) = serve_with(&server, |config| {
+    let (workplace, mut service) = serve_with(&server, |config| {
         config + "[tenants.fixed]\nsinks = ['main']"
     })
     .await;
@@ -73,11 +73,8 @@ async fn a_tenant_is_created_swapped_and_erased_by_commands() {
     let (without_tenant, _) = config.split_once("[tenants.fixed]").unwrap();
     workplace.write("dispatcher.toml", without_tenant);
     support::signal(&service.child, "-HUP");
-    while support::run(&["tenants", "show", "fixed", "--url", &service.admin])
-        .await
-        .status
-        == 0
-    {}
+    service.says("configuration reloaded").await;
+    let api = Api(&service, support::client());
     api.command("tenants delete fixed --erase", 0).await;
 }
 

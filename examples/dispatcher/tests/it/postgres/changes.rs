@@ -28,9 +28,16 @@ async fn a_new_tenant_or_source_is_accepted_on_every_node_at_once() {
         };
         let request = request.header("content-type", "application/json");
         let url = second.url.replace("github", &format!("t{event}/{name}"));
-        assert_eq!(post(&client, &url, event).await, Some(404));
+        // A node responds with 503 if it cannot read the store within a second.
+        let post = async || loop {
+            match post(&client, &url, event).await {
+                Some(503) => {}
+                status => break status,
+            }
+        };
+        assert_eq!(post().await, Some(404));
         request.send().await.unwrap().error_for_status().unwrap();
-        assert_eq!(post(&client, &url, event).await, Some(201), "{url}");
+        assert_eq!(post().await, Some(201), "{url}");
     }
 }
 
