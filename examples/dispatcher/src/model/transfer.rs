@@ -37,11 +37,12 @@ pub(crate) struct OpenTransfer {
 
 /// Stored together with a requeued delivery, until routing has checked that its sink is still on its
 /// route. No claim would find it while that sink is paused, or behind the head of an ordering key.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RequeueMarker {
-    pub(crate) at: i64,
     pub(crate) hook: i64,
     pub(crate) sink: SinkId,
+    /// Tells it from that of a later requeue.
+    pub(crate) at: i64,
 }
 
 /// The numbers of a sink's deliveries.

@@ -212,12 +212,12 @@ impl Live {
     pub(super) async fn lift_pauses(&self, tenant: &str) -> Result<(), StoreError> {
         let backend = self.0.store.backend();
         self.router().resume_former_sinks(tenant).await?;
+        let paused_at = backend.paused_tenants().await?.remove(tenant);
         let life = self.router().state.life(tenant);
         // The successor may be in the file of another node.
         let has_successor =
             self.catalog().has_tenant(tenant) || backend.is_name_reused(tenant).await?;
         let is_of_successor = |at: &i64| has_successor && life.has_time(*at);
-        let paused_at = backend.paused_tenants().await?.remove(tenant);
         if paused_at.is_some_and(|at| !is_of_successor(&at)) {
             backend.set_tenant_paused(tenant, false).await?;
         }
@@ -228,11 +228,11 @@ impl Live {
         let (id, _) = self.check_source_removal(&key, removal).await?;
         let backend = self.0.store.backend();
         let _in_progress = self.0.removals.begin(key.clone());
-        let (deleted_at, deadline) = (self.router().time(), Instant::now() + SETTLE_TIMEOUT);
+        let (deleted_at, deadline) = (backend.exact_time().await?, Instant::now() + SETTLE_TIMEOUT);
         backend.delete_config(&key).await?;
         self.propagate(deadline).await?;
         // Unless another node has created it again, the hooks accepted meanwhile are its last.
-        let checked_at = self.router().time();
+        let checked_at = backend.exact_time().await?;
         self.refresh().await?;
         let ended_at = match self.find_source(&key) {
             Ok(_) => deleted_at,

@@ -277,15 +277,16 @@ impl Step<'_> {
         if !additions.is_empty() {
             queued += store.add_deliveries(additions, id).await?;
         }
-        let mut must_move = false;
+        let mut moving = Vec::new();
         for (sink, entries) in by_sink {
             let hooks = Vec::from_iter(entries.iter().map(|planned| planned.entry.hook));
             queued += store.requeue(replay, sink, &hooks).await?;
-            must_move |= entries.iter().any(|it| it.action.sinks() != [sink]);
+            let leaving = entries.iter().filter(|it| it.action.sinks() != [sink]);
+            moving.extend(leaving.map(|planned| planned.entry.hook));
         }
-        if must_move {
+        if !moving.is_empty() {
             // The window looks for them in the lanes of their new sinks.
-            store.router().follow_requeued().await?;
+            store.router().follow_requeued(&moving).await;
         }
         counter!("ankusa_replay_moved_total", "kind" => replay.kind.as_str())
             .increment(queued as u64);

@@ -388,6 +388,9 @@ pub(crate) trait Tenants {
     /// that were accepted meanwhile. Does nothing if a file or another node has created it again.
     async fn complete_deletion(&self, tenant: &str, is_erased: bool) -> Result<()>;
 
+    /// The time by the clock that stamps new hooks. That of a node can be ahead.
+    async fn exact_time(&self) -> Result<i64>;
+
     /// Ends a tenant without deleting its definitions.
     async fn end_tenant(&self, tenant: &str) -> Result<()>;
 

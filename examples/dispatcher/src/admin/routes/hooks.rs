@@ -122,7 +122,7 @@ pub(super) async fn resend_hook(
             .add_deliveries(vec![Addition { hook, targets }], replay)
             .await?;
     }
-    store.router().follow_requeued().await?;
+    store.router().follow_requeued(&[number]).await;
     tracing::info!(%hook, %replay, "resending a hook");
     store.hook(hook).await?.map(Json).ok_or_else(not_found)
 }

@@ -293,3 +293,30 @@ fn is_active(replay: &Replay) -> bool {
         ReplayState::Paused | ReplayState::Cancelled => false,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_replay_exits_with_3_unless_it_has_delivered_what_it_should() {
+        for (field, value, exit) in [
+            ("skipped", json!(1), Exit::Done),
+            ("expired", json!(1), Exit::SomeNotDelivered),
+            ("dead", json!(1), Exit::SomeNotDelivered),
+            ("delivered", json!(0), Exit::SomeNotDelivered),
+            ("state", json!("cancelled"), Exit::SomeNotDelivered),
+        ] {
+            let mut replay = json!({
+                "id": "r", "kind": "dlq", "state": "done", "filter": {}, "rate": 1, "max_lag_ms": 1,
+                "created_at": 0, "updated_at": 0, "total": 2, "scanned": 2, "moved": 1,
+                "delivered": 1, "skipped": 0, "dead": 0,
+            });
+            replay[field] = value;
+            let replay = serde_json::from_value(replay).unwrap();
+            assert_eq!(report(&replay).exit, exit, "{field}");
+        }
+    }
+}

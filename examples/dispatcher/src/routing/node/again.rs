@@ -2,7 +2,6 @@
 
 use dispatch_api::Envelope;
 
-use super::progress::Work;
 use super::router::Router;
 use super::work::batch_len;
 use crate::model::{Delivery, Key, Replay, ReplayCandidate, ReplayEntry, SinkId, Target};
@@ -57,29 +56,6 @@ impl Router<'_> {
             filtered_at: Vec::new(),
         };
         self.state.view().route_again(hook, &entry, only)
-    }
-
-    /// Moves the deliveries that were just requeued to their routes, without waiting for the mover.
-    pub(crate) async fn follow_requeued(self) -> Result<()> {
-        self.move_requeued(&mut *self.state.work.lock().await).await
-    }
-
-    /// Moves one page of marked deliveries, if their sinks have left their routes.
-    pub(super) async fn move_requeued(self, work: &mut Work) -> Result<()> {
-        let markers = self.db.requeue_markers().await?;
-        work.has_markers = !markers.is_empty();
-        if markers.is_empty() {
-            return Ok(());
-        }
-        let mut deliveries = self.db.marked_deliveries(&markers).await?;
-        // Claims route enqueued hooks in order, to which a replay is an exception.
-        deliveries.retain(|it| !it.sink.is_unrouted() || it.replay.is_some());
-        let moves = self.move_unclaimed(work, deliveries, |_, _| true).await?;
-        // A claim can be released before routing has seen its delivery.
-        if !moves.has_claimed {
-            self.db.delete_markers(&markers).await?;
-        }
-        Ok(())
     }
 
     /// Whether a deletion of the hook's tenant has left it in the replay.

@@ -7,6 +7,7 @@ mod preview;
 mod progress;
 mod renames;
 mod report;
+mod requeued;
 mod router;
 mod selectivity;
 mod skipped;
@@ -135,7 +136,9 @@ impl RouterState {
 
     /// Returns when routing needs another claim.
     pub(crate) async fn wait(&self) {
-        let next = self.steps().next;
+        // Only the claims of a dispatcher do steps.
+        let has_dispatcher = self.host().patience.is_some();
+        let next = self.steps().next.filter(|_| has_dispatcher);
         tokio::select! {
             biased;
             () = self.wake.notified() => {}

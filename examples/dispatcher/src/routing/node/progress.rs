@@ -6,6 +6,7 @@ use std::sync::Arc;
 use dispatch_api::routes::RouteSnapshot;
 use tokio::time::Instant;
 
+use super::requeued::MarkerScan;
 use crate::model::{OpenTransfer, Scope};
 use crate::routing::rules::agreement::Presence;
 use crate::routing::rules::mover::Mover;
@@ -20,11 +21,20 @@ pub(super) struct Work {
     pub(super) transfers: Vec<OpenTransfer>,
     pub(super) holds: HashSet<Scope>,
     pub(super) mover: Mover,
+    pub(super) markers: MarkerScan,
     /// The names of the sinks that got other options, and whose backoffs must end.
     pub(super) rebuilt: BTreeSet<Arc<str>>,
     /// A sink may have lost its strict order.
     pub(super) may_unblock: bool,
-    /// The last step found requeue markers, so more may be left.
-    pub(super) has_markers: bool,
     pub(super) failures: dispatch_api::plugin::RateLimitedLog,
+}
+
+impl Work {
+    /// Whether the next step can continue at once.
+    pub(super) fn has_more(&self) -> bool {
+        self.mover.is_scanning()
+            || matches!(self.markers, MarkerScan::After(_))
+            || !self.rebuilt.is_empty()
+            || self.may_unblock
+    }
 }

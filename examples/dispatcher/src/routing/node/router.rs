@@ -211,11 +211,6 @@ impl<'a> Router<'a> {
         self.settle_aside().await
     }
 
-    /// The store's clock, in unix milliseconds.
-    pub(crate) fn time(self) -> i64 {
-        self.db.time()
-    }
-
     /// Reads the active routes now, after this node has changed the store in another way.
     pub(crate) async fn refresh(self) -> Result<()> {
         self.synchronize(&mut *self.state.work.lock().await).await

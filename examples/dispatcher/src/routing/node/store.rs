@@ -43,8 +43,10 @@ pub(crate) trait RouteRecords {
 
     async fn close_transfers(&self, ids: &[i64]) -> Result<()>;
 
-    /// One page of markers, newest first.
-    async fn requeue_markers(&self) -> Result<Vec<RequeueMarker>>;
+    /// One page of markers, in the order of their hooks.
+    async fn markers_after(&self, last: &RequeueMarker) -> Result<Vec<RequeueMarker>>;
+
+    async fn markers_of(&self, hooks: &[i64]) -> Result<Vec<RequeueMarker>>;
 
     /// Those of their deliveries that are pending, claimed or not, without their requests.
     async fn marked_deliveries(&self, markers: &[RequeueMarker]) -> Result<Vec<Delivery>>;

@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 use super::RouterState;
 use super::gate::Recall;
 use super::progress::Work;
+use super::requeued::MarkerScan;
 use super::router::Router;
 use super::store::PAGE;
 use crate::model::{Delivery, Lane, Outcome, Scope, SinkId, SinkNames as _};
@@ -76,10 +77,13 @@ impl RouterState {
 }
 
 /// The result of moving deliveries without claiming them.
+#[derive(Default)]
 pub(super) struct Moves {
     tally: Tally,
-    /// Some that had to leave were claimed, or had just ended.
-    pub(super) has_claimed: bool,
+    /// Those that must leave, but were claimed or had just ended.
+    pub(super) claimed: Vec<Delivery>,
+    /// Those about which the node cannot decide yet.
+    pub(super) waiting: Vec<Delivery>,
 }
 
 impl Router<'_> {
@@ -102,12 +106,13 @@ impl Router<'_> {
         self.state.steps().has_change = false;
         let delay = match self.advance(&mut work).await {
             // Leaves the store to ingest and delivery for a part of the time.
-            Ok(()) if work.mover.is_scanning() || !work.rebuilt.is_empty() || work.may_unblock => {
+            Ok(()) if work.has_more() => {
                 Some((started.elapsed() / 2).clamp(Duration::from_millis(1), TRANSFER_INTERVAL))
             }
-            Ok(()) if !work.transfers.is_empty() || work.has_markers => {
+            Ok(()) if !work.transfers.is_empty() => {
                 Some((started.elapsed() * 4).clamp(TRANSFER_INTERVAL, 2 * POLL_INTERVAL))
             }
+            Ok(()) if matches!(work.markers, MarkerScan::Waiting) => Some(POLL_INTERVAL),
             Ok(()) => self.db.is_shared().then_some(POLL_INTERVAL),
             Err(error) => {
                 if let Some(count) = work.failures.due() {
@@ -146,11 +151,11 @@ impl Router<'_> {
             ..Staged::default()
         });
         if !self.state.view().peers.is_mover(&presence) {
-            (work.mover, work.has_markers) = (Mover::default(), false);
+            (work.mover, work.markers) = Default::default();
             return Ok(());
         }
         self.run_transfers(work).await?;
-        self.move_requeued(work).await
+        self.scan_markers(work).await
     }
 
     /// Moves the trial lanes whose sinks have left the node's new routes, without waiting for their
@@ -262,10 +267,10 @@ impl Router<'_> {
             let is_held = |open: &[_]| self.state.view().is_held(delivery, outcome, open);
             !open.as_deref().is_some_and(is_held)
         };
-        let Moves { tally, has_claimed } = self.move_unclaimed(work, deliveries, may_leave).await?;
+        let Moves { tally, claimed, .. } = self.move_unclaimed(work, deliveries, may_leave).await?;
         Ok(Page {
             next,
-            is_clean: !has_claimed && tally == Tally::default(),
+            is_clean: claimed.is_empty() && tally == Tally::default(),
             tally,
         })
     }
@@ -281,25 +286,26 @@ impl Router<'_> {
             self.synchronize(work).await?;
         }
         let _guard = self.state.view().write_guard();
-        let mut outcomes = self
-            .decide_all(deliveries, |view, decide| decide(view.judge()))
-            .await?;
-        outcomes.retain(|(delivery, outcome)| {
-            !matches!(outcome, Outcome::Stay | Outcome::Wait) && may_leave(delivery, outcome)
-        });
-        let mut by_sink = BTreeMap::<SinkId, Vec<_>>::new();
-        for (delivery, outcome) in outcomes {
-            let of_sink = by_sink.entry(delivery.sink.clone()).or_default();
-            of_sink.push((delivery, outcome));
+        let outcomes = self.decide_all(deliveries, |view, decide| decide(view.judge()));
+        let (mut moves, mut by_sink) = (Moves::default(), BTreeMap::<SinkId, Vec<_>>::new());
+        for (delivery, outcome) in outcomes.await? {
+            match outcome {
+                Outcome::Stay => {}
+                Outcome::Wait => moves.waiting.push(delivery),
+                _ if may_leave(&delivery, &outcome) => {
+                    let of_sink = by_sink.entry(delivery.sink.clone()).or_default();
+                    of_sink.push((delivery, outcome));
+                }
+                _ => {}
+            }
         }
-        let (mut tally, mut has_claimed) = (Tally::default(), false);
         for mut outcomes in by_sink.into_values() {
             let settled = self.db.settle_unclaimed(&outcomes).await?;
-            has_claimed |= settled.len() < outcomes.len();
-            outcomes.retain(|(delivery, _)| settled.contains(&delivery.key.hook));
-            tally += self.state.report(outcomes);
+            let claimed = outcomes.extract_if(.., |(it, _)| !settled.contains(&it.key.hook));
+            moves.claimed.extend(claimed.map(|(delivery, _)| delivery));
+            moves.tally += self.state.report(outcomes);
         }
-        Ok(Moves { tally, has_claimed })
+        Ok(moves)
     }
 
     /// Ends the finished transfers, and the pauses of the sinks that they have emptied for good.

@@ -242,9 +242,20 @@ impl RouteRecords for Connection {
         .await
     }
 
-    async fn requeue_markers(&self) -> Result<Vec<RequeueMarker>> {
-        self.query(|db| Vec::from_iter(db.markers.iter().rev().take(db.page_len).cloned()))
-            .await
+    async fn markers_after(&self, last: &RequeueMarker) -> Result<Vec<RequeueMarker>> {
+        self.query(|db| {
+            let later = db.markers.iter().filter(|it| *it > last);
+            later.take(db.page_len).cloned().collect()
+        })
+        .await
+    }
+
+    async fn markers_of(&self, hooks: &[i64]) -> Result<Vec<RequeueMarker>> {
+        self.query(|db| {
+            let markers = db.markers.iter().filter(|it| hooks.contains(&it.hook));
+            markers.cloned().collect()
+        })
+        .await
     }
 
     async fn marked_deliveries(&self, markers: &[RequeueMarker]) -> Result<Vec<Delivery>> {

@@ -339,7 +339,7 @@ impl Database {
             self.history.hook(id.0).is_replayed = true;
             self.log(Some(id.0), format!("replayed at {}", id.1));
             let (at, hook, sink) = (self.now(), id.0, id.1.clone());
-            self.markers.insert(RequeueMarker { at, hook, sink });
+            self.markers.insert(RequeueMarker { hook, sink, at });
             let row = Row::new(row.hook, at, row.origin);
             self.pending.insert(id, row);
         }

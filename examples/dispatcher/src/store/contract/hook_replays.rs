@@ -315,7 +315,7 @@ async fn a_resend_reaches_a_backfilled_sink_that_has_replaced_the_old_one(store:
         .assert_sent(&[(id, "new")]);
     serving.reload(routes("new=2")).await;
     assert!(store.resend(id, None, new_id()).await.unwrap());
-    store.router().follow_requeued().await.unwrap();
+    store.router().step_now().await;
     assert_eq!(&*store.claim(1).await[0].sink, "new");
     assert!(!store.hook(id).await.unwrap().unwrap().filtered);
 }

@@ -7,14 +7,16 @@ use dispatch_api::dispatch::{DueDelivery, End};
 use dispatch_api::filter::Filter;
 use dispatch_api::message::HeaderForwarding;
 use dispatch_api::routes::{DeliveryOptions, NamedSink, RouteChange, RouteTable, TenantRoutes};
+use futures_util::future::join_all;
 use serde_json::json;
+use tokio::time::timeout;
 
 use super::fixture::{
     Fixture, HOUR, ORDERED, delivered, eventually, hook_of, ids, new_id, retry, transient, with_key,
 };
 use super::swaps::Endpoint;
 use crate::model::{ConfigKey, Kept};
-use crate::routing::Change;
+use crate::routing::{Change, PAGE};
 use crate::store::{Key, Store};
 
 on_both_stores!(
@@ -27,6 +29,8 @@ on_both_stores!(
     a_pause_follows_a_tenant_to_a_shared_sink_and_stops_no_other,
     only_a_backlog_that_its_pause_can_follow_leaves_a_paused_sink,
     a_requeued_delivery_leaves_a_paused_former_sink_after_a_restart,
+    requeued_deliveries_move_in_the_order_of_their_hooks,
+    a_requeue_does_not_keep_waking_a_program_without_a_dispatcher,
     a_backlog_follows_swaps_back_to_earlier_sinks_and_records_each_move,
     retention_counts_from_the_time_at_which_a_delivery_was_filtered_out,
     a_deleted_tenant_leaves_no_dedupe_key_or_hook_to_its_successor,
@@ -189,7 +193,7 @@ async fn only_the_changed_source_leaves_a_shared_lane(store: Fixture) {
         );
         store.add(hook_of(tenant, source, "{}", &["a"]))
     });
-    futures_util::future::join_all(hooks).await;
+    join_all(hooks).await;
     router.reload(routes("b=2")).await;
     until_moved(&store).await;
     assert_eq!(store.backlog_of("acme", None).await.unwrap().pending, 450);
@@ -334,6 +338,40 @@ async fn a_requeued_delivery_leaves_a_paused_former_sink_after_a_restart(mut sto
     })
     .await;
     assert_eq!(names(&store.claim(2).await), ["new", "new"]);
+}
+
+async fn requeued_deliveries_move_in_the_order_of_their_hooks(store: Fixture) {
+    let router = Serving::start(&store.store, source("github", "old=1")).await;
+    let hook = |key: usize| {
+        let hook = hook_of("acme", "github", "{}", &["old"]);
+        with_key(hook, &key.to_string(), HOUR)
+    };
+    let insert_all = || join_all((0..=PAGE).map(|key| store.insert(hook(key))));
+    insert_all().await;
+    let all = Default::default();
+    store.dead_letter(&all, None).await.unwrap();
+    router.reload(source("github", "new=2")).await;
+    until_moved(&store).await;
+    insert_all().await;
+
+    store.router().step_now().await;
+    let sinks = store.rows("SELECT sink FROM deliveries ORDER BY hook");
+    let sinks = Vec::from_iter(
+        sinks
+            .await
+            .iter()
+            .map(|it| it.get::<String>("sink").unwrap()),
+    );
+    assert_eq!(sinks, [vec!["new"; PAGE], vec!["old"]].concat());
+}
+
+async fn a_requeue_does_not_keep_waking_a_program_without_a_dispatcher(store: Fixture) {
+    let hook = || with_key(hook_of("acme", "github", "{}", &["a"]), "event", HOUR);
+    store.add_ended(hook(), End::Dead(transient())).await;
+    store.insert(hook()).await.unwrap();
+    let wait = || timeout(Duration::from_millis(50), store.router().state.wait());
+    _ = wait().await;
+    wait().await.unwrap_err();
 }
 
 async fn a_backlog_follows_swaps_back_to_earlier_sinks_and_records_each_move(store: Fixture) {

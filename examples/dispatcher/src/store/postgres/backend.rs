@@ -237,7 +237,7 @@ impl Searchable for Postgres {
 impl Storage for Postgres {
     const FOR_UPDATE: &str = "FOR UPDATE";
     const LAST_HOOK: &str = "next_hook()";
-    const EXACT_TIME: &str = "least(now_ms(), $2)";
+    const EXACT_TIME: &str = "least(now_ms(), {now})";
     const EXCLUDE_BACKLOG_COUNTS: &str =
         "SELECT 1 FROM pg_advisory_xact_lock(hashtext('dispatch'), hashtext('backlog'))";
 
@@ -276,7 +276,7 @@ impl Storage for Postgres {
         if is_requeue {
             *sql = format!(
                 "WITH changed AS ({sql}),
-                 marked AS (INSERT INTO requeued SELECT due, hook, sink FROM changed ON CONFLICT DO NOTHING)
+                 marked AS (INSERT INTO requeued SELECT hook, sink, due FROM changed ON CONFLICT DO NOTHING)
                  SELECT * FROM changed"
             );
         }

@@ -3,10 +3,10 @@
 
 -- The requeued deliveries whose sinks may have left their routes.
 CREATE TABLE requeued(
-    at   bigint NOT NULL,
     hook bigint NOT NULL,
     sink text COLLATE "C" NOT NULL,
-    PRIMARY KEY(at, hook, sink)
+    at   bigint NOT NULL,
+    PRIMARY KEY(hook, sink, at)
 );
 
 CREATE OR REPLACE FUNCTION drain_inbox()
@@ -73,7 +73,7 @@ BEGIN
                 AND hook IN (SELECT seq FROM hooks WHERE id = ANY(duplicates))
             RETURNING sink, tenant, due, hook),
         marked AS (
-            INSERT INTO requeued SELECT due, hook, sink FROM changed ON CONFLICT DO NOTHING)
+            INSERT INTO requeued SELECT hook, sink, due FROM changed ON CONFLICT DO NOTHING)
         SELECT * FROM changed;
     END IF;
 

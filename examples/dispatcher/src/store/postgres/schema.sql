@@ -442,10 +442,10 @@ CREATE TABLE reports (
 );
 
 CREATE TABLE requeued (
-    at bigint NOT NULL,
     hook bigint NOT NULL,
     sink text COLLATE "C" NOT NULL,
-    PRIMARY KEY (at, hook, sink)
+    at bigint NOT NULL,
+    PRIMARY KEY (hook, sink, at)
 );
 
 CREATE TABLE reroutes (
@@ -918,7 +918,7 @@ BEGIN
                 AND hook IN (SELECT seq FROM hooks WHERE id = ANY(duplicates))
             RETURNING sink, tenant, due, hook),
         marked AS (
-            INSERT INTO requeued SELECT due, hook, sink FROM changed ON CONFLICT DO NOTHING)
+            INSERT INTO requeued SELECT hook, sink, due FROM changed ON CONFLICT DO NOTHING)
         SELECT * FROM changed;
     END IF;
 

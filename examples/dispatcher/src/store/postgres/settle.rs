@@ -178,7 +178,7 @@ impl Postgres {
         let has_orphans = transitions.iter().any(|transition| !transition.is_replaced);
         let [_, _, taken, moved, _] = self
             .transaction(
-                // Closing the transfer makes this durable.
+                // Closing the transfer or deleting the marker makes this durable.
                 Commit::Asynchronous,
                 [
                     Query::new(HOLD_NODE, &[&node]),

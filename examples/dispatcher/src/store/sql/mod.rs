@@ -54,7 +54,7 @@ pub(super) trait Storage: Searchable {
     /// An expression for a sequence number that no stored hook or dedupe key exceeds, and every later
     /// hook does.
     const LAST_HOOK: &str;
-    /// An expression for the node's time `$2`, without any lead over the database's clock.
+    /// An expression for the node's time `{now}`, without any lead over the database's clock.
     const EXACT_TIME: &str;
     /// Keeps other transactions from changing `backlog_bytes`.
     const EXCLUDE_BACKLOG_COUNTS: &str;

@@ -226,10 +226,17 @@ impl<D: Storage> RouteRecords for D {
         self.write(Statement::new(sql, Vec::new())).await.map(drop)
     }
 
-    async fn requeue_markers(&self) -> Result<Vec<RequeueMarker>> {
-        let sql =
-            format!("SELECT * FROM requeued ORDER BY at DESC, hook DESC, sink DESC LIMIT {PAGE}");
-        let rows = self.read(Statement::new(sql, Vec::new())).await?;
+    async fn markers_after(&self, last: &RequeueMarker) -> Result<Vec<RequeueMarker>> {
+        let sql = format!(
+            "SELECT * FROM requeued WHERE (hook, sink, at) > ($1, $2, $3) ORDER BY hook, sink, at LIMIT {PAGE}"
+        );
+        let values = values![last.hook, &last.sink, last.at];
+        let rows = self.read(Statement::new(sql, values).prepared()).await?;
+        rows.iter().map(decode_marker).collect()
+    }
+
+    async fn markers_of(&self, hooks: &[i64]) -> Result<Vec<RequeueMarker>> {
+        let rows = read_in(self, "SELECT * FROM requeued WHERE hook", hooks).await?;
         rows.iter().map(decode_marker).collect()
     }
 
@@ -237,7 +244,7 @@ impl<D: Storage> RouteRecords for D {
         // `state + 0` keeps the planner from scanning the index of all pending deliveries.
         let hooks = list(markers.iter().map(|it| it.hook));
         let selection = format!("WHERE state + 0 = {Pending} AND hook IN ({hooks})");
-        let order = "sink, tenant DESC, due DESC, hook DESC";
+        let order = "hook, sink";
         let mut deliveries = read_deliveries(self, &selection, order, Vec::new()).await?;
         let marked = HashSet::<_>::from_iter(markers.iter().map(|it| (it.hook, &it.sink)));
         deliveries.retain(|it| marked.contains(&(it.key.hook, &it.sink)));
@@ -245,15 +252,15 @@ impl<D: Storage> RouteRecords for D {
     }
 
     async fn delete_markers(&self, markers: &[RequeueMarker]) -> Result<()> {
-        let oldest = markers.iter().map(|it| it.at).min().unwrap_or_default();
-        // The bound keeps PostgreSQL from comparing every older marker with every row.
+        // The list keeps PostgreSQL from comparing every stored marker with every row.
         let sql = format!(
-            "WITH done(its_at, its_hook, its_sink) AS (VALUES {{rows}})
-             DELETE FROM requeued WHERE at >= {oldest} AND (at, hook, sink) IN (
-                 SELECT CAST(its_at AS bigint), CAST(its_hook AS bigint), its_sink FROM done)"
+            "WITH done(its_hook, its_sink, its_at) AS (VALUES {{rows}})
+             DELETE FROM requeued WHERE hook IN ({}) AND (hook, sink, at) IN (
+                 SELECT CAST(its_hook AS bigint), its_sink, CAST(its_at AS bigint) FROM done)",
+            list(markers.iter().map(|it| it.hook))
         );
         let statements = with_rows(&sql, markers, |it| {
-            values![it.at.to_string(), it.hook.to_string(), &it.sink]
+            values![it.hook.to_string(), &it.sink, it.at.to_string()]
         });
         self.write_all(statements).await.map(drop)
     }
@@ -494,9 +501,9 @@ fn decode_transfer(row: &Row) -> Result<OpenTransfer> {
 
 fn decode_marker(row: &Row) -> Result<RequeueMarker> {
     Ok(RequeueMarker {
-        at: row.get("at")?,
         hook: row.get("hook")?,
         sink: row.get("sink")?,
+        at: row.get("at")?,
     })
 }
 

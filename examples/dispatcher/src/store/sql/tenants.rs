@@ -30,6 +30,12 @@ impl<D: Storage> Tenants for D {
         self.write_all(statements).await.map(drop)
     }
 
+    async fn exact_time(&self) -> Result<i64> {
+        let sql = format!("SELECT {} AS time", D::EXACT_TIME.replace("{now}", "$1"));
+        let rows = self.read(Statement::new(sql, values![self.now()])).await?;
+        rows[0].get("time")
+    }
+
     async fn end_tenant(&self, tenant: &str) -> Result<()> {
         let statements = [vec![encryption::lock::<D>()], end(self, tenant)];
         self.write_all(statements.concat()).await.map(drop)
@@ -169,7 +175,7 @@ fn end_if<D: Storage>(db: &D, tenant: &str, condition: &str) -> Vec<Statement> {
          ON CONFLICT(tenant) DO UPDATE SET last_hook = {}(e.last_hook, excluded.last_hook), at = excluded.at, epoch = excluded.epoch
          WHERE {condition}",
         D::LAST_HOOK,
-        D::EXACT_TIME,
+        D::EXACT_TIME.replace("{now}", "$2"),
         D::GREATEST,
     );
     let reset = format!(

@@ -220,7 +220,7 @@ impl Searchable for Sqlite {
 impl Storage for Sqlite {
     const FOR_UPDATE: &str = "";
     const LAST_HOOK: &str = "max(coalesce((SELECT max(seq) FROM hooks), 0), coalesce((SELECT max(seq) FROM dedupe_keys), 0))";
-    const EXACT_TIME: &str = "$2";
+    const EXACT_TIME: &str = "{now}";
     const EXCLUDE_BACKLOG_COUNTS: &str = "SELECT 1";
 
     async fn count_by_sink(&self, sinks: Vec<SinkId>) -> Result<HashMap<SinkId, Holdings>> {

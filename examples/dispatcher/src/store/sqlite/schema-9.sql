@@ -2,10 +2,10 @@
 
 -- The requeued deliveries whose sinks may have left their routes.
 CREATE TABLE requeued(
-    at   INTEGER NOT NULL,
     hook INTEGER NOT NULL,
     sink TEXT NOT NULL,
-    PRIMARY KEY(at, hook, sink)
+    at   INTEGER NOT NULL,
+    PRIMARY KEY(hook, sink, at)
 ) WITHOUT ROWID;
 
 PRAGMA user_version = 9;

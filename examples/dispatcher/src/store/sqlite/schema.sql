@@ -275,10 +275,10 @@ CREATE TABLE replays(
 , cutoff INTEGER, listed_cutoff INTEGER, expired INTEGER NOT NULL DEFAULT 0, waiting TEXT) WITHOUT ROWID;
 
 CREATE TABLE requeued(
-    at   INTEGER NOT NULL,
     hook INTEGER NOT NULL,
     sink TEXT NOT NULL,
-    PRIMARY KEY(at, hook, sink)
+    at   INTEGER NOT NULL,
+    PRIMARY KEY(hook, sink, at)
 ) WITHOUT ROWID;
 
 CREATE TABLE reroutes(

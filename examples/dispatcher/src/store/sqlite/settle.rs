@@ -379,7 +379,7 @@ impl Writer {
             }
             if update.is_requeue() {
                 let mark = "INSERT OR IGNORE INTO requeued VALUES(?1, ?2, ?3)";
-                execute(&self.db, mark, params![row.due, row.hook, row.sink])?;
+                execute(&self.db, mark, params![row.hook, row.sink, row.due])?;
                 effects.has_requeued = true;
             }
             match to {

@@ -7,5 +7,5 @@ WITH changed AS (
         AND hook = (SELECT seq FROM hooks WHERE id = $1 LIMIT 1)
     RETURNING sink, tenant, due, hook),
 marked AS (
-    INSERT INTO requeued SELECT due, hook, sink FROM changed ON CONFLICT DO NOTHING)
+    INSERT INTO requeued SELECT hook, sink, due FROM changed ON CONFLICT DO NOTHING)
 SELECT * FROM changed
