@@ -16,15 +16,19 @@ pub(super) enum MarkerScan {
 }
 
 impl Router<'_> {
-    /// Moves what was just requeued of these hooks now. After an error the mover does it.
+    /// Moves what was just requeued of these hooks now, as far as it can. The mover does the rest.
     pub(crate) async fn follow_requeued(self, hooks: &[i64]) {
         let follow = async {
             let work = &mut *self.state.work.lock().await;
             self.move_marked(work, self.db.markers_of(hooks).await?)
                 .await
         };
-        if let Err(error) = follow.await {
+        let has_left = follow.await.unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot move requeued deliveries");
+            true
+        });
+        if has_left {
+            self.state.hasten();
         }
     }
 

@@ -10,7 +10,7 @@ use super::queues::make_due;
 use super::{Storage, Update};
 use crate::database::filter::and_repeated;
 use crate::database::row::sink_name;
-use crate::database::{Row, Statement, Value, body, list, sequence_number, values};
+use crate::database::{Row, Statement, body, list, sequence_number, values};
 use crate::model::DeliveryState::{Dead, Delivered, Discarded, Pending};
 use crate::model::request::{self, Fields};
 use crate::model::{
@@ -114,9 +114,15 @@ impl<D: Storage> Hooks for D {
         self.await_settlement(&selected, values).await?;
         let mut count = requeue_finished(self, hook, sink, replay).await?;
         // Last, so that a pending delivery that succeeds at once is not requeued as well.
-        let mut values = values![Value::Null, hook];
+        let mut values = values![self.now(), hook];
         let condition = format!("hook = $2{}", and_repeated(self, &mut values, sink));
-        count += make_due(self, &condition, values.split_off(1)).await?;
+        count += make_due(self, &condition, values[1..].to_vec()).await?;
+        // One that was pending already may be held at a paused former sink.
+        let mark = format!(
+            "INSERT INTO requeued SELECT hook, sink, $1 FROM deliveries
+             WHERE state + 0 = {Pending} AND {condition} ON CONFLICT DO NOTHING"
+        );
+        self.write(Statement::new(mark, values)).await?;
         // A delivery may have finished between the two steps.
         Ok(count > 0 || requeue_finished(self, hook, sink, replay).await? > 0)
     }
