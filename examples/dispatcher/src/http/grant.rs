@@ -66,8 +66,12 @@ impl Scope {
         }
     }
 
+    pub(crate) fn is_write(self) -> bool {
+        self.name().ends_with(":write")
+    }
+
     fn needs_all_tenants(self) -> bool {
-        self == Self::ConfigRead || self.name().ends_with(":write")
+        self == Self::ConfigRead || self.is_write()
     }
 }
 

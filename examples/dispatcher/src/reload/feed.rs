@@ -99,6 +99,15 @@ impl Live {
         let live = self.clone();
         detached(async move { live.writer().await.map(drop) }).await
     }
+
+    /// Reads the definitions and the active routes, if other nodes can change them.
+    pub(crate) async fn follow_other_nodes(&self) -> Result<(), StoreError> {
+        if self.0.store.backend().cluster().is_some() {
+            self.refresh().await?;
+            self.router().refresh().await?;
+        }
+        Ok(())
+    }
 }
 
 impl Writer<'_> {

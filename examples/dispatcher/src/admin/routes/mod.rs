@@ -15,12 +15,12 @@ mod tenants;
 use std::sync::Arc;
 
 use axum::body::Bytes;
-use axum::extract::DefaultBodyLimit;
+use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::header;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::{Json, Router};
+use axum::{Extension, Json, Router};
 use utoipa::openapi::OpenApi;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter, UtoipaMethodRouterExt as _};
 use utoipa_axum::routes;
@@ -30,13 +30,14 @@ use crate::http::auth::{Caller, authorize};
 use crate::http::error::ApiError;
 use crate::http::grant::{Rule, Scope};
 use crate::model::Filter;
+use crate::reload::Live;
 use crate::store::StoreError;
 
 const MAX_BODY_BYTES: usize = 64 << 10;
 /// A sample contains the body of a hook.
 const MAX_SAMPLE_BYTES: usize = 8 << 20;
 
-type Context = axum::extract::State<Arc<Operator>>;
+type Context = State<Arc<Operator>>;
 type ApiResult<T> = Result<T, ApiError>;
 
 /// Every operation, with what it requires of a token.
@@ -102,6 +103,7 @@ fn described_routes() -> (Router<Arc<Operator>>, OpenApi) {
         openapi::describe_rule(&mut paths, rule);
         let known = parameters::Known::of(&mut paths);
         let handler = handler
+            .route_layer(from_fn_with_state(rule, catch_up))
             .route_layer(from_fn_with_state(known, parameters::reject_unknown))
             .route_layer(from_fn_with_state(rule, authorize));
         router = router.routes((schemas, paths, handler));
@@ -119,7 +121,21 @@ pub(super) fn api(operator: Arc<Operator>) -> Router {
     router
         .route("/openapi.json", get(Json(Arc::new(document))))
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+        .layer(Extension(operator.live.clone()))
         .with_state(operator)
+}
+
+/// Makes a write act on the sinks that have its names now, also just after a swap on another node.
+async fn catch_up(
+    State(rule): State<Rule>,
+    Extension(live): Extension<Live>,
+    request: Request,
+    next: Next,
+) -> ApiResult<Response> {
+    if rule.scopes().iter().any(|scope| scope.is_write()) {
+        live.follow_other_nodes().await?;
+    }
+    Ok(next.run(request).await)
 }
 
 /// Restricts a filter to the caller's tenant.

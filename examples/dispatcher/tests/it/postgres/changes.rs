@@ -43,6 +43,35 @@ async fn a_new_tenant_or_source_is_accepted_on_every_node_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
+async fn a_pause_or_resume_applies_to_the_sink_that_another_node_has_just_stored() {
+    let queues = server_with(&["hooks"]).await;
+    let config = config(&sqs_sink(&queues.queue_url("hooks"))).await;
+    let workplace = Workplace::new(&config);
+    let first = Service::start(&workplace, &[]).await;
+    let second = Service::start(&workplace, &[]).await;
+    let (client, database) = (support::client(), connect(database_of(&config)).await);
+    let steps = [("pause", 1), ("resume", 0)].repeat(3).into_iter();
+    for (swaps, (action, pauses)) in steps.enumerate() {
+        let url = format!("http://127.0.0.1:{}/{swaps}", free_port());
+        let sink = json!({"name": "out", "kind": "http", "url": url, "allow_private": true});
+        let sinks = json!({"sinks": [sink]});
+        let swap = client.put(format!("{}/v1/tenants/acme/sinks", first.admin));
+        let swap = swap.header("content-type", "application/json");
+        let action = client.post(format!("{}/v1/sinks/acme:out/{action}", second.admin));
+        for request in [swap.body(sinks.to_string()), action] {
+            request.send().await.unwrap().error_for_status().unwrap();
+        }
+        let id = match swaps {
+            0 => "acme:out".to_owned(),
+            _ => format!("acme:out#{}", swaps + 1),
+        };
+        let sql = "SELECT FROM dispatch.pauses WHERE sink = $1";
+        assert_eq!(database.execute(sql, &[&id]).await.unwrap(), pauses, "{id}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn after_a_rollback_the_status_names_the_missing_routes_and_not_their_sink() {
     let queues = server_with(&["hooks"]).await;
     let config = config(&sqs_sink(&queues.queue_url("hooks"))).await;
