@@ -93,7 +93,7 @@ impl ReplayKind {
 pub(crate) struct ReplayEntry {
     /// The lane whose capacity it waits for. The sink is empty if it goes to none.
     pub(crate) lane: Lane,
-    /// When it was dead-lettered, or else zero. A lane's entries are sorted by this and the hook.
+    /// Zero, unless SQLite 8 or PostgreSQL 13 stored it. A lane's entries are sorted by this and the hook.
     pub(crate) dead_at: i64,
     pub(crate) hook: i64,
     /// The sink of the delivery to repeat.

@@ -50,7 +50,8 @@ impl Life {
 
     /// Whether a filter singles out the hooks of an earlier tenant with this name.
     pub(crate) fn is_preceded_by(self, filter: &Filter) -> bool {
-        filter.id.is_some() || filter.until.is_some_and(|until| !self.has_time(until))
+        let is_earlier = filter.until.is_some_and(|until| !self.has_time(until));
+        filter.id.is_some() || filter.tenant.is_some() && is_earlier
     }
 
     /// Zeroes the counts of the intervals that began before it.

@@ -11,7 +11,7 @@ use super::list::{List, Planned, plan};
 use super::pace::{MAX_BATCH, Pace, STEP};
 use super::window::{Room, Window};
 use crate::model::{
-    Addition, EntryChanges, Lane, Replay, Result, SinkId, SinkNames as _, StoreError,
+    Addition, EntryChanges, Lane, Replay, ReplayKind, Result, SinkId, SinkNames as _, StoreError,
 };
 use crate::routing::ReplayAction;
 use crate::store::Backend;
@@ -21,6 +21,7 @@ use crate::tenant::TenantKey;
 const MIN_FAILURES: i64 = 100;
 /// The most lanes that one step reads.
 const MAX_LANES: usize = 100;
+const MIN_DELAY: Duration = Duration::from_millis(5);
 
 /// Why a lane takes no entries, however much room its sink has.
 #[derive(Clone, Copy)]
@@ -75,6 +76,10 @@ impl Run {
             store.complete_replay(replay).await?;
             return Ok(STEP);
         }
+        if replay.kind == ReplayKind::Dlq && !replay.is_listed {
+            // They are found in the order of their failures, and must go in that of their hooks.
+            return Ok(MIN_DELAY);
+        }
         let allowed = self.pace.available(replay.rate, Instant::now());
         if allowed == 0 {
             return Ok(STEP);
@@ -104,7 +109,7 @@ impl Run {
         // Even a replay that is behind its rate leaves time for ingest.
         let is_behind = shares.iter().map(|(_, count)| count).sum::<usize>() == MAX_BATCH;
         let period = if is_behind { Duration::ZERO } else { STEP };
-        Ok(period.saturating_sub(started.elapsed()).max(STEP / 10))
+        Ok(period.saturating_sub(started.elapsed()).max(MIN_DELAY))
     }
 }
 

@@ -141,7 +141,10 @@ fn skipped(replay: &Replay) -> String {
     let deleted = "including any hooks of deleted tenants, which only --to replays";
     match (&replay.to, replay.kind) {
         (Some(sink), _) => {
-            format!("not sent to {sink}, for example because of its filter: {count}")
+            format!(
+                "not sent to {sink}, for example because of its filter: {count}; if a deleted tenant's \
+                 name has been reused, its hooks need --id, or --tenant and an --until before the reuse"
+            )
         }
         (None, ReplayKind::Filtered) => format!("still filtered: {count}, {deleted}"),
         (None, _) => {

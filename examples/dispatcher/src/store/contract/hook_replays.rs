@@ -6,14 +6,15 @@ use dispatch_api::Envelope;
 use dispatch_api::dispatch::{Claim, DispatchSettings, End, Outbox as _};
 use dispatch_api::message::{EnvelopeId, HeaderForwarding};
 use dispatch_api::routes::RouteTable;
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::fixture::{Fixture, dead, delivered, eventually, filter, hook, hook_of, ids, new_id};
 use super::routes::{Serving, sinks, source};
 use crate::model::{
-    DeliveryState, Filter, NewHook, NewReplay, Replay, ReplayChange, ReplayKind, ReplayStart,
-    ReplayState,
+    DeliveryState, Filter, Lives as _, NewHook, NewReplay, Replay, ReplayChange, ReplayKind,
+    ReplayStart, ReplayState,
 };
 
 on_both_stores!(
@@ -23,6 +24,7 @@ on_both_stores!(
     a_paused_tenant_holds_up_no_other_and_a_repeated_request_covers_new_dead_letters,
     a_replay_waits_only_for_the_sink_that_will_receive_the_hook,
     each_sink_gets_filtered_hooks_in_order_and_at_its_own_pace,
+    dead_letters_are_replayed_in_the_order_of_their_hooks,
     a_resend_reaches_a_backfilled_sink_that_has_replaced_the_old_one,
     a_replay_counts_the_hooks_that_expire_while_it_waits,
     a_delivery_to_a_named_sink_is_repeated_only_by_name_and_hides_no_filtered_hook,
@@ -300,6 +302,20 @@ async fn each_sink_gets_filtered_hooks_in_order_and_at_its_own_pace(store: Fixtu
     assert_eq!((outcome.replay.total, outcome.replay.moved), (5, 5));
 }
 
+async fn dead_letters_are_replayed_in_the_order_of_their_hooks(store: Fixture) {
+    let _serving = Serving::start(&store.store, source("github", "main=1")).await;
+    let add = || store.add(hook_of("acme", "github", "{}", &["main"]));
+    let first = add().await;
+    let in_flight = store.claim(1).await;
+    // The first hook fails last, after a whole page of others.
+    join_all((0..1_000).map(|_| add())).await;
+    store.dead_letter(&Filter::default(), None).await.unwrap();
+    sleep(Duration::from_millis(20)).await;
+    store.settle(in_flight, dead()).await;
+    let outcome = replay(&store, json!({"kind": "dlq"})).await;
+    assert_eq!(outcome.sent[0].0, first);
+}
+
 async fn a_resend_reaches_a_backfilled_sink_that_has_replaced_the_old_one(store: Fixture) {
     let routes = |own| {
         source("github", own).with_source(
@@ -429,10 +445,17 @@ async fn deleting_a_tenant_ends_its_part_of_earlier_replays(store: Fixture) {
     serving
         .reload(routes().with_tenant("acme", sinks("main=1")))
         .await;
-    replay(&store, json!({"to": "main"})).await.assert_sent(&[]);
-    replay(&store, json!({"to": "main", "id": id}))
-        .await
-        .assert_sent(&[(id, "main")]);
+    let until = store.router().state.life("acme").began_after();
+    for (request, sent) in [
+        (json!({"to": "main"}), 0),
+        (json!({"to": "main", "tenant": "acme"}), 0),
+        (json!({"to": "main", "until": until}), 0),
+        (json!({"to": "main", "tenant": "acme", "until": until}), 1),
+        (json!({"to": "main", "id": id}), 1),
+    ] {
+        let outcome = replay(&store, request).await;
+        outcome.assert_sent(&[(id, "main")][..sent]);
+    }
 }
 
 /// A source with the sinks `shared`, beside the file's sink `own`.

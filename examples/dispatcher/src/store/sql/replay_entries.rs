@@ -226,9 +226,9 @@ impl Stored {
     }
 
     /// Whether the replay has yet to repeat it.
-    fn is_due(&self, replay: &Replay, entry: &ReplayEntry) -> bool {
+    fn is_due(&self, replay: &Replay) -> bool {
         match (self.state, replay.kind) {
-            (Dead, ReplayKind::Dlq) => self.due == entry.dead_at,
+            (Dead, ReplayKind::Dlq) => self.due <= replayable::last_failure(replay),
             (Delivered, ReplayKind::Delivered) => self.due <= replay.cutoff && !self.is_of(replay),
             _ => false,
         }
@@ -244,7 +244,7 @@ fn candidate(
 ) -> Result<Replayable> {
     let (sink, origin) = match &entry.repeats {
         Some(sink) => match deliveries.iter().find(|it| it.sink == *sink) {
-            Some(stored) if stored.is_due(replay, entry) => (sink.clone(), stored.next_origin()),
+            Some(stored) if stored.is_due(replay) => (sink.clone(), stored.next_origin()),
             _ => return Ok(Replayable::Handled),
         },
         None if replay.to.is_some() && deliveries.iter().any(|it| it.is_of(replay)) => {

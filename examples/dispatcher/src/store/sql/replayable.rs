@@ -69,7 +69,6 @@ pub(super) async fn next_page(
     let decode = |row: &Row| {
         Ok(entry(
             row.get("tenant")?,
-            0,
             row.get("hook")?,
             row.get("sink")?,
         ))
@@ -93,12 +92,12 @@ async fn dead_letters(
     after: Option<DeadLetterCursor>,
 ) -> Result<Page<ReplayEntry, DeadLetterCursor>> {
     let mut filter = replay.filter.clone();
-    filter.until = Some(filter.until.unwrap_or(i64::MAX).min(replay.cutoff));
+    filter.until = Some(last_failure(replay));
     let letters = db.scan_dead_letters(&filter, after, PAGE_HOOKS).await?;
     let next = letters.get(PAGE_HOOKS - 1).map(|last| last.cursor.clone());
     let entries = letters.into_iter().map(|letter| {
-        let DeadLetterCursor { at, hook, sink } = letter.cursor;
-        entry(letter.tenant, at, hook, Some(sink))
+        let DeadLetterCursor { hook, sink, .. } = letter.cursor;
+        entry(letter.tenant, hook, Some(sink))
     });
     Ok(Page {
         entries: entries.collect(),
@@ -106,13 +105,18 @@ async fn dead_letters(
     })
 }
 
-fn entry(tenant: Arc<str>, dead_at: i64, hook: i64, repeats: Option<SinkId>) -> ReplayEntry {
+/// The time up to which a replay covers dead letters.
+pub(super) fn last_failure(replay: &Replay) -> i64 {
+    replay.filter.until.unwrap_or(i64::MAX).min(replay.cutoff)
+}
+
+fn entry(tenant: Arc<str>, hook: i64, repeats: Option<SinkId>) -> ReplayEntry {
     ReplayEntry {
         lane: Lane {
             sink: SinkId::default(),
             tenant,
         },
-        dead_at,
+        dead_at: 0,
         hook,
         repeats,
     }
