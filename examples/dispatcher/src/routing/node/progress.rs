@@ -6,8 +6,7 @@ use std::sync::Arc;
 use dispatch_api::routes::RouteSnapshot;
 use tokio::time::Instant;
 
-use super::requeued::MarkerScan;
-use crate::model::{OpenTransfer, Scope};
+use crate::model::{OpenTransfer, RequeueMarker, Scope};
 use crate::routing::rules::agreement::Presence;
 use crate::routing::rules::mover::Mover;
 
@@ -27,6 +26,16 @@ pub(super) struct Work {
     /// A sink may have lost its strict order.
     pub(super) may_unblock: bool,
     pub(super) failures: dispatch_api::plugin::RateLimitedLog,
+}
+
+/// How far the mover is with the stored markers.
+#[derive(Debug, Default)]
+pub(super) enum MarkerScan {
+    #[default]
+    Finished,
+    After(RequeueMarker),
+    /// The last pass has left markers for another.
+    Waiting,
 }
 
 impl Work {

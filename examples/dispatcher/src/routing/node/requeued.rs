@@ -1,19 +1,9 @@
 //! Moves requeued deliveries whose sinks have left their routes.
 
-use super::progress::Work;
+use super::progress::{MarkerScan, Work};
 use super::router::Router;
 use crate::model::RequeueMarker;
 use crate::store_error::Result;
-
-/// How far the mover is with the stored markers.
-#[derive(Debug, Default)]
-pub(super) enum MarkerScan {
-    #[default]
-    Finished,
-    After(RequeueMarker),
-    /// The last pass has left markers for another.
-    Waiting,
-}
 
 impl Router<'_> {
     /// Moves what was just requeued of these hooks now, as far as it can. The mover does the rest.

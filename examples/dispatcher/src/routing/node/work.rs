@@ -9,8 +9,7 @@ use tokio::time::{Instant, timeout};
 
 use super::RouterState;
 use super::gate::Recall;
-use super::progress::Work;
-use super::requeued::MarkerScan;
+use super::progress::{MarkerScan, Work};
 use super::router::Router;
 use super::store::PAGE;
 use crate::model::{Delivery, Lane, Outcome, Scope, SinkId, SinkNames as _};
