@@ -207,6 +207,10 @@ impl Driver<'_> {
         let mut candidates = self.candidates(operation, &response).await?;
         if candidates.iter().any(|it| it.model.must_cancel_replays) {
             response.queued_before_cancel = Some(self.client.cancel_replays().await?);
+            let stored = self.client.hooks().await?;
+            let requests = self.destinations.requests(self.checked_requests);
+            let expired = requests.iter().filter(|it| !stored.contains_key(&it.hook));
+            response.sent_and_expired = expired.map(|it| (it.hook, it.url)).collect();
             candidates = self.candidates(operation, &response).await?;
             self.counts.cancellations += 1;
         }

@@ -59,6 +59,8 @@ pub(crate) struct Response {
     pub listing: Option<String>,
     /// Present if the driver has cancelled the replays: the hooks and sinks that they had queued.
     pub queued_before_cancel: Option<BTreeSet<(HookId, String)>>,
+    /// The requests of that step whose hooks have expired, so that the store shows no trace of them.
+    pub sent_and_expired: Vec<(HookId, Url)>,
 }
 
 /// Why a step that was drawn is not performed.

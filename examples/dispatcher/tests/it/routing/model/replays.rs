@@ -301,10 +301,11 @@ impl Model {
             self.must_cancel_replays |= is_failing;
             return !is_failing;
         };
-        if sinks
-            .iter()
-            .any(|sink| queued.contains(&(id, sink.name.clone())))
-        {
+        let was_queued = |sink: &Sink| {
+            queued.contains(&(id, sink.name.clone()))
+                || response.sent_and_expired.contains(&(id, sink.url))
+        };
+        if sinks.iter().any(was_queued) {
             return true;
         }
         // A delivery that ends or merges leaves no trace of its replay at a sink.
