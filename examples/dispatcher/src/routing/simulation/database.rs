@@ -167,10 +167,10 @@ impl Database {
         self.history.lines.push(Line { at, hook, text });
     }
 
-    /// Whether nothing has happened for a while.
+    /// Whether nothing has happened for a while. A transfer's scan is work that leaves no trace.
     pub(super) fn is_quiet(&self) -> bool {
         let last = self.history.lines.last();
-        last.is_some_and(|line| self.now() - line.at > 1_000)
+        self.transfers.is_empty() && last.is_some_and(|line| self.now() - line.at > 1_000)
     }
 
     pub(super) fn has_lease(&self, lease: i64) -> bool {

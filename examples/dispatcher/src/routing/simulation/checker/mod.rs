@@ -90,6 +90,8 @@ struct Case<'a> {
     accepted: &'a Accepted,
     /// The node that first chose its sinks, and when. Absent if none ever did.
     placement: Option<Placement>,
+    /// The load by which a request chose them, if that is known.
+    placing_load: Option<usize>,
     /// From the one that the store had at the placement.
     versions: Vec<&'a Version>,
     loads: Vec<&'a Load>,
@@ -117,7 +119,10 @@ impl<'a> Case<'a> {
         let history = run.history;
         let is_routing =
             |it: &&Reroute| it.lane == Lane::Unrouted && !matches!(it.end, RerouteEnd::Dead(_));
-        let placement = match accepted.request {
+        // A received hook is stored unrouted too, if its node cannot load its route.
+        let routing = accepted.reroutes.iter().find(is_routing);
+        let request = accepted.request.filter(|_| routing.is_none());
+        let placement = match request {
             Some(request) => Some(Placement {
                 node: request.node,
                 span: Span {
@@ -125,11 +130,7 @@ impl<'a> Case<'a> {
                     until: accepted.at,
                 },
             }),
-            None => accepted
-                .reroutes
-                .iter()
-                .find(is_routing)
-                .map(Reroute::placement),
+            None => routing.map(Reroute::placement),
         };
         let life = Span {
             from: placement.map_or(accepted.at, |it| it.span.from),
@@ -156,6 +157,7 @@ impl<'a> Case<'a> {
             number,
             accepted,
             placement,
+            placing_load: request.and_then(|request| request.load),
             variants: loads.iter().copied().filter(is_variant).collect(),
             versions,
             loads,
@@ -189,8 +191,7 @@ impl<'a> Case<'a> {
 
     /// The loads of the node that first chose its sinks.
     fn placing_loads(&self) -> impl Iterator<Item = &'a Load> + Clone {
-        let known = self.accepted.request.and_then(|request| request.load);
-        let known = known.map(|index| &self.run.history.loads[index]);
+        let known = self.placing_load.map(|it| &self.run.history.loads[it]);
         let placement = self.placement.filter(|_| known.is_none());
         let possible = placement.into_iter().flat_map(|it| self.loads_of(it));
         possible.chain(known)
