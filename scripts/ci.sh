@@ -110,15 +110,16 @@ use_python() {
         install_python_packages .venv scripts/requirements.txt
 }
 
-# Provides the packages of a package.json in .integration/NAME, with the given files beside them.
+# Provides the locked packages of a package.json in .integration/NAME, with the given files beside them.
 use_node() { # NAME PACKAGE_JSON [FILE...]
-    install -D -m 644 -t ".integration/$1" "${@:2}"
-    install_once ".integration/$1/node_modules" "$(cat "$2")" \
-        npm install --silent --no-audit --no-fund --ignore-scripts --prefix ".integration/$1"
+    local lock=${2%.json}-lock.json
+    install -D -m 644 -t ".integration/$1" "$lock" "${@:2}"
+    install_once ".integration/$1/node_modules" "$(cat "$lock")" \
+        npm ci --loglevel error --no-audit --no-fund --ignore-scripts --prefix ".integration/$1"
 }
 
 # Provides the locked packages of scripts/page.
 use_page_tools() {
     install_once scripts/page/node_modules "$(cat scripts/page/package-lock.json)" \
-        npm ci --silent --no-audit --no-fund --prefix scripts/page
+        npm ci --loglevel error --no-audit --no-fund --prefix scripts/page
 }
