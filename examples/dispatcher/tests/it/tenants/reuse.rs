@@ -187,7 +187,7 @@ async fn an_interrupted_erasure_is_reported_and_completed_without_the_successors
         "[sinks.own]\n{sink}inline_max_bytes = 1\n[tenants.acme]\nsinks = ['own']\n[store]"
     );
     host.edit_file("[store]", &own);
-    let started = std::time::Instant::now();
+    let started = tokio::time::Instant::now();
     host.resume().await;
     let status = until_text(&host, "/v1/status", |it| !it.contains("status_incomplete")).await;
     // The service resumes the erasure five seconds after its start.
