@@ -12,7 +12,9 @@ use super::{Applied, ChangeError, Live, blocking, detached, warnings};
 use crate::config::differs_in_case;
 use crate::config::managed::{Compiled, Compiler, route_id};
 use crate::jobs::{self, Runner, whole};
-use crate::model::{ConfigChanges, ConfigKey, ConfigRow, Expect, Revision, Spec, Stored};
+use crate::model::{
+    ConfigChanges, ConfigKey, ConfigRow, Expect, Revision, SinkNames as _, Spec, Stored,
+};
 use crate::routing::{BacklogMove, Change};
 use crate::store::{Notes, StoreError};
 
@@ -107,6 +109,25 @@ impl Live {
             self.router().refresh().await?;
         }
         Ok(())
+    }
+
+    /// Pauses or resumes a sink, and the successor that a concurrent swap gives it: that swap may
+    /// have read the pauses already.
+    pub(crate) async fn set_sink_paused(
+        &self,
+        name: &str,
+        is_paused: bool,
+    ) -> Result<(), StoreError> {
+        let router = self.router();
+        loop {
+            let id = router.state.id(name);
+            self.0.store.backend().set_paused(name, is_paused).await?;
+            self.refresh().await?;
+            router.refresh().await?;
+            if router.state.id(name) == id || !router.has_sink(name) {
+                return Ok(());
+            }
+        }
     }
 }
 

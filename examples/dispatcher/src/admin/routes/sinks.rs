@@ -145,7 +145,7 @@ pub(super) async fn pause_sink(
     if sink.kind.is_none() && sink.waiting == 0 {
         return Ok(Json(sink));
     }
-    operator.store.backend().set_paused(&name, true).await?;
+    operator.live.set_sink_paused(&name, true).await?;
     tracing::info!(sink = name, "paused a sink");
     find(&operator, &name).await.map(Json)
 }
@@ -162,7 +162,7 @@ pub(super) async fn resume_sink(
     Path(name): Path<String>,
 ) -> ApiResult<Json<SinkStatus>> {
     let before = find(&operator, &name).await?;
-    operator.store.backend().set_paused(&name, false).await?;
+    operator.live.set_sink_paused(&name, false).await?;
     operator.probe_everywhere(Resume::of_sink(&name)).await?;
     tracing::info!(sink = name, "resumed a sink");
     // A sink that is no longer configured disappears with its backlog.

@@ -72,6 +72,44 @@ async fn a_pause_or_resume_applies_to_the_sink_that_another_node_has_just_stored
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
+async fn a_pause_reaches_the_successor_of_a_swap_that_has_read_the_pauses_already() {
+    let queues = server_with(&["hooks"]).await;
+    let config = config(&sqs_sink(&queues.queue_url("hooks"))).await;
+    let workplace = Workplace::new(&config);
+    let first = Service::start(&workplace, &[]).await;
+    let second = Service::start(&workplace, &[]).await;
+    let (client, database) = (support::client(), connect(database_of(&config)).await);
+    let swap = async |path: &str| {
+        let url = format!("http://127.0.0.1:{}/{path}", free_port());
+        let sink = json!({"name": "out", "kind": "http", "url": url, "allow_private": true});
+        let swap = client.put(format!("{}/v1/tenants/acme/sinks", first.admin));
+        let swap = swap.header("content-type", "application/json");
+        let response = swap.body(json!({"sinks": [sink]}).to_string()).send();
+        response.await.unwrap().error_for_status().unwrap();
+    };
+    swap("old").await;
+
+    // An uncommitted row delays the pause of the old sink until the swap is over.
+    let block = "BEGIN; INSERT INTO dispatch.pauses(sink, at) VALUES('acme:out', 0)";
+    database.batch_execute(block).await.unwrap();
+    let pause = client.post(format!("{}/v1/sinks/acme:out/pause", second.admin));
+    let (response, ()) = tokio::join!(pause.send(), async {
+        let waiting = "SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))";
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while database.execute(waiting, &[]).await.unwrap() == 0 {
+            assert!(Instant::now() < deadline, "the pause does not wait");
+            sleep(Duration::from_millis(10)).await;
+        }
+        swap("new").await;
+        database.batch_execute("ROLLBACK").await.unwrap();
+    });
+    response.unwrap().error_for_status().unwrap();
+    let paused = "SELECT FROM dispatch.pauses WHERE sink = 'acme:out#2'";
+    assert_eq!(database.execute(paused, &[]).await.unwrap(), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn after_a_rollback_the_status_names_the_missing_routes_and_not_their_sink() {
     let queues = server_with(&["hooks"]).await;
     let config = config(&sqs_sink(&queues.queue_url("hooks"))).await;
