@@ -1,5 +1,6 @@
 //! The HTTP/1 server of the mock destinations and of the floor.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,12 +12,32 @@ use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
+use tokio::sync::oneshot;
 use tokio_rustls::TlsAcceptor;
 
 use crate::Failure;
 
 pub(crate) trait Handler: Send + Sync + 'static {
     fn handle(&self, request: Request<Bytes>) -> impl Future<Output = Response<Bytes>> + Send;
+}
+
+/// Serves on a free port and a new thread, until the returned sender is dropped.
+pub(crate) fn spawn(handler: impl Handler) -> Result<(SocketAddr, oneshot::Sender<()>), Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let socket = runtime.block_on(TcpListener::bind(("127.0.0.1", 0)))?;
+    let addr = socket.local_addr()?;
+    let (stop, stopped) = oneshot::channel();
+    std::thread::spawn(move || {
+        runtime.block_on(async {
+            tokio::select! {
+                Err(error) = serve(socket, None, handler) => eprintln!("the server failed: {error}"),
+                _ = stopped => {}
+            }
+        });
+    });
+    Ok((addr, stop))
 }
 
 /// Serves until accepting a connection fails.

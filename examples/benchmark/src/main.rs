@@ -4,8 +4,11 @@
 //!
 //! `benchmark run` starts a server and, one after the other, the clients, each in a
 //! process of its own, and compares the CPU that they use for one message.
+//!
+//! `benchmark consume` compares the rate, the requests and the CPU time of consumers.
 
 mod client;
+mod consume;
 mod latency;
 mod listener;
 mod machine;
@@ -16,7 +19,6 @@ mod run;
 mod send;
 mod server;
 mod service;
-mod stored;
 mod table;
 mod tls;
 mod workload;
@@ -41,8 +43,12 @@ struct Arguments {
 enum Command {
     /// Measures `dispatcher serve` under webhook traffic, beside Bento, a floor or a baseline
     Service(service::Options),
-    /// Compares SQS clients
+    /// Compares clients that send to SQS
     Run(run::Options),
+    /// Compares clients that consume from SQS
+    Consume(consume::Options),
+    /// Runs one consumer until its standard input ends
+    Consumer(consume::client::Options),
     /// Compares `dispatcher send` with batches of aws-sdk-sqs that are filled by hand
     Send(send::Options),
     /// Forwards webhooks from memory, with no store and no verification
@@ -99,6 +105,8 @@ fn execute(arguments: Arguments) -> Result<(), Failure> {
     match arguments.command {
         Command::Service(options) => service::run(&options),
         Command::Run(options) => run::run(&options),
+        Command::Consume(options) => consume::run(&options),
+        Command::Consumer(options) => consume::client::run(&options),
         Command::Send(options) => send::run(&options),
         Command::Floor(options) => service::floor::run(options),
         Command::Server { tls } => runtime.block_on(server::serve(tls.as_deref())),

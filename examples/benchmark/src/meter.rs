@@ -75,12 +75,6 @@ impl Meter {
         }
     }
 
-    /// Whether the steady part is over.
-    pub(crate) fn is_over(&self) -> bool {
-        let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.until.is_some()
-    }
-
     /// What lies between the two marks; none if too little was answered.
     pub(crate) fn measured(&self) -> Option<Measured> {
         let state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -95,16 +89,21 @@ impl Meter {
 
 impl Mark {
     fn now(answered: u64) -> Self {
-        let cpu = clock_gettime(ClockId::ProcessCPUTime);
         Self {
             answered,
-            cpu: Duration::new(
-                u64::try_from(cpu.tv_sec).unwrap_or_default(),
-                u32::try_from(cpu.tv_nsec).unwrap_or_default(),
-            ),
+            cpu: process_cpu(),
             wall: Instant::now(),
         }
     }
+}
+
+/// Returns the user and system time of this process.
+pub(crate) fn process_cpu() -> Duration {
+    let cpu = clock_gettime(ClockId::ProcessCPUTime);
+    Duration::new(
+        u64::try_from(cpu.tv_sec).unwrap_or_default(),
+        u32::try_from(cpu.tv_nsec).unwrap_or_default(),
+    )
 }
 
 fn nanos(duration: Duration) -> u64 {

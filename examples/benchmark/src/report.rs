@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use crate::client::Kind;
 use crate::latency::{Latency, RATE};
 use crate::meter::Measured;
-use crate::stored::HOOK_BYTES;
 use crate::table::{Table, median, number, number_and_ratio};
+use crate::workload::HOOK_BYTES;
 
 /// The runs of every client at one size, round by round.
 pub(crate) struct Series {
@@ -43,10 +43,7 @@ impl Series {
 
     /// A client's median, and the median of its ratios to the batching SDK in the same round.
     fn cell(&self, kind: Kind, figure: fn(&Measured) -> f64) -> Option<String> {
-        let reference = match kind.consumes() {
-            true => Kind::SdkConsumeBatched,
-            false => Kind::SdkBatched,
-        };
+        let reference = Kind::SdkBatched;
         let pairs = self.runs(kind).iter().zip(self.runs(reference));
         let ratio = median(pairs.map(|(one, other)| figure(one) / figure(other)));
         let value = median(self.runs(kind).iter().map(figure))?;
@@ -54,7 +51,7 @@ impl Series {
     }
 }
 
-pub(crate) fn print_clients(activity: &str, clients: &[Kind], series: &[Series]) {
+pub(crate) fn print_clients(clients: &[Kind], series: &[Series]) {
     let titles = series.iter().map(Series::title);
     let mut table = Table::new(&["Client"], titles.chain(["Messages/s, 1 KiB".to_owned()]));
     let common = series.iter().find(|it| it.size == HOOK_BYTES && !it.tls);
@@ -63,9 +60,9 @@ pub(crate) fn print_clients(activity: &str, clients: &[Kind], series: &[Series])
         let rate = common.and_then(|it| it.cell(kind, Measured::rate));
         table.add(&[&kind.to_string()], cpu.chain([rate]));
     }
-    table.print(&format!(
-        "{activity}: CPU time per message in µs, by size of the hook. Ratios are to `aws-sdk-sqs` with batches."
-    ));
+    table.print(
+        "CPU time per message in µs, by size of the hook. Ratios are to `aws-sdk-sqs` with batches.",
+    );
 }
 
 pub(crate) fn print_latency(rounds: &[Latency]) {

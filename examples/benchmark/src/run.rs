@@ -13,7 +13,6 @@ use crate::latency::Latency;
 use crate::machine::Machine;
 use crate::meter::Measured;
 use crate::report::{self, Series};
-use crate::stored::HOOK_BYTES;
 use crate::tls::Certificate;
 
 #[derive(Clone, Debug, Args)]
@@ -34,9 +33,6 @@ pub(crate) struct Options {
     /// Only these clients
     #[arg(long, value_delimiter = ',')]
     clients: Vec<Kind>,
-    /// Only the clients that receive
-    #[arg(long)]
-    consume: bool,
 }
 
 const SENDERS: [Kind; 5] = [
@@ -45,13 +41,6 @@ const SENDERS: [Kind; 5] = [
     Kind::SinkSingle,
     Kind::SdkBatched,
     Kind::SdkSingle,
-];
-
-const CONSUMERS: [Kind; 4] = [
-    Kind::ConsumeEach,
-    Kind::ConsumeGathered,
-    Kind::SdkConsumeEach,
-    Kind::SdkConsumeBatched,
 ];
 
 impl Options {
@@ -73,26 +62,13 @@ impl Options {
 
 pub(crate) fn run(options: &Options) -> Result<(), Failure> {
     let senders = options.asked(SENDERS);
-    let consumers = options.asked(CONSUMERS);
     let server = Server::start(None)?;
     println!(
         "{}; medians of {} rounds.",
         Machine::this(),
         options.rounds()
     );
-    if !options.consume && !senders.is_empty() {
-        send(options, &server, &senders)?;
-    }
-    if !consumers.is_empty() {
-        consume(options, &server, &consumers)?;
-    }
-    Ok(())
-}
-
-fn consume(options: &Options, server: &Server, clients: &[Kind]) -> Result<(), Failure> {
-    let series = measure(options, server, clients, HOOK_BYTES)?;
-    report::print_clients("Consuming", clients, &[series]);
-    Ok(())
+    send(options, &server, &senders)
 }
 
 fn measure(
@@ -132,7 +108,7 @@ fn send(options: &Options, server: &Server, clients: &[Kind]) -> Result<(), Fail
     for (size, server) in plain.chain(tls) {
         series.push(measure(options, server, clients, size)?);
     }
-    report::print_clients("Sending", clients, &series);
+    report::print_clients(clients, &series);
 
     let mut latencies = Vec::new();
     let seconds = if options.quick { 2 } else { 10 };
@@ -156,10 +132,6 @@ fn messages(kind: Kind, size: usize) -> usize {
         Kind::SdkBatched => (40, 16),
         Kind::SinkSingle => (60, 14),
         Kind::SdkSingle => (200, 16),
-        Kind::ConsumeEach => (60, 10),
-        Kind::ConsumeGathered => (30, 10),
-        Kind::SdkConsumeBatched => (30, 20),
-        Kind::SdkConsumeEach => (130, 20),
     };
     (1_500_000 / (own + per_kib * size.div_ceil(1_024))).max(100)
 }

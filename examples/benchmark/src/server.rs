@@ -1,6 +1,5 @@
 //! A server that answers as cheaply as it can. Of sends it takes the digests that the answer
-//! has to show, and forgets the messages; receives get messages that lie ready, always the
-//! same, and deletes take nothing away.
+//! has to show, and forgets the messages.
 //!
 //! It checks neither signatures nor limits. That is the testkit's server's part.
 
@@ -20,11 +19,13 @@ use tokio::net::TcpListener;
 
 use crate::Failure;
 use crate::listener::{self, Handler};
-use crate::stored::{AttributesDigest, Stored};
 use crate::tls::acceptor;
 
+/// The response to `GetQueueAttributes`.
+pub(crate) const QUEUE_ATTRIBUTES: &[u8] =
+    br#"{"Attributes":{"QueueArn":"arn:aws:sqs:us-east-1:000000000000:hooks","VisibilityTimeout":"30"}}"#;
+
 pub(crate) struct Queue {
-    stored: Stored,
     /// The number of messages that clients have sent.
     received: AtomicU64,
 }
@@ -47,36 +48,49 @@ pub(crate) async fn serve(tls: Option<&Path>) -> Result<(), Failure> {
 impl Queue {
     pub(crate) fn new() -> Self {
         Self {
-            stored: Stored::new(),
             received: AtomicU64::new(0),
         }
     }
 
     pub(crate) fn respond(&self, request: &Request<Bytes>) -> Response<Bytes> {
-        let target = request.headers().get("x-amz-target");
-        let operation = target
-            .and_then(|target| target.to_str().ok()?.strip_prefix("AmazonSQS."))
-            .unwrap_or_default();
-        let (status, reply) = match reply(self, operation, request.body()) {
-            Some(reply) => (StatusCode::OK, reply),
-            None => (
-                StatusCode::BAD_REQUEST,
-                Bytes::from_static(b"{\"__type\":\"com.amazonaws.sqs#InvalidParameterValue\"}"),
-            ),
-        };
-        let mut response = Response::new(reply);
-        *response.status_mut() = status;
-        let headers = response.headers_mut();
-        headers.insert(
-            CONTENT_TYPE,
-            HeaderValue::from_static("application/x-amz-json-1.0"),
-        );
-        headers.insert(
-            "x-amzn-requestid",
-            HeaderValue::from_static("5ad1f5a3-3d2c-5b1e-9d10-6f2a7c55e901"),
-        );
-        response
+        response(match operation(request) {
+            "SendMessage" => sent(self, request.body()),
+            "SendMessageBatch" => batch_sent(self, request.body()),
+            "GetQueueAttributes" => Some(Bytes::from_static(QUEUE_ATTRIBUTES)),
+            _ => None,
+        })
     }
+}
+
+/// Returns the name of the requested SQS operation, or an empty string.
+pub(crate) fn operation(request: &Request<Bytes>) -> &str {
+    let target = request.headers().get("x-amz-target");
+    target
+        .and_then(|target| target.to_str().ok()?.strip_prefix("AmazonSQS."))
+        .unwrap_or_default()
+}
+
+/// Creates a successful response with this body, or an error if there is none.
+pub(crate) fn response(body: Option<Bytes>) -> Response<Bytes> {
+    let (status, body) = match body {
+        Some(body) => (StatusCode::OK, body),
+        None => (
+            StatusCode::BAD_REQUEST,
+            Bytes::from_static(b"{\"__type\":\"com.amazonaws.sqs#InvalidParameterValue\"}"),
+        ),
+    };
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(
+        CONTENT_TYPE,
+        HeaderValue::from_static("application/x-amz-json-1.0"),
+    );
+    headers.insert(
+        "x-amzn-requestid",
+        HeaderValue::from_static("5ad1f5a3-3d2c-5b1e-9d10-6f2a7c55e901"),
+    );
+    response
 }
 
 impl Handler for Queue {
@@ -132,21 +146,6 @@ struct Attribute<'a> {
     value: Cow<'a, str>,
 }
 
-fn reply(queue: &Queue, operation: &str, body: &[u8]) -> Option<Bytes> {
-    match operation {
-        "SendMessage" => sent(queue, body),
-        "SendMessageBatch" => batch_sent(queue, body),
-        "ReceiveMessage" => queue.stored.answer(body),
-        "DeleteMessage" | "ChangeMessageVisibility" => Some(Bytes::from_static(b"{}")),
-        "DeleteMessageBatch" | "ChangeMessageVisibilityBatch" => batch_changed(body),
-        "GetQueueAttributes" => Some(Bytes::from_static(
-            b"{\"Attributes\":{\"QueueArn\":\"arn:aws:sqs:us-east-1:000000000000:hooks\",\
-              \"VisibilityTimeout\":\"30\"}}",
-        )),
-        _ => None,
-    }
-}
-
 fn sent(queue: &Queue, body: &[u8]) -> Option<Bytes> {
     let request: SingleRequest<'_> = serde_json::from_slice(body).ok()?;
     let mut out = String::with_capacity(256);
@@ -173,7 +172,7 @@ fn batch_sent(queue: &Queue, body: &[u8]) -> Option<Bytes> {
 }
 
 /// Whatever is changed about messages, it is done.
-fn batch_changed(body: &[u8]) -> Option<Bytes> {
+pub(crate) fn batch_changed(body: &[u8]) -> Option<Bytes> {
     let request: ChangeRequest<'_> = serde_json::from_slice(body).ok()?;
     let mut out = String::with_capacity(256);
     out.push_str("{\"Successful\":[");
@@ -202,4 +201,29 @@ fn push_stored(queue: &Queue, out: &mut String, body: &str, attributes: &Attribu
         digest.update(name, &attribute.data_type, &attribute.value);
     }
     let _ = write!(out, ",\"MD5OfMessageAttributes\":\"{}\"", digest.finish());
+}
+
+/// The digest of attributes, which are given in the order of their names.
+#[derive(Default)]
+pub(crate) struct AttributesDigest(Md5);
+
+impl AttributesDigest {
+    /// Takes one attribute of a type of text.
+    pub(crate) fn update(&mut self, name: &str, data_type: &str, value: &str) {
+        self.update_with_length(name);
+        self.update_with_length(data_type);
+        self.0.update([1]);
+        self.update_with_length(value);
+    }
+
+    fn update_with_length(&mut self, text: &str) {
+        let length = u32::try_from(text.len()).unwrap_or(u32::MAX);
+        self.0.update(length.to_be_bytes());
+        self.0.update(text);
+    }
+
+    /// The digest as hex.
+    pub(crate) fn finish(self) -> String {
+        hex::encode(self.0.finalize())
+    }
 }

@@ -13,6 +13,9 @@ use dispatch_api::{DeliveryContext, Envelope};
 pub(crate) const INLINE_MAX_BYTES: NonZeroUsize =
     NonZeroUsize::new(262_144).expect("262,144 is not zero");
 
+/// The usual size of a hook's body.
+pub(crate) const HOOK_BYTES: usize = 1_024;
+
 /// The most bytes that the service takes in one request.
 pub(crate) const MAX_REQUEST_BYTES: usize = 1_048_576;
 

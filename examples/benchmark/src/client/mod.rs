@@ -1,9 +1,8 @@
-//! The Rust clients. Each keeps 8 requests in flight on one thread.
+//! The clients that send. Each keeps 8 requests in flight on one thread.
 
-mod consume;
 mod floor;
 #[cfg(feature = "peers")]
-mod sdk;
+pub(crate) mod sdk;
 mod sink;
 
 use std::fmt;
@@ -23,14 +22,6 @@ pub(crate) use self::sink::sink;
 
 /// How many requests every client has in flight.
 pub(crate) const IN_FLIGHT: usize = 8;
-
-/// The most messages that a peer receives at once.
-#[cfg(feature = "peers")]
-const PER_RECEIVE: i32 = 10;
-
-/// How long a peer's receive may wait for a message. There always is one.
-#[cfg(feature = "peers")]
-const WAIT_SECONDS: i32 = 20;
 
 /// The keys of every client. The server knows none.
 pub(crate) const KEY_ID: &str = "AKIDBENCHMARK0000001";
@@ -52,14 +43,6 @@ pub(crate) enum Kind {
     SdkBatched,
     /// aws-sdk-sqs, one message per request
     SdkSingle,
-    /// sink-sqs consuming, one call per settlement
-    ConsumeEach,
-    /// sink-sqs consuming with `batch_settlement = true`
-    ConsumeGathered,
-    /// aws-sdk-sqs receiving ten, one delete per message
-    SdkConsumeEach,
-    /// aws-sdk-sqs receiving ten, deletes batched by hand
-    SdkConsumeBatched,
 }
 
 impl fmt::Display for Kind {
@@ -70,10 +53,6 @@ impl fmt::Display for Kind {
             Self::SinkSingle => "sink-sqs, single",
             Self::SdkBatched => "aws-sdk-sqs, batches by hand",
             Self::SdkSingle => "aws-sdk-sqs, single",
-            Self::ConsumeEach => "sink-sqs, one call per settlement",
-            Self::ConsumeGathered => "sink-sqs, batched settlements",
-            Self::SdkConsumeEach => "aws-sdk-sqs, one delete per message",
-            Self::SdkConsumeBatched => "aws-sdk-sqs, deletes batched by hand",
         })
     }
 }
@@ -81,21 +60,7 @@ impl fmt::Display for Kind {
 impl Kind {
     /// Whether it is in builds with the feature `peers` only.
     pub(crate) fn is_peer(self) -> bool {
-        matches!(
-            self,
-            Self::SdkBatched | Self::SdkSingle | Self::SdkConsumeEach | Self::SdkConsumeBatched
-        )
-    }
-
-    /// Whether it receives messages; the others send them.
-    pub(crate) fn consumes(self) -> bool {
-        matches!(
-            self,
-            Self::ConsumeEach
-                | Self::ConsumeGathered
-                | Self::SdkConsumeEach
-                | Self::SdkConsumeBatched
-        )
+        matches!(self, Self::SdkBatched | Self::SdkSingle)
     }
 }
 
@@ -144,7 +109,7 @@ pub(crate) async fn measure(
         addr,
         tls,
         size,
-        workload: Workload::new(size, if kind.consumes() { 0 } else { messages }),
+        workload: Workload::new(size, messages),
         meter: Meter::new(messages),
     };
     let meter = Arc::clone(&job.meter);
@@ -152,16 +117,10 @@ pub(crate) async fn measure(
         Kind::Floor => floor::run(job).await?,
         Kind::SinkBatched => sink::run(job, true).await?,
         Kind::SinkSingle => sink::run(job, false).await?,
-        Kind::ConsumeEach => consume::sink(job, false).await?,
-        Kind::ConsumeGathered => consume::sink(job, true).await?,
         #[cfg(feature = "peers")]
         Kind::SdkBatched => sdk::batched(job).await?,
         #[cfg(feature = "peers")]
         Kind::SdkSingle => sdk::single(job).await?,
-        #[cfg(feature = "peers")]
-        Kind::SdkConsumeEach => sdk::consume(job, false).await?,
-        #[cfg(feature = "peers")]
-        Kind::SdkConsumeBatched => sdk::consume(job, true).await?,
         #[cfg(not(feature = "peers"))]
         other => return Err(format!("{other} requires the cargo feature `peers`").into()),
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use hyper::{Request, Response};
-use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
 use super::ledger::Ledger;
@@ -25,27 +24,11 @@ pub(super) struct Destination {
 
 impl Destination {
     pub(super) fn start(case: Case, ledger: Arc<Ledger>) -> Result<Self, Failure> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()?;
-        let socket = runtime.block_on(TcpListener::bind(("127.0.0.1", 0)))?;
-        let addr = socket.local_addr()?;
-        let mock = Mock {
+        let (addr, stop) = listener::spawn(Mock {
             case,
             queue: Queue::new(),
             ledger,
-        };
-        let (stop, stopped) = oneshot::channel();
-        std::thread::spawn(move || {
-            runtime.block_on(async {
-                tokio::select! {
-                    Err(error) = listener::serve(socket, None, mock) => {
-                        eprintln!("the destination failed: {error}");
-                    }
-                    _ = stopped => {}
-                }
-            });
-        });
+        })?;
         Ok(Self {
             protocol: case.protocol(),
             addr,

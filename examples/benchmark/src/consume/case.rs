@@ -1,0 +1,90 @@
+//! The workloads of the consumer benchmark.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+/// A named workload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, ValueEnum)]
+pub(crate) enum Case {
+    /// No latency, 80 instant handlers
+    FullSpeed,
+    /// The same, with hooks that have seven attributes
+    Hooks,
+    /// 20 ms, 8 instant handlers
+    Few,
+    /// 20 ms, 8 handlers of 300 ms
+    FewSlow,
+    /// 20 ms, 20 handlers of 300 ms
+    Slow,
+    /// 20 ms, 200 instant handlers
+    Many,
+    /// 20 ms, 200 handlers of 50 ms
+    ManyBusy,
+    /// 20 ms, 8 instant handlers, and one message every 200 ms
+    Lone,
+}
+
+/// The messages in the queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Messages {
+    /// An endless backlog without attributes.
+    Backlog,
+    /// An endless backlog of hooks in the message format.
+    Hooks,
+    /// One message at a time, at this interval.
+    Lone(Duration),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Workload {
+    pub(super) round_trip: Duration,
+    pub(super) handlers: usize,
+    mean_handler_time: Duration,
+    pub(super) messages: Messages,
+}
+
+impl Case {
+    pub(super) fn workload(self) -> Workload {
+        let (round_trip_ms, handlers, handler_ms, messages) = match self {
+            Self::FullSpeed => (0, 80, 0, Messages::Backlog),
+            Self::Hooks => (0, 80, 0, Messages::Hooks),
+            Self::Few => (20, 8, 0, Messages::Backlog),
+            Self::FewSlow => (20, 8, 300, Messages::Backlog),
+            Self::Slow => (20, 20, 300, Messages::Backlog),
+            Self::Many => (20, 200, 0, Messages::Backlog),
+            Self::ManyBusy => (20, 200, 50, Messages::Backlog),
+            Self::Lone => (20, 8, 0, Messages::Lone(Duration::from_millis(200))),
+        };
+        Workload {
+            round_trip: Duration::from_millis(round_trip_ms),
+            handlers,
+            mean_handler_time: Duration::from_millis(handler_ms),
+            messages,
+        }
+    }
+
+    pub(super) fn title(self) -> String {
+        let workload = self.workload();
+        let messages = match workload.messages {
+            Messages::Backlog => "",
+            Messages::Hooks => ", 7 attributes",
+            Messages::Lone(_) => ", lone messages",
+        };
+        format!(
+            "{} ms, {} handlers of {} ms{messages}",
+            workload.round_trip.as_millis(),
+            workload.handlers,
+            workload.mean_handler_time.as_millis()
+        )
+    }
+}
+
+impl Workload {
+    /// Handles one message, which takes from 0.5 to 1.5 times the mean.
+    pub(super) async fn handle(self) {
+        if !self.mean_handler_time.is_zero() {
+            tokio::time::sleep(self.mean_handler_time.mul_f64(0.5 + fastrand::f64())).await;
+        }
+    }
+}

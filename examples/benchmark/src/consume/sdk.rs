@@ -1,0 +1,57 @@
+//! The usual consumer loop with `aws-sdk-sqs`. It verifies no digest and extends no lease.
+
+use aws_sdk_sqs::Client;
+use aws_sdk_sqs::types::{DeleteMessageBatchRequestEntry, Message, MessageSystemAttributeName};
+use futures_util::future::join_all;
+
+use super::case::Workload;
+use crate::Failure;
+use crate::client::{queue_url, sdk::config, workers};
+
+const MAX_BATCH: usize = 10;
+
+pub(super) async fn consume(endpoint: &str, workload: Workload) -> Result<(), Failure> {
+    let client = Client::from_conf(config(endpoint));
+    let batch = i32::try_from(workload.handlers.min(MAX_BATCH))?;
+    workers(workload.handlers.div_ceil(MAX_BATCH), || {
+        let (client, queue_url) = (client.clone(), queue_url(endpoint));
+        async move {
+            loop {
+                let messages = receive(&client, &queue_url, batch).await?;
+                join_all(messages.iter().map(|_| workload.handle())).await;
+                delete(&client, &queue_url, messages).await?;
+            }
+        }
+    })
+    .await
+}
+
+/// Receives what `sink-sqs` receives: the bodies and all attributes.
+async fn receive(client: &Client, queue_url: &str, max: i32) -> Result<Vec<Message>, Failure> {
+    let response = client
+        .receive_message()
+        .queue_url(queue_url)
+        .max_number_of_messages(max)
+        .wait_time_seconds(20)
+        .message_attribute_names("All")
+        .message_system_attribute_names(MessageSystemAttributeName::All)
+        .send()
+        .await?;
+    Ok(response.messages.unwrap_or_default())
+}
+
+async fn delete(client: &Client, queue_url: &str, messages: Vec<Message>) -> Result<(), Failure> {
+    let count = messages.len();
+    let mut request = client.delete_message_batch().queue_url(queue_url);
+    for (index, message) in messages.into_iter().enumerate() {
+        let entry = DeleteMessageBatchRequestEntry::builder()
+            .id(index.to_string())
+            .set_receipt_handle(message.receipt_handle)
+            .build()?;
+        request = request.entries(entry);
+    }
+    match request.send().await?.successful().len() == count {
+        true => Ok(()),
+        false => Err("a message was not deleted".into()),
+    }
+}

@@ -1,0 +1,90 @@
+//! One measurement of one consumer.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+
+use super::case::Case;
+use super::client::Client;
+use super::queue::MockQueue;
+use crate::Failure;
+use crate::process::Process;
+
+const WARM_UP: Duration = Duration::from_secs(1);
+
+/// The differences between the end of the warm-up and the end of the trial.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Trial {
+    deleted: f64,
+    requests: f64,
+    cpu: Duration,
+    elapsed: Duration,
+    in_flight_time: Duration,
+}
+
+impl Trial {
+    pub(super) fn run(
+        program: &Path,
+        client: Client,
+        case: Case,
+        length: Duration,
+    ) -> Result<Self, Failure> {
+        let queue = MockQueue::start(case.workload())?;
+        let child = Command::new(program)
+            .args(["consumer", &name(&client)?, &name(&case)?])
+            .arg(queue.addr.to_string())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .map_err(|error| format!("cannot run {}: {error}", program.display()))?;
+        let mut process = Process(child);
+        let mut input = process.0.stdin.take().ok_or("the client has an input")?;
+        let output = process.0.stdout.take().ok_or("the client has an output")?;
+        let mut lines = BufReader::new(output).lines();
+        let mut cpu = || -> Result<Duration, Failure> {
+            writeln!(input)?;
+            let line = lines.next().ok_or("the client has exited")??;
+            Ok(Duration::from_nanos(line.parse()?))
+        };
+
+        sleep(WARM_UP);
+        let (cpu_before, before, began) = (cpu()?, queue.counts(), Instant::now());
+        sleep(length);
+        let (cpu_after, after, elapsed) = (cpu()?, queue.counts(), began.elapsed());
+        if after.deleted == before.deleted {
+            return Err(format!("{client:?} deleted no message in the case {case:?}").into());
+        }
+        Ok(Self {
+            deleted: (after.deleted - before.deleted) as f64,
+            requests: (after.requests - before.requests) as f64,
+            cpu: cpu_after - cpu_before,
+            elapsed,
+            in_flight_time: after.in_flight_time - before.in_flight_time,
+        })
+    }
+
+    pub(super) fn rate(&self) -> f64 {
+        self.deleted / self.elapsed.as_secs_f64()
+    }
+
+    pub(super) fn requests(&self) -> f64 {
+        self.requests / self.deleted
+    }
+
+    pub(super) fn cpu_us(&self) -> f64 {
+        self.cpu.as_secs_f64() * 1e6 / self.deleted
+    }
+
+    pub(super) fn delete_ms(&self) -> f64 {
+        self.in_flight_time.as_secs_f64() * 1e3 / self.deleted
+    }
+}
+
+fn name(value: &impl ValueEnum) -> Result<String, Failure> {
+    let value = value.to_possible_value().ok_or("a value has a name")?;
+    Ok(value.get_name().to_owned())
+}
