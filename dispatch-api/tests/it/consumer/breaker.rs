@@ -1,25 +1,40 @@
-//! The circuit breaker under outages and poison, with 1,000 queued messages of five attempts each.
+//! The circuit breaker under outages and bad messages, on simulated queues.
 //!
 //! `BREAKER_SEEDS=100..200` selects other seeds, and `--nocapture` shows the figures.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dispatch_api::consume::{Consumer, ConsumerHealth, Received, Settlement, Stop};
-use tokio::time::{Instant, timeout};
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::redrive_queue::{Kind, RedriveQueue};
 use super::support::{HealthHistory, SECOND, settings};
 use crate::test_size::sized;
 
 const MESSAGES: usize = 1_000;
+const BACKLOG: [Duration; MESSAGES] = [Duration::ZERO; MESSAGES];
 const MINUTE: Duration = Duration::from_secs(60);
+
+const KINDS: [Kind; 7] = [
+    Kind::OldestFirst,
+    Kind::RetriesLast,
+    Kind::Fifo { groups: 1 },
+    Kind::Fifo { groups: 4 },
+    Kind::Fifo { groups: 100 },
+    Kind::Log { groups: 1 },
+    Kind::Log { groups: 100 },
+];
 
 #[derive(Clone, Copy, Debug)]
 struct Case {
     seed: u64,
     kind: Kind,
+    consumers: usize,
     concurrency: usize,
+    max_attempts: u32,
     delays_retries: bool,
     /// The longest time that a failing handler takes. A successful one takes up to 200 ms.
     failure_ms: u64,
@@ -30,25 +45,26 @@ struct Case {
 
 struct Outcome {
     dead: Vec<usize>,
-    acked_at: Vec<Instant>,
-    /// The time until the last acknowledgement.
-    elapsed: Duration,
+    /// The time from the start until each message was acknowledged.
+    acked_after: BTreeMap<usize, Duration>,
+    max_in_flight: usize,
     has_opened: bool,
 }
 
-/// Each 30 consecutive seeds cover every combination of queue, concurrency and retry.
+/// Each 42 consecutive seeds cover every combination of queue, concurrency and retry.
 fn cases() -> impl Iterator<Item = Case> {
-    let seeds = std::env::var("BREAKER_SEEDS").map_or(0..sized(10, 60), |range| {
+    let seeds = std::env::var("BREAKER_SEEDS").map_or(0..sized(7, 42), |range| {
         let (start, end) = range.split_once("..").unwrap();
         start.parse().unwrap()..end.parse().unwrap()
     });
     seeds.map(|seed: usize| {
         let mut random = fastrand::Rng::with_seed(seed as u64);
-        let [one, few, many] = [1, 4, 100].map(|groups| Kind::Fifo { groups });
         Case {
             seed: seed as u64,
-            kind: [Kind::OldestFirst, Kind::RetriesLast, one, few, many][seed % 5],
+            kind: KINDS[seed % KINDS.len()],
+            consumers: 1,
             concurrency: [1, 8, 256][seed % 3],
+            max_attempts: 5,
             delays_retries: seed.is_multiple_of(2),
             failure_ms: random.choice([0, 200, 1_000]).unwrap(),
             interrupts: random.bool(),
@@ -62,25 +78,39 @@ impl Case {
         fastrand::Rng::with_seed(!self.seed)
     }
 
+    /// In half of the cases, three consumers share the queue. A log divides its partitions instead.
+    fn sometimes_shared(self) -> Self {
+        let is_shared = !matches!(self.kind, Kind::Log { .. }) && self.seed % 4 < 2;
+        Self {
+            consumers: if is_shared { 3 } else { 1 },
+            ..self
+        }
+    }
+
     /// Consumes the whole queue. `fails` gets a message's number.
-    async fn run(self, fails: impl Fn(usize) -> bool + Send + Sync + 'static) -> Outcome {
-        let queue = RedriveQueue::new(self.kind, MESSAGES, self.seed);
+    async fn run(
+        self,
+        arrivals: &[Duration],
+        fails: impl Fn(usize) -> bool + Send + Sync + 'static,
+    ) -> Outcome {
+        let queue = RedriveQueue::new(self.kind, self.max_attempts, arrivals, self.seed);
         let settings = match self.has_breaker {
             true => settings(self.concurrency).with_breaker(),
             false => settings(self.concurrency),
         };
         let history = Arc::new(HealthHistory::default());
         let consumer = Consumer::new(settings.clone()).with_observer(Arc::clone(&history) as _);
-        let shared = Arc::new((queue.clone(), settings, fails));
+        let shared = Arc::new((settings, fails));
         let handler = move |received: Received| {
             let shared = Arc::clone(&shared);
             async move {
-                let (queue, settings, fails) = &*shared;
+                let (settings, fails) = &*shared;
                 let number = received.id().parse().unwrap();
                 let failed = fails(number);
-                queue
-                    .delay(if failed { self.failure_ms } else { 200 })
-                    .await;
+                // A message takes the same time with and without the breaker.
+                let mut random = fastrand::Rng::with_seed(self.seed << 32 | number as u64);
+                let millis = random.u64(..=if failed { self.failure_ms } else { 200 });
+                sleep(Duration::from_millis(millis)).await;
                 match failed || self.interrupts && fails(number) {
                     false => Settlement::Ack,
                     true if self.delays_retries => settings.retry_later(&received),
@@ -93,20 +123,59 @@ impl Case {
             timeout(600 * MINUTE, queue.emptied()).await.unwrap();
             stop.by(Instant::now() + MINUTE);
         };
-        let running = consumer.run(Arc::new(queue.clone()), handler, stop.clone());
-        let (report, ()) = tokio::join!(running, stopping);
+        let run = |_| consumer.run(Arc::new(queue.clone()), handler.clone(), stop.clone());
+        let (reports, ()) = tokio::join!(join_all((0..self.consumers).map(run)), stopping);
         let mut state = queue.state();
-        assert_eq!(report.dead_lettered, state.dead.len() as u64, "{self:?}");
+        let dead_lettered: u64 = reports.iter().map(|report| report.dead_lettered).sum();
+        assert_eq!(dead_lettered, state.dead.len() as u64, "{self:?}");
         state.dead.sort_unstable();
+        let acked = state.acked_at.iter();
         Outcome {
             dead: state.dead.clone(),
-            acked_at: state.acked_at.clone(),
-            elapsed: state
-                .acked_at
-                .last()
-                .map_or(Duration::ZERO, |at| *at - began),
+            acked_after: acked.map(|(number, at)| (*number, *at - began)).collect(),
+            max_in_flight: state.max_in_flight,
             has_opened: history.get().contains(&ConsumerHealth::BreakerOpen),
         }
+    }
+
+    /// Runs an outage of this length, and returns the outcome and the seconds from its end until
+    /// consuming resumes.
+    async fn outage(self, messages: usize, length: Duration) -> (Outcome, u64) {
+        let mut random = self.random();
+        // A quarter of the outages precede the first delivery.
+        let start = Duration::from_millis(random.u64(..400).saturating_sub(100));
+        // The end falls anywhere between two probes.
+        let end = start + length + length.mul_f64(random.f64() / 10.0);
+        let began = Instant::now();
+        let fails = move |_| (start..end).contains(&began.elapsed());
+        let outcome = self.run(&BACKLOG[..messages], fails).await;
+        let acked = outcome.acked_after.values();
+        let mut later: Vec<_> = acked.filter_map(|at| at.checked_sub(end)).collect();
+        later.sort_unstable();
+        // The first is the probe. A small queue may have no other.
+        let resumed = later.get(1).or(later.last()).map_or(0, Duration::as_secs);
+        (outcome, resumed)
+    }
+
+    /// Returns the most seconds by which the breaker delays a good message. In a FIFO queue, a
+    /// message behind a bad one of its group is exempt.
+    async fn delay(self, arrivals: &[Duration], bad: Vec<usize>) -> u64 {
+        let is_bad = |bad: Vec<usize>| move |number| bad.binary_search(&number).is_ok();
+        let with = self.run(arrivals, is_bad(bad.clone())).await;
+        assert_eq!(with.dead, bad, "{self:?}");
+        let case = Self {
+            has_breaker: false,
+            ..self
+        };
+        let without = case.run(arrivals, is_bad(bad.clone())).await;
+        let is_exempt = |good: usize| {
+            let mut earlier = bad.iter().take_while(|bad| **bad < good);
+            matches!(self.kind, Kind::Fifo { .. })
+                && earlier.any(|bad| self.kind.group_of(*bad) == self.kind.group_of(good))
+        };
+        let good = with.acked_after.iter().filter(|(it, _)| !is_exempt(**it));
+        let delays = good.map(|(number, after)| after.saturating_sub(without.acked_after[number]));
+        delays.max().unwrap_or_default().as_secs_f64().ceil() as u64
     }
 }
 
@@ -141,7 +210,7 @@ async fn without_the_breaker_an_outage_dead_letters_the_whole_queue() {
         ..cases().next().unwrap()
     };
     let end = Instant::now() + 10 * MINUTE;
-    let outcome = case.run(move |_| Instant::now() < end).await;
+    let outcome = case.run(&BACKLOG, move |_| Instant::now() < end).await;
     assert_eq!(outcome.dead.len(), MESSAGES);
 }
 
@@ -150,60 +219,120 @@ async fn a_ten_minute_outage_dead_letters_at_most_one_percent_and_consuming_resu
  {
     let (mut dead, mut resumed) = (Figures::default(), Figures::default());
     for case in cases() {
-        let mut random = case.random();
-        // A quarter of the outages precede the first delivery.
-        let start = Instant::now() + Duration::from_millis(random.u64(..400).saturating_sub(100));
-        // The end falls anywhere between two probes.
-        let end = start + 10 * MINUTE + random.u32(..60) * SECOND;
-        let outcome = case
-            .run(move |_| (start..end).contains(&Instant::now()))
-            .await;
+        let (outcome, seconds) = case.outage(MESSAGES, 10 * MINUTE).await;
+        assert!(outcome.acked_after.len() > MESSAGES / 2, "{case:?}");
+        assert!(outcome.max_in_flight <= 100 + 10 * case.concurrency);
         dead.0.push((outcome.dead.len() as u64, case));
-        // The first is the probe.
-        let second_ack = outcome.acked_at.iter().filter(|at| **at >= end).nth(1);
-        resumed.0.push((
-            second_ack.map_or(u64::MAX, |at| (*at - end).as_secs()),
-            case,
-        ));
+        resumed.0.push((seconds, case));
     }
     let misses = [
-        dead.above(10, "dead letters"),
-        resumed.above(59, "seconds to resume"),
+        dead.above(10, "outage: dead letters"),
+        resumed.above(59, "outage: seconds to resume"),
     ];
     assert_eq!(misses, [0, 0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn scattered_poison_of_five_percent_does_not_open_it() {
-    let mut opened = Figures::default();
-    for case in cases() {
-        let mut poison = case.random().choose_multiple(0..MESSAGES, 50);
-        poison.sort_unstable();
-        let expected = poison.clone();
-        let outcome = case.run(move |number| poison.contains(&number)).await;
-        assert_eq!(outcome.dead, expected, "{case:?}");
-        opened.0.push((outcome.has_opened.into(), case));
+async fn small_queues_and_several_consumers_lose_at_most_ten_messages_each_to_an_outage() {
+    let (mut dead, mut resumed) = (Figures::default(), Figures::default());
+    for case in cases().map(Case::sometimes_shared) {
+        for (messages, seconds) in [(10, 76), (10, 600), (50, 10), (50, 600), (MESSAGES, 600)] {
+            let (outcome, seconds) = case.outage(messages, seconds * SECOND).await;
+            let per_consumer = outcome.dead.len().div_ceil(case.consumers);
+            dead.0.push((per_consumer as u64, case));
+            resumed.0.push((seconds, case));
+        }
     }
-    assert_eq!(opened.above(0, "opened"), 0);
+    let misses = [
+        dead.above(10, "small and shared queues: dead letters per consumer"),
+        resumed.above(59, "small and shared queues: seconds to resume"),
+    ];
+    assert_eq!(misses, [0, 0]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_run_of_poison_is_dead_lettered_and_delays_good_messages_by_about_the_limit() {
+async fn with_a_single_attempt_an_open_breaker_receives_only_probes() {
+    for case in cases().filter(|case| case.concurrency <= 8) {
+        let case = Case {
+            max_attempts: 1,
+            ..case
+        };
+        let (outcome, resumed) = case.outage(MESSAGES, 10 * MINUTE).await;
+        // Five open it, while two receives may be in progress. There are up to 16 probes.
+        let limit = 5 + 2 * case.concurrency + 16;
+        assert!(outcome.dead.len() <= limit, "{case:?}: {:?}", outcome.dead);
+        assert!(resumed < 60, "{case:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn scattered_bad_messages_of_five_percent_do_not_open_it() {
+    let mut opened = Figures::default();
+    for case in cases() {
+        let mut bad = case.random().choose_multiple(0..MESSAGES, 50);
+        bad.sort_unstable();
+        let expected = bad.clone();
+        let outcome = case.run(&BACKLOG, move |it| bad.contains(&it)).await;
+        assert_eq!(outcome.dead, expected, "{case:?}");
+        opened.0.push((outcome.has_opened.into(), case));
+    }
+    assert_eq!(opened.above(0, "5% bad: opened"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn up_to_ninety_bad_messages_in_a_row_do_not_delay_the_good_ones_behind_them() {
+    let mut delay = Figures::default();
+    for case in cases().map(Case::sometimes_shared) {
+        let mut random = case.random();
+        let first = random.usize(..100).saturating_sub(30);
+        let length = random.choice([5, 10, 20, 90]).unwrap();
+        let bad = Vec::from_iter(first..first + length);
+        delay.0.push((case.delay(&BACKLOG[..300], bad).await, case));
+    }
+    assert_eq!(delay.above(5, "a row of bad messages: seconds of delay"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn bad_messages_do_not_delay_good_ones_that_arrive_minutes_later() {
+    let mut delay = Figures::default();
+    for case in cases().map(Case::sometimes_shared) {
+        // The attempts that the breaker has postponed compete with good messages for handlers.
+        let case = Case {
+            failure_ms: 0,
+            ..case
+        };
+        let mut random = case.random();
+        let length = random.choice([5, 10, 20, 90]).unwrap();
+        let mut arrivals = vec![Duration::ZERO; length];
+        let mut arrival = random.u32(1..400) * SECOND;
+        for _ in 0..20 {
+            arrivals.push(arrival);
+            arrival += random.choice([0, 0, 1, 30]).unwrap() * SECOND;
+        }
+        let bad = Vec::from_iter(0..length);
+        delay.0.push((case.delay(&arrivals, bad).await, case));
+    }
+    assert_eq!(delay.above(5, "later arrivals: seconds of delay"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn good_messages_are_not_delayed_if_half_of_all_are_bad() {
+    let mut delay = Figures::default();
+    for case in cases().map(Case::sometimes_shared) {
+        let mut bad = case.random().choose_multiple(0..300, 150);
+        bad.sort_unstable();
+        delay.0.push((case.delay(&BACKLOG[..300], bad).await, case));
+    }
+    assert_eq!(delay.above(5, "50% bad: seconds of delay"), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_longer_row_is_dead_lettered_and_delays_good_messages_by_about_the_limit() {
     let mut delay = Figures::default();
     for case in cases() {
-        let first = case.random().usize(..500).saturating_sub(100);
-        let is_poison = move |number| (first..first + 100).contains(&number);
-        let with = case.run(is_poison).await;
-        let without = Case {
-            has_breaker: false,
-            ..case
-        }
-        .run(is_poison)
-        .await;
-        assert_eq!(with.dead, Vec::from_iter(first..first + 100), "{case:?}");
-        delay
-            .0
-            .push((with.elapsed.saturating_sub(without.elapsed).as_secs(), case));
+        let first = case.random().usize(..100).saturating_sub(30);
+        let bad = Vec::from_iter(first..first + 200);
+        delay.0.push((case.delay(&BACKLOG[..400], bad).await, case));
     }
-    assert_eq!(delay.above(16 * 60, "seconds of delay"), 0);
+    assert_eq!(delay.above(16 * 60, "200 bad messages: seconds of delay"), 0);
 }

@@ -1,6 +1,7 @@
 //! The health that a consumer reports, by the results of its handlers and settlements.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use dispatch_api::consume::ConsumerHealth::{
     self, BreakerOpen, NotConsuming, NothingAcknowledged, Ok, SettlementsFailing,
@@ -82,7 +83,7 @@ async fn an_outage_is_reported_without_the_breaker_too() {
 
 #[tokio::test(start_paused = true)]
 async fn a_quiet_queue_that_only_dead_letters_is_not_healthy() {
-    let queue = Arc::new(RedriveQueue::new(Kind::OldestFirst, 3, 0));
+    let queue = Arc::new(RedriveQueue::new(Kind::OldestFirst, 5, &[Duration::ZERO; 3], 0));
     let history = Arc::new(HealthHistory::default());
     let mut settings = settings(8).with_breaker();
     settings.until_empty = true;

@@ -1,6 +1,6 @@
-//! A simulated queue with long polls, random latency and a redrive policy of five attempts.
+//! A simulated queue with long polls, random latency and a redrive policy.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -12,17 +12,31 @@ use dispatch_api::consume::{
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
-const MAX_ATTEMPTS: u32 = 5;
 const LONG_POLL: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Unordered. A retried message keeps its place, so that it is redelivered first.
+    /// Unordered. A retried message keeps its place, so that it is redelivered first, as on NATS.
     OldestFirst,
     /// Unordered. A retried message goes to the end of the queue.
     RetriesLast,
     /// Ordered, oldest first, and received singly, as SQS FIFO is.
     Fifo { groups: usize },
+    /// Ordered without locks. A retry goes to the end and a release uses no attempt, as on Kafka.
+    Log { groups: usize },
+}
+
+impl Kind {
+    pub(super) fn group_of(self, number: usize) -> Option<usize> {
+        match self {
+            Self::Fifo { groups } | Self::Log { groups } => Some(number % groups),
+            Self::OldestFirst | Self::RetriesLast => None,
+        }
+    }
+
+    fn is_log(self) -> bool {
+        matches!(self, Self::Log { .. })
+    }
 }
 
 #[derive(Debug)]
@@ -37,34 +51,39 @@ struct Queued {
 pub(super) struct State {
     queued: VecDeque<Queued>,
     random: fastrand::Rng,
-    pub(super) acked_at: Vec<Instant>,
+    pub(super) acked_at: BTreeMap<usize, Instant>,
     pub(super) dead: Vec<usize>,
+    in_flight: usize,
+    pub(super) max_in_flight: usize,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct RedriveQueue {
     kind: Kind,
+    max_attempts: u32,
     state: Arc<Mutex<State>>,
     settled: Arc<Notify>,
 }
 
 impl RedriveQueue {
-    /// Creates a queue of messages whose ids are their numbers.
-    pub(super) fn new(kind: Kind, messages: usize, seed: u64) -> Self {
-        let visible_at = Some(Instant::now());
-        let queued = (0..messages).map(|number| Queued {
+    /// Creates a queue of messages that arrive at these times. Their ids are their numbers.
+    pub(super) fn new(kind: Kind, max_attempts: u32, arrivals: &[Duration], seed: u64) -> Self {
+        let queued = arrivals.iter().enumerate().map(|(number, after)| Queued {
             number,
             attempts: 0,
-            visible_at,
+            visible_at: Some(Instant::now() + *after),
         });
         let state = State {
             queued: queued.collect(),
             random: fastrand::Rng::with_seed(seed),
-            acked_at: Vec::new(),
+            acked_at: BTreeMap::new(),
             dead: Vec::new(),
+            in_flight: 0,
+            max_in_flight: 0,
         };
         Self {
             kind,
+            max_attempts,
             state: Arc::new(Mutex::new(state)),
             settled: Arc::default(),
         }
@@ -74,9 +93,8 @@ impl RedriveQueue {
         self.state.lock().unwrap()
     }
 
-    /// Sleeps for a random time of up to `max_ms`.
-    pub(super) async fn delay(&self, max_ms: u64) {
-        let millis = self.state().random.u64(..=max_ms);
+    async fn latency(&self) {
+        let millis = self.state().random.u64(..=10);
         sleep(Duration::from_millis(millis)).await;
     }
 
@@ -89,18 +107,20 @@ impl RedriveQueue {
     /// Takes visible messages, and lowers `wake_at` to the time at which another becomes visible.
     fn take(&self, max: usize, wake_at: &mut Instant) -> Vec<Box<dyn Delivery>> {
         let now = Instant::now();
-        // One bit for each group whose first message has been passed.
+        // One bit for each locked group whose first message has been passed.
         let mut seen = 0_u128;
         let mut taken: Vec<Box<dyn Delivery>> = Vec::new();
-        for message in &mut self.state().queued {
-            let group = match self.kind {
+        let state = &mut *self.state();
+        for message in &mut state.queued {
+            let group = self.kind.group_of(message.number);
+            let lock = match self.kind {
                 _ if taken.len() == max => break,
                 Kind::Fifo { groups } if seen == (1 << groups) - 1 => break,
-                Kind::Fifo { groups } => Some(message.number % groups),
-                Kind::OldestFirst | Kind::RetriesLast => None,
+                Kind::Fifo { groups } => 1 << (message.number % groups),
+                _ => 0,
             };
-            let is_head = group.is_none_or(|group| seen & (1 << group) == 0);
-            seen |= group.map_or(0, |group| 1 << group);
+            let is_head = seen & lock == 0;
+            seen |= lock;
             match message.visible_at.filter(|_| is_head) {
                 None => {}
                 Some(at) if at > now => *wake_at = at.min(*wake_at),
@@ -111,7 +131,7 @@ impl RedriveQueue {
                         Received::new(message.number.to_string(), "", Lease::unlimited())
                             .with_group(group.map(|group| group.to_string()))
                             .with_redelivery_count(Some(message.attempts))
-                            .with_last_attempt(message.attempts == MAX_ATTEMPTS);
+                            .with_last_attempt(message.attempts == self.max_attempts);
                     taken.push(Box::new(InFlight {
                         queue: self.clone(),
                         number: message.number,
@@ -120,6 +140,8 @@ impl RedriveQueue {
                 }
             }
         }
+        state.in_flight += taken.len();
+        state.max_in_flight = state.max_in_flight.max(state.in_flight);
         taken
     }
 }
@@ -127,7 +149,7 @@ impl RedriveQueue {
 #[async_trait]
 impl Subscription for RedriveQueue {
     async fn receive(&self, max: NonZeroUsize) -> Result<Vec<Box<dyn Delivery>>, SourceError> {
-        self.delay(10).await;
+        self.latency().await;
         let end = Instant::now() + LONG_POLL;
         loop {
             let mut wake_at = end;
@@ -140,11 +162,15 @@ impl Subscription for RedriveQueue {
     }
 
     fn is_ordered(&self) -> bool {
-        matches!(self.kind, Kind::Fifo { .. })
+        self.kind.group_of(0).is_some()
+    }
+
+    fn locks_groups(&self) -> bool {
+        !self.kind.is_log()
     }
 
     fn receives_singly(&self) -> bool {
-        self.is_ordered()
+        matches!(self.kind, Kind::Fifo { .. })
     }
 
     fn name(&self) -> &str {
@@ -161,6 +187,21 @@ struct InFlight {
     received: Received,
 }
 
+impl InFlight {
+    /// Removes the message from the queue, and passes it to `settle` with its position.
+    async fn end(&self, settle: impl FnOnce(&mut State, usize, Queued)) {
+        self.queue.latency().await;
+        let state = &mut *self.queue.state();
+        let mut queued = state.queued.iter();
+        let index = queued.position(|it| it.number == self.number).unwrap();
+        let mut message = state.queued.remove(index).unwrap();
+        message.visible_at = Some(Instant::now());
+        state.in_flight -= 1;
+        settle(state, index, message);
+        self.queue.settled.notify_waiters();
+    }
+}
+
 #[async_trait]
 impl Delivery for InFlight {
     fn received(&self) -> &Received {
@@ -168,26 +209,32 @@ impl Delivery for InFlight {
     }
 
     async fn settle(self: Box<Self>, settlement: Settlement) -> Result<(), SettleError> {
-        self.queue.delay(10).await;
-        let (mut state, now) = (self.queue.state(), Instant::now());
-        let index = state
-            .queued
-            .iter()
-            .position(|it| it.number == self.number)
-            .unwrap();
-        let mut message = state.queued.remove(index).unwrap();
-        message.visible_at = Some(match settlement {
-            Settlement::RetryAfter(delay) => now + delay,
-            _ => now,
-        });
-        match settlement {
-            Settlement::Ack => state.acked_at.push(now),
-            _ if message.attempts == MAX_ATTEMPTS => state.dead.push(message.number),
-            Settlement::Drop => {}
-            _ if self.queue.kind == Kind::RetriesLast => state.queued.push_back(message),
-            _ => state.queued.insert(index, message),
+        let kind = self.queue.kind;
+        self.end(|state, index, mut message| {
+            if let Settlement::RetryAfter(delay) = settlement {
+                message.visible_at = Some(Instant::now() + delay);
+            }
+            match settlement {
+                Settlement::Ack => drop(state.acked_at.insert(message.number, Instant::now())),
+                _ if self.received.is_last_attempt() => state.dead.push(message.number),
+                Settlement::Drop => {}
+                _ if kind == Kind::RetriesLast || kind.is_log() => state.queued.push_back(message),
+                _ => state.queued.insert(index, message),
+            }
+        })
+        .await;
+        Ok(())
+    }
+
+    async fn give_back(self: Box<Self>) -> Result<(), SettleError> {
+        if !self.queue.kind.is_log() {
+            return self.settle(Settlement::Retry).await;
         }
-        self.queue.settled.notify_waiters();
+        self.end(|state, index, mut message| {
+            message.attempts -= 1;
+            state.queued.insert(index, message);
+        })
+        .await;
         Ok(())
     }
 }
