@@ -117,6 +117,63 @@ async fn a_command_gets_the_event_type_and_the_ordering_key() {
     assert_eq!(place.read("seen"), "push acme/github/7\n");
 }
 
+#[tokio::test]
+async fn a_raw_dead_letter_keeps_its_variables_report_metrics_and_health() {
+    let place = Place::new().await;
+    for queue in ["idle", "hooks-dead"] {
+        place.server.create_queue(queue, []).await.unwrap();
+    }
+    let text = |value| json!({"DataType": "String", "StringValue": value});
+    let request = json!({
+        "MessageBody": "a,b",
+        "MessageAttributes": {"shop.id": text("7")},
+        "MessageSystemAttributes": {"AWSTraceHeader": text("Root=1-5759e988-bd862e3fe1be46a994272793")},
+    });
+    place.send_request(request).await;
+    let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = free.local_addr().unwrap().to_string();
+    drop(free);
+    place.write(include_str!("2b231882.toml"));
+    let mut worker = place
+        .command(&["--json", "--metrics-addr", &address])
+        .env("SQS_URL", place.server.endpoint())
+        .spawn()
+        .unwrap();
+
+    let mut lines = BufReader::new(worker.stdout.take().unwrap()).lines();
+    let line = timeout(60 * SECOND, lines.next_line()).await.unwrap();
+    let line: Value = serde_json::from_str(&line.unwrap().unwrap()).unwrap();
+    assert_eq!(line["dead_lettered"], true, "{line}");
+    assert_eq!(place.read("body"), "a,b");
+    let variables = place.read("variables");
+    for variable in [
+        "DISPATCH_ATTRIBUTE_SHOP_ID=7",
+        "DISPATCH_ATTRIBUTE_AWSTRACEHEADER=Root=1-5759e988-bd862e3fe1be46a994272793",
+        "DISPATCH_TRUSTED=false",
+    ] {
+        assert!(variables.contains(variable), "{variable} in {variables}");
+    }
+
+    let deadline = Instant::now() + 60 * SECOND;
+    for (path, expected) in [
+        (
+            "metrics",
+            r#"ankusa_worker_dead_letters_total{queue="hooks"} 1"#,
+        ),
+        ("metrics", r#"ankusa_worker_queue_healthy{queue="hooks"} 0"#),
+        ("health", r#""problems":{"hooks":"nothing_acknowledged"}"#),
+    ] {
+        loop {
+            let response = get(&format!("http://{address}/{path}")).await.unwrap();
+            if response.contains(expected) {
+                break;
+            }
+            assert!(Instant::now() < deadline, "{expected} in {response}");
+            sleep(SECOND / 50).await;
+        }
+    }
+}
+
 #[test]
 fn the_schemas_keep_their_places() {
     let mut worker = std::process::Command::new(env!("CARGO_BIN_EXE_worker"));

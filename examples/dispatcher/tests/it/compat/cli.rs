@@ -129,6 +129,7 @@ async fn configurations_stay_valid() {
         "a0f732a/configs/every-key.toml",
         "ce319c1/configs/every-key.toml",
         "ce319c1/configs/notify.toml",
+        "2b231882/configs/every-key.toml",
     ] {
         let workplace = Workplace::new(&read(name));
         workplace.write("certificate.pem", &identity.cert.pem());

@@ -11,10 +11,11 @@ use super::read;
 use crate::support::postgres;
 
 /// Each release, with the SQLite and PostgreSQL fixtures of its schema versions.
-const RELEASES: [(&str, &str, &str); 3] = [
+const RELEASES: [(&str, &str, &str); 4] = [
     ("1e6cff7", "sqlite-2", "postgres-1"),
     ("a0f732a", "sqlite-5", "postgres-5"),
     ("ce319c1", "sqlite-7", "postgres-11"),
+    ("2b231882", "sqlite-9", "postgres-14"),
 ];
 
 /// A request, and the release's response to it. Its line may have `{name}` placeholders.
