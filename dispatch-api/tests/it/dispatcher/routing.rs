@@ -1,11 +1,15 @@
 //! Filters, successors and placeholders.
 
+use std::collections::BTreeMap;
+
 use dispatch_api::dispatch::{MemoryOutbox, UNROUTED};
 use dispatch_api::filter::Filter;
 use dispatch_api::message::EnvelopeId;
-use dispatch_api::routes::{NamedSink, Reroute, RouteChange, RouteTable, TenantRoutes};
+use dispatch_api::routes::{
+    NamedSink, Reroute, RouteChange, RouteHistory, RouteId, RouteTable, TenantRoutes,
+};
 use dispatch_api::{Envelope, Field, Outcome, SinkError};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::support::{
@@ -69,6 +73,38 @@ fn a_backlog_follows_its_destination_or_else_the_sinks_that_joined_also_across_r
             assert_eq!(outcome, expected, "{versions}");
         }
     }
+}
+
+/// Release 0.1.2 wrote the file for these versions of the routes. It is frozen: if the test fails,
+/// fix the code.
+#[test]
+fn a_stored_history_is_loaded_and_written_unchanged() {
+    let frozen = include_str!("../../vectors/route-history-2b231882.json");
+    let running = TenantRoutes::new(RouteTable::new());
+    let mut written = BTreeMap::new();
+    for version in ["a=1 b=2 | c=3", "y=2 x=1 | d=4", "y=2 x=1"] {
+        let change = RouteChange::replace_all(routes(version));
+        let updates = running.snapshot().plan(&change).updates;
+        written.extend(updates.into_iter().map(|it| (it.id, it.history)));
+        drop(running.apply(&change));
+    }
+    let written: Vec<_> = written.into_values().collect();
+    assert_eq!(json!(written), frozen.parse::<Value>().unwrap());
+
+    let loaded: Vec<RouteHistory> = serde_json::from_str(frozen).unwrap();
+    assert_eq!(loaded, written);
+    let ids = [
+        RouteId::Source("github".into()),
+        RouteId::Tenant("acme".into()),
+    ];
+    let restarted = TenantRoutes::new(RouteTable::new());
+    restarted.restore(ids.into_iter().zip(loaded));
+    drop(restarted.apply(&RouteChange::replace_all(routes("y=2 z=1"))));
+    let reroute = restarted.snapshot().reroute(&hook(1, "globex"), "a");
+    assert!(
+        matches!(&reroute, Reroute::Replace(sinks) if sinks.join(" ") == "z"),
+        "{reroute:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
