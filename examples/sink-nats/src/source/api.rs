@@ -1,6 +1,6 @@
 //! Requests to the JetStream API and acknowledgements, over the shared connection.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,10 +8,12 @@ use dispatch_api::consume::SourceMeter;
 use dispatch_api::plugin::HostServices;
 use dispatch_api::{ErrorClass, SinkError};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Settings;
+use super::checkpoint::Checkpoint;
+use super::consumer::checked;
 use super::identity::Identity;
 use crate::connection::Outgoing;
 use crate::errors::{self, Refusal};
@@ -36,6 +38,10 @@ pub(crate) struct ConsumerApi {
     pub(super) services: HostServices,
     pub(super) meter: SourceMeter,
     pub(super) identity: Identity,
+    /// The stream as it was when the source was opened.
+    pub(super) stream: OnceLock<StreamInfo>,
+    /// Shared by all subscriptions of the source.
+    pub(super) checkpoint: Arc<Mutex<Option<Checkpoint>>>,
 }
 
 /// Where a message is acknowledged.
@@ -71,7 +77,57 @@ pub(super) struct ConsumerConfig {
     pub(super) max_expires: Option<u64>,
 }
 
+/// The server's description of a consumer.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ConsumerInfo {
+    created: String,
+    pub(super) config: ConsumerConfig,
+    /// `config` with all of its fields.
+    #[serde(skip)]
+    pub(super) raw_config: Map<String, Value>,
+    pub(super) delivered: Position,
+    pub(super) ack_floor: Position,
+    /// Messages that were delivered and are unsettled, or wait for a delayed retry.
+    pub(super) num_ack_pending: i64,
+    /// Messages that were never delivered.
+    pub(super) num_pending: u64,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Position {
+    pub(super) stream_seq: u64,
+}
+
+/// The server's description of a stream.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct StreamInfo {
+    pub(super) created: String,
+    pub(super) config: StreamConfig,
+    pub(super) state: StreamState,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct StreamConfig {
+    pub(super) retention: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct StreamState {
+    pub(super) last_seq: u64,
+}
+
 impl ConsumerApi {
+    pub(super) fn checkpoint(&self) -> MutexGuard<'_, Option<Checkpoint>> {
+        self.checkpoint
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The moment by which a request that starts now has to be answered.
     pub(super) fn deadline(&self) -> Instant {
         Instant::now() + self.settings.timeout
@@ -82,24 +138,26 @@ impl ConsumerApi {
         format!("{}.{}", self.settings.stream, self.settings.durable)
     }
 
-    /// Asks whether the stream is there.
-    pub(super) async fn stream(&self, deadline: Instant) -> Result<(), SinkError> {
+    /// Looks up the stream when the source is opened.
+    pub(super) async fn stream(&self, deadline: Instant) -> Result<&StreamInfo, SinkError> {
         let subject = format!("STREAM.INFO.{}", self.settings.stream);
         let found = self.api(&subject, Bytes::new(), deadline).await?;
-        found.map(drop).map_err(|no| self.refused(&no))
+        let found = found.map_err(|no| self.refused(&no))?;
+        let stream = serde_json::from_value(found).map_err(unexpected)?;
+        Ok(self.stream.get_or_init(|| stream))
     }
 
     /// The consumer; `None` where there is none of the name.
     pub(super) async fn consumer(
         &self,
         deadline: Instant,
-    ) -> Result<Option<ConsumerConfig>, SinkError> {
+    ) -> Result<Option<ConsumerInfo>, SinkError> {
         let subject = format!("CONSUMER.INFO.{}", self.path());
         let found = self
-            .config_unless(NO_CONSUMER, &subject, Bytes::new(), deadline)
+            .info_unless(NO_CONSUMER, &subject, Bytes::new(), deadline)
             .await;
         let is_deleted = match &found {
-            Ok(config) => config.is_none(),
+            Ok(info) => info.is_none(),
             Err(error) => error.code() == STREAM_NOT_FOUND,
         };
         if is_deleted {
@@ -112,35 +170,45 @@ impl ConsumerApi {
     /// name already, of another configuration.
     pub(super) async fn create(
         &self,
-        config: &ConsumerConfig,
+        config: &Value,
         deadline: Instant,
-    ) -> Result<Option<ConsumerConfig>, SinkError> {
+    ) -> Result<Option<ConsumerInfo>, SinkError> {
         let mut subject = format!("CONSUMER.CREATE.{}", self.path());
-        if let Some(filter) = &config.filter_subject {
+        if let Some(filter) = config["filter_subject"].as_str()
+            && !filter.is_empty()
+        {
             subject = format!("{subject}.{filter}");
         }
         // Servers know the action from 2.10 on.
         let stream = &self.settings.stream;
         let request = json!({"stream_name": stream, "config": config, "action": "create"});
-        self.config_unless(CONSUMER_EXISTS, &subject, request.to_string(), deadline)
+        self.info_unless(CONSUMER_EXISTS, &subject, request.to_string(), deadline)
             .await
     }
 
     /// The consumer that an answer tells of; `None` for this refusal.
-    async fn config_unless(
+    async fn info_unless(
         &self,
         none: u32,
         subject: &str,
         request: impl Into<Bytes>,
         deadline: Instant,
-    ) -> Result<Option<ConsumerConfig>, SinkError> {
+    ) -> Result<Option<ConsumerInfo>, SinkError> {
         let asked = Instant::now();
         match self.api(subject, request, deadline).await? {
-            Ok(mut found) => {
-                let config = serde_json::from_value(found["config"].take()).map_err(unexpected)?;
-                let created = found["created"].as_str().unwrap_or_default();
-                self.identity.found(created, asked);
-                Ok(Some(config))
+            Ok(found) => {
+                let info = ConsumerInfo {
+                    raw_config: Map::deserialize(&found["config"]).map_err(unexpected)?,
+                    ..ConsumerInfo::deserialize(&found).map_err(unexpected)?
+                };
+                self.identity.found(&info.created, asked);
+                // A consumer that the source rejects must not return when an operator deletes it.
+                if let Some(stream) = self.stream.get()
+                    && checked(&self.settings, &info.config).is_ok()
+                {
+                    *self.checkpoint() = Some(Checkpoint::new(stream, &info));
+                }
+                Ok(Some(info))
             }
             Err(refusal) if refusal.err_code == none => Ok(None),
             Err(refusal) => Err(self.refused(&refusal)),

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use dispatch_api::consume::SourceError;
+use serde_json::json;
 use tokio::time::Instant;
 
 use super::Settings;
-use super::api::{ConsumerApi, ConsumerConfig, nanos};
+use super::api::{ConsumerApi, ConsumerConfig, ConsumerInfo, StreamInfo, nanos};
 
 /// The `ack_wait` of a consumer that is created, unless it is configured.
 const DEFAULT_ACK_WAIT: Duration = Duration::from_secs(30);
@@ -32,10 +33,10 @@ pub(super) struct Durable {
 /// source needs; or why the server could not be asked.
 pub(super) async fn bind(api: &ConsumerApi, deadline: Instant) -> Result<Durable, SourceError> {
     let config = &*api.settings;
-    api.stream(deadline).await?;
+    let stream = api.stream(deadline).await?;
     let found = match api.consumer(deadline).await? {
         Some(found) => found,
-        None => match api.create(&wanted(config), deadline).await? {
+        None => match create(api, stream, deadline).await? {
             Some(created) => created,
             // Somebody else was faster.
             None => api.consumer(deadline).await?.ok_or_else(|| {
@@ -46,7 +47,28 @@ pub(super) async fn bind(api: &ConsumerApi, deadline: Instant) -> Result<Durable
             })?,
         },
     };
-    checked(config, found)
+    checked(config, &found.config)
+}
+
+/// Restores the consumer that the source used before, or else creates one from the options.
+async fn create(
+    api: &ConsumerApi,
+    stream: &StreamInfo,
+    deadline: Instant,
+) -> Result<Option<ConsumerInfo>, SourceError> {
+    let Some(checkpoint) = api.checkpoint().clone() else {
+        return Ok(api.create(&json!(wanted(&api.settings)), deadline).await?);
+    };
+    let config = checkpoint.into_config(stream);
+    let created = api.create(&config, deadline).await?;
+    if created.is_some() {
+        tracing::warn!(
+            source = api.settings.name,
+            start_sequence = config["opt_start_seq"].as_u64().unwrap_or(1),
+            "recreated the deleted consumer with its last known configuration"
+        );
+    }
+    Ok(created)
 }
 
 fn wanted(config: &Settings) -> ConsumerConfig {
@@ -64,17 +86,21 @@ fn wanted(config: &Settings) -> ConsumerConfig {
 }
 
 /// What is needed of a consumer, and what the options say of it.
-fn checked(config: &Settings, found: ConsumerConfig) -> Result<Durable, SourceError> {
-    let mut filters = found.filter_subjects;
-    filters.extend(found.filter_subject.filter(|filter| !filter.is_empty()));
+pub(super) fn checked(config: &Settings, found: &ConsumerConfig) -> Result<Durable, SourceError> {
+    let mut filters = found.filter_subjects.clone();
+    filters.extend(found.filter_subject.clone().filter(|it| !it.is_empty()));
     // With a backoff the server waits as long as that says, and another time each delivery.
     let ack_wait = found.backoff.iter().copied().min();
     let ack_wait = Duration::from_nanos(ack_wait.unwrap_or(found.ack_wait));
     let wanted_pending = config.max_ack_pending.map(i64::try_from);
-    let problem = if found.deliver_subject.is_some_and(|to| !to.is_empty()) {
+    let problem = if found
+        .deliver_subject
+        .as_ref()
+        .is_some_and(|to| !to.is_empty())
+    {
         "is a push consumer: use a pull consumer or a new name".to_owned()
     } else if found.ack_policy != "explicit" {
-        let policy = found.ack_policy;
+        let policy = &found.ack_policy;
         format!("has ack_policy {policy}: use a consumer with `explicit` or a new name")
     } else if found.max_deliver > 0 {
         format!(

@@ -1,6 +1,7 @@
 //! `NatsSource`: consumes a JetStream stream.
 
 mod api;
+mod checkpoint;
 mod consumer;
 mod dead_letter;
 mod delivery;
@@ -10,7 +11,7 @@ mod origin;
 mod receive;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -21,6 +22,7 @@ use dispatch_api::plugin::{HostServices, Problems, read_options};
 use serde_json::Value;
 
 use self::api::{ConsumerApi, STREAM_NOT_FOUND};
+use self::checkpoint::Checkpoint;
 use self::dead_letter::DeadLetter;
 use self::identity::Identity;
 use self::receive::{NatsSubscription, Shared};
@@ -33,7 +35,8 @@ use crate::subject::check_filter;
 ///
 /// A host builds it from configuration options, or with [`NatsSource::new`]. Opening it never
 /// creates a stream. The durable consumer belongs to its subscribers: it is created if it does not
-/// exist, and an existing one is either used unchanged or rejected.
+/// exist, and an existing one is either used unchanged or rejected. If the consumer is deleted,
+/// opening the same source or a clone of it restores the last known configuration and position.
 ///
 /// With [`max_attempts`](dispatch_api::consume::SourceExt::max_attempts) and
 /// [`dead_letter`](dispatch_api::consume::SourceExt::dead_letter), the source moves a message to
@@ -49,6 +52,7 @@ pub struct NatsSource {
     /// Shared with sinks and sources of the host with the same servers and credentials.
     link: Arc<Link>,
     services: HostServices,
+    checkpoint: Arc<Mutex<Option<Checkpoint>>>,
 }
 
 /// What of the options is the consumer's.
@@ -106,6 +110,7 @@ impl NatsSource {
             settings: Arc::new(settings),
             link: Link::shared(connection, services),
             services: services.clone(),
+            checkpoint: Arc::default(),
         })
     }
 
@@ -158,6 +163,8 @@ impl Source for NatsSource {
             services: self.services.clone(),
             meter: SourceMeter::new("nats", self.stream(), self.durable()),
             identity: Identity::default(),
+            stream: OnceLock::new(),
+            checkpoint: Arc::clone(&self.checkpoint),
         };
         let deadline = api.deadline();
         let durable = consumer::bind(&api, deadline).await?;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_nats::HeaderMap;
-use async_nats::jetstream::consumer::{AckPolicy, PullConsumer, pull, push};
+use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, PullConsumer, pull, push};
 use async_nats::jetstream::stream;
 use dispatch_api::consume::{
     Delivery, SettleError, Source as _, SourceError, SourceExt as _, Subscription, SubscriptionPlan,
@@ -36,8 +36,12 @@ async fn open(
 }
 
 async fn publish(server: &NatsServer, body: &'static str) {
+    publish_to(server, "hooks.acme", body).await;
+}
+
+async fn publish_to(server: &NatsServer, subject: &'static str, body: &'static str) {
     let jetstream = server.jetstream().await;
-    let stored = jetstream.publish("hooks.acme", body.into()).await.unwrap();
+    let stored = jetstream.publish(subject, body.into()).await.unwrap();
     stored.await.unwrap();
 }
 
@@ -55,6 +59,31 @@ async fn next(subscription: &Arc<dyn Subscription>) -> Box<dyn Delivery> {
         }
     })
     .await
+}
+
+/// Acknowledges messages until a receive is empty, and returns their bodies.
+async fn drain(subscription: &Arc<dyn Subscription>) -> Vec<String> {
+    let mut bodies = Vec::new();
+    while let Some(delivery) = subscription.receive(at_most(1)).await.unwrap().pop() {
+        bodies.push(String::from_utf8_lossy(delivery.received().body()).into_owned());
+        delivery.ack().await.unwrap();
+    }
+    bodies
+}
+
+/// Opens the same source again, as `Consumer::run_source` does.
+async fn reopen(source: &NatsSource) -> Arc<dyn Subscription> {
+    source.open(&SubscriptionPlan::new()).await.unwrap()
+}
+
+/// The consumer `worker` as an operator creates it, for the subject `hooks.acme`.
+fn filtered() -> pull::Config {
+    pull::Config {
+        durable_name: Some("worker".to_owned()),
+        filter_subject: "hooks.acme".to_owned(),
+        ack_wait: Duration::from_secs(1),
+        ..pull::Config::default()
+    }
 }
 
 /// How many messages of the consumer are neither delivered nor settled, and how many are out.
@@ -92,6 +121,113 @@ async fn a_receive_ends_where_max_ack_pending_lets_no_more_out() {
     }
     next(&subscription).await.ack().await.unwrap();
     assert_eq!(left(&server).await, (0, 0));
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn a_recreated_consumer_keeps_its_configuration_and_resumes_at_the_first_unsettled_message() {
+    let server = NatsServer::start("");
+    for deliver_policy in [DeliverPolicy::All, DeliverPolicy::New] {
+        let stream = server.create_stream().await;
+        let config = pull::Config {
+            deliver_policy,
+            description: Some("Orders of acme".to_owned()),
+            max_ack_pending: 7,
+            ..filtered()
+        };
+        stream.create_consumer(config).await.unwrap();
+        let source = source(&server, |_| {});
+        let first = reopen(&source).await;
+        publish(&server, "acknowledged").await;
+        assert_eq!(drain(&first).await, ["acknowledged"]);
+        publish(&server, "delayed").await;
+        let delivery = next(&first).await;
+        delivery
+            .retry_after(Duration::from_secs(600))
+            .await
+            .unwrap();
+
+        stream.delete_consumer("worker").await.unwrap();
+        publish_to(&server, "hooks.globex", "foreign").await;
+        publish(&server, "later").await;
+        assert_eq!(drain(&reopen(&source).await).await, ["delayed", "later"]);
+        let config = stream.consumer_info("worker").await.unwrap().config;
+        assert_eq!(config.description.as_deref(), Some("Orders of acme"));
+        assert_eq!(config.max_ack_pending, 7);
+        let jetstream = server.jetstream().await;
+        jetstream.delete_stream("HOOKS").await.unwrap();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn a_recreated_consumer_skips_the_history_that_its_deliver_policy_excluded() {
+    let server = NatsServer::start("");
+    let stream = server.create_stream().await;
+    publish(&server, "history").await;
+    let config = pull::Config {
+        deliver_policy: DeliverPolicy::New,
+        ..filtered()
+    };
+    stream.create_consumer(config).await.unwrap();
+    let source = source(&server, |_| {});
+    reopen(&source).await;
+    stream.delete_consumer("worker").await.unwrap();
+    publish(&server, "later").await;
+    assert_eq!(drain(&reopen(&source).await).await, ["later"]);
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn a_recreated_consumer_reads_a_work_queue_and_a_new_stream_from_the_beginning() {
+    let server = NatsServer::start("");
+    let jetstream = server.jetstream().await;
+    for is_work_queue in [true, false] {
+        let stream = server.create_stream_with(|config| {
+            if is_work_queue {
+                config.retention = stream::RetentionPolicy::WorkQueue;
+            }
+        });
+        let stream = stream.await;
+        stream.create_consumer(filtered()).await.unwrap();
+        let source = source(&server, |_| {});
+        publish(&server, "old").await;
+        assert_eq!(drain(&reopen(&source).await).await, ["old"]);
+        if is_work_queue {
+            stream.delete_consumer("worker").await.unwrap();
+        } else {
+            jetstream.delete_stream("HOOKS").await.unwrap();
+            server.create_stream().await;
+        }
+        publish(&server, "new").await;
+        publish_to(&server, "hooks.globex", "foreign").await;
+        assert_eq!(drain(&reopen(&source).await).await, ["new"]);
+        jetstream.delete_stream("HOOKS").await.unwrap();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn a_recreated_consumer_has_the_last_configuration_that_the_source_accepted() {
+    let server = NatsServer::start("");
+    let stream = server.create_stream().await;
+    let source = source(&server, |_| {});
+    reopen(&source).await;
+    let abandoning = pull::Config {
+        max_deliver: 3,
+        ..filtered()
+    };
+    for (config, is_accepted) in [(filtered(), true), (abandoning, false)] {
+        stream.delete_consumer("worker").await.unwrap();
+        stream.create_consumer(config).await.unwrap();
+        let opened = source.open(&SubscriptionPlan::new()).await;
+        assert_eq!(opened.is_ok(), is_accepted);
+    }
+    stream.delete_consumer("worker").await.unwrap();
+    reopen(&source).await;
+    let config = stream.consumer_info("worker").await.unwrap().config;
+    assert_eq!(config.filter_subject, "hooks.acme");
+    assert_eq!(config.max_deliver, -1);
 }
 
 #[tokio::test]
