@@ -29,6 +29,8 @@ pub(super) struct NatsDelivery {
     pub(super) origin: Origin,
     pub(super) reply: ReplyTo,
     pub(super) lease: ExtendedLease,
+    /// Counts this delivery as in flight until it is settled or dropped.
+    pub(super) _in_flight: Arc<()>,
 }
 
 impl NatsDelivery {

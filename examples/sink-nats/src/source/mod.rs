@@ -175,6 +175,7 @@ impl Source for NatsSource {
             api: Arc::new(api),
             dead_letter: dead_letter.map(Arc::new),
             durable,
+            in_flight: Arc::default(),
         };
         Ok(Arc::new(NatsSubscription::new(shared)?))
     }

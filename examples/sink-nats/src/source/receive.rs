@@ -8,6 +8,7 @@ use async_nats::Message;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::__private::poll_on;
+use dispatch_api::SinkError;
 use dispatch_api::consume::{Delivery, Polled, Poller, Received, SourceError, Subscription};
 use dispatch_api::plugin::{ErrorChain, RateLimitedLog};
 use futures_util::future::join_all;
@@ -18,6 +19,7 @@ use super::dead_letter::DeadLetter;
 use super::delivery::NatsDelivery;
 use super::lease::ExtendedLease;
 use super::origin::Origin;
+use crate::errors;
 
 /// A consumer that is consumed.
 #[derive(Debug)]
@@ -45,6 +47,8 @@ pub(super) struct Shared {
     pub(super) api: Arc<ConsumerApi>,
     pub(super) dead_letter: Option<Arc<DeadLetter>>,
     pub(super) durable: Durable,
+    /// Every delivery in flight holds a clone.
+    pub(super) in_flight: Arc<()>,
 }
 
 #[async_trait]
@@ -73,8 +77,12 @@ impl Shared {
                 arrived.push(delivery);
             }
         };
-        let pulled = self.api.pull(max, self.durable.wait, &take).await;
+        let mut pulled = self.api.pull(max, self.durable.wait, &take).await;
         let arrived = arrived.into_inner().unwrap_or_else(PoisonError::into_inner);
+        // A subscriber that holds messages is not idle, and makes room by settling them.
+        if pulled.is_ok() && Arc::strong_count(&self.in_flight) == 1 {
+            pulled = self.confirm_empty().await;
+        }
         if let Err(error) = pulled {
             self.api.meter.receive_failed(error.code());
             // What came before is there all the same; the next receive tells of the fault.
@@ -94,6 +102,25 @@ impl Shared {
             true => Polled::Empty,
             false => Polled::Messages(good.into_iter().map(boxed).collect()),
         })
+    }
+
+    /// Fails if an empty pull does not mean that no message is due. At `max_ack_pending`, the
+    /// server withholds new messages and lets the pull expire.
+    async fn confirm_empty(&self) -> Result<(), SinkError> {
+        let info = self.api.consumer(self.api.deadline()).await?;
+        let info = info.ok_or_else(errors::consumer_deleted)?;
+        let (limit, withheld) = (info.config.max_ack_pending.unwrap_or(0), info.num_pending);
+        if withheld == 0 || limit <= 0 || info.num_ack_pending < limit {
+            return Ok(());
+        }
+        Err(errors::not_stored(
+            "MaxAckPending",
+            format!(
+                "the consumer has reached its max_ack_pending of {limit}, which includes delayed \
+                 retries, and withholds new messages ({withheld} pending): raise that limit, or \
+                 dead-letter failing messages with max_attempts"
+            ),
+        ))
     }
 
     /// A message that stays is delivered again when its lease is over, and tried again then.
@@ -161,6 +188,7 @@ impl Shared {
             origin,
             reply,
             lease,
+            _in_flight: Arc::clone(&self.in_flight),
         })
     }
 }

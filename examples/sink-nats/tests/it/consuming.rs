@@ -125,6 +125,43 @@ async fn a_receive_ends_where_max_ack_pending_lets_no_more_out() {
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
+async fn messages_that_max_ack_pending_withholds_are_not_an_empty_queue() {
+    let server = NatsServer::start("");
+    server.create_stream().await;
+    publish(&server, "delayed").await;
+    let bounded = open(&server, |options| options.max_ack_pending = Some(1));
+    let subscription = bounded.await.unwrap();
+    let delivery = next(&subscription).await;
+    delivery
+        .retry_after(Duration::from_secs(600))
+        .await
+        .unwrap();
+    assert!(drain(&subscription).await.is_empty());
+
+    publish(&server, "withheld").await;
+    let error = subscription.receive(at_most(1)).await.unwrap_err();
+    assert_eq!(parts(&error), ("transient", "MaxAckPending"));
+    assert!(error.text().contains("max_ack_pending of 1"), "{error}");
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn a_subscription_whose_own_deliveries_fill_max_ack_pending_does_not_fail() {
+    let server = NatsServer::start("");
+    server.create_stream().await;
+    for body in ["held", "withheld"] {
+        publish(&server, body).await;
+    }
+    let bounded = open(&server, |options| options.max_ack_pending = Some(1));
+    let subscription = bounded.await.unwrap();
+    let held = next(&subscription).await;
+    assert!(drain(&subscription).await.is_empty());
+    held.ack().await.unwrap();
+    assert_eq!(drain(&subscription).await, ["withheld"]);
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
 async fn a_recreated_consumer_keeps_its_configuration_and_resumes_at_the_first_unsettled_message() {
     let server = NatsServer::start("");
     for deliver_policy in [DeliverPolicy::All, DeliverPolicy::New] {
