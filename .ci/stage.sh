@@ -164,13 +164,15 @@ EOF
 }
 
 stage_upgrade() {
-    local baseline
-    baseline=$(target_dir)/baseline/debug/dispatcher-$BASELINE
-    scenarios <<EOF
-upgrade --baseline "$baseline" --hooks 80 --rate 80
-$(transfers "$baseline")
-replay_upgrade --baseline "$baseline" --store postgres
-replay_upgrade --baseline "$baseline" --store sqlite
+    upgrades "$(target_dir)/baseline/debug/dispatcher-$BASELINE" | scenarios
+}
+
+upgrades() { # BASELINE
+    cat <<EOF
+upgrade --baseline "$1" --hooks 80 --rate 80
+$(transfers "$1")
+replay_upgrade --baseline "$1" --store postgres
+replay_upgrade --baseline "$1" --store sqlite
 EOF
 }
 
@@ -285,9 +287,13 @@ stage_archive() {
     rm -r "$output"
 }
 
-# That release is too old to run beside this one, and stores a transfer in another form.
 stage_older_release() {
     local older
+    step "0.1.1, whose nodes keep running during the migration"
+    older=$(BASELINE=ce319c1 scripts/baseline.sh)
+    upgrades "$older" | scenarios
+
+    step "the 0.1.0 update, which cannot run beside this release and stores a transfer in another form"
     older=$(BASELINE=a0f732a scripts/baseline.sh)
     transfers "$older" | scenarios
 }

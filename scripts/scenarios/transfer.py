@@ -4,7 +4,7 @@ The earlier release swaps a tenant's ordered sink and is killed while a request 
 old destination is in flight.
 
 Fails unless every hook arrives at the new destination once and in order, and the transfer
-ends without a dead letter. If that release is older than the previous one, `dispatcher
+ends without a dead letter. If that release is older than 0.1.1, `dispatcher
 schema` must also reject its running node, which must not start after the migration.
 """
 
@@ -17,15 +17,13 @@ from .harness.destination import Destination, Fault, Reply, SinkKind
 from .harness.ledger import NEVER, Hook
 from .harness.node import Config, Node, configuration
 from .harness.options import add_baseline, add_size, add_store
-from .harness.postgres import Server
+from .harness.postgres import MIN_NODE_VERSION, Server
 from .harness.senders import HttpSender, send_all
 from .harness.store import PostgresStore, Store, StoreKind, create_store
 from .harness.testbed import testbed
 
 TENANT = "acme"
 OLD_SINK, NEW_SINK = "out", "next"
-# The schema version of the previous release.
-MIN_NODE_VERSION = 11
 
 
 def add_arguments(parser: ArgumentParser) -> None:

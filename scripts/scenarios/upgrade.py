@@ -1,12 +1,12 @@
-"""A rolling upgrade from the previous release under HTTP and enqueue load.
+"""A rolling upgrade from an earlier release under HTTP and enqueue load.
 
-The previous release serves during `dispatcher schema`, then alone, then beside a new node,
+The earlier release serves during `dispatcher schema`, then alone, then beside a new node,
 and shuts down. The configuration file does not change.
 
 Fails if a hook is lost or reaches the FIFO queue out of order, if an application
 transaction fails, if a paused backlog does not stay paused, if the status does not show
-the upgrade, if a maintenance step fails, or if the previous release cannot restart and
-deliver on the new schema.
+an upgrade from 0.1.1, if a maintenance step fails, or if the earlier release cannot
+restart and deliver on the new schema.
 """
 
 import time
@@ -20,7 +20,13 @@ from .harness.destination import Destination, SinkKind
 from .harness.ledger import Hook, Ledger
 from .harness.node import Config, Node, configuration
 from .harness.options import add_baseline, add_size, add_store
-from .harness.postgres import APPLICATION_ROLE, NODE_ROLE, Server, connection_url
+from .harness.postgres import (
+    APPLICATION_ROLE,
+    MIN_NODE_VERSION,
+    NODE_ROLE,
+    Server,
+    connection_url,
+)
 from .harness.report import Table, milliseconds, percentile, ratio
 from .harness.senders import HttpSender, Sender, SqlSender, send_at_rate, traffic
 from .harness.store import StoreKind
@@ -119,6 +125,7 @@ async def run(args: Namespace) -> None:
             paused=destination.sink(SinkKind.SQS),
         )
         old = await Node.start(bed, config, "old", args.baseline)
+        [old_version] = await server.query("SELECT version FROM nodes")
         await create_tenant_with_source(old, destination)
         await create_unrouted_sink(old, config)
         http = HttpSender(bed, old)
@@ -143,7 +150,9 @@ async def run(args: Namespace) -> None:
                 http.nodes.append(new)
                 await wait_until_delivering(new)
                 await wait_until_delivering(old)
-                await new.wait_for("/v1/status", shows_upgrade)
+                # The status reports only the nodes that restrict the use of features.
+                if old_version == MIN_NODE_VERSION:
+                    await new.wait_for("/v1/status", shows_upgrade)
             async with phases.phase("new alone"):
                 http.nodes.remove(old)
                 await old.shut_down()
@@ -154,7 +163,7 @@ async def run(args: Namespace) -> None:
         await bed.ledger.verify()
         await new.wait_until_drained()
 
-        # A rollback: the previous release is alone on the new schema.
+        # A rollback: the earlier release is alone on the new schema.
         await new.shut_down()
         await old.restart()
         later = [new_hook(index) for index in range(BACKLOG)]
