@@ -1,5 +1,6 @@
 //! `KafkaSource` on the mock cluster: copies, and partitions that move.
 
+use std::future::ready;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,18 +9,21 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimId, ClaimRef};
 use dispatch_api::consume::{
-    Delivery, SettleError, Source as _, SourceExt as _, Subscription, SubscriptionPlan,
+    Consumer, ConsumerSettings, Delivery, Received, SettleError, Settlement, Source as _,
+    SourceExt as _, Stop, Subscription, SubscriptionPlan,
 };
-use dispatch_api::message::{DEFAULT_INLINE_MAX_BYTES, HeaderField, HeaderForwarding, Message};
+use dispatch_api::message::{
+    Content, DEFAULT_INLINE_MAX_BYTES, HeaderField, HeaderForwarding, Message,
+};
 use dispatch_api::plugin::HostServices;
-use dispatch_api::{Envelope, Sink, SinkError};
+use dispatch_api::{DeliveryContext, DrainReport, Envelope, Guarantees, Receipt, Sink, SinkError};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _};
 use rdkafka::message::{Header, Message as _, OwnedHeaders};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use serde_json::json;
-use sink_kafka::{KafkaSource, Property, SourceOptions};
-use tokio::time::timeout;
+use sink_kafka::{KafkaSink, KafkaSource, Property, SourceOptions};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{Cluster, TOPIC, ctx, envelope_of};
 
@@ -263,5 +267,80 @@ async fn a_committed_offset_is_used_only_for_its_own_topic() {
             own.starts_with("topic_id=") && !own.contains("deleted"),
             "{own}"
         );
+    }
+}
+
+/// A consumer takes a waiting delivery with the id of a retried one for the start of a redelivered
+/// sequence. If a copy had its original's id, the records behind the copy would overtake those
+/// before it.
+#[tokio::test(flavor = "multi_thread")]
+async fn records_of_a_key_keep_their_order_around_a_copy() {
+    let cluster = Cluster::start(1);
+    let hook = |body| {
+        let envelope = envelope_of(body);
+        Message::for_delivery(&envelope, &ctx(), DEFAULT_INLINE_MAX_BYTES).encode()
+    };
+    let (first, second) = (hook("first"), hook("second"));
+    put(
+        &cluster,
+        &[(b"k", first.as_ref()), (b"k", second.as_ref())],
+        &[],
+    );
+    let retries = SlowRetries {
+        sink: cluster.sink(&json!({"properties": {"linger.ms": 0}})),
+    };
+    let source = source(&cluster, "workers", &[]).out_retry(Arc::new(retries));
+    let (handled, mut bodies) = tokio::sync::mpsc::unbounded_channel();
+    let handler = move |received: Received| {
+        let Content::Inline(body) = received.message().unwrap().content.clone() else {
+            unreachable!("the bodies are small");
+        };
+        let fails = body == "first" && received.redelivery_count() == Some(1);
+        handled.send(body).unwrap();
+        ready(if fails {
+            Settlement::RetryAfter(Duration::ZERO)
+        } else {
+            Settlement::Ack
+        })
+    };
+    let consumer = Consumer::new(ConsumerSettings::default());
+    let running = consumer.run(source.open().await.unwrap(), handler, Stop::new());
+    let watching = async {
+        for expected in ["first", "second", "first", "third"] {
+            assert_eq!(bodies.recv().await.unwrap(), expected);
+        }
+    };
+    tokio::select! {
+        report = running => panic!("{report:?}"),
+        watched = timeout(PATIENCE, watching) => watched.unwrap(),
+    }
+}
+
+/// Stores another record behind a copy, and confirms the copy after both could be received.
+#[derive(Debug)]
+struct SlowRetries {
+    sink: KafkaSink,
+}
+
+#[async_trait]
+impl Sink for SlowRetries {
+    async fn deliver(
+        &self,
+        copy: &Envelope,
+        of_copy: &DeliveryContext,
+    ) -> Result<Receipt, SinkError> {
+        let receipt = self.sink.deliver(copy, of_copy).await?;
+        let same_key = ctx().with_ordering_key("k");
+        self.sink.deliver(&envelope_of("third"), &same_key).await?;
+        sleep(Duration::from_secs(1)).await;
+        Ok(receipt)
+    }
+
+    fn guarantees(&self) -> Guarantees {
+        self.sink.guarantees()
+    }
+
+    async fn drain(&self, deadline: Instant) -> DrainReport {
+        self.sink.drain(deadline).await
     }
 }
