@@ -11,10 +11,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dispatch_api::ErrorClass;
-use dispatch_api::consume::{Consumer, Received, SettleError, Settlement, SourceError, Stop};
+use dispatch_api::consume::{
+    Consumer, LogObserver, Observer, Received, SettleError, Settlement, SourceError, Stop,
+};
+use tokio::time::{Instant, sleep};
 use tracing::subscriber::DefaultGuard;
 
-use crate::support::{SECOND, Scripted, Step, settings};
+use crate::support::{HealthHistory, SECOND, Scripted, Step, acks_after, settings, start};
 
 /// What is logged, as text.
 #[derive(Clone, Default)]
@@ -36,7 +39,7 @@ impl Written {
         let log = Self::default();
         let written = log.clone();
         let subscriber = tracing_subscriber::fmt()
-            .with_max_level(tracing::Level::WARN)
+            .with_max_level(tracing::Level::INFO)
             .with_ansi(false)
             .with_writer(move || written.clone())
             .finish();
@@ -80,6 +83,8 @@ async fn what_keeps_failing_is_logged_now_and_then() {
     panics_time_outs_and_failed_settlements_are_each_logged_once_a_minute().await;
     every_deletion_is_logged_and_dead_letters_once_a_minute().await;
     an_open_breaker_is_logged_and_so_is_the_recovery().await;
+    a_drop_is_logged_once_with_any_observer_and_a_handlers_log_names_its_message().await;
+    a_stop_logs_once_what_it_waits_for().await;
 }
 
 async fn every_deletion_is_logged_and_dead_letters_once_a_minute() {
@@ -93,6 +98,42 @@ async fn every_deletion_is_logged_and_dead_letters_once_a_minute() {
         log.count("dead-lettered after its last attempt hook_id=\"hook of last"),
         1
     );
+}
+
+async fn a_drop_is_logged_once_with_any_observer_and_a_handlers_log_names_its_message() {
+    let observers: [Arc<dyn Observer>; 2] = [
+        Arc::new(HealthHistory::default()),
+        Arc::new(LogObserver::new()),
+    ];
+    for observer in observers {
+        let (log, _listening) = Written::listen();
+        let subscription = Scripted::unordered([Step::Brings(vec![("m1", None)])]);
+        let mut settings = settings(1);
+        settings.until_empty = true;
+        let handler = |_: Received| async {
+            tracing::warn!("giving up");
+            Settlement::Drop
+        };
+        let consumer = Consumer::new(settings).with_observer(observer);
+        consumer
+            .run(Arc::new(subscription), handler, Stop::new())
+            .await;
+        assert_eq!(log.count("deleted from the queue"), 1);
+        assert_eq!(log.count("handler{message_id=\"m1\"}"), 1);
+    }
+}
+
+async fn a_stop_logs_once_what_it_waits_for() {
+    let (log, _listening) = Written::listen();
+    let subscription = Scripted::unordered([Step::Brings(vec![("m", None)])]);
+    let (stop, running) = start(&subscription, settings(2), acks_after(10 * SECOND));
+    for seconds in [60, 30] {
+        sleep(SECOND).await;
+        stop.by(Instant::now() + seconds * SECOND);
+    }
+    running.await.unwrap();
+    assert_eq!(log.count("stopping"), 1);
+    assert_eq!(log.count("handlers=1 receives=1 timeout_ms=60000"), 1);
 }
 
 async fn an_open_breaker_is_logged_and_so_is_the_recovery() {

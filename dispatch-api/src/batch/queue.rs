@@ -332,10 +332,13 @@ impl<T> Queue<T> {
         };
         let oldest = self.head(key).admitted_at;
         let due = oldest + self.settings.linger;
+        let max_partial = self.settings.max_inflight_partial;
         let reason = if self.ready.entries >= self.settings.max_entries.get() {
             FlushReason::Entries
         } else if self.ready.bytes >= self.settings.max_bytes {
             FlushReason::Bytes
+        } else if max_partial.is_some_and(|max| self.requests >= max.get()) {
+            return Next::Wait(None);
         } else if number < self.flush_below {
             FlushReason::Requested
         } else if now >= due {

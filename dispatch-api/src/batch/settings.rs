@@ -30,6 +30,9 @@ pub struct BatchSettings {
     /// [`adaptive_concurrency`](crate::routes::DeliveryOptions::adaptive_concurrency) describes.
     /// Default `false`.
     pub adaptive_inflight: bool,
+    /// A batch that is not full is sent only while fewer requests than this are in flight. Until
+    /// then it keeps filling. Default: no limit other than the one for all requests.
+    pub max_inflight_partial: Option<NonZeroUsize>,
 }
 
 impl Default for BatchSettings {
@@ -43,6 +46,7 @@ impl Default for BatchSettings {
             queue_max_tenant_entries: 1_024,
             max_inflight: NonZeroUsize::new(8).expect("8 is not zero"),
             adaptive_inflight: false,
+            max_inflight_partial: None,
         }
     }
 }

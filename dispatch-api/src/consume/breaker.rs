@@ -6,19 +6,26 @@
 //!    └───────── a success ─────────┴────────────────────────────┘
 //! ```
 //!
+//! While it is open, the consumer holds failed deliveries instead of settling them, so that they use
+//! no more attempts. It keeps receiving, so that a good message is not delayed by bad ones.
+//!
 //! Results are compared in the order in which their handlers started. Failures often finish much
 //! sooner than successes, so in the order of completion a few bad messages would form a row, and a
 //! slow success from before an outage would seem to end it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::delivery::Received;
 
 /// How many messages in a row must fail their first delivery.
 const FAILURES_TO_OPEN: usize = 5;
+/// Receiving stops while this many deliveries are held.
+const MAX_HELD: usize = 100;
 const FIRST_PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Leaves a probe time to finish within a minute of the end of an outage.
 const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(55);
@@ -27,13 +34,46 @@ const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(55);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ticket(u64);
 
+/// Recognizes the later attempts of a message.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) struct Identity {
+    id: String,
+    /// Set if the source retries with a copy, which has the same body but another id.
+    body: Option<Bytes>,
+    is_first: bool,
+    is_last: bool,
+}
+
+impl fmt::Debug for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Identity").field(&self.id).finish()
+    }
+}
+
+impl Identity {
+    pub(super) fn of(received: &Received, is_retried_as_copy: bool) -> Self {
+        Self {
+            id: received.id().to_owned(),
+            body: is_retried_as_copy.then(|| received.body().clone()),
+            is_first: is_first_delivery(received),
+            is_last: received.is_last_attempt(),
+        }
+    }
+
+    fn is_attempt_of(&self, other: &Self) -> bool {
+        self.id == other.id || !self.is_first && self.body.is_some() && self.body == other.body
+    }
+}
+
+fn is_first_delivery(received: &Received) -> bool {
+    received.redelivery_count().is_none_or(|count| count <= 1)
+}
+
 /// What the result of a delivery shows about the handler.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Success,
-    Failure {
-        message_id: String,
-    },
+    Failure(Identity),
     /// The delivery was dropped, exempted or interrupted.
     Inconclusive,
 }
@@ -64,6 +104,9 @@ enum State {
         /// `None` if the limit is too long to represent.
         bypass_at: Option<Instant>,
         probes: Probes,
+        /// The failures that opened it were all last attempts. Later ones probably are too, and
+        /// cannot be held.
+        is_probing_only: bool,
     },
     /// The failures may be the messages' own fault, so they must be able to reach the dead-letter
     /// queue.
@@ -95,11 +138,18 @@ impl Breaker {
         matches!(self.state, State::Bypassed { .. })
     }
 
-    pub(super) fn permit(&self) -> Permit {
+    /// Returns how much may be received while `held` deliveries are held.
+    pub(super) fn permit(&self, held: usize) -> Permit {
         match &self.state {
-            State::Open { probes, .. } if probes.next_at.is_none() => Permit::Probe,
-            State::Open { .. } => Permit::Nothing,
-            State::Disabled | State::Closed(_) | State::Bypassed { .. } => Permit::Unlimited,
+            State::Open {
+                probes,
+                is_probing_only,
+                ..
+            } if held >= MAX_HELD || *is_probing_only => match probes.is_due {
+                true => Permit::Probe,
+                false => Permit::Nothing,
+            },
+            _ => Permit::Unlimited,
         }
     }
 
@@ -108,42 +158,63 @@ impl Breaker {
         match &self.state {
             State::Open {
                 bypass_at, probes, ..
-            } => [*bypass_at, probes.next_at].into_iter().flatten().min(),
+            } => Some(bypass_at.map_or(probes.next_at, |at| at.min(probes.next_at))),
             State::Disabled | State::Closed(_) | State::Bypassed { .. } => None,
         }
     }
 
-    /// Applies the timers that have expired.
-    pub(super) fn advance(&mut self, now: Instant) {
-        if let State::Open {
+    /// Applies the timers that have expired. Returns how many held deliveries to settle as probes.
+    pub(super) fn advance(&mut self, now: Instant) -> usize {
+        let State::Open {
             opened_by,
             bypass_at,
             ref mut probes,
+            ..
         } = self.state
+        else {
+            return 0;
+        };
+        if bypass_at.is_some_and(|at| at <= now) {
+            self.state = State::Bypassed { opened_by };
+            return 0;
+        }
+        probes.advance(now)
+    }
+
+    /// Records the arrival of a delivery, which uses up a probe that is due.
+    pub(super) fn received(&mut self) {
+        if let State::Open { probes, .. } = &mut self.state
+            && std::mem::take(&mut probes.is_due)
         {
-            probes.next_at.take_if(|at| *at <= now);
-            if bypass_at.is_some_and(|at| at <= now) {
-                self.state = State::Bypassed { opened_by };
-            }
+            probes.latest = Some(Ticket(self.last_ticket.0 + 1));
         }
     }
 
     /// Records the start of a handler. The ticket must be passed to [`finish`](Self::finish).
-    pub(super) fn start(&mut self, received: &Received, now: Instant) -> Ticket {
+    pub(super) fn start(&mut self, received: &Received, is_retried_as_copy: bool) -> Ticket {
         self.last_ticket.0 += 1;
         let ticket = self.last_ticket;
-        let is_first = received.redelivery_count().is_none_or(|count| count <= 1);
-        match &mut self.state {
-            // A consumer that starts during an outage may get only redeliveries.
-            State::Closed(first)
-                if is_first || !(self.has_succeeded || first.has_failed(received.id())) =>
-            {
+        if let State::Closed(first) = &mut self.state {
+            let counts = is_first_delivery(received) || {
+                let message = Identity::of(received, is_retried_as_copy);
+                // A consumer that starts during an outage may get only redeliveries.
+                let is_new = !self.has_succeeded && !first.has_failed(&message);
+                first.take_released(&message) || is_new
+            };
+            if counts {
                 first.running.insert(ticket);
             }
-            State::Open { probes, .. } if probes.next_at.is_none() => probes.start(ticket, now),
-            _ => {}
         }
         ticket
+    }
+
+    /// Records that a held delivery is being settled. If a success has closed the breaker, the
+    /// message's next attempt counts like a first delivery, because the outage may not be over.
+    pub(super) fn released(&mut self, received: &Received, is_retried_as_copy: bool) {
+        if let State::Closed(first) = &mut self.state {
+            let message = Identity::of(received, is_retried_as_copy);
+            first.released.push(message);
+        }
     }
 
     /// Records the result of a handler.
@@ -157,6 +228,7 @@ impl Breaker {
                         opened_by,
                         bypass_at: now.checked_add(self.limit),
                         probes: Probes::new(now),
+                        is_probing_only: first.failed.values().all(|it| it.is_last),
                     };
                 }
             }
@@ -168,7 +240,7 @@ impl Breaker {
             (State::Open { probes, .. }, Verdict::Inconclusive)
                 if probes.latest == Some(ticket) =>
             {
-                probes.next_at = None;
+                probes.is_due = true;
             }
             _ => {}
         }
@@ -179,10 +251,11 @@ impl Breaker {
 #[derive(Debug, Default)]
 struct FirstDeliveries {
     running: BTreeSet<Ticket>,
-    /// The id of each failed message.
-    failed: BTreeMap<Ticket, String>,
+    failed: BTreeMap<Ticket, Identity>,
     /// The latest successful delivery, which may be a redelivery.
     latest_success: Ticket,
+    /// The messages that were held when the breaker closed, and have not returned.
+    released: Vec<Identity>,
 }
 
 impl FirstDeliveries {
@@ -194,15 +267,24 @@ impl FirstDeliveries {
                 self.failed.retain(|failed, _| *failed > ticket);
             }
             // Without delivery counts, only its id reveals a redelivery.
-            Verdict::Failure { message_id } if is_first && !self.has_failed(&message_id) => {
-                self.failed.insert(ticket, message_id);
+            Verdict::Failure(message) if is_first && !self.has_failed(&message) => {
+                self.failed.insert(ticket, message);
             }
-            Verdict::Failure { .. } | Verdict::Inconclusive => {}
+            Verdict::Failure(_) | Verdict::Inconclusive => {}
         }
     }
 
-    fn has_failed(&self, message_id: &str) -> bool {
-        self.failed.values().any(|id| id == message_id)
+    /// Whether this is the return of a released message, with an attempt left to protect.
+    fn take_released(&mut self, message: &Identity) -> bool {
+        let index = self
+            .released
+            .iter()
+            .position(|it| message.is_attempt_of(it));
+        index.map(|it| self.released.swap_remove(it)).is_some() && !message.is_last
+    }
+
+    fn has_failed(&self, message: &Identity) -> bool {
+        self.failed.values().any(|it| message.is_attempt_of(it))
     }
 
     /// Finds a row of failures with no running delivery inside it and no success after it.
@@ -215,13 +297,16 @@ impl FirstDeliveries {
     }
 }
 
-/// The schedule of probes. It runs from start to start, so that a probe that hangs does not delay
-/// the next one.
+/// The schedule of probes. It does not depend on their results, so that a probe that hangs does not
+/// delay the next one.
 #[derive(Debug)]
 struct Probes {
     interval: Duration,
-    /// `None` while a probe is due.
-    next_at: Option<Instant>,
+    next_at: Instant,
+    /// One message may be received, however many are held.
+    is_due: bool,
+    /// The number of held deliveries that the last probe settled.
+    size: usize,
     latest: Option<Ticket>,
 }
 
@@ -229,15 +314,28 @@ impl Probes {
     fn new(now: Instant) -> Self {
         Self {
             interval: FIRST_PROBE_INTERVAL,
-            next_at: Some(now + FIRST_PROBE_INTERVAL),
+            next_at: now + FIRST_PROBE_INTERVAL,
+            is_due: false,
+            size: 1,
             latest: None,
         }
     }
 
-    fn start(&mut self, ticket: Ticket, now: Instant) {
+    /// Returns the size of the probe if its time has come, and then schedules another.
+    fn advance(&mut self, now: Instant) -> usize {
+        if now < self.next_at {
+            return 0;
+        }
+        // If nothing has arrived since the last probe, other consumers may have taken it. This one
+        // learns of a recovery only from a delivery of its own.
+        self.size = match self.is_due {
+            true => self.size.saturating_mul(2),
+            false => 1,
+        };
         self.interval = (self.interval * 2).min(MAX_PROBE_INTERVAL);
-        self.next_at = Some(now + self.interval);
-        self.latest = Some(ticket);
+        self.next_at = now + self.interval;
+        self.is_due = true;
+        self.size
     }
 }
 
@@ -245,6 +343,11 @@ impl Probes {
 mod tests {
     use super::*;
     use crate::consume::lease::Lease;
+
+    fn failure(id: String) -> Verdict {
+        let received = Received::new(id, "", Lease::unlimited());
+        Verdict::Failure(Identity::of(&received, false))
+    }
 
     struct Bench {
         breaker: Breaker,
@@ -261,13 +364,13 @@ mod tests {
 
         fn start(&mut self, count: Option<u32>) -> Ticket {
             let received = Received::new("", "", Lease::unlimited()).with_redelivery_count(count);
-            self.breaker.start(&received, self.now)
+            self.breaker.received();
+            self.breaker.start(&received, false)
         }
 
         /// Handles one delivery per letter, and returns whether the breaker is open.
         fn run(&mut self, letters: &str) -> bool {
             for letter in letters.chars() {
-                let failure = |message_id| Verdict::Failure { message_id };
                 let id = self.breaker.last_ticket.0.to_string();
                 let (count, verdict) = match letter {
                     'f' => (Some(1), Some(failure(id))),
@@ -331,10 +434,9 @@ mod tests {
         let slow = [Some(1); 5].map(|count| bench.start(count));
         bench.run("s");
         for ticket in slow {
-            let message_id = ticket.0.to_string();
             bench
                 .breaker
-                .finish(ticket, Verdict::Failure { message_id }, bench.now);
+                .finish(ticket, failure(ticket.0.to_string()), bench.now);
         }
         assert!(!bench.breaker.is_open());
     }
@@ -343,22 +445,27 @@ mod tests {
     fn probes_follow_at_a_growing_interval_unless_one_is_inconclusive() {
         let mut bench = Bench::new(Duration::MAX);
         bench.run("fffff");
+        assert_eq!(bench.breaker.permit(MAX_HELD - 1), Permit::Unlimited);
         for (seconds, probe) in [2, 4, 8, 16, 32, 55, 55].into_iter().zip("fr?fff-".chars()) {
-            assert_eq!(bench.breaker.permit(), Permit::Nothing);
+            assert_eq!(bench.breaker.permit(MAX_HELD), Permit::Nothing);
             assert_eq!(bench.wait(), seconds);
-            assert_eq!(bench.breaker.permit(), Permit::Probe);
+            assert_eq!(bench.breaker.permit(MAX_HELD), Permit::Probe);
             bench.run(&probe.to_string());
         }
-        assert_eq!(bench.breaker.permit(), Permit::Probe);
+        assert_eq!(bench.breaker.permit(MAX_HELD), Permit::Probe);
     }
 
     #[test]
     fn after_its_limit_it_is_bypassed_until_the_next_success() {
         let mut bench = Bench::new(Duration::from_secs(900));
         bench.run("fffff");
-        assert_eq!([bench.wait(), bench.wait()], [2, 898]);
+        let mut seconds = 0;
+        while bench.breaker.is_open() {
+            seconds += bench.wait();
+        }
+        assert_eq!(seconds, 900);
         bench.run("ffffffffff");
-        assert_eq!(bench.breaker.permit(), Permit::Unlimited);
+        assert_eq!(bench.breaker.permit(MAX_HELD), Permit::Unlimited);
         assert!(bench.run("sfffff"));
     }
 }

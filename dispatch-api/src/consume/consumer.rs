@@ -43,13 +43,18 @@ use crate::stop::Stop;
 /// # }
 /// ```
 ///
+/// A handler is cancelled after [`handler_timeout`](ConsumerSettings::handler_timeout), which is
+/// five minutes by default. Its logs are in a span with the message's id.
+///
 /// # Behavior
 ///
-/// - At most [`concurrency`](ConsumerSettings::concurrency) handlers run at once, and a receive
-///   requests no more deliveries than there are free handlers. Settlements run concurrently with
-///   the handlers. Up to ten deliveries per handler may be in flight.
-/// - An empty queue has one open receive. A subscription that
-///   [receives singly](Subscription::receives_singly) gets one more with each message, up to 16.
+/// - At most [`concurrency`](ConsumerSettings::concurrency) handlers run at once. A receive
+///   reserves a free handler for each message that it requests, so nothing is prefetched.
+///   Settlements run concurrently with the handlers, up to ten per handler.
+/// - An empty queue has one open receive. If the subscription has a
+///   [limit per receive](Subscription::max_receive), each full response allows one more, up to 64.
+/// - Under a backlog, a free handler waits for others so that receives are fuller. It waits for at
+///   most 2 ms plus an eighth of the time that it has just run.
 /// - For an [ordered](Subscription::is_ordered) subscription, the deliveries of one group are
 ///   handled one at a time and in order, and different groups concurrently. When a delivery is to
 ///   be redelivered, the other received deliveries of its group are released unhandled. If the
@@ -72,24 +77,32 @@ use crate::stop::Stop;
 ///   succeeded. Every retry, panic and timeout is a failure. Drops and
 ///   [exempted](super::Received::exempt_from_breaker) deliveries do not count. Until the
 ///   consumer's first success, any message that is new to it counts as a first delivery.
-/// - While it is open, the consumer receives only probes: single messages, at an interval that
-///   doubles from 2 to 55 seconds. Each costs its message an attempt. An `Ack` closes the breaker.
-/// - A run of bad messages looks like an outage. After
-///   [`breaker_limit`](ConsumerSettings::breaker_limit) the breaker is therefore bypassed until the
-///   next `Ack`, so that they reach the dead-letter queue.
+/// - While it is open, a failed delivery is held: it stays unsettled, with its lease extended, and
+///   occupies no handler. A last attempt is not held. The consumer keeps receiving, so good messages
+///   do not wait for bad ones. Receiving pauses only while 100 or more deliveries are held, or if
+///   the five failures were all last attempts.
+/// - At an interval that doubles from 2 to 55 seconds, it settles the oldest held delivery and can
+///   receive one message as a probe. If nothing has arrived since the last probe, it settles twice as
+///   many, because other consumers may be taking them.
+/// - An `Ack` closes the breaker. The held deliveries are then settled, as they also are at a
+///   shutdown. Each retry delay is reduced by the time for which the delivery was held. Their next
+///   attempts count as first deliveries, so the breaker can open again.
+/// - After [`breaker_limit`](ConsumerSettings::breaker_limit), they are settled too, and the
+///   breaker is bypassed until the next `Ack`, so that bad messages reach the dead-letter queue.
 ///
 /// [`Observer::health_changed`] reports an open breaker.
 ///
 /// # Shutdown
 ///
-/// The consumer starts no more receives. It lets a receive in progress finish and handles its
-/// deliveries, because releasing them would cost each message an attempt. With a log-based broker,
-/// which does not count attempts, it releases them instead. Deliveries that are waiting behind
-/// another of their group are released immediately.
+/// The consumer starts no more receives. It waits for the open ones, which takes up to the source's
+/// wait time, and handles their deliveries, because releasing them would cost each message an
+/// attempt. With a log-based broker, which does not count attempts, it releases them instead.
+/// Deliveries that are waiting behind another of their group are released immediately.
 ///
-/// At the deadline, running handlers are dropped and their deliveries are released. A receive that
-/// is still in progress is dropped too, so the deadline should allow for the source's own wait
-/// time. Finally, the subscription is closed. The report accounts for every delivery.
+/// At the deadline, running handlers and open receives are dropped, and the deliveries are
+/// released. On SQS and NATS they stay hidden until those receives have ended at the broker, so
+/// that they lose no second attempt. Finally, the subscription is closed. The report accounts for
+/// every delivery.
 pub struct Consumer {
     settings: ConsumerSettings,
     observer: Arc<dyn Observer>,
@@ -105,7 +118,8 @@ impl Consumer {
         }
     }
 
-    /// Reports settlements and failures to `observer` instead of logging them.
+    /// Reports settlements and failures to `observer` instead of logging them. A dropped message
+    /// is still logged, because no other record of it remains.
     #[must_use]
     pub fn with_observer(mut self, observer: Arc<dyn Observer>) -> Self {
         self.observer = observer;
@@ -191,9 +205,10 @@ impl Consumer {
             Arc::clone(&self.observer),
             subscription,
             origin,
-            Arc::new(handler),
+            outage,
+            handler,
         )
-        .run(outage, stop)
+        .run(stop)
         .instrument(span)
         .await
     }

@@ -94,6 +94,19 @@ pub trait Delivery: fmt::Debug + Send + 'static {
     async fn give_back(self: Box<Self>) -> Result<(), SettleError> {
         self.settle(Settlement::Retry).await
     }
+
+    /// Acknowledges the message, and lets the source delay the request briefly so that it can
+    /// include other acks. Default: [`settle`](Self::settle) with `Ack`.
+    ///
+    /// The [`Consumer`](super::Consumer) calls this for unordered subscriptions. Code that waits
+    /// for each ack before the next should call `ack` instead.
+    ///
+    /// # Errors
+    ///
+    /// See [`Delivery::settle`].
+    async fn ack_deferred(self: Box<Self>) -> Result<(), SettleError> {
+        self.settle(Settlement::Ack).await
+    }
 }
 
 impl dyn Delivery {
@@ -202,6 +215,8 @@ struct Inner {
     lease: Lease,
     /// Shared by all clones, so that the consumer sees what the handler sets.
     is_exempt: Arc<AtomicBool>,
+    /// The consumer has logged the drop, so a [`LogObserver`](super::LogObserver) must not.
+    is_drop_logged: bool,
 }
 
 impl Received {
@@ -220,6 +235,7 @@ impl Received {
                 sent_at: None,
                 lease,
                 is_exempt: Arc::default(),
+                is_drop_logged: false,
             }),
         }
     }
@@ -263,7 +279,8 @@ impl Received {
         self
     }
 
-    /// Returns the broker's id of the message, which is the same in every redelivery.
+    /// Returns the broker's id of the message, which is the same in every redelivery. A retry that
+    /// is [published as a copy](super::RepublishesRetries) has its own.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.inner.id
@@ -344,6 +361,14 @@ impl Received {
     /// Returns the exemption and clears it, because a source may redeliver a clone.
     pub(super) fn take_exemption(&self) -> bool {
         self.inner.is_exempt.swap(false, Ordering::Relaxed)
+    }
+
+    pub(super) fn mark_drop_as_logged(&mut self) {
+        self.inner().is_drop_logged = true;
+    }
+
+    pub(super) fn is_drop_logged(&self) -> bool {
+        self.inner.is_drop_logged
     }
 
     pub(super) fn is_dead_lettered_by(&self, settlement: Settlement) -> bool {

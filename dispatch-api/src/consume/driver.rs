@@ -1,43 +1,35 @@
-//! The consumer's loop: receives, starts handlers, settles, stops.
+//! The consumer's loop: it opens the source, starts receives, and stops.
 
 use std::num::NonZeroUsize;
-use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
-use tracing::Instrument as _;
 
-use super::breaker::{Breaker, Permit, Verdict};
-use super::delivery::{Delivery, Settlement};
+use super::deliveries::Deliveries;
+use super::delivery::Delivery;
 use super::error::SourceError;
-use super::groups::{Admitted, Groups};
 use super::handler::{Handler, Observer};
-use super::health::{ConsumerHealth, Streaks};
+use super::health::ConsumerHealth;
+use super::intake::Next;
 use super::outage::{Outage, is_lasting};
 use super::settings::{ConsumerReport, ConsumerSettings};
 use super::source::{Source, Subscription, SubscriptionPlan};
-use super::task::{Done, Gate, HandlerEnded, How, Task};
 use crate::sink::catch_recorder_panic;
 use crate::stop::Stop;
 
-/// How much may be in hand for each handler, in groups that wait and in settlements: as much
-/// as one receive of the largest batches brings. A source that goes on with a held group, or
-/// that is slow to settle, would fill the memory.
-const IN_HAND_FACTOR: usize = 10;
+/// The longest wait of a receive with [`ConsumerSettings::until_empty`].
+const UNTIL_EMPTY_WAIT: Duration = Duration::from_secs(2);
 
-/// The most receives that are open side by side.
-const MAX_RECEIVES: usize = 16;
-
-/// How long a message may stay away for [`ConsumerSettings::until_empty`] to wait for it.
-const AWAITED: Duration = Duration::from_secs(60);
-
-/// A receive: when it began, and what came of it.
-type Receiving = BoxFuture<'static, (Instant, Result<Vec<Box<dyn Delivery>>, SourceError>)>;
+/// The end of a receive.
+struct Response {
+    began: Instant,
+    max: NonZeroUsize,
+    result: Result<Vec<Box<dyn Delivery>>, SourceError>,
+}
 
 type Opening = BoxFuture<'static, Result<Arc<dyn Subscription>, SourceError>>;
 
@@ -48,46 +40,32 @@ pub(super) struct Origin {
     pub(super) plan: SubscriptionPlan,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Running,
+    /// No more receives start, and handlers have until the deadline.
+    Stopping,
+    /// The deadline has passed, and only settlements remain.
+    Abandoning,
+}
+
 pub(super) struct Driver<H> {
     settings: ConsumerSettings,
     observer: Arc<dyn Observer>,
     subscription: Arc<dyn Subscription>,
     origin: Option<Origin>,
+    outage: Outage,
+    phase: Phase,
     /// The subscription failed, and must be replaced before the next receive.
     is_stale: bool,
-    handler: Arc<H>,
-    is_ordered: bool,
-    locks_groups: bool,
-    receives_singly: bool,
-    tasks: JoinSet<Done>,
-    /// Deliveries that are handled, or whose settlement is under way.
-    running: usize,
-    /// Occupied handler slots. A delivery of a group keeps its slot until it is settled, because
-    /// the group's next delivery takes the slot over.
-    handling: usize,
-    ended_sender: mpsc::UnboundedSender<HandlerEnded>,
-    ended: mpsc::UnboundedReceiver<HandlerEnded>,
-    breaker: Breaker,
-    streaks: Streaks,
+    /// A receive has shown that the queue is empty, and no message has arrived since.
+    is_empty: bool,
     /// The health that the observer knows.
     health: ConsumerHealth,
-    /// How many receives may be open if the subscription receives singly.
-    receive_window: usize,
-    groups: Groups,
-    /// How many receives have begun.
-    receives: u64,
-    /// How many have ended.
-    ended_receives: u64,
-    /// From when on a receive that brings nothing proves that nothing is left.
-    proof_from: Instant,
-    /// One did, and nothing came since.
-    is_empty: bool,
-    report: ConsumerReport,
-    /// True once handlers have to give up.
-    abandon: watch::Sender<bool>,
-    /// Closed while unwanted receives are still open: each of them would receive a message that is
-    /// returned now, and cost it an attempt.
-    returns: Arc<Gate>,
+    deliveries: Deliveries<H>,
+    receiving: FuturesUnordered<BoxFuture<'static, Response>>,
+    /// Holds one at most.
+    opening: FuturesUnordered<Opening>,
 }
 
 impl<H: Handler> Driver<H> {
@@ -96,149 +74,146 @@ impl<H: Handler> Driver<H> {
         observer: Arc<dyn Observer>,
         subscription: Arc<dyn Subscription>,
         origin: Option<Origin>,
-        handler: Arc<H>,
+        outage: Outage,
+        handler: H,
     ) -> Self {
-        let locks_groups = subscription.locks_groups();
-        let (ended_sender, ended) = mpsc::unbounded_channel();
         Self {
-            breaker: Breaker::new(settings.breaker_limit),
+            deliveries: Deliveries::new(&settings, &observer, &*subscription, handler),
             settings,
             observer,
-            is_ordered: subscription.is_ordered(),
-            locks_groups,
-            receives_singly: subscription.receives_singly(),
             subscription,
             origin,
+            outage,
+            phase: Phase::Running,
             is_stale: false,
-            handler,
-            tasks: JoinSet::new(),
-            running: 0,
-            handling: 0,
-            ended_sender,
-            ended,
-            streaks: Streaks::default(),
-            health: ConsumerHealth::NotConsuming,
-            receive_window: 1,
-            groups: Groups::new(locks_groups),
-            receives: 0,
-            ended_receives: 0,
-            proof_from: Instant::now(),
             is_empty: false,
-            report: ConsumerReport::default(),
-            abandon: watch::Sender::new(false),
-            returns: Arc::default(),
+            health: ConsumerHealth::NotConsuming,
+            receiving: FuturesUnordered::new(),
+            opening: FuturesUnordered::new(),
         }
     }
 
-    pub(super) async fn run(mut self, mut outage: Outage, stop: Stop) -> ConsumerReport {
-        let mut stopping = stop.watch();
-        let mut deadline: Option<Instant> = None;
-        let mut receiving: FuturesUnordered<Receiving> = FuturesUnordered::new();
-        // Holds one at most.
-        let mut opening: FuturesUnordered<Opening> = FuturesUnordered::new();
-        outage.opened();
+    pub(super) async fn run(mut self, stop: Stop) -> ConsumerReport {
+        let mut stop_changed = stop.watch();
+        let mut timer = pin!(sleep_until(Instant::now()));
+        self.opened();
         loop {
-            if let Some(asked) = *stopping.borrow_and_update()
-                && deadline != Some(asked)
-            {
-                deadline = Some(asked);
-                opening.clear();
-                self.give_back_waiting();
-            }
-            // Every slot that is free by now is filled by one receive.
-            while let Ok(ended) = self.ended.try_recv() {
-                self.handler_ended(ended);
-            }
-            self.report_health(&outage);
-            // What is on its way back comes first.
-            let may_receive = deadline.is_none() && !self.is_empty && !self.groups.are_returning();
-            let mut may_open =
-                may_receive && self.is_stale && receiving.is_empty() && opening.is_empty();
-            if may_receive && outage.not_before <= Instant::now() {
-                if std::mem::take(&mut may_open) {
-                    opening.extend(self.reopen());
-                }
-                while let Some(max) = self.next_receive(receiving.len()) {
-                    receiving.push(self.receive(max));
-                }
-            }
-            let has_unwanted_receives = match deadline {
-                Some(_) => self.receives_singly && !receiving.is_empty(),
-                None => self.breaker.is_open() && receiving.len() > 1,
-            };
-            self.returns.set_closed(has_unwanted_receives);
-            if (deadline.is_some() || self.is_empty)
-                && receiving.is_empty()
-                && self.tasks.is_empty()
-            {
+            let now = Instant::now();
+            let requested = *stop_changed.borrow_and_update();
+            let deadline = requested.and_then(|deadline| self.stop_by(deadline, now));
+            let due = self.deliveries.advance(now);
+            self.report_health();
+            let next_receive = self.start_receives(now);
+            let is_ending = self.phase != Phase::Running || self.is_empty;
+            if is_ending && self.receiving.is_empty() && self.deliveries.are_finished() {
                 break;
             }
-            let is_pausing =
-                may_open || may_receive && self.next_receive(receiving.len()).is_some();
-            let over = deadline.unwrap_or_else(Instant::now);
-            let breaker_timer = self.breaker.next_timer();
+            let wake_at = [deadline, due, next_receive].into_iter().flatten().min();
+            if let Some(at) = wake_at.filter(|at| *at != timer.deadline()) {
+                timer.as_mut().reset(at);
+            }
             tokio::select! {
                 biased;
-                Ok(()) = stopping.changed() => {}
-                () = sleep_until(over), if deadline.is_some() && !*self.abandon.borrow() => {
-                    self.abandon.send_replace(true);
-                    // Receives that are still open then are the source's to end.
-                    receiving.clear();
-                }
-                () = sleep_until(breaker_timer.unwrap_or(over)), if breaker_timer.is_some() => {
-                    self.breaker.advance(Instant::now());
-                }
-                Some(done) = self.tasks.join_next() => {
-                    if let Ok(done) = done {
-                        self.finish(done);
-                    }
-                }
-                Some(ended) = self.ended.recv() => self.handler_ended(ended),
-                Some((began, result)) = receiving.next() => {
-                    self.ended_receives += 1;
-                    match result {
-                        Ok(deliveries) => {
-                            outage.received(began);
-                            if deliveries.is_empty() {
-                                // A source that does not wait by itself is not asked all the time.
-                                let earliest = began + self.settings.pause;
-                                outage.not_before = outage.not_before.max(earliest);
-                                self.is_empty |= self.proves_empty(began);
-                                self.receive_window = 1;
-                            } else {
-                                self.is_empty = false;
-                                self.receive_window = MAX_RECEIVES.min(self.receive_window + 1);
-                            }
-                            self.take(deliveries, deadline.is_some());
-                        }
-                        Err(error) => {
-                            self.report.failed_receives += 1;
-                            self.receive_window = 1;
-                            self.is_stale |= self.origin.is_some() && is_lasting(&error);
-                            outage.receive_failed(began, &error);
-                        }
-                    }
-                }
-                Some(opened) = opening.next() => match opened {
+                Ok(()) = stop_changed.changed() => {}
+                Some(response) = self.receiving.next() => self.received(response),
+                () = self.deliveries.next_event() => {}
+                Some(opened) = self.opening.next() => match opened {
                     Ok(subscription) => {
-                        self.replace(subscription);
-                        outage.opened();
+                        self.subscription = subscription;
+                        self.opened();
                     }
-                    Err(error) => outage.open_failed(&error),
+                    Err(error) => self.outage.open_failed(&error),
                 },
-                () = sleep_until(outage.not_before), if is_pausing => {}
+                () = &mut timer, if wake_at.is_some() => {}
             }
         }
         self.subscription.close().await;
-        outage.set_consuming(false);
-        self.report_health(&outage);
-        self.report
+        self.outage.set_consuming(false);
+        self.report_health();
+        self.deliveries.tally.report
     }
 
-    fn report_health(&mut self, outage: &Outage) {
-        let health = self.streaks.health(outage.is_consuming(), &self.breaker);
+    fn opened(&mut self) {
+        self.is_stale = false;
+        self.deliveries.use_subscription(&*self.subscription);
+        if self.settings.until_empty {
+            self.subscription.limit_wait(UNTIL_EMPTY_WAIT);
+        }
+        self.outage.opened();
+    }
+
+    /// Applies a request to stop. Returns the deadline if it has not passed.
+    fn stop_by(&mut self, deadline: Instant, now: Instant) -> Option<Instant> {
+        if self.phase == Phase::Running {
+            self.opening.clear();
+            self.subscription.begin_shutdown();
+            self.deliveries.stop();
+            self.log_stop(deadline.saturating_duration_since(now));
+        }
+        if now < deadline {
+            self.phase = Phase::Stopping;
+        } else if self.phase != Phase::Abandoning {
+            self.phase = Phase::Abandoning;
+            // Responses that have arrived are released. The source ends the other receives.
+            while let Some(Some(response)) = self.receiving.next().now_or_never() {
+                self.received(response);
+            }
+            self.receiving.clear();
+            self.deliveries.abandon();
+        }
+        (now < deadline).then_some(deadline)
+    }
+
+    fn log_stop(&self, grace_period: Duration) {
+        let (handlers, receives) = (self.deliveries.handlers(), self.receiving.len());
+        if handlers + receives > 0 && !grace_period.is_zero() {
+            tracing::info!(
+                handlers,
+                receives,
+                timeout_ms = u64::try_from(grace_period.as_millis()).unwrap_or(u64::MAX),
+                "stopping; waiting for running handlers and for open receives, which may still \
+                 return messages"
+            );
+        }
+    }
+
+    fn report_health(&mut self) {
+        let health = self.deliveries.health(self.outage.is_consuming());
         if std::mem::replace(&mut self.health, health) != health {
             catch_recorder_panic(|| self.observer.health_changed(health));
+        }
+    }
+
+    /// Starts the receives that can start, or opens the source again. Returns when to try next, if
+    /// no event is needed first.
+    fn start_receives(&mut self, now: Instant) -> Option<Instant> {
+        if self.phase != Phase::Running || self.is_empty {
+            return None;
+        }
+        if now < self.outage.not_before {
+            return Some(self.outage.not_before);
+        }
+        if self.is_stale {
+            if self.receiving.is_empty() && self.opening.is_empty() {
+                self.opening.extend(self.reopen());
+            }
+            return None;
+        }
+        loop {
+            let max = match self.deliveries.next_receive(now) {
+                Next::Receive(max) => max,
+                Next::At(at) => return Some(at),
+                Next::Later => return None,
+            };
+            self.deliveries.receive_started(max);
+            let subscription = Arc::clone(&self.subscription);
+            self.receiving.push(Box::pin(async move {
+                Response {
+                    began: now,
+                    max,
+                    result: subscription.receive(max).await,
+                }
+            }));
         }
     }
 
@@ -252,203 +227,27 @@ impl<H: Handler> Driver<H> {
         }))
     }
 
-    /// Deliveries of the previous subscription keep running, and keep their groups busy.
-    fn replace(&mut self, subscription: Arc<dyn Subscription>) {
-        self.is_ordered = subscription.is_ordered();
-        self.receives_singly = subscription.receives_singly();
-        self.subscription = subscription;
-        self.is_stale = false;
-    }
-
-    /// How much another receive may bring, beside so many that are open; `None` when there
-    /// should be no other now.
-    fn next_receive(&self, open: usize) -> Option<NonZeroUsize> {
-        let capacity = match self.breaker.permit() {
-            Permit::Unlimited => self.capacity(),
-            Permit::Probe => self.capacity().min(1),
-            Permit::Nothing => 0,
-        };
-        match self.receives_singly {
-            _ if self.is_stale => None,
-            true => (open < capacity.min(self.receive_window)).then_some(NonZeroUsize::MIN),
-            false => NonZeroUsize::new(capacity).filter(|_| open == 0),
-        }
-    }
-
-    fn receive(&mut self, max: NonZeroUsize) -> Receiving {
-        self.receives += 1;
-        let began = Instant::now();
-        let subscription = Arc::clone(&self.subscription);
-        async move { (began, subscription.receive(max).await) }.boxed()
-    }
-
-    /// How many more deliveries may be in hand.
-    fn capacity(&self) -> usize {
-        let concurrency = self.settings.concurrency.get();
-        let in_hand = self.running + self.groups.waiting();
-        match in_hand < concurrency.saturating_mul(IN_HAND_FACTOR) {
-            true => concurrency.saturating_sub(self.handling),
-            false => 0,
-        }
-    }
-
-    /// Whether a receive that began then and brought nothing shows that nothing is left.
-    fn proves_empty(&self, began: Instant) -> bool {
-        self.settings.until_empty && self.running == 0 && began >= self.proof_from
-    }
-
-    /// Starts what may start, also while stopping: to give it back would cost an attempt. Gives
-    /// back what would have to wait then, and what a log hands out behind that.
-    fn take(&mut self, deliveries: Vec<Box<dyn Delivery>>, is_stopping: bool) {
-        let receive = self.ended_receives;
-        self.groups.received(receive);
-        for delivery in deliveries {
-            self.report.received += 1;
-            if is_stopping && !self.locks_groups {
-                self.give_back(None, vec![delivery]);
-                continue;
-            }
-            let group = match self.is_ordered {
-                true => delivery.received().group().map(str::to_owned),
-                false => None,
-            };
-            let Some(group) = group else {
-                self.start(None, delivery);
-                continue;
-            };
-            match self.groups.admit(&group, receive, delivery) {
-                Admitted::Starts(delivery) => self.start(Some(group), delivery),
-                Admitted::Waits => {}
-                Admitted::GoesBack(delivery) => self.give_back(Some(&group), vec![delivery]),
-            }
-        }
-        if is_stopping {
-            self.give_back_waiting();
-        }
-    }
-
-    fn start(&mut self, group: Option<String>, delivery: Box<dyn Delivery>) {
-        self.handling += 1;
-        let (task, received) = (self.task(group), delivery.received().clone());
-        let lost = task.lost(received.clone(), How::Handled);
-        let ticket = self.breaker.start(&received, Instant::now());
-        let (handler, settings) = (Arc::clone(&self.handler), self.settings.clone());
-        self.spawn(
-            lost,
-            task.handle(delivery, received, ticket, handler, settings),
-        );
-    }
-
-    /// Releases deliveries unhandled. `group` names a group that waits for their release.
-    fn give_back(&mut self, group: Option<&str>, deliveries: Vec<Box<dyn Delivery>>) {
-        for delivery in deliveries {
-            let task = self.task(group.map(str::to_owned));
-            let received = delivery.received().clone();
-            let lost = task.lost(received.clone(), How::GivenBack);
-            self.spawn(lost, task.give_back(delivery, received));
-        }
-    }
-
-    fn task(&self, group: Option<String>) -> Task {
-        Task {
-            group,
-            observer: Arc::clone(&self.observer),
-            // Only log-based brokers do not lock groups, and they do not count receives.
-            release_is_attempt: self.locks_groups,
-            abandon: self.abandon.subscribe(),
-            returns: Arc::clone(&self.returns),
-            ended: self.ended_sender.clone(),
-        }
-    }
-
-    /// Every task has a result: `lost`, if the source panics.
-    fn spawn(&mut self, lost: Done, task: impl Future<Output = Done> + Send + 'static) {
-        self.running += 1;
-        let task = AssertUnwindSafe(task).catch_unwind();
-        self.tasks
-            .spawn(task.map(|done| done.unwrap_or(lost)).in_current_span());
-    }
-
-    fn give_back_waiting(&mut self) {
-        let waiting = self.groups.take_waiting();
-        self.give_back(None, waiting);
-    }
-
-    fn handler_ended(&mut self, ended: HandlerEnded) {
-        if ended.verdict == Verdict::Success {
-            self.streaks.handler_succeeded();
-        }
-        self.breaker
-            .finish(ended.ticket, ended.verdict, Instant::now());
-        if !ended.has_group {
-            self.handling -= 1;
-        }
-    }
-
-    fn finish(&mut self, done: Done) {
-        self.running -= 1;
-        let report = &mut self.report;
-        let count = match (done.is_settled, done.how, done.settlement) {
-            _ if done.is_dead_letter() => &mut report.dead_lettered,
-            (false, _, _) => &mut report.unsettled,
-            (true, How::GivenBack, _) => &mut report.given_back,
-            (true, How::Abandoned, _) => &mut report.abandoned,
-            (true, How::Handled, Settlement::Ack) => &mut report.acked,
-            (true, How::Handled, Settlement::Drop) => &mut report.dropped,
-            (true, How::Handled, Settlement::Retry | Settlement::RetryAfter(_)) => {
-                &mut report.retried
+    fn received(&mut self, Response { began, max, result }: Response) {
+        let deliveries = match result {
+            Ok(deliveries) => deliveries,
+            Err(error) => {
+                self.deliveries.tally.report.failed_receives += 1;
+                self.is_stale |= self.origin.is_some() && is_lasting(&error);
+                self.outage.receive_failed(began, &error);
+                return self.deliveries.receive_ended(max, Vec::new());
             }
         };
-        *count += 1;
-        if done.how == How::Handled {
-            self.streaks
-                .record(&done.received, done.settlement, done.is_settled);
+        self.outage.received(began);
+        if deliveries.is_empty() {
+            // A source that responds at once must not be polled in a busy loop.
+            let earliest = began + self.settings.pause;
+            self.outage.not_before = self.outage.not_before.max(earliest);
+            self.is_empty |= self.settings.until_empty
+                && self.deliveries.are_finished()
+                && self.deliveries.tally.were_all_due(began);
+        } else {
+            self.is_empty = false;
         }
-        self.await_return(&done);
-        let Some(group) = done.group else {
-            return;
-        };
-        if done.how == How::GivenBack {
-            self.groups.is_back(&group);
-            return;
-        }
-        self.handling -= 1;
-        let is_gone = done.is_settled && !done.settlement.brings_it_back();
-        if !is_gone {
-            let behind = self
-                .groups
-                .comes_back(&group, &done.received, self.receives);
-            self.give_back(Some(&group), behind);
-        }
-        // Nothing waits while stopping, and the group is free for what an open receive brings.
-        while let Some(next) = self.groups.next(&group) {
-            if !next.received().lease().is_lost() {
-                return self.start(Some(group), next);
-            }
-            // It is received again, or was already: a second copy would be handled twice.
-            self.give_back(None, vec![next]);
-        }
-    }
-
-    /// Notes when the message may be there again.
-    fn await_return(&mut self, done: &Done) {
-        let now = Instant::now();
-        let away = match (done.is_settled, done.settlement) {
-            _ if done.is_dead_letter() => Duration::ZERO,
-            // Rounded up, as brokers do that count in seconds.
-            (true, Settlement::RetryAfter(pause)) => pause.saturating_add(Duration::from_secs(1)),
-            (true, _) => Duration::ZERO,
-            (false, _) => {
-                let until = done.received.lease().until();
-                until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
-            }
-        };
-        match away <= AWAITED + Duration::from_secs(1) {
-            true => self.proof_from = self.proof_from.max(now + away),
-            false => {
-                self.report.postponed += 1;
-                self.proof_from = self.proof_from.max(now);
-            }
-        }
+        self.deliveries.receive_ended(max, deliveries);
     }
 }

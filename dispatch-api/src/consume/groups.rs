@@ -153,6 +153,13 @@ impl Groups {
         self.busy.values().map(|busy| busy.waiting.len()).sum()
     }
 
+    /// Takes the deliveries that wait in one group, in order. The group stays busy.
+    pub(super) fn take_waiting_of(&mut self, group: &str) -> Vec<Box<dyn Delivery>> {
+        let busy = self.busy.get_mut(group).into_iter();
+        let waiting = busy.flat_map(|busy| busy.waiting.drain(..));
+        waiting.map(|waiting| waiting.delivery).collect()
+    }
+
     /// Everything that waits, in order within each group. The groups stay busy.
     pub(super) fn take_waiting(&mut self) -> Vec<Box<dyn Delivery>> {
         let busy = self.busy.values_mut();

@@ -1,7 +1,8 @@
 //! A consumer's health, as its receives, handlers and settlements show it.
 
 use super::breaker::Breaker;
-use super::delivery::{Received, Settlement};
+use super::delivery::Settlement;
+use super::task::{Done, How};
 
 const MAX_FAILED_SETTLEMENTS: u64 = 3;
 const MAX_UNACKNOWLEDGED: u64 = 20;
@@ -50,29 +51,25 @@ pub(super) struct Streaks {
 }
 
 impl Streaks {
-    /// Ends the streak as the breaker closes, so that a recovery is one change of health.
-    pub(super) fn handler_succeeded(&mut self) {
-        self.unacknowledged = 0;
-        self.has_dead_letter = false;
+    /// Counts a result when the handler ends, because a held delivery may be settled after a
+    /// recovery.
+    pub(super) fn handler_ended(&mut self, settlement: Settlement) {
+        extend(&mut self.unacknowledged, settlement != Settlement::Ack);
+        self.has_dead_letter &= self.unacknowledged > 0;
     }
 
-    /// Records the settlement of a handled delivery.
-    pub(super) fn record(
-        &mut self,
-        received: &Received,
-        settlement: Settlement,
-        is_confirmed: bool,
-    ) {
-        let extend = |streak: &mut u64, is_bad| *streak = if is_bad { *streak + 1 } else { 0 };
-        extend(&mut self.unacknowledged, settlement != Settlement::Ack);
-        extend(&mut self.failed_settlements, !is_confirmed);
-        if settlement == Settlement::Ack {
-            extend(&mut self.failed_acks, !is_confirmed);
+    /// Records the end of a settlement.
+    pub(super) fn settled(&mut self, done: &Done) {
+        if done.how != How::Handled {
+            return;
         }
-        let attempts = received.redelivery_count().unwrap_or(1);
-        self.has_dead_letter |=
-            received.is_dead_lettered_by(settlement) && self.unacknowledged >= attempts.into();
-        self.has_dead_letter &= self.unacknowledged > 0;
+        extend(&mut self.failed_settlements, !done.is_settled);
+        if done.settlement == Settlement::Ack {
+            extend(&mut self.failed_acks, !done.is_settled);
+        }
+        let attempts = done.received.redelivery_count().unwrap_or(1).max(1);
+        self.has_dead_letter |= done.received.is_dead_lettered_by(done.settlement)
+            && self.unacknowledged >= attempts.into();
     }
 
     pub(super) fn health(&self, is_consuming: bool, breaker: &Breaker) -> ConsumerHealth {
@@ -91,4 +88,8 @@ impl Streaks {
             ConsumerHealth::Ok
         }
     }
+}
+
+fn extend(streak: &mut u64, is_bad: bool) {
+    *streak = if is_bad { *streak + 1 } else { 0 };
 }

@@ -17,7 +17,7 @@ const MAX_ID_CHARS: usize = 128;
 ///
 /// | Event | Logged |
 /// |---|---|
-/// | A drop that deletes its message | Always, with the hook's id, because no other record remains |
+/// | A drop that deletes its message | Always, with the hook's id, because no other record remains. The consumer logs it with any observer |
 /// | A dead letter, a handler's panic or timeout, an unconfirmed settlement | Each at most once a minute, with a count |
 /// | A [health](ConsumerHealth) problem | Each at most once a minute, and then the recovery |
 /// | Failed receives | The first, second, fourth (and so on) in a row, and then the recovery |
@@ -62,27 +62,20 @@ impl Observer for LogObserver {
                 "a settlement was not confirmed; the message may be redelivered"
             );
         }
-        if received.is_dead_lettered_by(settlement) {
-            if result.is_ok()
-                && let Some(count) = self.dead_lettered.due()
-            {
-                tracing::warn!(
-                    hook_id = hook_id(received),
-                    message_id = received.id(),
-                    deliveries = received.redelivery_count(),
-                    count,
-                    "a message was dead-lettered after its last attempt"
-                );
-            }
-        } else if settlement == Settlement::Drop
-            && matches!(result, Ok(()) | Err(SettleError::Unknown(_)))
+        if received.is_dead_lettered_by(settlement)
+            && result.is_ok()
+            && let Some(count) = self.dead_lettered.due()
         {
             tracing::warn!(
                 hook_id = hook_id(received),
                 message_id = received.id(),
-                confirmed = result.is_ok(),
-                "a message was dropped and deleted from the queue"
+                deliveries = received.redelivery_count(),
+                count,
+                "a message was dead-lettered after its last attempt"
             );
+        }
+        if !received.is_drop_logged() {
+            log_drop(received, settlement, result);
         }
     }
 
@@ -97,7 +90,7 @@ impl Observer for LogObserver {
             tracing::warn!(
                 message_id = received.id(),
                 count,
-                "a handler exceeded handler_timeout"
+                "a handler exceeded handler_timeout and was cancelled; raise that setting for longer jobs"
             );
         }
     }
@@ -129,7 +122,7 @@ impl Observer for LogObserver {
             ConsumerHealth::NotConsuming => return,
             ConsumerHealth::BreakerOpen => (
                 &self.breaker_open,
-                "the handler keeps failing, so the circuit breaker is open; probing with single messages",
+                "the handler keeps failing, so the circuit breaker is open; failed messages are held",
             ),
             ConsumerHealth::SettlementsFailing => (
                 &self.settlements_failing,
@@ -145,6 +138,26 @@ impl Observer for LogObserver {
             tracing::warn!(count, "{problem}");
         }
     }
+}
+
+/// Logs a drop that may have deleted its message, and returns whether this settlement was one.
+pub(super) fn log_drop(
+    received: &Received,
+    settlement: Settlement,
+    result: Result<(), &SettleError>,
+) -> bool {
+    let is_deleted = settlement == Settlement::Drop
+        && !received.is_last_attempt()
+        && matches!(result, Ok(()) | Err(SettleError::Unknown(_)));
+    if is_deleted {
+        tracing::warn!(
+            hook_id = hook_id(received),
+            message_id = received.id(),
+            confirmed = result.is_ok(),
+            "a message was dropped and deleted from the queue"
+        );
+    }
+    is_deleted
 }
 
 /// The id under which a host can resend the hook. In the raw format it is an attribute.

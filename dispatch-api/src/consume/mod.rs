@@ -2,20 +2,24 @@
 
 mod breaker;
 mod consumer;
+mod deliveries;
 mod delivery;
 mod driver;
 mod error;
 mod groups;
 mod handler;
 mod health;
+mod intake;
 mod lease;
 mod log;
 mod meter;
 mod outage;
+mod rate;
 pub(crate) mod receive;
 mod registry;
 mod settings;
 mod source;
+mod tally;
 mod task;
 
 pub use self::consumer::Consumer;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::delivery::{Received, Settlement};
 use crate::retry::{Draw, exponential, jittered};
+use crate::routes::RateLimit;
 
 /// The settings of a [`Consumer`](super::Consumer).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,13 +15,15 @@ pub struct ConsumerSettings {
     /// The maximum number of handlers that run at once. A settlement does not count, unless its
     /// delivery belongs to an ordered group. Default 8.
     pub concurrency: NonZeroUsize,
-    /// How long a handler may run. After a timeout, its delivery is retried later. Default 5
-    /// minutes.
+    /// How long a handler may run. It is then cancelled, and its delivery is retried later. Default
+    /// 5 minutes; `Duration::MAX` means no limit.
     pub handler_timeout: Duration,
     /// Whether to stop once the source is empty. Default false.
     ///
     /// The source counts as empty when a receive returns nothing, and that receive began after the
-    /// last settlement and after this run's retry delays of up to a minute had elapsed.
+    /// last settlement and after this run's retry delays of up to a minute had elapsed. Each
+    /// receive [waits](super::Subscription::limit_wait) for at most two seconds. The consumer also
+    /// waits for the deliveries that its circuit breaker holds.
     pub until_empty: bool,
     /// The backoff after the first failed receive. It doubles up to
     /// [`max_pause`](ConsumerSettings::max_pause). Default 200 ms.
@@ -34,10 +37,16 @@ pub struct ConsumerSettings {
     pub retry_pause: Duration,
     /// The maximum delay before such a redelivery. Default 15 minutes.
     pub max_retry_pause: Duration,
-    /// How long the [circuit breaker](super::Consumer#circuit-breaker) may stay open. This is both
-    /// the longest outage that it covers and the time for which a run of bad messages can block the
-    /// queue. Default zero, which turns the breaker off.
+    /// How long the [circuit breaker](super::Consumer#circuit-breaker) may stay open. This is the
+    /// longest outage that it covers, and the longest time for which it holds a failed delivery.
+    /// Default zero, which turns the breaker off.
     pub breaker_limit: Duration,
+    /// The maximum rate at which this consumer starts handlers. It also restricts receives, so the
+    /// excess stays in the queue and uses no attempt. Default: no limit.
+    ///
+    /// An open receive reserves its part of the burst, so the burst must cover two round trips to
+    /// the broker. Messages that wait behind their group do not count until they start.
+    pub rate_limit: Option<RateLimit>,
 }
 
 impl ConsumerSettings {
@@ -76,6 +85,7 @@ impl Default for ConsumerSettings {
             retry_pause: Duration::from_secs(1),
             max_retry_pause: Duration::from_secs(900),
             breaker_limit: Duration::ZERO,
+            rate_limit: None,
         }
     }
 }

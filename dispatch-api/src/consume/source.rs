@@ -3,6 +3,7 @@
 use std::fmt;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 
@@ -99,11 +100,42 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
         true
     }
 
-    /// Whether a receive returns at most one delivery. If so, a consumer runs several receives
-    /// concurrently.
+    /// Whether a retry is a copy of the message, which goes behind the later messages of its group.
+    /// Default: false.
+    ///
+    /// If so, a delivery that the [circuit breaker](super::Consumer#circuit-breaker) holds does not
+    /// block its group, and the breaker recognizes a copy by its body.
+    fn retries_as_copies(&self) -> bool {
+        false
+    }
+
+    /// Returns the most deliveries that one receive can return. If there is such a limit, a
+    /// consumer runs several receives concurrently under a backlog. Default: `None`, for one
+    /// receive at a time.
+    ///
+    /// An ordered subscription that does not [lock groups](Self::locks_groups) always gets one
+    /// receive at a time. A source with a limit should also implement
+    /// [`begin_shutdown`](Self::begin_shutdown).
+    fn max_receive(&self) -> Option<NonZeroUsize> {
+        None
+    }
+
+    /// Whether a receive returns at most one delivery. [`max_receive`](Self::max_receive) replaces
+    /// this method.
     fn receives_singly(&self) -> bool {
         false
     }
+
+    /// Shortens the time for which later receives wait for a message to at most `limit`. The
+    /// default does nothing.
+    fn limit_wait(&self, _limit: Duration) {}
+
+    /// Announces that no more receives will start. The default does nothing.
+    ///
+    /// From then on, the source does not [defer](Delivery::ack_deferred) acks. If receives count as
+    /// attempts, it also delays retried and released messages until its open requests have ended,
+    /// as [`Poller::long_polling`](super::Poller::long_polling) does.
+    fn begin_shutdown(&self) {}
 
     /// Returns the source's name, for logs. It must not contain credentials.
     fn name(&self) -> &str;
@@ -114,6 +146,29 @@ pub trait Subscription: fmt::Debug + Send + Sync + 'static {
     /// Closing it again does nothing. Deliveries in flight can still be settled, and the result of
     /// each settlement says whether it took effect.
     async fn close(&self);
+}
+
+/// The properties of a subscription that affect its deliveries.
+#[derive(Clone, Copy)]
+pub(super) struct Broker {
+    pub(super) is_ordered: bool,
+    pub(super) locks_groups: bool,
+    pub(super) retries_as_copies: bool,
+    /// The source implements `receives_singly` but not `max_receive`, so it probably lacks
+    /// `begin_shutdown` too. The consumer then keeps retries from the open receives during a stop.
+    pub(super) needs_stop_guard: bool,
+}
+
+impl Broker {
+    pub(super) fn of(subscription: &dyn Subscription) -> Self {
+        Self {
+            is_ordered: subscription.is_ordered(),
+            locks_groups: subscription.locks_groups(),
+            retries_as_copies: subscription.retries_as_copies(),
+            needs_stop_guard: subscription.receives_singly()
+                && subscription.max_receive().is_none(),
+        }
+    }
 }
 
 /// The retry and dead-letter settings of a subscription.

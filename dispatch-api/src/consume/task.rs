@@ -6,14 +6,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::FutureExt as _;
-use tokio::sync::{Notify, mpsc, watch};
-use tokio::time::{sleep, timeout};
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep, timeout};
+use tracing::Instrument as _;
 
-use super::breaker::{Ticket, Verdict};
+use super::breaker::{Identity, Ticket, Verdict};
 use super::delivery::{Delivery, Received, Settlement};
 use super::error::{SettleError, SourceError};
 use super::handler::{Handler, Observer};
+use super::log::log_drop;
 use super::settings::ConsumerSettings;
+use super::source::Broker;
 use crate::sink::catch_recorder_panic;
 
 /// How long a settlement may take after the shutdown deadline.
@@ -29,9 +32,38 @@ pub(super) enum How {
     Abandoned,
 }
 
-/// The result of a task.
+/// The relation of a delivery to its ordered group.
+#[derive(Debug)]
+pub(super) enum Group {
+    /// It keeps the group busy, and occupies a handler until it is settled.
+    Handling(String),
+    /// It keeps the group busy, but its handler is free again.
+    Held(String),
+    /// It is released, and the group waits for that.
+    Returning(String),
+}
+
+/// What a task reports to the consumer's loop.
+pub(super) enum Event {
+    HandlerEnded(HandlerEnded),
+    Done(Done),
+}
+
+/// The end of a handler, which is reported before the settlement begins.
+pub(super) struct HandlerEnded {
+    pub(super) ticket: Ticket,
+    pub(super) verdict: Verdict,
+    /// `None` if the handler was cancelled at the shutdown deadline.
+    pub(super) settlement: Option<Settlement>,
+    pub(super) ran: Duration,
+    pub(super) has_group: bool,
+    /// The task ends here if the message is to be retried, because the loop may hold it.
+    pub(super) retry: Option<Retry>,
+}
+
+/// The end of a delivery.
 pub(super) struct Done {
-    pub(super) group: Option<String>,
+    pub(super) group: Option<Group>,
     pub(super) received: Received,
     pub(super) how: How,
     pub(super) settlement: Settlement,
@@ -44,172 +76,238 @@ impl Done {
     }
 }
 
-/// The end of a handler, which is reported before the settlement begins.
-pub(super) struct HandlerEnded {
-    pub(super) ticket: Ticket,
-    pub(super) verdict: Verdict,
-    pub(super) has_group: bool,
+/// An unsettled delivery whose handler has chosen a retry.
+pub(super) struct Retry {
+    delivery: Box<dyn Delivery>,
+    pub(super) received: Received,
+    pub(super) group: Option<Group>,
+    settlement: Settlement,
+    chosen_at: Instant,
 }
 
-/// Holds tasks back while it is closed. A `watch` channel would wake them in a random order, so
-/// that a seeded run could not be reproduced.
-#[derive(Default)]
-pub(super) struct Gate {
-    is_closed: AtomicBool,
-    opened: Notify,
-}
-
-impl Gate {
-    pub(super) fn set_closed(&self, is_closed: bool) {
-        if self.is_closed.swap(is_closed, Ordering::SeqCst) && !is_closed {
-            self.opened.notify_waiters();
+impl Retry {
+    /// Shortens the retry's delay by the time since the handler chose it.
+    pub(super) fn deduct_wait(&mut self, now: Instant) {
+        if let Settlement::RetryAfter(delay) = &mut self.settlement {
+            *delay = delay.saturating_sub(now.saturating_duration_since(self.chosen_at));
         }
     }
 
-    async fn pass(&self) {
-        let opened = self.opened.notified();
-        if self.is_closed.load(Ordering::SeqCst) {
-            opened.await;
-        }
+    pub(super) async fn settle<H: Handler>(self, context: Arc<Context<H>>, how: How) {
+        let task = Task {
+            context,
+            delivery: self.delivery,
+            received: self.received,
+            group: self.group,
+        };
+        task.settle(how, self.settlement, false).await;
     }
 }
 
-/// A delivery's connection to the driver.
-pub(super) struct Task {
-    /// The delivery's group, if the subscription is ordered.
-    pub(super) group: Option<String>,
-    pub(super) observer: Arc<dyn Observer>,
+/// The state that all tasks of a consumer share.
+pub(super) struct Context<H> {
+    handler: H,
+    pub(super) settings: ConsumerSettings,
+    observer: Arc<dyn Observer>,
     /// Whether a release uses up one of the message's attempts.
-    pub(super) release_is_attempt: bool,
-    pub(super) abandon: watch::Receiver<bool>,
-    pub(super) returns: Arc<Gate>,
-    /// Holds at most one entry per handler.
-    pub(super) ended: mpsc::UnboundedSender<HandlerEnded>,
+    release_is_attempt: bool,
+    events: mpsc::UnboundedSender<Event>,
+    is_abandoned: AtomicBool,
+    /// A `watch` channel would wake the tasks in a random order, so that a seeded run could not be
+    /// reproduced.
+    abandoned: Notify,
 }
 
-impl Task {
-    /// Runs the handler, and settles the delivery with its result.
-    pub(super) async fn handle(
-        mut self,
+impl<H: Handler> Context<H> {
+    pub(super) fn new(
+        handler: H,
+        settings: &ConsumerSettings,
+        observer: Arc<dyn Observer>,
+        release_is_attempt: bool,
+        events: mpsc::UnboundedSender<Event>,
+    ) -> Self {
+        Self {
+            handler,
+            settings: settings.clone(),
+            observer,
+            release_is_attempt,
+            events,
+            is_abandoned: AtomicBool::new(false),
+            abandoned: Notify::new(),
+        }
+    }
+
+    /// Cancels the handlers, and starts the timeout of the settlements.
+    pub(super) fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::SeqCst);
+        self.abandoned.notify_waiters();
+    }
+
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Ordering::SeqCst)
+    }
+
+    async fn abandoned(&self) {
+        let abandoned = self.abandoned.notified();
+        if !self.is_abandoned() {
+            abandoned.await;
+        }
+    }
+
+    fn report(&self, event: Event) {
+        // The loop has gone only if the consumer was dropped, which aborts this task.
+        let _ = self.events.send(event);
+    }
+
+    /// Runs the handler until its timeout. After a panic or a timeout, the message is retried later.
+    async fn run_handler(&self, received: &Received) -> Settlement {
+        let span = tracing::error_span!("handler", message_id = received.id());
+        // The call itself may panic too, before there is a future.
+        let handling = AssertUnwindSafe(async { self.handler.handle(received.clone()).await });
+        let handling = handling.catch_unwind().instrument(span);
+        match timeout(self.settings.handler_timeout, handling).await {
+            Ok(Ok(settlement)) => return settlement,
+            Ok(Err(_)) => catch_recorder_panic(|| self.observer.handler_panicked(received)),
+            Err(_) => catch_recorder_panic(|| self.observer.handler_timed_out(received)),
+        }
+        self.settings.retry_later(received)
+    }
+}
+
+/// A delivery with its connection to the consumer's loop. Every method ends with an [`Event`],
+/// even if the handler or the source panics.
+pub(super) struct Task<H> {
+    context: Arc<Context<H>>,
+    delivery: Box<dyn Delivery>,
+    received: Received,
+    group: Option<Group>,
+}
+
+impl<H: Handler> Task<H> {
+    pub(super) fn new(
+        context: Arc<Context<H>>,
         delivery: Box<dyn Delivery>,
-        received: Received,
-        ticket: Ticket,
-        handler: Arc<impl Handler>,
-        settings: ConsumerSettings,
-    ) -> Done {
+        group: Option<Group>,
+    ) -> Self {
+        Self {
+            context,
+            received: delivery.received().clone(),
+            delivery,
+            group,
+        }
+    }
+
+    /// Runs the handler, and settles the delivery with its result unless that is a retry.
+    pub(super) async fn handle(self, ticket: Ticket, broker: Broker) {
+        let (context, received) = (&*self.context, &self.received);
+        let began = Instant::now();
         let handling = async {
             tokio::select! {
                 biased;
-                settlement = run_handler(&*handler, &*self.observer, &received, &settings) => {
-                    (How::Handled, settlement)
-                }
-                _ = self.abandon.wait_for(|abandon| *abandon) => {
-                    (How::Abandoned, Settlement::Retry)
-                }
+                settlement = context.run_handler(received) => Some(settlement),
+                () = context.abandoned() => None,
             }
         };
         // Dropping a handler's future can panic too.
-        let result = AssertUnwindSafe(handling).catch_unwind().await.ok();
-        let is_exempt = received.take_exemption();
-        let verdict = match result {
-            _ if is_exempt => Verdict::Inconclusive,
-            Some((How::Abandoned, _) | (_, Settlement::Drop)) => Verdict::Inconclusive,
-            Some((_, Settlement::Ack)) => Verdict::Success,
-            Some((_, Settlement::Retry | Settlement::RetryAfter(_))) | None => Verdict::Failure {
-                message_id: received.id().to_owned(),
-            },
-        };
-        // The driver outlives its tasks.
-        let _ = self.ended.send(HandlerEnded {
+        let settlement = AssertUnwindSafe(handling).catch_unwind().await;
+        let settlement =
+            settlement.unwrap_or_else(|_| Some(context.settings.retry_later(received)));
+        let now = Instant::now();
+        let mut ended = HandlerEnded {
             ticket,
-            verdict,
+            verdict: verdict(received, settlement, broker),
+            settlement,
+            ran: now - began,
             has_group: self.group.is_some(),
-        });
-        match result {
-            Some((how, settlement)) => self.settle(delivery, received, how, settlement).await,
-            None => self.lost(received, How::Handled),
+            retry: None,
+        };
+        if let Some(settlement) = settlement.filter(|it| it.brings_it_back()) {
+            ended.retry = Some(Retry {
+                delivery: self.delivery,
+                received: self.received,
+                group: self.group,
+                settlement,
+                chosen_at: now,
+            });
+            return self.context.report(Event::HandlerEnded(ended));
         }
+        context.report(Event::HandlerEnded(ended));
+        let how = settlement.map_or(How::Abandoned, |_| How::Handled);
+        let settlement = settlement.unwrap_or(Settlement::Retry);
+        // A deferred ack would delay the later messages of its group.
+        self.settle(how, settlement, !broker.is_ordered).await;
     }
 
     /// Releases the delivery unhandled.
-    pub(super) async fn give_back(self, delivery: Box<dyn Delivery>, received: Received) -> Done {
-        self.settle(delivery, received, How::GivenBack, Settlement::Retry)
-            .await
+    pub(super) async fn give_back(self) {
+        self.settle(How::GivenBack, Settlement::Retry, false).await;
     }
 
-    /// The result for a delivery that a panic has left unsettled.
-    pub(super) fn lost(&self, received: Received, how: How) -> Done {
-        Done {
-            group: self.group.clone(),
-            received,
-            how,
-            settlement: Settlement::Retry,
-            is_settled: false,
-        }
-    }
-
-    async fn settle(
-        mut self,
-        delivery: Box<dyn Delivery>,
-        mut received: Received,
-        mut how: How,
-        settlement: Settlement,
-    ) -> Done {
-        if settlement.brings_it_back() {
-            self.returns.pass().await;
-            if how == How::Handled && *self.abandon.borrow() {
-                how = How::Abandoned;
-            }
-        }
-        if how != How::Handled && !self.release_is_attempt {
+    async fn settle(self, how: How, settlement: Settlement, defers_ack: bool) {
+        let Self {
+            context,
+            delivery,
+            mut received,
+            group,
+        } = self;
+        if how != How::Handled && !context.release_is_attempt {
             received = received.with_last_attempt(false);
         }
-        let settling = match how {
-            How::Handled => delivery.settle(settlement),
-            How::GivenBack | How::Abandoned => delivery.give_back(),
-        };
-        let settling = AssertUnwindSafe(settling).catch_unwind();
-        let interrupted = async {
-            let _ = self.abandon.wait_for(|abandon| *abandon).await;
-            sleep(LAST_SETTLEMENT_TIMEOUT).await;
-        };
-        let unknown = |code, text| Err(SettleError::Unknown(SourceError::transient(code, text)));
-        let result = tokio::select! {
-            biased;
-            result = settling => result.unwrap_or_else(|_| {
-                unknown("SourcePanicked", "the source panicked during this settlement")
-            }),
-            () = interrupted => {
-                unknown("Interrupted", "the consumer stopped before the settlement was confirmed")
+        let settling = async {
+            let interrupted = async {
+                context.abandoned().await;
+                // Boxing keeps the timer out of every task.
+                Box::pin(sleep(LAST_SETTLEMENT_TIMEOUT)).await;
+            };
+            let settling = match (how, settlement) {
+                (How::Handled, Settlement::Ack) if defers_ack => delivery.ack_deferred(),
+                (How::Handled, _) => delivery.settle(settlement),
+                (How::GivenBack | How::Abandoned, _) => delivery.give_back(),
+            };
+            tokio::select! {
+                biased;
+                result = settling => result,
+                () = interrupted => {
+                    unknown("Interrupted", "the consumer stopped before the settlement was confirmed")
+                }
             }
         };
-        catch_recorder_panic(|| {
-            self.observer
-                .settled(&received, settlement, result.as_ref().copied());
+        let result = AssertUnwindSafe(settling).catch_unwind().await;
+        let result = result.unwrap_or_else(|_| {
+            unknown(
+                "SourcePanicked",
+                "the source panicked during this settlement",
+            )
         });
-        Done {
-            group: self.group,
+        let result = result.as_ref().copied();
+        catch_recorder_panic(|| {
+            if log_drop(&received, settlement, result) {
+                received.mark_drop_as_logged();
+            }
+        });
+        catch_recorder_panic(|| context.observer.settled(&received, settlement, result));
+        context.report(Event::Done(Done {
+            group,
             received,
             how,
             settlement,
             is_settled: result.is_ok(),
+        }));
+    }
+}
+
+fn verdict(received: &Received, settlement: Option<Settlement>, broker: Broker) -> Verdict {
+    let is_exempt = received.take_exemption();
+    match settlement {
+        _ if is_exempt => Verdict::Inconclusive,
+        None | Some(Settlement::Drop) => Verdict::Inconclusive,
+        Some(Settlement::Ack) => Verdict::Success,
+        Some(Settlement::Retry | Settlement::RetryAfter(_)) => {
+            Verdict::Failure(Identity::of(received, broker.retries_as_copies))
         }
     }
 }
 
-/// Runs the handler until its timeout. After a panic or a timeout, the message is retried later.
-async fn run_handler(
-    handler: &impl Handler,
-    observer: &dyn Observer,
-    received: &Received,
-    settings: &ConsumerSettings,
-) -> Settlement {
-    // The call itself may panic too, before there is a future.
-    let handling = AssertUnwindSafe(async { handler.handle(received.clone()).await });
-    match timeout(settings.handler_timeout, handling.catch_unwind()).await {
-        Ok(Ok(settlement)) => return settlement,
-        Ok(Err(_)) => catch_recorder_panic(|| observer.handler_panicked(received)),
-        Err(_) => catch_recorder_panic(|| observer.handler_timed_out(received)),
-    }
-    settings.retry_later(received)
+fn unknown(code: &'static str, text: &'static str) -> Result<(), SettleError> {
+    Err(SettleError::Unknown(SourceError::transient(code, text)))
 }

@@ -2,6 +2,7 @@
 
 mod buffer;
 mod detached;
+mod long_polls;
 mod state;
 mod tasks;
 #[cfg(test)]
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 use tracing::instrument::WithSubscriber as _;
 
 pub use self::detached::receive_detached;
+use self::long_polls::LongPolls;
 use self::state::{Call, Shared, Step};
 use super::delivery::Delivery;
 use super::error::SourceError;
@@ -51,10 +53,11 @@ pub enum Polled {
 /// ```
 /// # use std::{num::NonZeroUsize, time::Duration};
 /// # use dispatch_api::consume::{Polled, Poller, SourceError};
-/// # async fn long_poll(_: usize) -> Result<Polled, SourceError> { Ok(Polled::Empty) }
+/// # async fn long_poll(_: usize, _: Duration) -> Result<Polled, SourceError> { Ok(Polled::Empty) }
 /// # #[tokio::main] async fn main() -> Result<(), SourceError> {
 /// // In `Source::open`:
-/// let poller = Poller::new(Duration::from_secs(5), |max| long_poll(max));
+/// let (timeout, wait) = (Duration::from_secs(5), Duration::from_secs(20));
+/// let poller = Poller::long_polling(timeout, wait, |max, wait| long_poll(max, wait));
 /// // In `Subscription::receive`:
 /// let deliveries = poller.receive(NonZeroUsize::MIN).await?;
 /// // In `Subscription::close`:
@@ -65,6 +68,8 @@ pub struct Poller {
     shared: Arc<Shared>,
     request: Arc<Request>,
     timeout: Duration,
+    /// `None` if the wait time is unknown.
+    long_polls: Option<Arc<LongPolls>>,
     /// Each channel closes when the runtime's [`tasks::release_unclaimed`] ends.
     releasers: PerRuntime<watch::Receiver<()>>,
     /// See [`poll_on`].
@@ -94,8 +99,47 @@ impl Poller {
             shared: Arc::default(),
             request: Arc::new(move |max| request(max).boxed()),
             timeout,
+            long_polls: None,
             releasers: PerRuntime::new(),
             runtime: None,
+        }
+    }
+
+    /// Creates a poller whose requests wait for a message for up to `wait`.
+    ///
+    /// It is like [`new`](Self::new), but `request` also gets the wait time. Such a poller supports
+    /// [`limit_wait`](Self::limit_wait) and [`begin_shutdown`](Self::begin_shutdown).
+    pub fn long_polling<F>(
+        timeout: Duration,
+        wait: Duration,
+        request: impl Fn(usize, Duration) -> F + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Result<Polled, SourceError>> + Send + 'static,
+    {
+        let (polls, request) = (Arc::new(LongPolls::new(wait)), Arc::new(request));
+        let long_polls = Some(Arc::clone(&polls));
+        let mut poller = Self::new(timeout, move |max| {
+            let request = Arc::clone(&request);
+            Arc::clone(&polls).poll(move |wait| request(max, wait))
+        });
+        poller.long_polls = long_polls;
+        poller
+    }
+
+    /// Implements [`Subscription::limit_wait`](super::Subscription::limit_wait).
+    pub fn limit_wait(&self, limit: Duration) {
+        if let Some(polls) = &self.long_polls {
+            polls.limit_wait(limit);
+        }
+    }
+
+    /// Implements [`Subscription::begin_shutdown`](super::Subscription::begin_shutdown): a message
+    /// that is retried or released from now on is delayed until the open requests have ended.
+    /// Closing or dropping the poller implies this.
+    pub fn begin_shutdown(&self) {
+        if let Some(polls) = &self.long_polls {
+            polls.begin_shutdown();
         }
     }
 
@@ -136,7 +180,11 @@ impl Poller {
                     }
                 }
             }
-            changed.await;
+            tokio::select! {
+                biased;
+                () = call.poll_ended.notified() => {}
+                () = changed => {}
+            }
         }
     }
 
@@ -145,6 +193,7 @@ impl Poller {
     /// An open poll first gets one second to finish, because its response may be in flight. If the
     /// future is dropped after its first poll, closing continues in the background.
     pub async fn close(&self) {
+        self.begin_shutdown();
         self.shared.close();
         let _ = self.ensure_releaser().changed().await;
     }
@@ -171,6 +220,7 @@ impl Poller {
 
 impl Drop for Poller {
     fn drop(&mut self) {
+        self.begin_shutdown();
         self.shared.close();
         // The runtime that received the messages may be idle or gone.
         let has_messages = !self.shared.state().buffer.is_empty();

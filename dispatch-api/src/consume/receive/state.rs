@@ -24,6 +24,10 @@ pub(super) struct Shared {
     state: Mutex<State>,
     /// Wakes all calls and tasks. They must create the future before they read the state.
     pub(super) changed: Arc<Notify>,
+    /// Wakes the tasks that expire reservations. The end of a poll wakes no other call or poll, so
+    /// its cost does not grow with their number.
+    pub(super) reserved: Notify,
+    closed: Notify,
 }
 
 #[derive(Default)]
@@ -37,8 +41,8 @@ pub(super) struct State {
 }
 
 enum PollState {
-    /// A call waits for it.
-    Awaited(runtime::Id),
+    /// A call waits for it, and is notified of its end.
+    Awaited(runtime::Id, Arc<Notify>),
     /// The next call on this runtime takes it over.
     Abandoned(runtime::Id),
     /// Its call has not collected the result yet.
@@ -62,7 +66,15 @@ impl Shared {
             state.abandon(id);
         }
         drop(state);
+        self.closed.notify_waiters();
         self.changed.notify_waiters();
+    }
+
+    pub(super) async fn closed(&self) {
+        let closed = self.closed.notified();
+        if !self.state().is_closed {
+            closed.await;
+        }
     }
 
     pub(super) async fn wait_until(&self, condition: impl Fn(&State) -> bool) {
@@ -87,7 +99,7 @@ impl State {
 
     fn abandon(&mut self, id: u64) {
         match self.polls.remove(&id) {
-            Some(PollState::Awaited(runtime) | PollState::Abandoned(runtime)) => {
+            Some(PollState::Awaited(runtime, _) | PollState::Abandoned(runtime)) => {
                 self.polls.insert(id, PollState::Abandoned(runtime));
             }
             Some(PollState::Ended { result, .. }) => self.store(result),
@@ -134,6 +146,7 @@ pub(super) struct Call<'a> {
     shared: &'a Arc<Shared>,
     max: NonZeroUsize,
     poll: Option<u64>,
+    pub(super) poll_ended: Arc<Notify>,
 }
 
 /// The next action of a [`Call`].
@@ -149,6 +162,7 @@ impl<'a> Call<'a> {
             shared,
             max,
             poll: None,
+            poll_ended: Arc::default(),
         }
     }
 
@@ -186,8 +200,8 @@ impl<'a> Call<'a> {
             state.last_id += 1;
             state.last_id
         });
-        let runtime = Handle::current().id();
-        state.polls.insert(id, PollState::Awaited(runtime));
+        let awaited = PollState::Awaited(Handle::current().id(), Arc::clone(&self.poll_ended));
+        state.polls.insert(id, awaited);
         self.poll = Some(id);
         match abandoned {
             Some(_) => Step::Wait,
@@ -202,10 +216,15 @@ impl<'a> Call<'a> {
 
 impl Drop for Call<'_> {
     fn drop(&mut self) {
+        let mut state = self.shared.state();
         if let Some(id) = self.poll {
-            self.shared.state().abandon(id);
+            state.abandon(id);
         }
-        self.shared.changed.notify_waiters();
+        let has_leftovers = !state.buffer.is_empty() || state.unreported.is_some();
+        drop(state);
+        if has_leftovers {
+            self.shared.changed.notify_waiters();
+        }
     }
 }
 
@@ -226,12 +245,15 @@ impl Drop for OpenPoll {
     fn drop(&mut self) {
         let mut state = self.shared.state();
         match (state.polls.remove(&self.id), self.result.take()) {
-            (Some(PollState::Awaited(_)), result) => {
+            (Some(PollState::Awaited(_, call)), result) => {
                 let ended = result.map_or(PollState::Stopped, |result| PollState::Ended {
                     result,
                     reserved_until: Instant::now() + RESERVATION,
                 });
                 state.polls.insert(self.id, ended);
+                drop(state);
+                call.notify_one();
+                return self.shared.reserved.notify_waiters();
             }
             (_, Some(result)) => state.store(result),
             (_, None) => {}

@@ -14,7 +14,7 @@ const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 pub(super) async fn run_poll(poll: OpenPoll, polling: impl Future<Output = PollResult>) {
     let closed = async {
-        poll.shared.wait_until(|state| state.is_closed).await;
+        poll.shared.closed().await;
         sleep(CLOSE_GRACE).await;
     };
     tokio::select! {
@@ -27,7 +27,7 @@ pub(super) async fn run_poll(poll: OpenPoll, polling: impl Future<Output = PollR
 /// Releases the messages that no call will return, until the poller is closed.
 pub(super) async fn release_unclaimed(shared: &Shared, limit: Duration) {
     loop {
-        let changed = shared.changed.notified();
+        let (changed, reserved) = (shared.changed.notified(), shared.reserved.notified());
         let (unclaimed, expiry) = {
             let mut state = shared.state();
             if state.is_closed {
@@ -42,6 +42,7 @@ pub(super) async fn release_unclaimed(shared: &Shared, limit: Duration) {
         tokio::select! {
             biased;
             () = changed => {}
+            () = reserved => {}
             Some(()) = OptionFuture::from(expiry.map(sleep_until)) => {}
         }
     }

@@ -52,7 +52,7 @@ fn a_failed_handler_is_retried_after_pauses_that_double_up_to_a_quarter_of_an_ho
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_panics_when_it_is_dropped_costs_one_delivery_and_no_room() {
+async fn a_handler_that_panics_when_it_is_dropped_is_retried_and_frees_its_slot() {
     struct Fragile;
     impl Drop for Fragile {
         fn drop(&mut self) {
@@ -71,7 +71,7 @@ async fn a_handler_that_panics_when_it_is_dropped_costs_one_delivery_and_no_room
         Settlement::Ack
     })
     .await;
-    assert_eq!((report.received, report.acked, report.unsettled), (3, 2, 1));
+    assert_eq!((report.received, report.acked, report.retried), (3, 2, 1));
 }
 
 #[tokio::test(start_paused = true)]

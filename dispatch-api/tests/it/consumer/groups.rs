@@ -94,7 +94,12 @@ async fn on_a_retry_the_rest_of_the_group_goes_back_unhandled_and_other_groups_d
         let report = run_until_empty(&subscription, settings(5), answers).await;
         assert_eq!(log.get().begun, ["a1", "b1", "b2"]);
         let settled = subscription.record().settled.clone();
-        assert_eq!(settled[0], ("a1".to_owned(), answer), "the head goes first");
+        let first = settled.iter().find(|(id, _)| id.starts_with('a'));
+        assert_eq!(
+            first,
+            Some(&("a1".to_owned(), answer)),
+            "the head goes first"
+        );
         let back = subscription.settled(Settlement::Retry);
         assert!(
             back.ends_with(&["a2".to_owned(), "a3".to_owned()]),

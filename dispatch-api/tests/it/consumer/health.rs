@@ -51,9 +51,9 @@ async fn health_follows_the_results() {
     // `!` marks a settlement that fails.
     for (words, expected) in [
         ("retry later hang panic retry ack", &[BreakerOpen, Ok][..]),
-        (&("retry ".repeat(20) + "ack"), &[BreakerOpen, Ok]),
+        (&("retry ".repeat(120) + "ack"), &[BreakerOpen, Ok]),
         (
-            &("retry ".repeat(30) + "ack"),
+            &("retry ".repeat(130) + "ack"),
             &[BreakerOpen, NothingAcknowledged, Ok],
         ),
         (&"drop exempt ".repeat(9), &[]),
@@ -83,7 +83,12 @@ async fn an_outage_is_reported_without_the_breaker_too() {
 
 #[tokio::test(start_paused = true)]
 async fn a_quiet_queue_that_only_dead_letters_is_not_healthy() {
-    let queue = Arc::new(RedriveQueue::new(Kind::OldestFirst, 5, &[Duration::ZERO; 3], 0));
+    let queue = Arc::new(RedriveQueue::new(
+        Kind::OldestFirst,
+        5,
+        &[Duration::ZERO; 3],
+        0,
+    ));
     let history = Arc::new(HealthHistory::default());
     let mut settings = settings(8).with_breaker();
     settings.until_empty = true;

@@ -4,7 +4,9 @@ mod breaker;
 mod failing;
 mod groups;
 mod health;
+mod holding;
 mod properties;
+mod receiving;
 mod redrive_queue;
 mod reopening;
 mod stopping;
@@ -16,7 +18,7 @@ use std::time::Duration;
 use dispatch_api::consume::{Received, Settlement};
 use tokio::time::sleep;
 
-use self::support::{Log, SECOND, Scripted, Step, acks_after, run_until_empty, settings, start};
+use self::support::{Log, SECOND, Scripted, Step, acks_after, run_until_empty, settings};
 
 #[tokio::test(start_paused = true)]
 async fn the_bound_of_handlers_is_reached_and_never_passed() {
@@ -187,33 +189,6 @@ async fn until_empty_waits_for_pauses_of_a_minute_and_names_longer_ones() {
         .await;
         returning.abort();
         assert_eq!((report.received, report.postponed), (received, postponed));
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn single_receives_multiply_with_messages_and_an_empty_queue_has_one() {
-    for (concurrency, expected) in [(3, [1, 2, 3, 3, 3, 3]), (32, [1, 2, 4, 8, 16, 16])] {
-        let steps = (0..100).map(|_| Step::BringsAfter(SECOND, vec![("m", None)]));
-        let subscription = Scripted::single(steps);
-        let _running = start(
-            &subscription,
-            settings(concurrency),
-            acks_after(Duration::ZERO),
-        );
-        sleep(200 * SECOND).await;
-        let receives = &subscription.record().receives;
-        let between = |from, to| {
-            let seconds = receives
-                .iter()
-                .map(|(at, _)| (*at - receives[0].0).as_secs());
-            seconds.filter(|second| (from..to).contains(second)).count()
-        };
-        assert_eq!(
-            [0, 1, 2, 3, 4, 5].map(|second| between(second, second + 1)),
-            expected
-        );
-        assert_eq!(between(100, 160), 3, "one poll of 20 seconds at a time");
-        assert!(receives.iter().all(|(_, max)| *max == 1));
     }
 }
 

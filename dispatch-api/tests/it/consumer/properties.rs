@@ -1,8 +1,8 @@
 //! Random arrivals, outcomes, groups, outages and stops: every delivery is settled once and in
-//! order, and an open breaker lets only probes through.
+//! order, and no more handlers run than the concurrency allows.
 
 use std::collections::HashMap;
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU32, NonZeroUsize};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use dispatch_api::consume::{
     Consumer, ConsumerHealth, Delivery, Lease, Observer, Received, SettleError, Settlement,
     SourceError, Stop, Subscription,
 };
+use dispatch_api::routes::RateLimit;
 use tokio::time::{Instant, sleep};
 
 use super::support::settings;
@@ -36,8 +37,6 @@ struct State {
     delivered: u64,
     /// The messages that handlers acknowledged, in order, by group.
     acked: Vec<Vec<u32>>,
-    /// While the breaker is open: how many receives have begun since it opened.
-    receives_while_open: Option<u32>,
     openings: u32,
     faults: Vec<String>,
 }
@@ -75,13 +74,12 @@ impl Observer for Broker {
     fn health_changed(&self, health: ConsumerHealth) {
         let mut state = self.state.lock().unwrap();
         let is_open = health == ConsumerHealth::BreakerOpen;
-        state.receives_while_open = is_open.then_some(0);
         state.openings += u32::from(is_open);
     }
 }
 
 #[derive(Clone, Debug)]
-struct Subscribed(Arc<Broker>);
+struct Subscribed(Arc<Broker>, Option<NonZeroUsize>);
 
 #[derive(Debug)]
 struct Drawn {
@@ -95,14 +93,6 @@ struct Drawn {
 #[async_trait]
 impl Subscription for Subscribed {
     async fn receive(&self, max: NonZeroUsize) -> Result<Vec<Box<dyn Delivery>>, SourceError> {
-        if let Some(receives) = &mut self.0.state.lock().unwrap().receives_while_open {
-            // The first may have been requested just before the breaker opened.
-            assert!(
-                *receives == 0 || max.get() == 1,
-                "a probe of {max} messages"
-            );
-            *receives += 1;
-        }
         sleep(Duration::from_millis(self.0.draw(300))).await;
         if self.0.draw(8) == 0 {
             return Err(SourceError::transient("Drawn", ""));
@@ -137,6 +127,10 @@ impl Subscription for Subscribed {
 
     fn is_ordered(&self) -> bool {
         true
+    }
+
+    fn max_receive(&self) -> Option<NonZeroUsize> {
+        self.1
     }
 
     fn name(&self) -> &str {
@@ -183,20 +177,21 @@ async fn random_lives_settle_every_delivery_once_and_keep_the_order() {
         let broker = Broker::new(seed, random.usize(1..12));
         let outage_start = Instant::now() + Duration::from_millis(random.u64(..10_000));
         let outage_end = outage_start + Duration::from_millis(random.u64(..10_000));
+        let concurrency = random.usize(1..12);
+        let max_receive = NonZeroUsize::new(random.usize(..4));
         let running = Arc::new(Mutex::new(HashMap::<String, u32>::new()));
         let handler = {
             let (broker, running) = (Arc::clone(&broker), Arc::clone(&running));
             move |received: Received| {
                 let (broker, running) = (Arc::clone(&broker), Arc::clone(&running));
                 let group = received.group().unwrap().to_owned();
-                let beside = {
+                let (in_group, in_all) = {
                     let mut running = running.lock().unwrap();
-                    let beside = running.entry(group.clone()).or_default();
-                    *beside += 1;
-                    *beside
+                    *running.entry(group.clone()).or_default() += 1;
+                    (running[&group], running.values().sum::<u32>())
                 };
-                if beside > 1 {
-                    let fault = format!("{beside} of group {group} run");
+                if in_group > 1 || in_all as usize > concurrency {
+                    let fault = format!("{in_all} run, and {in_group} of group {group}");
                     broker.state.lock().unwrap().faults.push(fault);
                 }
                 async move {
@@ -219,7 +214,9 @@ async fn random_lives_settle_every_delivery_once_and_keep_the_order() {
                 }
             }
         };
-        let mut settings = settings(random.usize(1..12));
+        let mut settings = settings(concurrency);
+        let burst = NonZeroU32::new(random.choice([0, 0, 1, 5]).unwrap());
+        settings.rate_limit = burst.and_then(|burst| RateLimit::new(4.0, burst));
         settings.handler_timeout = Duration::from_millis(350);
         settings.breaker_limit = Duration::from_secs(random.choice([0, 3, 900]).unwrap());
         let runs_to_the_end = random.u8(..4) == 0;
@@ -232,7 +229,7 @@ async fn random_lives_settle_every_delivery_once_and_keep_the_order() {
             stop.by(Instant::now() + Duration::from_millis(random.u64(..1_000)));
         };
         let consumer = Consumer::new(settings).with_observer(Arc::clone(&broker) as _);
-        let subscribed = Arc::new(Subscribed(Arc::clone(&broker)));
+        let subscribed = Arc::new(Subscribed(Arc::clone(&broker), max_receive));
         let run = consumer.run(subscribed, handler, stop.clone());
         let (report, ()) = tokio::join!(run, stopping);
         let state = broker.state.lock().unwrap();

@@ -66,7 +66,8 @@ pub(super) struct RedriveQueue {
 }
 
 impl RedriveQueue {
-    /// Creates a queue of messages that arrive at these times. Their ids are their numbers.
+    /// Creates a queue of messages that arrive at these times. Their ids and bodies are their
+    /// numbers.
     pub(super) fn new(kind: Kind, max_attempts: u32, arrivals: &[Duration], seed: u64) -> Self {
         let queued = arrivals.iter().enumerate().map(|(number, after)| Queued {
             number,
@@ -127,11 +128,11 @@ impl RedriveQueue {
                 Some(_) => {
                     message.visible_at = None;
                     message.attempts += 1;
-                    let received =
-                        Received::new(message.number.to_string(), "", Lease::unlimited())
-                            .with_group(group.map(|group| group.to_string()))
-                            .with_redelivery_count(Some(message.attempts))
-                            .with_last_attempt(message.attempts == self.max_attempts);
+                    let number = message.number.to_string();
+                    let received = Received::new(number.clone(), number, Lease::unlimited())
+                        .with_group(group.map(|group| group.to_string()))
+                        .with_redelivery_count(Some(message.attempts))
+                        .with_last_attempt(message.attempts == self.max_attempts);
                     taken.push(Box::new(InFlight {
                         queue: self.clone(),
                         number: message.number,
@@ -169,8 +170,16 @@ impl Subscription for RedriveQueue {
         !self.kind.is_log()
     }
 
-    fn receives_singly(&self) -> bool {
-        matches!(self.kind, Kind::Fifo { .. })
+    fn retries_as_copies(&self) -> bool {
+        self.kind.is_log()
+    }
+
+    fn max_receive(&self) -> Option<NonZeroUsize> {
+        match self.kind {
+            Kind::OldestFirst | Kind::RetriesLast => NonZeroUsize::new(10),
+            Kind::Fifo { .. } => Some(NonZeroUsize::MIN),
+            Kind::Log { .. } => None,
+        }
     }
 
     fn name(&self) -> &str {

@@ -73,6 +73,16 @@ async fn while_stopping_nothing_returns_into_the_receives_that_are_open_beside_i
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_retry_that_is_kept_from_open_receives_until_the_deadline_is_released() {
+    let subscription = Scripted::single([Step::Brings(vec![("a", A)])]);
+    let handler = Log::default().handler(2 * SECOND, |_| Settlement::Retry);
+    let (stop, running) = start(&subscription, settings(3), handler);
+    sleep(SECOND).await;
+    stop.by(Instant::now() + 5 * SECOND);
+    assert_eq!(running.await.unwrap().abandoned, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_handler_that_still_runs_at_the_deadline_is_dropped_and_its_delivery_goes_back() {
     let subscription = Scripted::unordered([Step::Brings(vec![("fast", None), ("slow", None)])]);
     let log = Log::default();

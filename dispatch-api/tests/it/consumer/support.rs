@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::consume::{
-    Consumer, ConsumerHealth, ConsumerReport, ConsumerSettings, Delivery, Handler, Lease, Observer,
-    Received, SettleError, Settlement, SourceError, Stop, Subscription,
+    Consumer, ConsumerHealth, ConsumerReport, ConsumerSettings, Delivery, Handler, LeaseExtender,
+    Observer, Received, SettleError, Settlement, SourceError, Stop, Subscription,
 };
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
@@ -44,9 +44,17 @@ struct Shared {
     /// How the settlements of these ids end; each once.
     failures: Mutex<HashMap<&'static str, SettleError>>,
     settling_takes: Mutex<Duration>,
-    is_ordered: bool,
-    locks_groups: bool,
-    receives_singly: bool,
+    leases: Mutex<Vec<LeaseExtender>>,
+    kind: Kind,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Unordered,
+    BatchesOfTen,
+    Ordered,
+    Single,
+    Log,
 }
 
 #[derive(Clone)]
@@ -59,38 +67,39 @@ impl std::fmt::Debug for Scripted {
 }
 
 impl Scripted {
-    fn new(
-        (is_ordered, locks_groups, receives_singly): (bool, bool, bool),
-        steps: impl IntoIterator<Item = Step>,
-    ) -> Self {
+    fn new(kind: Kind, steps: impl IntoIterator<Item = Step>) -> Self {
         Self(Arc::new(Shared {
             steps: Mutex::new(steps.into_iter().collect()),
             arrived: Notify::new(),
             record: Mutex::default(),
             failures: Mutex::default(),
+            leases: Mutex::default(),
             settling_takes: Mutex::new(Duration::ZERO),
-            is_ordered,
-            locks_groups,
-            receives_singly,
+            kind,
         }))
     }
 
     pub(crate) fn unordered(steps: impl IntoIterator<Item = Step>) -> Self {
-        Self::new((false, true, false), steps)
+        Self::new(Kind::Unordered, steps)
+    }
+
+    /// Unordered, with concurrent receives of up to ten messages.
+    pub(crate) fn batches_of_ten(steps: impl IntoIterator<Item = Step>) -> Self {
+        Self::new(Kind::BatchesOfTen, steps)
     }
 
     pub(crate) fn ordered(steps: impl IntoIterator<Item = Step>) -> Self {
-        Self::new((true, true, false), steps)
+        Self::new(Kind::Ordered, steps)
     }
 
     /// Ordered, a delivery a receive.
     pub(crate) fn single(steps: impl IntoIterator<Item = Step>) -> Self {
-        Self::new((true, true, true), steps)
+        Self::new(Kind::Single, steps)
     }
 
     /// Ordered, and handed out on while a delivery of a group is out.
     pub(crate) fn log(steps: impl IntoIterator<Item = Step>) -> Self {
-        Self::new((true, false, false), steps)
+        Self::new(Kind::Log, steps)
     }
 
     pub(crate) fn push(&self, step: Step) {
@@ -106,6 +115,12 @@ impl Scripted {
     /// Every settlement takes this long.
     pub(crate) fn settle_in(&self, time: Duration) {
         *self.0.settling_takes.lock().unwrap() = time;
+    }
+
+    /// Ends the leases of all deliveries so far.
+    pub(crate) fn lose_leases(&self) {
+        let leases = self.0.leases.lock().unwrap();
+        leases.iter().for_each(LeaseExtender::lose);
     }
 
     pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
@@ -127,7 +142,9 @@ impl Scripted {
         messages: Vec<(&'static str, Option<&'static str>)>,
     ) -> Vec<Box<dyn Delivery>> {
         let deliveries = messages.into_iter().map(|(id, group)| {
-            let received = Received::new(id, "", Lease::unlimited())
+            let (extender, lease) = LeaseExtender::new(None);
+            self.0.leases.lock().unwrap().push(extender);
+            let received = Received::new(id, "", lease)
                 .with_group(group.map(str::to_owned))
                 .with_attributes(vec![(
                     "ankusa_id".to_owned(),
@@ -173,15 +190,19 @@ impl Subscription for Scripted {
     }
 
     fn is_ordered(&self) -> bool {
-        self.0.is_ordered
+        matches!(self.0.kind, Kind::Ordered | Kind::Single | Kind::Log)
     }
 
     fn locks_groups(&self) -> bool {
-        self.0.locks_groups
+        self.0.kind != Kind::Log
     }
 
     fn receives_singly(&self) -> bool {
-        self.0.receives_singly
+        self.0.kind == Kind::Single
+    }
+
+    fn max_receive(&self) -> Option<NonZeroUsize> {
+        NonZeroUsize::new(10).filter(|_| self.0.kind == Kind::BatchesOfTen)
     }
 
     fn name(&self) -> &str {

@@ -1,0 +1,393 @@
+//! Tracks a consumer's deliveries from their receive to their settlement.
+//!
+//! ```text
+//! receive ─► behind its group ─► ready ─► handler ─► held ─► settlement
+//! ```
+//!
+//! Most deliveries go straight from the receive to a handler, and from there to the settlement.
+
+use std::collections::VecDeque;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tracing::Instrument as _;
+
+use super::breaker::{Breaker, Permit, Verdict};
+use super::delivery::Delivery;
+use super::groups::{Admitted, Groups};
+use super::handler::{Handler, Observer};
+use super::health::{ConsumerHealth, Streaks};
+use super::intake::{Intake, Next};
+use super::rate::TokenBucket;
+use super::settings::ConsumerSettings;
+use super::source::{Broker, Subscription};
+use super::tally::Tally;
+use super::task::{Context, Done, Event, Group, HandlerEnded, How, Retry, Task};
+
+/// The maximum number of deliveries per handler that are handled, wait behind their group or are
+/// being settled. It bounds the memory if a source ignores busy groups or settles slowly.
+const MAX_UNSETTLED_PER_HANDLER: usize = 10;
+
+/// A delivery that waits only for a handler or for the rate limit.
+struct Ready {
+    group: Option<String>,
+    delivery: Box<dyn Delivery>,
+}
+
+pub(super) struct Deliveries<H> {
+    context: Arc<Context<H>>,
+    broker: Broker,
+    intake: Intake,
+    rate: Option<TokenBucket>,
+    breaker: Breaker,
+    streaks: Streaks,
+    groups: Groups,
+    ready: VecDeque<Ready>,
+    /// Failed deliveries whose settlement is postponed, oldest first. They occupy no handler.
+    held: VecDeque<Retry>,
+    tasks: JoinSet<()>,
+    /// Holds at most two events per delivery.
+    events: mpsc::UnboundedReceiver<Event>,
+    /// The deliveries that are being handled or settled.
+    active: usize,
+    /// The occupied handlers. A delivery of a group keeps its handler until it is settled, because
+    /// the group's next delivery takes the handler over.
+    handlers: usize,
+    started_receives: u64,
+    ended_receives: u64,
+    is_stopping: bool,
+    pub(super) tally: Tally,
+}
+
+impl<H: Handler> Deliveries<H> {
+    pub(super) fn new(
+        settings: &ConsumerSettings,
+        observer: &Arc<dyn Observer>,
+        subscription: &dyn Subscription,
+        handler: H,
+    ) -> Self {
+        let broker = Broker::of(subscription);
+        let (sender, events) = mpsc::unbounded_channel();
+        // Brokers that lock groups count receives. Logs do neither.
+        let release_is_attempt = broker.locks_groups;
+        let observer = Arc::clone(observer);
+        let context = Context::new(handler, settings, observer, release_is_attempt, sender);
+        let now = Instant::now();
+        Self {
+            context: Arc::new(context),
+            broker,
+            intake: Intake::new(subscription, settings.concurrency),
+            rate: settings.rate_limit.map(|it| TokenBucket::new(it, now)),
+            breaker: Breaker::new(settings.breaker_limit),
+            streaks: Streaks::default(),
+            groups: Groups::new(broker.locks_groups),
+            ready: VecDeque::new(),
+            held: VecDeque::new(),
+            tasks: JoinSet::new(),
+            events,
+            active: 0,
+            handlers: 0,
+            started_receives: 0,
+            ended_receives: 0,
+            is_stopping: false,
+            tally: Tally::new(),
+        }
+    }
+
+    /// Switches to a new subscription, while no receive is open. Deliveries of the previous one
+    /// keep running, and keep their groups busy.
+    pub(super) fn use_subscription(&mut self, subscription: &dyn Subscription) {
+        self.broker = Broker::of(subscription);
+        self.intake = Intake::new(subscription, self.context.settings.concurrency);
+    }
+
+    pub(super) fn handlers(&self) -> usize {
+        self.handlers
+    }
+
+    pub(super) fn are_finished(&self) -> bool {
+        self.active == 0 && self.ready.is_empty() && self.held.is_empty()
+    }
+
+    pub(super) fn health(&self, is_consuming: bool) -> ConsumerHealth {
+        self.streaks.health(is_consuming, &self.breaker)
+    }
+
+    /// Returns when the next receive can start, and its size.
+    pub(super) fn next_receive(&mut self, now: Instant) -> Next {
+        let concurrency = self.context.settings.concurrency.get();
+        let unsettled = self.active + self.ready.len() + self.groups.waiting();
+        // A log must get its released messages back before it is read any further.
+        if unsettled >= concurrency.saturating_mul(MAX_UNSETTLED_PER_HANDLER)
+            || self.groups.are_returning()
+        {
+            return Next::Later;
+        }
+        let free = concurrency.saturating_sub(self.handlers);
+        let room = match self.breaker.permit(self.held.len()) {
+            Permit::Unlimited => free,
+            Permit::Probe => free.min(1),
+            Permit::Nothing => 0,
+        };
+        let next = self.intake.next(room.saturating_sub(self.ready.len()), now);
+        match (next, &self.rate) {
+            (Next::Receive(wanted), Some(rate)) => {
+                rate.restrict(wanted, self.ready.len() + self.intake.reserved(), now)
+            }
+            _ => next,
+        }
+    }
+
+    pub(super) fn receive_started(&mut self, max: NonZeroUsize) {
+        self.started_receives += 1;
+        self.intake.receive_started(max);
+    }
+
+    /// Accepts the deliveries of a receive. They are handled even during a stop, if releasing them
+    /// would cost an attempt.
+    pub(super) fn receive_ended(&mut self, max: NonZeroUsize, deliveries: Vec<Box<dyn Delivery>>) {
+        self.intake.receive_ended(max, deliveries.len());
+        self.ended_receives += 1;
+        self.groups.received(self.ended_receives);
+        for delivery in deliveries {
+            self.tally.report.received += 1;
+            self.breaker.received();
+            self.admit(delivery);
+        }
+        if self.is_stopping {
+            self.give_back_waiting();
+        }
+    }
+
+    fn admit(&mut self, delivery: Box<dyn Delivery>) {
+        if self.is_stopping && !self.broker.locks_groups {
+            return self.give_back(None, [delivery]);
+        }
+        let group = delivery.received().group();
+        let Some(name) = group.filter(|_| self.broker.is_ordered).map(str::to_owned) else {
+            let group = None;
+            return self.ready.push_back(Ready { group, delivery });
+        };
+        match self.groups.admit(&name, self.ended_receives, delivery) {
+            Admitted::Starts(delivery) => self.ready.push_back(Ready {
+                group: Some(name),
+                delivery,
+            }),
+            Admitted::Waits => {}
+            Admitted::GoesBack(delivery) => self.give_back(Some(&name), [delivery]),
+        }
+    }
+
+    /// Releases the deliveries that wait behind their groups, now and after each later receive.
+    pub(super) fn stop(&mut self) {
+        self.is_stopping = true;
+        self.give_back_waiting();
+    }
+
+    /// Cancels the handlers, and releases all deliveries that have no result.
+    pub(super) fn abandon(&mut self) {
+        self.context.abandon();
+        let ready = std::mem::take(&mut self.ready);
+        self.give_back(None, ready.into_iter().map(|ready| ready.delivery));
+    }
+
+    /// Waits for an event of a task, and applies it. It is cancel safe.
+    pub(super) async fn next_event(&mut self) {
+        // The context has a sender, so the channel stays open.
+        if let Some(event) = self.events.recv().await {
+            self.apply(event, Instant::now());
+        }
+    }
+
+    /// Applies the pending events and timers, and starts handlers. Returns when to call it again
+    /// at the latest.
+    pub(super) fn advance(&mut self, now: Instant) -> Option<Instant> {
+        while let Ok(event) = self.events.try_recv() {
+            self.apply(event, now);
+        }
+        while self.tasks.try_join_next().is_some() {}
+        self.settle_lost();
+        let probes = self.breaker.advance(now);
+        self.settle_held(probes, now);
+        if !self.holds_failures() && !self.holds_all_retries() {
+            self.settle_held(usize::MAX, now);
+        }
+        let next_token = self.start_ready(now).err();
+        let timers = [next_token, self.breaker.next_timer()];
+        timers.into_iter().flatten().min()
+    }
+
+    /// Whether the breaker holds the deliveries that fail.
+    fn holds_failures(&self) -> bool {
+        self.breaker.is_open() && !self.is_stopping
+    }
+
+    /// Whether a stop must keep every retry from the open receives.
+    fn holds_all_retries(&self) -> bool {
+        self.is_stopping
+            && self.broker.needs_stop_guard
+            && self.intake.reserved() > 0
+            && !self.context.is_abandoned()
+    }
+
+    /// Starts handlers for the ready deliveries. Fails with the time of the next token.
+    fn start_ready(&mut self, now: Instant) -> Result<(), Instant> {
+        while !self.ready.is_empty() && self.handlers < self.context.settings.concurrency.get() {
+            if let Some(rate) = &mut self.rate {
+                rate.take(now)?;
+            }
+            if let Some(Ready { group, delivery }) = self.ready.pop_front() {
+                self.handlers += 1;
+                let broker = self.broker;
+                let ticket = self
+                    .breaker
+                    .start(delivery.received(), broker.retries_as_copies);
+                let task = self.task(delivery, group.map(Group::Handling));
+                self.spawn(task.handle(ticket, broker));
+            }
+        }
+        Ok(())
+    }
+
+    /// Releases deliveries unhandled. `group` names a group that waits for their release.
+    fn give_back(
+        &mut self,
+        group: Option<&str>,
+        deliveries: impl IntoIterator<Item = Box<dyn Delivery>>,
+    ) {
+        for delivery in deliveries {
+            let group = group.map(|name| Group::Returning(name.to_owned()));
+            let task = self.task(delivery, group);
+            self.spawn(task.give_back());
+        }
+    }
+
+    fn give_back_waiting(&mut self) {
+        let waiting = self.groups.take_waiting();
+        self.give_back(None, waiting);
+    }
+
+    fn task(&self, delivery: Box<dyn Delivery>, group: Option<Group>) -> Task<H> {
+        Task::new(Arc::clone(&self.context), delivery, group)
+    }
+
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.active += 1;
+        self.tasks.spawn(task.in_current_span());
+    }
+
+    fn apply(&mut self, event: Event, now: Instant) {
+        match event {
+            Event::HandlerEnded(ended) => self.handler_ended(ended, now),
+            Event::Done(done) => self.finish(done, now),
+        }
+    }
+
+    fn handler_ended(&mut self, ended: HandlerEnded, now: Instant) {
+        if let Some(settlement) = ended.settlement {
+            self.streaks.handler_ended(settlement);
+        }
+        let is_failure = matches!(ended.verdict, Verdict::Failure(_));
+        self.breaker.finish(ended.ticket, ended.verdict, now);
+        if !ended.has_group {
+            self.handlers -= 1;
+            self.intake.handler_freed(ended.ran, now);
+        }
+        let Some(retry) = ended.retry else {
+            return;
+        };
+        self.active -= 1;
+        // A last attempt has no further attempts to protect.
+        let is_protected = is_failure && !retry.received.is_last_attempt();
+        match is_protected && self.holds_failures() || self.holds_all_retries() {
+            true => self.hold(retry),
+            false => self.settle(retry),
+        }
+    }
+
+    fn hold(&mut self, mut retry: Retry) {
+        if let Some(Group::Handling(name)) = retry.group.take() {
+            self.handlers -= 1;
+            if self.broker.retries_as_copies {
+                // The retry will be behind the rest of its group anyway.
+                self.continue_group(name);
+            } else {
+                // A locked group cannot be received again meanwhile, so it need not stay in memory.
+                if self.broker.locks_groups {
+                    let behind = self.groups.take_waiting_of(&name);
+                    self.give_back(None, behind);
+                }
+                retry.group = Some(Group::Held(name));
+            }
+        }
+        self.held.push_back(retry);
+    }
+
+    /// Settles up to `count` of the deliveries that have been held longest.
+    fn settle_held(&mut self, count: usize, now: Instant) {
+        for _ in 0..count.min(self.held.len()) {
+            if let Some(mut retry) = self.held.pop_front() {
+                retry.deduct_wait(now);
+                self.breaker
+                    .released(&retry.received, self.broker.retries_as_copies);
+                self.settle(retry);
+            }
+        }
+    }
+
+    /// Stops holding deliveries whose messages are being redelivered anyway. They would use up the
+    /// probes, and block their groups.
+    fn settle_lost(&mut self) {
+        let is_lost = |retry: &Retry| retry.received.lease().is_lost();
+        while let Some(index) = self.held.iter().position(is_lost) {
+            if let Some(retry) = self.held.remove(index) {
+                self.settle(retry);
+            }
+        }
+    }
+
+    fn settle(&mut self, retry: Retry) {
+        // The guarded receives may still be open at the broker, which a release allows for.
+        let how = match self.broker.needs_stop_guard && self.context.is_abandoned() {
+            true => How::Abandoned,
+            false => How::Handled,
+        };
+        self.spawn(retry.settle(Arc::clone(&self.context), how));
+    }
+
+    fn finish(&mut self, done: Done, now: Instant) {
+        self.active -= 1;
+        self.tally.record(&done, now);
+        self.streaks.settled(&done);
+        let name = match done.group {
+            None => return,
+            Some(Group::Returning(name)) => return self.groups.is_back(&name),
+            Some(Group::Held(name)) => name,
+            Some(Group::Handling(name)) => {
+                self.handlers -= 1;
+                name
+            }
+        };
+        if !done.is_settled || done.settlement.brings_it_back() {
+            let receives = self.started_receives;
+            let behind = self.groups.comes_back(&name, &done.received, receives);
+            self.give_back(Some(&name), behind);
+        }
+        self.continue_group(name);
+    }
+
+    /// Makes the next delivery of a group ready, or frees the group if it has none.
+    fn continue_group(&mut self, name: String) {
+        while let Some(delivery) = self.groups.next(&name) {
+            if !delivery.received().lease().is_lost() {
+                let group = Some(name);
+                return self.ready.push_back(Ready { group, delivery });
+            }
+            // The message is redelivered, so this copy would be a duplicate.
+            self.give_back(None, [delivery]);
+        }
+    }
+}

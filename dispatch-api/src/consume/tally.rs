@@ -1,0 +1,71 @@
+//! Counts a consumer's results, and decides whether an empty receive shows an empty queue.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::delivery::Settlement;
+use super::settings::ConsumerReport;
+use super::task::{Done, How};
+
+/// [`until_empty`](super::ConsumerSettings::until_empty) waits for redeliveries that are due within
+/// this time.
+const MAX_AWAITED_DELAY: Duration = Duration::from_secs(60);
+
+/// Brokers may round a delay up to whole seconds.
+const ROUNDING: Duration = Duration::from_secs(1);
+
+pub(super) struct Tally {
+    pub(super) report: ConsumerReport,
+    /// The time by which all awaited redeliveries are due.
+    all_due_at: Instant,
+}
+
+impl Tally {
+    pub(super) fn new() -> Self {
+        Self {
+            report: ConsumerReport::default(),
+            all_due_at: Instant::now(),
+        }
+    }
+
+    /// Whether a receive that began at this time could return every awaited redelivery.
+    pub(super) fn were_all_due(&self, began: Instant) -> bool {
+        began >= self.all_due_at
+    }
+
+    pub(super) fn record(&mut self, done: &Done, now: Instant) {
+        let report = &mut self.report;
+        let count = match (done.is_settled, done.how, done.settlement) {
+            _ if done.is_dead_letter() => &mut report.dead_lettered,
+            (false, _, _) => &mut report.unsettled,
+            (true, How::GivenBack, _) => &mut report.given_back,
+            (true, How::Abandoned, _) => &mut report.abandoned,
+            (true, How::Handled, Settlement::Ack) => &mut report.acked,
+            (true, How::Handled, Settlement::Drop) => &mut report.dropped,
+            (true, How::Handled, Settlement::Retry | Settlement::RetryAfter(_)) => {
+                &mut report.retried
+            }
+        };
+        *count += 1;
+        let mut delay = redelivery_delay(done, now);
+        if delay > MAX_AWAITED_DELAY + ROUNDING {
+            report.postponed += 1;
+            delay = Duration::ZERO;
+        }
+        self.all_due_at = self.all_due_at.max(now + delay);
+    }
+}
+
+/// Returns how long it may take until the message is available again.
+fn redelivery_delay(done: &Done, now: Instant) -> Duration {
+    match (done.is_settled, done.settlement) {
+        _ if done.is_dead_letter() => Duration::ZERO,
+        (true, Settlement::RetryAfter(delay)) => delay.saturating_add(ROUNDING),
+        (true, _) => Duration::ZERO,
+        (false, _) => {
+            let until = done.received.lease().until();
+            until.map_or(Duration::ZERO, |until| until.saturating_duration_since(now))
+        }
+    }
+}
