@@ -9,7 +9,8 @@ use dispatch_api::batch::{Answer, Flush};
 use dispatch_api::plugin::{ErrorChain, HostServices, RateLimitedLog, catch_recorder_panic};
 use dispatch_api::{ErrorClass, SinkError};
 use metrics::{
-    SharedString, counter, describe_counter, describe_gauge, describe_histogram, gauge, histogram,
+    Key, Label, Level, Metadata, SharedString, counter, describe_counter, describe_gauge,
+    describe_histogram, gauge, histogram, with_recorder,
 };
 use tracing::Span;
 use tracing::field::Empty;
@@ -212,6 +213,26 @@ impl SinkTelemetry {
 pub(crate) struct QueueTelemetry {
     queue: SharedString,
     warnings: Arc<Warnings>,
+    keys: Arc<MessageKeys>,
+}
+
+/// The keys of the metrics that every message updates. Building a key allocates.
+#[derive(Debug)]
+struct MessageKeys {
+    held: Key,
+    acked: Key,
+}
+
+static METADATA: Metadata<'static> =
+    Metadata::new(module_path!(), Level::INFO, Some(module_path!()));
+
+fn settlement_key(queue: &SharedString, settlement: &'static str, code: &str) -> Key {
+    let labels = vec![
+        Label::new("queue", queue.clone()),
+        Label::new("settlement", settlement),
+        Label::new("error_type", code.to_owned()),
+    ];
+    Key::from_parts("ankusa_sqs_settlements_total", labels)
 }
 
 #[derive(Debug, Default)]
@@ -225,8 +246,14 @@ struct Warnings {
 impl QueueTelemetry {
     pub(crate) fn new(queue_name: &str) -> Self {
         catch_recorder_panic(describe_metrics);
+        let queue = SharedString::from(Arc::<str>::from(queue_name));
+        let held = vec![Label::new("queue", queue.clone())];
         Self {
-            queue: Arc::<str>::from(queue_name).into(),
+            keys: Arc::new(MessageKeys {
+                held: Key::from_parts("ankusa_sqs_held_messages", held),
+                acked: settlement_key(&queue, "ack", ""),
+            }),
+            queue,
             warnings: Arc::default(),
         }
     }
@@ -292,14 +319,12 @@ impl QueueTelemetry {
 
     /// Counts a settlement. `code` is empty on success.
     pub(crate) fn settled(&self, settlement: &'static str, code: &str) {
+        let key = match (settlement, code) {
+            ("ack", "") => &self.keys.acked,
+            _ => &settlement_key(&self.queue, settlement, code),
+        };
         catch_recorder_panic(|| {
-            counter!(
-                "ankusa_sqs_settlements_total",
-                "queue" => self.queue.clone(),
-                "settlement" => settlement,
-                "error_type" => code.to_owned(),
-            )
-            .increment(1);
+            with_recorder(|recorder| recorder.register_counter(key, &METADATA)).increment(1);
         });
     }
 
@@ -325,7 +350,8 @@ impl QueueTelemetry {
     /// Records the number of unsettled messages.
     pub(crate) fn leased(&self, messages: usize) {
         catch_recorder_panic(|| {
-            gauge!("ankusa_sqs_held_messages", "queue" => self.queue.clone()).set(messages as f64);
+            with_recorder(|recorder| recorder.register_gauge(&self.keys.held, &METADATA))
+                .set(messages as f64);
         });
     }
 
@@ -336,11 +362,13 @@ impl QueueTelemetry {
         };
         let (queue, error_chain) = (&*self.queue, ErrorChain(error));
         match error.class() {
-            ErrorClass::Config | ErrorClass::Permanent => tracing::error!(
-                queue, messages, count, error = %error_chain,
-                "cannot extend visibility timeouts, so slow messages will be redelivered: grant \
-                 sqs:ChangeMessageVisibility"
-            ),
+            ErrorClass::Config | ErrorClass::Permanent if error.code() != "QueueDoesNotExist" => {
+                tracing::error!(
+                    queue, messages, count, error = %error_chain,
+                    "cannot extend visibility timeouts, so slow messages will be redelivered: grant \
+                     sqs:ChangeMessageVisibility"
+                )
+            }
             _ => tracing::warn!(
                 queue, messages, count, error = %error_chain,
                 "failed to extend visibility timeouts; retrying until they expire"

@@ -253,10 +253,12 @@ impl HttpPool {
         notice_closed_connections().await;
         let sent = client.execute(request).await;
         let mut response = sent.map_err(|error| HttpError::NoReply(error.without_url()))?;
+        let length = response.content_length().map(usize::try_from);
+        let length = length.and_then(Result::ok).unwrap_or(0);
         let mut reply = HttpReply {
             status: response.status().as_u16(),
             headers: std::mem::take(response.headers_mut()),
-            body: Vec::new(),
+            body: Vec::with_capacity(length.min(max_reply_bytes)),
         };
         loop {
             match response.chunk().await {

@@ -184,7 +184,8 @@ options_with_connection! {
         /// opened.
         #[schemars(range(min = 1_000, max = 43_200_000))]
         pub visibility_ms: Option<u64>,
-        /// Whether to settle up to ten messages per request. Default: false.
+        /// Whether to settle up to ten messages per request. An ack then waits for up to a second
+        /// while other messages are being handled. Default: false.
         pub batch_settlement: Option<bool>,
     }
 }
@@ -215,7 +216,8 @@ pub struct HttpOptions {
     /// `http://proxy.internal:3128`. Default none; the environment's proxy settings
     /// are not read.
     pub proxy: Option<String>,
-    /// The maximum number of idle connections per host. 0 to 1024. Default: 64.
+    /// The maximum number of idle connections per host. 0 to 1024. Default: 64 for a sink, and
+    /// 1024 for a queue source.
     #[schemars(range(min = 0, max = 1_024))]
     pub pool_max_idle_per_host: Option<u64>,
     /// The time in milliseconds after which an idle connection is closed. 1 to 60000. Default:
@@ -355,9 +357,13 @@ impl QueueOptions {
         let url = queue.as_ref().and_then(QueueRef::url);
         let connection = self.connection("queue", url, services, &mut problems);
         // Each `None` has already been reported as a problem.
-        let (Some(queue), Some(connection)) = (queue, connection) else {
+        let (Some(queue), Some(mut connection)) = (queue, connection) else {
             return Err(problems);
         };
+        // Each handler may need a connection for its settlement. A smaller pool would close and
+        // reopen them with every burst.
+        let max_idle = self.http.as_ref().and_then(|it| it.pool_max_idle_per_host);
+        connection.http.pool_max_idle_per_host = size(max_idle, 1_024);
         let seconds = |millis| whole_seconds(Duration::from_millis(millis));
         problems.into_result(QueueConfig {
             queue,

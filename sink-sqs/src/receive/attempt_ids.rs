@@ -7,6 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dispatch_api::plugin::HostServices;
+use dispatch_api::{Outcome, SinkError};
 use tokio::time::Instant;
 
 /// How long an id is reused. SQS retains it for five minutes.
@@ -30,6 +31,8 @@ struct Attempt {
 pub(super) struct OpenAttempt<'a> {
     ids: &'a ReceiveAttemptIds,
     attempt: Attempt,
+    /// An earlier request with this id has an unknown outcome.
+    is_reused: bool,
     is_resolved: bool,
 }
 
@@ -45,7 +48,8 @@ impl ReceiveAttemptIds {
     pub(super) fn next(&self, max: usize) -> OpenAttempt<'_> {
         let mut unresolved = self.unresolved();
         unresolved.retain(|attempt| attempt.began.elapsed() < VALID);
-        let attempt = match unresolved.iter().position(|attempt| attempt.max <= max) {
+        let reused = unresolved.iter().position(|attempt| attempt.max <= max);
+        let attempt = match reused {
             Some(at) => unresolved.swap_remove(at),
             None => Attempt {
                 id: self.services.new_envelope_id().to_string(),
@@ -56,6 +60,7 @@ impl ReceiveAttemptIds {
         OpenAttempt {
             ids: self,
             attempt,
+            is_reused: reused.is_some(),
             is_resolved: false,
         }
     }
@@ -72,9 +77,10 @@ impl OpenAttempt<'_> {
         &self.attempt.id
     }
 
-    /// Records that the outcome of the receive is known.
-    pub(super) fn resolve(mut self) {
-        self.is_resolved = true;
+    /// Records the end of the request. An error says nothing about an earlier request with this id.
+    pub(super) fn end(mut self, error: Option<&SinkError>) {
+        self.is_resolved =
+            error.is_none_or(|error| !self.is_reused && error.outcome() != Outcome::Unknown);
     }
 }
 

@@ -1,30 +1,26 @@
-//! A received message and its settlement by `DeleteMessage` or `ChangeMessageVisibility`, either
-//! individually or in batches.
+//! A received message, and the request that each settlement becomes.
 
 use std::fmt;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use dispatch_api::__private::RuntimeThread;
-use dispatch_api::SinkError;
-use dispatch_api::batch::{
-    Answer, BatchEntry, BatchSender, BatchSettings, Batcher, Flush, QueueFull,
+use dispatch_api::consume::{
+    Delivery, Received, SettleError, Settlement, SourceError, repeat_settlement,
 };
-use dispatch_api::consume::{Delivery, Received, SettleError, Settlement, repeat_settlement};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::api::{SqsApi, is_receipt_handle_gone};
+use super::api::is_receipt_handle_gone;
 use super::redrive::AttemptLimit;
-use super::visibility::{ChangeVisibility, VisibilityExtender, VisibilityTimeout};
+use super::settler::{Change, QueueCalls, Settler};
+use super::visibility::{VisibilityExtender, VisibilityTimeout};
 use crate::options::whole_seconds;
-use crate::wire::{MAX_BATCH_ENTRIES, ReceiptEntry};
 
 /// State shared by the deliveries of one subscription.
 #[derive(Debug)]
 pub(super) struct SettleContext {
-    pub(super) calls: SettleCalls,
+    pub(super) settler: Settler,
     pub(super) visibility: VisibilityExtender<QueueCalls>,
     pub(super) attempt_limit: AttemptLimit,
     /// How long a message stays hidden after it is released unhandled. If nonzero, it outlasts
@@ -32,6 +28,15 @@ pub(super) struct SettleContext {
     pub(super) hidden_when_given_back: Duration,
     /// Runs the polls and extensions, until the subscription and its last delivery are dropped.
     pub(super) _thread: RuntimeThread,
+}
+
+impl SettleContext {
+    /// Sends the deferred acks if no unsettled message is left to join them.
+    fn send_deferred_if_idle(&self) {
+        if self.visibility.is_idle() {
+            self.settler.send_deferred();
+        }
+    }
 }
 
 /// A received message, whose lease is extended until it is settled or dropped.
@@ -69,25 +74,51 @@ impl SqsDelivery {
         let latest = self.timeout.latest;
         let allowed = latest.saturating_duration_since(Instant::now()).as_secs();
         if asked > allowed {
-            let telemetry = &self.context.calls.queue.api.telemetry;
+            let telemetry = &self.context.settler.queue.api.telemetry;
             telemetry.delay_shortened(asked, allowed);
         }
         asked.min(allowed)
     }
 
-    async fn carry_out(&self, settlement: Settlement) -> Result<(), SettleError> {
-        let is_ours = self.context.visibility.stop(self.timeout.number).await;
+    /// Settles the message, and records the result.
+    async fn finish(&self, settlement: Settlement, may_defer: bool) -> Result<(), SettleError> {
+        let result = self.carry_out(settlement, may_defer).await;
+        let code = result.as_ref().map_or_else(SettleError::code, |()| "");
+        let telemetry = &self.context.settler.queue.api.telemetry;
+        telemetry.settled(settlement.as_str(), code);
+        result
+    }
+
+    async fn carry_out(&self, settlement: Settlement, may_defer: bool) -> Result<(), SettleError> {
+        let SettleContext {
+            settler,
+            visibility,
+            ..
+        } = &*self.context;
+        let is_ours = visibility.stop(self.timeout.number).await;
+        if settlement != Settlement::Ack {
+            self.context.send_deferred_if_idle();
+        }
         // Try to acknowledge even after the lease has expired: a standard queue honors the delete
         // until another consumer receives the message.
         if !is_ours && settlement != Settlement::Ack {
             return Err(SettleError::Lost(None));
         }
-        let calls = &self.context.calls;
-        let handle = &self.receipt_handle;
-        let timeout = self.visibility_timeout(settlement);
-        let (until, services) = (self.received.lease().until(), &calls.queue.api.services);
-        let settle = || calls.settle(handle, timeout);
-        let settled = repeat_settlement(until, services, timeout.is_none(), settle).await;
+        // Making it visible again would only repeat the handler in a busy loop.
+        let count = self.received.redelivery_count().unwrap_or(0);
+        if settlement != Settlement::Ack && self.context.attempt_limit.is_exceeded_by(count) {
+            return Err(SettleError::Refused(not_dead_lettered()));
+        }
+        let change = Change {
+            receipt_handle: Arc::clone(&self.receipt_handle),
+            visibility_timeout: self.visibility_timeout(settlement),
+        };
+        let is_delete = change.visibility_timeout.is_none();
+        let (until, services) = (self.received.lease().until(), &settler.queue.api.services);
+        // An ack waits only while there are other messages that could join it.
+        let may_wait = || may_defer && is_ours && !visibility.is_idle();
+        let settle = || settler.settle(&change, may_wait);
+        let settled = repeat_settlement(until, services, is_delete, settle).await;
         settled.map_err(|error| match is_receipt_handle_gone(&error) {
             true => SettleError::Lost(Some(error.into())),
             false => error.into(),
@@ -102,22 +133,24 @@ impl Delivery for SqsDelivery {
     }
 
     async fn settle(self: Box<Self>, settlement: Settlement) -> Result<(), SettleError> {
-        let result = self.carry_out(settlement).await;
-        let code = result.as_ref().map_or_else(SettleError::code, |()| "");
-        let telemetry = &self.context.calls.queue.api.telemetry;
-        telemetry.settled(settlement.as_str(), code);
-        result
+        self.finish(settlement, false).await
     }
 
     async fn give_back(self: Box<Self>) -> Result<(), SettleError> {
         let hidden = self.context.hidden_when_given_back;
-        self.settle(Settlement::RetryAfter(hidden)).await
+        self.finish(Settlement::RetryAfter(hidden), false).await
+    }
+
+    async fn ack_deferred(self: Box<Self>) -> Result<(), SettleError> {
+        self.finish(Settlement::Ack, true).await
     }
 }
 
 impl Drop for SqsDelivery {
     fn drop(&mut self) {
-        self.context.visibility.forget(self.timeout.number);
+        if self.context.visibility.forget(self.timeout.number) {
+            self.context.send_deferred_if_idle();
+        }
     }
 }
 
@@ -129,115 +162,11 @@ impl fmt::Debug for SqsDelivery {
     }
 }
 
-/// An [`SqsApi`] bound to one queue.
-#[derive(Clone, Debug)]
-pub(super) struct QueueCalls {
-    pub(super) api: SqsApi,
-    pub(super) queue_url: Arc<str>,
-}
-
-impl ChangeVisibility for QueueCalls {
-    async fn change(&self, messages: &[(Arc<str>, u64)], deadline: Instant) -> Vec<Answer> {
-        let entries: Vec<_> = messages
-            .iter()
-            .map(|(handle, seconds)| ReceiptEntry {
-                receipt_handle: handle,
-                visibility_timeout: Some(*seconds),
-            })
-            .collect();
-        let deadline = deadline.min(self.api.deadline());
-        let call = self.api.settle_batch(&self.queue_url, &entries, deadline);
-        call.await
-    }
-}
-
-/// Settles messages of one queue.
-#[derive(Debug)]
-pub(super) struct SettleCalls {
-    queue: QueueCalls,
-    /// One batcher for deletes and one for visibility changes, or `None` if batching is disabled.
-    batchers: Option<[Batcher<QueueCalls>; 2]>,
-}
-
-impl SettleCalls {
-    pub(super) fn new(queue: QueueCalls, in_batches: bool) -> Self {
-        let batcher = || {
-            let mut settings = BatchSettings::default();
-            settings.linger = Duration::from_millis(10);
-            settings.max_entries =
-                NonZeroUsize::new(MAX_BATCH_ENTRIES).expect("a batch has entries");
-            // The number of unsettled deliveries already bounds the batcher's queue.
-            settings.max_bytes = usize::MAX;
-            settings.queue_max_entries = usize::MAX;
-            settings.queue_max_tenant_entries = usize::MAX;
-            settings.queue_max_bytes = usize::MAX;
-            Batcher::new(queue.clone(), settings)
-        };
-        Self {
-            batchers: in_batches.then(|| [batcher(), batcher()]),
-            queue,
-        }
-    }
-
-    /// Sets the message's visibility timeout in seconds, or deletes the message if that is `None`.
-    /// Waits for the result even if the request is batched.
-    ///
-    /// # Errors
-    ///
-    /// Fails unless SQS confirms the change.
-    async fn settle(
-        &self,
-        receipt_handle: &Arc<str>,
-        visibility_timeout: Option<u64>,
-    ) -> Result<(), SinkError> {
-        let Some([deletes, changes]) = &self.batchers else {
-            let entry = ReceiptEntry {
-                receipt_handle,
-                visibility_timeout,
-            };
-            return self.queue.api.settle(&self.queue.queue_url, entry).await;
-        };
-        let batcher = match visibility_timeout {
-            None => deletes,
-            Some(_) => changes,
-        };
-        let entry = (Arc::clone(receipt_handle), visibility_timeout);
-        let entry = BatchEntry::new("", receipt_handle.len(), entry);
-        // Never called, because the batcher's queue is unbounded.
-        let full = |full: QueueFull| full.into_error(Duration::ZERO);
-        batcher.submit(entry, full).await.map(|_receipt| ())
-    }
-
-    /// Sends the queued settlements and waits for their results, for at most one request timeout.
-    pub(super) async fn flush(&self) {
-        const POLL_INTERVAL: Duration = Duration::from_millis(5);
-        let Some(batchers) = &self.batchers else {
-            return;
-        };
-        let latest = self.queue.api.deadline();
-        while batchers.iter().any(|batcher| batcher.load().0 > 0) && Instant::now() < latest {
-            for batcher in batchers {
-                batcher.flush();
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-}
-
-impl BatchSender for QueueCalls {
-    /// A receipt handle and its new visibility timeout; `None` to delete.
-    type Entry = (Arc<str>, Option<u64>);
-
-    async fn send(&self, entries: Vec<Self::Entry>, _: Flush) -> Vec<Answer> {
-        let entries: Vec<_> = entries
-            .iter()
-            .map(|(receipt_handle, visibility_timeout)| ReceiptEntry {
-                receipt_handle,
-                visibility_timeout: *visibility_timeout,
-            })
-            .collect();
-        let deadline = self.api.deadline();
-        let call = self.api.settle_batch(&self.queue_url, &entries, deadline);
-        call.await
-    }
+fn not_dead_lettered() -> SourceError {
+    SourceError::config(
+        "DeadLetterMissing",
+        "SQS did not move the message after its last attempt, so it returns after its visibility \
+         timeout: check that the dead-letter queue exists, and restart the consumer if the redrive \
+         policy has changed",
+    )
 }

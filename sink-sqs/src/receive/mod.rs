@@ -4,6 +4,7 @@ mod api;
 mod attempt_ids;
 mod delivery;
 mod redrive;
+mod settler;
 mod subscription;
 mod visibility;
 
@@ -217,6 +218,8 @@ impl Source for SqsQueue {
 
     fn is_unavailable(&self, error: &SourceError) -> bool {
         match error.status() {
+            // `RequestThrottled` has status 403, and `ThrottlingException` 400.
+            Some(_) if matches!(error.class(), ErrorClass::RetryAfter(_)) => true,
             // 501 comes from a server that does not implement SQS.
             Some(status) => matches!(status, 408 | 429 | 500 | 502..),
             None => {

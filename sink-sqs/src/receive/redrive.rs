@@ -34,6 +34,11 @@ impl AttemptLimit {
     pub(super) fn is_reached_by(self, receive_count: u32) -> bool {
         matches!(self, Self::Max(max) if receive_count >= max)
     }
+
+    /// Whether SQS should already have dead-lettered a message with this number of receives.
+    pub(super) fn is_exceeded_by(self, receive_count: u32) -> bool {
+        self.is_reached_by(receive_count.saturating_sub(1))
+    }
 }
 
 /// The redrive policy that a subscription plan declares.

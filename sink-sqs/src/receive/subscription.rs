@@ -9,14 +9,14 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use dispatch_api::__private::{RuntimeThread, poll_on};
-use dispatch_api::Outcome;
 use dispatch_api::consume::{Delivery, Polled, Poller, Received, SourceError, Subscription};
 use tokio::time::Instant;
 
 use super::api::SqsApi;
 use super::attempt_ids::{OpenAttempt, ReceiveAttemptIds};
-use super::delivery::{QueueCalls, SettleCalls, SettleContext, SqsDelivery};
+use super::delivery::{SettleContext, SqsDelivery};
 use super::redrive::AttemptLimit;
+use super::settler::{QueueCalls, Settler};
 use super::visibility::VisibilityExtender;
 use crate::wire::digest;
 use crate::wire::{
@@ -79,7 +79,7 @@ impl SqsSubscription {
         let is_single = is_fifo && queue.attempt_limit != AttemptLimit::Unlimited;
         let settling = SettleContext {
             visibility: VisibilityExtender::new(calls.clone(), queue.visibility_timeout, telemetry),
-            calls: SettleCalls::new(calls, queue.settles_in_batches),
+            settler: Settler::new(calls, queue.settles_in_batches, queue.visibility_timeout),
             attempt_limit: queue.attempt_limit,
             hidden_when_given_back: match is_single {
                 true => queue.wait + Duration::from_secs(1),
@@ -97,8 +97,9 @@ impl SqsSubscription {
             queue,
         });
         let polled = Arc::clone(&receiver);
-        let poll = move |max| Arc::clone(&polled).poll(max);
-        let poller = Poller::new(receiver.queue.api.timeout, poll).with_group_locks(is_fifo);
+        let poll = move |max, wait| Arc::clone(&polled).poll(max, wait);
+        let (timeout, wait) = (receiver.queue.api.timeout, receiver.queue.wait);
+        let poller = Poller::long_polling(timeout, wait, poll).with_group_locks(is_fifo);
         Ok(Self {
             poller: poll_on(poller, &runtime),
             receiver,
@@ -120,19 +121,33 @@ impl Subscription for SqsSubscription {
         self.receiver.max == 1
     }
 
+    fn max_receive(&self) -> Option<NonZeroUsize> {
+        NonZeroUsize::new(self.receiver.max)
+    }
+
+    fn limit_wait(&self, limit: Duration) {
+        self.poller.limit_wait(limit);
+    }
+
+    fn begin_shutdown(&self) {
+        self.poller.begin_shutdown();
+        self.receiver.settling.settler.stop_deferring();
+    }
+
     fn name(&self) -> &str {
         &self.receiver.queue.name
     }
 
     async fn close(&self) {
+        self.begin_shutdown();
         self.poller.close().await;
-        self.receiver.settling.calls.flush().await;
+        self.receiver.settling.settler.finished().await;
     }
 }
 
 impl MessageReceiver {
     /// Makes one `ReceiveMessage` request.
-    async fn poll(self: Arc<Self>, max: usize) -> Result<Polled, SourceError> {
+    async fn poll(self: Arc<Self>, max: usize, wait: Duration) -> Result<Polled, SourceError> {
         let max = max.min(self.max);
         let queue = &self.queue;
         let asked = Instant::now();
@@ -141,19 +156,16 @@ impl MessageReceiver {
             &queue.url,
             attempt.as_ref().map(OpenAttempt::id),
             max,
-            queue.wait.as_secs(),
+            wait.as_secs(),
             queue.visibility_timeout.as_secs(),
         );
-        let deadline = asked + queue.wait + RECEIVE_MARGIN;
+        let deadline = asked + wait + RECEIVE_MARGIN;
         let reply: Result<ReceiveReply, _> = queue
             .receiving
             .call(RECEIVE_MESSAGE, &queue.url, &request, deadline)
             .await;
-        let is_unknown = matches!(&reply, Err(error) if error.outcome() == Outcome::Unknown);
-        if let Some(attempt) = attempt
-            && !is_unknown
-        {
-            attempt.resolve();
+        if let Some(attempt) = attempt {
+            attempt.end(reply.as_ref().err());
         }
         let telemetry = &queue.api.telemetry;
         let messages = match reply {

@@ -4,7 +4,7 @@
 //! remains. It runs where the polls do: on the subscription's thread, or on a runtime whose clock
 //! is paused.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -64,7 +64,7 @@ struct Shared<C> {
 
 #[derive(Default)]
 struct State {
-    messages: HashMap<u64, ExtendedMessage>,
+    messages: BTreeMap<u64, ExtendedMessage>,
     /// The key most recently assigned in `messages`.
     latest: u64,
     /// The next scheduled wakeup of each runtime's task, or `None` until the task first runs.
@@ -185,9 +185,15 @@ impl<C: ChangeVisibility> VisibilityExtender<C> {
         !message.lease.is_lost()
     }
 
-    /// Stops extending the timeout, without waiting for an extension in flight.
-    pub(super) fn forget(&self, number: u64) {
-        self.remove(number);
+    /// Stops extending the timeout, without waiting for an extension in flight. Returns whether it
+    /// was still being extended.
+    pub(super) fn forget(&self, number: u64) -> bool {
+        self.remove(number).is_some()
+    }
+
+    /// Whether no timeout is being extended.
+    pub(super) fn is_idle(&self) -> bool {
+        self.shared.state().messages.is_empty()
     }
 
     fn remove(&self, number: u64) -> Option<ExtendedMessage> {

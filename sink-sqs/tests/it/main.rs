@@ -9,6 +9,7 @@
 mod batching;
 mod bench;
 mod compat;
+mod consumer;
 mod consuming;
 mod consuming_secrets;
 mod consuming_soak;

@@ -11,9 +11,10 @@ use sink_sqs::{QueueOptions, SqsQueue};
 use sink_testkit::sqs::{Operation, SqsServer};
 use tokio::time::{sleep, timeout};
 
-use super::count;
 use super::runtimes::{TICK, cancelled};
 use super::steps::{ConsumeAction, Settle};
+use super::{consumer, count};
+use crate::consuming::make;
 
 pub(super) struct Consuming<'a> {
     server: &'a SqsServer,
@@ -26,27 +27,21 @@ pub(super) struct Consuming<'a> {
     /// The number of messages that can be received.
     visible: usize,
     sent: usize,
+    runs: usize,
 }
 
 impl<'a> Consuming<'a> {
     pub(super) async fn new(server: &'a SqsServer, is_fifo: bool) -> Self {
-        let create = async |name: &str| match is_fifo {
-            true => {
-                server
-                    .create_queue(&format!("{name}.fifo"), [("FifoQueue", "true")])
-                    .await
-            }
-            false => server.create_queue(name, []).await,
-        };
         Self {
             server,
-            url: create("inbox").await.unwrap(),
-            dead_letter_url: create("dead").await.unwrap(),
+            url: create(server, "inbox", is_fifo).await,
+            dead_letter_url: create(server, "dead", is_fifo).await,
             subscription: None,
             held: VecDeque::new(),
             attempts: BTreeMap::new(),
             visible: 0,
             sent: 0,
+            runs: 0,
         }
     }
 
@@ -80,6 +75,12 @@ impl<'a> Consuming<'a> {
                 self.take(receiving.await.ok().transpose().unwrap());
                 // The poll may hold messages, so the next step compares the attempts.
                 return count("checked: abandoned poll");
+            }
+            ConsumeAction::Run(run) => {
+                self.runs += 1;
+                let name = format!("run-{}", self.runs);
+                let url = create(self.server, &name, self.url.ends_with(".fifo")).await;
+                consumer::run(self.server, &url, &self.dead_letter_url, run).await;
             }
             ConsumeAction::Settle(how) => self.settle(how).await,
             ConsumeAction::DropSubscription { closes } => {
@@ -166,4 +167,12 @@ impl<'a> Consuming<'a> {
         }
         count("checked: settlement");
     }
+}
+
+async fn create(server: &SqsServer, name: &str, is_fifo: bool) -> String {
+    make(
+        server,
+        &format!("{name}{}", if is_fifo { ".fifo" } else { "" }),
+    )
+    .await
 }

@@ -9,10 +9,13 @@
 //!    fails no delivery for good.
 //! 4. A cancelled receive that is called again, on any runtime, costs no message an attempt.
 //! 5. No task or connection outlives its handles.
+//! 6. A `Consumer` keeps its concurrency and each FIFO group's order, and deletes exactly the
+//!    acknowledged messages. Only a stop costs a message an attempt without a handler, and only one.
 //!
 //! `API_SEEDS` selects the seeds: `17` or `1000..3000`. A seed fixes the steps, but not the timing
 //! of the sockets. With `--nocapture`, the run ends with the counts of what was checked and skipped.
 
+mod consumer;
 mod consuming;
 mod ledger;
 mod runtimes;

@@ -68,6 +68,22 @@ pub(super) enum ConsumeAction {
     DropSubscription {
         closes: bool,
     },
+    Run(Run),
+}
+
+/// A run of a `Consumer` on a new queue.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Run {
+    pub(super) messages: usize,
+    pub(super) concurrency: usize,
+    pub(super) batches: bool,
+    /// So many of each ten messages fail their first attempt.
+    pub(super) failing_tenths: usize,
+    pub(super) breaker_limit_ms: u64,
+    /// The burst of the rate limit, or 0 for no limit.
+    pub(super) burst: u32,
+    /// The handler of this message requests a stop and hangs. Otherwise the queue is emptied.
+    pub(super) stop_at: Option<usize>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -196,7 +212,8 @@ fn swap(rng: &mut Rng) -> Swap {
 
 fn consume(rng: &mut Rng) -> ConsumeAction {
     let settlements = [Settle::Ack, Settle::Drop, Settle::Retry, Settle::Forget];
-    match rng.u8(..8) {
+    match rng.u8(..9) {
+        8 => ConsumeAction::Run(run(rng)),
         0 => ConsumeAction::DropSubscription { closes: rng.bool() },
         1..4 => ConsumeAction::Settle(rng.choice(settlements).unwrap()),
         _ => ConsumeAction::Receive {
@@ -204,6 +221,19 @@ fn consume(rng: &mut Rng) -> ConsumeAction {
             messages: rng.usize(1..5),
             max: rng.usize(1..=10),
         },
+    }
+}
+
+fn run(rng: &mut Rng) -> Run {
+    let messages = rng.usize(1..80);
+    Run {
+        messages,
+        concurrency: rng.choice([1, 8, 25, 200]).unwrap(),
+        batches: rng.bool(),
+        failing_tenths: rng.choice([0, 1, 7, 10]).unwrap(),
+        breaker_limit_ms: rng.choice([0, 300]).unwrap(),
+        burst: rng.choice([0, 0, 3, 50]).unwrap(),
+        stop_at: rng.bool().then(|| rng.usize(..messages)),
     }
 }
 
