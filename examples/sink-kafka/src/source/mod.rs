@@ -97,6 +97,9 @@ struct Shared {
     polling: tokio::sync::Mutex<Option<KafkaError>>,
     /// Held while a receive takes records, so that concurrent receives each get consecutive ones.
     taking: Mutex<()>,
+    /// How long a receive waits. Just after joining the group it always waits for the configured
+    /// time, because the first fetch can be slow.
+    wait: Mutex<Duration>,
     /// Whether the last receive failed.
     has_failed: AtomicBool,
     /// Whoever commits.
@@ -212,6 +215,7 @@ impl Source for KafkaSource {
             member: Mutex::new(Some(member)),
             polling: tokio::sync::Mutex::default(),
             taking: Mutex::default(),
+            wait: Mutex::new(self.settings.wait),
             has_failed: AtomicBool::new(false),
             committing: Arc::default(),
         });

@@ -92,6 +92,15 @@ impl Subscription for KafkaSubscription {
         false
     }
 
+    fn retries_as_copies(&self) -> bool {
+        true
+    }
+
+    fn limit_wait(&self, limit: Duration) {
+        let mut wait = self.0.wait.lock().unwrap_or_else(PoisonError::into_inner);
+        *wait = limit.min(*wait);
+    }
+
     fn name(&self) -> &str {
         &self.0.settings.name
     }
@@ -137,10 +146,10 @@ impl Shared {
 
     /// Cancel safe: a record waits in the offsets until the poll that returns it.
     async fn receive(self: &Arc<Self>, max: usize) -> Result<Vec<Box<dyn Delivery>>, SourceError> {
-        let until = Instant::now() + self.settings.wait;
+        let now = Instant::now();
         let mut wait = Wait {
-            until,
-            joined_by: until + self.settings.client.timeout,
+            until: now + *self.wait.lock().unwrap_or_else(PoisonError::into_inner),
+            joined_by: now + self.settings.wait + self.settings.client.timeout,
             is_since_joined: self.context.offsets().has_joined,
         };
         loop {

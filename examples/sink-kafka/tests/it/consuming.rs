@@ -3,14 +3,15 @@
 use std::future::ready;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimId, ClaimRef};
 use dispatch_api::consume::{
-    Consumer, ConsumerSettings, Delivery, Received, SettleError, Settlement, Source as _,
-    SourceExt as _, Stop, Subscription, SubscriptionPlan,
+    Consumer, ConsumerHealth, ConsumerSettings, Delivery, Observer, Received, SettleError,
+    Settlement, Source as _, SourceExt as _, Stop, Subscription, SubscriptionPlan,
 };
 use dispatch_api::message::{
     Content, DEFAULT_INLINE_MAX_BYTES, HeaderField, HeaderForwarding, Message,
@@ -343,4 +344,59 @@ impl Sink for SlowRetries {
     async fn drain(&self, deadline: Instant) -> DrainReport {
         self.sink.drain(deadline).await
     }
+}
+
+#[derive(Default)]
+struct BreakerWatch(AtomicBool);
+
+impl Observer for BreakerWatch {
+    fn health_changed(&self, health: ConsumerHealth) {
+        self.0
+            .fetch_or(health == ConsumerHealth::BreakerOpen, Ordering::Relaxed);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_copies_of_one_bad_record_do_not_open_the_breaker() {
+    let cluster = Cluster::start(1);
+    let hook = envelope_of("{}");
+    let hook = Message::for_delivery(&hook, &ctx(), DEFAULT_INLINE_MAX_BYTES).encode();
+    put(&cluster, &[(b"k", hook.as_ref())], &[]);
+    let (handled, mut counts) = tokio::sync::mpsc::unbounded_channel();
+    let handler = move |received: Received| {
+        handled.send(received.redelivery_count()).unwrap();
+        ready(Settlement::RetryAfter(Duration::ZERO))
+    };
+    let watch = Arc::new(BreakerWatch::default());
+    let consumer =
+        Consumer::new(ConsumerSettings::default().with_breaker()).with_observer(watch.clone());
+    let subscription = open_with_retries(&cluster, "workers").await;
+    let watching = async { while counts.recv().await.unwrap() != Some(7) {} };
+    tokio::select! {
+        report = consumer.run(subscription, handler, Stop::new()) => panic!("{report:?}"),
+        watched = timeout(PATIENCE, watching) => watched.unwrap(),
+    }
+    assert!(!watch.0.load(Ordering::Relaxed));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_open_breaker_does_not_delay_a_good_record_behind_bad_ones_of_its_key() {
+    let cluster = Cluster::start(1);
+    let hook = envelope_of("{}");
+    let hook = Message::for_delivery(&hook, &ctx(), DEFAULT_INLINE_MAX_BYTES).encode();
+    put(&cluster, &[(&b"k"[..], hook.as_bytes()); 20], &[]);
+    put(&cluster, &[(b"k", b"good")], &[]);
+    let stop = Stop::new();
+    let stopping = stop.clone();
+    let handler = move |received: Received| {
+        if received.body() != "good" {
+            return ready(Settlement::RetryAfter(Duration::from_secs(600)));
+        }
+        stopping.by(Instant::now() + PATIENCE);
+        ready(Settlement::Ack)
+    };
+    let consumer = Consumer::new(ConsumerSettings::default().with_breaker());
+    let running = consumer.run(open_with_retries(&cluster, "workers").await, handler, stop);
+    let report = timeout(2 * PATIENCE, running).await.unwrap();
+    assert_eq!((report.acked, report.retried), (1, 20));
 }

@@ -17,7 +17,7 @@ pub(super) struct Checkpoint {
 
 impl Checkpoint {
     pub(super) fn new(stream: &StreamInfo, consumer: &ConsumerInfo) -> Self {
-        // After a restart, a server reports a floor of 0 until the first acknowledgement.
+        // With nothing pending, use `delivered`, because the floor is 0 after a server restart.
         let settled = match consumer.num_ack_pending {
             0 => consumer.delivered.stream_seq,
             _ => consumer.ack_floor.stream_seq,

@@ -176,6 +176,7 @@ impl Source for NatsSource {
             dead_letter: dead_letter.map(Arc::new),
             durable,
             in_flight: Arc::default(),
+            is_batch_run: false.into(),
         };
         Ok(Arc::new(NatsSubscription::new(shared)?))
     }

@@ -1,6 +1,7 @@
 //! The open subscription: pulls messages.
 
 use std::num::NonZeroUsize;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -24,7 +25,7 @@ use crate::errors;
 /// A consumer that is consumed.
 #[derive(Debug)]
 pub(super) struct NatsSubscription {
-    api: Arc<ConsumerApi>,
+    shared: Arc<Shared>,
     poller: Poller,
 }
 
@@ -32,11 +33,13 @@ impl NatsSubscription {
     pub(super) fn new(shared: Shared) -> Result<Self, SourceError> {
         let api = Arc::clone(&shared.api);
         let shared = Arc::new(shared);
-        let poll = move |max| Arc::clone(&shared).poll(max);
-        let poller = Poller::new(api.settings.timeout, poll);
+        let polled = Arc::clone(&shared);
+        let wait = shared.durable.wait;
+        let poll = move |max, wait| Arc::clone(&polled).poll(max, wait);
+        let poller = Poller::long_polling(api.settings.timeout, wait, poll);
         Ok(Self {
             poller: poll_on(poller, api.link.thread.handle()?),
-            api,
+            shared,
         })
     }
 }
@@ -49,6 +52,8 @@ pub(super) struct Shared {
     pub(super) durable: Durable,
     /// Every delivery in flight holds a clone.
     pub(super) in_flight: Arc<()>,
+    /// The consumer has limited the wait, as it does if it ends at an empty queue.
+    pub(super) is_batch_run: AtomicBool,
 }
 
 #[async_trait]
@@ -57,8 +62,17 @@ impl Subscription for NatsSubscription {
         self.poller.receive(max).await
     }
 
+    fn limit_wait(&self, limit: Duration) {
+        self.shared.is_batch_run.store(true, Ordering::Relaxed);
+        self.poller.limit_wait(limit);
+    }
+
+    fn begin_shutdown(&self) {
+        self.poller.begin_shutdown();
+    }
+
     fn name(&self) -> &str {
-        &self.api.settings.name
+        &self.shared.api.settings.name
     }
 
     async fn close(&self) {
@@ -68,7 +82,7 @@ impl Subscription for NatsSubscription {
 
 impl Shared {
     /// Makes one pull request.
-    async fn poll(self: Arc<Self>, max: usize) -> Result<Polled, SourceError> {
+    async fn poll(self: Arc<Self>, max: usize, wait: Duration) -> Result<Polled, SourceError> {
         let max = max.min(self.durable.max_batch);
         let arrived = Mutex::new(Vec::new());
         let take = |message: Message| {
@@ -77,10 +91,9 @@ impl Shared {
                 arrived.push(delivery);
             }
         };
-        let mut pulled = self.api.pull(max, self.durable.wait, &take).await;
+        let mut pulled = self.api.pull(max, wait, &take).await;
         let arrived = arrived.into_inner().unwrap_or_else(PoisonError::into_inner);
-        // A subscriber that holds messages is not idle, and makes room by settling them.
-        if pulled.is_ok() && Arc::strong_count(&self.in_flight) == 1 {
+        if pulled.is_ok() && arrived.is_empty() {
             pulled = self.confirm_empty().await;
         }
         if let Err(error) = pulled {
@@ -104,23 +117,34 @@ impl Shared {
         })
     }
 
-    /// Fails if an empty pull does not mean that no message is due. At `max_ack_pending`, the
-    /// server withholds new messages and lets the pull expire.
+    /// Checks that an empty pull means that no message is due. At `max_ack_pending`, the server
+    /// withholds new messages and lets the pull expire.
+    ///
+    /// That is an error only in a batch run. Otherwise, other subscribers may simply be busy.
     async fn confirm_empty(&self) -> Result<(), SinkError> {
+        static WITHHELD: RateLimitedLog = RateLimitedLog::new();
         let info = self.api.consumer(self.api.deadline()).await?;
         let info = info.ok_or_else(errors::consumer_deleted)?;
         let (limit, withheld) = (info.config.max_ack_pending.unwrap_or(0), info.num_pending);
         if withheld == 0 || limit <= 0 || info.num_ack_pending < limit {
             return Ok(());
         }
-        Err(errors::not_stored(
+        let error = errors::not_stored(
             "MaxAckPending",
             format!(
                 "the consumer has reached its max_ack_pending of {limit}, which includes delayed \
-                 retries, and withholds new messages ({withheld} pending): raise that limit, or \
-                 dead-letter failing messages with max_attempts"
+                 retries, and withholds new messages ({withheld} pending): unless other \
+                 subscribers are busy, raise that limit or set max_attempts"
             ),
-        ))
+        );
+        // A subscriber with deliveries in flight makes room by settling them.
+        if self.is_batch_run.load(Ordering::Relaxed) && Arc::strong_count(&self.in_flight) == 1 {
+            return Err(error);
+        }
+        if let Some(count) = WITHHELD.due() {
+            tracing::warn!(source = self.api.settings.name, count, "{}", error.text());
+        }
+        Ok(())
     }
 
     /// A message that stays is delivered again when its lease is over, and tried again then.

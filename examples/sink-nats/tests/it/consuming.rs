@@ -8,7 +8,8 @@ use async_nats::HeaderMap;
 use async_nats::jetstream::consumer::{AckPolicy, DeliverPolicy, PullConsumer, pull, push};
 use async_nats::jetstream::stream;
 use dispatch_api::consume::{
-    Delivery, SettleError, Source as _, SourceError, SourceExt as _, Subscription, SubscriptionPlan,
+    Consumer, ConsumerSettings, Delivery, Received, SettleError, Settlement, Source as _,
+    SourceError, SourceExt as _, Stop, Subscription, SubscriptionPlan,
 };
 use dispatch_api::plugin::HostServices;
 use sink_nats::{NatsSource, SourceOptions};
@@ -139,6 +140,9 @@ async fn messages_that_max_ack_pending_withholds_are_not_an_empty_queue() {
     assert!(drain(&subscription).await.is_empty());
 
     publish(&server, "withheld").await;
+    // A standby subscriber is healthy, but a batch run must not end here.
+    assert!(drain(&subscription).await.is_empty());
+    subscription.limit_wait(Duration::from_secs(2));
     let error = subscription.receive(at_most(1)).await.unwrap_err();
     assert_eq!(parts(&error), ("transient", "MaxAckPending"));
     assert!(error.text().contains("max_ack_pending of 1"), "{error}");
@@ -154,6 +158,7 @@ async fn a_subscription_whose_own_deliveries_fill_max_ack_pending_does_not_fail(
     }
     let bounded = open(&server, |options| options.max_ack_pending = Some(1));
     let subscription = bounded.await.unwrap();
+    subscription.limit_wait(Duration::from_secs(2));
     let held = next(&subscription).await;
     assert!(drain(&subscription).await.is_empty());
     held.ack().await.unwrap();
@@ -513,4 +518,34 @@ async fn a_dead_letter_subject_of_the_same_stream_is_taken_where_the_filter_leav
     let moved = stream.get_raw_message(2).await.unwrap();
     assert_eq!(moved.subject.as_str(), "hooks.dead");
     assert_eq!(&moved.payload[..], b"hello");
+}
+
+#[tokio::test]
+#[ignore = "needs nats-server"]
+async fn a_message_behind_bad_ones_is_reached_and_a_short_stop_costs_it_one_attempt() {
+    let server = NatsServer::start("");
+    server.create_stream().await;
+    for body in ["bad"; 20].into_iter().chain(["good"]) {
+        publish(&server, body).await;
+    }
+    let subscription = open(&server, |options| options.wait_ms = Some(3_000)).await;
+    let stop = Stop::new();
+    let stopping = stop.clone();
+    let handler = move |received: Received| {
+        let stop = stopping.clone();
+        async move {
+            if received.body() == "good" {
+                // The next pull must be open by then.
+                tokio::time::sleep(Duration::from_millis(100)).await;
+                stop.by(Instant::now() + Duration::from_millis(100));
+                std::future::pending::<()>().await;
+            }
+            Settlement::RetryAfter(Duration::from_secs(600))
+        }
+    };
+    let consumer = Consumer::new(ConsumerSettings::default().with_breaker());
+    let report = soon(consumer.run(subscription.unwrap(), handler, stop)).await;
+    assert_eq!((report.retried, report.abandoned), (20, 1));
+    let again = next(&open(&server, |_| ()).await.unwrap()).await;
+    assert_eq!(again.received().redelivery_count(), Some(2));
 }
