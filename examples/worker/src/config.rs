@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::num::NonZeroUsize;
+use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use dispatch_api::claim::ClaimCheck;
 use dispatch_api::consume::{BuiltSource, ConsumerSettings, SourceRegistry};
 use dispatch_api::message::Format;
 use dispatch_api::plugin::{HostServices, Problem, Problems, read_options, unknown};
+use dispatch_api::routes::RateLimit;
 use host_common::claim_check::ObjectClaimCheck;
 use host_common::document::{Document, ParseOptions};
 use schemars::{JsonSchema, schema_for};
@@ -52,8 +53,21 @@ struct RawSource {
     /// `message` decodes the dispatcher's JSON message. `raw` passes any body on unchanged, and
     /// never uses the claim check. Default: `message`.
     format: Option<Format>,
+    /// Limits the rate at which this worker handles the queue's messages. The excess stays in the
+    /// queue. Default: no limit.
+    rate_limit: Option<RawRateLimit>,
     /// Overrides the common handler.
     handler: Option<Table>,
+}
+
+#[derive(Default, Deserialize, JsonSchema)]
+#[serde(default)]
+struct RawRateLimit {
+    /// Messages per second, 0.001 to 1000000. Required.
+    rate: f64,
+    /// Messages allowed at once after an idle period. Default: `rate`, rounded up.
+    #[schemars(range(min = 1, max = 1_000_000))]
+    burst: Option<u32>,
 }
 
 #[derive(Clone, Default, Deserialize, JsonSchema)]
@@ -77,7 +91,7 @@ struct RawHandler {
     /// The longest retry delay. Default: 900000.
     #[schemars(range(min = 1, max = 43_200_000))]
     max_retry_pause_ms: Option<u64>,
-    /// How long the circuit breaker may hold back the queue while the handler keeps failing. 0 turns
+    /// How long the circuit breaker may hold failed messages while the handler keeps failing. 0 turns
     /// the breaker off, as does `--until-empty`. Default: 900000.
     #[schemars(range(min = 0, max = 1_209_600_000))]
     breaker_limit_ms: Option<u64>,
@@ -225,15 +239,17 @@ fn read_source(
 ) -> Option<SourceConfig> {
     let schema = schema_for!(RawSource);
     let own_keys = schema.get("properties")?.as_object()?;
-    // A plugin that has an option `format` of its own keeps it.
+    // These keys are newer than some plugins, which keep an option of the same name.
     let plugin = table
         .get("kind")
         .and_then(|kind| registry.get(kind.as_str()?));
-    let plugin_has_format =
-        plugin.is_some_and(|it| it.options_schema().pointer("/properties/format").is_some());
-    let (own, mut options): (Table, Table) = table.into_iter().partition(|(key, _)| {
-        own_keys.contains_key(key) && !(key == "format" && plugin_has_format)
-    });
+    let is_plugins = |key: &str| {
+        matches!(key, "format" | "rate_limit")
+            && plugin.is_some_and(|it| it.options_schema()["properties"].get(key).is_some())
+    };
+    let (own, mut options): (Table, Table) = table
+        .into_iter()
+        .partition(|(key, _)| own_keys.contains_key(key) && !is_plugins(key));
     let own: RawSource = read_options(&own.into(), problems);
     let queue = own.kind.and_then(|kind| {
         let Some(plugin) = registry.get(&kind) else {
@@ -265,11 +281,13 @@ fn read_source(
         Some(table) => read_handler(table, problems),
         None => common.cloned(),
     };
+    let rate_limit = own.rate_limit.and_then(|raw| raw.validate(problems));
     let (queue, handler) = (queue?, handler?);
     let millis = |millis: Option<u64>, default| millis.map_or(default, Duration::from_millis);
     let mut settings = ConsumerSettings::default().with_breaker();
     let concurrency = own.concurrency.and_then(NonZeroUsize::new);
     settings.concurrency = concurrency.unwrap_or(settings.concurrency);
+    settings.rate_limit = rate_limit;
     settings.handler_timeout = match handler.command {
         // To wait for a reader is not to handle: the message stays ours.
         None => Duration::MAX,
@@ -307,6 +325,15 @@ fn read_handler(table: Table, problems: &mut Problems) -> Option<RawHandler> {
     }
     problems.add_all_under("handler", found);
     handler.kind.is_some().then_some(handler)
+}
+
+impl RawRateLimit {
+    fn validate(self, problems: &mut Problems) -> Option<RateLimit> {
+        let burst = self.burst.unwrap_or(self.rate.ceil() as u32);
+        let limit = RateLimit::new(self.rate, NonZeroU32::new(burst).unwrap_or(NonZeroU32::MIN));
+        let expected = "expected 0.001 to 1000000 (messages per second)";
+        problems.ok_at("rate_limit.rate", limit.ok_or(expected))
+    }
 }
 
 impl RawClaimCheck {
@@ -349,6 +376,7 @@ mod tests {
             queue = "orders"
             region = "us-east-1"
             concurrency = "${N:-4}"
+            rate_limit = { rate = 2.5 }
         "#;
         let sources = parse(text).unwrap().sources;
         let (invoices, orders) = (&sources[0], &sources[1]);
@@ -362,6 +390,8 @@ mod tests {
             "echo ${DISPATCH_ID} ${DISPATCH_HEADER_A} x"
         );
         assert_eq!(orders.settings.concurrency.get(), 4);
+        let burst = NonZeroU32::new(3).unwrap();
+        assert_eq!(orders.settings.rate_limit, RateLimit::new(2.5, burst));
         assert_eq!(orders.settings.handler_timeout, Duration::from_secs(120));
     }
 
@@ -384,6 +414,7 @@ mod tests {
                 wait_ms = 30000
                 concurrency = 0
                 format = "json"
+                rate_limit = { burst = 0, scope = "cluster" }
                 visibilty_ms = 1000
                 max_atempts = 5
                 [handler]
@@ -400,6 +431,9 @@ mod tests {
                     "source.visibilty_ms: unknown key `visibilty_ms`, did you mean `visibility_ms`?",
                     "source.max_atempts: unknown key `max_atempts`, did you mean `max_attempts`?",
                     "source.format: ",
+                    "source.rate_limit.rate: expected 0.001 to 1000000",
+                    "source.rate_limit.burst: expected 1 to 1000000",
+                    "source.rate_limit.scope: unknown key",
                     "handler.command: missing",
                     "handler.timeout_ms: expected 1 to 43200000",
                     "claim_check.url: expected",
