@@ -71,11 +71,12 @@ Resources:
             Condition:
               StringEquals:
                 sts:ExternalId: !Ref ExternalId
-          # EKS Pod Identity passes session tags. This alone does not allow assuming the role.
+          # EKS Pod Identity passes session tags, and IAM Roles Anywhere a source identity.
+          # These actions alone do not allow assuming the role.
           - Effect: Allow
             Principal:
               AWS: !Ref SenderArn
-            Action: sts:TagSession
+            Action: ["sts:TagSession", "sts:SetSourceIdentity"]
       Policies:
         - PolicyName: send
           PolicyDocument:
