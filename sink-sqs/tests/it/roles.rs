@@ -8,6 +8,7 @@ use dispatch_api::Sink as _;
 use dispatch_api::consume::{BuiltSource, SourceRegistry};
 use dispatch_api::dispatch::{DispatchSettings, Dispatcher, MemoryOutbox, Stop};
 use dispatch_api::message::HeaderForwarding;
+use dispatch_api::plugin::HostServices;
 use dispatch_api::plugin::Registry;
 use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use futures_util::future::join_all;
@@ -285,4 +286,25 @@ async fn a_diagnosis_assumes_the_role_again_and_leaves_the_cached_session_alone(
     deliver(&sink).await.unwrap();
     assert_eq!(world.sources.requests().len(), 2);
     assert_eq!(world.signers(), ["ASIA1", "ASIA1"]);
+}
+
+#[tokio::test]
+async fn fips_beside_an_sts_endpoint_is_explained_and_ignored_in_a_region_without_it() {
+    let Some((world, file)) = alone().await else {
+        return;
+    };
+    let profiles = std::fs::read_to_string(&file).unwrap();
+    for (region, works) in [("us-east-1", false), ("eu-west-1", true)] {
+        let default = format!("[default]\nuse_fips_endpoint = true\nregion = {region}\n");
+        std::fs::write(&file, profiles.replace("[default]\n", &default)).unwrap();
+        let services = HostServices::new().with_environment(|_| None);
+        let delivered = deliver(&sink_of(role_named(&world, "a"), &services)).await;
+        match delivered {
+            Ok(()) => assert!(works),
+            Err(error) => {
+                let is_explained = error.text().contains("FIPS and custom endpoint");
+                assert!(!works && is_explained, "{region}: {error}");
+            }
+        }
+    }
 }

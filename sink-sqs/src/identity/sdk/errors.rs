@@ -1,6 +1,8 @@
 //! Describes the errors of STS without quoting its messages, which can repeat a token or an
 //! external id.
 
+use std::error::Error;
+
 use aws_credential_types::provider::error::CredentialsError;
 use aws_sdk_sts::error::{ErrorMetadata, SdkError};
 use aws_sdk_sts::operation::RequestId as _;
@@ -37,9 +39,13 @@ pub(super) fn identity_failed(error: &CredentialsError, provider: &str) -> SinkE
         }
         Some(error)
     });
+    let step = format!("{HOST_STEP} from {provider}");
     match from_sts {
-        Some(error) => error.into_error(&format!("{HOST_STEP} from {provider}"), ""),
-        None => provider_failed(error, provider),
+        Some(error) => error.into_error(&step, ""),
+        None => match endpoint_cause(error) {
+            Some(cause) => StsError::new(cause).into_error(&step, ""),
+            None => provider_failed(error, provider),
+        },
     }
 }
 
@@ -48,12 +54,28 @@ pub(super) fn assume_role_failed(error: &SdkError<AssumeRoleError>) -> StsError 
     if let Some(metadata) = metadata.filter(|it| it.code().is_some()) {
         return rejected("sts:AssumeRole", metadata);
     }
-    let why = match (io_cause(error), error.raw_response()) {
+    let why = match (
+        io_cause(error).or_else(|| endpoint_cause(error)),
+        error.raw_response(),
+    ) {
         (Some(cause), _) => cause,
         (None, Some(response)) => format!("unexpected response with status {}", response.status()),
         (None, None) => format!("{error}: check the STS endpoint and the region"),
     };
     StsError::new(format!("sts:AssumeRole failed: {why}{}", endpoint_hint()))
+}
+
+/// Explains why the SDK could not choose an endpoint. These messages are constants of the SDK.
+fn endpoint_cause(error: &dyn Error) -> Option<String> {
+    let text = causes(error).last()?.to_string();
+    let is_conflict =
+        text.starts_with("Invalid Configuration: ") && text.contains("custom endpoint");
+    is_conflict.then(|| {
+        format!(
+            "{}: with an STS endpoint, unset AWS_USE_FIPS_ENDPOINT and AWS_USE_DUALSTACK_ENDPOINT",
+            shown(&text, 100)
+        )
+    })
 }
 
 /// Reads a message of the form `User: ARN is not authorized to perform: ACTION on resource: ARN`.

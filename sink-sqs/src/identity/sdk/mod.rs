@@ -128,8 +128,13 @@ impl Sdk {
         if let Some(cached) = cached.filter(|it| it.built_at.elapsed() < CLIENT_LIFETIME) {
             return cached.client;
         }
-        let config = aws_config::defaults(BehaviorVersion::latest())
-            .region(self.region().await)
+        let region = self.region().await;
+        let mut config = aws_config::defaults(BehaviorVersion::latest());
+        if !has_fips_endpoints(region.as_ref()) {
+            config = config.use_fips(false);
+        }
+        let config = config
+            .region(region)
             .http_client(Connector::new(&self.pool).client())
             .identity_cache(IdentityCache::no_cache())
             .no_credentials();
