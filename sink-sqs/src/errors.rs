@@ -75,6 +75,10 @@ impl ReplyContext<'_> {
             // The keys are correct, so a retry may succeed.
             meaning = classify(["RequestExpired"], reply.status);
         }
+        if *first == "MissingAction" {
+            meaning.hint = "the endpoint speaks only the Query protocol, but this client needs the \
+                            JSON protocol: upgrade the emulator";
+        }
         let outcome = match reply.status {
             // The failure may have occurred after the message was stored, whatever the status.
             _ if meaning.code == "InternalFailure" => Outcome::Unknown,

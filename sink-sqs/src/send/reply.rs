@@ -6,6 +6,7 @@ use dispatch_api::{Outcome, Receipt, SinkError};
 use super::message::EncodedMessage;
 use crate::errors::{ReplyContext, SentMessage, is_too_long, not_json, unexpected};
 use crate::http::HttpReply;
+use crate::wire::digest::Md5Hex;
 use crate::wire::{BatchResponse, Sent, parse_reply};
 
 /// Parses a `SendMessage` response.
@@ -96,11 +97,11 @@ fn receipt(reply: &HttpReply, message: &EncodedMessage, sent: Sent) -> Answer {
         .body_md5
         .ok_or_else(|| unexpected("the 200 response has no body digest"))?;
     if !message.body_md5.matches(&body_md5) {
-        return Err(mismatch("body"));
+        return Err(mismatch("body", &message.body_md5, &body_md5));
     }
     match (&message.attributes_md5, sent.attributes_md5) {
         (Some(expected), Some(shown)) if !expected.matches(&shown) => {
-            return Err(mismatch("attributes"));
+            return Err(mismatch("attributes", expected, &shown));
         }
         // SQS always returns this digest, but some emulators omit it.
         (Some(_), None) => tracing::debug!(
@@ -119,11 +120,18 @@ fn receipt(reply: &HttpReply, message: &EncodedMessage, sent: Sent) -> Answer {
     Ok(receipt)
 }
 
-fn mismatch(what: &str) -> SinkError {
+fn mismatch(what: &str, expected: &Md5Hex, returned: &str) -> SinkError {
+    // Anything else could be an echo of the payload.
+    let is_digest = returned.len() == 32 && returned.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let returned = if is_digest {
+        returned
+    } else {
+        "a malformed one"
+    };
     SinkError::transient(
         Outcome::Unknown,
         "Md5Mismatch",
-        format!("the digest of the {what} does not match what was sent"),
+        format!("the digest of the {what} does not match: expected {expected}, got {returned}"),
     )
 }
 

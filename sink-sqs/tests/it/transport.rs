@@ -119,3 +119,13 @@ async fn an_answer_over_one_mebibyte_is_not_read_to_its_end() {
     let bench = Bench::faulty(Fault::padded(1_000_000)).await;
     bench.deliver().await.unwrap();
 }
+
+#[tokio::test]
+async fn an_emulator_without_the_json_protocol_is_named_as_such() {
+    let body = "<ErrorResponse><Error><Code>MissingAction</Code></Error></ErrorResponse>";
+    let server = RawServer::answering(move |_| Then::Answer(answer("400 Bad Request", "", body)));
+    let server = server.await;
+    let sink = sink(config(&format!("{}/000000000000/hooks", server.origin())));
+    let error = sink.deliver(&envelope(), &ctx()).await.unwrap_err();
+    assert!(error.text().contains("needs the JSON protocol"), "{error}");
+}

@@ -95,8 +95,15 @@ fn a_wrong_digest_is_an_error_whose_outcome_is_unknown() {
     let other = "0".repeat(32);
     let attributes = format!(r#","MD5OfMessageAttributes":"{other}""#);
     let right = message().body_md5.to_string();
-    for reply in [sent(&other, ""), sent(&right, &attributes)] {
+    let of_attributes = message().attributes_md5.unwrap().to_string();
+    for (reply, expected, got) in [
+        (sent(&other, ""), &right, &*other),
+        (sent(&right, &attributes), &of_attributes, &*other),
+        (sent("a payload", ""), &right, "a malformed one"),
+    ] {
         let error = read(reply).unwrap_err();
+        let digests = format!("expected {expected}, got {got}");
+        assert!(error.text().ends_with(&digests), "{error}");
         assert_eq!(error.code(), "Md5Mismatch");
         assert_eq!(error.class(), ErrorClass::Transient);
         assert_eq!(error.outcome(), Outcome::Unknown);
