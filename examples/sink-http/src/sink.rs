@@ -30,6 +30,9 @@ use crate::secrets::{known_to_endpoint, redacted, redacted_location};
 use crate::signing::SigningKey;
 use crate::tls::TlsFiles;
 
+/// The longest event type that is sent as a header.
+const MAX_EVENT_TYPE_BYTES: usize = 256;
+
 /// Web application firewalls reject requests that lack these.
 const DEFAULT_HEADERS: [(HeaderName, &str); 2] = [
     (CONTENT_TYPE, "application/octet-stream"),
@@ -200,11 +203,15 @@ impl Publish for HttpPublisher {
         let timestamp = (self.services.unix_ms() / 1_000).to_string();
         let signatures = self.signatures(&id, &timestamp, body);
         let is_signed = !signatures.is_empty();
+        // An endpoint may reject a long or unusual header, which must not cost the delivery.
+        let event_type = message.event_type.as_deref();
+        let event_type = event_type.filter(|it| it.len() <= MAX_EVENT_TYPE_BYTES && it.is_ascii());
         let own = [
             ("content-type", message.content_type.as_deref()),
             ("x-ankusa-id", Some(&*message.id)),
             ("x-ankusa-source", Some(&*message.source_id)),
             ("x-ankusa-tenant", message.tenant_id.as_deref()),
+            ("x-ankusa-event-type", event_type),
             ("x-ankusa-dedupe-key", message.dedupe_key.as_deref()),
             ("x-ankusa-replay-id", message.replay_id.as_deref()),
             ("x-ankusa-idempotency-key", Some(&message.idempotency_key())),
@@ -334,7 +341,8 @@ mod tests {
 
     const HEADERS: &str = "x-event: loaded, content-type: text/plain, \
         x-ankusa-id: 0199f3a0-4c11-7b2e-9d10-6f2a7c55e901, x-ankusa-source: harbor, \
-        x-ankusa-tenant: quay-7, x-ankusa-dedupe-key: mv-88, x-ankusa-replay-id: rp-1, \
+        x-ankusa-tenant: quay-7, x-ankusa-event-type: parcel.loaded, \
+        x-ankusa-dedupe-key: mv-88, x-ankusa-replay-id: rp-1, \
         x-ankusa-idempotency-key: quay-7:harbor:mv-88, x-ankusa-received-at: 1767225600123, \
         x-ankusa-body-sha256: 44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a, \
         x-ankusa-verification: failed, x-ankusa-verification-flagged: true, x-token: t";
@@ -353,6 +361,7 @@ mod tests {
             .with_tenant("quay-7")
             .with_content_type("text/plain")
             .with_dedupe_key("mv-88")
+            .with_event_type("parcel.loaded")
             .with_verification(Verification::new("failed", true))
             .with_headers([HeaderField::new("X-Event", "loaded"), broken]);
         let replay = DeliveryContext::direct().with_replay_id("rp-1");
@@ -363,6 +372,13 @@ mod tests {
         let headers = headers.iter();
         let headers = headers.map(|(name, value)| format!("{name}: {}", value.to_str().unwrap()));
         assert_eq!(headers.collect::<Vec<_>>().join(", "), HEADERS);
+
+        for omitted in ["x".repeat(257), "geändert".to_owned()] {
+            let hook = hook.clone().with_event_type(omitted);
+            let message = Message::for_delivery(&hook, &replay, NonZeroUsize::MAX);
+            let (headers, _) = publisher(&options).encode(&message).unwrap();
+            assert!(!headers.contains_key("x-ankusa-event-type"));
+        }
 
         let many = (0..30_000).map(|number| HeaderField::new(number.to_string(), ""));
         let hook = hook.with_headers(many);
