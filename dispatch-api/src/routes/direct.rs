@@ -1,6 +1,8 @@
 //! Delivers to the sinks of a route, for hosts without a dispatcher.
 
 use std::collections::BTreeMap;
+use std::error::Error;
+use std::fmt;
 use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
@@ -150,14 +152,14 @@ fn mark_of(sink: &SinkGuard, all: &[SinkGuard]) -> Option<Fingerprint> {
 }
 
 /// Why [`TenantRoutes::deliver`] did not deliver a hook to all its sinks.
-#[derive(Clone, Debug, thiserror::Error)]
+///
+/// [`Error::source`] returns the error of the first sink that failed, in the order of their names.
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum DeliverError {
     /// The hook's source and tenant have no sinks, or their route is suspended. Nothing was sent.
-    #[error("no sink receives the hooks of this source and tenant")]
     NoRoute,
     /// At least one sink failed.
-    #[error("{}", describe(errors))]
     #[non_exhaustive]
     Failed {
         /// The receipts of the sinks that succeeded, by name.
@@ -194,9 +196,23 @@ impl DeliverError {
     }
 }
 
-fn describe(errors: &BTreeMap<String, SinkError>) -> String {
-    let each = errors
-        .iter()
-        .map(|(sink, error)| format!("sink `{sink}`: {error}"));
-    each.collect::<Vec<_>>().join("; ")
+impl fmt::Display for DeliverError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self::Failed { errors, .. } = self else {
+            return f.write_str("no sink receives the hooks of this source and tenant");
+        };
+        let each = errors
+            .iter()
+            .map(|(sink, error)| format!("sink `{sink}`: {error}"));
+        f.write_str(&each.collect::<Vec<_>>().join("; "))
+    }
+}
+
+impl Error for DeliverError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        match self {
+            Self::NoRoute => None,
+            Self::Failed { errors, .. } => Some(errors.values().next()?),
+        }
+    }
 }

@@ -222,6 +222,8 @@ async fn a_retry_goes_only_to_the_sinks_that_failed() {
     let hook = hook(1, "acme");
     let error = routes.deliver(&hook).await.unwrap_err();
     assert!(error.is_retryable());
+    let cause = std::error::Error::source(&error).unwrap();
+    assert_eq!(cause.downcast_ref::<SinkError>().unwrap().code(), "Down");
     let error = routes.deliver_remaining(&hook, error).await.unwrap_err();
     assert!(!error.is_retryable() && !DeliverError::NoRoute.is_retryable());
     let receipts = routes.deliver_remaining(&hook, error).await.unwrap();
