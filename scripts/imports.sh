@@ -31,9 +31,9 @@ wire -
 END
     allowed dispatch-api <<'END'
 dispatch adaptive claim departure drain encoding envelope error message plugin rate_limited_log retry routes sink stop
-routes drain encoding envelope error field filter message plugin retry sink value
+routes drain encoding envelope error field filter message plugin rate_limit retry sink value
 plugin claim departure drain encoding envelope error message rate_limited_log retry sink value
-consume error message plugin rate_limited_log retry sink stop
+consume error message plugin rate_limit rate_limited_log retry sink stop
 batch adaptive departure drain error runtime sink
 sink drain encoding envelope error message
 message claim departure encoding envelope error
@@ -48,6 +48,7 @@ retry error
 drain error
 error -
 stop -
+rate_limit -
 rate_limited_log -
 END
     allowed examples/dispatcher <<'END'

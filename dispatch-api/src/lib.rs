@@ -15,6 +15,7 @@ pub mod field;
 pub mod filter;
 pub mod message;
 pub mod plugin;
+mod rate_limit;
 mod rate_limited_log;
 pub mod retry;
 pub mod routes;

@@ -367,7 +367,7 @@ impl QueueTelemetry {
                     queue, messages, count, error = %error_chain,
                     "cannot extend visibility timeouts, so slow messages will be redelivered: grant \
                      sqs:ChangeMessageVisibility"
-                )
+                );
             }
             _ => tracing::warn!(
                 queue, messages, count, error = %error_chain,

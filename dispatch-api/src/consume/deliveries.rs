@@ -361,7 +361,10 @@ impl<H: Handler> Deliveries<H> {
     fn finish(&mut self, done: Done, now: Instant) {
         self.active -= 1;
         self.tally.record(&done, now);
-        self.streaks.settled(&done);
+        if done.how == How::Handled {
+            self.streaks
+                .settled(&done.received, done.settlement, done.is_settled);
+        }
         let name = match done.group {
             None => return,
             Some(Group::Returning(name)) => return self.groups.is_back(&name),

@@ -1,8 +1,7 @@
 //! A consumer's health, as its receives, handlers and settlements show it.
 
 use super::breaker::Breaker;
-use super::delivery::Settlement;
-use super::task::{Done, How};
+use super::delivery::{Received, Settlement};
 
 const MAX_FAILED_SETTLEMENTS: u64 = 3;
 const MAX_UNACKNOWLEDGED: u64 = 20;
@@ -58,18 +57,20 @@ impl Streaks {
         self.has_dead_letter &= self.unacknowledged > 0;
     }
 
-    /// Records the end of a settlement.
-    pub(super) fn settled(&mut self, done: &Done) {
-        if done.how != How::Handled {
-            return;
+    /// Records the settlement of a handled delivery.
+    pub(super) fn settled(
+        &mut self,
+        received: &Received,
+        settlement: Settlement,
+        is_confirmed: bool,
+    ) {
+        extend(&mut self.failed_settlements, !is_confirmed);
+        if settlement == Settlement::Ack {
+            extend(&mut self.failed_acks, !is_confirmed);
         }
-        extend(&mut self.failed_settlements, !done.is_settled);
-        if done.settlement == Settlement::Ack {
-            extend(&mut self.failed_acks, !done.is_settled);
-        }
-        let attempts = done.received.redelivery_count().unwrap_or(1).max(1);
-        self.has_dead_letter |= done.received.is_dead_lettered_by(done.settlement)
-            && self.unacknowledged >= attempts.into();
+        let attempts = received.redelivery_count().unwrap_or(1).max(1);
+        self.has_dead_letter |=
+            received.is_dead_lettered_by(settlement) && self.unacknowledged >= attempts.into();
     }
 
     pub(super) fn health(&self, is_consuming: bool, breaker: &Breaker) -> ConsumerHealth {

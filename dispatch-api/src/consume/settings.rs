@@ -5,8 +5,8 @@ use std::num::{NonZeroU32, NonZeroUsize};
 use std::time::Duration;
 
 use super::delivery::{Received, Settlement};
+use crate::rate_limit::RateLimit;
 use crate::retry::{Draw, exponential, jittered};
-use crate::routes::RateLimit;
 
 /// The settings of a [`Consumer`](super::Consumer).
 #[derive(Clone, Debug, PartialEq, Eq)]

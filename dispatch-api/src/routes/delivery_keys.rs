@@ -7,10 +7,11 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::concurrency::Concurrency;
-use super::options::{DeliveryOptions, OrderingKey, RateLimit};
+use super::options::{DeliveryOptions, OrderingKey};
 use crate::field::Field;
 use crate::plugin::options::suggest_keys;
 use crate::plugin::{HostServices, OptionsSchema, Problems, read_options};
+use crate::rate_limit::RateLimit;
 
 /// The options that every sink has.
 #[derive(Debug, Default, Deserialize, JsonSchema)]

@@ -35,7 +35,7 @@ use tokio::time::Instant;
 
 pub use self::direct::DeliverError;
 pub use self::history::{RouteHistory, RouteId};
-pub use self::options::{DeliveryOptions, OrderingKey, RateLimit};
+pub use self::options::{DeliveryOptions, OrderingKey};
 #[doc(hidden)]
 pub use self::outline::{RouteOutline, SinkOutline};
 pub use self::plan::{RoutePlan, RouteUpdate, Transfer};
@@ -56,6 +56,7 @@ use crate::field::Field;
 use crate::message::headers::HeaderForwarding;
 use crate::plugin::registry::SinkKey;
 use crate::plugin::shown;
+pub use crate::rate_limit::RateLimit;
 use crate::retry::RetryPolicy;
 
 /// The active routes of a host.

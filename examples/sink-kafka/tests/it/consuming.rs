@@ -368,8 +368,8 @@ async fn the_copies_of_one_bad_record_do_not_open_the_breaker() {
         ready(Settlement::RetryAfter(Duration::ZERO))
     };
     let watch = Arc::new(BreakerWatch::default());
-    let consumer =
-        Consumer::new(ConsumerSettings::default().with_breaker()).with_observer(watch.clone());
+    let consumer = Consumer::new(ConsumerSettings::default().with_breaker())
+        .with_observer(Arc::clone(&watch) as _);
     let subscription = open_with_retries(&cluster, "workers").await;
     let watching = async { while counts.recv().await.unwrap() != Some(7) {} };
     tokio::select! {

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value};
 
-use super::api::{ConsumerInfo, StreamInfo};
+use super::info::{ConsumerInfo, StreamInfo};
 
 /// The last known state of a consumer.
 #[derive(Clone, Debug)]

@@ -15,9 +15,9 @@ use dispatch_api::plugin::{ErrorChain, RateLimitedLog};
 use futures_util::future::join_all;
 
 use super::api::{ConsumerApi, ReplyTo};
-use super::consumer::Durable;
 use super::dead_letter::DeadLetter;
 use super::delivery::NatsDelivery;
+use super::durable::Durable;
 use super::lease::ExtendedLease;
 use super::origin::Origin;
 use crate::errors;

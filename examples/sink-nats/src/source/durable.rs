@@ -1,0 +1,80 @@
+//! Checks that a consumer's configuration suits the source.
+
+use std::time::Duration;
+
+use dispatch_api::consume::SourceError;
+
+use super::Settings;
+use super::info::ConsumerConfig;
+
+/// The most messages of a receive, whatever is asked for: each is held by a task.
+const MAX_BATCH: usize = 256;
+
+/// A consumer as a source uses it.
+#[derive(Debug)]
+pub(super) struct Durable {
+    pub(super) ack_wait: Duration,
+    pub(super) wait: Duration,
+    pub(super) max_batch: usize,
+    /// What it delivers; none: every subject.
+    pub(super) filters: Vec<String>,
+}
+
+/// What is needed of a consumer, and what the options say of it.
+pub(super) fn checked(config: &Settings, found: &ConsumerConfig) -> Result<Durable, SourceError> {
+    let mut filters = found.filter_subjects.clone();
+    filters.extend(found.filter_subject.clone().filter(|it| !it.is_empty()));
+    // With a backoff the server waits as long as that says, and another time each delivery.
+    let ack_wait = found.backoff.iter().copied().min();
+    let ack_wait = Duration::from_nanos(ack_wait.unwrap_or(found.ack_wait));
+    let wanted_pending = config.max_ack_pending.map(i64::try_from);
+    let problem = if found
+        .deliver_subject
+        .as_ref()
+        .is_some_and(|to| !to.is_empty())
+    {
+        "is a push consumer: use a pull consumer or a new name".to_owned()
+    } else if found.ack_policy != "explicit" {
+        let policy = &found.ack_policy;
+        format!("has ack_policy {policy}: use a consumer with `explicit` or a new name")
+    } else if found.max_deliver > 0 {
+        format!(
+            "has max_deliver {}, which abandons messages without dead-lettering them: set it to \
+             -1, and use max_attempts with dead_letter",
+            found.max_deliver
+        )
+    } else if let Some(wanted) = &config.filter_subject
+        && filters != [wanted.as_str()]
+    {
+        format!("delivers {filters:?}, but filter_subject is `{wanted}`")
+    } else if config.ack_wait.is_some_and(|wanted| wanted != ack_wait) {
+        let millis = ack_wait.as_millis();
+        format!("has an ack_wait of {millis} ms, which differs from ack_wait_ms")
+    } else if ack_wait.is_zero() {
+        "has no ack_wait, so messages would be redelivered while being handled".to_owned()
+    } else if let (Some(wanted), Some(has)) = (wanted_pending, found.max_ack_pending)
+        && wanted != Ok(has)
+    {
+        format!("has a max_ack_pending of {has}, which differs from the option")
+    } else {
+        // 0 stands for none.
+        let most = found.max_batch.filter(|max| *max > 0);
+        let most = most.and_then(|max| usize::try_from(max).ok());
+        let longest = found.max_expires.filter(|max| *max > 0);
+        let longest = longest.map_or(config.wait, Duration::from_nanos);
+        return Ok(Durable {
+            ack_wait,
+            wait: longest.min(config.wait),
+            max_batch: most.unwrap_or(MAX_BATCH).min(MAX_BATCH),
+            filters,
+        });
+    };
+    Err(SourceError::config(
+        "ConsumerDiffers",
+        format!(
+            "the durable consumer `{}` of `{}` {problem}; the source never changes an existing \
+             consumer",
+            config.durable, config.stream
+        ),
+    ))
+}
