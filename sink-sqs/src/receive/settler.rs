@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use dispatch_api::SinkError;
 use dispatch_api::batch::{
     Answer, BatchEntry, BatchSender, BatchSettings, Batcher, Flush, QueueFull,
 };
-use dispatch_api::{Receipt, SinkError};
 use futures_util::future::poll_immediate;
 use tokio::time::{Instant, sleep};
 
@@ -69,10 +69,6 @@ impl BatchSender for QueueCalls {
     type Entry = Change;
 
     async fn send(&self, changes: Vec<Change>, _: Flush) -> Vec<Answer> {
-        if let [change] = &*changes {
-            let settled = self.api.settle(&self.queue_url, change.entry()).await;
-            return vec![settled.map(|()| Receipt::new())];
-        }
         let entries: Vec<_> = changes.iter().map(Change::entry).collect();
         let deadline = self.api.deadline();
         let call = self.api.settle_batch(&self.queue_url, &entries, deadline);

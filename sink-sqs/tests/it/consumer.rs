@@ -51,7 +51,7 @@ async fn batched(queue: &Consuming) -> Arc<dyn Subscription> {
 /// Returns the number of messages in each delete request, smallest first.
 fn deletes(queue: &Consuming) -> Vec<usize> {
     let batches = queue.server.requests_of(Operation::DeleteMessageBatch);
-    let mut sizes = vec![1; queue.count(Operation::DeleteMessage)];
+    let mut sizes = Vec::new();
     for batch in batches {
         sizes.push(batch.json()["Entries"].as_array().unwrap().len());
     }
@@ -108,7 +108,7 @@ async fn settlements_leave_at_once_until_eight_are_in_flight_and_a_full_batch_al
     }
     let (mut holds, mut acks) = (Vec::new(), Vec::new());
     for delivery in deliveries.drain(..8) {
-        let hold = queue.server.hold_answer(Operation::DeleteMessage);
+        let hold = queue.server.hold_answer(Operation::DeleteMessageBatch);
         acks.push(tokio::spawn(delivery.ack()));
         hold.arrived().await;
         holds.push(hold);
