@@ -89,7 +89,7 @@ pub struct BuiltSource {
     pub name: String,
     /// The source.
     pub source: Arc<dyn Source>,
-    /// How long one receive waits for messages. A graceful shutdown needs at least this long.
+    /// How long one receive waits for messages. A graceful shutdown can take this long.
     pub wait: Duration,
     /// How messages are retried and dead-lettered.
     pub plan: SubscriptionPlan,
