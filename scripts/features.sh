@@ -14,6 +14,7 @@ excludes() { # PATTERN CARGO_ARGUMENT...
 
 excludes 'sqlite|postgres|testkit' --package worker --all-features
 excludes 'postgres|nats|testkit|quick-xml' --package dispatcher --no-default-features
+excludes 'aws-lc|ring ' --package dispatch-api
 
-# `sso` is the only feature that no other step compiles.
-cargo clippy --quiet --locked --package dispatcher --package worker --no-default-features --features sso -- -D warnings
+# In every other step, a plugin turns on the feature `aws-lc-rs`.
+cargo clippy --quiet --locked --package dispatch-api -- -D warnings

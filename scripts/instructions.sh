@@ -39,7 +39,7 @@ count() {
         !/^ *[0-9,]+ \(/ { next }
         { n = $1; gsub(",", "", n) }
         /PROGRAM TOTALS/ { total = n; next }
-        /sha2::/ { sha256 += n; next }
+        /sha2::|sha256_block_data_order/ { sha256 += n; next }
         /md5::compress/ { md5 += n }
         END {
             if (!total || !sha256 || !md5) exit 1

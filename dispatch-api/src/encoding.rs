@@ -19,11 +19,20 @@ pub(crate) fn push_base64(out: &mut String, bytes: &[u8]) {
     BASE64.encode_string(bytes, out);
 }
 
+#[cfg(feature = "aws-lc-rs")]
+fn sha256(bytes: &[u8]) -> impl AsRef<[u8]> {
+    aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, bytes)
+}
+
+#[cfg(not(feature = "aws-lc-rs"))]
+fn sha256(bytes: &[u8]) -> impl AsRef<[u8]> {
+    Sha256::digest(bytes)
+}
+
 /// The SHA-256 of bytes as 64 lower-case hex digits.
 pub(crate) fn sha256_hex(bytes: &[u8]) -> String {
     let mut digits = [0; 64];
-    hex::encode_to_slice(Sha256::digest(bytes), &mut digits)
-        .expect("32 bytes are written as 64 digits");
+    hex::encode_to_slice(sha256(bytes), &mut digits).expect("32 bytes are written as 64 digits");
     std::str::from_utf8(&digits)
         .expect("hex digits are ASCII")
         .to_owned()

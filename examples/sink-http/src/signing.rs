@@ -3,18 +3,17 @@
 use std::convert::Infallible;
 use std::sync::Arc;
 
+use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use dispatch_api::plugin::{Fingerprint, HostServices};
-use hmac::{Hmac, KeyInit as _, Mac as _};
-use sha2::Sha256;
 
 const PREFIX: &str = "whsec_";
 const MIN_KEY_BYTES: usize = 24;
 
 /// The HMAC key of one secret.
 pub(crate) struct SigningKey {
-    hmac: Hmac<Sha256>,
+    hmac: hmac::Key,
     fingerprint: Fingerprint,
     warning: Option<&'static str>,
 }
@@ -28,7 +27,7 @@ impl SigningKey {
             None => secret.trim().into(),
         };
         // Anybody could sign with an empty key.
-        let hmac = Hmac::new_from_slice(&key).ok().filter(|_| !key.is_empty());
+        let hmac = (!key.is_empty()).then(|| hmac::Key::new(hmac::HMAC_SHA256, &key));
         Ok(Self {
             hmac: hmac.ok_or("expected whsec_ and base64, not an empty secret")?,
             fingerprint: Fingerprint::of([secret.as_bytes()]),
@@ -51,9 +50,10 @@ impl SigningKey {
 
     /// One entry of the `webhook-signature` header.
     pub(crate) fn sign(&self, id: &str, timestamp: &str, body: &[u8]) -> String {
-        let hmac = self.hmac.clone().chain_update(format!("{id}.{timestamp}."));
-        let signature = hmac.chain_update(body).finalize().into_bytes();
-        format!("v1,{}", STANDARD.encode(signature))
+        let mut hmac = hmac::Context::with_key(&self.hmac);
+        hmac.update(format!("{id}.{timestamp}.").as_bytes());
+        hmac.update(body);
+        format!("v1,{}", STANDARD.encode(hmac.sign()))
     }
 }
 

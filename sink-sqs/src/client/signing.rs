@@ -7,11 +7,11 @@ use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use aws_sigv4::sign::v4;
 use aws_smithy_types::date_time::{DateTime, Format};
 use dispatch_api::SinkError;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
-use sha2::{Digest, Sha256};
 use url::{Position, Url};
 use zeroize::Zeroizing;
 
@@ -149,7 +149,7 @@ impl fmt::Debug for Signer {
 /// Avoids `hex::encode`, which appends one digit at a time and takes four times the instructions.
 fn sha256_hex(bytes: &[u8]) -> String {
     let mut digits = vec![0; 64];
-    hex::encode_to_slice(Sha256::digest(bytes), &mut digits)
+    hex::encode_to_slice(digest(&SHA256, bytes), &mut digits)
         .expect("32 bytes are written as 64 digits");
     String::from_utf8(digits).expect("hex digits are ASCII")
 }

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use dispatch_api::Envelope;
 use dispatch_api::plugin::{Piece, Template};
-use sha2::{Digest as _, Sha256};
 
 /// The maximum length of a group id or deduplication id.
 const ID_MAX_CHARS: usize = 128;
@@ -57,7 +57,7 @@ impl fmt::Debug for MessageGroup {
 pub(crate) fn id_of_key(key: &str) -> String {
     match check_id(key) {
         Ok(()) => key.to_owned(),
-        Err(_) => format!("sha256:{}", hex::encode(Sha256::digest(key))),
+        Err(_) => format!("sha256:{}", hex::encode(digest(&SHA256, key.as_bytes()))),
     }
 }
 

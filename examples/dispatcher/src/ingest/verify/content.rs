@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
+use aws_lc_rs::digest::{self, SHA256};
 use dispatch_api::field::FieldValue;
 use dispatch_api::plugin::Problems;
-use sha2::{Digest as _, Sha256};
 
 use super::Reason;
 use super::options::RawVerify;
@@ -83,7 +83,7 @@ impl Content {
     ) -> Result<(), ComposeError> {
         match &self.body_digest_param {
             Some(name) if !draft.is_form() => {
-                let digest = hex::encode(Sha256::digest(body));
+                let digest = hex::encode(digest::digest(&SHA256, body));
                 draft.set(&Selector::Query(name.clone()), digest)
             }
             _ => Ok(()),
@@ -102,7 +102,7 @@ impl Content {
             .as_ref()
             .and_then(|name| request.query(name));
         if let Some(digest) = &digest
-            && !digest.eq_ignore_ascii_case(&hex::encode(Sha256::digest(request.body)))
+            && !digest.eq_ignore_ascii_case(&hex::encode(digest::digest(&SHA256, request.body)))
         {
             return Err(Reason::NoMatch);
         }

@@ -1,5 +1,6 @@
 //! Reads secrets and public keys, and checks signatures with them.
 
+use aws_lc_rs::hmac;
 use aws_lc_rs::signature::{
     ECDSA_P256_SHA256_ASN1, ED25519, ParsedPublicKey, VerificationAlgorithm,
 };
@@ -7,10 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use dispatch_api::plugin::Problems;
 use dispatch_api::value::secret_forms;
-use hmac::{Hmac, KeyInit as _, Mac};
 use secrecy::ExposeSecret as _;
-use sha1::Sha1;
-use sha2::{Sha256, Sha512};
 use subtle::ConstantTimeEq as _;
 
 use super::options::{Hash, Mechanism, RawVerify, SecretDecode};
@@ -63,43 +61,28 @@ impl Keys {
 }
 
 #[derive(Clone)]
-pub(super) enum HmacKey {
-    Sha1(Hmac<Sha1>),
-    Sha256(Hmac<Sha256>),
-    Sha512(Box<Hmac<Sha512>>),
-}
+pub(super) struct HmacKey(Box<hmac::Key>);
 
 impl HmacKey {
     fn new(hash: Hash, secret: &[u8]) -> Self {
-        const ANY: &str = "HMAC takes a key of any length";
-        match hash {
-            Hash::Sha1 => Self::Sha1(Hmac::new_from_slice(secret).expect(ANY)),
-            Hash::Sha256 => Self::Sha256(Hmac::new_from_slice(secret).expect(ANY)),
-            Hash::Sha512 => Self::Sha512(Box::new(Hmac::new_from_slice(secret).expect(ANY))),
-        }
+        let algorithm = match hash {
+            Hash::Sha1 => hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY,
+            Hash::Sha256 => hmac::HMAC_SHA256,
+            Hash::Sha512 => hmac::HMAC_SHA512,
+        };
+        Self(Box::new(hmac::Key::new(algorithm, secret)))
     }
 
     pub(super) fn sign(&self, content: &[impl AsRef<[u8]>]) -> Vec<u8> {
-        fn sign<M: Mac + Clone>(mac: &M, content: &[impl AsRef<[u8]>]) -> Vec<u8> {
-            let mut mac = mac.clone();
-            content.iter().for_each(|part| mac.update(part.as_ref()));
-            mac.finalize().into_bytes().to_vec()
-        }
-        match self {
-            Self::Sha1(mac) => sign(mac, content),
-            Self::Sha256(mac) => sign(mac, content),
-            Self::Sha512(mac) => sign(&**mac, content),
-        }
+        let mut mac = hmac::Context::with_key(&self.0);
+        content.iter().for_each(|part| mac.update(part.as_ref()));
+        mac.sign().as_ref().to_vec()
     }
 
     /// The key whose secret is this key's HMAC of `label`.
     pub(super) fn derive(&self, label: &str) -> Self {
-        let hash = match self {
-            Self::Sha1(_) => Hash::Sha1,
-            Self::Sha256(_) => Hash::Sha256,
-            Self::Sha512(_) => Hash::Sha512,
-        };
-        Self::new(hash, &self.sign(&[label]))
+        let secret = self.sign(&[label]);
+        Self(Box::new(hmac::Key::new(self.0.algorithm(), &secret)))
     }
 }
 
