@@ -171,6 +171,10 @@ impl SinkKey {
         self
     }
 
+    pub(crate) fn fingerprint(&self) -> Fingerprint {
+        Fingerprint::of([self.kind.as_bytes(), &self.options.0, &self.credentials.0])
+    }
+
     /// Whether the key is the same in the next process.
     pub(crate) fn is_stable(&self) -> bool {
         self.kind != HAND_BUILT

@@ -53,7 +53,12 @@ struct Former {
 
 impl Member {
     pub(super) fn has_destination_of(&self, sink: &NamedSink) -> bool {
-        self.destination.is_some() && self.destination.as_deref() == sink.destination.as_deref()
+        let is_former_default = || {
+            self.destination == sink.slot.former_default_destination()
+                && sink.destination == sink.slot.default_destination()
+        };
+        self.destination.is_some()
+            && (self.destination.as_deref() == sink.destination.as_deref() || is_former_default())
     }
 }
 

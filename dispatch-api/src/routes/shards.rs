@@ -29,6 +29,7 @@ struct Location {
 }
 
 /// The same in every process.
+/// The value can differ between builds, so it must never be stored.
 pub(super) fn hash_of(key: impl Hash) -> u64 {
     FixedState::default().hash_one(key)
 }

@@ -6,8 +6,11 @@ use std::sync::{Arc, OnceLock};
 use super::lifetime::{Lifetime, Use};
 use super::per_tenant::PerTenant;
 use super::shards::hash_of;
+use crate::encoding::Fingerprint;
 use crate::plugin::built::{BuildError, BuiltSink, Identity, Rebuild, SinkKey};
 use crate::sink::{Ordering, Sink};
+
+const DESTINATION_DIGITS: usize = 32;
 
 pub(super) struct Slot {
     pub(super) key: SinkKey,
@@ -56,15 +59,29 @@ impl Slot {
         }
     }
 
-    /// It is stored and enters deduplication ids, so it must not change with a restart.
+    /// It is stored and enters deduplication ids, so no release may compute it differently.
     pub(super) fn default_destination(&self) -> Option<Arc<str>> {
+        let fingerprint = if self.key.is_stable() {
+            self.key.fingerprint()
+        } else {
+            let to = self.sink.describe()?;
+            let properties = to.properties.iter().flat_map(|(name, value)| [name, value]);
+            let parts = [&to.protocol, &to.server, &to.address].into_iter();
+            Fingerprint::of(parts.chain(properties).map(String::as_bytes))
+        };
+        Some(fingerprint.to_hex()[..DESTINATION_DIGITS].into())
+    }
+
+    /// The default destination in histories that 0.1.2 wrote. It is only compared, never stored:
+    /// another version of the hash crate or of the compiler can change it.
+    pub(super) fn former_default_destination(&self) -> Option<String> {
         let hash = if self.key.is_stable() {
             hash_of(&self.key)
         } else {
             let to = self.sink.describe()?;
             hash_of((to.protocol, to.server, to.address, to.properties))
         };
-        Some(format!("{hash:016x}").into())
+        Some(format!("{hash:016x}"))
     }
 
     /// Keeps the sink open. If it is closed, first replaces `slot` with a new instance.

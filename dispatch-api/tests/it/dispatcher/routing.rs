@@ -1,15 +1,18 @@
 //! Filters, successors and placeholders.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use dispatch_api::dispatch::{MemoryOutbox, UNROUTED};
 use dispatch_api::filter::Filter;
 use dispatch_api::message::EnvelopeId;
+use dispatch_api::plugin::BuiltSink;
 use dispatch_api::routes::{
     NamedSink, Reroute, RouteChange, RouteHistory, RouteId, RouteTable, TenantRoutes,
 };
 use dispatch_api::{Envelope, Field, Outcome, SinkError};
 use serde_json::{Value, json};
+use sink_sqs::SqsSink;
 use tokio::time::sleep;
 
 use crate::support::{
@@ -105,6 +108,47 @@ fn a_stored_history_is_loaded_and_written_unchanged() {
         matches!(&reroute, Reroute::Replace(sinks) if sinks.join(" ") == "z"),
         "{reroute:?}"
     );
+}
+
+/// Release 0.1.2 wrote the first file for the same sinks. Both it and the destinations are frozen.
+#[test]
+fn default_destinations_are_stable_and_those_of_an_earlier_release_are_recognized() {
+    let keyed =
+        |name: &str| NamedSink::new(name, built("1", &Scripted::new(|_| (SECOND, stored()))));
+    let described = |name: &str| {
+        let url = "https://sqs.us-east-1.amazonaws.com/123456789012/hooks";
+        NamedSink::new(
+            name,
+            BuiltSink::new(Arc::new(SqsSink::for_queue(url).unwrap())),
+        )
+    };
+    let first = RouteChange::replace_all(table([keyed("a"), described("b")]));
+    let plan = TenantRoutes::new(RouteTable::new()).snapshot().plan(&first);
+    let current = json!(plan.updates[0].history);
+    let destination = |index: usize| current["sinks"][index]["destination"].as_str().unwrap();
+    assert_eq!(
+        [destination(0), destination(1)],
+        [
+            "735fb2b39911b4a0f80bfd2251ccce1c",
+            "cf7d9eb42d6827a6a573755e91cdbae1"
+        ]
+    );
+
+    let earlier = include_str!("../../vectors/route-history-defaults-2b231882.json");
+    for history in [earlier.parse().unwrap(), current.clone()] {
+        let restarted = TenantRoutes::new(RouteTable::new());
+        let history: RouteHistory = serde_json::from_value(history).unwrap();
+        restarted.restore([(RouteId::Source("github".into()), history)]);
+        drop(restarted.apply(&RouteChange::replace_all(table([
+            described("y"),
+            keyed("x"),
+        ]))));
+        for (former, successor) in [("a", "x"), ("b", "y")] {
+            let reroute = restarted.snapshot().reroute(&hook(1, "acme"), former);
+            let is_paired = matches!(&reroute, Reroute::Replace(it) if it.join(" ") == successor);
+            assert!(is_paired, "{reroute:?}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
