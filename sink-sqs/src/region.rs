@@ -35,6 +35,32 @@ pub(crate) fn can_issue_credentials(host: &str, queue: &str) -> bool {
     is_aws && Partition::of(host).is_some_and(|host| Some(host) == Partition::of(queue))
 }
 
+/// Whether an account must enable the region before it can use it. AWS has made every commercial
+/// region since March 2019 opt-in, so the list of the others is final.
+#[cfg(feature = "default-chain")]
+pub(crate) fn is_opt_in(region: &str) -> bool {
+    const ENABLED_BY_DEFAULT: [&str; 17] = [
+        "ap-northeast-1",
+        "ap-northeast-2",
+        "ap-northeast-3",
+        "ap-south-1",
+        "ap-southeast-1",
+        "ap-southeast-2",
+        "ca-central-1",
+        "eu-central-1",
+        "eu-north-1",
+        "eu-west-1",
+        "eu-west-2",
+        "eu-west-3",
+        "sa-east-1",
+        "us-east-1",
+        "us-east-2",
+        "us-west-1",
+        "us-west-2",
+    ];
+    Partition::of(region) == Some(Partition::Commercial) && !ENABLED_BY_DEFAULT.contains(&region)
+}
+
 pub(crate) fn has_fips_endpoints(region: &str) -> bool {
     region.starts_with("us-") || region.starts_with("ca-")
 }

@@ -14,7 +14,7 @@ use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
 use futures_util::future::join_all;
 use http::StatusCode;
 use serde_json::json;
-use sink_sqs::{HostIdentity, HttpOptions, SinkOptions};
+use sink_sqs::{HostIdentity, HttpOptions, SinkOptions, SqsSink};
 use sink_testkit::sqs::{Answer, Fault, Operation};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -182,6 +182,35 @@ async fn sts_is_called_through_the_proxy_in_the_hosts_region_of_the_queues_parti
             "{request}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_host_in_an_opt_in_region_is_told_to_assume_roles_elsewhere_and_can() {
+    let Some((world, _)) = alone().await else {
+        return;
+    };
+    let services = |host: &'static str, sts: &'static str| {
+        let environment = move |name: &str| match name {
+            "AWS_REGION" => Some(host.to_owned()),
+            "AWS_STS_REGION" => Some(sts.to_owned()),
+            _ => None,
+        };
+        world.services.clone().with_environment(environment)
+    };
+    for (host, sts, has_hint) in [
+        ("eu-central-2", "", true),
+        ("eu-central-1", "", false),
+        ("eu-central-2", "eu-west-1", false),
+    ] {
+        let sink = sink_of(role_named(&world, "refused"), &services(host, sts));
+        let error = deliver(&sink).await.unwrap_err();
+        let hint = "eu-central-2 is an opt-in region";
+        assert_eq!(error.text().contains(hint), has_hint, "{error}");
+        assert_eq!(error.text().contains("AWS_STS_REGION"), has_hint, "{error}");
+        assert!(error.text().contains("AccessDenied"), "{error}");
+    }
+    let problems = SqsSink::new(role_named(&world, "a"), &services("eu-central-2", "zurich"));
+    assert!(problems.unwrap_err().to_string().contains("AWS_STS_REGION"));
 }
 
 #[tokio::test]

@@ -30,15 +30,20 @@ use super::errors::{APPLICATION, StsError};
 use crate::credentials::{AssumeRole, Credentials};
 use crate::host_identity::host_region;
 use crate::http::{Connection, HttpPool};
-use crate::region::{can_issue_credentials, has_fips_endpoints};
+use crate::region::{can_issue_credentials, has_fips_endpoints, is_opt_in};
 
 /// The STS client is rebuilt after this time, so that a corrected profile takes effect.
 const CLIENT_LIFETIME: Duration = Duration::from_secs(60);
+
+/// The environment variable that selects where roles are assumed.
+const STS_REGION: &str = "AWS_STS_REGION";
 
 pub(super) struct Sdk {
     key: String,
     profile: Option<String>,
     region: StsRegion,
+    /// Replaces `region` for the roles of sinks and sources, but not for the host identity.
+    region_of_roles: Option<String>,
     pool: Arc<HttpPool>,
     sts: Mutex<Option<StsClient>>,
 }
@@ -69,12 +74,22 @@ impl Sdk {
             Some(host) if can_issue_credentials(&host, &connection.region) => StsRegion::Host(host),
             _ => StsRegion::Queue(connection.region.clone()),
         };
-        let key = format!("{:?} {region:?} {}", connection.profile, pool.identity);
+        let chosen = services.env(STS_REGION).map(|it| it.trim().to_owned());
+        let is_usable = |region: &String| can_issue_credentials(region, &connection.region);
+        if connection.assume_role.is_some() && !chosen.as_ref().is_none_or(is_usable) {
+            let mut problems = Problems::new();
+            let text = format!("{STS_REGION} must name a region in the partition of the queue");
+            problems.add("assume_role", text);
+            return Err(problems);
+        }
+        let profile = &connection.profile;
+        let key = format!("{profile:?} {region:?} {chosen:?} {}", pool.identity);
         services.pool().get_or_try_create(&key, || {
             Ok(Self {
                 key: key.clone(),
                 profile: connection.profile.clone(),
                 region,
+                region_of_roles: chosen,
                 pool,
                 sts: Mutex::default(),
             })
@@ -128,7 +143,10 @@ impl Sdk {
         if let Some(cached) = cached.filter(|it| it.built_at.elapsed() < CLIENT_LIFETIME) {
             return cached.client;
         }
-        let region = self.region().await;
+        let region = match &self.region_of_roles {
+            Some(region) => Region::new(region.clone()),
+            None => self.region().await,
+        };
         let mut config = aws_config::defaults(BehaviorVersion::latest());
         if !has_fips_endpoints(region.as_ref()) {
             config = config.use_fips(false);
@@ -178,8 +196,8 @@ impl Backend for Sdk {
         role: &AssumeRole,
     ) -> Result<Credentials, StsError> {
         let caller = caller.for_signing().clone();
-        let request = without_logs(self.sts())
-            .await
+        let sts = without_logs(self.sts()).await;
+        let request = sts
             .assume_role()
             .role_arn(&role.role_arn)
             .role_session_name(&role.session_name)
@@ -187,7 +205,17 @@ impl Backend for Sdk {
             .customize()
             .config_override(aws_sdk_sts::Config::builder().credentials_provider(caller));
         let response = without_logs(request.send()).await;
-        let response = response.map_err(|error| assume_role_failed(&error))?;
+        let response = response.map_err(|error| {
+            let mut error = assume_role_failed(&error);
+            let region = sts.config().region().filter(|it| is_opt_in(it.as_ref()));
+            if let Some(region) = region.filter(|_| error.code == "AccessDenied") {
+                error.text += &format!(
+                    "; {region} is an opt-in region, where STS denies every role whose account has \
+                     not enabled it: set {STS_REGION} to a region such as us-east-1"
+                );
+            }
+            error
+        })?;
         let session = response.credentials.and_then(|session| {
             Some(aws_credential_types::Credentials::new(
                 session.access_key_id,
