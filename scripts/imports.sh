@@ -31,6 +31,7 @@ wire -
 END
     allowed dispatch-api <<'END'
 dispatch adaptive claim departure drain encoding envelope error message plugin rate_limited_log retry routes sink stop
+sender batch drain encoding envelope error message plugin rate_limited_log retry routes sink
 routes drain encoding envelope error field filter message plugin rate_limit retry sink value
 plugin claim departure drain encoding envelope error message rate_limited_log retry sink value
 consume error message plugin rate_limit rate_limited_log retry sink stop

@@ -226,6 +226,18 @@ impl SinkError {
         self
     }
 
+    /// Records that another attempt, or another sink, may have stored the message.
+    pub(crate) fn with_unknown_outcome(mut self) -> Self {
+        self.inner.outcome = Outcome::Unknown;
+        self
+    }
+
+    /// Puts the name of the sink before the text.
+    pub(crate) fn at_sink(mut self, sink: &str) -> Self {
+        self.inner.text = format!("sink `{sink}`: {}", self.inner.text).into();
+        self
+    }
+
     /// Returns the class, which says what the caller may do next.
     #[must_use]
     pub fn class(&self) -> ErrorClass {

@@ -20,6 +20,7 @@ mod rate_limited_log;
 pub mod retry;
 pub mod routes;
 mod runtime;
+mod sender;
 mod sink;
 mod stop;
 #[doc(hidden)]
@@ -32,6 +33,7 @@ pub use crate::envelope::Envelope;
 pub use crate::error::{ErrorClass, Outcome, SinkError};
 pub use crate::field::Field;
 pub use crate::message::context::DeliveryContext;
+pub use crate::sender::{Outgoing, Sender};
 pub use crate::sink::{Receipt, Sink, deliver_contained};
 
 /// Items for this crate's macros and for the other crates of this workspace, which depend on its
@@ -47,6 +49,7 @@ pub mod __private {
     pub use crate::error::is_deferral;
     pub use crate::message::private_headers::is_private_header;
     pub use crate::plugin::built::{build_keyed, wrap_built};
+    pub use crate::plugin::options::ignored::deserialize_options;
     pub use crate::plugin::parts::declare_sink;
     pub use crate::plugin::per_runtime::notice_closed_connections;
     pub use crate::plugin::registry::LINKED_SINKS;

@@ -263,6 +263,16 @@ pub struct Guarantees {
     /// The number of requests in flight if the sink's `concurrency` option is not set. With `None`,
     /// [`Sink::concurrency_limit`] applies.
     pub default_concurrency: Option<NonZeroUsize>,
+    /// Whether the sink sends a delivery's own [attributes](DeliveryContext::attributes).
+    pub supports_attributes: bool,
+    /// Whether the sink applies a delivery's [delay](DeliveryContext::delay).
+    pub supports_delay: bool,
+    /// Whether the sink sends a delivery's [group](DeliveryContext::group), as the message's key or
+    /// as its ordering key.
+    pub supports_group: bool,
+    /// Whether the destination deduplicates by an id that the
+    /// [caller has chosen](DeliveryContext::with_deduplication_id).
+    pub supports_deduplication_id: bool,
 }
 
 impl Guarantees {
@@ -280,6 +290,10 @@ impl Guarantees {
             batches: false,
             adapts_concurrency: false,
             default_concurrency: None,
+            supports_attributes: false,
+            supports_delay: false,
+            supports_group: false,
+            supports_deduplication_id: false,
         }
     }
 
@@ -345,6 +359,63 @@ impl Guarantees {
     pub const fn with_max_attributes(mut self, count: usize) -> Self {
         self.max_attributes = Some(count);
         self
+    }
+
+    /// Sets [`supports_attributes`](Self::supports_attributes).
+    #[must_use]
+    pub const fn with_attribute_support(mut self, is_supported: bool) -> Self {
+        self.supports_attributes = is_supported;
+        self
+    }
+
+    /// Sets [`supports_delay`](Self::supports_delay).
+    #[must_use]
+    pub const fn with_delay_support(mut self, is_supported: bool) -> Self {
+        self.supports_delay = is_supported;
+        self
+    }
+
+    /// Sets [`supports_group`](Self::supports_group).
+    #[must_use]
+    pub const fn with_group_support(mut self, is_supported: bool) -> Self {
+        self.supports_group = is_supported;
+        self
+    }
+
+    /// Sets [`supports_deduplication_id`](Self::supports_deduplication_id).
+    #[must_use]
+    pub const fn with_deduplication_id_support(mut self, is_supported: bool) -> Self {
+        self.supports_deduplication_id = is_supported;
+        self
+    }
+
+    /// Checks the attributes, delay, group and deduplication id of a delivery against these
+    /// guarantees, and against the rules that hold at every destination.
+    ///
+    /// A [`Sender`](crate::Sender) calls this method. Any other caller that sets one of them must
+    /// call it too, because a sink that is older than the feature would ignore it.
+    ///
+    /// # Errors
+    ///
+    /// Returns a `Permanent` error with code `Unsupported`, `InvalidAttribute`, `InvalidGroupId` or
+    /// `InvalidDeduplicationId`.
+    pub fn check_additions(&self, ctx: &DeliveryContext) -> Result<(), SinkError> {
+        let Some(additions) = &ctx.additions else {
+            return Ok(());
+        };
+        let unsupported = if !additions.attributes.is_empty() && !self.supports_attributes {
+            "attributes: its plugin does not declare them"
+        } else if additions.delay.is_some() && !self.supports_delay {
+            "a delay: a standard SQS queue does, but a FIFO queue does not"
+        } else if additions.group.is_some() && !self.supports_group {
+            "message groups"
+        } else if additions.deduplication_id.is_some() && !self.supports_deduplication_id {
+            "deduplication ids: a FIFO queue does, but a standard SQS queue does not"
+        } else {
+            return additions.validate();
+        };
+        let text = format!("this sink does not support {unsupported}");
+        Err(SinkError::permanent("Unsupported", text))
     }
 }
 

@@ -10,10 +10,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use dispatch_api::ErrorClass;
 use dispatch_api::consume::{
     Consumer, LogObserver, Observer, Received, SettleError, Settlement, SourceError, Stop,
 };
+use dispatch_api::{ErrorClass, Outgoing, Sender};
+use sink_testkit::doubles::MemoryQueue;
 use tokio::time::{Instant, sleep};
 use tracing::subscriber::DefaultGuard;
 
@@ -191,4 +192,49 @@ async fn panics_time_outs_and_failed_settlements_are_each_logged_once_a_minute()
     );
     assert_eq!(log.count("was not confirmed"), 1);
     assert_eq!(log.count("consumer{source=\"scripted\"}"), 5);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handlers_errors_are_logged_with_the_message_id_up_to_a_limit() {
+    let (log, _listening) = Written::listen();
+    let queue = MemoryQueue::new();
+    for _ in 0..150 {
+        Sender::new(queue.clone())
+            .send(Outgoing::text("x"))
+            .await
+            .unwrap();
+    }
+    let handler = async |_| Err("out of stock".into());
+    let running = Consumer::default().run_until(queue, handler, sleep(30 * SECOND));
+    assert!(running.await.unwrap().retried > 150);
+    assert_eq!(log.count("the handler failed message_id=\"message-"), 100);
+    assert_eq!(log.count("error=out of stock"), 100);
+}
+
+#[test]
+fn deserialized_options_warn_of_each_ignored_key() {
+    #[derive(serde::Deserialize)]
+    struct Config {
+        sink: sink_sqs::SinkOptions,
+        queue: sink_sqs::QueueOptions,
+    }
+    let (log, _listening) = Written::listen();
+    let config: Config = toml::from_str(
+        "sink = { region = 'r', format = 'canary', mesage_group_id = 'g', http.proxxy = 'canary' }
+         queue = { wait_ms = 5, max_attempts = 3 }",
+    )
+    .unwrap();
+    assert_eq!(
+        (config.sink.region.as_deref(), config.queue.wait_ms),
+        (Some("r"), Some(5))
+    );
+    for warning in [
+        "`format` of a sink is ignored: use the sink's `from_options` or `with_format`",
+        "`mesage_group_id` of a sink is ignored: check its spelling",
+        "`http.proxxy` of a sink is ignored",
+        "`max_attempts` of a source is ignored: use `BuiltSource::from_table`",
+    ] {
+        assert_eq!(log.count(warning), 1, "{warning}");
+    }
+    assert_eq!((log.count("WARN"), log.count("canary")), (4, 0));
 }

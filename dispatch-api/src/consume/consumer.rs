@@ -1,13 +1,19 @@
 //! `Consumer`: runs a handler for each delivery of a subscription.
 
+use std::error::Error;
 use std::fmt;
+use std::num::NonZeroUsize;
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::time::sleep_until;
+use tokio::time::{Instant, sleep_until};
 use tracing::Instrument as _;
 
+use super::delivery::Received;
 use super::driver::{Driver, Origin};
 use super::error::SourceError;
+use super::fallible::Fallible;
 use super::handler::{Handler, Observer};
 use super::log::LogObserver;
 use super::outage::Outage;
@@ -15,36 +21,31 @@ use super::settings::{ConsumerReport, ConsumerSettings};
 use super::source::{Source, Subscription, SubscriptionPlan};
 use crate::stop::Stop;
 
-/// Runs a handler for each delivery of a subscription, and settles the delivery with the handler's
-/// result.
+/// Outlasts a long poll of SQS, and ends within the 30 seconds that Kubernetes allows by default.
+const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(25);
+/// Longer grace periods are shortened to this, because an `Instant` can overflow.
+const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+
+/// Runs a handler for each message of a queue, and settles the message with the handler's result.
 ///
 /// ```no_run
-/// use dispatch_api::consume::{Consumer, ConsumerSettings, Received, Settlement, Stop};
+/// use dispatch_api::consume::{Consumer, Received};
+/// use sink_sqs::SqsQueue;
 ///
-/// # async fn store(_: &str) -> std::io::Result<()> { Ok(()) }
-/// # async fn consume(subscription: std::sync::Arc<dyn dispatch_api::consume::Subscription>) {
-/// let settings = ConsumerSettings::default().with_breaker();
-/// let consumer = Consumer::new(settings.clone());
-/// let handler = move |received: Received| {
-///     let retry = settings.retry_later(&received);
-///     async move {
-///         let Ok(message) = received.message() else {
-///             // Retries take it to the dead-letter queue. `Drop` would delete it.
-///             received.exempt_from_breaker();
-///             return retry;
-///         };
-///         match store(&message.id).await {
-///             Ok(()) => Settlement::Ack,
-///             Err(_) => retry,
-///         }
-///     }
-/// };
-/// consumer.run(subscription, handler, Stop::new()).await;
-/// # }
+/// # #[derive(Clone)] struct Shop;
+/// # impl Shop { async fn ship(&self, _: String) -> std::io::Result<()> { Ok(()) } }
+/// # async fn consume(url: &str, shop: Shop) -> Result<(), Box<dyn std::error::Error>> {
+/// let queue = SqsQueue::for_queue(url)?;
+/// let handler = async move |received: Received| Ok(shop.ship(received.json()?).await?);
+/// Consumer::default().concurrency(100).run_until(queue, handler, tokio::signal::ctrl_c()).await?;
+/// # Ok(()) }
 /// ```
 ///
-/// A handler is cancelled after [`handler_timeout`](ConsumerSettings::handler_timeout), which is
-/// five minutes by default. Its logs are in a span with the message's id.
+/// A handler is cancelled after [`handler_timeout`](Self::handler_timeout), which is five minutes
+/// by default. Its logs are in a span with the message's id.
+///
+/// To choose each [`Settlement`](super::Settlement) yourself, pass a [`Handler`] to
+/// [`run_source`](Self::run_source).
 ///
 /// # Behavior
 ///
@@ -106,6 +107,7 @@ use crate::stop::Stop;
 pub struct Consumer {
     settings: ConsumerSettings,
     observer: Arc<dyn Observer>,
+    grace_period: Duration,
 }
 
 impl Consumer {
@@ -115,7 +117,31 @@ impl Consumer {
         Self {
             settings,
             observer: Arc::new(LogObserver::new()),
+            grace_period: DEFAULT_GRACE_PERIOD,
         }
+    }
+
+    /// Sets the maximum number of handlers that run at once. Zero counts as one. Default: 8.
+    #[must_use]
+    pub fn concurrency(mut self, handlers: usize) -> Self {
+        self.settings.concurrency = NonZeroUsize::new(handlers).unwrap_or(NonZeroUsize::MIN);
+        self
+    }
+
+    /// Sets how long a handler may run before it is cancelled and its message is retried.
+    /// `Duration::MAX` means no limit. Default: 5 minutes.
+    #[must_use]
+    pub fn handler_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.handler_timeout = timeout;
+        self
+    }
+
+    /// Sets how long [`run_until`](Self::run_until) waits for running handlers and open receives
+    /// when it [shuts down](Self#shutdown). Default: 25 seconds.
+    #[must_use]
+    pub fn grace_period(mut self, period: Duration) -> Self {
+        self.grace_period = period.min(MAX_GRACE_PERIOD);
+        self
     }
 
     /// Reports settlements and failures to `observer` instead of logging them. A dropped message
@@ -124,6 +150,43 @@ impl Consumer {
     pub fn with_observer(mut self, observer: Arc<dyn Observer>) -> Self {
         self.observer = observer;
         self
+    }
+
+    /// Consumes `queue` until `shutdown` completes, and then [shuts down](Self#shutdown) within the
+    /// [grace period](Self::grace_period). The future can be spawned.
+    ///
+    /// `Ok` from the handler acknowledges its message. An error is logged with the message's id, up
+    /// to 100 a minute, and the message is retried after a
+    /// [backoff](ConsumerSettings::retry_later) until the queue dead-letters it.
+    ///
+    /// The handler is cloned for each message, so put state that is not cheap to clone into an
+    /// `Arc`. Its error type is fixed: convert others with `?`, as in `Ok(work().await?)`.
+    ///
+    /// `queue` can also be a [`Registration`](super::Registration), such as
+    /// `queue.max_attempts(5).dead_letter("dead")`, or a [`BuiltSource`](super::BuiltSource).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the queue cannot be opened, as [`run_source`](Self::run_source) does.
+    pub async fn run_until<F, R>(
+        self,
+        queue: impl Source,
+        handler: F,
+        shutdown: impl Future,
+    ) -> Result<ConsumerReport, SourceError>
+    where
+        F: FnOnce(Received) -> R + Clone + Send + Sync + 'static,
+        R: Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send,
+    {
+        let (handler, stop) = (Fallible::new(handler, self.settings.clone()), Stop::new());
+        let plan = SubscriptionPlan::new();
+        let mut running = pin!(self.run_source(Arc::new(queue), plan, handler, stop.clone()));
+        tokio::select! {
+            biased;
+            () = async { drop(shutdown.await) } => stop.by(Instant::now() + self.grace_period),
+            ended = &mut running => return ended,
+        }
+        running.await
     }
 
     /// Consumes until the consumer is stopped or, with
@@ -211,6 +274,13 @@ impl Consumer {
         .run(stop)
         .instrument(span)
         .await
+    }
+}
+
+/// A consumer with the default [`ConsumerSettings`].
+impl Default for Consumer {
+    fn default() -> Self {
+        Self::new(ConsumerSettings::default())
     }
 }
 

@@ -286,8 +286,8 @@ impl Received {
         &self.inner.id
     }
 
-    /// Returns the raw body. Use it for messages from other producers, and for those that
-    /// [`Received::message`] cannot decode.
+    /// Returns the body as the broker delivered it. [`Received::payload`] and [`Received::json`]
+    /// also unwrap the message format.
     #[must_use]
     pub fn body(&self) -> &Bytes {
         &self.inner.body

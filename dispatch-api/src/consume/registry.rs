@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -135,6 +136,22 @@ impl BuiltSource {
     #[must_use]
     pub fn is_unavailable(&self, error: &SourceError) -> bool {
         self.source.is_unavailable(error)
+    }
+}
+
+/// Opens with its own plan, for each setting that the caller's plan lacks.
+#[async_trait]
+impl Source for BuiltSource {
+    async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
+        self.source.open(&plan.or(&self.plan)).await
+    }
+
+    fn is_unavailable(&self, error: &SourceError) -> bool {
+        self.source.is_unavailable(error)
+    }
+
+    fn is_missing(&self, error: &SourceError) -> bool {
+        self.source.is_missing(error)
     }
 }
 

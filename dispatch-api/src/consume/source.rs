@@ -191,6 +191,16 @@ impl SubscriptionPlan {
         Self::default()
     }
 
+    /// Fills the settings that are not set from `other`.
+    pub(super) fn or(&self, other: &Self) -> Self {
+        let (own, other) = (self.clone(), other.clone());
+        Self {
+            max_attempts: own.max_attempts.or(other.max_attempts),
+            dead_letter: own.dead_letter.or(other.dead_letter),
+            out_retry: own.out_retry.or(other.out_retry),
+        }
+    }
+
     /// Returns `max_attempts` and `dead_letter`, or `None` if the plan has neither. For sources
     /// that dead-letter messages themselves.
     ///
@@ -296,6 +306,22 @@ impl<S: Source> Registration<S> {
     /// See [`Source::open`].
     pub async fn open(&self) -> Result<Arc<dyn Subscription>, SourceError> {
         self.source.open(&self.plan).await
+    }
+}
+
+/// Opens with its own plan, for each setting that the caller's plan lacks.
+#[async_trait]
+impl<S: Source> Source for Registration<S> {
+    async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
+        self.source.open(&plan.or(&self.plan)).await
+    }
+
+    fn is_unavailable(&self, error: &SourceError) -> bool {
+        self.source.is_unavailable(error)
+    }
+
+    fn is_missing(&self, error: &SourceError) -> bool {
+        self.source.is_missing(error)
     }
 }
 

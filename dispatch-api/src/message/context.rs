@@ -12,11 +12,13 @@ use crate::encoding::Fingerprint;
 use crate::envelope::{Envelope, EnvelopeId};
 use crate::error::{ErrorClass, Outcome, SinkError};
 use crate::message::Format;
+use crate::message::additions::Additions;
 use crate::message::headers::HeaderForwarding;
 use crate::message::redelivery::Redelivery;
 
 /// The longest deduplication id that SQS accepts.
 const MAX_DEDUPLICATION_ID: usize = 128;
+const SINK_MARK: &str = ":sink:";
 /// The number of hex digits in the mark of a sink.
 const SINK_MARK_DIGITS: usize = 16;
 
@@ -62,6 +64,8 @@ pub struct DeliveryContext {
     pub(super) omits_labels: bool,
     departure: Option<Departure>,
     format: Format,
+    /// `None` if the caller has added nothing.
+    pub(crate) additions: Option<Arc<Additions>>,
 }
 
 impl DeliveryContext {
@@ -87,6 +91,7 @@ impl DeliveryContext {
             omits_labels: false,
             departure: None,
             format: Format::Message,
+            additions: None,
         }
     }
 
@@ -153,6 +158,83 @@ impl DeliveryContext {
         self
     }
 
+    /// Sets an attribute, as [`Outgoing::attribute`](crate::Outgoing::attribute) does.
+    ///
+    /// This method and the next three need the sink's
+    /// [support](crate::plugin::Guarantees::check_additions).
+    #[must_use]
+    pub fn with_attribute(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.additions_mut()
+            .set_attribute(name.into(), value.into());
+        self
+    }
+
+    /// Sets the time for which the destination hides the message from consumers.
+    #[must_use]
+    pub fn with_delay(mut self, delay: Duration) -> Self {
+        self.additions_mut().delay = Some(delay);
+        self
+    }
+
+    /// Sets the message's group, which replaces its [ordering key](Self::ordering_key).
+    #[must_use]
+    pub fn with_group(mut self, group: impl Into<String>) -> Self {
+        self.additions_mut().group = Some(group.into());
+        self
+    }
+
+    /// Sets the id that replaces the envelope's in [`DeliveryContext::deduplication_id`].
+    #[must_use]
+    pub fn with_deduplication_id(mut self, id: impl Into<String>) -> Self {
+        self.additions_mut().deduplication_id = Some(id.into());
+        self
+    }
+
+    fn additions_mut(&mut self) -> &mut Additions {
+        Arc::make_mut(self.additions.get_or_insert_default())
+    }
+
+    pub(crate) fn with_additions(mut self, additions: Additions) -> Self {
+        self.additions = (additions != Additions::default()).then(|| Arc::new(additions));
+        self
+    }
+
+    pub(crate) fn has_additions(&self) -> bool {
+        self.additions.is_some()
+    }
+
+    /// Adds a sink's fixed attributes, except those that the delivery sets itself.
+    pub(crate) fn with_fixed_attributes(mut self, fixed: &[(String, String)]) -> Self {
+        for attribute @ (name, _) in fixed {
+            if self.attributes().iter().all(|(own, _)| own != name) {
+                self.additions_mut().attributes.push(attribute.clone());
+            }
+        }
+        self
+    }
+
+    pub(crate) fn count_attempt(&mut self) {
+        self.attempt = self.attempt.saturating_add(1);
+    }
+
+    /// Returns the caller's own attributes, as names and values. Each name occurs once.
+    #[must_use]
+    pub fn attributes(&self) -> &[(String, String)] {
+        self.additions.as_ref().map_or(&[], |it| &it.attributes)
+    }
+
+    /// Returns the time for which the destination must hide the message from consumers.
+    #[must_use]
+    pub fn delay(&self) -> Option<Duration> {
+        self.additions.as_ref()?.delay
+    }
+
+    /// Returns the group that the caller has chosen. It takes precedence over the sink's options.
+    #[must_use]
+    pub fn group(&self) -> Option<&str> {
+        self.additions.as_ref()?.group.as_deref()
+    }
+
     /// Calls `encode` with this context. If it rejects the message permanently, calls it again for
     /// a message without the event type and the ordering key, which must never cost a delivery.
     ///
@@ -203,10 +285,10 @@ impl DeliveryContext {
 
     /// The hook's ordering key, if the sink is configured with one: `tenant/source/value`, or
     /// `tenant/source` for a hook without a value. A key that is longer than 256 bytes or contains
-    /// a control character is replaced by its digest.
+    /// a control character is replaced by its digest. A [group](Self::group) takes precedence.
     #[must_use]
     pub fn ordering_key(&self) -> Option<&str> {
-        self.ordering_key.as_deref()
+        self.group().or(self.ordering_key.as_deref())
     }
 
     /// Reports that the delivery waits in the sink's own queue. This stops the attempt's clock
@@ -258,8 +340,8 @@ impl DeliveryContext {
         self.redelivery.as_ref()
     }
 
-    /// Returns the id by which a destination deduplicates this delivery: the envelope's id, with a
-    /// suffix for a replay or a retry copy.
+    /// Returns the id by which a destination deduplicates this delivery: the envelope's id or the
+    /// [caller's](Self::with_deduplication_id), with a suffix for a replay or a retry copy.
     ///
     /// For a sink with a [scope](crate::plugin::Guarantees::dedup_scope), a dispatcher appends
     /// `:sink:` and 16 hex digits if another sink of the hook's route has the same scope, or if the
@@ -267,7 +349,10 @@ impl DeliveryContext {
     #[must_use]
     pub fn deduplication_id(&self, id: EnvelopeId) -> String {
         let (replay_id, redelivery) = (self.replay_id(), self.redelivery());
-        deduplication_id(id.to_string(), replay_id, redelivery, self.sink_mark)
+        let own = self.additions.as_ref();
+        let own = own.and_then(|additions| additions.deduplication_id.clone());
+        let id = own.unwrap_or_else(|| id.to_string());
+        deduplication_id(id, replay_id, redelivery, self.sink_mark)
     }
 
     /// Returns the time by which the sink must return.
@@ -322,7 +407,8 @@ pub(super) fn deduplication_id(
         if id.len() > MAX_DEDUPLICATION_ID {
             // A replay id that fits without the sink's mark must also be deliverable with it.
             let all_marks = Fingerprint::of([id.as_bytes()]);
-            id.truncate(unmarked);
+            let room = MAX_DEDUPLICATION_ID - SINK_MARK.len() - SINK_MARK_DIGITS;
+            id.truncate(id.floor_char_boundary(unmarked.min(room)));
             push_sink_mark(&mut id, all_marks);
         }
     }
@@ -330,7 +416,7 @@ pub(super) fn deduplication_id(
 }
 
 fn push_sink_mark(id: &mut String, mark: Fingerprint) {
-    id.push_str(":sink:");
+    id.push_str(SINK_MARK);
     id.push_str(&mark.to_hex()[..SINK_MARK_DIGITS]);
 }
 

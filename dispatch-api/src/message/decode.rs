@@ -127,6 +127,7 @@ impl<'a> Message<'a> {
             ordering_key: self.ordering_key.map(own),
             redelivery: self.redelivery,
             sink_mark: self.sink_mark,
+            additions: self.additions,
             format: self.format,
         }
     }
@@ -231,6 +232,7 @@ impl<'a> Members<'a> {
             ordering_key: self.take("ordering_key").label(),
             redelivery: None,
             sink_mark: None,
+            additions: None,
             format: super::Format::Message,
         })
     }

@@ -1,5 +1,6 @@
 //! The message that every sink publishes: one JSON object, format version 1, and its metadata.
 
+pub(crate) mod additions;
 pub(crate) mod context;
 mod decode;
 mod encode;
@@ -17,6 +18,7 @@ use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use self::additions::Additions;
 pub use self::context::Origin;
 pub use self::decode::{DecodeError, DecodeErrorCode};
 #[doc(hidden)]
@@ -101,6 +103,7 @@ pub struct Message<'a> {
     pub format: Format,
     /// Part of the deduplication id only, so that a decoded message has none.
     sink_mark: Option<Fingerprint>,
+    additions: Option<Arc<Additions>>,
 }
 
 /// The format of the message body at a queue sink.
@@ -174,10 +177,11 @@ impl<'a> Message<'a> {
                 .and_then(|origin| origin.region.as_deref())
                 .map(Cow::Borrowed),
             event_type: label(envelope.event_type()),
-            ordering_key: label(ctx.ordering_key()),
+            ordering_key: ctx.group().map(Cow::Borrowed).or(label(ctx.ordering_key())),
             redelivery: ctx.shared_redelivery().cloned(),
             format,
             sink_mark: ctx.sink_mark,
+            additions: ctx.additions.clone(),
         }
     }
 
@@ -244,7 +248,9 @@ impl<'a> Message<'a> {
     /// Returns the message's deduplication id; see [`DeliveryContext::deduplication_id`].
     #[must_use]
     pub fn deduplication_id(&self) -> String {
-        let id = self.id.clone().into_owned();
+        let own = self.additions.as_ref();
+        let own = own.and_then(|additions| additions.deduplication_id.clone());
+        let id = own.unwrap_or_else(|| self.id.clone().into_owned());
         context::deduplication_id(
             id,
             self.replay_id.as_deref(),
@@ -293,9 +299,10 @@ impl Message<'_> {
     /// values omits it. `ankusa_dedupe_key` and `ankusa_replay_id` are present only if the message
     /// has them, and [`Redelivery::ATTRIBUTE`] only for a retry copy.
     ///
-    /// `ankusa_ordering_key` and `ankusa_event_type` follow, as far as the total stays within ten
-    /// pairs. Each is omitted if a broker could reject or alter it: if it exceeds 256 bytes, has a
-    /// control character, U+FFFE or U+FFFF, or starts or ends with white space.
+    /// `ankusa_ordering_key` and `ankusa_event_type` follow, and in the raw format `traceparent` and
+    /// `tracestate`, as far as the total stays within ten pairs. Each is omitted if a broker could
+    /// reject or alter it: if it exceeds 256 bytes, has a control character, U+FFFE or U+FFFF, or
+    /// starts or ends with white space.
     #[must_use]
     pub fn attributes(&self) -> Vec<(&'static str, Cow<'_, str>)> {
         let mut attributes = Vec::with_capacity(8);
@@ -320,18 +327,51 @@ impl Message<'_> {
             let value = redelivery.to_attribute();
             attributes.push((Redelivery::ATTRIBUTE, Cow::Owned(value)));
         }
+        // The message format has the trace context in its body, and a caller may send its own.
+        let is_own_trace = |(name, _): &(String, _)| name == "traceparent" || name == "tracestate";
+        let is_traced = self.format == Format::Raw
+            && self.traceparent.as_deref().is_some_and(is_portable)
+            && !self.own_attributes().iter().any(is_own_trace);
         let labels = [
-            ("ankusa_ordering_key", &self.ordering_key),
-            ("ankusa_event_type", &self.event_type),
+            ("ankusa_ordering_key", self.ordering_key.as_deref()),
+            ("ankusa_event_type", self.event_type.as_deref()),
+            (
+                "traceparent",
+                self.traceparent.as_deref().filter(|_| is_traced),
+            ),
+            (
+                "tracestate",
+                self.tracestate.as_deref().filter(|_| is_traced),
+            ),
         ];
         for (name, label) in labels {
-            if let Some(label) = label.as_deref().filter(|label| is_portable(label))
+            if let Some(label) = label.filter(|label| is_portable(label))
                 && attributes.len() < MAX_ATTRIBUTES
             {
                 attributes.push((name, Cow::Borrowed(label)));
             }
         }
         attributes
+    }
+
+    /// Returns the caller's attributes and the sink's fixed ones. A sink that
+    /// [supports them](crate::plugin::Guarantees::supports_attributes) sends all of them, in
+    /// addition to [`Message::attributes`]. A decoded message has none.
+    #[must_use]
+    pub fn own_attributes(&self) -> &[(String, String)] {
+        self.additions.as_ref().map_or(&[], |it| &it.attributes)
+    }
+
+    /// Whether a hook's sender chooses the value of this one of the [attributes](Self::attributes).
+    ///
+    /// If the destination would reject such a value, a sink omits the attribute. A dead letter
+    /// could never be replayed, because the value is stored with the hook.
+    #[must_use]
+    pub fn may_omit(attribute: &str) -> bool {
+        matches!(
+            attribute,
+            "ankusa_dedupe_key" | "ankusa_idempotency_key" | "content_type"
+        )
     }
 }
 

@@ -24,6 +24,7 @@ use crate::departure::Departure;
 use crate::drain::{DrainReport, InFlight};
 use crate::envelope::Envelope;
 use crate::error::{ErrorClass, Outcome, SinkError};
+use crate::message::additions::invalid_attribute;
 use crate::message::context::DeliveryContext;
 use crate::message::{DEFAULT_INLINE_MAX_BYTES, Format, Message};
 use crate::plugin::Diagnosis;
@@ -98,6 +99,10 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
     /// [`Message::payload`].
     const SUPPORTS_RAW: bool = false;
 
+    /// Whether the sink also has the option `attributes`. It needs [`Publish::SUPPORTS_RAW`], and
+    /// [`Guarantees::supports_attributes`].
+    const HAS_FIXED_ATTRIBUTES: bool = false;
+
     /// Validates the options and creates the publisher, without network access.
     ///
     /// `problems` contains the problems that were found in reading the options. The affected
@@ -140,6 +145,16 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
             ctx,
             self.inline_max_bytes(),
         ))
+    }
+
+    /// Checks one of a message's [own attributes](Message::own_attributes) against the rules of the
+    /// destination, before the message is encoded. The default accepts every attribute.
+    ///
+    /// # Errors
+    ///
+    /// Returns the rule that the attribute breaks. The text must not contain the value.
+    fn check_attribute(&self, _name: &str, _value: &str) -> Result<(), String> {
+        Ok(())
     }
 
     /// Sends one message, and returns when the destination has confirmed that it is stored, or at
@@ -214,6 +229,7 @@ pub struct ManagedSink<P> {
     /// The destination in metrics, assigned at the first send.
     label: OnceLock<SharedString>,
     format: Format,
+    attributes: Vec<(String, String)>,
 }
 
 impl<P: Publish> ManagedSink<P> {
@@ -236,18 +252,27 @@ impl<P: Publish> ManagedSink<P> {
     /// Returns all problems at once, each with its key.
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
-        let WithFormat { options, format } = if P::SUPPORTS_RAW {
-            WithFormat::read(options, &mut problems)
-        } else {
-            WithFormat {
+        let WithFormat {
+            options,
+            format,
+            attributes,
+        } = match (P::SUPPORTS_RAW, P::HAS_FIXED_ATTRIBUTES) {
+            (true, true) => WithFormat::read_with_attributes(options, &mut problems),
+            (true, false) => WithFormat::read(options, &mut problems),
+            (false, _) => WithFormat {
                 options: read_options(options, &mut problems),
-                format: Format::Message,
-            }
+                ..WithFormat::default()
+            },
         };
         let publish = P::new(options, services, problems)?;
+        let mut problems = Problems::new();
+        for (name, value) in &attributes {
+            let checked = publish.check_attribute(name, value);
+            problems.ok_at(format!("attributes.{name}"), checked);
+        }
         let description = publish.describe();
         let pipelines = publish.guarantees().ordering == Ordering::PerKey;
-        Ok(Self {
+        problems.into_result(Self {
             publish,
             services: services.clone(),
             in_flight: InFlight::new(),
@@ -258,18 +283,45 @@ impl<P: Publish> ManagedSink<P> {
             destination: description.address,
             label: OnceLock::new(),
             format,
+            attributes,
         })
+    }
+
+    /// Sets the option `format`. For a plugin without [that option](Publish::SUPPORTS_RAW), the
+    /// call does not compile.
+    #[must_use]
+    pub fn with_format(mut self, format: Format) -> Self {
+        const { assert!(P::SUPPORTS_RAW, "this plugin has only one format") };
+        self.format = format;
+        self
     }
 
     /// Returns the JSON schema of the options, whose descriptions are their reference
     /// documentation.
     #[must_use]
     pub fn options_schema() -> Value {
-        if P::SUPPORTS_RAW {
-            WithFormat::<P::Options>::schema()
-        } else {
-            schemars::schema_for!(P::Options).to_value()
+        match (P::SUPPORTS_RAW, P::HAS_FIXED_ATTRIBUTES) {
+            (true, true) => WithFormat::<P::Options>::schema_with_attributes(),
+            (true, false) => WithFormat::<P::Options>::schema(),
+            (false, _) => schemars::schema_for!(P::Options).to_value(),
         }
+    }
+
+    fn check_additions(&self, ctx: &DeliveryContext) -> Result<(), SinkError> {
+        self.publish.guarantees().check_additions(ctx)?;
+        ctx.attributes().iter().try_for_each(|(name, value)| {
+            let checked = self.publish.check_attribute(name, value);
+            checked.map_err(|cause| invalid_attribute(name, &cause))
+        })
+    }
+
+    fn encode(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Result<P::Record, SinkError> {
+        if self.format == Format::Message && self.attributes.is_empty() {
+            return self.publish.encode_delivery(envelope, ctx);
+        }
+        let ctx = ctx.clone().with_format(self.format);
+        let ctx = ctx.with_fixed_attributes(&self.attributes);
+        self.publish.encode_delivery(envelope, &ctx)
     }
 
     async fn send(
@@ -294,13 +346,7 @@ impl<P: Publish> ManagedSink<P> {
         ctx: &DeliveryContext,
         deadline: Instant,
     ) -> Result<Receipt, SinkError> {
-        let record = ctx.encode_fitting(envelope, |ctx| match self.format {
-            Format::Message => self.publish.encode_delivery(envelope, ctx),
-            format => {
-                let ctx = ctx.clone().with_format(format);
-                self.publish.encode_delivery(envelope, &ctx)
-            }
-        })?;
+        let record = ctx.encode_fitting(envelope, |ctx| self.encode(envelope, ctx))?;
         let began = Instant::now();
         let span = self.span();
         let sending = self.publish.send(record, deadline);
@@ -393,6 +439,9 @@ impl<P: Publish> Sink for ManagedSink<P> {
         ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError> {
         let _running = self.in_flight.enter()?;
+        if ctx.has_additions() {
+            self.check_additions(ctx)?;
+        }
         if let Some(check_in) = self.check_in.as_ref().filter(|it| it.applies_to(ctx)) {
             let send = |ctx: DeliveryContext| async move {
                 let deadline = ctx.deadline_within(self.publish.timeout())?;

@@ -22,10 +22,10 @@ impl TenantRoutes {
     /// filters select, concurrently, and returns the receipts by sink name. The map is empty if the
     /// filters reject the hook.
     ///
-    /// Each delivery is a request of its own, and only the caller limits how many run at once. Under
-    /// load, prefer [`TenantRoutes::deliver_batched`].
+    /// Each delivery is a request of its own, and only the caller limits how many run at once. Most
+    /// callers should use a [`Sender`](crate::Sender::for_routes), which batches and retries.
     ///
-    /// Automatic retries and [`DeliveryOptions`](super::DeliveryOptions) need a
+    /// [`DeliveryOptions`](super::DeliveryOptions) need a
     /// [`Dispatcher`](crate::dispatch::Dispatcher). Dropping the future leaves the outcomes unknown.
     ///
     /// # Errors
@@ -77,6 +77,21 @@ impl TenantRoutes {
         ctx: DeliveryContext,
         previous: Option<DeliverError>,
     ) -> Result<BTreeMap<String, Receipt>, DeliverError> {
+        let attempt = self.begin_attempt(hook, previous)?;
+        let hook = attempt.hook();
+        let mut deliveries = Vec::new();
+        for (sink, ctx) in attempt.remaining(&ctx) {
+            deliveries.push(async move { (sink.name(), self.deliver_to(sink, hook, &ctx).await) });
+        }
+        attempt.finish(join_all(deliveries).await)
+    }
+
+    /// Selects the sinks of one attempt. `previous` is the error of the attempt before it.
+    pub(crate) fn begin_attempt(
+        &self,
+        hook: &Envelope,
+        previous: Option<DeliverError>,
+    ) -> Result<Attempt, DeliverError> {
         let (routed, selection) = self.select_routed(hook).ok_or(DeliverError::NoRoute)?;
         let (mut receipts, mut errors) = match previous {
             Some(DeliverError::Failed { receipts, errors }) => (receipts, errors),
@@ -88,29 +103,15 @@ impl TenantRoutes {
         // Two sinks of a route can have one name.
         receipts.retain(|name, _| !errors.contains_key(name));
         errors.retain(|_, error| error.class() == ErrorClass::Permanent);
-        let hook = &routed.annotate(hook.clone());
-        let is_remaining = |sink: &&SinkGuard| {
-            !receipts.contains_key(sink.name()) && !errors.contains_key(sink.name())
-        };
-        let attempts = selection.sinks.iter().filter(is_remaining).map(|sink| {
-            let forwarding = Arc::clone(&selection.forward_headers);
-            let mut ctx = ctx.clone().with_forward_headers(forwarding);
-            ctx.sink_mark = mark_of(sink, &selection.sinks);
-            async move { (sink.name(), self.deliver_to(sink, hook, &ctx).await) }
-        });
-        for (name, result) in join_all(attempts).await {
-            match result {
-                Ok(receipt) => drop(receipts.insert(name.to_owned(), receipt)),
-                Err(error) => drop(errors.insert(name.to_owned(), error)),
-            }
-        }
-        match errors.is_empty() {
-            true => Ok(receipts),
-            false => Err(DeliverError::Failed { receipts, errors }),
-        }
+        Ok(Attempt {
+            hook: routed.annotate(hook.clone()),
+            selection,
+            receipts,
+            errors,
+        })
     }
 
-    async fn deliver_to(
+    pub(crate) async fn deliver_to(
         &self,
         sink: &SinkGuard,
         hook: &Envelope,
@@ -140,6 +141,57 @@ impl TenantRoutes {
                 let selection = selection.filter(|it| it.sinks.len() >= routed.sinks.len())?;
                 return Some((routed, selection));
             }
+        }
+    }
+}
+
+/// One attempt at the sinks of a hook. A swap waits until it is dropped.
+pub(crate) struct Attempt {
+    hook: Envelope,
+    selection: Selection,
+    /// The final results of earlier attempts.
+    receipts: BTreeMap<String, Receipt>,
+    errors: BTreeMap<String, SinkError>,
+}
+
+impl Attempt {
+    pub(crate) fn hook(&self) -> &Envelope {
+        &self.hook
+    }
+
+    /// Returns the sinks that have no final result yet, each with its version of `ctx`.
+    pub(crate) fn remaining(&self, ctx: &DeliveryContext) -> Vec<(&SinkGuard, DeliveryContext)> {
+        let Selection {
+            sinks,
+            forward_headers,
+        } = &self.selection;
+        let is_final = |name| self.receipts.contains_key(name) || self.errors.contains_key(name);
+        let remaining = sinks.iter().filter(|sink| !is_final(sink.name()));
+        let with_context = |sink| {
+            let mut ctx = ctx
+                .clone()
+                .with_forward_headers(Arc::clone(forward_headers));
+            ctx.sink_mark = mark_of(sink, sinks);
+            (sink, ctx)
+        };
+        remaining.map(with_context).collect()
+    }
+
+    /// Combines the results of the remaining sinks, by name, with the earlier ones.
+    pub(crate) fn finish(
+        &self,
+        results: Vec<(&str, Result<Receipt, SinkError>)>,
+    ) -> Result<BTreeMap<String, Receipt>, DeliverError> {
+        let (mut receipts, mut errors) = (self.receipts.clone(), self.errors.clone());
+        for (name, result) in results {
+            match result {
+                Ok(receipt) => drop(receipts.insert(name.to_owned(), receipt)),
+                Err(error) => drop(errors.insert(name.to_owned(), error)),
+            }
+        }
+        match errors.is_empty() {
+            true => Ok(receipts),
+            false => Err(DeliverError::Failed { receipts, errors }),
         }
     }
 }

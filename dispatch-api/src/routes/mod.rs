@@ -1,7 +1,7 @@
 //! Routes hooks to sinks by source and tenant. Sinks can be replaced while they are in use.
 //!
 //! For host authors. Build each [`NamedSink`], declare a [`RouteTable`], and put it into
-//! [`TenantRoutes`]. Then call [`TenantRoutes::deliver`], or pass the routes to a
+//! [`TenantRoutes`]. Then pass the routes to a [`Sender`](crate::Sender::for_routes) or to a
 //! [`Dispatcher`](crate::dispatch::Dispatcher). The [crate documentation](crate) has an example.
 
 pub(crate) mod concurrency;

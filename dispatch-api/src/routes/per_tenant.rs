@@ -203,7 +203,12 @@ impl Sink for Unbuilt {
     }
 
     fn guarantees(&self) -> Guarantees {
+        // Otherwise an error about the message would hide the one about the options.
         Guarantees::new(false)
+            .with_attribute_support(true)
+            .with_delay_support(true)
+            .with_group_support(true)
+            .with_deduplication_id_support(true)
     }
 
     async fn drain(&self, _: Instant) -> DrainReport {

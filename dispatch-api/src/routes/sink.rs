@@ -221,7 +221,7 @@ impl SinkGuard {
     }
 
     /// The sink, or the tenant's instance of a template.
-    pub(super) fn instance(&self) -> &Arc<dyn Sink> {
+    pub(crate) fn instance(&self) -> &Arc<dyn Sink> {
         self.own.as_deref().unwrap_or(&self.named.slot.sink)
     }
 

@@ -11,6 +11,7 @@ mod handles;
 mod link_time;
 mod overflow;
 mod secrets;
+mod sender;
 mod source_meter;
 mod succession;
 mod support;

@@ -76,6 +76,12 @@ impl HeaderFilter {
         }
     }
 
+    /// Whether HTTP, the sink or its options define the header of this name.
+    pub(crate) fn is_reserved(&self, name: &str) -> bool {
+        let name = canonical(name);
+        !is_ever_forwarded(&name) || self.reserved.contains(&name)
+    }
+
     /// Returns a predicate over the header names of `hook`.
     pub(crate) fn allows(
         &self,
@@ -91,7 +97,7 @@ impl HeaderFilter {
             // A pattern such as `x-*` is no decision to forward a proxy's credentials.
             let is_listed = listed.iter().any(|entry| entry.eq_ignore_ascii_case(name));
             let name = canonical(name);
-            let is_reserved = !is_ever_forwarded(&name) || self.reserved.contains(&name);
+            let is_reserved = self.is_reserved(&name);
             let is_from_proxy = is_proxy_header(&name) || hop_by_hop.contains(&name);
             let is_rival = self.is_signed && SVIX_HEADERS.contains(&&*name);
             !is_reserved && (is_listed || !(is_from_proxy || is_rival))

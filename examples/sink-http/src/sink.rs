@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::message::{Content, HOPS_HEADER, Message};
-use dispatch_api::plugin::{Description, HostServices, Problems, Publish};
+use dispatch_api::plugin::{Description, Guarantees, HostServices, Problems, Publish};
 use dispatch_api::{DeliveryContext, Envelope, Receipt, SinkError};
 use http::header::{
     ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, LOCATION,
@@ -171,6 +171,20 @@ impl Publish for HttpPublisher {
         self.timeout
     }
 
+    fn guarantees(&self) -> Guarantees {
+        Guarantees::new(true).with_attribute_support(true)
+    }
+
+    fn check_attribute(&self, name: &str, value: &str) -> Result<(), String> {
+        if self.filter.is_reserved(name) {
+            Err("HTTP or the sink's options define this header".to_owned())
+        } else if value.trim_ascii() != value || HeaderValue::try_from(value).is_err() {
+            Err("a header value has no control characters, and no white space around it".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+
     /// An endpoint gets the whole hook, and never a claim.
     fn inline_max_bytes(&self) -> NonZeroUsize {
         NonZeroUsize::MAX
@@ -233,7 +247,9 @@ impl Publish for HttpPublisher {
         let forwarded = forwarded.map(|(name, value)| (&**name, Some(&**value)));
         let mut headers = HeaderMap::new();
         // Room for these, those of the options and the client's.
-        let reserved = headers.try_reserve(message.headers.len() + self.headers.len() + 32);
+        let attributes = message.own_attributes();
+        let count = message.headers.len() + attributes.len() + self.headers.len();
+        let reserved = headers.try_reserve(count + 32);
         let text = "the hook has too many headers for an HTTP request";
         reserved.map_err(|_| SinkError::permanent("TooManyHeaders", text))?;
         for (name, value) in forwarded.chain(own) {
@@ -243,6 +259,14 @@ impl Publish for HttpPublisher {
                 headers.insert(name, value);
             }
         }
+        // Names that differ only in case become one header with several values.
+        let mut added = HeaderMap::new();
+        for (name, value) in attributes {
+            if let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), value.parse()) {
+                added.append(name, value);
+            }
+        }
+        headers.extend(added);
         for (name, default) in DEFAULT_HEADERS {
             if headers.get(&name).is_none_or(HeaderValue::is_empty) {
                 headers.insert(name, HeaderValue::from_static(default));

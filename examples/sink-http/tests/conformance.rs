@@ -39,7 +39,8 @@ impl PostingSink for Http {
         // A status is all that there is to an answer, and none is unknown.
         let none = [Digest, Entries, ForeignError, Garbage, UnknownError];
         let faults = FaultKind::ALL.into_iter().filter(|it| !none.contains(it));
-        let mut profile = Profile::sink("http", &sink_http::PLUGIN, Guarantees::new(true))
+        let guarantees = Guarantees::new(true).with_attribute_support(true);
+        let mut profile = Profile::sink("http", &sink_http::PLUGIN, guarantees)
             .with_capabilities([Credentials, Description, ParallelRequests])
             .with_capabilities([ServerAddress, Telemetry, Unreachable])
             .with_capabilities([
@@ -87,8 +88,9 @@ impl PostingSink for Http {
         let mut hook = StoredMessage::of_hook(id, body.clone());
         hook.dedup_id = Some(text("webhook-id").to_owned());
         hook.sent_by = Some(signer.ok_or(401_u16)?.to_string());
-        let signature = headers["webhook-signature"].as_bytes().to_vec();
-        hook.attributes = vec![("webhook-signature".to_owned(), signature.into())];
+        for (name, value) in headers {
+            hook = hook.with_attribute(name.as_str(), value.as_bytes().to_vec());
+        }
         Ok(hook)
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dispatch_api::plugin::{HostServices, Problems};
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use crate::client_config::{Start, TopicClient};
 use crate::properties::{self, Property};
@@ -17,24 +17,27 @@ use crate::properties::{self, Property};
 /// Defines the options of one direction: its own, and those of the client. They are one table to
 /// the user, and serde's `flatten` would lose the places of problems.
 macro_rules! options_with_client {
-    ($(#[$attribute:meta])* $name:ident { $($own:tt)* }) => {
-        #[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
-        $(#[$attribute])*
-        #[serde(default)]
-        pub struct $name {
-            /// The bootstrap brokers, each `host` or `host:port` (default port 9092). Required.
-            #[schemars(example = ["127.0.0.1:9092"], extend("x-destination" = "server"))]
-            pub brokers: Option<Vec<String>>,
-            $($own)*
-            /// The timeout of a delivery or request in milliseconds, including librdkafka's
-            /// retries. 100 to 300000, default 5000.
-            #[schemars(range(min = 100, max = 300_000))]
-            pub timeout_ms: Option<u64>,
-            /// Additional librdkafka properties, such as `"security.protocol"`. Values are strings,
-            /// integers or booleans, and are treated as secrets. Properties that the plugin sets
-            /// itself are rejected. Default: none.
-            #[schemars(extend("writeOnly" = true, "x-verbatim" = true))]
-            pub properties: BTreeMap<String, Property>,
+    ($role:ident $(#[$attribute:meta])* $name:ident { $($own:tt)* }) => {
+        dispatch_api::options_struct! {
+            $role
+            #[derive(Clone, Default, Serialize, JsonSchema)]
+            $(#[$attribute])*
+            #[serde(default)]
+            pub struct $name {
+                /// The bootstrap brokers, each `host` or `host:port` (default port 9092). Required.
+                #[schemars(example = ["127.0.0.1:9092"], extend("x-destination" = "server"))]
+                pub brokers: Option<Vec<String>>,
+                $($own)*
+                /// The timeout of a delivery or request in milliseconds, including librdkafka's
+                /// retries. 100 to 300000, default 5000.
+                #[schemars(range(min = 100, max = 300_000))]
+                pub timeout_ms: Option<u64>,
+                /// Additional librdkafka properties, such as `"security.protocol"`. Values are strings,
+                /// integers or booleans, and are treated as secrets. Properties that the plugin sets
+                /// itself are rejected. Default: none.
+                #[schemars(extend("writeOnly" = true, "x-verbatim" = true))]
+                pub properties: BTreeMap<String, Property>,
+            }
         }
 
         impl $name {
@@ -64,6 +67,7 @@ macro_rules! options_with_client {
 }
 
 options_with_client! {
+    sink
     /// Sends messages to a Kafka topic.
     #[schemars(rename = "KafkaSinkOptions", extend("required" = ["brokers", "topic"]))]
     SinkOptions {
@@ -85,6 +89,7 @@ options_with_client! {
 }
 
 options_with_client! {
+    source
     /// Consumes a Kafka topic as a member of a consumer group.
     #[schemars(rename = "KafkaSourceOptions", extend("required" = ["brokers", "topic", "group"]))]
     SourceOptions {

@@ -44,6 +44,7 @@ impl Publish for KafkaPublisher {
     type Record = Record;
 
     const SUPPORTS_RAW: bool = true;
+    const HAS_FIXED_ATTRIBUTES: bool = true;
 
     fn new(
         mut options: SinkOptions,
@@ -133,6 +134,8 @@ impl Publish for KafkaPublisher {
         Guarantees::new(true)
             .with_ordering(Ordering::PerKey)
             .with_max_message_bytes(self.max_message_bytes)
+            .with_attribute_support(true)
+            .with_group_support(true)
     }
 
     fn concurrency_limit(&self) -> ConcurrencyLimit {
@@ -159,7 +162,9 @@ impl KafkaPublisher {
                 format!("{tenant}/{}", message.source_id).into()
             }
         };
-        let attributes = message.attributes();
+        let mut attributes: Vec<(&str, _)> = message.attributes();
+        let own = message.own_attributes().iter();
+        attributes.extend(own.map(|(name, value)| (&**name, value.into())));
         let headers = attributes
             .iter()
             .map(|(name, value)| (*name, value.as_bytes()));

@@ -20,40 +20,43 @@ use crate::credentials::Credentials;
 /// Defines the options of one direction: its own, and those of the connection. They are one
 /// table to the user, and serde's `flatten` would lose the places of problems.
 macro_rules! options_with_connection {
-    ($(#[$attribute:meta])* $name:ident { $($own:tt)* }) => {
-        #[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
-        $(#[$attribute])*
-        #[serde(default)]
-        pub struct $name {
-            /// The servers, tried in order: `host`, `host:port`, `nats://host:port` or
-            /// `tls://host:port`. The default port is 4222.
-            #[schemars(example = ["127.0.0.1:4222"])]
-            #[schemars(extend("x-destination" = "server"))]
-            pub servers: Option<Vec<String>>,
-            $($own)*
-            /// The request timeout in milliseconds, including connecting. A receive adds `wait_ms`.
-            /// 1 to 300000. Default: 5000.
-            #[schemars(range(min = 1, max = 300_000))]
-            pub timeout_ms: Option<u64>,
-            /// How long connecting to one server may take in milliseconds. 1 to `timeout_ms`,
-            /// default 2000 or `timeout_ms`, if that is less.
-            #[schemars(range(min = 1, max = 300_000))]
-            pub connect_timeout_ms: Option<u64>,
-            /// An authentication token. Cannot be combined with `user` or `credentials_file`.
-            /// Default: none.
-            #[schemars(extend("writeOnly" = true, "x-verbatim" = true))]
-            pub token: Option<String>,
-            /// A user name. Requires `password`. Default: none.
-            pub user: Option<String>,
-            /// The user's password.
-            #[schemars(extend("writeOnly" = true, "x-verbatim" = true))]
-            pub password: Option<String>,
-            /// The path of a credentials file with a user JWT and seed. It is read for every
-            /// connection. Default: none.
-            #[schemars(extend("x-file" = true))]
-            pub credentials_file: Option<String>,
-            /// TLS settings.
-            pub tls: Option<TlsOptions>,
+    ($role:ident $(#[$attribute:meta])* $name:ident { $($own:tt)* }) => {
+        dispatch_api::options_struct! {
+            $role
+            #[derive(Clone, Default, Serialize, JsonSchema)]
+            $(#[$attribute])*
+            #[serde(default)]
+            pub struct $name {
+                /// The servers, tried in order: `host`, `host:port`, `nats://host:port` or
+                /// `tls://host:port`. The default port is 4222.
+                #[schemars(example = ["127.0.0.1:4222"])]
+                #[schemars(extend("x-destination" = "server"))]
+                pub servers: Option<Vec<String>>,
+                $($own)*
+                /// The request timeout in milliseconds, including connecting. A receive adds `wait_ms`.
+                /// 1 to 300000. Default: 5000.
+                #[schemars(range(min = 1, max = 300_000))]
+                pub timeout_ms: Option<u64>,
+                /// How long connecting to one server may take in milliseconds. 1 to `timeout_ms`,
+                /// default 2000 or `timeout_ms`, if that is less.
+                #[schemars(range(min = 1, max = 300_000))]
+                pub connect_timeout_ms: Option<u64>,
+                /// An authentication token. Cannot be combined with `user` or `credentials_file`.
+                /// Default: none.
+                #[schemars(extend("writeOnly" = true, "x-verbatim" = true))]
+                pub token: Option<String>,
+                /// A user name. Requires `password`. Default: none.
+                pub user: Option<String>,
+                /// The user's password.
+                #[schemars(extend("writeOnly" = true, "x-verbatim" = true))]
+                pub password: Option<String>,
+                /// The path of a credentials file with a user JWT and seed. It is read for every
+                /// connection. Default: none.
+                #[schemars(extend("x-file" = true))]
+                pub credentials_file: Option<String>,
+                /// TLS settings.
+                pub tls: Option<TlsOptions>,
+            }
         }
 
         impl $name {
@@ -92,6 +95,7 @@ macro_rules! options_with_connection {
 }
 
 options_with_connection! {
+    sink
     /// Publishes messages to a NATS JetStream stream.
     ///
     /// In Rust, `None` selects an option's default.
@@ -120,6 +124,7 @@ options_with_connection! {
 }
 
 options_with_connection! {
+    source
     /// Consumes a NATS JetStream stream through a durable pull consumer.
     ///
     /// In Rust, `None` selects an option's default.

@@ -52,6 +52,7 @@ impl Publish for NatsPublisher {
 
     const OPERATION: &'static str = "publish";
     const SUPPORTS_RAW: bool = true;
+    const HAS_FIXED_ATTRIBUTES: bool = true;
 
     fn new(
         options: SinkOptions,
@@ -89,11 +90,15 @@ impl Publish for NatsPublisher {
             .expand(message.tenant_id.as_deref(), &message.source_id)?;
         let message_id = message.deduplication_id();
         let mut headers = HeaderMap::new();
-        // The last first: the idempotency key is made of the dedupe key behind it, which is
-        // the one to name.
-        for (name, value) in message.attributes().iter().rev() {
-            check_header(name, value)?;
-            headers.insert(*name, &**value);
+        for (name, value) in message.attributes() {
+            match check_header(name, &value) {
+                Ok(()) => headers.insert(name, &*value),
+                Err(_) if Message::may_omit(name) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        for (name, value) in message.own_attributes() {
+            headers.insert(&**name, &**value);
         }
         check_header(MESSAGE_ID, &message_id)?;
         if self.duplicate_window != Some(Duration::ZERO) {
@@ -108,6 +113,16 @@ impl Publish for NatsPublisher {
             record.check_size(max, "max_message_bytes")?;
         }
         Ok(record)
+    }
+
+    fn check_attribute(&self, name: &str, value: &str) -> Result<(), String> {
+        if name.to_ascii_lowercase().starts_with("nats-") {
+            return Err("NATS reserves the names that start with `Nats-`".to_owned());
+        }
+        if value.trim() != value {
+            return Err("NATS removes white space around a value".to_owned());
+        }
+        check_header("the value", value).map_err(|error| error.text().to_owned())
     }
 
     async fn send(&self, record: Outgoing, deadline: Instant) -> Result<Receipt, SinkError> {
@@ -154,9 +169,13 @@ impl Publish for NatsPublisher {
     fn guarantees(&self) -> Guarantees {
         let mut guarantees = Guarantees::new(true)
             .with_ordering(Ordering::PerKey)
-            .with_default_concurrency(DEFAULT_CONCURRENCY);
+            .with_default_concurrency(DEFAULT_CONCURRENCY)
+            .with_attribute_support(true)
+            .with_group_support(true);
         if self.duplicate_window != Some(Duration::ZERO) {
-            guarantees = guarantees.with_dedup_scope(self.dedup_scope);
+            guarantees = guarantees
+                .with_dedup_scope(self.dedup_scope)
+                .with_deduplication_id_support(true);
         }
         // The stream's window is known only by the options, and promised only by them.
         if let Some(window) = self.duplicate_window.filter(|window| !window.is_zero()) {
@@ -199,9 +218,9 @@ mod tests {
         let direct = DeliveryContext::direct();
         for (envelope, ctx, expected) in [
             (
-                hook.clone().with_dedupe_key("canary\0"),
+                hook.clone().with_tenant("canary\0"),
                 direct.clone(),
-                "ankusa_dedupe_key",
+                "ankusa_tenant_id",
             ),
             (
                 hook.clone().with_tenant("canary\n"),

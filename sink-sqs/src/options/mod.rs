@@ -1,5 +1,6 @@
 //! The options of sinks and queue sources, and their validation.
 
+pub(crate) mod attributes;
 pub(crate) mod compat;
 mod endpoint;
 pub(crate) mod group_id;
@@ -30,44 +31,47 @@ use crate::http::{Connection, HttpSettings};
 /// Defines an options struct with the given fields and the shared connection fields. Serde's
 /// `flatten` is unsuitable because it loses the paths of invalid values.
 macro_rules! options_with_connection {
-    ($(#[$attribute:meta])* $name:ident { $($own:tt)* }) => {
-        #[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
-        $(#[$attribute])*
-        #[serde(default)]
-        pub struct $name {
-            $($own)*
-            /// The queue's region. It must match any AWS host in the queue's URL or `endpoint`.
-            /// Default: the region of that host or ARN, then `AWS_REGION`, then
-            /// `AWS_DEFAULT_REGION`.
-            #[schemars(example = "us-east-1")]
-            pub region: Option<String>,
-            /// The scheme, host and port of an emulator or a VPC endpoint. Default: the origin of
-            /// the queue's URL; for a name or an ARN, `AWS_ENDPOINT_URL_SQS`, then the regional
-            /// endpoint.
-            #[schemars(extend("x-destination" = "server"))]
-            pub endpoint: Option<String>,
-            /// The request timeout in milliseconds, including connecting. A receive uses `wait_ms`
-            /// plus 10 seconds instead. 1 to 300000. Default: 5000.
-            #[schemars(range(min = 1, max = 300_000))]
-            pub timeout_ms: Option<u64>,
-            /// The access key id. Default: `AWS_ACCESS_KEY_ID`.
-            pub access_key_id: Option<String>,
-            /// The secret access key. Default: `AWS_SECRET_ACCESS_KEY`.
-            #[schemars(extend("writeOnly" = true))]
-            pub secret_access_key: Option<String>,
-            /// The session token of temporary credentials. Default: `AWS_SESSION_TOKEN`, if the
-            /// keys also come from the environment.
-            #[schemars(extend("writeOnly" = true))]
-            pub session_token: Option<String>,
-            /// The AWS profile to use as the only source of credentials. Cannot be combined with
-            /// `access_key_id`. Requires the `default-chain` feature. Default: the AWS credential
-            /// chain.
-            pub profile: Option<String>,
-            /// A role to assume with the base credentials. Requires the `default-chain` feature.
-            /// Default: none.
-            pub assume_role: Option<AssumeRoleOptions>,
-            /// HTTP connection settings.
-            pub http: Option<HttpOptions>,
+    ($role:ident $(#[$attribute:meta])* $name:ident { $($own:tt)* }) => {
+        dispatch_api::options_struct! {
+            $role
+            #[derive(Clone, Default, Serialize, JsonSchema)]
+            $(#[$attribute])*
+            #[serde(default)]
+            pub struct $name {
+                $($own)*
+                /// The queue's region. It must match any AWS host in the queue's URL or `endpoint`.
+                /// Default: the region of that host or ARN, then `AWS_REGION`, then
+                /// `AWS_DEFAULT_REGION`.
+                #[schemars(example = "us-east-1")]
+                pub region: Option<String>,
+                /// The scheme, host and port of an emulator or a VPC endpoint. Default: the origin of
+                /// the queue's URL; for a name or an ARN, `AWS_ENDPOINT_URL_SQS`, then the regional
+                /// endpoint.
+                #[schemars(extend("x-destination" = "server"))]
+                pub endpoint: Option<String>,
+                /// The request timeout in milliseconds, including connecting. A receive uses `wait_ms`
+                /// plus 10 seconds instead. 1 to 300000. Default: 5000.
+                #[schemars(range(min = 1, max = 300_000))]
+                pub timeout_ms: Option<u64>,
+                /// The access key id. Default: `AWS_ACCESS_KEY_ID`.
+                pub access_key_id: Option<String>,
+                /// The secret access key. Default: `AWS_SECRET_ACCESS_KEY`.
+                #[schemars(extend("writeOnly" = true))]
+                pub secret_access_key: Option<String>,
+                /// The session token of temporary credentials. Default: `AWS_SESSION_TOKEN`, if the
+                /// keys also come from the environment.
+                #[schemars(extend("writeOnly" = true))]
+                pub session_token: Option<String>,
+                /// The AWS profile to use as the only source of credentials. Cannot be combined with
+                /// `access_key_id`. Requires the `default-chain` feature. Default: the AWS credential
+                /// chain.
+                pub profile: Option<String>,
+                /// A role to assume with the base credentials. Requires the `default-chain` feature.
+                /// Default: none.
+                pub assume_role: Option<AssumeRoleOptions>,
+                /// HTTP connection settings.
+                pub http: Option<HttpOptions>,
+            }
         }
 
         impl $name {
@@ -113,6 +117,7 @@ macro_rules! options_with_connection {
 }
 
 options_with_connection! {
+    sink
     /// Sends messages to an Amazon SQS queue, standard or FIFO.
     ///
     /// In Rust, `None` selects an option's default.
@@ -167,6 +172,7 @@ options_with_connection! {
 }
 
 options_with_connection! {
+    source
     /// Consumes an Amazon SQS queue, standard or FIFO.
     ///
     /// In Rust, `None` selects an option's default.
@@ -254,6 +260,8 @@ pub(crate) struct SinkConfig {
     /// `None` if batching is disabled.
     pub(crate) batch: Option<BatchSettings>,
     pub(crate) format: Format,
+    /// The attributes of every message.
+    pub(crate) attributes: Vec<(String, String)>,
 }
 
 impl SinkOptions {
@@ -320,6 +328,7 @@ impl SinkOptions {
             max_message_bytes,
             batch,
             format: Format::Message,
+            attributes: Vec::new(),
         })
     }
 }

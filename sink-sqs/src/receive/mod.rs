@@ -32,10 +32,11 @@ const MAX_RECEIVED_BYTES: usize = 36 * 1_024 * 1_024;
 
 /// A queue source that consumes one SQS queue. It does not contact SQS until it is opened.
 ///
+/// Pass it to [`Consumer::run_until`](dispatch_api::consume::Consumer::run_until).
+///
 /// With [`max_attempts`](dispatch_api::consume::SourceExt::max_attempts) and
 /// [`dead_letter`](dispatch_api::consume::SourceExt::dead_letter), opening it sets the queue's
-/// redrive policy. To keep the queue's own, call [`Source::open`] with [`SubscriptionPlan::new`].
-/// `Debug` omits credentials.
+/// redrive policy. Otherwise the queue's own applies. `Debug` omits credentials.
 #[derive(Clone)]
 pub struct SqsQueue {
     config: Arc<QueueConfig>,
@@ -44,6 +45,34 @@ pub struct SqsQueue {
 }
 
 impl SqsQueue {
+    /// Creates a source from a queue's URL, ARN or name, without network access. It uses the
+    /// ordinary [AWS credentials](crate#credentials), and deletes messages in batches.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `url` is invalid, or if neither it nor `AWS_REGION` names a region.
+    pub fn for_queue(url: impl AsRef<str>) -> Result<Self, Problems> {
+        Self::for_queue_with(url, QueueOptions::default(), &HostServices::new())
+    }
+
+    /// Like [`SqsQueue::for_queue`], with further options. `url` replaces their `queue`.
+    ///
+    /// # Errors
+    ///
+    /// Returns all problems at once, each with its key.
+    pub fn for_queue_with(
+        url: impl AsRef<str>,
+        options: QueueOptions,
+        services: &HostServices,
+    ) -> Result<Self, Problems> {
+        let options = QueueOptions {
+            queue: Some(url.as_ref().to_owned()),
+            batch_settlement: options.batch_settlement.or(Some(true)),
+            ..options
+        };
+        Self::new(options, services)
+    }
+
     /// Validates the options, reads the configured certificates and creates the source, without
     /// network access.
     ///

@@ -1,6 +1,5 @@
 //! Validates, measures and encodes one message, without network access.
 
-use std::borrow::Cow;
 use std::cell::RefCell;
 use std::fmt;
 use std::num::NonZeroU32;
@@ -12,14 +11,19 @@ use dispatch_api::message::{Content, Format, Message, push_json_string};
 use dispatch_api::{DeliveryContext, Envelope, SinkError};
 use tracing::Span;
 
+use super::attributes::{self, Attributes};
 use super::revocation::Access;
 use crate::client::Client;
-use crate::options::SinkConfig;
+use crate::options::attributes::first_rejected;
 use crate::options::group_id::{InvalidId, check_id, id_of_key};
+use crate::options::{SinkConfig, whole_seconds};
 use crate::wire::digest::{self, Md5Hex};
 
 /// The data type of every attribute that this sink sends.
 const DATA_TYPE: &str = "String";
+
+/// The longest delay that SQS allows.
+const MAX_DELAY: Duration = Duration::from_secs(900);
 
 /// The fields of a message, validated against the SQS rules that can be checked locally.
 #[derive(Clone, PartialEq, Eq)]
@@ -29,11 +33,13 @@ pub(crate) struct MessageFields<'a> {
     /// `body`, encoded as a JSON string.
     pub(crate) quoted_body: &'a str,
     /// The attributes' names and values. No value is empty.
-    pub(crate) attributes: Vec<(&'static str, Cow<'a, str>)>,
+    pub(crate) attributes: Attributes<'a>,
     /// Required on a FIFO queue, and optional on a standard queue.
     pub(crate) group_id: Option<String>,
     /// Set only on a FIFO queue.
     pub(crate) deduplication_id: Option<String>,
+    /// Set only on a standard queue.
+    pub(crate) delay_seconds: Option<u64>,
     /// The size in bytes, as SQS counts it.
     pub(crate) size: usize,
 }
@@ -42,8 +48,7 @@ pub(crate) struct MessageFields<'a> {
 ///
 /// # Errors
 ///
-/// Returns `Permanent` with code `MessageTooLarge`, `EmptyBody`, `InvalidCharacters`,
-/// `InvalidGroupId` or `InvalidDeduplicationId`.
+/// Returns a `Permanent` error if SQS would reject the message.
 pub(crate) fn checked<T>(
     config: &SinkConfig,
     envelope: &Envelope,
@@ -64,18 +69,11 @@ pub(crate) fn checked<T>(
             message.encode_quoted_into(&mut buffer.text, &mut buffer.quoted);
         }
         let body = &*buffer.text;
-        let mut attributes = message.attributes();
-        // SQS rejects an empty attribute value.
-        attributes.retain(|(_, value)| !value.is_empty());
+        let attributes = attributes::select(&message, &config.attributes)?;
         let size = accounted_size(body, &attributes);
         let max = config.max_message_bytes;
         if size > max {
             return Err(too_large(size, max));
-        }
-        // The body is already valid. Attributes are checked in reverse order, so that an error
-        // names the dedupe key and not the idempotency key that is derived from it.
-        for (name, value) in attributes.iter().rev() {
-            check_characters(name, value)?;
         }
         let is_fifo = config.queue.is_fifo();
         let group_id = group_id(config, envelope, ctx);
@@ -92,6 +90,7 @@ pub(crate) fn checked<T>(
             attributes,
             group_id,
             deduplication_id,
+            delay_seconds: ctx.delay().map(delay_seconds).transpose()?,
             size,
         }))
     })
@@ -103,6 +102,9 @@ pub(super) fn group_id(
     envelope: &Envelope,
     ctx: &DeliveryContext,
 ) -> Option<String> {
+    if let Some(group) = ctx.group() {
+        return Some(group.to_owned());
+    }
     let is_fifo = config.queue.is_fifo();
     match (ctx.ordering_key(), &config.group) {
         // On a FIFO queue the group must be the dispatcher's ordering key. On a standard queue a
@@ -240,7 +242,7 @@ fn members(fields: &MessageFields<'_>) -> String {
             if index > 0 {
                 out.push(',');
             }
-            // Names are constants of letters and underscores, so they need no escaping.
+            // A valid name needs no escaping.
             out.push('"');
             out.push_str(name);
             out.push_str("\":{\"DataType\":\"");
@@ -250,6 +252,10 @@ fn members(fields: &MessageFields<'_>) -> String {
             out.push('}');
         }
         out.push('}');
+    }
+    if let Some(seconds) = fields.delay_seconds {
+        out.push_str(",\"DelaySeconds\":");
+        out.push_str(&seconds.to_string());
     }
     if let Some(id) = &fields.deduplication_id {
         out.push_str(",\"MessageDeduplicationId\":");
@@ -264,7 +270,7 @@ fn members(fields: &MessageFields<'_>) -> String {
 
 /// Returns the size that SQS counts: the UTF-8 bytes of the body and of each attribute's name, data
 /// type and value. The request's JSON escapes, the group id and the deduplication id do not count.
-fn accounted_size(body: &str, attributes: &[(&'static str, Cow<'_, str>)]) -> usize {
+fn accounted_size(body: &str, attributes: &Attributes<'_>) -> usize {
     let attributes: usize = attributes
         .iter()
         .map(|(name, value)| name.len() + DATA_TYPE.len() + value.len())
@@ -290,33 +296,12 @@ fn raw_text(body: &[u8]) -> Result<&str, SinkError> {
     Ok(text)
 }
 
-fn check_characters(name: &str, text: &str) -> Result<(), SinkError> {
-    match first_rejected(text) {
-        None => Ok(()),
-        Some(rejected) => Err(SinkError::permanent(
-            "InvalidCharacters",
-            format!(
-                "{name} contains U+{:04X}; SQS allows only tab, line feed, carriage return and \
-                 characters from U+0020, except U+FFFE and U+FFFF",
-                u32::from(rejected)
-            ),
-        )),
+fn delay_seconds(delay: Duration) -> Result<u64, SinkError> {
+    if delay > MAX_DELAY {
+        let text = format!("the delay of {delay:?} exceeds the 15 minutes that SQS allows");
+        return Err(SinkError::permanent("InvalidDelay", text));
     }
-}
-
-/// Returns the first character that SQS rejects in a body or an attribute value.
-fn first_rejected(text: &str) -> Option<char> {
-    // The scan is branchless so that it can be vectorized. U+FFFE and U+FFFF start with 0xEF.
-    let is_suspicious = text
-        .bytes()
-        .fold(false, |found, byte| found | (byte < 0x20) | (byte == 0xef));
-    if !is_suspicious {
-        return None;
-    }
-    text.chars().find(|c| {
-        !matches!(c,
-            '\t' | '\n' | '\r' | '\u{20}'..='\u{d7ff}' | '\u{e000}'..='\u{fffd}' | '\u{10000}'..)
-    })
+    Ok(whole_seconds(delay).as_secs())
 }
 
 fn too_large(size: usize, max: usize) -> SinkError {
@@ -349,6 +334,8 @@ fn invalid_deduplication_id(fault: InvalidId) -> SinkError {
 
 #[cfg(test)]
 mod tests {
+    use std::borrow::Cow;
+
     use super::*;
     use crate::options::SinkOptions;
     use crate::send::batch::tests::nowhere;
@@ -390,6 +377,7 @@ mod tests {
             ],
             group_id: Some("quay-7/harbor".to_owned()),
             deduplication_id: Some("i-1".to_owned()),
+            delay_seconds: None,
             size: 0,
         }
     }
@@ -483,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rejected_character_is_named_with_its_attribute_and_never_its_value() {
+    fn a_rejected_character_is_omitted_with_an_event_id_and_otherwise_named_without_its_value() {
         for (key, code_point) in [
             ("canary\u{ffff}", "U+FFFF"),
             ("canary\u{fffe}", "U+FFFE"),
@@ -491,9 +479,16 @@ mod tests {
             ("canary\0", "U+0000"),
         ] {
             let envelope = envelope().with_dedupe_key(key);
+            let names = checked(&config(STANDARD, ""), &envelope, &direct(), |fields| {
+                Vec::from_iter(fields.attributes.iter().map(|(name, _)| name.to_string())).join(" ")
+            });
+            let others = "ankusa_id ankusa_source_id ankusa_tenant_id ankusa_message_version";
+            assert_eq!(names.unwrap(), format!("{others} content_type"));
+
+            let envelope = envelope.with_tenant(key);
             let error = checked(&config(STANDARD, ""), &envelope, &direct(), |_| ()).unwrap_err();
             assert_eq!(error.code(), "InvalidCharacters");
-            assert!(error.text().contains("ankusa_dedupe_key"), "{error}");
+            assert!(error.text().contains("ankusa_tenant_id"), "{error}");
             assert!(error.text().contains(code_point), "{error}");
             assert!(!error.to_string().contains("canary"));
         }

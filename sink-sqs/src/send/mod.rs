@@ -1,5 +1,6 @@
 //! The sink: validates each message, and sends it in a batch or in its own request.
 
+mod attributes;
 pub(crate) mod batch;
 mod check;
 pub(crate) mod message;
@@ -29,19 +30,24 @@ use self::batch::SharedBatcher;
 use self::message::{EncodedMessage, SendingSink, checked, group_id};
 use self::request::QueueSender;
 use crate::client::Client;
+use crate::options::attributes::{MAX_ATTRIBUTES, check_fixed};
 use crate::options::group_id::MessageGroup;
 use crate::options::{SinkConfig, SinkOptions, compat};
 
 /// The interval within which a FIFO queue deduplicates messages.
 const DEDUP_WINDOW: Duration = Duration::from_secs(300);
 
-/// The maximum number of attributes per message.
-const MAX_ATTRIBUTES: usize = 10;
+/// The linger time of [`SqsSink::for_queue`]. An application's caller usually waits for the send.
+const APPLICATION_LINGER_MS: u64 = 1;
 
 /// A sink that sends deliveries to one SQS queue.
 ///
 /// It sends them in batches, unless the option `batch` is false. A direct delivery is always sent
 /// in its own request; on a FIFO queue it first waits for the earlier messages of its group.
+///
+/// Applications send through a [`Sender`](dispatch_api::Sender). Clones share their batches, and
+/// draining one drains all.
+#[derive(Clone)]
 pub struct SqsSink {
     config: SinkConfig,
     dedup_scope: Fingerprint,
@@ -49,16 +55,58 @@ pub struct SqsSink {
     pub(crate) options: SinkOptions,
     sending: Arc<SendingSink>,
     /// `None` if batching is disabled.
-    batcher: Option<SharedBatcher>,
+    batcher: Option<Arc<SharedBatcher>>,
     services: HostServices,
-    sender: QueueSender,
+    sender: Arc<QueueSender>,
     in_flight: InFlight,
-    check_in: Option<CheckIn>,
+    check_in: Option<Arc<CheckIn>>,
 }
 
 impl SqsSink {
+    /// Creates a sink for an application's own messages from a queue's URL or ARN, without network
+    /// access. It uses the ordinary [AWS credentials](crate#credentials).
+    ///
+    /// The sink sends each payload as it is ([`Format::Raw`]). A batch waits to fill for 1 ms, and
+    /// the number of requests in flight adapts to the queue.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `url` is invalid, or if neither it nor `AWS_REGION` names a region.
+    pub fn for_queue(url: impl AsRef<str>) -> Result<Self, Problems> {
+        Self::for_queue_with(url, SinkOptions::default(), &HostServices::new())
+    }
+
+    /// Like [`SqsSink::for_queue`], with further options. `url` replaces their `queue_url`.
+    ///
+    /// Sinks and sources that are built with the same `services` share credentials and connections.
+    ///
+    /// ```
+    /// # use {dispatch_api::plugin::HostServices, sink_sqs::{SinkOptions, SqsSink}};
+    /// # let url = "http://127.0.0.1:9324/000000000000/orders";
+    /// let options = SinkOptions { region: Some("us-east-1".into()), ..Default::default() };
+    /// let sink = SqsSink::for_queue_with(url, options, &HostServices::new())?;
+    /// # Ok::<(), dispatch_api::plugin::Problems>(())
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Returns all problems at once, each with its key.
+    pub fn for_queue_with(
+        url: impl AsRef<str>,
+        options: SinkOptions,
+        services: &HostServices,
+    ) -> Result<Self, Problems> {
+        let options = SinkOptions {
+            queue_url: Some(url.as_ref().to_owned()),
+            batch_linger_ms: options.batch_linger_ms.or(Some(APPLICATION_LINGER_MS)),
+            ..options
+        };
+        let services = services.clone().with_adaptive_concurrency(true);
+        Ok(Self::new(options, &services)?.with_format(Format::Raw))
+    }
+
     /// Validates the options, reads the configured certificates and creates the sink, without
-    /// network access.
+    /// network access. Its defaults suit webhooks, and include [`Format::Message`].
     ///
     /// # Errors
     ///
@@ -79,10 +127,15 @@ impl SqsSink {
     pub fn from_options(options: &Value, services: &HostServices) -> Result<Self, Problems> {
         let mut problems = Problems::new();
         let WithFormat {
-            options, format, ..
-        } = WithFormat::<SinkOptions>::read(options, &mut problems);
+            options,
+            format,
+            attributes,
+            ..
+        } = WithFormat::<SinkOptions>::read_with_attributes(options, &mut problems);
+        check_fixed(&attributes, format, &mut problems);
         let mut config = SinkConfig {
             format,
+            attributes,
             ..options.check(services, problems)?
         };
         if let Some(batch) = &mut config.batch {
@@ -98,14 +151,14 @@ impl SqsSink {
         let queue = ["sqs", &*config.connection.region, config.queue.url().path()];
         Ok(Self {
             dedup_scope: Fingerprint::of(queue.map(str::as_bytes)),
-            batcher,
+            batcher: batcher.map(Arc::new),
             sending,
-            sender: QueueSender::new(&config.queue, services),
+            sender: Arc::new(QueueSender::new(&config.queue, services)),
             options: compat::resolved(options, &config),
             config,
             services: services.clone(),
             in_flight: InFlight::new(),
-            check_in: CheckIn::new(services),
+            check_in: CheckIn::new(services).map(Arc::new),
         })
     }
 
@@ -113,7 +166,14 @@ impl SqsSink {
     /// documentation.
     #[must_use]
     pub fn options_schema() -> Value {
-        WithFormat::<SinkOptions>::schema()
+        WithFormat::<SinkOptions>::schema_with_attributes()
+    }
+
+    /// Sets the option `format`.
+    #[must_use]
+    pub fn with_format(mut self, format: Format) -> Self {
+        self.config.format = format;
+        self
     }
 
     /// Computes each message's group id with `group`, instead of the option `message_group_id`.
@@ -136,16 +196,27 @@ impl SqsSink {
     ///
     /// # Errors
     ///
-    /// Returns the errors that a delivery can fail with before its request is sent:
-    /// `MessageTooLarge`, `InvalidCharacters`, `InvalidGroupId` and `InvalidDeduplicationId`.
+    /// Returns the errors that a delivery can fail with before its request is sent, such as
+    /// `MessageTooLarge`.
     pub fn preflight(
         &self,
         envelope: &Envelope,
         ctx: &DeliveryContext,
     ) -> Result<usize, SinkError> {
+        self.supported_additions().check_additions(ctx)?;
         ctx.encode_fitting(envelope, |ctx| {
             checked(&self.config, envelope, ctx, |fields| fields.size)
         })
+    }
+
+    /// Returns the part of the guarantees that every delivery is checked against.
+    fn supported_additions(&self) -> Guarantees {
+        let is_fifo = self.config.queue.is_fifo();
+        Guarantees::new(true)
+            .with_attribute_support(true)
+            .with_group_support(true)
+            .with_delay_support(!is_fifo)
+            .with_deduplication_id_support(is_fifo)
     }
 
     /// Returns the encoded message and its ordering key. This is a separate function so that its
@@ -201,6 +272,7 @@ impl Sink for SqsSink {
         ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError> {
         let _running = self.in_flight.enter()?;
+        self.supported_additions().check_additions(ctx)?;
         if let Some(check_in) = self.check_in.as_ref().filter(|it| it.applies_to(ctx)) {
             let send = |ctx| async move { self.send(envelope, &ctx).await };
             return Box::pin(check_in.deliver(self, envelope, ctx, send)).await;
@@ -230,7 +302,8 @@ impl Sink for SqsSink {
     fn guarantees(&self) -> Guarantees {
         // For sinks built by hand. A registry does this for the sinks that it builds.
         declare_sink(&self.in_flight);
-        let guarantees = Guarantees::new(true)
+        let guarantees = self
+            .supported_additions()
             .with_timeout(self.config.connection.timeout)
             .with_batches(self.batcher.is_some())
             .with_adaptive_concurrency(

@@ -20,7 +20,11 @@ pub(crate) fn sink_profile(mode: &str, max_message_bytes: usize) -> Profile {
     let is_batched = mode.ends_with("batched");
     let mut guarantees = Guarantees::new(true)
         .with_max_message_bytes(max_message_bytes)
-        .with_max_attributes(10);
+        .with_max_attributes(10)
+        .with_attribute_support(true)
+        .with_group_support(true)
+        .with_delay_support(!is_fifo)
+        .with_deduplication_id_support(is_fifo);
     if is_fifo {
         guarantees = guarantees
             .with_dedup_window(Duration::from_secs(300))
@@ -34,6 +38,7 @@ pub(crate) fn sink_profile(mode: &str, max_message_bytes: usize) -> Profile {
         Capability::AnyRuntime,
         Capability::Unreachable,
         Capability::RefusesControlCharacters,
+        Capability::OmitsInvalidEventId,
         Capability::Telemetry,
         Capability::Description,
     ]);

@@ -49,6 +49,8 @@ pub(crate) fn as_stored(message: PeekedMessage) -> StoredMessage {
             (name.clone(), Bytes::from(text.to_owned()))
         })
         .collect();
+    let delay = message.visible_at.duration_since(message.sent_at).ok();
+    stored.delay = delay.filter(|delay| message.receive_count == 0 && !delay.is_zero());
     stored.key = message.group_id;
     stored.dedup_id = message.deduplication_id;
     stored.provider_id = Some(message.message_id);

@@ -29,6 +29,7 @@ mod resending;
 #[cfg(feature = "default-chain")]
 mod roles;
 mod routes;
+mod sender;
 mod settlement;
 mod skew;
 mod soak;

@@ -325,6 +325,11 @@ pub enum Capability {
     /// A sink's connections pass through [`Fixture::proxy`](super::Fixture::proxy), which injects
     /// transport faults. Requires [`Clock::Real`].
     Proxy,
+
+    // Attributes.
+    /// A sink delivers a hook whose event id its destination would reject as an attribute, and
+    /// [omits](dispatch_api::message::Message::may_omit) the attributes that contain the id.
+    OmitsInvalidEventId,
 }
 
 /// The parts of a message's key.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dispatch_api::message::{EnvelopeId, Message};
@@ -45,6 +46,9 @@ pub struct StoredMessage {
     pub sequence: Option<String>,
     /// The name of the credentials that sent the message.
     pub sent_by: Option<String>,
+    /// The delay with which the message was sent. A fixture that cannot read it must instead omit
+    /// the message until the delay has elapsed.
+    pub delay: Option<Duration>,
 }
 
 impl StoredMessage {
@@ -58,6 +62,7 @@ impl StoredMessage {
             provider_id: None,
             sequence: None,
             sent_by: None,
+            delay: None,
         }
     }
 

@@ -1,4 +1,6 @@
-//! Test doubles for applications: a sink and a claim check that need no network.
+//! Test doubles for applications: a queue, a sink and a claim check that need no network.
+//!
+//! [`MemoryQueue`] tests code that sends and consumes. [`RecordingSink`] tests routing and errors:
 //!
 //! ```
 //! use dispatch_api::plugin::HostServices;
@@ -25,3 +27,4 @@ mod sink;
 
 pub use self::claim_check::MemoryClaimCheck;
 pub use self::sink::RecordingSink;
+pub use crate::reference::memory_queue::MemoryQueue;

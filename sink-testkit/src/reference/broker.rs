@@ -130,7 +130,8 @@ struct Queue {
 #[derive(Debug)]
 struct Message {
     number: u64,
-    put_at: Instant,
+    /// When its delay is over.
+    visible_at: Instant,
     stored: StoredMessage,
     /// What it is a copy of.
     copy: Option<Redelivery>,
@@ -149,7 +150,7 @@ struct Turn {
 
 impl Message {
     fn turn(&mut self, group: &str) -> &mut Turn {
-        let (turns, ready_at) = (&mut self.turns, self.put_at);
+        let (turns, ready_at) = (&mut self.turns, self.visible_at);
         turns.entry(group.to_owned()).or_insert_with(|| Turn {
             receives: 0,
             is_leased: false,
@@ -220,6 +221,29 @@ impl Broker {
         let messages = state.queues.get(name).map(|queue| queue.messages.iter());
         let messages = messages.into_iter().flatten();
         messages.map(|message| message.stored.clone()).collect()
+    }
+
+    /// Returns the messages that the consumer group has not consumed.
+    pub(super) fn unconsumed(&self, queue: &str, group: &str) -> Vec<StoredMessage> {
+        let state = self.state();
+        let messages = state.queues.get(queue).map(|queue| queue.messages.iter());
+        let left = messages.into_iter().flatten();
+        let left = left.filter(|message| message.is_left(group));
+        left.map(|message| message.stored.clone()).collect()
+    }
+
+    /// Checks and stores one message in an existing queue, without credentials or faults. Returns
+    /// the error's code if the queue rejects it.
+    pub(super) fn send(&self, queue: &str, message: StoredMessage) -> Result<StoredEntry, String> {
+        let id = String::new();
+        let request = Request {
+            destination: queue.to_owned(),
+            entries: vec![Entry { id, message }],
+            ..Request::default()
+        };
+        let Results { mut stored, failed } = self.state().store(&request, None);
+        let code = || failed.into_iter().map(|entry| entry.code).collect();
+        stored.pop().ok_or_else(code)
     }
 
     /// Stores a message unchecked; whether there is such a queue.
@@ -504,7 +528,7 @@ impl State {
         self.stored += 1;
         let message = Message {
             number: self.stored,
-            put_at: Instant::now(),
+            visible_at: Instant::now() + stored.delay.unwrap_or_default().min(MAX_LEASE),
             stored,
             copy,
             turns: BTreeMap::new(),
@@ -525,7 +549,9 @@ impl State {
                 for turn in message.turns.values_mut() {
                     if turn.receives >= *cap && !turn.is_consumed && turn.ready_at <= now {
                         turn.is_consumed = true;
-                        spent.push((dead.clone(), message.stored.clone()));
+                        let mut stored = message.stored.clone();
+                        stored.delay = None;
+                        spent.push((dead.clone(), stored));
                     }
                 }
             }

@@ -8,6 +8,7 @@ mod adapter;
 mod broker;
 mod config;
 mod fixture;
+pub(crate) mod memory_queue;
 mod mode;
 pub mod mutants;
 mod profiles;

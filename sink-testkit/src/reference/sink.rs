@@ -75,7 +75,10 @@ impl ReferenceSink {
         let config = &self.sender.config;
         let sent = Message::for_delivery(envelope, ctx, config.inline_max_bytes);
         let mut message = StoredMessage::new(sent.encode());
-        for (name, value) in sent.attributes() {
+        let own = sent.own_attributes().iter();
+        let own = own.map(|(name, value)| (&**name, value.into()));
+        let standard: Vec<(&str, _)> = sent.attributes();
+        for (name, value) in standard.into_iter().chain(own) {
             if !config.mode.alphabet().takes(value.as_bytes()) {
                 let text = format!("the attribute {name} holds a character that is not taken");
                 return Err(SinkError::permanent("InvalidAttribute", text));
@@ -85,7 +88,8 @@ impl ReferenceSink {
         }
         let tenant = envelope.tenant_id().unwrap_or_default();
         if config.is_ordered() {
-            let key = format!("{tenant}/{}", envelope.source_id());
+            let default = || format!("{tenant}/{}", envelope.source_id());
+            let key = ctx.group().map_or_else(default, str::to_owned);
             if !is_key(&key) {
                 let text = "tenant and source make no key of 1 to 128 printable ASCII characters";
                 return Err(SinkError::permanent("InvalidKey", text));
@@ -95,6 +99,7 @@ impl ReferenceSink {
         } else if self.is(Mode::FairBatched) && !tenant.is_empty() {
             message.key = Some(tenant.to_owned());
         }
+        message.delay = ctx.delay();
         let (bytes, limit) = (size_of(&message), config.max_message_bytes);
         if bytes > limit {
             let text = format!("the message has {bytes} bytes, and max_message_bytes is {limit}");
@@ -113,6 +118,7 @@ impl Sink for ReferenceSink {
     ) -> Result<Receipt, SinkError> {
         let running = self.in_flight.enter()?;
         let deadline = ctx.deadline_within(self.sender.config.timeout)?;
+        self.guarantees().check_additions(ctx)?;
         let message = self.message(envelope, ctx)?;
         if self.is(Mode::NotDurable) {
             let sender = self.sender.clone();
@@ -159,9 +165,10 @@ impl Sink for ReferenceSink {
     fn guarantees(&self) -> Guarantees {
         let guarantees = Guarantees::new(!self.is(Mode::NotDurable))
             .with_max_message_bytes(self.sender.config.max_message_bytes)
-            .with_max_attributes(MAX_ATTRIBUTES);
+            .with_max_attributes(MAX_ATTRIBUTES)
+            .with_attribute_support(!self.is(Mode::Bare));
         if !self.sender.config.is_ordered() {
-            return guarantees;
+            return guarantees.with_delay_support(!self.is(Mode::Bare));
         }
         let ordering = match self.batcher {
             Some(_) => Ordering::PerKey,
@@ -171,6 +178,8 @@ impl Sink for ReferenceSink {
         let scope = ["reference", &*config.host, &*config.destination];
         guarantees
             .with_ordering(ordering)
+            .with_group_support(true)
+            .with_deduplication_id_support(true)
             .with_dedup_window(DEDUP_WINDOW)
             .with_dedup_scope(Fingerprint::of(scope.map(str::as_bytes)))
     }

@@ -76,7 +76,9 @@ impl Overflow {
 /// Estimates the inline message's size from above. The body is never encoded, and the metadata
 /// only if its length alone is inconclusive.
 fn may_exceed(limit: usize, envelope: &Envelope, ctx: &DeliveryContext) -> bool {
-    let room = limit.saturating_sub(envelope.body().len().div_ceil(3) * 4);
+    let own = ctx.attributes().iter();
+    let own: usize = own.map(|(name, value)| name.len() + value.len()).sum();
+    let room = limit.saturating_sub(envelope.body().len().div_ceil(3) * 4 + own);
     if envelope.metadata_len().saturating_mul(MAX_EXPANSION)
         < room.saturating_sub(SHORT_FIELDS_BYTES)
     {

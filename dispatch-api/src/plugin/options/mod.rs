@@ -1,6 +1,7 @@
 //! Reads a plugin's options and reports every problem at once, each with its key.
 
 mod coerce;
+pub(crate) mod ignored;
 mod problems;
 mod schema;
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 mod breaker;
 mod failing;
+mod fallible;
 mod groups;
 mod health;
 mod holding;

@@ -101,7 +101,9 @@ fn of_sink(mode: &str) -> Profile {
 pub(crate) fn anywhere(mode: &str) -> Profile {
     let guarantees = Guarantees::new(true)
         .with_max_message_bytes(MAX_MESSAGE_BYTES)
-        .with_ordering(Ordering::PerKey);
+        .with_ordering(Ordering::PerKey)
+        .with_attribute_support(true)
+        .with_group_support(true);
     Profile::sink(mode, &sink_kafka::PLUGIN, guarantees).with_capabilities([
         Capability::Receipt,
         Capability::AnyRuntime,

@@ -63,7 +63,10 @@ impl Adapter for Live {
 fn of_sink(mode: &str) -> Profile {
     let mut guarantees = Guarantees::new(true)
         .with_max_message_bytes(MAX_MESSAGE_BYTES)
-        .with_ordering(Ordering::PerKey);
+        .with_ordering(Ordering::PerKey)
+        .with_attribute_support(true)
+        .with_group_support(true)
+        .with_deduplication_id_support(true);
     if mode == CONSTANT {
         guarantees = guarantees.with_dedup_window(DUPLICATE_WINDOW);
     }
@@ -84,6 +87,7 @@ fn of_sink(mode: &str) -> Profile {
             Capability::ServerAddress,
             Capability::Deletion,
             Capability::OtherServer,
+            Capability::OmitsInvalidEventId,
         ])
         .with_faults(
             Operation::Send,

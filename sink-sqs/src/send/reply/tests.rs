@@ -26,6 +26,7 @@ fn message() -> EncodedMessage {
         attributes: vec![("zeta", Cow::Borrowed(ATTRIBUTE))],
         group_id: None,
         deduplication_id: None,
+        delay_seconds: None,
         size: 0,
     };
     EncodedMessage::new(&fields, NonZeroU32::MIN, &nowhere())

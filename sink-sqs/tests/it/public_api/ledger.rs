@@ -1,6 +1,6 @@
 //! Compares the results of deliveries with the contents of the queues.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use dispatch_api::Envelope;
@@ -19,6 +19,10 @@ pub(super) struct Entry {
     /// The tenant's sink when the delivery started.
     pub(super) sink: Model,
     pub(super) fate: Fate,
+    /// Whether it is sent with its tenant in the attribute `owner`.
+    pub(super) has_attribute: bool,
+    /// The tenant's sink at the end of a send that the `Sender` may have retried.
+    pub(super) retried_at: Option<Model>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -49,10 +53,7 @@ pub(super) fn check(sequences: &[Vec<Entry>], server: &SqsServer, stores: &[Arc<
     let mut stored = HashMap::<String, Vec<Stored>>::new();
     for queue in all_queues() {
         for (position, message) in server.messages(&queue).unwrap().into_iter().enumerate() {
-            let id = Message::decode(message.body.as_bytes())
-                .unwrap()
-                .id
-                .to_string();
+            let id = message.attributes["ankusa_id"].as_str().unwrap().to_owned();
             let queue = queue.clone();
             stored.entry(id).or_default().push(Stored {
                 queue,
@@ -68,6 +69,11 @@ pub(super) fn check(sequences: &[Vec<Entry>], server: &SqsServer, stores: &[Arc<
                 .remove(&entry.hook.id().to_string())
                 .unwrap_or_default();
             let (expected, event) = match entry.fate {
+                Fate::Stored if entry.retried_at.is_some() => (1..=usize::MAX, "checked: retried"),
+                Fate::Unknown if entry.retried_at.is_some() => (
+                    0..=usize::MAX,
+                    "skipped: arrival of an interrupted send with retries",
+                ),
                 Fate::Stored => (1..=1, "checked: stored once"),
                 Fate::Dispatched if entry.sink.is_fifo() => (1..=1, "checked: dispatched once"),
                 Fate::Dispatched => (1..=usize::MAX, "checked: dispatched at least once"),
@@ -83,11 +89,17 @@ pub(super) fn check(sequences: &[Vec<Entry>], server: &SqsServer, stores: &[Arc<
                 "{} copies of {entry:?}",
                 copies.len()
             );
-            copies
-                .iter()
-                .for_each(|copy| check_copy(entry, copy, stores));
+            let mut fifo_queues = HashSet::new();
+            for copy in &copies {
+                let is_first = !copy.queue.ends_with(".fifo") || fifo_queues.insert(&copy.queue);
+                assert!(is_first, "twice in {}: {entry:?}", copy.queue);
+                let check = |sink| check_copy(entry, sink, copy, stores);
+                let checked =
+                    check(entry.sink).or_else(|fault| entry.retried_at.map_or(Err(fault), check));
+                assert_eq!(checked, Ok(()), "{entry:?}");
+            }
             let is_ordered = match entry.fate {
-                Fate::Stored => entry.sink.spec.batches,
+                Fate::Stored => entry.sink.spec.batches && entry.retried_at.is_none(),
                 Fate::Dispatched => true,
                 Fate::NotStored | Fate::Unknown => false,
             };
@@ -103,28 +115,31 @@ pub(super) fn check(sequences: &[Vec<Entry>], server: &SqsServer, stores: &[Arc<
     assert_eq!(stored.len(), 0, "messages that nobody sent");
 }
 
-fn check_copy(entry: &Entry, copy: &Stored, stores: &[Arc<SlowStore>]) {
-    let Entry { hook, sink, fate } = entry;
+/// Checks that `sink` has sent this copy, and returns the fault otherwise.
+fn check_copy(
+    entry: &Entry,
+    sink: Model,
+    copy: &Stored,
+    stores: &[Arc<SlowStore>],
+) -> Result<(), &'static str> {
+    let (hook, message) = (&entry.hook, &copy.message);
     let tenant = hook.tenant_id().unwrap();
-    assert_eq!(copy.queue, sink.queue(tenant), "misrouted: {entry:?}");
-    assert_eq!(
-        copy.message.group_id,
-        sink.group(tenant),
-        "another sink sent {entry:?}"
-    );
-    let is_claim = hook.body().len() > INLINE_MAX_BYTES && *fate != Fate::Dispatched;
-    let content = Message::decode(copy.message.body.as_bytes())
-        .unwrap()
-        .content;
+    let owner = message.attributes.get("owner").and_then(|it| it.as_str());
+    let is_claim = hook.body().len() > INLINE_MAX_BYTES && entry.fate != Fate::Dispatched;
+    let content = Message::decode(message.body.as_bytes()).map(|it| it.content);
     let body = match (content, sink.spec.store.filter(|_| is_claim)) {
-        (Content::Inline(body), None) => Some(body),
-        (Content::Claim(claim), Some(store)) => {
+        _ if sink.spec.is_raw => Some(message.body.clone().into()),
+        (Ok(Content::Inline(body)), None) => Some(body),
+        (Ok(Content::Claim(claim)), Some(store)) => {
             stores[store].fetch(&claim).now_or_never().unwrap().ok()
         }
         _ => None,
     };
-    assert!(
-        body.as_ref() == Some(hook.body()),
-        "the body is elsewhere: {entry:?}"
-    );
+    match () {
+        () if copy.queue != sink.queue(tenant) => Err("misrouted"),
+        () if message.group_id != sink.group(tenant) => Err("another sink sent it"),
+        () if body.as_ref() != Some(hook.body()) => Err("the body is elsewhere"),
+        () if owner != entry.has_attribute.then_some(tenant) => Err("another attribute"),
+        () => Ok(()),
+    }
 }

@@ -1,7 +1,8 @@
 //! A model-based test of the public API. Each seed generates a sequence of calls that a Rust
 //! service makes to the three crates.
 //!
-//! The server is sometimes slow, and fails only for a revoked session. The invariants are:
+//! The server is sometimes slow. It fails only for a revoked session, and during some sends of a
+//! `Sender`. The invariants are:
 //!
 //! 1. `Ok` means stored at the tenant's destination, by the sink that the caller passed.
 //! 2. Declared order and concurrency hold, the former also across a swap.
@@ -11,6 +12,8 @@
 //! 5. No task or connection outlives its handles.
 //! 6. A `Consumer` keeps its concurrency and each FIFO group's order, and deletes exactly the
 //!    acknowledged messages. Only a stop costs a message an attempt without a handler, and only one.
+//! 7. A `Sender` succeeds in spite of faults. Its message has its attribute and its sink's format,
+//!    and is stored at most once in each FIFO queue.
 //!
 //! `API_SEEDS` selects the seeds: `17` or `1000..3000`. A seed fixes the steps, but not the timing
 //! of the sockets. With `--nocapture`, the run ends with the counts of what was checked and skipped.

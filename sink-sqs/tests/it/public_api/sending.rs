@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dispatch_api::dispatch::{DispatchSettings, Dispatcher, MemoryOutbox, Stop};
 use dispatch_api::routes::{DeliverError, RouteTable, TenantRoutes};
-use dispatch_api::{DeliveryContext, Outcome};
+use dispatch_api::{DeliveryContext, Outcome, Outgoing, Sender};
 use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all, maybe_done};
 use http::StatusCode;
@@ -19,7 +19,7 @@ use super::count;
 use super::ledger::{self, Entry, Fate};
 use super::runtimes::{Runtimes, STALL_TIMEOUT, TICK, cancelled, current_thread, ending};
 use super::sinks::{CONCURRENCY, Factory, Handle, INLINE_MAX_BYTES, Model, WRAPPED};
-use super::steps::{Builder, Hook, QUEUES, SendAction, Spec, Swap, Target};
+use super::steps::{Builder, Hook, QUEUES, SendAction, Spec, Swap, Target, Via};
 
 pub(super) struct Sending<'a> {
     server: &'a SqsServer,
@@ -28,6 +28,7 @@ pub(super) struct Sending<'a> {
     dry_runs: Vec<Handle>,
     shared: Handle,
     routes: Arc<TenantRoutes>,
+    sender: Sender,
     /// The tenants' own sinks.
     own: HashMap<&'static str, Model>,
     /// The numbers of the sinks that have been on a route.
@@ -66,15 +67,18 @@ impl<'a> Sending<'a> {
             queue: QUEUES[0],
             store: None,
             batches: true,
+            is_raw: false,
             has_session: seed.is_multiple_of(3),
         };
         let shared = factory.build(spec, 1);
+        let routes = Arc::new(TenantRoutes::new(table_of(&shared)));
         Self {
             server,
             factory,
             handles: vec![shared.clone()],
             dry_runs: Vec::new(),
-            routes: Arc::new(TenantRoutes::new(table_of(&shared))),
+            sender: Sender::for_routes(Arc::clone(&routes), "shop"),
+            routes,
             own: HashMap::new(),
             ever_routed: HashSet::from([shared.model.number]),
             shared,
@@ -112,6 +116,14 @@ impl<'a> Sending<'a> {
                 let (earlier, later) =
                     runtimes.block_on(runtime, join(delivering, self.swap(swap)));
                 self.ledger.push([earlier, later].concat());
+            }
+            SendAction::Retry {
+                hooks,
+                swap,
+                faults,
+            } => {
+                self.join_spawned(runtimes);
+                runtimes.block_on(runtime, self.retry(hooks, swap, faults));
             }
             SendAction::Revoke(hooks) => {
                 self.join_spawned(runtimes);
@@ -159,6 +171,8 @@ impl<'a> Sending<'a> {
                     .with_tenant(hook.tenant),
                 sink: self.sink_of(hook.tenant),
                 fate: Fate::Unknown,
+                has_attribute: hook.via == Via::Sender,
+                retried_at: None,
             }
         };
         hooks.iter().map(entry).collect()
@@ -172,7 +186,10 @@ impl<'a> Sending<'a> {
         carrier: Carrier,
     ) -> impl Future<Output = Vec<Entry>> + use<> {
         let each = entries.into_iter().zip(hooks);
-        join_all(each.map(|(entry, hook)| deliver(Arc::clone(&self.routes), entry, hook, carrier)))
+        join_all(each.map(|(entry, hook)| match hook.via {
+            Via::Sender => send(self.sender.clone(), entry, hook, carrier).left_future(),
+            _ => deliver(Arc::clone(&self.routes), entry, hook, carrier).right_future(),
+        }))
     }
 
     /// Returns the entries of the deliveries that follow the swap.
@@ -245,6 +262,24 @@ impl<'a> Sending<'a> {
         result.unwrap().unwrap_err().code() == "SinkClosed"
     }
 
+    async fn retry(&mut self, mut hooks: Vec<Hook>, mut swap: Option<Swap>, faults: u64) {
+        let later = swap.iter_mut().flat_map(|swap| &mut swap.later);
+        hooks
+            .iter_mut()
+            .chain(later)
+            .for_each(|hook| hook.via = Via::Sender);
+        self.server.clear_faults();
+        self.server
+            .fault(None, Fault::reset().after_storing().times(faults));
+        let delivering = self.deliver(self.entries(&hooks), hooks, Carrier::KeepsRunning);
+        let (earlier, later) = join(delivering, self.swap(swap)).await;
+        let mut entries = [earlier, later].concat();
+        for entry in &mut entries {
+            entry.retried_at = Some(self.sink_of(entry.hook.tenant_id().unwrap()));
+        }
+        self.ledger.push(entries);
+    }
+
     async fn revoke(&mut self, mut hooks: Vec<Hook>) {
         hooks.retain(|hook| self.sink_of(hook.tenant).spec.has_session);
         if hooks.is_empty() {
@@ -277,7 +312,17 @@ impl<'a> Sending<'a> {
             hook.is_large = false;
             count("skipped: an upload on an idle runtime");
         }
-        let unknown = self.entries(&hooks);
+        for hook in &mut hooks {
+            if hook.via == Via::Sender && !self.sink_of(hook.tenant).spec.batches {
+                // Its eight deliveries in flight could all be on the idle runtime.
+                hook.via = Via::Batched;
+                count("skipped: a sender's whole concurrency on an idle runtime");
+            }
+        }
+        let mut unknown = self.entries(&hooks);
+        for entry in unknown.iter_mut().filter(|entry| entry.has_attribute) {
+            entry.retried_at = Some(entry.sink);
+        }
         let delivering = self.deliver(unknown.clone(), hooks, Carrier::MayStop);
         let (started, has_started) = oneshot::channel();
         let task =
@@ -299,7 +344,7 @@ impl<'a> Sending<'a> {
 
     fn deliver_on_threads(&mut self, threads: Vec<Vec<Hook>>) {
         // A cancelled caller's runtime may end during a request that it shares with others.
-        let leaves_batch = |hook: &Hook| hook.polls.is_some() && !hook.is_direct;
+        let leaves_batch = |hook: &Hook| hook.polls.is_some() && hook.via != Via::Direct;
         let carrier = match threads.iter().flatten().any(leaves_batch) {
             true => Carrier::MayStop,
             false => Carrier::KeepsRunning,
@@ -318,7 +363,7 @@ impl<'a> Sending<'a> {
         }
         let hook = Hook {
             tenant,
-            is_direct: false,
+            via: Via::Batched,
             is_large: false,
             polls: None,
         };
@@ -353,7 +398,7 @@ impl<'a> Sending<'a> {
         let (outbox, mut entries) = (Arc::new(MemoryOutbox::new()), self.entries(hooks));
         for entry in &mut entries {
             outbox.push(&entry.hook, self.routes.route(&entry.hook).unwrap().sinks);
-            entry.fate = Fate::Dispatched;
+            (entry.fate, entry.has_attribute) = (Fate::Dispatched, false);
         }
         let dispatcher = || {
             let (routes, services) = (Arc::clone(&self.routes), self.factory.services.clone());
@@ -394,8 +439,23 @@ impl<'a> Sending<'a> {
     }
 }
 
+async fn send(sender: Sender, entry: Entry, hook: Hook, carrier: Carrier) -> Entry {
+    let message = Outgoing::from(entry.hook.clone()).attribute("owner", hook.tenant);
+    let fate = match cancelled(hook.polls, sender.send(message)).await {
+        Some(Ok(_)) => Fate::Stored,
+        Some(Err(error)) => panic!("a send failed: {error}: {entry:?}"),
+        None if hook.polls == Some(0) => Fate::NotStored,
+        None => Fate::Unknown,
+    };
+    Entry {
+        fate,
+        retried_at: (carrier == Carrier::MayStop).then_some(entry.sink),
+        ..entry
+    }
+}
+
 async fn deliver(routes: Arc<TenantRoutes>, entry: Entry, hook: Hook, carrier: Carrier) -> Entry {
-    let result = match hook.is_direct {
+    let result = match hook.via == Via::Direct {
         true => cancelled(hook.polls, routes.deliver(&entry.hook)).await,
         false => cancelled(hook.polls, routes.deliver_batched(&entry.hook)).await,
     };

@@ -200,6 +200,7 @@ impl<'a> Factory<'a> {
             (options.access_key_id, options.secret_access_key) = (None, None);
         }
         let mut options = json!(options);
+        options["format"] = if spec.is_raw { "raw" } else { "message" }.into();
         let mut services = self.services.clone();
         if let Some(store) = spec.store {
             services = services.with_claim_check(Arc::<SlowStore>::clone(&self.stores[store]));

@@ -33,6 +33,12 @@ pub(super) enum SendAction {
         hooks: Vec<Hook>,
         swap: Option<Swap>,
     },
+    /// Like `Deliver`, through the `Sender`, while this many requests lose their responses.
+    Retry {
+        hooks: Vec<Hook>,
+        swap: Option<Swap>,
+        faults: u64,
+    },
     /// Delivers while AWS denies every session, also a new one, and again afterwards.
     Revoke(Vec<Hook>),
     /// Starts deliveries in a task, and leaves the runtime idle after `turns` polls.
@@ -102,6 +108,7 @@ pub(super) struct Spec {
     /// The index of a claim check.
     pub(super) store: Option<usize>,
     pub(super) batches: bool,
+    pub(super) is_raw: bool,
     /// Whether it signs with the application's temporary credentials instead of its own keys.
     pub(super) has_session: bool,
 }
@@ -119,10 +126,17 @@ pub(super) enum Builder {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hook {
     pub(super) tenant: &'static str,
-    pub(super) is_direct: bool,
+    pub(super) via: Via,
     pub(super) is_large: bool,
     /// The future is dropped after this many polls.
     pub(super) polls: Option<usize>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Via {
+    Direct,
+    Batched,
+    Sender,
 }
 
 #[derive(Debug)]
@@ -169,7 +183,7 @@ pub(super) fn draw(seed: u64) -> Vec<Step> {
 }
 
 fn send(rng: &mut Rng) -> SendAction {
-    match rng.u8(..36) {
+    match rng.u8(..39) {
         0..5 => SendAction::Build(spec(rng)),
         5 => SendAction::DryRun(spec(rng)),
         6 => SendAction::CloneHandle(rng.usize(..100)),
@@ -189,6 +203,11 @@ fn send(rng: &mut Rng) -> SendAction {
         },
         14..18 => SendAction::Wrap(rng.usize(..100)),
         18 => SendAction::Revoke(hooks(rng)),
+        36.. => SendAction::Retry {
+            hooks: hooks(rng),
+            swap: rng.bool().then(|| swap(rng)),
+            faults: rng.u64(1..4),
+        },
         choice => SendAction::Deliver {
             hooks: hooks(rng),
             swap: (choice >= 22).then(|| swap(rng)),
@@ -247,6 +266,7 @@ fn spec(rng: &mut Rng) -> Spec {
         queue: QUEUES[rng.choice([0, 0, 1, 2]).unwrap()],
         store: rng.choice([None, Some(0), Some(1)]).unwrap(),
         batches: rng.u8(..6) > 0,
+        is_raw: rng.u8(..3) == 0,
         has_session: rng.bool(),
     }
 }
@@ -255,7 +275,9 @@ fn hooks(rng: &mut Rng) -> Vec<Hook> {
     let count = rng.usize(1..10);
     let hook = |_| Hook {
         tenant: tenant(rng),
-        is_direct: rng.bool(),
+        via: rng
+            .choice([Via::Direct, Via::Batched, Via::Sender])
+            .unwrap(),
         is_large: rng.u8(..4) == 0,
         polls: polls(rng),
     };

@@ -169,7 +169,13 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
         let step = format!("the field {field} of {label}");
         check(is_equal, &step, "it arrives unchanged", "another value")?;
     }
-    let should = expected(context, &should);
+    let mut should = expected(context, &should);
+    if context.profile.has(Capability::OmitsInvalidEventId) {
+        should.attributes.retain(|(name, value)| {
+            let is_difficult = value.iter().any(u8::is_ascii_control);
+            !(Message::may_omit(name) && is_difficult) || stored.attribute(name).is_some()
+        });
+    }
     let step = format!("the message of {label}");
     check_bytes(&step, &should.body, &stored.body)?;
     check_attributes(label, &should.attributes, &stored.attributes)?;

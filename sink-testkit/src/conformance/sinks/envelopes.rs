@@ -35,6 +35,11 @@ fn if_taken(is_taken: bool) -> Fits {
     if is_taken { Fits::Yes } else { Fits::No }
 }
 
+fn takes_controls_in_event_id(context: &Context<'_>) -> bool {
+    context.profile.has(Capability::OmitsInvalidEventId)
+        || !context.profile.has(Capability::RefusesControlCharacters)
+}
+
 const BODIES: &[(&str, &[u8])] = &[
     ("an empty body", b""),
     ("zero bytes", b"\0a\0b\0"),
@@ -186,7 +191,7 @@ fn of_attribute_limits(context: &Context<'_>, call: CallContext) -> [Delivery; 2
             label: format!("{}: a control character in metadata", call.name),
             envelope: keyed("a\u{1}b"),
             ctx: call.checked_in(),
-            fits: if_taken(!profile.has(Capability::RefusesControlCharacters)),
+            fits: if_taken(takes_controls_in_event_id(context)),
         },
     ]
 }
@@ -321,7 +326,11 @@ pub(super) fn claimed(context: &Context<'_>, claim: &str) -> DeliveryContext {
 
 /// What some destinations have no room for.
 fn of_bounds(context: &Context<'_>) -> Vec<Delivery> {
-    let takes_controls = !context.profile.has(Capability::RefusesControlCharacters);
+    let takes_controls = takes_controls_in_event_id(context);
+    let takes_line_break = match context.profile.has(Capability::OmitsInvalidEventId) {
+        true => Fits::Yes,
+        false => Fits::Perhaps,
+    };
     let takes_any_key = !context.profile.has(Capability::BoundedKey);
     let keyed = |key| context.envelope().with_dedupe_key(key);
     let from = |tenant| context.envelope_from(Some(tenant), "harbor", "{}");
@@ -340,7 +349,7 @@ fn of_bounds(context: &Context<'_>) -> Vec<Delivery> {
             keyed("\u{1f}"),
             if_taken(takes_controls),
         ),
-        ("a line break in metadata", forged, Fits::Perhaps),
+        ("a line break in metadata", forged, takes_line_break),
         (
             "a tenant of two words",
             from("two words"),

@@ -1,5 +1,6 @@
 //! The conformance cases of sinks, by subject.
 
+mod additions;
 mod arrives;
 mod batches;
 mod cancellation;
@@ -29,6 +30,7 @@ pub(super) const CASES: &[&[Case]] = &[
     histories::CASES,
     histories::network::CASES,
     arrives::CASES,
+    additions::CASES,
     claims::CASES,
     repeats::CASES,
     errors::CASES,

@@ -121,6 +121,11 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
     promised.dedup_scope = profile.guarantees.dedup_scope;
     promised.batches = profile.guarantees.batches;
     promised.default_concurrency = profile.guarantees.default_concurrency;
+    // The cases of additions run for whatever the sink declares. A profile may also demand them.
+    promised.supports_attributes &= profile.guarantees.supports_attributes;
+    promised.supports_delay &= profile.guarantees.supports_delay;
+    promised.supports_group &= profile.guarantees.supports_group;
+    promised.supports_deduplication_id &= profile.guarantees.supports_deduplication_id;
     check_eq("guarantees", &profile.guarantees, &promised)?;
     check_eq("durable()", &profile.guarantees.durable, &sink.durable())?;
     let bounds_itself = profile.has(Capability::Ceilings) || profile.has(Capability::OwnBounds);

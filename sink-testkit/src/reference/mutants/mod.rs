@@ -4,6 +4,7 @@
 //! one `Seam` that injects the defect. The correct sink, source and broker contain no code for
 //! mutants.
 
+mod additions;
 mod answers;
 mod broken_sink;
 mod broken_source;
@@ -34,6 +35,7 @@ pub(super) use seam::Seam;
 pub fn all() -> impl Iterator<Item = &'static Mutant> {
     [
         carried::MUTANTS,
+        additions::MUTANTS,
         answers::MUTANTS,
         contexts::MUTANTS,
         health::MUTANTS,

@@ -1,0 +1,69 @@
+//! Adapts a function that returns a `Result` to `Handler`.
+
+use std::error::Error;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::delivery::{Received, Settlement};
+use super::handler::Handler;
+use super::payload::PayloadError;
+use super::settings::ConsumerSettings;
+use crate::error::ErrorChain;
+use crate::message::DecodeError;
+use crate::rate_limited_log::RateLimitedLog;
+
+/// Further errors within a minute are only counted.
+const MAX_LOGGED_PER_MINUTE: u64 = 100;
+
+pub(super) struct Fallible<F> {
+    function: F,
+    settings: ConsumerSettings,
+    minute: RateLimitedLog,
+    errors_this_minute: AtomicU64,
+}
+
+impl<F> Fallible<F> {
+    pub(super) fn new(function: F, settings: ConsumerSettings) -> Self {
+        Self {
+            function,
+            settings,
+            minute: RateLimitedLog::new(),
+            errors_this_minute: AtomicU64::new(0),
+        }
+    }
+
+    fn log(&self, received: &Received, error: &(dyn Error + 'static)) {
+        if self.minute.due().is_some() {
+            let errors = self.errors_this_minute.swap(0, Ordering::Relaxed);
+            if errors > MAX_LOGGED_PER_MINUTE {
+                let count = errors - MAX_LOGGED_PER_MINUTE;
+                tracing::warn!(count, "further errors of the handler were not logged");
+            }
+        }
+        if self.errors_this_minute.fetch_add(1, Ordering::Relaxed) < MAX_LOGGED_PER_MINUTE {
+            tracing::warn!(
+                message_id = received.id(),
+                deliveries = received.redelivery_count(),
+                error = %ErrorChain(error),
+                "the handler failed"
+            );
+        }
+    }
+}
+
+impl<F, R> Handler for Fallible<F>
+where
+    F: FnOnce(Received) -> R + Clone + Send + Sync + 'static,
+    R: Future<Output = Result<(), Box<dyn Error + Send + Sync>>> + Send,
+{
+    async fn handle(&self, received: Received) -> Settlement {
+        let Err(error) = self.function.clone()(received.clone()).await else {
+            return Settlement::Ack;
+        };
+        // A message that cannot be read says nothing about the services behind the handler.
+        if error.is::<PayloadError>() || error.is::<DecodeError>() {
+            received.exempt_from_breaker();
+        }
+        self.log(&received, &*error);
+        self.settings.retry_later(&received)
+    }
+}

@@ -1,0 +1,91 @@
+//! Reads the payload of a received message, in either format.
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde_json::error::Category;
+
+use super::delivery::Received;
+use crate::message::{Content, DecodeError, DecodeErrorCode};
+
+/// The reason why a received message has no readable payload. It never quotes the payload.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum PayloadError {
+    /// The message has a reference instead of its payload.
+    #[error(
+        "the payload is in a claim check: fetch it with `claim::redeem` and the reference in \
+         `Received::message`"
+    )]
+    ClaimCheck,
+    /// The body is in the message format, but contradicts itself.
+    #[error("the message is corrupt: {0}")]
+    Corrupt(DecodeError),
+    /// The payload is not the expected JSON.
+    #[error("cannot read the payload as {expected}: {cause} at line {line}, column {column}")]
+    #[non_exhaustive]
+    Json {
+        /// The name of the Rust type.
+        expected: &'static str,
+        /// The kind of mismatch.
+        cause: String,
+        /// The line, counted from 1.
+        line: usize,
+        /// The column, counted from 1.
+        column: usize,
+    },
+}
+
+impl Received {
+    /// Returns the bytes that were sent, in whichever [format](crate::message::Format) the sink
+    /// sent them. For a message from another producer, this is the [body](Self::body).
+    ///
+    /// # Errors
+    ///
+    /// Fails if the payload is in a claim check, or the message is corrupt.
+    pub fn payload(&self) -> Result<Bytes, PayloadError> {
+        use DecodeErrorCode::{
+            InvalidField, InvalidJson, MissingBody, NotAnObject, UnsupportedVersion,
+        };
+        // A raw payload can itself be a message, but then it has another id.
+        let is_own = |id: &str| self.attribute("ankusa_id").is_none_or(|own| own == id);
+        match self.message() {
+            Ok(message) if is_own(&message.id) => match message.content {
+                Content::Inline(payload) => Ok(payload),
+                Content::Claim(_) => Err(PayloadError::ClaimCheck),
+            },
+            Ok(_) => Ok(self.body().clone()),
+            Err(error) => match error.code {
+                InvalidJson | NotAnObject | UnsupportedVersion | InvalidField | MissingBody => {
+                    Ok(self.body().clone())
+                }
+                _ => Err(PayloadError::Corrupt(error)),
+            },
+        }
+    }
+
+    /// Deserializes the [payload](Self::payload) from JSON.
+    ///
+    /// # Errors
+    ///
+    /// Fails if there is no payload, or it is not JSON of this type.
+    pub fn json<T: DeserializeOwned>(&self) -> Result<T, PayloadError> {
+        serde_json::from_slice(&self.payload()?).map_err(|error| PayloadError::Json {
+            expected: std::any::type_name::<T>(),
+            cause: cause_of(&error),
+            line: error.line(),
+            column: error.column(),
+        })
+    }
+}
+
+/// Serde's own messages quote values. Only the name of a missing field is certain to come from the
+/// type.
+fn cause_of(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    let missing = text.strip_prefix("missing field `");
+    match (error.classify(), missing.and_then(|it| it.split_once('`'))) {
+        (Category::Data, Some((field, _))) => format!("missing field `{field}`"),
+        (Category::Data, None) => "unexpected field or value".to_owned(),
+        _ => "invalid JSON".to_owned(),
+    }
+}

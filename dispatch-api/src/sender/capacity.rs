@@ -1,0 +1,129 @@
+//! Limits the sends in progress, for each tenant and for each sink.
+
+use std::num::NonZeroUsize;
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::poll_immediate;
+use tokio::sync::{Mutex, MutexGuard, Notify, Semaphore, SemaphorePermit};
+use tokio::task::unconstrained;
+use tokio::time::{Instant, timeout_at};
+
+use crate::batch::BatchSettings;
+use crate::error::{ErrorClass, Outcome, SinkError, is_deferral};
+use crate::plugin::services::DEFAULT_SINK_CONCURRENCY;
+use crate::sink::{ConcurrencyLimit, Receipt, Sink};
+
+/// The shortest wait for a sink whose queue is full, which may request none.
+const MIN_DEFERRAL: Duration = Duration::from_millis(10);
+
+/// Admits one tenant's sends in the order of their first polls.
+pub(super) struct TenantCapacity {
+    /// A semaphore alone would grant its permits in order, but their tasks could run in any.
+    turn: Mutex<()>,
+    sends: Semaphore,
+}
+
+pub(super) struct Admission<'a> {
+    /// Holds back the tenant's later sends until this one has its position at its sinks.
+    pub(super) turn: MutexGuard<'a, ()>,
+    /// Held during backoffs too, so that an outage does not multiply the requests.
+    pub(super) permit: SemaphorePermit<'a>,
+}
+
+impl TenantCapacity {
+    pub(super) fn new() -> Self {
+        Self {
+            turn: Mutex::new(()),
+            sends: Semaphore::new(BatchSettings::default().queue_max_tenant_entries),
+        }
+    }
+
+    pub(super) async fn admit(&self, deadline: Instant) -> Result<Admission<'_>, SinkError> {
+        // Unconstrained, or a task that has used up its budget would yield before it joins the queue.
+        let turn = timeout_at(deadline, unconstrained(self.turn.lock())).await;
+        Ok(Admission {
+            turn: turn.map_err(|_| timed_out())?,
+            permit: acquire(&self.sends, deadline).await?,
+        })
+    }
+}
+
+/// Keeps all tenants within the limits of one sink.
+pub(super) struct SinkCapacity {
+    deliveries: Semaphore,
+    finished: Notify,
+}
+
+impl SinkCapacity {
+    /// `concurrency` is the sink's option of that name.
+    pub(super) fn new(sink: &dyn Sink, concurrency: Option<NonZeroUsize>) -> Self {
+        let guarantees = sink.guarantees();
+        let concurrency = concurrency.filter(|_| !guarantees.batches);
+        let limit = match (
+            concurrency.or(guarantees.default_concurrency),
+            sink.concurrency_limit(),
+        ) {
+            (Some(limit), _) => limit.get(),
+            (None, ConcurrencyLimit::HostLimited) => DEFAULT_SINK_CONCURRENCY.get(),
+            (None, ConcurrencyLimit::SelfLimited) => BatchSettings::default().queue_max_entries,
+        };
+        Self {
+            deliveries: Semaphore::new(limit.min(Semaphore::MAX_PERMITS)),
+            finished: Notify::new(),
+        }
+    }
+
+    /// Makes one attempt, and drops `turn` once the sink has accepted the delivery.
+    ///
+    /// A sink whose own queue is full rejects the delivery in its first poll. The delivery then
+    /// keeps its turn, and starts again when another has finished.
+    pub(super) async fn attempt<F: Future<Output = Result<Receipt, SinkError>>>(
+        &self,
+        turn: impl Sized,
+        deadline: Instant,
+        deliver: impl Fn() -> F,
+    ) -> Result<Receipt, SinkError> {
+        let _permit = acquire(&self.deliveries, deadline).await?;
+        loop {
+            let mut delivery = pin!(deliver());
+            let Some(result) = poll_immediate(delivery.as_mut()).await else {
+                drop(turn);
+                let result = delivery.await;
+                self.finished.notify_one();
+                return result;
+            };
+            let Some(delay) = result.as_ref().err().and_then(deferral) else {
+                return result;
+            };
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let until = Instant::now() + delay.min(remaining);
+            let _ = timeout_at(until, self.finished.notified()).await;
+            if Instant::now() >= deadline {
+                return result;
+            }
+        }
+    }
+}
+
+fn deferral(error: &SinkError) -> Option<Duration> {
+    match error.class() {
+        ErrorClass::RetryAfter(delay) if is_deferral(error.code()) => Some(delay.max(MIN_DEFERRAL)),
+        _ => None,
+    }
+}
+
+async fn acquire(
+    semaphore: &Semaphore,
+    deadline: Instant,
+) -> Result<SemaphorePermit<'_>, SinkError> {
+    match timeout_at(deadline, unconstrained(semaphore.acquire())).await {
+        Ok(Ok(permit)) if Instant::now() < deadline => Ok(permit),
+        _ => Err(timed_out()),
+    }
+}
+
+fn timed_out() -> SinkError {
+    let text = "the sender's timeout elapsed while the message waited behind earlier ones";
+    SinkError::transient(Outcome::NotStored, "Timeout", text)
+}

@@ -1,0 +1,188 @@
+//! `Outgoing`: a message for a sender.
+
+use std::fmt;
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use crate::encoding::Fingerprint;
+use crate::envelope::Envelope;
+use crate::error::SinkError;
+use crate::message::additions::{Additions, is_valid_id};
+use crate::message::context::DeliveryContext;
+use crate::plugin::HostServices;
+
+/// A message for a [`Sender`](super::Sender).
+///
+/// ```
+/// # use {dispatch_api::Outgoing, std::time::Duration};
+/// # let order = [1];
+/// let message = Outgoing::json(&order)?
+///     .attribute("kind", "order")
+///     .delay(Duration::from_secs(30));
+/// # Ok::<(), dispatch_api::SinkError>(())
+/// ```
+///
+/// If a value is invalid, or the sink does not support it, the send fails before any request.
+///
+/// | Method | SQS standard | SQS FIFO | NATS | Kafka | HTTP |
+/// |---|---|---|---|---|---|
+/// | [`attribute`](Self::attribute) | Up to 10 | Up to 10 | Header | Header | Header |
+/// | [`delay`](Self::delay) | Up to 15 minutes | No | No | No | No |
+/// | [`group`](Self::group) | Fair queuing | Message group | Ordering key | Record key | No |
+/// | [`deduplication_id`](Self::deduplication_id) | No | Yes | Yes | No | No |
+///
+/// Every send gives the message a new id, so sending a clone stores a second message. A message
+/// that is converted from an [`Envelope`] keeps the envelope's id and source.
+#[derive(Clone)]
+#[must_use]
+pub struct Outgoing {
+    body: Body,
+    tenant: Option<String>,
+    additions: Additions,
+}
+
+#[derive(Clone)]
+enum Body {
+    Own {
+        bytes: Bytes,
+        content_type: &'static str,
+    },
+    Hook(Envelope),
+}
+
+impl Outgoing {
+    /// Creates a message whose payload is `value` as JSON.
+    ///
+    /// # Errors
+    ///
+    /// Returns a `Permanent` error with code `InvalidJson` if the value cannot be serialized.
+    pub fn json<T: Serialize + ?Sized>(value: &T) -> Result<Self, SinkError> {
+        let bytes = serde_json::to_vec(value).map_err(|error| {
+            SinkError::permanent("InvalidJson", "cannot serialize the value as JSON")
+                .with_source(error)
+        })?;
+        Ok(Self::of(bytes.into(), "application/json"))
+    }
+
+    /// Creates a message whose payload is `text`.
+    pub fn text(text: impl Into<String>) -> Self {
+        Self::of(text.into().into(), "text/plain; charset=utf-8")
+    }
+
+    /// Creates a message whose payload is `bytes`.
+    ///
+    /// SQS carries only text. For other bytes, give the sink the
+    /// [message format](crate::message::Format::Message).
+    pub fn bytes(bytes: impl Into<Bytes>) -> Self {
+        Self::of(bytes.into(), "application/octet-stream")
+    }
+
+    fn of(bytes: Bytes, content_type: &'static str) -> Self {
+        Self {
+            body: Body::Own {
+                bytes,
+                content_type,
+            },
+            tenant: None,
+            additions: Additions::default(),
+        }
+    }
+
+    /// Sets an attribute, and replaces an earlier one of that name.
+    ///
+    /// A name has 1 to 256 ASCII letters, digits, `_`, `-` and `.`. The names `content_type` and
+    /// `dispatch_redelivery` are reserved, as are those that start with `ankusa_` or `x-ankusa-`.
+    /// The destination may have further rules.
+    pub fn attribute(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.additions.set_attribute(name.into(), value.into());
+        self
+    }
+
+    /// Hides the message from consumers for at least this long. SQS rounds up to whole seconds.
+    pub fn delay(mut self, delay: Duration) -> Self {
+        self.additions.delay = Some(delay);
+        self
+    }
+
+    /// Sets the group within which an ordered queue keeps the order of its messages.
+    ///
+    /// A group has 1 to 128 ASCII letters, digits and punctuation marks. Without one, the sink's
+    /// default applies: all messages of a tenant form one group, and are consumed one at a time.
+    pub fn group(mut self, group: impl Into<String>) -> Self {
+        self.additions.group = Some(group.into());
+        self
+    }
+
+    /// Makes the queue drop this message if it has recently stored one with the same id. The sender's
+    /// own retries are deduplicated without it.
+    ///
+    /// The id has the same form as a [group](Self::group). If the message has a tenant, the queue
+    /// gets a digest of both, so that tenants who share it cannot drop each other's messages.
+    pub fn deduplication_id(mut self, id: impl Into<String>) -> Self {
+        self.additions.deduplication_id = Some(id.into());
+        self
+    }
+
+    /// Sets the tenant, which selects the [route](super::Sender::for_routes) and has its own
+    /// share of the sender's capacity.
+    pub fn tenant(mut self, tenant: impl Into<String>) -> Self {
+        self.tenant = Some(tenant.into());
+        self
+    }
+
+    /// Returns the envelope, and the context of its first attempt.
+    pub(super) fn into_delivery(
+        self,
+        source: &str,
+        services: &HostServices,
+    ) -> (Envelope, DeliveryContext) {
+        let mut envelope = match self.body {
+            Body::Own {
+                bytes,
+                content_type,
+            } => services
+                .new_envelope(source, bytes)
+                .with_content_type(content_type),
+            Body::Hook(envelope) => envelope,
+        };
+        if let Some(tenant) = self.tenant {
+            envelope = envelope.with_tenant(tenant);
+        }
+        let mut additions = self.additions;
+        // An invalid id stays as it is, so that the send rejects it.
+        if let (Some(tenant), Some(id)) = (envelope.tenant_id(), &mut additions.deduplication_id)
+            && is_valid_id(id)
+        {
+            *id = Fingerprint::of([tenant.as_bytes(), id.as_bytes()]).to_hex();
+        }
+        let ctx = DeliveryContext::attempt(NonZeroU32::MIN).with_additions(additions);
+        (envelope, ctx)
+    }
+}
+
+impl From<Envelope> for Outgoing {
+    fn from(envelope: Envelope) -> Self {
+        Self {
+            body: Body::Hook(envelope),
+            tenant: None,
+            additions: Additions::default(),
+        }
+    }
+}
+
+impl fmt::Debug for Outgoing {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let bytes = match &self.body {
+            Body::Own { bytes, .. } => bytes,
+            Body::Hook(envelope) => envelope.body(),
+        };
+        f.debug_struct("Outgoing")
+            .field("bytes", &bytes.len())
+            .field("tenant", &self.tenant)
+            .field("additions", &self.additions)
+            .finish()
+    }
+}

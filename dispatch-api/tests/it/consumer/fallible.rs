@@ -1,0 +1,117 @@
+//! `Consumer::run_until`, and the payloads that its handlers read.
+
+use std::num::NonZeroUsize;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dispatch_api::consume::{Consumer, Lease, Received, SourceExt as _};
+use dispatch_api::message::Message;
+use dispatch_api::plugin::HostServices;
+use dispatch_api::{DeliveryContext, Outgoing, Sender};
+use sink_testkit::doubles::MemoryQueue;
+use tokio::time::{Instant, sleep};
+
+#[derive(Debug, PartialEq, serde::Deserialize)]
+struct Order {
+    id: u32,
+}
+
+#[tokio::test(start_paused = true)]
+async fn ok_deletes_and_an_error_is_retried_with_backoff_until_the_dead_letter_queue() {
+    let (queue, began) = (MemoryQueue::new(), Instant::now());
+    let sender = Sender::new(queue.clone());
+    let delayed = Outgoing::text("1").delay(Duration::from_secs(60));
+    for message in [delayed, Outgoing::text("bad")] {
+        sender.send(message).await.unwrap();
+    }
+    let calls = Arc::new(Mutex::new(Vec::new()));
+    let seen = Arc::clone(&calls);
+    let handler = async move |received: Received| {
+        seen.lock().unwrap().push(began.elapsed().as_secs_f64());
+        received.json::<u32>()?;
+        Ok(())
+    };
+    let limited = queue.clone().max_attempts(3).dead_letter("any");
+    let running = Consumer::default().run_until(limited, handler, queue.emptied());
+    let report = tokio::spawn(running).await.unwrap().unwrap();
+
+    assert_eq!(
+        (report.acked, report.retried, report.dead_lettered),
+        (1, 2, 1)
+    );
+    assert_eq!(queue.dead_letters()[0].body(), "bad");
+    let calls = calls.lock().unwrap();
+    for (call, range) in calls.iter().zip([0.0..0.1, 0.8..1.5, 2.4..4.1, 60.0..60.3]) {
+        assert!(range.contains(call), "{calls:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_waits_for_handlers_within_the_grace_period() {
+    for (consumer, seconds, acked, ended) in [
+        (Consumer::default(), 20, 1, 20),
+        (Consumer::default(), 100, 0, 26),
+        (Consumer::default().grace_period(Duration::MAX), 100, 1, 100),
+    ] {
+        let (queue, began) = (MemoryQueue::new(), Instant::now());
+        Sender::new(queue.clone())
+            .send(Outgoing::text("x"))
+            .await
+            .unwrap();
+        let handler = async move |_| {
+            sleep(Duration::from_secs(seconds)).await;
+            Ok(())
+        };
+        let shutdown = sleep(Duration::from_secs(1));
+        let report = consumer
+            .run_until(queue.clone(), handler, shutdown)
+            .await
+            .unwrap();
+        assert_eq!((report.acked, began.elapsed().as_secs()), (acked, ended));
+        assert_eq!(queue.messages().len() as u64, 1 - acked);
+    }
+}
+
+#[test]
+fn json_reads_either_format_and_no_error_quotes_the_payload() {
+    let wrapped = |payload: &str, ctx: &DeliveryContext| {
+        let hook = HostServices::new().new_envelope("shop", payload.to_owned());
+        Message::for_delivery(&hook, ctx, NonZeroUsize::MIN).encode()
+    };
+    let (order, direct) = (r#"{"id":7}"#, DeliveryContext::direct());
+    let claim = "urn:ankusa:claim:v1:default:01KDVDNA3V24H36H2NCSVRG005";
+    let claimed = direct.clone().with_claim(claim.parse().unwrap());
+    for (body, expected) in [
+        (order.to_owned(), Ok(())),
+        (wrapped(order, &direct), Ok(())),
+        (r#"{"v":1,"id":7}"#.to_owned(), Ok(())),
+        (wrapped(order, &claimed), Err("in a claim check")),
+        (
+            wrapped(order, &direct).replace(r#""size":8"#, r#""size":9"#),
+            Err("corrupt"),
+        ),
+        (
+            r#"{"id":"canary"}"#.to_owned(),
+            Err("unexpected field or value at line 1, column 14"),
+        ),
+        (
+            r#"{"canary":1}"#.to_owned(),
+            Err("Order: missing field `id`"),
+        ),
+        ("canary".to_owned(), Err("invalid JSON")),
+    ] {
+        match (
+            Received::new("m", body, Lease::unlimited()).json::<Order>(),
+            expected,
+        ) {
+            (Err(error), Err(cause)) => {
+                assert!(error.to_string().contains(cause), "{error}");
+                assert!(!format!("{error} {error:?}").contains("canary"));
+            }
+            (read, _) => assert_eq!((read, expected), (Ok(Order { id: 7 }), Ok(()))),
+        }
+    }
+    let forwarded = Received::new("m", wrapped(order, &direct), Lease::unlimited())
+        .with_attributes(vec![("ankusa_id".to_owned(), "another".into())]);
+    assert_eq!(forwarded.payload().unwrap(), forwarded.body());
+}

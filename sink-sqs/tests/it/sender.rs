@@ -1,0 +1,237 @@
+//! An application's own messages, through a `Sender`.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
+
+use dispatch_api::message::Format;
+use dispatch_api::plugin::HostServices;
+use dispatch_api::{ErrorClass, Outgoing, Sender};
+use futures_util::FutureExt as _;
+use futures_util::future::{join_all, try_join_all};
+use serde_json::json;
+use sink_sqs::{SinkOptions, SqsSink};
+use sink_testkit::sqs::{EntryFault, Fault, Operation, PeekedMessage, SqsServer};
+
+use crate::bench::{FIFO_QUEUE, QUEUE, config};
+use crate::test_size::sized;
+
+async fn server() -> SqsServer {
+    let server = SqsServer::start().await.unwrap();
+    server.create_queue(QUEUE, []).await.unwrap();
+    let fifo = [("FifoQueue", "true")];
+    server.create_queue(FIFO_QUEUE, fifo).await.unwrap();
+    server
+}
+
+fn sink(server: &SqsServer, queue: &str, change: impl FnOnce(&mut SinkOptions)) -> SqsSink {
+    let mut options = config("");
+    options.timeout_ms = Some(60_000);
+    change(&mut options);
+    SqsSink::for_queue_with(server.queue_url(queue), options, &HostServices::new()).unwrap()
+}
+
+fn attributes(message: &PeekedMessage) -> BTreeMap<&str, &str> {
+    let all = message.attributes.iter();
+    all.map(|(name, value)| (&**name, value.as_str().unwrap()))
+        .collect()
+}
+
+fn with_attributes(count: usize) -> Outgoing {
+    (0..count).fold(Outgoing::text("x"), |it, n| {
+        it.attribute(format!("a{n}"), "v")
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_burst_arrives_in_full_batches_and_in_the_order_of_each_group() {
+    // With the small queue, the sink rejects most sends at first.
+    for (count, queue_max) in [(sized(5_000, 100_000), None), (2_000, Some(100))] {
+        let server = server().await;
+        let sender = Sender::new(sink(&server, FIFO_QUEUE, |it| {
+            it.batch_queue_max = queue_max
+        }));
+        let sends = (0..count).map(|number: usize| {
+            let message = Outgoing::text(number.to_string()).group((number % 4).to_string());
+            // Starts in order, and continues on any thread.
+            let mut send = Box::pin(sender.send(message));
+            assert!((&mut send).now_or_never().is_none());
+            tokio::spawn(send).map(Result::unwrap)
+        });
+        try_join_all(sends).await.unwrap();
+
+        let mut next = HashMap::new();
+        for message in server.messages(FIFO_QUEUE).unwrap() {
+            let group: usize = message.group_id.unwrap().parse().unwrap();
+            let expected = next.entry(group).or_insert(group);
+            assert_eq!(message.body, expected.to_string());
+            *expected += 4;
+        }
+        assert!(next.len() == 4 && next.values().all(|next| *next >= count));
+        let requests = server.requests_of(Operation::SendMessageBatch).len();
+        if queue_max.is_none() {
+            assert!(requests <= count / 10 + count / 100, "{requests} requests");
+        }
+    }
+}
+
+#[tokio::test]
+async fn with_faults_every_ok_is_stored_and_a_fifo_queue_stores_it_once() {
+    for queue in [QUEUE, FIFO_QUEUE] {
+        let server = server().await;
+        let failed =
+            |index, _: &str| (index == 3).then(|| EntryFault::failed("InternalError", false));
+        for fault in [
+            Fault::reset().after_storing(),
+            Fault::reset(),
+            Fault::truncated(),
+            Fault::entries(failed),
+        ] {
+            server.fault(Operation::SendMessageBatch, fault.times(3));
+        }
+        let sender = Sender::new(sink(&server, queue, |_| ()));
+        let sends = (0..500).map(|number| sender.send(Outgoing::json(&number).unwrap()));
+        assert!(join_all(sends).await.iter().all(Result::is_ok));
+        assert_eq!(server.pending_faults(), 0);
+
+        let stored = server.messages(queue).unwrap();
+        let mut numbers = Vec::from_iter(stored.iter().map(|it| it.body.parse::<u32>().unwrap()));
+        numbers.sort_unstable();
+        if queue == QUEUE {
+            numbers.dedup();
+        }
+        assert_eq!(numbers, Vec::from_iter(0..500));
+    }
+}
+
+#[tokio::test]
+async fn what_sqs_would_reject_fails_with_its_cause_before_any_request() {
+    let server = server().await;
+    let [standard, fifo] = [QUEUE, FIFO_QUEUE].map(|queue| sink(&server, queue, |_| ()));
+    let wrapping = standard.clone().with_format(Format::Message);
+    let text = || Outgoing::text("x");
+    for (sink, message, expected) in [
+        (
+            &standard,
+            text().attribute("a b", "v"),
+            "InvalidAttribute: invalid attribute \"a b\": expected a name",
+        ),
+        (&standard, text().attribute("", "v"), "expected a name"),
+        (&standard, text().attribute("Ankusa_id", "v"), "reserved"),
+        (&standard, text().attribute("content_type", "v"), "reserved"),
+        (
+            &standard,
+            text().attribute("AWS.trace", "v"),
+            "SQS reserves",
+        ),
+        (&standard, text().attribute("a..b", "v"), "a period"),
+        (&standard, text().attribute("a", ""), "an empty value"),
+        (
+            &standard,
+            text().attribute("a", "canary\0"),
+            "contains U+0000",
+        ),
+        (
+            &standard,
+            with_attributes(11),
+            "TooManyAttributes: the message has 11",
+        ),
+        (&wrapping, with_attributes(6), "the message format uses 5"),
+        (
+            &standard,
+            text().delay(Duration::from_secs(901)),
+            "15 minutes",
+        ),
+        (
+            &fifo,
+            text().delay(Duration::from_secs(1)),
+            "a FIFO queue does not",
+        ),
+        (
+            &standard,
+            text().deduplication_id("d"),
+            "a standard SQS queue does not",
+        ),
+        (
+            &fifo,
+            text().deduplication_id("canary d"),
+            "InvalidDeduplicationId",
+        ),
+        (&fifo, text().group("canary g"), "InvalidGroupId"),
+        (&standard, Outgoing::bytes(vec![0xff]), "not UTF-8"),
+    ] {
+        let error = Sender::new(sink.clone()).send(message).await.unwrap_err();
+        assert_eq!(error.class(), ErrorClass::Permanent);
+        assert!(error.to_string().contains(expected), "{error}");
+        assert!(!format!("{error:?}").contains("canary"), "{error:?}");
+    }
+    assert_eq!(server.requests().len(), 0);
+}
+
+#[tokio::test]
+async fn our_attributes_yield_to_the_callers_as_far_as_the_format_allows() {
+    let server = server().await;
+    let raw = sink(&server, QUEUE, |_| ());
+    let wrapping = raw.clone().with_format(Format::Message);
+    let hook = HostServices::new()
+        .new_envelope("shop", "{}")
+        .with_event_type("paid");
+    let hook = hook.with_trace("00-parent", None);
+    let standard = "ankusa_id ankusa_idempotency_key ankusa_message_version ankusa_source_id";
+    for (sink, count, ours) in [
+        (
+            &raw,
+            0,
+            format!("ankusa_event_type {standard} content_type traceparent"),
+        ),
+        (&raw, 9, "ankusa_id".to_owned()),
+        (&raw, 10, String::new()),
+        (
+            &wrapping,
+            4,
+            format!("ankusa_event_type {standard} content_type"),
+        ),
+        (&wrapping, 5, format!("{standard} content_type")),
+    ] {
+        let add = |it: Outgoing, number| it.attribute(format!("A{number}"), "v");
+        let message = (0..count).fold(hook.clone().into(), add);
+        Sender::new(sink.clone()).send(message).await.unwrap();
+        let stored = server.messages(QUEUE).unwrap().pop().unwrap();
+        let names = Vec::from_iter(attributes(&stored).into_keys());
+        assert_eq!(names[count..].join(" "), ours);
+    }
+}
+
+#[tokio::test]
+async fn fixed_attributes_are_on_every_message_and_are_validated_with_the_options() {
+    let server = server().await;
+    let build = |format, attributes| {
+        let mut options = json!(config(&server.queue_url(QUEUE)));
+        (options["format"], options["attributes"]) = (json!(format), attributes);
+        SqsSink::from_options(&options, &HostServices::new())
+    };
+    let sender = Sender::new(build("message", json!({"env": "prod", "team": "a"})).unwrap());
+    sender
+        .send(Outgoing::text("x").attribute("team", "b"))
+        .await
+        .unwrap();
+    let stored = server.messages(QUEUE).unwrap().remove(0);
+    assert_eq!(
+        ["env", "team"].map(|name| attributes(&stored)[name]),
+        ["prod", "b"]
+    );
+
+    let three = json!({"a": "1", "b": "2", "c": "3"});
+    build("raw", three.clone()).unwrap();
+    for (attributes, expected) in [
+        (three, "attributes: expected at most 2"),
+        (
+            json!({"ankusa_id": "1"}),
+            "attributes.ankusa_id: the name is reserved",
+        ),
+        (json!({"a": ""}), "attributes.a: SQS rejects an empty value"),
+        (json!(["a"]), "attributes: expected a table"),
+    ] {
+        let problems = build("message", attributes).unwrap_err().to_string();
+        assert!(problems.starts_with(expected), "{problems}");
+    }
+}

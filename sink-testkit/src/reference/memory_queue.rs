@@ -1,0 +1,218 @@
+//! `MemoryQueue`: one queue of the reference broker, for the unit tests of applications.
+
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dispatch_api::consume::{Lease, Received, Source, SourceError, Subscription, SubscriptionPlan};
+use dispatch_api::message::{Format, Message};
+use dispatch_api::plugin::{DrainReport, Fingerprint, Guarantees, InFlight, Ordering};
+use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
+use tokio::time::{Instant, sleep};
+
+use super::broker::{Alphabet, Broker, DEDUP_WINDOW, MAX_ATTRIBUTES, QueueKind};
+use super::source::{ReferenceSource, SourceSettings};
+use crate::conformance::StoredMessage;
+
+const QUEUE: &str = "memory";
+const DEAD_LETTERS: &str = "dead";
+const CONSUMER_GROUP: &str = "consumers";
+const MAX_MESSAGE_BYTES: usize = 1 << 20;
+/// Short, because a shutdown waits for the open receive.
+const WAIT: Duration = Duration::from_millis(20);
+
+/// A queue in memory that is both a sink and a queue source. Clones are the same queue.
+///
+/// It behaves like an SQS queue in the raw format: it has attributes, groups, leases and
+/// redeliveries, and either delays or deduplication. It follows Tokio's clock, so a paused test
+/// skips delays and backoffs. It is meant for up to a few thousand messages.
+///
+/// ```
+/// use dispatch_api::consume::{Consumer, Received};
+/// use dispatch_api::{Outgoing, Sender};
+/// use sink_testkit::doubles::MemoryQueue;
+///
+/// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let queue = MemoryQueue::new();
+/// Sender::new(queue.clone()).send(Outgoing::json(&7)?.attribute("kind", "order")).await?;
+/// assert_eq!(queue.messages()[0].attribute("kind"), Some("order"));
+///
+/// let handler = async |received: Received| {
+///     println!("order {}", received.json::<u32>()?);
+///     Ok(())
+/// };
+/// let report = Consumer::default().run_until(queue.clone(), handler, queue.emptied()).await?;
+/// assert_eq!(report.acked, 1);
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct MemoryQueue {
+    broker: Arc<Broker>,
+    kind: QueueKind,
+    in_flight: InFlight,
+}
+
+impl MemoryQueue {
+    /// Creates an empty standard queue.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::of(QueueKind::Plain)
+    }
+
+    /// Creates an empty FIFO queue.
+    #[must_use]
+    pub fn fifo() -> Self {
+        Self::of(QueueKind::Ordered)
+    }
+
+    fn of(kind: QueueKind) -> Self {
+        let broker = Broker::new();
+        for name in [QUEUE, DEAD_LETTERS] {
+            broker.create(name, kind, Alphabet::Any, MAX_MESSAGE_BYTES);
+        }
+        Self {
+            broker: Arc::new(broker),
+            kind,
+            in_flight: InFlight::new(),
+        }
+    }
+
+    /// Returns the messages that are neither deleted nor dead-lettered, oldest first.
+    #[must_use]
+    pub fn messages(&self) -> Vec<Received> {
+        self.unconsumed(QUEUE)
+    }
+
+    /// Returns the messages that have used up their attempts. A consumer sets that limit with
+    /// `queue.max_attempts(3).dead_letter("dead")`, where any name will do.
+    #[must_use]
+    pub fn dead_letters(&self) -> Vec<Received> {
+        self.unconsumed(DEAD_LETTERS)
+    }
+
+    /// Returns a future that completes when there are no [messages](Self::messages). It has no
+    /// timeout, so it never completes if a handler keeps failing without a limit on attempts.
+    pub fn emptied(&self) -> impl Future<Output = ()> + Send + use<> {
+        let broker = Arc::clone(&self.broker);
+        async move {
+            while !broker.unconsumed(QUEUE, CONSUMER_GROUP).is_empty() {
+                sleep(WAIT).await;
+            }
+        }
+    }
+
+    fn unconsumed(&self, queue: &str) -> Vec<Received> {
+        let messages = self.broker.unconsumed(queue, CONSUMER_GROUP).into_iter();
+        let as_received = |message: StoredMessage| {
+            let id = message.provider_id.unwrap_or_default();
+            Received::new(id, message.body, Lease::unlimited())
+                .with_attributes(message.attributes)
+                .with_group(message.key)
+        };
+        messages.map(as_received).collect()
+    }
+
+    fn is_fifo(&self) -> bool {
+        self.kind == QueueKind::Ordered
+    }
+
+    fn encode(&self, envelope: &Envelope, ctx: &DeliveryContext) -> StoredMessage {
+        let mut message = Message::for_delivery(envelope, ctx, NonZeroUsize::MAX);
+        message.format = Format::Raw;
+        let mut stored = StoredMessage::new(envelope.body().clone());
+        let room = MAX_ATTRIBUTES.saturating_sub(ctx.attributes().len());
+        let standard = message.attributes().into_iter();
+        for (name, value) in standard.filter(|(_, value)| !value.is_empty()).take(room) {
+            stored = stored.with_attribute(name, value.into_owned());
+        }
+        for (name, value) in ctx.attributes() {
+            stored = stored.with_attribute(name, Bytes::from(value.clone()));
+        }
+        stored.key = self.ordering_key(envelope, ctx);
+        stored.dedup_id = self.is_fifo().then(|| message.deduplication_id());
+        stored.delay = ctx.delay();
+        stored
+    }
+}
+
+impl Default for MemoryQueue {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+#[async_trait]
+impl Sink for MemoryQueue {
+    async fn deliver(
+        &self,
+        envelope: &Envelope,
+        ctx: &DeliveryContext,
+    ) -> Result<Receipt, SinkError> {
+        let _running = self.in_flight.enter()?;
+        self.guarantees().check_additions(ctx)?;
+        match self.broker.send(QUEUE, self.encode(envelope, ctx)) {
+            Ok(stored) => Ok(Receipt::new().with_provider_id(stored.message_id)),
+            Err(code) => Err(SinkError::permanent(code, "the queue rejected the message")),
+        }
+    }
+
+    fn guarantees(&self) -> Guarantees {
+        dispatch_api::__private::declare_sink(&self.in_flight);
+        let guarantees = Guarantees::new(true)
+            .with_max_message_bytes(MAX_MESSAGE_BYTES)
+            .with_max_attributes(MAX_ATTRIBUTES)
+            .with_attribute_support(true)
+            .with_group_support(true)
+            .with_delay_support(!self.is_fifo());
+        if !self.is_fifo() {
+            return guarantees;
+        }
+        let address = Arc::as_ptr(&self.broker).addr().to_be_bytes();
+        guarantees
+            .with_ordering(Ordering::PerKey)
+            .with_dedup_window(DEDUP_WINDOW)
+            .with_dedup_scope(Fingerprint::of([QUEUE.as_bytes(), &address]))
+            .with_deduplication_id_support(true)
+    }
+
+    fn ordering_key(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Option<String> {
+        let tenant = envelope.tenant_id().unwrap_or_default();
+        let default = || format!("{tenant}/{}", envelope.source_id());
+        let key = ctx.ordering_key().map(str::to_owned);
+        key.or_else(|| self.is_fifo().then(default))
+    }
+
+    async fn drain(&self, deadline: Instant) -> DrainReport {
+        self.in_flight.drain(deadline).await
+    }
+}
+
+#[async_trait]
+impl Source for MemoryQueue {
+    async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
+        let mut plan = plan.clone();
+        plan.dead_letter = plan.dead_letter.map(|_| DEAD_LETTERS.to_owned());
+        let source = ReferenceSource {
+            settings: SourceSettings {
+                queue: QUEUE.to_owned(),
+                kind: self.kind,
+                group: CONSUMER_GROUP.to_owned(),
+                has_groups: false,
+                key: 0,
+                lease: Duration::from_secs(30),
+                wait: WAIT,
+                timeout: Duration::from_secs(5),
+                is_batched: false,
+                is_ordered: self.is_fifo(),
+                receives_singly: true,
+                extends: true,
+                missing_code: "DestinationMissing",
+            },
+            broker: Arc::clone(&self.broker),
+            wire: Arc::<Broker>::clone(&self.broker),
+        };
+        source.open(&plan).await
+    }
+}
