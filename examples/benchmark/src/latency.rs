@@ -4,12 +4,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dispatch_api::Sink;
+use dispatch_api::{Envelope, Sink};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::Failure;
+use crate::client::sender::{as_outgoing, sender};
 use crate::client::{endpoint, queue_url, sink};
 use crate::workload::{Workload, context};
 
@@ -28,37 +29,62 @@ pub(crate) struct Latency {
     pub(crate) steady_median: f64,
     /// p99 messages of the stream were answered within.
     pub(crate) steady_p99: f64,
+    /// The median of lone messages through a `Sender`.
+    pub(crate) lone_of_sender: f64,
+    /// The same through `aws-sdk-sqs`, in a build that has it.
+    pub(crate) lone_of_sdk: Option<f64>,
 }
 
 /// Measures and prints one line.
 pub(crate) async fn measure(addr: SocketAddr, seconds: u64) -> Result<(), Failure> {
-    let sink: Arc<dyn Sink> = Arc::new(sink(&queue_url(&endpoint(addr, false)), true)?);
-    let lone = lone(&sink, seconds * LONE_PER_SECOND).await?;
+    let (url, count) = (queue_url(&endpoint(addr, false)), seconds * LONE_PER_SECOND);
+    let (sink, sender): (Arc<dyn Sink>, _) = (Arc::new(sink(&url, true)?), sender(&url)?);
+    let deliver = async |hook: &Envelope| Ok(sink.deliver(hook, &context()).await.map(drop)?);
+    let send = async |hook: &Envelope| Ok(sender.send(as_outgoing(hook)?).await.map(drop)?);
+    let lone_median = lone(count, deliver).await?;
     let steady = steady(&sink, seconds).await?;
     let latency = Latency {
-        lone_median: at(&lone, 0.5),
+        lone_median,
         steady_median: at(&steady, 0.5),
         steady_p99: at(&steady, 0.99),
+        lone_of_sender: lone(count, send).await?,
+        #[cfg(feature = "peers")]
+        lone_of_sdk: Some(lone_of_sdk(addr, count).await?),
+        #[cfg(not(feature = "peers"))]
+        lone_of_sdk: None,
     };
     println!("{}", serde_json::to_string(&latency)?);
     Ok(())
 }
 
-/// One message after the other, each on an idle sink.
-async fn lone(sink: &Arc<dyn Sink>, count: u64) -> Result<Vec<Duration>, Failure> {
+#[cfg(feature = "peers")]
+async fn lone_of_sdk(addr: SocketAddr, count: u64) -> Result<f64, Failure> {
+    use crate::client::sdk::{config, send_payload};
+    let endpoint = endpoint(addr, false);
+    let (client, url) = (
+        aws_sdk_sqs::Client::from_conf(config(&endpoint)),
+        queue_url(&endpoint),
+    );
+    lone(count, async |hook| send_payload(&client, &url, hook).await).await
+}
+
+/// Sends one message after the other, each on an idle client, and returns the median wait.
+async fn lone(
+    count: u64,
+    send: impl AsyncFn(&Envelope) -> Result<(), Failure>,
+) -> Result<f64, Failure> {
     let workload = Workload::new(1_024, usize::try_from(count)? + 1);
-    let ctx = context();
     let mut waits = Vec::new();
     while let Some(hook) = workload.take() {
         let began = Instant::now();
-        sink.deliver(hook, &ctx).await?;
+        send(hook).await?;
         waits.push(began.elapsed());
         sleep(Duration::from_millis(20)).await;
     }
     // The first one opened the connection.
     waits.remove(0);
     waits.sort_unstable();
-    Ok(waits)
+    Ok(at(&waits, 0.5))
 }
 
 /// A message at each tick, whatever became of those before.

@@ -43,7 +43,7 @@ impl Series {
 
     /// A client's median, and the median of its ratios to the batching SDK in the same round.
     fn cell(&self, kind: Kind, figure: fn(&Measured) -> f64) -> Option<String> {
-        let reference = Kind::SdkBatched;
+        let reference = kind.reference();
         let pairs = self.runs(kind).iter().zip(self.runs(reference));
         let ratio = median(pairs.map(|(one, other)| figure(one) / figure(other)));
         let value = median(self.runs(kind).iter().map(figure))?;
@@ -61,7 +61,7 @@ pub(crate) fn print_clients(clients: &[Kind], series: &[Series]) {
         table.add(&[&kind.to_string()], cpu.chain([rate]));
     }
     table.print(
-        "CPU time per message in µs, by size of the hook. Ratios are to `aws-sdk-sqs` with batches.",
+        "CPU time per message in µs, by size of the hook. Ratios are to `aws-sdk-sqs` with batches of the same payloads.",
     );
 }
 
@@ -76,6 +76,12 @@ pub(crate) fn print_latency(rounds: &[Latency]) {
             "\nWith batches, `sink-sqs` delivers a lone message in {lone} ms. At {RATE} messages \
              per second, the median is {steady} ms and the p99 {p99} ms."
         );
+    }
+    if let Some(sender) = of(|round| round.lone_of_sender) {
+        let of_sdk = median(rounds.iter().filter_map(|round| round.lone_of_sdk));
+        let beside = of_sdk.map(|it| format!(", and `aws-sdk-sqs` in {} ms", number(it)));
+        let beside = beside.unwrap_or_default();
+        println!("A `Sender` delivers a lone message in {sender} ms{beside}.");
     }
 }
 

@@ -7,7 +7,7 @@
 mod tests;
 
 use std::collections::BTreeMap;
-use std::num::NonZeroU32;
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,22 +18,20 @@ use axum::extract::{Path, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::routing::{post, put};
 use dispatch_api::consume::{
-    BuiltSource, Consumer, ConsumerSettings, Received, Settlement, SourceRegistry, Stop,
+    BuiltSource, Consumer, ConsumerSettings, Received, SourceRegistry, Stop,
 };
 use dispatch_api::message::{HeaderField, HeaderForwarding};
 use dispatch_api::plugin::{HostServices, Registry};
-use dispatch_api::retry::RetryPolicy;
-use dispatch_api::routes::{DeliverError, NamedSink, RouteTable, TenantRoutes};
-use dispatch_api::{Envelope, ErrorClass};
+use dispatch_api::routes::{NamedSink, RouteTable, TenantRoutes};
+use dispatch_api::{ErrorClass, Sender};
 use sink_sqs as _; // links the plugin
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
 const SOURCE: &str = "webhooks";
 /// Senders commonly wait for ten seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
-const RETRY_TIME: Duration = Duration::from_secs(4);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(serde::Deserialize)]
@@ -48,7 +46,8 @@ struct Config {
 struct App {
     services: HostServices,
     sinks: BTreeMap<String, NamedSink>,
-    routes: TenantRoutes,
+    routes: Arc<TenantRoutes>,
+    sender: Sender,
 }
 
 #[tokio::main]
@@ -97,29 +96,14 @@ impl App {
         let default = sinks.get(default).context("default_sink: no such sink")?;
         let table =
             RouteTable::new().with_source(SOURCE, [default.clone()], HeaderForwarding::Default);
-        let routes = TenantRoutes::new(table);
+        let routes = Arc::new(TenantRoutes::new(table));
+        let sender = Sender::for_routes(Arc::clone(&routes), SOURCE).timeout(REQUEST_TIMEOUT);
         Ok(Self {
             services,
             sinks,
             routes,
+            sender,
         })
-    }
-
-    async fn deliver(&self, hook: &Envelope) -> Result<(), DeliverError> {
-        let mut policy = RetryPolicy::default();
-        policy.max_elapsed = RETRY_TIME;
-        let (began, mut attempt) = (Instant::now(), NonZeroU32::MIN);
-        let mut result = self.routes.deliver_batched(hook).await;
-        while let Err(error) = result {
-            let jitter = self.services.draw();
-            match policy.pause(attempt, began.elapsed(), error.class(), jitter) {
-                Some(backoff) => sleep(backoff).await,
-                None => return Err(error),
-            }
-            attempt = attempt.saturating_add(1);
-            result = self.routes.deliver_remaining(hook, error).await;
-        }
-        Ok(())
     }
 }
 
@@ -153,13 +137,8 @@ async fn accept(
     let headers = headers
         .iter()
         .map(|(name, value)| HeaderField::from_bytes(name.as_str(), value.as_bytes()));
-    let error = match timeout(REQUEST_TIMEOUT, app.deliver(&hook.with_headers(headers))).await {
-        Ok(Ok(())) => return StatusCode::NO_CONTENT,
-        Ok(Err(error)) => error,
-        Err(_) => {
-            tracing::warn!("a hook was not delivered in time");
-            return StatusCode::SERVICE_UNAVAILABLE;
-        }
+    let Err(error) = app.sender.send(hook.with_headers(headers)).await else {
+        return StatusCode::NO_CONTENT;
     };
     tracing::warn!(%error, "a hook was not delivered");
     match error.class() {
@@ -185,18 +164,14 @@ async fn swap(
 
 async fn consume(queue: BuiltSource, stop: Stop) -> Result<()> {
     let consumer = Consumer::new(ConsumerSettings::default().with_breaker());
-    let running = consumer.run_source(queue.source, queue.plan, handle, stop);
+    let running = consumer.run_until(queue, handle, stop.requested());
     let report = running.await.context("consumer")?;
     tracing::info!(?report, "the consumer has stopped");
     Ok(())
 }
 
-async fn handle(received: Received) -> Settlement {
-    let Ok(hook) = received.message() else {
-        // Retries take it to the dead-letter queue. `Drop` would delete it.
-        received.exempt_from_breaker();
-        return ConsumerSettings::default().retry_later(&received);
-    };
+async fn handle(received: Received) -> Result<(), Box<dyn Error + Send + Sync>> {
+    let hook = received.message()?;
     tracing::info!(id = ?hook.id, tenant = ?hook.tenant_id, "handled");
-    Settlement::Ack
+    Ok(())
 }

@@ -5,6 +5,7 @@ use serde_json::json;
 use sink_testkit::doubles::RecordingSink;
 use sink_testkit::sqs::{Operation, SqsServer};
 use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
 use super::*;
 

@@ -3,6 +3,7 @@
 mod floor;
 #[cfg(feature = "peers")]
 pub(crate) mod sdk;
+pub(crate) mod sender;
 mod sink;
 
 use std::fmt;
@@ -43,6 +44,10 @@ pub(crate) enum Kind {
     SdkBatched,
     /// aws-sdk-sqs, one message per request
     SdkSingle,
+    /// A Sender over sink-sqs, with plain payloads
+    Sender,
+    /// aws-sdk-sqs with plain payloads, batches filled by hand
+    SdkPlain,
 }
 
 impl fmt::Display for Kind {
@@ -53,6 +58,8 @@ impl fmt::Display for Kind {
             Self::SinkSingle => "sink-sqs, single",
             Self::SdkBatched => "aws-sdk-sqs, batches by hand",
             Self::SdkSingle => "aws-sdk-sqs, single",
+            Self::Sender => "Sender, plain payloads",
+            Self::SdkPlain => "aws-sdk-sqs, plain payloads in batches",
         })
     }
 }
@@ -60,7 +67,15 @@ impl fmt::Display for Kind {
 impl Kind {
     /// Whether it is in builds with the feature `peers` only.
     pub(crate) fn is_peer(self) -> bool {
-        matches!(self, Self::SdkBatched | Self::SdkSingle)
+        matches!(self, Self::SdkBatched | Self::SdkSingle | Self::SdkPlain)
+    }
+
+    /// The client that sends the same payloads in batches of the SDK.
+    pub(crate) fn reference(self) -> Self {
+        match self {
+            Self::Sender | Self::SdkPlain => Self::SdkPlain,
+            _ => Self::SdkBatched,
+        }
     }
 }
 
@@ -117,8 +132,11 @@ pub(crate) async fn measure(
         Kind::Floor => floor::run(job).await?,
         Kind::SinkBatched => sink::run(job, true).await?,
         Kind::SinkSingle => sink::run(job, false).await?,
+        Kind::Sender => sender::run(job).await?,
         #[cfg(feature = "peers")]
-        Kind::SdkBatched => sdk::batched(job).await?,
+        Kind::SdkBatched => sdk::batched(job, sdk::as_message).await?,
+        #[cfg(feature = "peers")]
+        Kind::SdkPlain => sdk::batched(job, sdk::as_payload).await?,
         #[cfg(feature = "peers")]
         Kind::SdkSingle => sdk::single(job).await?,
         #[cfg(not(feature = "peers"))]

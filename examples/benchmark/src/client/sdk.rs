@@ -1,9 +1,11 @@
 //! aws-sdk-sqs with its defaults. It is given the same messages, and checks no digest.
 
 use aws_sdk_sqs::config::{BehaviorVersion, Credentials, Region};
+use aws_sdk_sqs::types::builders::SendMessageBatchRequestEntryBuilder as Entry;
 use aws_sdk_sqs::types::{MessageAttributeValue, SendMessageBatchRequestEntry};
 use aws_sdk_sqs::{Client, Config};
 use dispatch_api::message::Message;
+use dispatch_api::{DeliveryContext, Envelope};
 
 use super::{IN_FLIGHT, Job, KEY_ID, REGION, SECRET, workers};
 use crate::Failure;
@@ -34,7 +36,45 @@ fn attributes(
         })
 }
 
-pub(super) async fn batched(job: Job) -> Result<(), Failure> {
+/// The hook in the message format, with its attributes.
+pub(super) fn as_message(hook: &Envelope, ctx: &DeliveryContext) -> Result<Entry, Failure> {
+    let message = message(hook, ctx);
+    let mut entry = SendMessageBatchRequestEntry::builder().message_body(message.encode());
+    for attribute in attributes(&message) {
+        let (name, value) = attribute?;
+        entry = entry.message_attributes(name, value);
+    }
+    Ok(entry)
+}
+
+/// The hook's body, with only the application's attribute.
+pub(super) fn as_payload(hook: &Envelope, _: &DeliveryContext) -> Result<Entry, Failure> {
+    Ok(SendMessageBatchRequestEntry::builder()
+        .message_body(str::from_utf8(hook.body())?)
+        .message_attributes("kind", kind()?))
+}
+
+fn kind() -> Result<MessageAttributeValue, Failure> {
+    let value = MessageAttributeValue::builder().data_type("String");
+    Ok(value.string_value("order").build()?)
+}
+
+/// Sends the hook's body in a request of its own.
+pub(crate) async fn send_payload(
+    client: &Client,
+    queue_url: &str,
+    hook: &Envelope,
+) -> Result<(), Failure> {
+    let request = client.send_message().queue_url(queue_url);
+    let request = request.message_body(str::from_utf8(hook.body())?);
+    request.message_attributes("kind", kind()?).send().await?;
+    Ok(())
+}
+
+pub(super) async fn batched(
+    job: Job,
+    as_entry: fn(&Envelope, &DeliveryContext) -> Result<Entry, Failure>,
+) -> Result<(), Failure> {
     let client = Client::from_conf(config(&job.endpoint()));
     let per_request = per_request(job.size);
     workers(IN_FLIGHT, || {
@@ -49,14 +89,7 @@ pub(super) async fn batched(job: Job) -> Result<(), Failure> {
                 }
                 let mut request = client.send_message_batch().queue_url(&queue_url);
                 for (index, hook) in hooks.iter().enumerate() {
-                    let message = message(hook, &ctx);
-                    let mut entry = SendMessageBatchRequestEntry::builder()
-                        .id(index.to_string())
-                        .message_body(message.encode());
-                    for attribute in attributes(&message) {
-                        let (name, value) = attribute?;
-                        entry = entry.message_attributes(name, value);
-                    }
+                    let entry = as_entry(hook, &ctx)?.id(index.to_string());
                     request = request.entries(entry.build()?);
                 }
                 let reply = request.send().await?;

@@ -16,6 +16,11 @@ const OUTSTANDING: usize = 960;
 /// How many bytes of bodies are outstanding at once.
 const OUTSTANDING_BYTES: usize = 32 << 20;
 
+/// The number of concurrent deliveries of this size that a batching client gets.
+pub(super) fn outstanding(size: usize) -> usize {
+    OUTSTANDING.min(OUTSTANDING_BYTES / size.max(1))
+}
+
 /// A sink of this queue, with 8 requests in flight.
 pub(crate) fn sink(queue_url: &str, batch: bool) -> Result<SqsSink, Failure> {
     let options = SinkOptions {
@@ -34,7 +39,7 @@ pub(crate) fn sink(queue_url: &str, batch: bool) -> Result<SqsSink, Failure> {
 pub(super) async fn run(job: Job, batch: bool) -> Result<(), Failure> {
     let sink: Arc<dyn Sink> = Arc::new(sink(&job.queue_url(), batch)?);
     let outstanding = match batch {
-        true => OUTSTANDING.min(OUTSTANDING_BYTES / job.size.max(1)),
+        true => outstanding(job.size),
         false => IN_FLIGHT,
     };
     workers(outstanding, || {

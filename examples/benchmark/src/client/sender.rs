@@ -1,0 +1,43 @@
+//! A `Sender` over sink-sqs, as an application uses it: plain payloads with one attribute.
+
+use dispatch_api::plugin::HostServices;
+use dispatch_api::{Envelope, Outgoing, Sender};
+use sink_sqs::{SinkOptions, SqsSink};
+
+use super::sink::outstanding;
+use super::{Job, KEY_ID, REGION, SECRET, workers};
+use crate::Failure;
+
+/// Creates a sender with the defaults of `SqsSink::for_queue`.
+pub(crate) fn sender(queue_url: &str) -> Result<Sender, Failure> {
+    let options = SinkOptions {
+        access_key_id: Some(KEY_ID.to_owned()),
+        secret_access_key: Some(SECRET.to_owned()),
+        region: Some(REGION.to_owned()),
+        timeout_ms: Some(30_000),
+        ..SinkOptions::default()
+    };
+    let sink = SqsSink::for_queue_with(queue_url, options, &HostServices::new())?;
+    Ok(Sender::new(sink))
+}
+
+/// Copies the body, as the SDK's client has to.
+pub(crate) fn as_outgoing(hook: &Envelope) -> Result<Outgoing, Failure> {
+    Ok(Outgoing::text(str::from_utf8(hook.body())?).attribute("kind", "order"))
+}
+
+pub(super) async fn run(job: Job) -> Result<(), Failure> {
+    let sender = sender(&job.queue_url())?;
+    workers(outstanding(job.size), || {
+        let (job, sender) = (job.clone(), sender.clone());
+        async move {
+            while let Some(hook) = job.workload.take() {
+                let message = as_outgoing(hook)?;
+                sender.send(message).await?;
+                job.meter.answered(1);
+            }
+            Ok(())
+        }
+    })
+    .await
+}
