@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::{HeaderName, HeaderValue, Request};
+use http::{HeaderMap, HeaderName, HeaderValue, Request};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -83,9 +83,27 @@ struct Endpoints<S: PostingSink> {
 }
 
 /// What each path took.
-type Stored = Arc<Mutex<BTreeMap<String, Vec<StoredMessage>>>>;
+type Stored = Arc<Mutex<BTreeMap<String, Vec<Accepted>>>>;
 
-fn lock(stored: &Stored) -> MutexGuard<'_, BTreeMap<String, Vec<StoredMessage>>> {
+struct Accepted {
+    /// Its attributes are the proofs of the secret.
+    message: StoredMessage,
+    headers: HeaderMap,
+}
+
+impl Accepted {
+    /// Returns the message with the request's headers as its attributes.
+    fn with_headers(&self) -> StoredMessage {
+        let mut message = self.message.clone();
+        let headers = self.headers.iter();
+        let headers =
+            headers.map(|(name, value)| (name.to_string(), value.as_bytes().to_vec().into()));
+        message.attributes = headers.collect();
+        message
+    }
+}
+
+fn lock(stored: &Stored) -> MutexGuard<'_, BTreeMap<String, Vec<Accepted>>> {
     stored.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -137,16 +155,18 @@ impl<S: PostingSink> Fixture for Endpoints<S> {
 
     fn proofs(&self) -> Vec<String> {
         let stored = lock(&self.stored);
-        let attributes = stored.values().flatten().flat_map(|it| &it.attributes);
+        let attributes = stored
+            .values()
+            .flatten()
+            .flat_map(|it| &it.message.attributes);
         let proofs = attributes.map(|(_, proof)| String::from_utf8_lossy(proof).into_owned());
         proofs.collect()
     }
 
     async fn stored(&self, from: &Destination) -> Result<Vec<StoredMessage>, FixtureError> {
-        Ok(lock(&self.stored)
-            .get(from.name())
-            .cloned()
-            .unwrap_or_default())
+        let stored = lock(&self.stored);
+        let accepted = stored.get(from.name()).into_iter().flatten();
+        Ok(accepted.map(Accepted::with_headers).collect())
     }
 
     async fn destinations(&self) -> Result<Vec<String>, FixtureError> {
@@ -184,7 +204,8 @@ impl<S: PostingSink> HttpWire<S> {
                 (_, None) => 404,
                 (Err(status), _) => status,
                 (Ok(message), Some(endpoint)) => {
-                    endpoint.push(message);
+                    let headers = request.headers().clone();
+                    endpoint.push(Accepted { message, headers });
                     200
                 }
             };

@@ -278,8 +278,14 @@ fn push_escaped(out: &mut String, text: &str) {
     let mut at = 0;
     while let Some(next) = next_candidate(bytes, at) {
         at = next;
+        // A raw JSON payload has a quote every few bytes. It can stay part of the next clean run.
+        if bytes[at] == b'"' {
+            out.push_str(&text[clean_from..at]);
+            out.push('\\');
+            (clean_from, at) = (at, at + 1);
+            continue;
+        }
         let (length, escape) = match bytes[at] {
-            b'"' => (1, Escape::Short("\\\"")),
             b'\\' => (1, Escape::Short("\\\\")),
             b'\n' => (1, Escape::Short("\\n")),
             b'\r' => (1, Escape::Short("\\r")),

@@ -142,17 +142,27 @@ impl<'a> Message<'a> {
         ctx: &'a DeliveryContext,
         inline_max_bytes: NonZeroUsize,
     ) -> Self {
-        let size = envelope.body().len();
-        let format = ctx.format();
+        let mut message = Self {
+            format: ctx.format(),
+            headers: ctx.forward_headers().apply(envelope.headers()),
+            sha256: Some(Cow::Borrowed(envelope.sha256())),
+            ..Self::for_raw_delivery(envelope, ctx)
+        };
+        if let Some(claim) = ctx.claim().filter(|_| message.format == Format::Message)
+            && (ctx.requires_claim || envelope.body().len() > inline_max_bytes.get())
+        {
+            message.content = Content::Claim(claim.clone());
+        }
+        message
+    }
+
+    /// Creates the message for one delivery in [`Format::Raw`]. It has no headers and no digest,
+    /// because that format does not send them.
+    #[must_use]
+    pub fn for_raw_delivery(envelope: &'a Envelope, ctx: &'a DeliveryContext) -> Self {
         let label = |text: Option<&'a str>| {
             text.filter(|text| !text.is_empty() && !ctx.omits_labels)
                 .map(Cow::Borrowed)
-        };
-        let content = match ctx.claim().filter(|_| format == Format::Message) {
-            Some(claim) if ctx.requires_claim || size > inline_max_bytes.get() => {
-                Content::Claim(claim.clone())
-            }
-            _ => Content::Inline(envelope.body().clone()),
         };
         Self {
             version: MESSAGE_VERSION,
@@ -161,13 +171,13 @@ impl<'a> Message<'a> {
             tenant_id: envelope.tenant_id().map(Cow::Borrowed),
             received_at: envelope.received_at(),
             content_type: envelope.content_type().map(Cow::Borrowed),
-            size: size as u64,
+            size: envelope.body().len() as u64,
             dedupe_key: envelope.dedupe_key().map(Cow::Borrowed),
             replay_id: ctx.replay_id().map(Cow::Borrowed),
             shipped_idempotency_key: Some(envelope.idempotency_key()),
-            headers: ctx.forward_headers().apply(envelope.headers()),
-            sha256: Some(Cow::Borrowed(envelope.sha256())),
-            content,
+            headers: Vec::new(),
+            sha256: None,
+            content: Content::Inline(envelope.body().clone()),
             verification: envelope.verification().cloned(),
             traceparent: envelope.traceparent().map(Cow::Borrowed),
             tracestate: envelope.tracestate().map(Cow::Borrowed),
@@ -179,7 +189,7 @@ impl<'a> Message<'a> {
             event_type: label(envelope.event_type()),
             ordering_key: ctx.group().map(Cow::Borrowed).or(label(ctx.ordering_key())),
             redelivery: ctx.shared_redelivery().cloned(),
-            format,
+            format: Format::Raw,
             sink_mark: ctx.sink_mark,
             additions: ctx.additions.clone(),
         }

@@ -35,12 +35,13 @@ pub(crate) struct Options {
     clients: Vec<Kind>,
 }
 
-const SENDERS: [Kind; 7] = [
+const SENDERS: [Kind; 8] = [
     Kind::Floor,
     Kind::SinkBatched,
     Kind::SinkSingle,
     Kind::SdkBatched,
     Kind::SdkSingle,
+    Kind::SenderHooks,
     Kind::Sender,
     Kind::SdkPlain,
 ];
@@ -130,7 +131,9 @@ fn send(options: &Options, server: &Server, clients: &[Kind]) -> Result<(), Fail
 fn messages(kind: Kind, size: usize) -> usize {
     // What a message costs beside its bytes, and per KiB, in microseconds.
     let (own, per_kib) = match kind {
-        Kind::Floor | Kind::SinkBatched | Kind::Sender | Kind::SdkPlain => (15, 12),
+        Kind::Floor | Kind::SinkBatched | Kind::SenderHooks | Kind::Sender | Kind::SdkPlain => {
+            (15, 12)
+        }
         Kind::SdkBatched => (40, 16),
         Kind::SinkSingle => (60, 14),
         Kind::SdkSingle => (200, 16),

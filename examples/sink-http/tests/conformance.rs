@@ -88,9 +88,8 @@ impl PostingSink for Http {
         let mut hook = StoredMessage::of_hook(id, body.clone());
         hook.dedup_id = Some(text("webhook-id").to_owned());
         hook.sent_by = Some(signer.ok_or(401_u16)?.to_string());
-        for (name, value) in headers {
-            hook = hook.with_attribute(name.as_str(), value.as_bytes().to_vec());
-        }
+        let signature = headers["webhook-signature"].as_bytes().to_vec();
+        hook.attributes = vec![("webhook-signature".to_owned(), signature.into())];
         Ok(hook)
     }
 }

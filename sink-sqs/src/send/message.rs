@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use dispatch_api::message::{Content, Format, Message, push_json_string};
+use dispatch_api::message::{Format, Message, push_json_string};
 use dispatch_api::{DeliveryContext, Envelope, SinkError};
 use tracing::Span;
 
@@ -56,19 +56,19 @@ pub(crate) fn checked<T>(
     read: impl FnOnce(MessageFields<'_>) -> T,
 ) -> Result<T, SinkError> {
     let is_raw = config.format == Format::Raw;
-    let mut message = Message::for_delivery(envelope, ctx, config.inline_max_bytes);
-    if is_raw {
-        message.format = Format::Raw;
-        message.content = Content::Inline(envelope.body().clone());
-    }
+    let message = match is_raw {
+        true => Message::for_raw_delivery(envelope, ctx),
+        false => Message::for_delivery(envelope, ctx, config.inline_max_bytes),
+    };
     with_buffer(|buffer| {
-        if is_raw {
-            buffer.text.push_str(raw_text(envelope.body())?);
-            push_json_string(&mut buffer.quoted, &buffer.text);
+        let body = if is_raw {
+            let text = raw_text(envelope.body())?;
+            push_json_string(&mut buffer.quoted, text);
+            text
         } else {
             message.encode_quoted_into(&mut buffer.text, &mut buffer.quoted);
-        }
-        let body = &*buffer.text;
+            &buffer.text
+        };
         let attributes = attributes::select(&message, &config.attributes)?;
         let size = accounted_size(body, &attributes);
         let max = config.max_message_bytes;

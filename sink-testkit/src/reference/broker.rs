@@ -605,9 +605,13 @@ impl State {
             let known = message.dedup_id.as_ref();
             let known = known.and_then(|known| queue.repeats.get(known));
             if let Some((_, first)) = known.filter(|(since, _)| now - *since < DEDUP_WINDOW) {
-                let mut first = first.clone();
-                first.id.clone_from(id);
-                results.stored.push(first);
+                // As at SQS, the digests are those of the duplicate.
+                results.stored.push(StoredEntry {
+                    id: id.clone(),
+                    body_digest: Some(body_digest(message)),
+                    attributes_digest: attributes_digest(message),
+                    ..first.clone()
+                });
                 continue;
             }
             let number = self.stored + 1;

@@ -1,13 +1,12 @@
 //! `MemoryQueue`: one queue of the reference broker, for the unit tests of applications.
 
-use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::consume::{Lease, Received, Source, SourceError, Subscription, SubscriptionPlan};
-use dispatch_api::message::{Format, Message};
+use dispatch_api::message::Message;
 use dispatch_api::plugin::{DrainReport, Fingerprint, Guarantees, InFlight, Ordering};
 use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use tokio::time::{Instant, sleep};
@@ -119,8 +118,7 @@ impl MemoryQueue {
     }
 
     fn encode(&self, envelope: &Envelope, ctx: &DeliveryContext) -> StoredMessage {
-        let mut message = Message::for_delivery(envelope, ctx, NonZeroUsize::MAX);
-        message.format = Format::Raw;
+        let message = Message::for_raw_delivery(envelope, ctx);
         let mut stored = StoredMessage::new(envelope.body().clone());
         let room = MAX_ATTRIBUTES.saturating_sub(ctx.attributes().len());
         let standard = message.attributes().into_iter();

@@ -12,6 +12,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use clap::ValueEnum;
+use dispatch_api::Sender;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -44,6 +45,8 @@ pub(crate) enum Kind {
     SdkBatched,
     /// aws-sdk-sqs, one message per request
     SdkSingle,
+    /// A Sender over sink-sqs, with the same messages
+    SenderHooks,
     /// A Sender over sink-sqs, with plain payloads
     Sender,
     /// aws-sdk-sqs with plain payloads, batches filled by hand
@@ -58,6 +61,7 @@ impl fmt::Display for Kind {
             Self::SinkSingle => "sink-sqs, single",
             Self::SdkBatched => "aws-sdk-sqs, batches by hand",
             Self::SdkSingle => "aws-sdk-sqs, single",
+            Self::SenderHooks => "Sender, the same messages",
             Self::Sender => "Sender, plain payloads",
             Self::SdkPlain => "aws-sdk-sqs, plain payloads in batches",
         })
@@ -132,7 +136,14 @@ pub(crate) async fn measure(
         Kind::Floor => floor::run(job).await?,
         Kind::SinkBatched => sink::run(job, true).await?,
         Kind::SinkSingle => sink::run(job, false).await?,
-        Kind::Sender => sender::run(job).await?,
+        Kind::SenderHooks => {
+            let sender = Sender::new(sink(&job.queue_url(), true)?);
+            sender::run(job, sender, |hook| Ok(hook.clone().into())).await?;
+        }
+        Kind::Sender => {
+            let sender = sender::sender(&job.queue_url())?;
+            sender::run(job, sender, sender::as_outgoing).await?;
+        }
         #[cfg(feature = "peers")]
         Kind::SdkBatched => sdk::batched(job, sdk::as_message).await?,
         #[cfg(feature = "peers")]

@@ -26,8 +26,11 @@ pub(crate) fn as_outgoing(hook: &Envelope) -> Result<Outgoing, Failure> {
     Ok(Outgoing::text(str::from_utf8(hook.body())?).attribute("kind", "order"))
 }
 
-pub(super) async fn run(job: Job) -> Result<(), Failure> {
-    let sender = sender(&job.queue_url())?;
+pub(super) async fn run(
+    job: Job,
+    sender: Sender,
+    as_outgoing: fn(&Envelope) -> Result<Outgoing, Failure>,
+) -> Result<(), Failure> {
     workers(outstanding(job.size), || {
         let (job, sender) = (job.clone(), sender.clone());
         async move {

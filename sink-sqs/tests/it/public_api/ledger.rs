@@ -19,8 +19,8 @@ pub(super) struct Entry {
     /// The tenant's sink when the delivery started.
     pub(super) sink: Model,
     pub(super) fate: Fate,
-    /// Whether it is sent with its tenant in the attribute `owner`.
-    pub(super) has_attribute: bool,
+    /// Whether it goes through the `Sender`, with its tenant in the attribute `owner`.
+    pub(super) is_sent: bool,
     /// The tenant's sink at the end of a send that the `Sender` may have retried.
     pub(super) retried_at: Option<Model>,
 }
@@ -106,8 +106,12 @@ pub(super) fn check(sequences: &[Vec<Entry>], server: &SqsServer, stores: &[Arc<
             if is_ordered && entry.sink.is_fifo() {
                 let tenant = entry.hook.tenant_id().unwrap();
                 let group = (entry.sink.queue(tenant), entry.sink.group(tenant));
-                let last = last_positions.insert(group, copies[0].position);
-                assert!(last < Some(copies[0].position), "out of order: {entry:?}");
+                // A send can wait for its turn behind another thread's. Only later sends wait with it.
+                let (of_sends, of_others) = last_positions.entry(group).or_default();
+                let position = Some(copies[0].position);
+                let is_behind = position > *of_others && (!entry.is_sent || position > *of_sends);
+                assert!(is_behind, "out of order: {entry:?}");
+                *(if entry.is_sent { of_sends } else { of_others }) = position;
                 count("checked: order");
             }
         }
@@ -139,7 +143,7 @@ fn check_copy(
         () if copy.queue != sink.queue(tenant) => Err("misrouted"),
         () if message.group_id != sink.group(tenant) => Err("another sink sent it"),
         () if body.as_ref() != Some(hook.body()) => Err("the body is elsewhere"),
-        () if owner != entry.has_attribute.then_some(tenant) => Err("another attribute"),
+        () if owner != entry.is_sent.then_some(tenant) => Err("another attribute"),
         () => Ok(()),
     }
 }

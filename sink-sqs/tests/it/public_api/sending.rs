@@ -171,7 +171,7 @@ impl<'a> Sending<'a> {
                     .with_tenant(hook.tenant),
                 sink: self.sink_of(hook.tenant),
                 fate: Fate::Unknown,
-                has_attribute: hook.via == Via::Sender,
+                is_sent: hook.via == Via::Sender,
                 retried_at: None,
             }
         };
@@ -320,7 +320,7 @@ impl<'a> Sending<'a> {
             }
         }
         let mut unknown = self.entries(&hooks);
-        for entry in unknown.iter_mut().filter(|entry| entry.has_attribute) {
+        for entry in unknown.iter_mut().filter(|entry| entry.is_sent) {
             entry.retried_at = Some(entry.sink);
         }
         let delivering = self.deliver(unknown.clone(), hooks, Carrier::MayStop);
@@ -398,7 +398,7 @@ impl<'a> Sending<'a> {
         let (outbox, mut entries) = (Arc::new(MemoryOutbox::new()), self.entries(hooks));
         for entry in &mut entries {
             outbox.push(&entry.hook, self.routes.route(&entry.hook).unwrap().sinks);
-            (entry.fate, entry.has_attribute) = (Fate::Dispatched, false);
+            (entry.fate, entry.is_sent) = (Fate::Dispatched, false);
         }
         let dispatcher = || {
             let (routes, services) = (Arc::clone(&self.routes), self.factory.services.clone());
