@@ -48,7 +48,7 @@ async fn a_burst_arrives_in_full_batches_and_in_the_order_of_each_group() {
     for (count, queue_max) in [(sized(5_000, 100_000), None), (2_000, Some(100))] {
         let server = server().await;
         let sender = Sender::new(sink(&server, FIFO_QUEUE, |it| {
-            it.batch_queue_max = queue_max
+            it.batch_queue_max = queue_max;
         }));
         let sends = (0..count).map(|number: usize| {
             let message = Outgoing::text(number.to_string()).group((number % 4).to_string());
