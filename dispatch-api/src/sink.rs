@@ -263,6 +263,9 @@ pub struct Guarantees {
     /// The number of requests in flight if the sink's `concurrency` option is not set. With `None`,
     /// [`Sink::concurrency_limit`] applies.
     pub default_concurrency: Option<NonZeroUsize>,
+    /// How many concurrent deliveries of any tenants a sink that limits itself has room for. A
+    /// [`Sender`](crate::Sender) stays within it.
+    pub max_queued: Option<NonZeroUsize>,
     /// Whether the sink sends a delivery's own [attributes](DeliveryContext::attributes).
     pub supports_attributes: bool,
     /// Whether the sink applies a delivery's [delay](DeliveryContext::delay).
@@ -290,6 +293,7 @@ impl Guarantees {
             batches: false,
             adapts_concurrency: false,
             default_concurrency: None,
+            max_queued: None,
             supports_attributes: false,
             supports_delay: false,
             supports_group: false,

@@ -1,11 +1,11 @@
 //! Reads the payload of a received message, in either format.
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::error::Category;
 
 use super::delivery::Received;
-use crate::message::{Content, DecodeError, DecodeErrorCode};
+use crate::message::{Content, DecodeError};
 
 /// The reason why a received message has no readable payload. It never quotes the payload.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -17,7 +17,7 @@ pub enum PayloadError {
          `Received::message`"
     )]
     ClaimCheck,
-    /// The body is in the message format, but contradicts itself.
+    /// The body is in the message format, but is invalid or of a newer version.
     #[error("the message is corrupt: {0}")]
     Corrupt(DecodeError),
     /// The payload is not the expected JSON.
@@ -43,9 +43,6 @@ impl Received {
     ///
     /// Fails if the payload is in a claim check, or the message is corrupt.
     pub fn payload(&self) -> Result<Bytes, PayloadError> {
-        use DecodeErrorCode::{
-            InvalidField, InvalidJson, MissingBody, NotAnObject, UnsupportedVersion,
-        };
         // A raw payload can itself be a message, but then it has another id.
         let is_own = |id: &str| self.attribute("ankusa_id").is_none_or(|own| own == id);
         match self.message() {
@@ -53,13 +50,10 @@ impl Received {
                 Content::Inline(payload) => Ok(payload),
                 Content::Claim(_) => Err(PayloadError::ClaimCheck),
             },
-            Ok(_) => Ok(self.body().clone()),
-            Err(error) => match error.code {
-                InvalidJson | NotAnObject | UnsupportedVersion | InvalidField | MissingBody => {
-                    Ok(self.body().clone())
-                }
-                _ => Err(PayloadError::Corrupt(error)),
-            },
+            Err(error) if id_in_message_format(self.body()).is_some_and(|id| is_own(&id)) => {
+                Err(PayloadError::Corrupt(error))
+            }
+            Ok(_) | Err(_) => Ok(self.body().clone()),
         }
     }
 
@@ -76,6 +70,23 @@ impl Received {
             column: error.column(),
         })
     }
+}
+
+/// Returns the id of a body that has the keys with which every message starts.
+fn id_in_message_format(body: &[u8]) -> Option<String> {
+    #[derive(serde::Deserialize)]
+    #[expect(dead_code, reason = "only the presence of the other keys matters")]
+    struct Head {
+        v: IgnoredAny,
+        id: String,
+        source_id: IgnoredAny,
+        received_at: IgnoredAny,
+    }
+    // Serde would also read the struct from a list.
+    let head: Head = serde_json::from_slice(body)
+        .ok()
+        .filter(|_| body.trim_ascii_start().starts_with(b"{"))?;
+    Some(head.id)
 }
 
 /// Serde's own messages quote values. Only the name of a missing field is certain to come from the

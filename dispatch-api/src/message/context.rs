@@ -60,7 +60,7 @@ pub struct DeliveryContext {
     deadline: Option<Instant>,
     direct: bool,
     ordering_key: Option<Arc<str>>,
-    /// The message has neither an event type nor an ordering key.
+    /// The message has no event type, ordering key or trace attributes.
     pub(super) omits_labels: bool,
     departure: Option<Departure>,
     format: Format,
@@ -203,10 +203,14 @@ impl DeliveryContext {
         self.additions.is_some()
     }
 
-    /// Adds a sink's fixed attributes, except those that the delivery sets itself.
+    /// Adds a sink's fixed attributes, except those that the delivery or the original of a retry
+    /// copy has.
     pub(crate) fn with_fixed_attributes(mut self, fixed: &[(String, String)]) -> Self {
         for attribute @ (name, _) in fixed {
-            if self.attributes().iter().all(|(own, _)| own != name) {
+            let of_original = self.redelivery().map_or(&[][..], |copy| &copy.attributes);
+            let is_set = self.attributes().iter().any(|(own, _)| own == name)
+                || of_original.iter().any(|(own, _)| own == name);
+            if !is_set {
                 self.additions_mut().attributes.push(attribute.clone());
             }
         }
@@ -236,7 +240,8 @@ impl DeliveryContext {
     }
 
     /// Calls `encode` with this context. If it rejects the message permanently, calls it again for
-    /// a message without the event type and the ordering key, which must never cost a delivery.
+    /// a message without the event type, the ordering key and the trace attributes, which must never
+    /// cost a delivery.
     ///
     /// # Errors
     ///
@@ -249,15 +254,17 @@ impl DeliveryContext {
     ) -> Result<T, SinkError> {
         match encode(self) {
             Err(error) if error.class() == ErrorClass::Permanent => {
-                encode(&self.without_labels(envelope).ok_or(error)?)
+                encode(&self.without_labels(envelope, Format::Raw).ok_or(error)?)
             }
             encoded => encoded,
         }
     }
 
-    /// `None` if the message has neither an event type nor an ordering key.
-    pub(crate) fn without_labels(&self, envelope: &Envelope) -> Option<Self> {
-        let has_labels = envelope.event_type().is_some() || self.ordering_key.is_some();
+    /// `None` if the message has none of the optional attributes of this format.
+    pub(crate) fn without_labels(&self, envelope: &Envelope, format: Format) -> Option<Self> {
+        let has_labels = envelope.event_type().is_some()
+            || self.ordering_key.is_some()
+            || (format == Format::Raw && envelope.traceparent().is_some());
         (has_labels && !self.omits_labels).then(|| Self {
             omits_labels: true,
             ..self.clone()

@@ -128,6 +128,7 @@ impl<'a> Message<'a> {
             redelivery: self.redelivery,
             sink_mark: self.sink_mark,
             additions: self.additions,
+            omits_labels: self.omits_labels,
             format: self.format,
         }
     }
@@ -233,6 +234,7 @@ impl<'a> Members<'a> {
             redelivery: None,
             sink_mark: None,
             additions: None,
+            omits_labels: false,
             format: super::Format::Message,
         })
     }

@@ -104,6 +104,8 @@ pub struct Message<'a> {
     /// Part of the deduplication id only, so that a decoded message has none.
     sink_mark: Option<Fingerprint>,
     additions: Option<Arc<Additions>>,
+    /// The message would be too large with its optional attributes.
+    omits_labels: bool,
 }
 
 /// The format of the message body at a queue sink.
@@ -192,6 +194,7 @@ impl<'a> Message<'a> {
             format: Format::Raw,
             sink_mark: ctx.sink_mark,
             additions: ctx.additions.clone(),
+            omits_labels: ctx.omits_labels,
         }
     }
 
@@ -340,6 +343,7 @@ impl Message<'_> {
         // The message format has the trace context in its body, and a caller may send its own.
         let is_own_trace = |(name, _): &(String, _)| name == "traceparent" || name == "tracestate";
         let is_traced = self.format == Format::Raw
+            && !self.omits_labels
             && self.traceparent.as_deref().is_some_and(is_portable)
             && !self.own_attributes().iter().any(is_own_trace);
         let labels = [

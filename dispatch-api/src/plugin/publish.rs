@@ -333,7 +333,7 @@ impl<P: Publish> ManagedSink<P> {
         match self.send_once(envelope, ctx, deadline).await {
             // Only the server knew its limit.
             Err(error) if error.code() == "MessageTooLarge" => {
-                let smaller = ctx.without_labels(envelope).ok_or(error)?;
+                let smaller = ctx.without_labels(envelope, self.format).ok_or(error)?;
                 Box::pin(self.send_once(envelope, &smaller, deadline)).await
             }
             result => result,

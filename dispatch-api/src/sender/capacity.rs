@@ -17,6 +17,10 @@ use crate::sink::{ConcurrencyLimit, Receipt, Sink};
 /// The shortest wait for a sink whose queue is full, which may request none.
 const MIN_DEFERRAL: Duration = Duration::from_millis(10);
 
+/// A sink ends a delivery at its deadline, and knows the outcome better. This covers those that do
+/// not, and the wait for a replaced sink.
+const MAX_OVERRUN: Duration = Duration::from_millis(100);
+
 /// Admits one tenant's sends in the order of their first polls.
 pub(super) struct TenantCapacity {
     /// A semaphore alone would grant its permits in order, but their tasks could run in any.
@@ -66,7 +70,10 @@ impl SinkCapacity {
         ) {
             (Some(limit), _) => limit.get(),
             (None, ConcurrencyLimit::HostLimited) => DEFAULT_SINK_CONCURRENCY.get(),
-            (None, ConcurrencyLimit::SelfLimited) => BatchSettings::default().queue_max_entries,
+            (None, ConcurrencyLimit::SelfLimited) => guarantees.max_queued.map_or(
+                BatchSettings::default().queue_max_entries,
+                NonZeroUsize::get,
+            ),
         };
         Self {
             deliveries: Semaphore::new(limit.min(Semaphore::MAX_PERMITS)),
@@ -76,8 +83,9 @@ impl SinkCapacity {
 
     /// Makes one attempt, and drops `turn` once the sink has accepted the delivery.
     ///
-    /// A sink whose own queue is full rejects the delivery in its first poll. The delivery then
-    /// keeps its turn, and starts again when another has finished.
+    /// Large messages or other callers can still fill the sink's own queue, and it then rejects the
+    /// delivery in its first poll. The delivery keeps its turn, and starts again when another has
+    /// finished.
     pub(super) async fn attempt<F: Future<Output = Result<Receipt, SinkError>>>(
         &self,
         turn: impl Sized,
@@ -89,7 +97,8 @@ impl SinkCapacity {
             let mut delivery = pin!(deliver());
             let Some(result) = poll_immediate(delivery.as_mut()).await else {
                 drop(turn);
-                let result = delivery.await;
+                let result = timeout_at(deadline + MAX_OVERRUN, delivery).await;
+                let result = result.unwrap_or_else(|_| Err(overran()));
                 self.finished.notify_one();
                 return result;
             };
@@ -126,4 +135,9 @@ async fn acquire(
 fn timed_out() -> SinkError {
     let text = "the sender's timeout elapsed while the message waited behind earlier ones";
     SinkError::transient(Outcome::NotStored, "Timeout", text)
+}
+
+fn overran() -> SinkError {
+    let text = "the sender's timeout elapsed during an attempt";
+    SinkError::transient(Outcome::Unknown, "Timeout", text)
 }

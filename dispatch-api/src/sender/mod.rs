@@ -117,8 +117,9 @@ impl Sender {
 
     /// Sets how long a send may wait and retry. It does not affect earlier clones.
     ///
-    /// A send fails earlier if its next attempt could not start in time. Beyond five minutes, a
-    /// FIFO queue can store a retry as a second message.
+    /// A send fails earlier if its next attempt could not start in time. Beyond its deduplication
+    /// window, a queue can store a retry as a second message. That window is five minutes for an
+    /// SQS FIFO queue, and by default two for a NATS stream.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout.min(MAX_TIMEOUT);

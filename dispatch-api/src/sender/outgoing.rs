@@ -117,7 +117,7 @@ impl Outgoing {
     }
 
     /// Makes the queue drop this message if it has recently stored one with the same id. The sender's
-    /// own retries are deduplicated without it.
+    /// own retries need none, as long as its timeout is within the queue's deduplication window.
     ///
     /// The id has the same form as a [group](Self::group). If the message has a tenant, the queue
     /// gets a digest of both, so that tenants who share it cannot drop each other's messages.

@@ -75,6 +75,21 @@ async fn only_errors_that_can_clear_in_time_are_retried() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_sink_that_ignores_the_deadline_does_not_extend_the_timeout() {
+    let (sink, began) = (Scripted::new(|_| (60 * SECOND, stored())), Instant::now());
+    let error = sender(&sink)
+        .timeout(SECOND)
+        .send(hook(1, "acme"))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (error.code(), error.outcome()),
+        ("Timeout", Outcome::Unknown)
+    );
+    assert_eq!(began.elapsed().as_secs(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_outage_ends_every_send_by_the_timeout_with_a_bounded_number_of_attempts() {
     let sink = Scripted::self_limited(Ordering::None, |_| (Duration::ZERO, busy()));
     let (sender, began) = (sender(&sink), Instant::now());

@@ -1,5 +1,7 @@
 //! The rules of SQS for attributes and for text.
 
+use std::fmt;
+
 use dispatch_api::message::Format;
 use dispatch_api::plugin::Problems;
 
@@ -9,6 +11,18 @@ pub(crate) const MAX_ATTRIBUTES: usize = 10;
 /// The number of attributes that the message format may need, on a replay of a hook with a tenant
 /// and an event id.
 const OF_MESSAGE_FORMAT: usize = 8;
+
+/// The option `attributes`. `Debug` omits the values, because one may be a token.
+#[derive(Clone, Default)]
+pub(crate) struct FixedAttributes(pub(crate) Vec<(String, String)>);
+
+impl fmt::Debug for FixedAttributes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list()
+            .entries(self.0.iter().map(|(name, _)| name))
+            .finish()
+    }
+}
 
 /// Validates the option `attributes`.
 pub(crate) fn check_fixed(fixed: &[(String, String)], format: Format, problems: &mut Problems) {

@@ -18,6 +18,7 @@ use dispatch_api::plugin::{HostServices, Problems, inline_limit};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use self::attributes::FixedAttributes;
 use self::endpoint::{Location, check_restrictions};
 use self::group_id::MessageGroup;
 use self::identity::check_host_identity;
@@ -260,8 +261,7 @@ pub(crate) struct SinkConfig {
     /// `None` if batching is disabled.
     pub(crate) batch: Option<BatchSettings>,
     pub(crate) format: Format,
-    /// The attributes of every message.
-    pub(crate) attributes: Vec<(String, String)>,
+    pub(crate) attributes: FixedAttributes,
 }
 
 impl SinkOptions {
@@ -328,7 +328,7 @@ impl SinkOptions {
             max_message_bytes,
             batch,
             format: Format::Message,
-            attributes: Vec::new(),
+            attributes: FixedAttributes::default(),
         })
     }
 }

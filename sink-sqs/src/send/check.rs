@@ -97,7 +97,7 @@ impl SqsSink {
         }
     }
 
-    fn largest_message(&self) -> usize {
+    pub(super) fn largest_message(&self) -> usize {
         let max = self.config.max_message_bytes;
         match (self.inline_max_bytes(), self.services.claim_check()) {
             (Some(inline), Some(_)) => max.min(inline.get().div_ceil(3) * 4 + METADATA_ALLOWANCE),

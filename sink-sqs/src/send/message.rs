@@ -69,7 +69,7 @@ pub(crate) fn checked<T>(
             message.encode_quoted_into(&mut buffer.text, &mut buffer.quoted);
             &buffer.text
         };
-        let attributes = attributes::select(&message, &config.attributes)?;
+        let attributes = attributes::select(&message, &config.attributes.0)?;
         let size = accounted_size(body, &attributes);
         let max = config.max_message_bytes;
         if size > max {

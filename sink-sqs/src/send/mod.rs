@@ -30,7 +30,7 @@ use self::batch::SharedBatcher;
 use self::message::{EncodedMessage, SendingSink, checked, group_id};
 use self::request::QueueSender;
 use crate::client::Client;
-use crate::options::attributes::{MAX_ATTRIBUTES, check_fixed};
+use crate::options::attributes::{FixedAttributes, MAX_ATTRIBUTES, check_fixed};
 use crate::options::group_id::MessageGroup;
 use crate::options::{SinkConfig, SinkOptions, compat};
 
@@ -135,7 +135,7 @@ impl SqsSink {
         check_fixed(&attributes, format, &mut problems);
         let mut config = SinkConfig {
             format,
-            attributes,
+            attributes: FixedAttributes(attributes),
             ..options.check(services, problems)?
         };
         if let Some(batch) = &mut config.batch {
@@ -217,6 +217,19 @@ impl SqsSink {
             .with_group_support(true)
             .with_delay_support(!is_fifo)
             .with_deduplication_id_support(is_fifo)
+    }
+
+    fn max_queued(&self) -> Option<NonZeroUsize> {
+        let batch = self.config.batch.as_ref()?;
+        let mut max = batch.queue_max_entries.min(batch.queue_max_tenant_entries);
+        // A message that the batcher rejects after a wait for the claim check has lost its position.
+        if self.check_in.is_some()
+            && self.config.queue.is_fifo()
+            && self.inline_max_bytes().is_some()
+        {
+            max = max.min(batch.queue_max_bytes / self.largest_message());
+        }
+        NonZeroUsize::new(max)
     }
 
     /// Returns the encoded message and its ordering key. This is a separate function so that its
@@ -302,7 +315,7 @@ impl Sink for SqsSink {
     fn guarantees(&self) -> Guarantees {
         // For sinks built by hand. A registry does this for the sinks that it builds.
         declare_sink(&self.in_flight);
-        let guarantees = self
+        let mut guarantees = self
             .supported_additions()
             .with_timeout(self.config.connection.timeout)
             .with_batches(self.batcher.is_some())
@@ -313,6 +326,7 @@ impl Sink for SqsSink {
             )
             .with_max_message_bytes(self.config.max_message_bytes)
             .with_max_attributes(MAX_ATTRIBUTES);
+        guarantees.max_queued = self.max_queued();
         if self.config.queue.is_fifo() {
             let ordering = match self.batcher {
                 Some(_) => Ordering::PerKey,

@@ -1,18 +1,21 @@
 //! An application's own messages, through a `Sender`.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
+use dispatch_api::claim::{ClaimCheck, ClaimError, ClaimRef};
 use dispatch_api::message::Format;
 use dispatch_api::plugin::HostServices;
-use dispatch_api::{ErrorClass, Outgoing, Sender};
+use dispatch_api::{Envelope, ErrorClass, Outgoing, Sender, SinkError};
 use futures_util::FutureExt as _;
 use futures_util::future::{join_all, try_join_all};
 use serde_json::json;
 use sink_sqs::{SinkOptions, SqsSink};
+use sink_testkit::doubles::MemoryClaimCheck;
 use sink_testkit::sqs::{EntryFault, Fault, Operation, PeekedMessage, SqsServer};
 
-use crate::bench::{FIFO_QUEUE, QUEUE, config};
+use crate::bench::{FIFO_QUEUE, QUEUE, config, ctx, hooks, names};
 use crate::test_size::sized;
 
 async fn server() -> SqsServer {
@@ -44,11 +47,11 @@ fn with_attributes(count: usize) -> Outgoing {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_burst_arrives_in_full_batches_and_in_the_order_of_each_group() {
-    // With the small queue, the sink rejects most sends at first.
-    for (count, queue_max) in [(sized(5_000, 100_000), None), (2_000, Some(100))] {
+    // With the limit on bytes, the sink rejects most sends at first.
+    for (count, queue_max) in [(sized(5_000, 100_000), None), (2_000, Some(20_000))] {
         let server = server().await;
         let sender = Sender::new(sink(&server, FIFO_QUEUE, |it| {
-            it.batch_queue_max = queue_max;
+            (it.max_message_bytes, it.batch_queue_max_bytes) = (queue_max, queue_max);
         }));
         let sends = (0..count).map(|number: usize| {
             let message = Outgoing::text(number.to_string()).group((number % 4).to_string());
@@ -72,6 +75,51 @@ async fn a_burst_arrives_in_full_batches_and_in_the_order_of_each_group() {
             assert!(requests <= count / 10 + count / 100, "{requests} requests");
         }
     }
+}
+
+#[tokio::test]
+async fn sends_that_wait_behind_an_upload_keep_their_order_in_a_small_queue() {
+    #[derive(Debug, Default)]
+    struct Slow(MemoryClaimCheck);
+    #[async_trait::async_trait]
+    impl ClaimCheck for Slow {
+        async fn check_in(&self, hook: &Envelope) -> Result<ClaimRef, SinkError> {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            self.0.check_in(hook).await
+        }
+        async fn fetch(&self, claim: &ClaimRef) -> Result<bytes::Bytes, ClaimError> {
+            self.0.fetch(claim).await
+        }
+    }
+    let server = server().await;
+    let mut options = config(&server.queue_url(FIFO_QUEUE));
+    (options.batch_queue_max, options.inline_max_bytes) = (Some(20), Some(10));
+    let services = HostServices::new().with_claim_check(Arc::new(Slow::default()));
+    let sender = Sender::new(SqsSink::new(options, &services).unwrap());
+    let bodies = ["a body for the claim check".to_owned()]
+        .into_iter()
+        .chain(names(0..200));
+    try_join_all(bodies.map(|body| sender.send(Outgoing::text(body))))
+        .await
+        .unwrap();
+    assert_eq!(
+        hooks(&server.messages(FIFO_QUEUE).unwrap())[1..],
+        names(0..200)
+    );
+}
+
+#[tokio::test]
+async fn the_trace_attributes_of_a_raw_message_yield_to_its_size() {
+    let server = server().await;
+    let hook = HostServices::new().new_envelope("shop", "{}");
+    let untraced = sink(&server, QUEUE, |_| ())
+        .preflight(&hook, &ctx())
+        .unwrap();
+    let tight = sink(&server, QUEUE, |it| {
+        it.max_message_bytes = Some(untraced as u64)
+    });
+    let traced = hook.with_trace("00-parent", None);
+    assert_eq!(tight.preflight(&traced, &ctx()).unwrap(), untraced);
 }
 
 #[tokio::test]

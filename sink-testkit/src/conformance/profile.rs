@@ -236,7 +236,8 @@ pub enum Capability {
     TextBeyondAscii,
     /// The receipt identifies the stored message.
     Receipt,
-    /// The sink rejects attribute values with control characters before it sends anything.
+    /// The sink never sends an attribute value with control characters. It rejects the message or,
+    /// for an event id, omits the attribute.
     RefusesControlCharacters,
     /// A destination can have a lower size limit than the service.
     DestinationLimit,

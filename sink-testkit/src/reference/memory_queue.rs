@@ -24,9 +24,13 @@ const WAIT: Duration = Duration::from_millis(20);
 
 /// A queue in memory that is both a sink and a queue source. Clones are the same queue.
 ///
-/// It behaves like an SQS queue in the raw format: it has attributes, groups, leases and
+/// It resembles an SQS queue in the raw format: it has attributes, groups, leases and
 /// redeliveries, and either delays or deduplication. It follows Tokio's clock, so a paused test
 /// skips delays and backoffs. It is meant for up to a few thousand messages.
+///
+/// It lacks the rules that only SQS has: it accepts empty and binary payloads, empty attribute
+/// values, names such as `AWS.x`, and delays over 15 minutes. [`SqsServer`](crate::sqs::SqsServer)
+/// has them all.
 ///
 /// ```
 /// use dispatch_api::consume::{Consumer, Received};

@@ -26,7 +26,8 @@ pub(super) fn of_sink(mode: Mode, plugin: &'static SinkPlugin) -> Profile {
     let is_batched = mode.is_batched();
     let mut guarantees = Guarantees::new(mode != Mode::NotDurable)
         .with_max_message_bytes(MAX_BYTES)
-        .with_max_attributes(MAX_ATTRIBUTES);
+        .with_max_attributes(MAX_ATTRIBUTES)
+        .with_delay_support(!is_ordered && mode != Mode::Bare);
     if is_ordered {
         guarantees = guarantees
             .with_dedup_window(DEDUP_WINDOW)

@@ -98,6 +98,14 @@ fn json_reads_either_format_and_no_error_quotes_the_payload() {
             r#"{"canary":1}"#.to_owned(),
             Err("Order: missing field `id`"),
         ),
+        (
+            wrapped(order, &direct).replace(r#""v":1"#, r#""v":3"#),
+            Err("unsupported_version"),
+        ),
+        (
+            wrapped(order, &claimed).replace("urn:", ""),
+            Err("invalid_field"),
+        ),
         ("canary".to_owned(), Err("invalid JSON")),
     ] {
         match (

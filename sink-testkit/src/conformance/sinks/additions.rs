@@ -111,6 +111,10 @@ async fn a_delay_hides_the_message(context: &Context<'_>) -> Checked {
     // Not whole seconds, because a destination must round up.
     const DELAY: Duration = Duration::from_millis(1_200);
     let sink = declaring(context, "a delay", |it| it.supports_delay).await?;
+    if !context.profile.guarantees.supports_delay {
+        let reason = "the profile's guarantees declare no delay, so the fixture may not show one";
+        return Err(Failure::not_applicable(reason));
+    }
     for ctx in [context.first_attempt(), DeliveryContext::direct()] {
         let began = Instant::now();
         let [own, plain] = beside_a_plain_one(&sink, ctx.with_delay(DELAY)).await?;

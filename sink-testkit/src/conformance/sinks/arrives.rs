@@ -170,10 +170,14 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
         check(is_equal, &step, "it arrives unchanged", "another value")?;
     }
     let mut should = expected(context, &should);
-    if context.profile.has(Capability::OmitsInvalidEventId) {
+    let refuses_controls = context.profile.has(Capability::RefusesControlCharacters);
+    if refuses_controls || context.profile.has(Capability::OmitsInvalidEventId) {
         should.attributes.retain(|(name, value)| {
-            let is_difficult = value.iter().any(u8::is_ascii_control);
-            !(Message::may_omit(name) && is_difficult) || stored.attribute(name).is_some()
+            let is_forbidden = |byte: &u8| *byte < b' ' && !b"\t\n\r".contains(byte);
+            let must_omit = refuses_controls && value.iter().any(is_forbidden);
+            let has_omitted =
+                value.iter().any(u8::is_ascii_control) && stored.attribute(name).is_none();
+            !(Message::may_omit(name) && (must_omit || has_omitted))
         });
     }
     let step = format!("the message of {label}");

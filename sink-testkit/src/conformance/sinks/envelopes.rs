@@ -35,9 +35,13 @@ fn if_taken(is_taken: bool) -> Fits {
     if is_taken { Fits::Yes } else { Fits::No }
 }
 
-fn takes_controls_in_event_id(context: &Context<'_>) -> bool {
-    context.profile.has(Capability::OmitsInvalidEventId)
-        || !context.profile.has(Capability::RefusesControlCharacters)
+/// A sink that never sends control characters may reject the hook, or omit the attributes.
+fn with_controls_in_event_id(context: &Context<'_>) -> Fits {
+    let has = |capability| context.profile.has(capability);
+    match has(Capability::RefusesControlCharacters) && !has(Capability::OmitsInvalidEventId) {
+        true => Fits::Perhaps,
+        false => Fits::Yes,
+    }
 }
 
 const BODIES: &[(&str, &[u8])] = &[
@@ -191,7 +195,7 @@ fn of_attribute_limits(context: &Context<'_>, call: CallContext) -> [Delivery; 2
             label: format!("{}: a control character in metadata", call.name),
             envelope: keyed("a\u{1}b"),
             ctx: call.checked_in(),
-            fits: if_taken(takes_controls_in_event_id(context)),
+            fits: with_controls_in_event_id(context),
         },
     ]
 }
@@ -326,7 +330,7 @@ pub(super) fn claimed(context: &Context<'_>, claim: &str) -> DeliveryContext {
 
 /// What some destinations have no room for.
 fn of_bounds(context: &Context<'_>) -> Vec<Delivery> {
-    let takes_controls = takes_controls_in_event_id(context);
+    let with_controls = with_controls_in_event_id(context);
     let takes_line_break = match context.profile.has(Capability::OmitsInvalidEventId) {
         true => Fits::Yes,
         false => Fits::Perhaps,
@@ -339,16 +343,8 @@ fn of_bounds(context: &Context<'_>) -> Vec<Delivery> {
     let long = if takes_any_key { long } else { longer };
     let forged = keyed("a\r\nankusa_tenant_id: forged");
     [
-        (
-            "U+0001 in metadata",
-            keyed("a\u{1}b"),
-            if_taken(takes_controls),
-        ),
-        (
-            "U+001F in metadata",
-            keyed("\u{1f}"),
-            if_taken(takes_controls),
-        ),
+        ("U+0001 in metadata", keyed("a\u{1}b"), with_controls),
+        ("U+001F in metadata", keyed("\u{1f}"), with_controls),
         ("a line break in metadata", forged, takes_line_break),
         (
             "a tenant of two words",

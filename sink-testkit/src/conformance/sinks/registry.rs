@@ -121,6 +121,7 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
     promised.dedup_scope = profile.guarantees.dedup_scope;
     promised.batches = profile.guarantees.batches;
     promised.default_concurrency = profile.guarantees.default_concurrency;
+    promised.max_queued = profile.guarantees.max_queued;
     // The cases of additions run for whatever the sink declares. A profile may also demand them.
     promised.supports_attributes &= profile.guarantees.supports_attributes;
     promised.supports_delay &= profile.guarantees.supports_delay;
