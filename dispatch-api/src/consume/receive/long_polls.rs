@@ -59,6 +59,10 @@ impl LongPolls {
         let now = Instant::now();
         let (wait, end) = {
             let mut state = self.state();
+            // Its task may start late, after a message was released without regard to it.
+            if state.is_shutting_down {
+                return Ok(Polled::Empty);
+            }
             let end = now.checked_add(state.wait.saturating_add(MARGIN));
             state.ends.retain(|end| *end > now);
             state.ends.extend(end);
@@ -132,5 +136,19 @@ impl Delivery for Guarded {
         Self: 'async_trait,
     {
         self.delivery.ack_deferred()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_poll_whose_task_starts_after_the_shutdown_makes_no_request() {
+        let polls = Arc::new(LongPolls::new(Duration::from_secs(20)));
+        let request = async |_| Err(SourceError::transient("Requested", "a request was made"));
+        let late = Arc::clone(&polls).poll(request);
+        polls.begin_shutdown();
+        assert!(matches!(late.await, Ok(Polled::Empty)));
     }
 }

@@ -65,10 +65,11 @@ fn of_sink(mode: &str) -> Profile {
         .with_max_message_bytes(MAX_MESSAGE_BYTES)
         .with_ordering(Ordering::PerKey)
         .with_attribute_support(true)
-        .with_group_support(true)
-        .with_deduplication_id_support(true);
+        .with_group_support(true);
     if mode == CONSTANT {
-        guarantees = guarantees.with_dedup_window(DUPLICATE_WINDOW);
+        guarantees = guarantees
+            .with_dedup_window(DUPLICATE_WINDOW)
+            .with_deduplication_id_support(true);
     }
     let mut profile = Profile::sink(mode, &sink_nats::PLUGIN, guarantees)
         .with_capabilities([

@@ -255,7 +255,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "makes spaces of control characters in metadata",
         "every_envelope_arrives_as_it_is",
-        "deliver U+0001 in metadata: expected an error; observed Ok",
+        "the field dedupe_key of U+0001 in metadata: expected it arrives unchanged",
         Seam::Envelope(|_, envelope| keyed(envelope, |key| key.replace(char::is_control, " "))),
     ),
     Mutant::new(
