@@ -152,8 +152,9 @@ impl Consumer {
         self
     }
 
-    /// Consumes `queue` until `shutdown` completes, and then [shuts down](Self#shutdown) within the
-    /// [grace period](Self::grace_period). The future can be spawned.
+    /// Consumes `queue` until `shutdown` completes, and then [shuts down](Self#shutdown) with a
+    /// [grace period](Self::grace_period). Releasing unfinished messages and closing the queue
+    /// takes about a second more. The future can be spawned.
     ///
     /// `Ok` from the handler acknowledges its message. An error is logged with the message's id, up
     /// to 100 a minute, and the message is retried after a

@@ -89,14 +89,20 @@ fn id_in_message_format(body: &[u8]) -> Option<String> {
     Some(head.id)
 }
 
-/// Serde's own messages quote values. Only the name of a missing field is certain to come from the
-/// type.
+/// Serde's own messages quote values. Only the name of a missing field and the expected type are
+/// certain to come from the Rust type.
 fn cause_of(error: &serde_json::Error) -> String {
+    if error.classify() != Category::Data {
+        return "invalid JSON".to_owned();
+    }
     let text = error.to_string();
-    let missing = text.strip_prefix("missing field `");
-    match (error.classify(), missing.and_then(|it| it.split_once('`'))) {
-        (Category::Data, Some((field, _))) => format!("missing field `{field}`"),
-        (Category::Data, None) => "unexpected field or value".to_owned(),
-        _ => "invalid JSON".to_owned(),
+    let text = text.rsplit_once(" at line ").map_or(&*text, |(it, _)| it);
+    if text.starts_with("missing field `") {
+        return text.to_owned();
+    }
+    let mismatch = text.strip_prefix("invalid type: ");
+    match mismatch.and_then(|it| it.rsplit_once(", expected ")) {
+        Some((_value, expected)) => format!("expected {expected}"),
+        None => "unexpected field or value".to_owned(),
     }
 }

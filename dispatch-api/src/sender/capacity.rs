@@ -133,7 +133,7 @@ async fn acquire(
 }
 
 fn timed_out() -> SinkError {
-    let text = "the sender's timeout elapsed while the message waited behind earlier ones";
+    let text = "the sender's timeout elapsed before an attempt could start";
     SinkError::transient(Outcome::NotStored, "Timeout", text)
 }
 

@@ -145,11 +145,16 @@ impl Sender {
         message: M,
     ) -> impl Future<Output = Result<Receipt, SinkError>> + Send + use<M> {
         let (shared, timeout, message) = (Arc::clone(&self.shared), self.timeout, message.into());
-        async move { shared.send(message, timeout).await }
+        // Counted now, so that a drain also waits for a task that has not started.
+        let running = shared.in_flight.enter();
+        async move {
+            let _running = running?;
+            shared.send(message, timeout).await
+        }
     }
 
-    /// Rejects further sends of all clones with `SinkClosed`, and waits until those in progress
-    /// have finished or the deadline has passed. The sinks stay open.
+    /// Waits until the futures of all earlier calls of [`send`](Self::send), on any clone, have
+    /// finished or the deadline has passed. Later calls fail with `SinkClosed`. The sinks stay open.
     pub async fn drain(&self, deadline: Instant) -> DrainReport {
         let Shared {
             in_flight, target, ..
@@ -160,7 +165,6 @@ impl Sender {
 
 impl Shared {
     async fn send(&self, message: Outgoing, timeout: Duration) -> Result<Receipt, SinkError> {
-        let _running = self.in_flight.enter()?;
         let deadline = Instant::now() + timeout;
         let (envelope, ctx) = message.into_delivery(&self.source, &self.services);
         let tenant = envelope.tenant_id().unwrap_or_default();

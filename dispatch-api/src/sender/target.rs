@@ -81,7 +81,7 @@ async fn attempt_routed(
     sending: &mut Sending,
 ) -> Result<Receipt, SinkError> {
     let attempt = routes.begin_attempt(&sending.envelope, sending.failed.take());
-    let attempt = attempt.map_err(|error| as_one_error(&error))?;
+    let attempt = attempt.map_err(|error| as_one_error(&error, &sending.envelope))?;
     let remaining = attempt.remaining(&sending.ctx);
     for (sink, ctx) in remaining.iter().filter(|(_, ctx)| ctx.has_additions()) {
         let supported = sink.guarantees().check_additions(ctx);
@@ -99,7 +99,10 @@ async fn attempt_routed(
     drop(turn);
     match attempt.finish(join_all(deliveries).await) {
         Ok(receipts) => Ok(receipts.into_values().next().unwrap_or_default()),
-        Err(failed) => Err(as_one_error(sending.failed.insert(failed))),
+        Err(failed) => Err(as_one_error(
+            sending.failed.insert(failed),
+            &sending.envelope,
+        )),
     }
 }
 
@@ -112,7 +115,7 @@ fn capacity_of(sink: &SinkGuard, capacities: &Pool) -> Arc<SinkCapacity> {
 }
 
 /// Returns the error that decides whether the send is retried.
-fn as_one_error(failed: &DeliverError) -> SinkError {
+fn as_one_error(failed: &DeliverError, envelope: &Envelope) -> SinkError {
     if let DeliverError::Failed { receipts, errors } = failed
         && let Some((sink, error)) = errors.iter().find(|(_, it)| it.class() == failed.class())
     {
@@ -123,8 +126,13 @@ fn as_one_error(failed: &DeliverError) -> SinkError {
             false => error,
         };
     }
+    let source = envelope.source_id();
+    let tenant = match envelope.tenant_id() {
+        Some(tenant) => format!("the tenant {tenant:?}"),
+        None => "a message without a tenant".to_owned(),
+    };
     SinkError::config(
         "NoRoute",
-        "no sink receives the messages of this source and tenant",
+        format!("source `{source}` has no sink for {tenant}"),
     )
 }

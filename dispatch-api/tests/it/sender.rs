@@ -177,7 +177,9 @@ async fn a_retry_follows_a_swap_and_skips_the_sinks_that_have_the_message() {
     assert_eq!(audit.hooks()[1..], successor.hooks());
 
     let unrouted = Sender::for_routes(routes, "other").send(Outgoing::text("c"));
-    assert_eq!(unrouted.await.unwrap_err().code(), "NoRoute");
+    let error = unrouted.await.unwrap_err();
+    assert_eq!(error.code(), "NoRoute");
+    assert!(error.text().contains("source `other`"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -187,9 +189,11 @@ async fn a_drain_waits_for_retries_and_a_cancelled_send_frees_its_place() {
     let mut sends = Vec::from_iter((0..30).map(|it| Box::pin(sender.send(hook(it, "acme")))));
     assert!(sends.iter_mut().all(|it| it.now_or_never().is_none()));
     let kept = tokio::spawn(join_all(sends.into_iter().step_by(3)));
+    let not_started = tokio::spawn(sender.send(hook(30, "acme")));
 
     let report = sender.drain(Instant::now() + 60 * SECOND).await;
-    assert_eq!((report.answered, report.unanswered), (10, 0));
+    assert_eq!((report.answered, report.unanswered), (11, 0));
+    not_started.await.unwrap().unwrap();
     assert!(kept.await.unwrap().iter().all(Result::is_ok));
     let late = sender.send(Outgoing::text("late")).await;
     assert_eq!(late.unwrap_err().code(), "SinkClosed");

@@ -281,7 +281,10 @@ fn accounted_size(body: &str, attributes: &Attributes<'_>) -> usize {
 /// Converts a hook's body to an SQS message body, which must be non-empty text.
 fn raw_text(body: &[u8]) -> Result<&str, SinkError> {
     let rejected = |code, cause: &str| {
-        let text = format!("SQS cannot carry this raw body: {cause}; use format = \"message\"");
+        let text = format!(
+            "SQS cannot carry this raw body: {cause}; use format = \"message\", or in Rust \
+             `with_format(Format::Message)`"
+        );
         SinkError::permanent(code, text)
     };
     let text =
@@ -318,7 +321,10 @@ fn too_large(size: usize, max: usize) -> SinkError {
 fn invalid_group_id(fault: InvalidId) -> SinkError {
     SinkError::permanent(
         "InvalidGroupId",
-        format!("invalid message group id: {fault}; set message_group_id"),
+        format!(
+            "invalid message group id: {fault}; set message_group_id, or give the message a group \
+             (the default group consists of the tenant and source)"
+        ),
     )
 }
 

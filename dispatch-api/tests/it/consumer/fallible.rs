@@ -91,8 +91,8 @@ fn json_reads_either_format_and_no_error_quotes_the_payload() {
             Err("corrupt"),
         ),
         (
-            r#"{"id":"canary"}"#.to_owned(),
-            Err("unexpected field or value at line 1, column 14"),
+            r#"{"id":", expected canary"}"#.to_owned(),
+            Err("Order: expected u32 at line 1, column 25"),
         ),
         (
             r#"{"canary":1}"#.to_owned(),
