@@ -1,4 +1,4 @@
-//! What the producer and the consumer of librdkafka have in common.
+//! Helpers shared by the librdkafka producer and consumer.
 
 use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,8 +10,8 @@ use rdkafka::metadata::Metadata;
 
 use crate::errors;
 
-/// A client with its threads and connections. Its end waits for these, which a task must not: a
-/// thread of its own does.
+/// Wraps a librdkafka client so that it is dropped on a separate thread. Dropping a client blocks
+/// until its threads and connections have closed, which would stall an async task.
 pub(crate) struct Client<T: Send + 'static>(Option<T>);
 
 impl<T: Send + 'static> Client<T> {
@@ -39,9 +39,9 @@ impl<T: Send + 'static> Drop for Client<T> {
 
 /// Remembers a failed TLS or SASL handshake, which librdkafka reports only through a callback.
 #[derive(Clone, Default)]
-pub(crate) struct Refusals(Arc<Mutex<Option<Code>>>);
+pub(crate) struct HandshakeErrors(Arc<Mutex<Option<Code>>>);
 
-impl ClientContext for Refusals {
+impl ClientContext for HandshakeErrors {
     fn error(&self, error: KafkaError, _: &str) {
         let code = error.rdkafka_error_code();
         if let Some(Code::Authentication | Code::SaslAuthenticationFailed | Code::SSL) = code {
@@ -51,34 +51,37 @@ impl ClientContext for Refusals {
     }
 }
 
-impl Refusals {
+impl HandshakeErrors {
     fn last(&self) -> MutexGuard<'_, Option<Code>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Nobody could be asked in time. Clients that are refused go on to ask.
-    pub(crate) fn no_answer(&self, topic: &str, source: Option<KafkaError>) -> SinkError {
+    /// Returns the error for a request that no broker responded to in time.
+    ///
+    /// librdkafka keeps reconnecting after a failed handshake, so rejected credentials look like a
+    /// timeout. If a handshake has failed, that failure is reported instead.
+    pub(crate) fn no_response(&self, topic: &str, source: Option<KafkaError>) -> SinkError {
         match *self.last() {
             Some(code) => errors::failed(code, topic, false),
             None => errors::not_connected(source),
         }
     }
 
-    /// Looks for a topic among all topics, which `fetch` asks for: a request that names one could
-    /// create it.
+    /// Checks that a topic exists. `fetch` must request the metadata of all topics, because a
+    /// request that names a topic could create it.
     ///
     /// # Errors
     ///
-    /// `Config` when the topic is not there or not allowed or the credentials are refused,
-    /// `Transient` when no broker can be asked.
+    /// Returns a `Config` error if the topic is missing, access is denied or the credentials are
+    /// rejected, and a `Transient` error if no broker is reachable.
     pub(crate) async fn find_topic(
         &self,
         topic: &str,
         fetch: impl FnOnce() -> KafkaResult<Metadata> + Send + 'static,
     ) -> Result<(), SinkError> {
         let metadata = match tokio::task::spawn_blocking(fetch).await {
-            Ok(fetched) => fetched.map_err(|error| self.no_answer(topic, Some(error)))?,
-            // The runtime ends.
+            Ok(fetched) => fetched.map_err(|error| self.no_response(topic, Some(error)))?,
+            // The runtime is shutting down.
             Err(_) => return Err(errors::not_connected(None)),
         };
         *self.last() = None;
@@ -89,7 +92,7 @@ impl Refusals {
         };
         match fault.filter(|code| errors::is_config(*code)) {
             Some(code) => Err(errors::failed(code, topic, false)),
-            // Or something that passes, such as a leader that is being elected.
+            // The topic has no error, or only a temporary one such as a leader election.
             None => Ok(()),
         }
     }

@@ -1,4 +1,4 @@
-//! How producers and consumers are configured: the properties of librdkafka.
+//! Builds the librdkafka configuration of producers and consumers.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,15 +9,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-/// What a record costs beyond what `max_message_bytes` counts, at the most.
+/// An upper bound on the bytes that a record needs beyond those that `max_message_bytes` counts.
 const RECORD_OVERHEAD: usize = 1_024;
 
 /// The largest record that a client sends.
 const MAX_MESSAGE_BYTES: usize = 100_000_000;
 
-/// Properties that the plugin sets itself or that would break what it promises, by what to do
-/// instead or why.
-pub(crate) const OWNED: &[(&str, &[&str])] = &[
+/// Properties that users may not set, because the plugin sets them itself or because they would
+/// break its guarantees. Each group is paired with the advice or reason for its error message.
+pub(crate) const RESERVED: &[(&str, &[&str])] = &[
     (
         "set brokers",
         &["bootstrap.servers", "metadata.broker.list"],
@@ -98,13 +98,13 @@ pub enum Start {
     Latest,
 }
 
-/// A topic, and how its brokers are reached. `Debug` shows the names of the properties and none
-/// of their values.
+/// A topic and the settings for connecting to its brokers. `Debug` shows the names of the
+/// properties, but not their values.
 #[derive(Clone)]
 pub(crate) struct TopicClient {
     pub(crate) brokers: Vec<String>,
     pub(crate) topic: String,
-    /// How long a delivery or another request may take.
+    /// The timeout of a delivery or any other request.
     pub(crate) timeout: Duration,
     pub(crate) properties: BTreeMap<String, Zeroizing<String>>,
 }
@@ -121,28 +121,33 @@ impl fmt::Debug for TopicClient {
 }
 
 impl TopicClient {
-    /// The configuration of a producer, which sends messages up to this size.
+    /// Returns the configuration of a producer that sends messages of up to `max_message_bytes`.
     pub(crate) fn producer(&self, max_message_bytes: usize) -> ClientConfig {
         let mut client = ClientConfig::new();
-        // What waits is bounded as in the other sinks; properties may change it.
+        // The queue has the same limits as in the other sinks. User properties can override them.
         client
             .set("client.id", "sink-kafka")
             .set("queue.buffering.max.messages", "4096")
             .set("queue.buffering.max.kbytes", "131072");
         // A batch over the topic's size limit is resent out of order, so batches stay below any
-        // usual limit. Much smaller ones would need too many round trips to drain the queue in time.
+        // usual limit. Much smaller ones would need too many round trips to drain the queue in
+        // time.
         client.set("batch.size", "250000");
         for (name, value) in &self.properties {
             client.set(name, value.as_str());
         }
         let max_bytes = max_message_bytes + RECORD_OVERHEAD;
-        // The client refuses for ever what is larger than its whole queue.
-        let least = max_bytes.div_ceil(1_024);
+        // librdkafka would never accept a record that is larger than its whole queue.
+        let min_kbytes = max_bytes.div_ceil(1_024);
         let queue = client.get("queue.buffering.max.kbytes");
-        if queue.is_some_and(|kbytes| kbytes.parse().is_ok_and(|kbytes: usize| kbytes < least)) {
-            client.set("queue.buffering.max.kbytes", least.to_string());
+        if queue.is_some_and(|kbytes| {
+            kbytes
+                .parse()
+                .is_ok_and(|kbytes: usize| kbytes < min_kbytes)
+        }) {
+            client.set("queue.buffering.max.kbytes", min_kbytes.to_string());
         }
-        // Less than the delivery has, so that there is time to find out what a failure means.
+        // librdkafka times out before the delivery does, which leaves time to diagnose the failure.
         let timeout = self.timeout - (self.timeout / 5).min(Duration::from_secs(1));
         client
             .set("bootstrap.servers", self.brokers.join(","))
@@ -154,28 +159,29 @@ impl TopicClient {
         client
     }
 
-    /// The configuration of a source's producer of retries or dead letters. Only the topic limits
-    /// the size of its records.
+    /// Returns the configuration of a source's producer of retries or dead letters. Only the topic
+    /// limits the size of its records.
     pub(crate) fn copy_producer(&self) -> ClientConfig {
-        let mut of_connection = self.clone();
-        of_connection.properties.retain(|name, _| {
+        let mut connection_only = self.clone();
+        connection_only.properties.retain(|name, _| {
             SHARED_WITH_COPIES
                 .iter()
                 .any(|start| name.starts_with(start))
         });
-        of_connection.producer(MAX_MESSAGE_BYTES)
+        connection_only.producer(MAX_MESSAGE_BYTES)
     }
 
-    /// The configuration of a member of a consumer group.
+    /// Returns the configuration of a consumer group member.
     pub(crate) fn consumer(&self, group: &str, start: Start) -> ClientConfig {
         let mut client = ClientConfig::new();
-        // What waits in the client is bounded, and partitions that stay are not taken away
-        // when a member comes or goes; properties may change both.
+        // Limit the prefetch queue, and revoke only the partitions that move when a member joins or
+        // leaves. User properties can override both.
         client
             .set("client.id", "sink-kafka")
             .set("queued.max.messages.kbytes", "16384")
             .set("partition.assignment.strategy", "cooperative-sticky");
-        // The topic existed when the source opened, so its deletion need not be doubted for 30 s.
+        // The topic existed when the source opened, so report it as deleted without waiting the
+        // default 30 s for metadata to propagate.
         client.set("topic.metadata.propagation.max.ms", "3000");
         for (name, value) in &self.properties {
             client.set(name, value.as_str());
@@ -213,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_producer_has_room_for_its_largest_message_and_gives_up_in_time() {
+    fn a_producer_fits_its_largest_message_and_times_out_before_the_delivery() {
         let properties = [("linger.ms", "7"), ("queue.buffering.max.kbytes", "7")];
         let producer = client(5_000, &properties).producer(1_000_000);
         for (name, value) in [
@@ -230,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn the_producer_of_dead_letters_has_the_connection_s_properties_and_no_others() {
+    fn the_copy_producer_inherits_only_connection_properties() {
         let properties = [("sasl.username", "u"), ("fetch.min.bytes", "2")];
         let producer = client(5_000, &properties).copy_producer();
         assert_eq!(producer.get("sasl.username"), Some("u"));

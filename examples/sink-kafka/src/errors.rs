@@ -5,10 +5,10 @@ use std::time::Duration;
 use dispatch_api::{ErrorClass, Outcome, SinkError};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 
-/// The class of a fault, its name, and what to do.
-fn row(code: Code) -> (ErrorClass, &'static str, &'static str) {
+/// Returns the error class, the error code and the advice for a librdkafka error.
+fn classify(code: Code) -> (ErrorClass, &'static str, &'static str) {
     use ErrorClass::{Config, Permanent, Transient};
-    // No fault says how long.
+    // None of these errors includes a retry delay.
     const LATER: ErrorClass = ErrorClass::RetryAfter(Duration::ZERO);
     match code {
         Code::MessageSizeTooLarge | Code::MessageBatchTooLarge | Code::InvalidMessageSize => (
@@ -123,12 +123,14 @@ fn row(code: Code) -> (ErrorClass, &'static str, &'static str) {
     }
 }
 
-/// Turns a fault into an error. `was_handed_over` tells whether the client had taken the request
-/// about `topic`: then it may have taken effect, unless the brokers refuse it.
-pub(crate) fn failed(code: Code, topic: &str, was_handed_over: bool) -> SinkError {
-    let (class, name, advice) = row(code);
-    let is_refusal = matches!(code, Code::NotEnoughReplicas | Code::ISRInsufficient);
-    let outcome = match was_handed_over && !is_refusal && class == ErrorClass::Transient {
+/// Converts a librdkafka error about `topic` to a [`SinkError`].
+///
+/// `was_submitted` is true if the client had accepted the request. In that case a transient error
+/// has an unknown outcome, unless it shows that the brokers rejected the request.
+pub(crate) fn failed(code: Code, topic: &str, was_submitted: bool) -> SinkError {
+    let (class, name, advice) = classify(code);
+    let is_rejection = matches!(code, Code::NotEnoughReplicas | Code::ISRInsufficient);
+    let outcome = match was_submitted && !is_rejection && class == ErrorClass::Transient {
         true => Outcome::Unknown,
         false => Outcome::NotStored,
     };
@@ -136,19 +138,19 @@ pub(crate) fn failed(code: Code, topic: &str, was_handed_over: bool) -> SinkErro
     let error = match class {
         ErrorClass::Permanent => SinkError::permanent(name, text),
         ErrorClass::Config => SinkError::config(name, text),
-        ErrorClass::RetryAfter(pause) => SinkError::retry_after(pause, outcome, name, text),
+        ErrorClass::RetryAfter(delay) => SinkError::retry_after(delay, outcome, name, text),
         ErrorClass::Transient => SinkError::transient(outcome, name, text),
     };
-    // The name and number of a fault, and nothing of the message.
+    // The source holds only librdkafka's error name and number, and no message content.
     error.with_source(KafkaError::Global(code))
 }
 
-/// Whether it is an operator who has to act.
+/// Whether the error is a configuration error, which an operator must fix.
 pub(crate) fn is_config(code: Code) -> bool {
-    row(code).0 == ErrorClass::Config
+    classify(code).0 == ErrorClass::Config
 }
 
-/// No broker answered. Nothing was sent.
+/// Returns the error for unreachable brokers. Nothing was sent.
 pub(crate) fn not_connected(source: Option<KafkaError>) -> SinkError {
     let text = "no broker is reachable: check `brokers`, the network and security.protocol";
     let error = SinkError::transient(Outcome::NotStored, "ConnectFailed", text);
@@ -158,9 +160,9 @@ pub(crate) fn not_connected(source: Option<KafkaError>) -> SinkError {
     }
 }
 
-/// The properties contradict each other. Nothing was sent.
+/// Returns the error for properties from which librdkafka cannot create a client. Nothing was sent.
 pub(crate) fn invalid_configuration(_: KafkaError) -> SinkError {
-    // What librdkafka says of it may repeat a value.
+    // librdkafka's message is discarded, because it may quote a secret value.
     SinkError::config(
         "InvalidConfiguration",
         "librdkafka cannot create a client from the properties: check that certificates and keys \
@@ -170,7 +172,7 @@ pub(crate) fn invalid_configuration(_: KafkaError) -> SinkError {
     )
 }
 
-/// No answer by the deadline.
+/// Returns the error for a request that had no response by its deadline.
 pub(crate) fn timeout() -> SinkError {
     let text = "the request timed out";
     SinkError::transient(Outcome::Unknown, "Timeout", text)
@@ -181,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_handed_over_may_be_stored_unless_the_brokers_refuse_it() {
+    fn a_submitted_record_may_be_stored_unless_the_brokers_reject_it() {
         use Outcome::{NotStored, Unknown};
         for (code, class, outcome) in [
             (Code::MessageBatchTooLarge, "permanent", NotStored),

@@ -1,4 +1,4 @@
-//! What users write: the options of both directions.
+//! The configuration options of the sink and the source, and their validation.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,11 +11,12 @@ use serde::Serialize;
 use crate::client_config::{Start, TopicClient};
 use crate::properties::{self, Property};
 
-// The comments on the fields are the options' reference: they become the descriptions of the
-// JSON schema, which also says what `read_options` checks.
+// The doc comments on the fields are the user reference: they become the descriptions in the JSON
+// schema. The schema also defines the constraints that `read_options` checks.
 
-/// Defines the options of one direction: its own, and those of the client. They are one table to
-/// the user, and serde's `flatten` would lose the places of problems.
+/// Defines the options struct of the sink or the source: its own fields, plus the client fields
+/// that both share. Users write them in one table. This is a macro because serde's `flatten` would
+/// lose the key at which a problem occurred.
 macro_rules! options_with_client {
     ($role:ident $(#[$attribute:meta])* $name:ident { $($own:tt)* }) => {
         dispatch_api::options_struct! {
@@ -41,7 +42,7 @@ macro_rules! options_with_client {
         }
 
         impl $name {
-            /// The topic and how its brokers are reached, checked.
+            /// Takes the topic and the connection settings out of the options, and validates them.
             pub(crate) fn client(
                 &mut self,
                 services: &HostServices,
@@ -57,7 +58,7 @@ macro_rules! options_with_client {
             }
         }
 
-        /// Shows no value: until options are checked, any string may be a misplaced secret.
+        /// Omits all values, because any string in unvalidated options may be a misplaced secret.
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.debug_struct(stringify!($name)).finish_non_exhaustive()
@@ -153,7 +154,7 @@ fn brokers(brokers: Option<Vec<String>>, problems: &mut Problems) -> Vec<String>
 
 fn is_broker(text: &str) -> bool {
     let (host, port) = match text.rsplit_once(':') {
-        // Of an IPv6 address without a port.
+        // The colon belongs to an IPv6 address that has no port.
         Some((_, rest)) if rest.contains(']') => (text, None),
         Some((host, port)) => (host, Some(port)),
         None => (text, None),
@@ -190,7 +191,7 @@ mod tests {
     use dispatch_api::plugin::HostServices;
     use serde_json::{Value, json};
 
-    /// Checks what is said of these options, laid over the least that are complete.
+    /// Merges `more` into minimal valid options, and checks the problems that are reported.
     fn check(more: &Value, expected: &[&str]) {
         let mut options = json!({"brokers": ["127.0.0.1:9092"], "topic": "hooks"});
         let members = options.as_object_mut().unwrap();
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_at_its_key_and_never_quoted() {
+    fn problems_name_their_key_and_never_quote_the_value() {
         check(&json!({"brokers": []}), &["brokers: missing"]);
         for broker in ["", "kafka://canary:1", "u:canary@host", "canary:0"] {
             let brokers = json!({"brokers": [broker]});

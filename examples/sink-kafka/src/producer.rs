@@ -17,28 +17,29 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout_at};
 
-use crate::client::{Client, Refusals};
+use crate::client::{Client, HandshakeErrors};
 use crate::errors;
 
-/// Holds the producer to one topic.
+/// Manages the producer of one topic: creates it on first use, and replaces it after a fatal error.
 pub(crate) struct Producers {
     topic: String,
     config: ClientConfig,
     current: std::sync::Mutex<Option<Arc<Producer>>>,
-    /// Orders the records that wait for a lookup: the lock is fair, and each holds it until the
-    /// producer has queued it.
+    /// Preserves the order of the records that wait for a topic lookup. The lock is fair, and each
+    /// record holds it until the producer has queued that record.
     lookup: Mutex<Lookup>,
-    /// Takes that lock for the callers, since one on an idle runtime would never release it.
+    /// Runs the tasks that take the `lookup` lock. If callers took it themselves, a caller on an
+    /// idle runtime would never release it.
     thread: RuntimeThread,
     /// The records that were passed to the thread and are not queued yet.
     pending: InFlight,
-    /// Of all its producers, whose credentials are the same.
-    refusals: Refusals,
+    /// Shared by successive producers, because they all use the same credentials.
+    handshake_errors: HandshakeErrors,
 }
 
 #[derive(Default)]
 struct Lookup {
-    /// The last failure to find the topic, for those who waited for it.
+    /// The time and error of the last failed lookup, for the callers that were waiting during it.
     failed: Option<(Instant, SinkError)>,
 }
 
@@ -57,7 +58,7 @@ impl Producers {
             lookup: Mutex::default(),
             thread: RuntimeThread::new("sink-kafka"),
             pending: InFlight::new(),
-            refusals: Refusals::default(),
+            handshake_errors: HandshakeErrors::default(),
         })
     }
 
@@ -65,7 +66,7 @@ impl Producers {
         self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the current producer, unless it has failed for good.
+    /// Returns the current producer, unless it has had a fatal error.
     fn working(&self) -> Option<Arc<Producer>> {
         let current = self.current().clone();
         current.filter(|producer| producer.fatal().is_none())
@@ -75,28 +76,28 @@ impl Producers {
     async fn lock(&self, deadline: Instant) -> Result<MutexGuard<'_, Lookup>, SinkError> {
         timeout_at(deadline, unconstrained(self.lookup.lock()))
             .await
-            .map_err(|_| self.refusals.no_answer(&self.topic, None))
+            .map_err(|_| self.handshake_errors.no_response(&self.topic, None))
     }
 
-    /// A producer that works and has found the topic. One caller looks, and those that have been
-    /// waiting since `asked` share its failure.
+    /// Returns a working producer that has found the topic. If a lookup has failed since
+    /// `requested_at`, returns that error, so that waiting callers do not each repeat the lookup.
     async fn ready(
         &self,
         lookup: &mut Lookup,
-        asked: Instant,
+        requested_at: Instant,
         deadline: Instant,
     ) -> Result<Arc<Producer>, SinkError> {
         let looking = async {
             let producer = match self.working() {
                 Some(working) => working,
-                None => Arc::new(Producer::new(&self.config, &self.refusals)?),
+                None => Arc::new(Producer::new(&self.config, &self.handshake_errors)?),
             };
             *self.current() = Some(Arc::clone(&producer));
             if producer.has_found_topic.load(Ordering::Acquire) {
                 return Ok(producer);
             }
             if let Some((at, error)) = &lookup.failed
-                && *at > asked
+                && *at > requested_at
             {
                 return Err(error.clone());
             }
@@ -107,10 +108,10 @@ impl Producers {
             Ok(producer)
         };
         let looked = timeout_at(deadline, looking).await;
-        looked.unwrap_or_else(|_| Err(self.refusals.no_answer(&self.topic, None)))
+        looked.unwrap_or_else(|_| Err(self.handshake_errors.no_response(&self.topic, None)))
     }
 
-    /// Asks the brokers whether the topic exists, even if it was found before.
+    /// Checks with the brokers that the topic exists, even if it was found before.
     pub(crate) async fn check(self: &Arc<Self>, deadline: Instant) -> Result<(), SinkError> {
         match self.working() {
             Some(producer) => self.find_topic(&producer, deadline).await,
@@ -119,10 +120,12 @@ impl Producers {
     }
 
     async fn ensure_ready(self: &Arc<Self>, deadline: Instant) -> Result<(), SinkError> {
-        let (this, asked) = (Arc::clone(self), Instant::now());
+        let (this, requested_at) = (Arc::clone(self), Instant::now());
         let looking = async move {
             let mut lookup = this.lock(deadline).await?;
-            this.ready(&mut lookup, asked, deadline).await.map(drop)
+            this.ready(&mut lookup, requested_at, deadline)
+                .await
+                .map(drop)
         };
         self.thread.run(looking).await
     }
@@ -133,9 +136,9 @@ impl Producers {
         deadline: Instant,
     ) -> Result<(), SinkError> {
         let remaining = deadline.saturating_duration_since(Instant::now());
-        let asked = Arc::clone(producer);
-        let fetch = move || asked.client.client().fetch_metadata(None, remaining);
-        let found = self.refusals.find_topic(&self.topic, fetch).await;
+        let fetcher = Arc::clone(producer);
+        let fetch = move || fetcher.client.client().fetch_metadata(None, remaining);
+        let found = self.handshake_errors.find_topic(&self.topic, fetch).await;
         producer
             .has_found_topic
             .store(found.is_ok(), Ordering::Release);
@@ -147,7 +150,8 @@ impl Producers {
     ///
     /// # Errors
     ///
-    /// What became of it, as the table of faults says.
+    /// Returns an error with the class and outcome that [`errors::failed`] assigns, or a timeout,
+    /// connection or configuration error.
     pub(crate) async fn store(
         self: &Arc<Self>,
         record: &Record,
@@ -157,15 +161,16 @@ impl Producers {
             Some(queued) => queued,
             None => {
                 let pending = self.pending.enter()?;
-                let (this, record, asked) = (Arc::clone(self), record.clone(), Instant::now());
+                let (this, record, requested_at) =
+                    (Arc::clone(self), record.clone(), Instant::now());
                 let queuing = async move {
                     let _pending = pending;
-                    this.queue(&record, asked, deadline).await
+                    this.queue(&record, requested_at, deadline).await
                 };
                 self.thread.run(queuing).await?
             }
         };
-        self.answer(&producer, delivery, deadline).await
+        self.wait_for_ack(&producer, delivery, deadline).await
     }
 
     /// Queues a record without waiting, if the producer is ready and no earlier record is pending.
@@ -178,17 +183,18 @@ impl Producers {
         Some(Queued { producer, delivery })
     }
 
+    /// Waits behind earlier records until a producer is ready, and then queues the record.
     async fn queue(
         &self,
         record: &Record,
-        asked: Instant,
+        requested_at: Instant,
         deadline: Instant,
     ) -> Result<Queued, SinkError> {
         let mut lookup = self.lock(deadline).await?;
-        // A producer can be beyond repair without anyone's fault. What it does not take
-        // goes to the next.
+        // A fatal producer error need not be caused by this record, so the record gets a second
+        // attempt with a new producer.
         for _ in 0..2 {
-            let producer = self.ready(&mut lookup, asked, deadline).await?;
+            let producer = self.ready(&mut lookup, requested_at, deadline).await?;
             match producer.send(&self.topic, record) {
                 Ok(delivery) => return Ok(Queued { producer, delivery }),
                 Err(code) => {
@@ -197,37 +203,39 @@ impl Producers {
                     if fatal.is_none() || errors::is_config(code) {
                         return Err(errors::failed(code, &self.topic, false));
                     }
-                    producer.give_up();
+                    producer.fail_pending();
                 }
             }
         }
         Err(errors::failed(Code::Fatal, &self.topic, false))
     }
 
-    async fn answer(
+    /// Waits for the delivery report of a queued record, and classifies a failure.
+    async fn wait_for_ack(
         self: &Arc<Self>,
         producer: &Arc<Producer>,
         delivery: DeliveryFuture,
         deadline: Instant,
     ) -> Result<Delivery, SinkError> {
-        let Ok(answered) = timeout_at(deadline, delivery).await else {
-            producer.doubt_topic();
+        let Ok(report) = timeout_at(deadline, delivery).await else {
+            producer.require_lookup();
             return Err(errors::timeout());
         };
-        let mut code = match answered {
+        let mut code = match report {
             Ok(Ok(delivery)) => return Ok(delivery),
             Ok(Err((error, _))) => error.rdkafka_error_code().unwrap_or(Code::Fail),
-            // The client ended with its sink.
+            // The client was dropped together with its sink.
             Err(_) => Code::PurgeInflight,
         };
         if let Some(fatal) = producer.fatal() {
-            producer.give_up();
+            producer.fail_pending();
             if errors::is_config(fatal) {
                 code = fatal;
             }
         } else if code == Code::MessageTimedOut {
-            // The client tells an unknown topic only later than this.
-            producer.doubt_topic();
+            // The topic may be missing: librdkafka reports that only after the record has timed
+            // out.
+            producer.require_lookup();
             // Records time out together, and share one lookup.
             if let Err(error) = self.ensure_ready(deadline).await
                 && error.class() == ErrorClass::Config
@@ -236,7 +244,7 @@ impl Producers {
                 return Err(error);
             }
         } else if errors::is_config(code) {
-            producer.doubt_topic();
+            producer.require_lookup();
         }
         Err(errors::failed(code, &self.topic, true))
     }
@@ -245,20 +253,21 @@ impl Producers {
     async fn current_after_pending(self: &Arc<Self>, deadline: Instant) -> Option<Arc<Producer>> {
         if self.pending.count() > 0 {
             let this = Arc::clone(self);
-            let turn = async move { this.lock(deadline).await.map(drop) };
-            self.thread.run(turn).await.ok()?;
+            let barrier = async move { this.lock(deadline).await.map(drop) };
+            self.thread.run(barrier).await.ok()?;
         }
         self.current().clone()
     }
 
-    /// Hands out what waits in the client, until the deadline. Blocks nobody.
+    /// Sends the queued records and waits for them until the deadline, without blocking the
+    /// runtime.
     pub(crate) async fn flush(self: &Arc<Self>, deadline: Instant) {
         let flushing = async {
             let Some(producer) = self.current_after_pending(deadline).await else {
                 return;
             };
             let remaining = deadline.saturating_duration_since(Instant::now());
-            // What is left is told by the deliveries themselves.
+            // Each record that remains unsent reports its own error through its delivery.
             let _ = tokio::task::spawn_blocking(move || producer.client.flush(remaining)).await;
         };
         let _ = timeout_at(deadline, flushing).await;
@@ -273,10 +282,10 @@ impl fmt::Debug for Producers {
     }
 }
 
-/// A record as the client takes it.
+/// An encoded record, ready for the producer.
 #[derive(Clone)]
 pub struct Record {
-    /// In bytes: key, headers and payload.
+    /// The total size of the key, headers and payload, in bytes.
     pub(crate) size: usize,
     key: Option<Bytes>,
     payload: Bytes,
@@ -285,7 +294,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// `timestamp` is in Unix milliseconds; `None` stands for the client's own time.
+    /// Creates a record. `timestamp` is in Unix milliseconds; with `None`, librdkafka uses the
+    /// current time.
     pub(crate) fn new<'a>(
         key: Option<Bytes>,
         payload: Bytes,
@@ -319,34 +329,34 @@ impl fmt::Debug for Record {
 
 /// One idempotent producer.
 struct Producer {
-    client: Client<FutureProducer<Refusals>>,
+    client: Client<FutureProducer<HandshakeErrors>>,
     has_found_topic: AtomicBool,
 }
 
 impl Producer {
-    fn new(config: &ClientConfig, refusals: &Refusals) -> Result<Self, SinkError> {
-        let client = config.create_with_context(refusals.clone());
+    fn new(config: &ClientConfig, handshake_errors: &HandshakeErrors) -> Result<Self, SinkError> {
+        let client = config.create_with_context(handshake_errors.clone());
         Ok(Self {
             client: Client::new(client.map_err(errors::invalid_configuration)?),
             has_found_topic: AtomicBool::new(false),
         })
     }
 
-    /// The fault after which this producer sends nothing any more.
+    /// Returns the fatal error, if any. A producer sends nothing after a fatal error.
     fn fatal(&self) -> Option<Code> {
         self.client.client().fatal_error().map(|(code, _)| code)
     }
 
     /// Makes the next delivery look for the topic before it sends.
-    fn doubt_topic(&self) {
+    fn require_lookup(&self) {
         self.has_found_topic.store(false, Ordering::Release);
     }
 
-    /// Hands one message to the client, which sends it in its own time.
+    /// Queues one record in the client, which sends it in the background.
     ///
     /// # Errors
     ///
-    /// Why the client does not take it. Nothing was sent.
+    /// Returns the code with which the client rejected the record. Nothing was sent.
     fn send(&self, topic: &str, record: &Record) -> Result<DeliveryFuture, Code> {
         let message = FutureRecord {
             topic,
@@ -360,8 +370,9 @@ impl Producer {
         sent.map_err(|(error, _)| error.rdkafka_error_code().unwrap_or(Code::Fail))
     }
 
-    /// Answers everything that waits in a producer that sends nothing any more.
-    fn give_up(&self) {
+    /// Fails all queued and in-flight records. Called after a fatal error, when the producer can no
+    /// longer send them.
+    fn fail_pending(&self) {
         let everything = PurgeConfig::default().queue().inflight();
         self.client.purge(everything);
     }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use zeroize::Zeroizing;
 
-use crate::client_config::OWNED;
+use crate::client_config::RESERVED;
 
 /// Prefixes of the properties that run commands, load libraries or use the host's identity.
 const PRIVILEGED: &[&str] = &[
@@ -42,7 +42,8 @@ impl fmt::Debug for Property {
     }
 }
 
-/// librdkafka's own messages are not passed on, because they quote the value.
+/// The reason why a property is rejected. librdkafka's own messages are not passed on, because they
+/// quote the value.
 #[derive(Debug, thiserror::Error)]
 enum PropertyError {
     #[error("reserved by the plugin: {0}")]
@@ -116,7 +117,7 @@ fn check(
     value: &str,
     restrictions: Option<&Restrictions>,
 ) -> Result<(), PropertyError> {
-    if let Some((why, _)) = OWNED.iter().find(|(_, owned)| owned.contains(&name)) {
+    if let Some((why, _)) = RESERVED.iter().find(|(_, names)| names.contains(&name)) {
         return Err(PropertyError::Reserved(why));
     }
     if name.contains('\0') || value.contains('\0') {
@@ -148,6 +149,7 @@ fn check(
     }
 }
 
+/// Returns the path that a property refers to, if its value is a path.
 fn named_file<'v>(name: &str, value: &'v str) -> Option<&'v Path> {
     let is_path = [".location", ".file", ".keytab"]
         .iter()
@@ -157,7 +159,8 @@ fn named_file<'v>(name: &str, value: &'v str) -> Option<&'v Path> {
     (is_path && !is_system_roots).then(|| Path::new(value.trim_start()))
 }
 
-/// Covers the files that the properties name, so that a reload picks up a renewed certificate.
+/// Returns a fingerprint of the files that the properties name, so that a reload picks up a renewed
+/// certificate.
 pub(crate) fn files_fingerprint(options: &Value, services: &HostServices) -> Fingerprint {
     let properties = options["properties"].as_object().into_iter().flatten();
     let contents: Vec<_> = properties

@@ -18,8 +18,9 @@ use crate::client_config::TopicClient;
 use crate::options::SinkOptions;
 use crate::producer::{Producers, Record};
 
-/// How far a record's timestamp may be from the time of sending. Kafka 4 rejects one that is further
-/// ahead. Retention counts from the timestamp, so an old one can expire the record before it is read.
+/// The maximum difference between a record's timestamp and the time of sending. Kafka 4 rejects a
+/// timestamp that is further ahead. Retention counts from the timestamp, so an old one can expire
+/// the record before it is read.
 const MAX_TIMESTAMP_SKEW_MS: u64 = 3_600_000;
 
 /// A sink that sends each delivery to one topic, and waits for the brokers' acknowledgement.
@@ -33,7 +34,7 @@ pub struct KafkaPublisher {
     inline_max_bytes: NonZeroUsize,
     max_message_bytes: usize,
     producers: Arc<Producers>,
-    /// For records whose batch was rejected as a whole.
+    /// Sends one record per batch. It resends the records of a batch that was rejected as a whole.
     alone: Arc<Producers>,
     services: HostServices,
 }
@@ -91,7 +92,7 @@ impl Publish for KafkaPublisher {
 
     async fn send(&self, record: Record, deadline: Instant) -> Result<Receipt, SinkError> {
         let stored = match self.producers.store(&record, deadline).await {
-            // The brokers refuse a whole batch, and the others in it are not to blame.
+            // The brokers reject a whole batch for one bad record, so resend this record by itself.
             Err(error) if error.code() == "MessageTooLarge" => {
                 let stored = self.alone.store(&record, deadline).await;
                 stored.inspect(|_| self.warn_of_rejected_batch())
@@ -105,7 +106,7 @@ impl Publish for KafkaPublisher {
             partition, offset, ..
         } = stored?;
         Ok(match offset {
-            // The brokers had the message already and do not say where.
+            // The brokers recognized a duplicate, and do not report the offset of the original.
             i64::MIN..=-1 => Receipt::new(),
             _ => Receipt::new()
                 .with_provider_id(format!("{}/{partition}/{offset}", self.client.topic))
@@ -168,9 +169,9 @@ impl KafkaPublisher {
         let headers = attributes
             .iter()
             .map(|(name, value)| (*name, value.as_bytes()));
-        // What other producers put beside the original of a copy.
-        let of_copy = copy.into_iter().flat_map(|copy| &copy.attributes);
-        let of_copy = of_copy
+        // A retry copy preserves the headers that other producers set on the original record.
+        let inherited = copy.into_iter().flat_map(|copy| &copy.attributes);
+        let inherited = inherited
             .filter(|(name, _)| !attributes.iter().any(|(known, _)| known == name))
             .map(|(name, value)| (&**name, &**value));
         // Without a timestamp, librdkafka uses the current time.
@@ -180,7 +181,7 @@ impl KafkaPublisher {
         let timestamp = Some(message.received_at)
             .filter(|at| is_first && u64::try_from(*at).is_ok_and(is_recent));
         let payload = message.payload();
-        let record = Record::new(Some(key), payload, headers.chain(of_copy), timestamp);
+        let record = Record::new(Some(key), payload, headers.chain(inherited), timestamp);
         let (size, max) = (record.size, self.max_message_bytes);
         if size > max {
             let alternative = match message.format {

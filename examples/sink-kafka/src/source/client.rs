@@ -22,13 +22,14 @@ use tokio::sync::{Notify, watch};
 use super::Settings;
 use super::offsets::Offsets;
 use super::topic_id::TopicIds;
-use crate::client::{Client, Refusals};
+use crate::client::{Client, HandshakeErrors};
 use crate::client_config::Start;
 use crate::errors;
 
+/// The delay before a failed rewind is retried.
 const SEEK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a commit says of one partition.
+/// The offset and metadata to commit for one partition.
 pub(super) struct Position {
     pub(super) partition: i32,
     pub(super) offset: i64,
@@ -37,7 +38,8 @@ pub(super) struct Position {
 
 /// A consumer. It leaves its group when it is dropped.
 pub(super) struct Member {
-    /// With it ends, after it, what tells that the group is left: nothing is ever sent.
+    /// The consumer, and a sender that never sends. The sender is dropped after the consumer, so
+    /// its channel closes once the consumer has left the group.
     client: Client<(StreamConsumer<Context>, watch::Sender<()>)>,
     topic: String,
     timeout: Duration,
@@ -56,18 +58,18 @@ impl Member {
         });
         let context = Context {
             offsets: Mutex::default(),
-            news: Notify::new(),
+            wakeup: Notify::new(),
             topic_ids: Mutex::default(),
             topic_ids_changed: Notify::new(),
             meter,
-            refusals: Refusals::default(),
+            handshake_errors: HandshakeErrors::default(),
         };
         let start = match settings.was_missing.load(Ordering::Relaxed) {
             true => Start::Earliest,
             false => settings.start,
         };
         let mut config = settings.client.consumer(&settings.group, start);
-        // For `TopicIds::in_log`.
+        // Enable the metadata debug log, from which `TopicIds::in_log` reads the topic's id.
         let debug = match config.get("debug").map(str::trim) {
             None | Some("") => "metadata".to_owned(),
             Some(contexts) => format!("metadata,{contexts}"),
@@ -90,7 +92,7 @@ impl Member {
         &self.client.0
     }
 
-    /// The next record. Cancel safe.
+    /// Returns the next record. Cancel safe.
     pub(super) async fn recv(self: &Arc<Self>) -> KafkaResult<BorrowedMessage<'_>> {
         let context = self.consumer().context();
         loop {
@@ -103,7 +105,9 @@ impl Member {
                 received = self.consumer().recv() => received?,
             };
             let partition = message.partition();
-            // It came in the same poll as its partition. A record that cannot be read again is used.
+            // If the record arrived in the same poll that assigned its partition, the committed
+            // topic id has not been read yet. Seek back to fetch the record again afterwards. If
+            // the seek fails, use the record, so that it is not skipped.
             let is_unread = context.topic_ids().unread().contains(&partition);
             let is_put_back = is_unread
                 && self
@@ -115,7 +119,7 @@ impl Member {
         }
     }
 
-    /// Waits for the client's own thread, and not for a broker.
+    /// Moves a partition's fetch position. This blocks on librdkafka's thread, but not on a broker.
     fn seek(&self, partition: i32, offset: Offset) -> KafkaResult<()> {
         self.consumer()
             .seek(&self.topic, partition, offset, self.timeout)
@@ -127,16 +131,16 @@ impl Member {
         if unread().is_empty() {
             return Ok(());
         }
-        let turn = Arc::clone(&self.reading).lock_owned().await;
+        let guard = Arc::clone(&self.reading).lock_owned().await;
         let (member, partitions) = (Arc::clone(self), unread());
         if partitions.is_empty() {
             return Ok(());
         }
         let reading = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            let (consumer, asked) = (member.consumer(), list(&member.topic, &partitions));
+            let _guard = guard;
+            let (consumer, requested) = (member.consumer(), list(&member.topic, &partitions));
             for offset in consumer
-                .committed_offsets(asked, member.timeout)?
+                .committed_offsets(requested, member.timeout)?
                 .elements()
             {
                 // The accessor panics if another program has committed something other than text.
@@ -149,7 +153,8 @@ impl Member {
         reading.await.unwrap_or(Err(KafkaError::Canceled))
     }
 
-    /// Starts a new topic of the same name from its beginning. Returns whether that is done.
+    /// Rewinds the partitions whose position belongs to a deleted topic of the same name. Returns
+    /// `true` if none remains to be rewound.
     fn rewind_stale(&self) -> bool {
         let context = self.consumer().context();
         let mut stale = context.topic_ids().stale();
@@ -170,24 +175,24 @@ impl Member {
         stale.is_empty()
     }
 
-    /// Ends when the consumer is gone and has left its group.
+    /// Returns a channel that closes once the consumer has been dropped and has left its group.
     pub(super) fn left(&self) -> watch::Receiver<()> {
         self.client.1.subscribe()
     }
 
-    /// Sees whether a topic is there, and never creates it.
+    /// Checks that a topic exists, without creating it.
     pub(super) async fn find_topic(
         self: &Arc<Self>,
         topic: &str,
         timeout: Duration,
     ) -> Result<(), SourceError> {
-        let asked = Arc::clone(self);
-        let fetch = move || asked.consumer().fetch_metadata(None, timeout);
-        let refusals = &self.consumer().context().refusals;
-        Ok(refusals.find_topic(topic, fetch).await?)
+        let member = Arc::clone(self);
+        let fetch = move || member.consumer().fetch_metadata(None, timeout);
+        let handshake_errors = &self.consumer().context().handshake_errors;
+        Ok(handshake_errors.find_topic(topic, fetch).await?)
     }
 
-    /// Asks for no more records of any partition, also of those that came since the last time.
+    /// Stops fetching from all assigned partitions, including those assigned since the last call.
     pub(super) fn pause(&self) -> KafkaResult<()> {
         let context = self.consumer().context();
         let mut running = partitions(&self.consumer().assignment()?);
@@ -199,8 +204,8 @@ impl Member {
         Ok(())
     }
 
-    /// Asks for records of what was paused. A partition that was not would go back to where it
-    /// began.
+    /// Resumes fetching from the paused partitions only. Resuming a partition that is not paused
+    /// would reset it to the offset at which it started.
     pub(super) fn resume(&self) -> KafkaResult<()> {
         let context = self.consumer().context();
         let paused = context.offsets().paused.clone();
@@ -212,7 +217,7 @@ impl Member {
         Ok(())
     }
 
-    /// Commits these positions, and waits for the answer.
+    /// Commits these positions, and blocks until the broker responds.
     pub(super) fn commit(&self, positions: &[Position]) -> Result<(), Code> {
         let mut list = TopicPartitionList::new();
         let added = positions.iter().try_for_each(|position| {
@@ -226,7 +231,7 @@ impl Member {
         sent.map_err(|error| error.rdkafka_error_code().unwrap_or(Code::Fail))
     }
 
-    /// An error that the consumer told.
+    /// Converts an error that the consumer reported to a [`SourceError`].
     pub(super) fn failed(&self, error: &KafkaError) -> SourceError {
         if self.consumer().client().fatal_error().is_some() {
             return SourceError::new(
@@ -242,6 +247,7 @@ impl Member {
         error
     }
 
+    /// Sets `was_missing` if the error shows that the topic does not exist.
     pub(super) fn note_missing(&self, error: &SourceError) {
         if error.code() == "UnknownTopic" {
             self.was_missing.store(true, Ordering::Relaxed);
@@ -262,24 +268,25 @@ fn list(topic: &str, partitions: &BTreeSet<i32>) -> TopicPartitionList {
     list
 }
 
-/// What a subscription and the callbacks of its client have in common.
+/// The state shared by a subscription and its client's callbacks.
 pub(super) struct Context {
     offsets: Mutex<Offsets>,
-    /// A record came back, the group has given partitions, or the subscription is closed.
-    pub(super) news: Notify,
+    /// Wakes a waiting receive when a record is put back, the group assigns partitions, or the
+    /// subscription is closed.
+    pub(super) wakeup: Notify,
     topic_ids: Mutex<TopicIds>,
     topic_ids_changed: Notify,
     pub(super) meter: SourceMeter,
-    pub(super) refusals: Refusals,
+    pub(super) handshake_errors: HandshakeErrors,
 }
 
 impl Context {
-    /// The records of the subscription. Nobody holds the lock over a wait.
+    /// Locks the state of the subscription's records. Never wait while holding this lock.
     pub(super) fn offsets(&self) -> MutexGuard<'_, Offsets> {
         self.offsets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Taken after [`Context::offsets`] by whoever needs both.
+    /// Locks the topic ids. Code that needs both locks must take [`Context::offsets`] first.
     pub(super) fn topic_ids(&self) -> MutexGuard<'_, TopicIds> {
         self.topic_ids
             .lock()
@@ -297,7 +304,7 @@ impl ClientContext for Context {
     }
 
     fn error(&self, error: KafkaError, reason: &str) {
-        self.refusals.error(error, reason);
+        self.handshake_errors.error(error, reason);
     }
 }
 
@@ -308,7 +315,7 @@ impl ConsumerContext for Context {
             return;
         };
         let revoked_partitions = partitions(revoked);
-        // One that leaves paused would come back paused.
+        // A partition that is revoked while paused would still be paused when it is assigned again.
         let paused = &self.offsets().paused & &revoked_partitions;
         if !paused.is_empty()
             && let Some(first) = revoked.elements().first()
@@ -328,7 +335,7 @@ impl ConsumerContext for Context {
             self.topic_ids().assigned(partitions(assigned));
             self.topic_ids_changed.notify_one();
             self.offsets().has_joined = true;
-            self.news.notify_one();
+            self.wakeup.notify_one();
         }
     }
 }

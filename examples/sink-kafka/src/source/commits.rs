@@ -1,4 +1,4 @@
-//! Commits offsets: one request at a time.
+//! Commits offsets, with one request in flight at a time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,26 +13,26 @@ use super::client::Position;
 use super::offsets::Place;
 use crate::errors;
 
-/// How long a commit rests that the group is not ready for.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The delay before retrying a commit that was rejected because the group is rebalancing.
+const REBALANCE_BACKOFF: Duration = Duration::from_millis(50);
 
 impl Shared {
-    /// The record is done: up to where all are, that is committed, also when nobody waits for the
-    /// answer.
+    /// Marks a record as done, and commits its partition up to the first record that is not done.
+    /// The commit runs even if the returned handle is dropped.
     ///
-    /// Those who settle at once may ask in any order: each is answered by a request that says how
-    /// far all partitions are when it is made, and none takes the group back.
+    /// Concurrent settlements may commit in any order. Each request carries the offsets of all
+    /// partitions as of the time when it is made, so a committed offset never moves backwards.
     pub(super) fn commit(self: &Arc<Self>, place: Place) -> JoinHandle<Result<(), SettleError>> {
         let done = self.context.offsets().done(place);
         let shared = Arc::clone(self);
         self.runtime.spawn(async move {
             match done {
                 None => Err(SettleError::Lost(None)),
-                // Those before it are out: theirs is the commit that counts for it too.
+                // An earlier record is still unsettled. Its commit will cover this record too.
                 Some(false) => Ok(()),
                 Some(true) => {
-                    let patience = shared.settings.client.timeout;
-                    let committed = timeout(patience, shared.send_commit(place)).await;
+                    let time_limit = shared.settings.client.timeout;
+                    let committed = timeout(time_limit, shared.send_commit(place)).await;
                     committed.unwrap_or_else(|_| Err(errors::timeout().into()))
                 }
             }
@@ -41,7 +41,7 @@ impl Shared {
 
     async fn send_commit(&self, place: Place) -> Result<(), SettleError> {
         loop {
-            let turn = Arc::clone(&self.committing).lock_owned().await;
+            let guard = Arc::clone(&self.committing).lock_owned().await;
             let positions = self.uncommitted(place);
             let (Some(positions), Ok(member)) = (positions, self.member()) else {
                 return Err(self.not_committed(Code::AssignmentLost));
@@ -51,24 +51,27 @@ impl Shared {
             }
             let context = Arc::clone(&self.context);
             let committing = spawn_blocking(move || {
-                let answer = member.commit(&positions);
-                if answer.is_ok() {
+                let result = member.commit(&positions);
+                if result.is_ok() {
                     let positions = positions.iter().map(|it| (it.partition, it.offset));
                     context.offsets().committed(&Vec::from_iter(positions));
                 }
-                drop(turn);
-                answer
+                drop(guard);
+                result
             });
             match committing.await.unwrap_or(Err(Code::Fail)) {
                 Ok(()) => return Ok(()),
-                // The group is about to share its partitions anew.
-                Err(Code::RebalanceInProgress | Code::IllegalGeneration) => sleep(PAUSE).await,
+                // The group is rebalancing.
+                Err(Code::RebalanceInProgress | Code::IllegalGeneration) => {
+                    sleep(REBALANCE_BACKOFF).await;
+                }
                 Err(code) => return Err(self.not_committed(code)),
             }
         }
     }
 
-    /// Reads the offsets and their topic at once, because a rewind changes both.
+    /// Returns the positions to commit. The offsets and their topic ids are read under both locks,
+    /// because a rewind changes both.
     fn uncommitted(&self, place: Place) -> Option<Vec<Position>> {
         let offsets = self.context.offsets();
         let topic_ids = self.context.topic_ids();
@@ -88,7 +91,7 @@ impl Shared {
 
     fn not_committed(&self, code: Code) -> SettleError {
         let code = match code {
-            // The brokers know this member no more.
+            // The consumer is no longer a member of the group.
             Code::Fatal | Code::Fenced | Code::State => Code::AssignmentLost,
             code => code,
         };

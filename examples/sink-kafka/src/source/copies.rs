@@ -1,4 +1,4 @@
-//! Publishes the copies that stand for retries.
+//! Retries a record by publishing a copy of it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,11 +22,12 @@ pub(super) enum Retries {
 }
 
 impl Shared {
-    /// Publishes a copy that is handed out no sooner than after the delay.
+    /// Publishes a copy of the record, which is not delivered until `delay` has passed.
     ///
     /// # Errors
     ///
-    /// The sink's, or why the record makes no copy: then there is none.
+    /// Returns the error from publishing, or the reason why the record cannot be copied. In the
+    /// latter case nothing was published.
     pub(super) async fn copy(
         &self,
         record: &StoredRecord,
@@ -64,6 +65,8 @@ impl Shared {
         published.map_or_else(|_| Err(errors::timeout()), |published| published.map(drop))
     }
 
+    /// Decodes a record into the envelope and context that a sink needs, fetching the body from the
+    /// claim check if necessary.
     async fn delivery_of(
         &self,
         record: &StoredRecord,

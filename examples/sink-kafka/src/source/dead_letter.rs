@@ -11,7 +11,8 @@ use crate::client_config::TopicClient;
 use crate::options::is_topic;
 use crate::producer::Producers;
 
-/// After how many deliveries a message is spent, and the topic that takes it then.
+/// The dead-letter policy: the maximum number of deliveries of a message, and the topic to which it
+/// is moved afterwards.
 pub(super) struct DeadLetter {
     pub(super) max_attempts: u32,
     pub(super) topic: String,
@@ -19,12 +20,12 @@ pub(super) struct DeadLetter {
 }
 
 impl DeadLetter {
-    /// What a plan says, as far as no broker has to be asked.
+    /// Reads the policy from a plan, and validates it without contacting a broker.
     ///
     /// # Errors
     ///
-    /// `Config`: half a policy, or one that no topic can follow.
-    pub(super) fn declared(
+    /// Returns a `Config` error if the policy is incomplete or cannot be applied to a Kafka topic.
+    pub(super) fn from_plan(
         plan: &SubscriptionPlan,
         client: &TopicClient,
         can_retry: bool,
@@ -33,7 +34,7 @@ impl DeadLetter {
             return Ok(None);
         };
         let (code, text) = match topic {
-            // Only copies count further, so that no message would ever be spent.
+            // Only a copy increases the delivery count, so no message would ever reach the limit.
             _ if max_attempts > 1 && !can_retry => (
                 "NoRetrySink",
                 "max_attempts above 1 needs out_retry, because a Kafka record is retried by \
@@ -59,12 +60,12 @@ impl DeadLetter {
         Err(SourceError::config(code, text))
     }
 
-    /// Stores the record there, byte for byte.
+    /// Stores the record in the dead-letter topic, byte for byte.
     ///
     /// # Errors
     ///
-    /// As a delivery to the topic.
-    pub(super) async fn bury(
+    /// Returns the same errors as [`Producers::store`].
+    pub(super) async fn store(
         &self,
         record: &StoredRecord,
         deadline: Instant,

@@ -14,22 +14,24 @@ use super::offsets::Place;
 use super::record::StoredRecord;
 use crate::errors;
 
-/// How long a record rests that was left unsettled, so that it does not come over and over.
-const REST: Duration = Duration::from_secs(1);
+/// The delay before a record that was dropped unsettled is redelivered. It prevents a busy loop.
+const REDELIVERY_DELAY: Duration = Duration::from_secs(1);
 
-/// One record, out until it is settled or dropped.
+/// The delivery of one record, which is in flight until it is settled or dropped.
 #[derive(Debug)]
 pub(super) struct KafkaDelivery {
     pub(super) shared: Arc<Shared>,
     pub(super) place: Place,
     pub(super) record: Arc<StoredRecord>,
     pub(super) received: Received,
-    /// It waits to be handed out again, and this is not the delivery of it any more.
+    /// Whether `give_back` has already put the record back, in which case `drop` must not.
     pub(super) is_back: AtomicBool,
 }
 
 impl KafkaDelivery {
-    pub(super) async fn carry_out(&self, settlement: Settlement) -> Result<(), SettleError> {
+    /// Publishes the retry copy or dead letter that the settlement needs, if any, and then commits
+    /// the record.
+    pub(super) async fn apply(&self, settlement: Settlement) -> Result<(), SettleError> {
         let shared = &self.shared;
         if !shared.context.offsets().is_held(self.place) {
             return Err(SettleError::Lost(None));
@@ -40,10 +42,10 @@ impl KafkaDelivery {
         let is_copied = match (settlement, policy) {
             (Settlement::Ack, _) | (Settlement::Drop, None) => false,
             (_, Some(policy)) => {
-                let buried = policy.bury(&self.record, deadline).await;
-                let code = buried.as_ref().map_or_else(SinkError::code, |()| "");
+                let stored = policy.store(&self.record, deadline).await;
+                let code = stored.as_ref().map_or_else(SinkError::code, |()| "");
                 shared.context.meter.dead_lettered(code);
-                buried?;
+                stored?;
                 true
             }
             (Settlement::RetryAfter(delay), None) => {
@@ -57,25 +59,28 @@ impl KafkaDelivery {
         };
         let committed = shared.commit(self.place).await;
         let committed = committed.unwrap_or_else(|_| Err(errors::timeout().into()));
-        committed.map_err(|error| as_begun(error, is_copied))
+        committed.map_err(|error| after_partial_settlement(error, is_copied))
     }
 
-    /// It is handed out again, after a rest. Whether it is still this member's.
-    fn put_back(&self, rest: Duration) -> bool {
+    /// Schedules the record for redelivery after `delay`. Returns `false` if this member no longer
+    /// holds the record.
+    fn put_back(&self, delay: Duration) -> bool {
         let context = &self.shared.context;
-        let (due, record) = (Instant::now() + rest, Arc::clone(&self.record));
+        let (due, record) = (Instant::now() + delay, Arc::clone(&self.record));
         let is_back = context.offsets().put_back(self.place, due, record);
         if is_back {
-            context.news.notify_one();
+            context.wakeup.notify_one();
         }
         is_back
     }
 }
 
-/// What is done is within the next commit of its partition, and a copy may be out: a commit that
-/// is refused leaves open what becomes of the record. One of a partition that is another
-/// member's comes to that, unless there is a copy beside the record now.
-fn as_begun(error: SettleError, is_copied: bool) -> SettleError {
+/// Adjusts the error of a failed commit to reflect the effects that the settlement already had.
+///
+/// A rejected commit has an unknown outcome, because the record is marked as done and the next
+/// commit of its partition will include it. A lost partition remains `Lost`, unless a copy was
+/// published, which now exists in addition to the original.
+fn after_partial_settlement(error: SettleError, is_copied: bool) -> SettleError {
     match error {
         SettleError::Refused(error) => SettleError::Unknown(error),
         SettleError::Lost(error) if is_copied => SettleError::Unknown(error.unwrap_or_else(|| {
@@ -96,7 +101,7 @@ impl Delivery for KafkaDelivery {
     }
 
     async fn settle(self: Box<Self>, settlement: Settlement) -> Result<(), SettleError> {
-        let result = self.carry_out(settlement).await;
+        let result = self.apply(settlement).await;
         let code = result.as_ref().map_or_else(SettleError::code, |()| "");
         let meter = &self.shared.context.meter;
         meter.settled(settlement.as_str(), code);
@@ -113,8 +118,8 @@ impl Delivery for KafkaDelivery {
 impl Drop for KafkaDelivery {
     fn drop(&mut self) {
         if !self.is_back.load(Ordering::Relaxed) {
-            // Has no effect on what is done, or is lost.
-            self.put_back(REST);
+            // This has no effect if the record is done or its partition was lost.
+            self.put_back(REDELIVERY_DELAY);
         }
     }
 }
@@ -124,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_commit_that_fails_beside_a_copy_is_never_without_effect() {
+    fn a_failed_commit_after_a_copy_has_an_unknown_outcome() {
         let refused = || SettleError::Refused(SourceError::transient("BrokerError", ""));
         for (error, is_copied, expected) in [
             (refused(), false, "unknown"),
@@ -132,7 +137,10 @@ mod tests {
             (SettleError::Lost(None), false, "lost"),
             (SettleError::Lost(None), true, "unknown"),
         ] {
-            assert_eq!(as_begun(error, is_copied).as_str(), expected);
+            assert_eq!(
+                after_partial_settlement(error, is_copied).as_str(),
+                expected
+            );
         }
     }
 }

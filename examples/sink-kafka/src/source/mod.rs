@@ -31,7 +31,7 @@ use tokio::sync::watch;
 use self::client::{Context, Member};
 use self::copies::Retries;
 use self::dead_letter::DeadLetter;
-use self::receive::{KafkaSubscription, tend};
+use self::receive::{KafkaSubscription, run_idle_polls};
 use crate::client_config::{Start, TopicClient};
 use crate::options::SourceOptions;
 use crate::producer::Producers;
@@ -65,7 +65,7 @@ pub struct KafkaSource {
     retries_to_own_topic: bool,
 }
 
-/// Checked options.
+/// The validated options of a source.
 #[derive(Debug)]
 pub(crate) struct Settings {
     /// `<topic>/<group>`.
@@ -73,12 +73,13 @@ pub(crate) struct Settings {
     pub(crate) client: TopicClient,
     pub(crate) group: String,
     start: Start,
-    /// The topic was seen missing, so all records of the next one are new, whatever `start` says.
+    /// Set once the topic has been found missing. If it is created later, all its records are new,
+    /// so consumption begins at the earliest one regardless of `start`.
     was_missing: Arc<AtomicBool>,
     pub(crate) wait: Duration,
 }
 
-/// What opening a source found out, and what its deliveries share.
+/// The state of an open subscription, which its deliveries share.
 struct Shared {
     settings: Arc<Settings>,
     services: HostServices,
@@ -89,11 +90,12 @@ struct Shared {
     context: Arc<Context>,
     retries: Option<Retries>,
     dead_letter: Option<DeadLetter>,
-    /// Gone once the subscription is closed.
+    /// `None` once the subscription is closed.
     member: Mutex<Option<Arc<Member>>>,
+    /// Closes when the consumer has left its group.
     left: watch::Receiver<()>,
-    /// Whoever asks the consumer for records, and an error that nobody who receives was told: the
-    /// client tells some only once.
+    /// Held while the consumer is polled. It stores an error that no receive has returned yet,
+    /// because librdkafka reports some errors only once.
     polling: tokio::sync::Mutex<Option<KafkaError>>,
     /// Held while a receive takes records, so that concurrent receives each get consecutive ones.
     taking: Mutex<()>,
@@ -102,7 +104,7 @@ struct Shared {
     wait: Mutex<Duration>,
     /// Whether the last receive failed.
     has_failed: AtomicBool,
-    /// Whoever commits.
+    /// Held while a commit is in flight.
     committing: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -173,7 +175,7 @@ impl Source for KafkaSource {
             }
             None => None,
         };
-        let dead_letter = DeadLetter::declared(plan, &settings.client, retries.is_some())?;
+        let dead_letter = DeadLetter::from_plan(plan, &settings.client, retries.is_some())?;
         let meter = SourceMeter::new(
             "kafka",
             &self.services.destination_label(topic),
@@ -219,7 +221,9 @@ impl Source for KafkaSource {
             has_failed: AtomicBool::new(false),
             committing: Arc::default(),
         });
-        shared.runtime.spawn(tend(Arc::downgrade(&shared)));
+        shared
+            .runtime
+            .spawn(run_idle_polls(Arc::downgrade(&shared)));
         Ok(Arc::new(KafkaSubscription(shared)))
     }
 

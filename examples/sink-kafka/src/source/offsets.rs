@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::record::StoredRecord;
 
-/// A record that was taken from a partition, during one assignment of it.
+/// Identifies a record within one assignment of its partition to this member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place {
     pub(super) partition: i32,
@@ -16,38 +16,41 @@ pub(super) struct Place {
     assignment: u64,
 }
 
-/// A partition, from when its first record came until it is taken away.
+/// The state of a partition, from its first record until it is revoked.
 struct Partition {
     assignment: u64,
-    /// Behind the last record that was taken.
+    /// The offset after the last record that was taken.
     next: i64,
-    /// What was taken and is not done, with who tells its holder of a loss.
-    out: BTreeMap<i64, Option<LeaseExtender>>,
-    /// Behind the last record before which all are done.
+    /// The records that were taken and are not done, by offset. A record that has been delivered
+    /// has an extender, through which its lease is marked as lost.
+    unsettled: BTreeMap<i64, Option<LeaseExtender>>,
+    /// The offset that can be committed: all records before it are done.
     consumed: i64,
-    /// As far as the brokers know it.
+    /// The offset that the brokers have confirmed as committed.
     committed: i64,
-    /// A record of it came back: nothing of it is handed out before.
+    /// Set when a record is put back. To preserve order, no record of the partition is delivered
+    /// before this time.
     blocked_until: Option<Instant>,
 }
 
-/// The records of one subscription.
+/// The state of all records that one subscription has taken from the client.
 #[derive(Default)]
 pub(super) struct Offsets {
     partitions: BTreeMap<i32, Partition>,
     assignments: u64,
-    /// What waits in this process until it is handed out, and from when on it can be.
+    /// The records that are buffered for delivery, each with the time at which it becomes due.
     waiting: BTreeMap<Place, (Instant, Arc<StoredRecord>)>,
-    /// Of this member's partitions those that the client asks for no records.
+    /// The assigned partitions from which the client is not fetching.
     pub(super) paused: BTreeSet<i32>,
-    /// The group has told this member which partitions are its, and is not about to do so anew.
+    /// Whether the group has assigned this member its partitions, and no rebalance is under way.
     pub(super) has_joined: bool,
-    /// Nothing more is taken.
+    /// Whether the subscription is closed, after which no more records are taken.
     pub(super) is_closed: bool,
 }
 
 impl Offsets {
-    /// A record came; `None` once the subscription is closed.
+    /// Starts tracking a record that the client returned. Returns `None` if the subscription is
+    /// closed.
     pub(super) fn take(&mut self, partition: i32, offset: i64) -> Option<Place> {
         if self.is_closed {
             return None;
@@ -62,7 +65,7 @@ impl Offsets {
             Partition {
                 assignment: *assignments,
                 next: offset,
-                out: BTreeMap::new(),
+                unsettled: BTreeMap::new(),
                 consumed: offset,
                 committed: offset,
                 blocked_until: None,
@@ -74,54 +77,58 @@ impl Offsets {
             offset,
             assignment: known.assignment,
         };
-        if let Some(earlier) = known.out.insert(offset, None) {
-            // It is handed out once: what was made of it before is void.
+        if let Some(earlier) = known.unsettled.insert(offset, None) {
+            // The client returned this offset again. Cancel the earlier delivery, so that the
+            // record is in flight only once.
             self.waiting.remove(&place);
-            if let Some(keeper) = earlier {
-                keeper.lose();
+            if let Some(extender) = earlier {
+                extender.lose();
             }
         }
         Some(place)
     }
 
-    /// The partition of a record that is still this subscription's to settle.
-    fn of(&mut self, place: Place) -> Option<&mut Partition> {
+    /// Returns the record's partition, if this subscription can still settle the record.
+    fn held_partition(&mut self, place: Place) -> Option<&mut Partition> {
         let partition = self.partitions.get_mut(&place.partition)?;
-        let is_held =
-            partition.assignment == place.assignment && partition.out.contains_key(&place.offset);
+        let is_held = partition.assignment == place.assignment
+            && partition.unsettled.contains_key(&place.offset);
         is_held.then_some(partition)
     }
 
-    /// Whether the record is still this subscription's to settle.
+    /// Whether this subscription can still settle the record.
     pub(super) fn is_held(&mut self, place: Place) -> bool {
-        self.of(place).is_some()
+        self.held_partition(place).is_some()
     }
 
-    /// The record is handed out: its lease lasts as long as its partition stays.
+    /// Returns the lease for a record that is being delivered. The lease lasts as long as the
+    /// partition stays assigned.
     pub(super) fn hold(&mut self, place: Place) -> Lease {
-        let (keeper, lease) = LeaseExtender::new(None);
-        match self.of(place) {
-            Some(partition) => drop(partition.out.insert(place.offset, Some(keeper))),
-            None => keeper.lose(),
+        let (extender, lease) = LeaseExtender::new(None);
+        match self.held_partition(place) {
+            Some(partition) => drop(partition.unsettled.insert(place.offset, Some(extender))),
+            None => extender.lose(),
         }
         lease
     }
 
-    /// The record is done. Whether its partition is consumed further with that; `None` where the
-    /// record is not this subscription's any more.
+    /// Marks a record as done, and returns whether that advanced the committable offset of its
+    /// partition. Returns `None` if this subscription no longer holds the record.
     pub(super) fn done(&mut self, place: Place) -> Option<bool> {
-        let partition = self.of(place)?;
-        partition.out.remove(&place.offset);
-        let first = partition.out.keys().next().copied();
+        let partition = self.held_partition(place)?;
+        partition.unsettled.remove(&place.offset);
+        let first = partition.unsettled.keys().next().copied();
         let consumed = first.unwrap_or(partition.next).max(partition.consumed);
-        let is_further = consumed > partition.consumed;
+        let has_advanced = consumed > partition.consumed;
         partition.consumed = consumed;
-        Some(is_further)
+        Some(has_advanced)
     }
 
-    /// What a commit has to say for this record's partition, and for all others with it: none
-    /// where an earlier one said it. `None` once the partition may be another member's, who may
-    /// have got further.
+    /// Returns the partitions and offsets to commit after this record is done.
+    ///
+    /// The list is empty if an earlier commit already covered the record's partition. Otherwise it
+    /// includes every partition with uncommitted progress. Returns `None` if the partition was
+    /// revoked, because another member may have committed a later offset.
     pub(super) fn uncommitted(&self, place: Place) -> Option<Vec<(i32, i64)>> {
         let own = self.partitions.get(&place.partition)?;
         if own.assignment != place.assignment {
@@ -133,7 +140,7 @@ impl Offsets {
         Some(all.map(|(number, one)| (*number, one.consumed)).collect())
     }
 
-    /// The brokers know these positions.
+    /// Records that the brokers have confirmed these offsets.
     pub(super) fn committed(&mut self, positions: &[(i32, i64)]) {
         for (number, position) in positions {
             if let Some(partition) = self.partitions.get_mut(number) {
@@ -142,29 +149,29 @@ impl Offsets {
         }
     }
 
-    /// The record is handed out again from this moment on, and nothing of its partition before.
-    /// Whether it is this subscription's.
+    /// Schedules a record for redelivery at `due`, and blocks its partition until then. Returns
+    /// `false` if this subscription no longer holds the record.
     pub(super) fn put_back(
         &mut self,
         place: Place,
         due: Instant,
         record: Arc<StoredRecord>,
     ) -> bool {
-        let Some(partition) = self.of(place) else {
+        let Some(partition) = self.held_partition(place) else {
             return false;
         };
-        partition.out.insert(place.offset, None);
+        partition.unsettled.insert(place.offset, None);
         partition.blocked_until = partition.blocked_until.max(Some(due));
         self.delay(place, due, record);
         true
     }
 
-    /// The record is handed out from this moment on.
+    /// Buffers a record until `due`, without blocking its partition.
     pub(super) fn delay(&mut self, place: Place, due: Instant, record: Arc<StoredRecord>) {
         self.waiting.insert(place, (due, record));
     }
 
-    /// The next record that is to be handed out now.
+    /// Removes and returns the next record that is due.
     pub(super) fn due(&mut self, now: Instant) -> Option<(Place, Arc<StoredRecord>)> {
         let mut waiting = self.waiting.iter();
         let (place, _) = waiting.find(|(place, (due, _))| self.due_of(place, *due) <= now)?;
@@ -181,7 +188,7 @@ impl Offsets {
             .count()
     }
 
-    /// When the next record is to be handed out.
+    /// Returns the time at which the next record becomes due.
     pub(super) fn next_due(&self) -> Option<Instant> {
         let waiting = self.waiting.iter();
         waiting
@@ -195,35 +202,35 @@ impl Offsets {
         blocked_until.map_or(due, |until| until.max(due))
     }
 
-    /// Whether something of the record's partition has to be handed out first.
+    /// Whether the record's partition is blocked by a record that was put back.
     pub(super) fn is_blocked(&self, place: Place, now: Instant) -> bool {
         self.due_of(&place, now) > now
     }
 
-    /// How many records wait, and how many of them for nothing but to be handed out.
+    /// Returns the number of buffered records, and the number of those whose own delay has passed.
     pub(super) fn waiting(&self, now: Instant) -> (usize, usize) {
         let waiting = self.waiting.values();
         let ready = waiting.filter(|(due, _)| *due <= now).count();
         (self.waiting.len(), ready)
     }
 
-    /// The partition is another member's now: what is out of it is lost.
+    /// Forgets a partition that the group has revoked, including whether it was paused.
     pub(super) fn revoke(&mut self, partition: i32) {
         self.paused.remove(&partition);
         self.forget(partition);
     }
 
-    /// The partition has other records now: what is out of it is lost.
+    /// Discards the state and buffered records of a partition, and marks its leases as lost.
     pub(super) fn forget(&mut self, partition: i32) {
         self.waiting.retain(|place, _| place.partition != partition);
         let gone = self.partitions.remove(&partition);
-        let out = gone.into_iter().flat_map(|gone| gone.out);
-        for keeper in out.filter_map(|(_, keeper)| keeper) {
-            keeper.lose();
+        let unsettled = gone.into_iter().flat_map(|gone| gone.unsettled);
+        for extender in unsettled.filter_map(|(_, extender)| extender) {
+            extender.lose();
         }
     }
 
-    /// Everything that is out is lost.
+    /// Revokes all partitions, which marks every lease as lost.
     pub(super) fn revoke_all(&mut self) {
         while let Some((&partition, _)) = self.partitions.first_key_value() {
             self.revoke(partition);
@@ -245,7 +252,7 @@ mod tests {
         let mut offsets = Offsets::default();
         let [first, second, third, last] = taken(&mut offsets, 0, [4, 5, 6, 9]);
         let [other] = taken(&mut offsets, 1, [7]);
-        for (place, is_further, expected) in [
+        for (place, has_advanced, expected) in [
             (third, Some(false), vec![]),
             (first, Some(true), vec![(0, 5)]),
             (second, Some(true), vec![(0, 9)]),
@@ -253,17 +260,17 @@ mod tests {
             (last, Some(true), vec![(0, 10), (1, 8)]),
             (last, None, vec![(0, 10), (1, 8)]),
         ] {
-            assert_eq!(offsets.done(place), is_further, "{place:?}");
+            assert_eq!(offsets.done(place), has_advanced, "{place:?}");
             assert_eq!(offsets.uncommitted(place), Some(expected));
         }
-        // Who asks late is answered by what was said before, and takes the group nowhere back.
+        // A late settlement is covered by the earlier commit, and does not move the offset back.
         offsets.committed(&[(0, 10)]);
         assert_eq!(offsets.uncommitted(first), Some(vec![]));
         assert_eq!(offsets.uncommitted(other), Some(vec![(1, 8)]));
     }
 
     #[test]
-    fn a_record_of_an_earlier_assignment_is_nobody_s_to_settle() {
+    fn a_record_of_an_earlier_assignment_cannot_be_settled() {
         let mut offsets = Offsets::default();
         let [early] = taken(&mut offsets, 0, [4]);
         let lease = offsets.hold(early);
@@ -288,7 +295,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_comes_back_goes_before_what_is_behind_it() {
+    async fn a_record_that_is_put_back_is_delivered_before_later_ones() {
         let mut offsets = Offsets::default();
         let (now, record) = (Instant::now(), Arc::<StoredRecord>::default());
         let later = now + Duration::from_secs(1);
@@ -303,14 +310,15 @@ mod tests {
         assert_eq!(offsets.next_due(), Some(later));
         assert_eq!(offsets.due(later).unwrap().0, first);
         assert_eq!(offsets.due(later).unwrap().0, second);
-        // Nothing was done, so nothing is consumed. What is only delayed holds up no other.
+        // The earlier records are not done, so the offset does not advance. A record that is only
+        // delayed does not block its partition.
         assert_eq!(offsets.done(third), Some(false));
         offsets.delay(other, later, record);
         assert!(!offsets.is_blocked(other, now));
     }
 
     #[test]
-    fn a_record_that_comes_once_more_is_lost_to_who_has_it_and_waits_no_more() {
+    fn a_refetched_record_cancels_its_earlier_lease_and_buffered_copy() {
         let mut offsets = Offsets::default();
         let places = taken(&mut offsets, 0, [1, 2]);
         let lease = offsets.hold(places[0]);

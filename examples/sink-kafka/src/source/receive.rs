@@ -19,38 +19,39 @@ use super::delivery::KafkaDelivery;
 use super::offsets::Place;
 use super::record::StoredRecord;
 
-/// So many records wait in this process, those included that have a time, before no more are
-/// asked for.
+/// Fetching is paused when this many records are buffered, including delayed ones.
 const MAX_WAITING: usize = 1_000;
 
-/// The most records that wait in this process for the next receive.
-const KEPT: usize = 64;
+/// An idle poll pauses fetching when this many records are ready for the next receive. Fetching
+/// resumes only when the buffer has room for this many.
+const MAX_PREFETCHED: usize = 64;
 
-/// How often a member that receives nothing tells that it lives.
-const TEND: Duration = Duration::from_secs(1);
+/// The interval between idle polls, which keep the consumer in its group while no receive runs.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a member that receives nothing looks for what the group wants of it.
-const LOOK: Duration = Duration::from_millis(10);
+/// The time for which an idle poll waits for a record or a group event.
+const IDLE_POLL_TIMEOUT: Duration = Duration::from_millis(10);
 
-/// How long a receive waits at least for its turn: who tends has it for a moment, and an empty
-/// answer meanwhile would be untrue.
-const TURN: Duration = Duration::from_millis(100);
+/// The minimum time for which a receive waits for the polling lock. An idle poll holds that lock
+/// briefly, and must not cause an empty result while records are available.
+const MIN_LOCK_WAIT: Duration = Duration::from_millis(100);
 
-/// The longest that a delayed record is not looked at: clocks are set, and tokio's has an end.
-const LONGEST_DELAY: Duration = Duration::from_secs(86_400);
+/// The longest time before a delayed record is checked again. The system clock can be adjusted, and
+/// a Tokio `Instant` can overflow.
+const MAX_DELAY: Duration = Duration::from_secs(86_400);
 
-/// How long a receive waits for a first record.
+/// The deadlines of a receive that is waiting for its first record.
 #[derive(Clone, Copy)]
 struct Wait {
     until: Instant,
-    /// When the receive fails if the group has not assigned partitions.
+    /// The time at which the receive fails if the group has not assigned partitions.
     joined_by: Instant,
     /// Whether `until` counts from a time at which the member had its partitions.
     is_since_joined: bool,
 }
 
 enum Fetched {
-    /// Records are due. If none of them is for the caller, this is the rest of its wait.
+    /// Records are due. If the caller gets none of them, it continues with these deadlines.
     Due(Wait),
     Nothing,
 }
@@ -58,11 +59,11 @@ enum Fetched {
 /// The next due records.
 enum Run {
     Deliveries(Vec<Box<dyn Delivery>>),
-    /// The first is out of attempts.
+    /// The first due record has used up its attempts, and must be dead-lettered.
     Spent(KafkaDelivery),
 }
 
-/// A member of a group that is consumed.
+/// An open subscription: one member of a consumer group.
 #[derive(Debug)]
 pub(super) struct KafkaSubscription(pub(super) Arc<Shared>);
 
@@ -70,7 +71,8 @@ pub(super) struct KafkaSubscription(pub(super) Arc<Shared>);
 impl Subscription for KafkaSubscription {
     async fn receive(&self, max: NonZeroUsize) -> Result<Vec<Box<dyn Delivery>>, SourceError> {
         let mut received = self.0.receive(max.get()).await;
-        // The client reports an outage once, and is then as silent as with an empty topic.
+        // librdkafka reports an outage only once, after which it looks like an empty topic. After a
+        // failure, therefore, confirm an empty result with a metadata request.
         if received.as_ref().is_ok_and(Vec::is_empty) && self.0.has_failed.load(Ordering::Relaxed) {
             received = self.0.find_topic().await.and(received);
         }
@@ -110,16 +112,17 @@ impl Subscription for KafkaSubscription {
         if std::mem::replace(&mut shared.context.offsets().is_closed, true) {
             return;
         }
-        shared.context.news.notify_one();
-        let patience = shared.settings.client.timeout;
+        shared.context.wakeup.notify_one();
+        let time_limit = shared.settings.client.timeout;
         let committed = Arc::clone(&shared.committing).lock_owned();
-        let committed = async move { drop(timeout(patience, committed).await) };
+        let committed = async move { drop(timeout(time_limit, committed).await) };
         let _ = shared.runtime.spawn(committed).await;
         shared.context.offsets().revoke_all();
         let member = shared.member.lock();
         drop(member.unwrap_or_else(PoisonError::into_inner).take());
-        // Ends with the last who uses the client. An end that takes longer goes on without us.
-        let _ = timeout(patience, shared.left.clone().changed()).await;
+        // The consumer leaves its group when its last reference is dropped. If that outlasts the
+        // timeout, it finishes in the background.
+        let _ = timeout(time_limit, shared.left.clone().changed()).await;
     }
 }
 
@@ -144,7 +147,8 @@ impl Shared {
             .await
     }
 
-    /// Cancel safe: a record waits in the offsets until the poll that returns it.
+    /// Receives up to `max` records. Cancel safe: a record stays buffered in `Offsets` until the
+    /// poll that returns it.
     async fn receive(self: &Arc<Self>, max: usize) -> Result<Vec<Box<dyn Delivery>>, SourceError> {
         let now = Instant::now();
         let mut wait = Wait {
@@ -164,15 +168,15 @@ impl Shared {
         }
     }
 
-    /// Moves records from the client to the offsets, until `max` are due, or some are and the
-    /// client has no more. Cancel safe.
+    /// Moves records from the client to the buffer until `max` are due, or until some are due and
+    /// the client has no more. Cancel safe.
     async fn fetch(self: Arc<Self>, max: usize, mut wait: Wait) -> Result<Fetched, SourceError> {
-        // Others wait for their turn no longer than for a record.
-        let turn = wait.until.max(Instant::now() + TURN);
-        let Ok(mut untold) = timeout_at(turn, self.polling.lock()).await else {
+        // A concurrent receive waits for the lock only as long as it would wait for a record.
+        let lock_deadline = wait.until.max(Instant::now() + MIN_LOCK_WAIT);
+        let Ok(mut unreported) = timeout_at(lock_deadline, self.polling.lock()).await else {
             return Ok(Fetched::Nothing);
         };
-        if let Some(error) = untold.take() {
+        if let Some(error) = unreported.take() {
             return Err(self.member()?.failed(&error));
         }
         let count_due = || self.context.offsets().count_due(Instant::now());
@@ -182,26 +186,26 @@ impl Shared {
             if self.context.offsets().is_closed {
                 return Err(SourceError::subscription_closed());
             }
-            if due >= max.min(MAX_WAITING - KEPT) {
+            if due >= max.min(MAX_WAITING - MAX_PREFETCHED) {
                 return Ok(Fetched::Due(wait));
             }
-            let came = match self.throttle(&member, max) {
+            let polled = match self.throttle(&member, max) {
                 Ok(()) => self.next(&member, wait.until).await,
                 Err(error) => Err(error),
             };
             let now = Instant::now();
-            match came {
+            match polled {
                 Ok(Some((place, record))) => self.context.offsets().delay(place, now, record),
                 Err(error) if due == 0 => return Err(member.failed(&error)),
                 Ok(None) if due == 0 => {}
                 // The next receive reports the error.
                 ended => {
-                    *untold = ended.err();
+                    *unreported = ended.err();
                     return Ok(Fetched::Due(wait));
                 }
             }
             due = count_due();
-            // An empty result would be untrue before the group has assigned partitions.
+            // An empty result would be misleading before the group has assigned partitions.
             let has_joined = self.context.offsets().has_joined;
             if has_joined && !wait.is_since_joined {
                 wait.is_since_joined = true;
@@ -216,8 +220,8 @@ impl Shared {
         }
     }
 
-    /// Asks for no more records while too many wait, and for more once there is room. The client
-    /// is asked for what else it has to say either way: a member that does not is thrown out.
+    /// Pauses fetching while the buffer is full, and resumes it once there is room. The client is
+    /// polled either way, because a member that stops polling is removed from its group.
     fn throttle(&self, member: &Member, max: usize) -> KafkaResult<()> {
         let (waiting, ready, is_paused) = {
             let offsets = self.context.offsets();
@@ -226,13 +230,16 @@ impl Shared {
         };
         match waiting >= MAX_WAITING {
             true => member.pause(),
-            // A resumed partition is fetched anew: not for each single record.
-            false if is_paused && ready < max && waiting + KEPT <= MAX_WAITING => member.resume(),
+            // Resuming refetches a partition, so wait until there is room for many records.
+            false if is_paused && ready < max && waiting + MAX_PREFETCHED <= MAX_WAITING => {
+                member.resume()
+            }
             false => Ok(()),
         }
     }
 
-    /// The next record of the consumer, by `latest` or until something else is to be done.
+    /// Waits for the consumer's next record. Returns `None` at `latest`, when a buffered record
+    /// becomes due, or when the subscription is woken.
     async fn next(
         &self,
         member: &Arc<Member>,
@@ -243,7 +250,7 @@ impl Shared {
         tokio::select! {
             biased;
             message = member.recv() => Ok(self.taken(&message?)),
-            () = self.context.news.notified() => Ok(None),
+            () = self.context.wakeup.notified() => Ok(None),
             () = sleep_until(latest) => Ok(None),
         }
     }
@@ -261,14 +268,17 @@ impl Shared {
                 Run::Deliveries(deliveries) => return deliveries,
                 Run::Spent(delivery) => {
                     self.context.meter.received(1, "MaxAttemptsExceeded");
-                    let _ = self.runtime.spawn(Arc::clone(self).bury(delivery)).await;
+                    let _ = self
+                        .runtime
+                        .spawn(Arc::clone(self).move_to_dead_letter(delivery))
+                        .await;
                 }
             }
         }
     }
 
     fn take_run(self: &Arc<Self>, max: usize) -> Run {
-        let _turn = self.taking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = self.taking.lock().unwrap_or_else(PoisonError::into_inner);
         let mut deliveries: Vec<Box<dyn Delivery>> = Vec::new();
         while deliveries.len() < max {
             let now = Instant::now();
@@ -296,7 +306,8 @@ impl Shared {
         let copy = record.redelivery.as_ref();
         let group = copy.and_then(|copy| copy.group.as_ref());
         if group.is_some_and(|group| *group != self.settings.group) {
-            // Nobody waits for it, and a later commit says the same.
+            // Skip the copy. The commit is not awaited, because a later commit covers it if it
+            // fails.
             drop(self.commit(place));
             return None;
         }
@@ -305,7 +316,7 @@ impl Shared {
         let lease = {
             let mut offsets = self.context.offsets();
             if !early.is_zero() || offsets.is_blocked(place, now) {
-                offsets.delay(place, now + early.min(LONGEST_DELAY), record);
+                offsets.delay(place, now + early.min(MAX_DELAY), record);
                 return None;
             }
             offsets.hold(place)
@@ -321,10 +332,11 @@ impl Shared {
         })
     }
 
-    /// A record that stays comes back when it is dropped, and is tried again then.
-    async fn bury(self: Arc<Self>, delivery: KafkaDelivery) {
+    /// Moves a record to the dead-letter topic. If that fails, dropping the delivery puts the
+    /// record back, and the move is retried when the record is next due.
+    async fn move_to_dead_letter(self: Arc<Self>, delivery: KafkaDelivery) {
         static NOT_MOVED: RateLimitedLog = RateLimitedLog::new();
-        if let Err(error) = delivery.carry_out(Settlement::Drop).await
+        if let Err(error) = delivery.apply(Settlement::Drop).await
             && let Some(count) = NOT_MOVED.due()
         {
             tracing::warn!(
@@ -337,17 +349,17 @@ impl Shared {
         }
     }
 
-    /// Does what the group wants of a member while nobody receives, and keeps what comes for
-    /// the next receive. Where that does not come for long, the partitions are paused.
-    async fn tend(&self) {
-        let (Ok(mut untold), Ok(member)) = (self.polling.try_lock(), self.member()) else {
+    /// Polls the consumer while no receive runs, so that it takes part in rebalances. Records that
+    /// arrive are buffered for the next receive, and fetching is paused once enough are buffered.
+    async fn idle_poll(&self) {
+        let (Ok(mut unreported), Ok(member)) = (self.polling.try_lock(), self.member()) else {
             return;
         };
-        while let Ok(message) = timeout(LOOK, member.recv()).await {
+        while let Ok(message) = timeout(IDLE_POLL_TIMEOUT, member.recv()).await {
             let taken = match message {
                 Ok(message) => self.taken(&message),
                 Err(error) => {
-                    *untold = Some(error);
+                    *unreported = Some(error);
                     None
                 }
             };
@@ -360,10 +372,10 @@ impl Shared {
                 offsets.delay(place, now, record);
                 offsets.waiting(now)
             };
-            if (ready >= KEPT || waiting >= MAX_WAITING)
+            if (ready >= MAX_PREFETCHED || waiting >= MAX_WAITING)
                 && let Err(error) = member.pause()
             {
-                *untold = Some(error);
+                *unreported = Some(error);
                 return;
             }
         }
@@ -377,12 +389,12 @@ fn not_joined(name: &str) -> SourceError {
     )
 }
 
-/// Tends a subscription for as long as it is there and open.
-pub(super) async fn tend(subscription: Weak<Shared>) {
+/// Runs idle polls until the subscription is closed or dropped.
+pub(super) async fn run_idle_polls(subscription: Weak<Shared>) {
     loop {
-        sleep(TEND).await;
+        sleep(IDLE_POLL_INTERVAL).await;
         match subscription.upgrade() {
-            Some(shared) if !shared.context.offsets().is_closed => shared.tend().await,
+            Some(shared) if !shared.context.offsets().is_closed => shared.idle_poll().await,
             _ => return,
         }
     }

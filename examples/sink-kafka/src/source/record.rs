@@ -11,17 +11,17 @@ use rdkafka::message::{BorrowedMessage, Headers as _, Message as _, Timestamp};
 
 use crate::producer::Record;
 
-/// One record.
+/// An owned copy of a record that was read from the topic.
 #[derive(Default)]
 pub(super) struct StoredRecord {
     id: String,
     pub(super) key: Option<Bytes>,
     pub(super) payload: Bytes,
-    /// Without what makes it a copy.
+    /// The headers, except for the redelivery header.
     pub(super) headers: Vec<(String, Bytes)>,
-    /// By the broker's clock.
+    /// The time at which the broker appended the record, if the topic uses `LogAppendTime`.
     sent_at: Option<SystemTime>,
-    /// What makes it a copy.
+    /// The parsed redelivery header, which marks the record as a retry copy.
     pub(super) redelivery: Option<Redelivery>,
 }
 
@@ -54,7 +54,7 @@ impl StoredRecord {
         }
     }
 
-    /// What a handler gets.
+    /// Returns the message that is passed to a handler.
     pub(super) fn received(&self, lease: Lease) -> Received {
         let key = self.key.as_deref();
         Received::new(&*self.id, self.payload.clone(), lease)
@@ -64,8 +64,8 @@ impl StoredRecord {
             .with_sent_at(self.sent_at)
     }
 
-    /// The same key, payload and headers, optionally marked as a retry. It gets the current time,
-    /// from which its retention counts.
+    /// Returns a record with the same key, payload and headers, optionally marked as a retry. Its
+    /// timestamp is the time of sending, so its retention period starts again.
     pub(super) fn to_copy(&self, redelivery: Option<&Redelivery>) -> Record {
         let mark = redelivery.map(Redelivery::to_attribute);
         let headers = self
@@ -79,7 +79,7 @@ impl StoredRecord {
         Record::new(self.key.clone(), self.payload.clone(), headers, None)
     }
 
-    /// Which delivery this is: a record counts the copies that were made before it.
+    /// Returns the delivery count: 1 for an original, and one more for each successive copy.
     pub(super) fn count(&self) -> NonZeroU32 {
         let redelivery = self.redelivery.as_ref();
         redelivery.map_or(NonZeroU32::MIN, |redelivery| redelivery.count)

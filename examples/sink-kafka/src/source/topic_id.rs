@@ -1,27 +1,29 @@
-//! Tells a topic from a later one of the same name.
+//! Detects that a topic was deleted and created again under the same name.
 //!
-//! An offset of a deleted topic would skip that many records of its successor. Each commit therefore
-//! names the id of its topic in its metadata, and a position of another topic is not used.
+//! An offset of the deleted topic would skip that many records of the new one. Each commit
+//! therefore stores the topic's id in its metadata, and an offset with a different id is not used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How librdkafka prints the id of a topic that it does not know yet.
+/// The placeholder that librdkafka logs for a topic id that it does not know yet.
 const NO_TOPIC_ID: &str = "AAAAAAAAAAAAAAAAAAAAAA";
 const METADATA_PREFIX: &str = "topic_id=";
 
-/// The topics that the positions of a group member belong to.
+/// Tracks which topic the position of each assigned partition belongs to.
 #[derive(Debug, Default)]
 pub(super) struct TopicIds {
-    /// Absent until the brokers have named it, which they do from Kafka 2.8 on.
+    /// The topic's current id. `None` until the brokers report it, which requires Kafka 2.8.
     current: Option<Arc<str>>,
+    /// For each partition, the id of the topic that its position belongs to.
     positions: BTreeMap<i32, Option<Arc<str>>>,
     /// The assigned partitions whose committed metadata has not been read.
     unread: BTreeSet<i32>,
 }
 
 impl TopicIds {
-    /// The topic's new id, if this log message names one. The client reports it in no other way.
+    /// Returns the topic's new id, if this log message names one. librdkafka reports it in no other
+    /// way.
     pub(super) fn in_log(message: &str) -> Option<&str> {
         let (_, ids) = message.split_once(" changed id from ")?;
         let (_, id) = ids.split_once(" to ")?;
@@ -57,7 +59,7 @@ impl TopicIds {
         }
     }
 
-    /// The metadata for a commit of a partition.
+    /// Returns the metadata to commit with a partition's offset.
     pub(super) fn metadata(&self, partition: i32) -> Option<String> {
         let id = self.positions.get(&partition)?.as_ref()?;
         Some(format!("{METADATA_PREFIX}{id}"))
