@@ -82,11 +82,12 @@ struct Endpoints<S: PostingSink> {
     nowhere: Nowhere,
 }
 
-/// What each path took.
+/// The requests that each endpoint has accepted, by path.
 type Stored = Arc<Mutex<BTreeMap<String, Vec<Accepted>>>>;
 
 struct Accepted {
-    /// Its attributes are the proofs of the secret.
+    /// The stored message. Its attributes are the values that prove the secret, such as a
+    /// signature.
     message: StoredMessage,
     headers: HeaderMap,
 }
@@ -187,7 +188,7 @@ impl<S: PostingSink> Fixture for Endpoints<S> {
     }
 }
 
-/// HTTP/1.1, as far as bodies have a `content-length`.
+/// A minimal HTTP/1.1 implementation, which supports only bodies with a `content-length`.
 #[derive(Clone)]
 struct HttpWire<S>(S);
 
@@ -209,7 +210,7 @@ impl<S: PostingSink> HttpWire<S> {
                     200
                 }
             };
-            to.write_all(&answer(status, "")).await?;
+            to.write_all(&response(status, "")).await?;
         }
         Ok(())
     }
@@ -231,17 +232,17 @@ impl<S: PostingSink> Wire for HttpWire<S> {
 
     fn answer(&mut self, fault: &Fault, request: &Bytes, _: Option<&Bytes>) -> Bytes {
         match fault {
-            Fault::Row(status) => answer(status.parse().expect("a row is a status"), ""),
-            Fault::Throttle(None) => answer(429, ""),
-            Fault::Throttle(Some(hint)) => answer(429, &format!("retry-after: {hint}\r\n")),
-            // To where it would be taken.
-            Fault::Redirect => answer(307, &format!("location: {}\r\n", parsed(request).uri())),
+            Fault::Row(status) => response(status.parse().expect("a row is a status"), ""),
+            Fault::Throttle(None) => response(429, ""),
+            Fault::Throttle(Some(hint)) => response(429, &format!("retry-after: {hint}\r\n")),
+            // Redirect to the same URL, which would accept the request if the sink followed.
+            Fault::Redirect => response(307, &format!("location: {}\r\n", parsed(request).uri())),
             other => unreachable!("the profile declares {other:?}, for which HTTP has no status"),
         }
     }
 }
 
-/// Reads one request or reply; `None` at the end of the connection.
+/// Reads one request or response. Returns `None` at the end of the connection.
 async fn read(from: &mut FrameReader) -> io::Result<Option<Bytes>> {
     let mut frame = Vec::new();
     while !frame.ends_with(b"\r\n\r\n") {
@@ -275,11 +276,11 @@ fn parsed(frame: &[u8]) -> Request<Bytes> {
     request
 }
 
-/// The name of the endpoint.
+/// Returns the endpoint's name, which is the request path without its leading slash.
 fn path(request: &Request<Bytes>) -> &str {
     request.uri().path().trim_start_matches('/')
 }
 
-fn answer(status: u16, header: &str) -> Bytes {
+fn response(status: u16, header: &str) -> Bytes {
     format!("HTTP/1.1 {status} \r\ncontent-length: 0\r\n{header}\r\n").into()
 }

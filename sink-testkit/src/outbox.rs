@@ -21,7 +21,7 @@
 //!     }
 //!
 //!     async fn reopen(self) -> Option<Self> {
-//!         None // it forgets everything
+//!         None // this outbox is not persistent
 //!     }
 //! }
 //!
@@ -48,9 +48,10 @@ use tokio::time::{Instant, timeout};
 
 use crate::conformance::{Checked, Failure, check, check_eq};
 
-/// How long something may take that has to happen.
-const PATIENCE: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(300);
+/// The maximum time to wait for an expected delivery.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The backoff in cases that wait for a retry.
+const BACKOFF: Duration = Duration::from_millis(300);
 
 /// An outbox under test.
 pub trait OutboxFixture: Sized {
@@ -73,14 +74,15 @@ pub trait OutboxFixture: Sized {
 
 type Due<F> = DueDelivery<<<F as OutboxFixture>::Outbox as Outbox>::Key>;
 
-/// Runs every case, each over an empty outbox that `make` opens.
+/// Runs every case, each against an empty outbox that `make` opens.
 ///
 /// The strict-order cases apply only if [`Outbox::supports_strict_order`]. Otherwise they are
 /// reported on standard error as not applicable.
 ///
 /// # Errors
 ///
-/// Returns one failure that lists all failed cases. Its step begins with the name of the first.
+/// Returns one failure that lists all failed cases. Its step begins with the name of the first
+/// failed case.
 pub async fn play<F: OutboxFixture>(make: impl AsyncFn() -> F) -> Checked {
     let mut failures = Vec::new();
     macro_rules! play {
@@ -127,7 +129,7 @@ fn report(failures: &[Failure]) -> Checked {
     }
 }
 
-/// Nothing is handed out twice, and the hook is what was accepted.
+/// Each delivery is claimed only once, and its hook is unchanged from the one that was accepted.
 async fn each_delivery_comes_once_and_whole<F: OutboxFixture>(fixture: F) -> Checked {
     let hook = Envelope::new(EnvelopeId::v7(1, &[7; 10]), "harbor", 1, vec![0, b'"', 255])
         .with_tenant("acme")
@@ -176,11 +178,11 @@ async fn each_delivery_comes_once_and_whole<F: OutboxFixture>(fixture: F) -> Che
     )
 }
 
-/// Older ones first, also over several claims.
+/// The deliveries of one source are claimed in order of acceptance, even across several claims.
 async fn those_of_one_source_come_in_the_order_of_their_acceptance<F: OutboxFixture>(
     fixture: F,
 ) -> Checked {
-    // Neither by id nor by time of receipt.
+    // The order of acceptance differs from the order of both ids and receipt times.
     let order = [
         5, 3, 9, 1, 7, 2, 8, 6, 4, 0, 15, 13, 19, 11, 17, 12, 18, 16, 14, 10,
     ];
@@ -196,7 +198,8 @@ async fn those_of_one_source_come_in_the_order_of_their_acceptance<F: OutboxFixt
     check_eq("order", &order.to_vec(), &came)
 }
 
-/// Before what was accepted later, and with no attempt spent; and so does a retry without a pause.
+/// A delivery that was not tried, or is retried without backoff, is claimed again before hooks that
+/// were accepted later. The outbox does not increment its attempt count.
 async fn what_was_not_tried_comes_again_in_its_old_place<F: OutboxFixture>(fixture: F) -> Checked {
     for number in 0..3 {
         fixture.push(&hook(number, "acme"), &["a"]).await;
@@ -210,12 +213,13 @@ async fn what_was_not_tried_comes_again_in_its_old_place<F: OutboxFixture>(fixtu
     })
     .await?;
     let due = claim(&fixture).await?;
-    check_eq("claim", &names(&["1a", "2a", "3a"]), &shown(&due))?;
+    check_eq("claim", &names(&["1a", "2a", "3a"]), &labels(&due))?;
     let attempts: Vec<_> = due.iter().map(|due| due.tries.attempts).collect();
     check_eq("attempts", &vec![0, 0, 0], &attempts)
 }
 
-/// Not before; and `wait` returns then.
+/// A retry becomes due only after its backoff, and retains its `tries`. `wait` returns once the
+/// retry is due.
 async fn a_retry_comes_after_its_pause_with_what_was_tried<F: OutboxFixture>(
     fixture: F,
 ) -> Checked {
@@ -228,20 +232,21 @@ async fn a_retry_comes_after_its_pause_with_what_was_tried<F: OutboxFixture>(
     }
     let tries = due.first().map(|due| due.tries);
     let began = Instant::now();
-    settle(&fixture, due, |_| End::Retry(PAUSE, busy())).await?;
+    settle(&fixture, due, |_| End::Retry(BACKOFF, busy())).await?;
     let due = next(&fixture).await?;
     // A store may count in milliseconds.
     let waited = began.elapsed() + Duration::from_millis(1);
     check(
-        waited >= PAUSE,
+        waited >= BACKOFF,
         "pause",
-        format!("{PAUSE:?}"),
+        format!("{BACKOFF:?}"),
         format!("{waited:?}"),
     )?;
     check_eq("tries", &tries, &due.first().map(|due| due.tries))
 }
 
-/// Capacity is what [`Claim::left`] says.
+/// A claim takes no more deliveries than [`Claim::left`] allows, and shares that capacity equally
+/// between tenants.
 async fn a_claim_takes_what_it_has_capacity_for_and_tenants_take_turns<F: OutboxFixture>(
     fixture: F,
 ) -> Checked {
@@ -271,20 +276,22 @@ async fn a_claim_takes_what_it_has_capacity_for_and_tenants_take_turns<F: Outbox
     )
 }
 
-/// A hint is remembered, or there is a poll.
+/// `wait` does not miss a hook that was accepted before the call. The outbox may either remember
+/// the notification or poll.
 async fn a_hook_accepted_while_nobody_waits_ends_the_next_wait<F: OutboxFixture>(
     fixture: F,
 ) -> Checked {
     check_eq(
         "claim of nothing",
         &names(&[]),
-        &shown(&claim(&fixture).await?),
+        &labels(&claim(&fixture).await?),
     )?;
     fixture.push(&hook(1, "acme"), &["a"]).await;
-    check_eq("claim", &names(&["1a"]), &shown(&next(&fixture).await?))
+    check_eq("claim", &names(&["1a"]), &labels(&next(&fixture).await?))
 }
 
-/// And to none twice; where none is left, the delivery is given up.
+/// A moved delivery goes to each target sink that has no delivery of its hook yet. If every target
+/// already has one, the delivery is dead-lettered.
 async fn what_moves_goes_to_each_sink_that_has_none_for_its_hook<F: OutboxFixture>(
     fixture: F,
 ) -> Checked {
@@ -301,7 +308,7 @@ async fn what_moves_goes_to_each_sink_that_has_none_for_its_hook<F: OutboxFixtur
     check_eq(
         "a moves to b and c; b has it, and c has a later one behind it",
         &names(&["1c", "2c"]),
-        &shown(&due),
+        &labels(&due),
     )?;
     settle(&fixture, due.split_off(1), |_| delivered()).await?;
     settle(&fixture, due, |_| to(&["a", "b"])).await?;
@@ -309,13 +316,17 @@ async fn what_moves_goes_to_each_sink_that_has_none_for_its_hook<F: OutboxFixtur
     check_eq(
         "c moves to a and b; a is back",
         &names(&["1a"]),
-        &shown(&due),
+        &labels(&due),
     )?;
     settle(&fixture, due, |_| to(&["b"])).await?;
-    check_eq("a moves to b", &names(&[]), &shown(&claim(&fixture).await?))
+    check_eq(
+        "a moves to b",
+        &names(&[]),
+        &labels(&claim(&fixture).await?),
+    )
 }
 
-/// The dispatcher repeats a call whose answer it did not get.
+/// `settle` is idempotent, because the dispatcher repeats a call whose response was lost.
 async fn settling_twice_changes_nothing<F: OutboxFixture>(fixture: F) -> Checked {
     for number in 0..5 {
         fixture.push(&hook(number, "acme"), &["a", "b"]).await;
@@ -340,7 +351,8 @@ async fn settling_twice_changes_nothing<F: OutboxFixture>(fixture: F) -> Checked
     check_eq("claim", &names(&["2a", "3c", "4a"]), &sorted(&due))
 }
 
-/// With what was tried, and not before it is due; what has ended does not.
+/// After a kill, unfinished deliveries are claimed again once they are due, with their stored
+/// `tries`. Finished deliveries are not.
 async fn after_a_kill_what_has_not_ended_comes_again<F: OutboxFixture>(fixture: F) -> Checked {
     for number in 0..5 {
         fixture.push(&hook(number, "acme"), &["a"]).await;
@@ -362,15 +374,11 @@ async fn after_a_kill_what_has_not_ended_comes_again<F: OutboxFixture>(fixture: 
     };
     let due = next(&fixture).await?;
     check_eq("claim", &names(&["2a", "4a"]), &sorted(&due))?;
-    let of_retry = due.iter().find(|due| due.envelope.received_at() == 2);
-    check_eq(
-        "attempts",
-        &Some(1),
-        &of_retry.map(|due| due.tries.attempts),
-    )
+    let retried = due.iter().find(|due| due.envelope.received_at() == 2);
+    check_eq("attempts", &Some(1), &retried.map(|due| due.tries.attempts))
 }
 
-/// Hook `number`, which is also its time of receipt.
+/// Returns a hook that is identified by `number`, which is also its time of receipt.
 fn hook(number: i64, tenant: &str) -> Envelope {
     let id = EnvelopeId::v7(number.unsigned_abs(), &[7; 10]);
     Envelope::new(id, "harbor", number, "{}").with_tenant(tenant)
@@ -388,17 +396,17 @@ fn names(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
 }
 
-/// Deliveries by the number of their hook and their sink.
-fn shown<K>(due: &[DueDelivery<K>]) -> Vec<String> {
+/// Labels each delivery with its hook number and sink, such as `1a`.
+fn labels<K>(due: &[DueDelivery<K>]) -> Vec<String> {
     let due = due.iter();
     due.map(|due| format!("{}{}", due.envelope.received_at(), due.sink))
         .collect()
 }
 
 fn sorted<K>(due: &[DueDelivery<K>]) -> Vec<String> {
-    let mut shown = shown(due);
-    shown.sort_unstable();
-    shown
+    let mut labels = labels(due);
+    labels.sort_unstable();
+    labels
 }
 
 async fn fill<F: OutboxFixture>(
@@ -409,14 +417,14 @@ async fn fill<F: OutboxFixture>(
     filled.map_err(|error| Failure::new("claim", "Ok", error.to_string()))
 }
 
-/// What is due, with the capacity of a dispatcher that has nothing in flight.
+/// Claims the due deliveries, with the capacity of a dispatcher that has nothing in flight.
 async fn claim<F: OutboxFixture>(fixture: &F) -> Result<Vec<Due<F>>, Failure> {
     let mut claim = Claim::new(&DispatchSettings::default());
     fill(fixture, &mut claim).await?;
     Ok(claim.take_due())
 }
 
-/// What is due next, as a dispatcher waits for it.
+/// Alternates between `claim` and `wait`, as a dispatcher does, until it has claimed a delivery.
 async fn next<F: OutboxFixture>(fixture: &F) -> Result<Vec<Due<F>>, Failure> {
     let waiting = async {
         loop {
@@ -427,8 +435,8 @@ async fn next<F: OutboxFixture>(fixture: &F) -> Result<Vec<Due<F>>, Failure> {
             fixture.outbox().wait().await;
         }
     };
-    timeout(PATIENCE, waiting).await.unwrap_or_else(|_| {
-        let expected = format!("a delivery within {PATIENCE:?}");
+    timeout(WAIT_TIMEOUT, waiting).await.unwrap_or_else(|_| {
+        let expected = format!("a delivery within {WAIT_TIMEOUT:?}");
         Err(Failure::new("wait", expected, "none"))
     })
 }

@@ -1,5 +1,7 @@
-//! What a server writes to the log. This is a binary of its own: whether a place in the code logs at all is settled
-//! once for a process, and other tests would settle it without a subscriber.
+//! Tests the log output of `SqsServer`.
+//!
+//! This is a separate test binary because `tracing` caches, for the whole process, whether each
+//! call site is enabled. Other tests run without a subscriber, and could disable the call sites.
 
 #![expect(
     clippy::unwrap_used,
@@ -15,7 +17,7 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// Keeps the events of this crate as lines of text.
+/// Collects the events of this crate as lines of text.
 #[derive(Clone, Default)]
 struct Lines(Arc<Mutex<Vec<(Level, String)>>>);
 

@@ -7,7 +7,7 @@ use dispatch_api::message::HeaderField;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    Due, OutboxFixture, PATIENCE, PAUSE, busy, delivered, fill, hook, names, settle, sorted,
+    BACKOFF, Due, OutboxFixture, WAIT_TIMEOUT, busy, delivered, fill, hook, names, settle, sorted,
 };
 use crate::conformance::{Checked, Failure, check_eq};
 
@@ -28,7 +28,7 @@ pub(super) async fn a_pending_head_blocks_its_key<F: OutboxFixture>(fixture: F) 
     push(&fixture, 0, "acme", "x", &["a"]).await;
     let mut head = expect(&fixture, "first claim", &["0a"]).await?;
     let ends = [
-        End::Retry(PAUSE, busy()),
+        End::Retry(BACKOFF, busy()),
         End::Retry(Duration::ZERO, busy()),
         End::NotTried,
     ];
@@ -107,7 +107,7 @@ async fn expect<F: OutboxFixture>(
     let key = OrderingKey::header("x-customer");
     let mut claim = Claim::new(&DispatchSettings::default()).with_strict_order("a", Some(key));
     let mut due = Vec::new();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         fill(fixture, &mut claim).await?;
         due.extend(claim.take_due());

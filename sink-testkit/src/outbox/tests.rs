@@ -49,7 +49,7 @@ impl Outbox for Jobs {
 #[derive(Default)]
 struct Jobs {
     rows: Mutex<BTreeMap<i64, Row>>,
-    /// It ignores fairness and moves.
+    /// Makes the outbox ignore tenant fairness and moves, so that some cases fail.
     is_naive: bool,
 }
 
