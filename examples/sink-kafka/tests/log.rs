@@ -1,5 +1,7 @@
-//! What is logged, in a process of its own: librdkafka's threads log too, and only a
-//! subscriber of the whole process hears them.
+//! Tests that logs contain no credentials or payloads.
+//!
+//! This is a separate test binary because only a global subscriber receives the events of
+//! librdkafka's threads.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
 
@@ -17,10 +19,10 @@ use crate::support::{Cluster, ctx, envelope_of};
 
 const SECRET: &str = "canarySecret";
 const PAYLOAD: &str = "canaryPayload";
-/// How the payload travels, less what depends on its end.
+/// The payload in base64, without the last characters, which depend on the bytes that follow it.
 const ENCODED: &str = "Y2FuYXJ5UGF5bG9hZ";
 
-/// Collects what is logged.
+/// Collects the log output.
 #[derive(Clone, Default)]
 struct Log(Arc<Mutex<Vec<u8>>>);
 
@@ -56,13 +58,13 @@ async fn librdkafka_at_its_loudest_logs_no_credential_and_no_payload() {
         "debug": "all", "security.protocol": "sasl_plaintext", "sasl.mechanism": "PLAIN",
         "sasl.username": "u", "sasl.password": SECRET,
     }});
-    let refused = cluster.sink(&authenticated);
-    refused.deliver(&envelope, &ctx).await.unwrap_err();
+    let rejected = cluster.sink(&authenticated);
+    rejected.deliver(&envelope, &ctx).await.unwrap_err();
 
     let shown = String::from_utf8(log.0.lock().unwrap().clone()).unwrap();
-    // Both speak from threads of librdkafka.
-    for heard in ["ProduceRequest", "sasl.password"] {
-        assert!(shown.contains(heard), "{heard} is not in {shown}");
+    // Both strings come from librdkafka's debug log, so they show that the log was captured.
+    for expected in ["ProduceRequest", "sasl.password"] {
+        assert!(shown.contains(expected), "{expected} is not in {shown}");
     }
     for forbidden in [SECRET, PAYLOAD, ENCODED] {
         let line = shown.lines().find(|line| line.contains(forbidden));

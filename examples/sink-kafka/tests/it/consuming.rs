@@ -1,4 +1,4 @@
-//! `KafkaSource` on the mock cluster: copies, and partitions that move.
+//! Tests `KafkaSource` on the mock cluster: retry copies and partition reassignment.
 
 use std::future::ready;
 use std::num::NonZeroUsize;
@@ -28,10 +28,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{Cluster, TOPIC, ctx, envelope_of};
 
-/// A member of a group has to join it first, which takes the mock cluster seconds.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout of a test step. It allows for joining a group, which takes seconds on the mock
+/// cluster.
+pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A source of [`TOPIC`] for a group, with further properties.
+/// Returns a source that consumes [`TOPIC`] in `group`, with the additional properties `more`.
 pub(crate) fn source(cluster: &Cluster, group: &str, more: &[(&str, i64)]) -> KafkaSource {
     let services = HostServices::new().with_claim_check(Arc::new(LargeBody));
     let mut options = SourceOptions::new([cluster.mock.bootstrap_servers()], TOPIC, group);
@@ -50,20 +51,20 @@ pub(crate) fn source(cluster: &Cluster, group: &str, more: &[(&str, i64)]) -> Ka
     KafkaSource::new(&options, &services).unwrap()
 }
 
-/// [`source`], opened without a plan.
+/// Opens a [`source`] with an empty plan.
 pub(crate) async fn open(cluster: &Cluster, more: &[(&str, i64)]) -> Arc<dyn Subscription> {
     let source = source(cluster, "workers", more);
     source.open(&SubscriptionPlan::new()).await.unwrap()
 }
 
-/// [`source`], opened with a sink for its retries.
+/// Opens a [`source`] with a sink for its retries.
 async fn open_with_retries(cluster: &Cluster, group: &str) -> Arc<dyn Subscription> {
     let sink = cluster.sink(&json!({"properties": {"linger.ms": 0}}));
     let source = source(cluster, group, &[]).out_retry(Arc::new(sink));
     source.open().await.unwrap()
 }
 
-/// Stores records, key and payload, as a producer of its own.
+/// Stores `(key, payload)` records through a plain producer, bypassing the sink.
 pub(crate) fn put(cluster: &Cluster, records: &[(&[u8], &[u8])], headers: &[(&str, &str)]) {
     let producer: BaseProducer = ClientConfig::new()
         .set("bootstrap.servers", cluster.mock.bootstrap_servers())
@@ -80,14 +81,15 @@ pub(crate) fn put(cluster: &Cluster, records: &[(&[u8], &[u8])], headers: &[(&st
         let sent = producer.send(record.headers(headers.clone()));
         sent.map_err(|(error, _)| error).unwrap();
     }
-    producer.flush(PATIENCE).unwrap();
+    producer.flush(STEP_TIMEOUT).unwrap();
 }
 
 pub(crate) fn max(count: usize) -> NonZeroUsize {
     NonZeroUsize::new(count).unwrap()
 }
 
-/// One receive. A busy machine may take long to join the group: asked again, it has joined.
+/// Receives once. `NotJoined` counts as an empty result, because joining the group can be slow on a
+/// busy machine.
 async fn receive(subscription: &dyn Subscription, count: usize) -> Vec<Box<dyn Delivery>> {
     match subscription.receive(max(count)).await {
         Err(error) if error.code() == "NotJoined" => Vec::new(),
@@ -95,7 +97,7 @@ async fn receive(subscription: &dyn Subscription, count: usize) -> Vec<Box<dyn D
     }
 }
 
-/// Receives until so many came.
+/// Receives until `count` deliveries have arrived.
 pub(crate) async fn take(subscription: &dyn Subscription, count: usize) -> Vec<Box<dyn Delivery>> {
     let mut taken = Vec::new();
     let taking = async {
@@ -103,7 +105,7 @@ pub(crate) async fn take(subscription: &dyn Subscription, count: usize) -> Vec<B
             taken.extend(receive(subscription, count - taken.len()).await);
         }
     };
-    timeout(PATIENCE, taking).await.unwrap();
+    timeout(STEP_TIMEOUT, taking).await.unwrap();
     taken
 }
 
@@ -111,7 +113,7 @@ pub(crate) async fn next(subscription: &dyn Subscription) -> Box<dyn Delivery> {
     take(subscription, 1).await.remove(0)
 }
 
-pub(crate) async fn nothing_comes(subscription: &dyn Subscription) {
+pub(crate) async fn assert_nothing_arrives(subscription: &dyn Subscription) {
     for _ in 0..3 {
         let received = subscription.receive(max(10)).await.unwrap();
         assert!(received.is_empty(), "{received:?}");
@@ -119,7 +121,7 @@ pub(crate) async fn nothing_comes(subscription: &dyn Subscription) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_copy_is_for_the_group_that_asked_for_it_and_has_the_key_byte_for_byte() {
+async fn a_copy_reaches_only_the_retrying_group_and_has_the_original_key() {
     const KEY: &[u8] = &[0xff, 0x00, 0x9c];
     let cluster = Cluster::start(1);
     let envelope = envelope_of("{}");
@@ -131,7 +133,7 @@ async fn a_copy_is_for_the_group_that_asked_for_it_and_has_the_key_byte_for_byte
     let original = next(&*clerks).await;
     assert_eq!(original.received().redelivery_count(), Some(1));
     original.ack().await.unwrap();
-    nothing_comes(&*clerks).await;
+    assert_nothing_arrives(&*clerks).await;
     let copy = next(&*workers).await;
     assert_eq!(copy.received().redelivery_count(), Some(2));
     copy.ack().await.unwrap();
@@ -141,7 +143,7 @@ async fn a_copy_is_for_the_group_that_asked_for_it_and_has_the_key_byte_for_byte
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_no_sink_can_copy_stays_and_comes_back_to_the_same_subscription() {
+async fn a_record_that_cannot_be_copied_is_redelivered_to_the_same_subscription() {
     let cluster = Cluster::start(1);
     put(&cluster, &[(b"quay-7", b"no message at all")], &[]);
     let subscription = open_with_retries(&cluster, "workers").await;
@@ -152,7 +154,7 @@ async fn what_no_sink_can_copy_stays_and_comes_back_to_the_same_subscription() {
     assert_eq!(&**again.received().body(), b"no message at all");
     assert_eq!(again.received().redelivery_count(), Some(1));
     again.drop_message().await.unwrap();
-    nothing_comes(&*subscription).await;
+    assert_nothing_arrives(&*subscription).await;
     cluster.stored(1);
 }
 
@@ -194,7 +196,7 @@ async fn a_copy_has_the_claim_and_the_headers_of_its_original() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partition_that_goes_to_another_member_is_a_loss_that_is_told() {
+async fn deliveries_of_a_reassigned_partition_are_reported_as_lost() {
     let cluster = Cluster::start(2);
     let keys: Vec<String> = (0..20).map(|number| format!("quay-{number}")).collect();
     let records = keys.iter().map(|key| (key.as_bytes(), b"{}".as_slice()));
@@ -202,7 +204,7 @@ async fn a_partition_that_goes_to_another_member_is_a_loss_that_is_told() {
     let first = open(&cluster, &[]).await;
     let held = take(&*first, 20).await;
     let second = open(&cluster, &[]).await;
-    // Both have to ask, or the group waits for who does not.
+    // Both members must poll, because a rebalance waits for every member.
     let moved = async {
         loop {
             let (mine, theirs) = tokio::join!(receive(&*first, 1), receive(&*second, 20));
@@ -212,7 +214,7 @@ async fn a_partition_that_goes_to_another_member_is_a_loss_that_is_told() {
             }
         }
     };
-    let moved = timeout(PATIENCE, moved).await.unwrap();
+    let moved = timeout(STEP_TIMEOUT, moved).await.unwrap();
     let partition = |delivery: &dyn Delivery| {
         let id = delivery.received().id().to_owned();
         id.split('/').nth(1).unwrap().to_owned()
@@ -271,9 +273,9 @@ async fn a_committed_offset_is_used_only_for_its_own_topic() {
     }
 }
 
-/// A consumer takes a waiting delivery with the id of a retried one for the start of a redelivered
-/// sequence. If a copy had its original's id, the records behind the copy would overtake those
-/// before it.
+/// A consumer treats a pending delivery that has the id of a retried one as the start of a
+/// redelivered sequence. If a copy had its original's id, the records after the copy would overtake
+/// those before it.
 #[tokio::test(flavor = "multi_thread")]
 async fn records_of_a_key_keep_their_order_around_a_copy() {
     let cluster = Cluster::start(1);
@@ -313,11 +315,12 @@ async fn records_of_a_key_keep_their_order_around_a_copy() {
     };
     tokio::select! {
         report = running => panic!("{report:?}"),
-        watched = timeout(PATIENCE, watching) => watched.unwrap(),
+        watched = timeout(STEP_TIMEOUT, watching) => watched.unwrap(),
     }
 }
 
-/// Stores another record behind a copy, and confirms the copy after both could be received.
+/// A retry sink that stores another record after each copy, and confirms the copy only once the
+/// consumer has had time to receive both.
 #[derive(Debug)]
 struct SlowRetries {
     sink: KafkaSink,
@@ -328,9 +331,9 @@ impl Sink for SlowRetries {
     async fn deliver(
         &self,
         copy: &Envelope,
-        of_copy: &DeliveryContext,
+        copy_ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError> {
-        let receipt = self.sink.deliver(copy, of_copy).await?;
+        let receipt = self.sink.deliver(copy, copy_ctx).await?;
         let same_key = ctx().with_ordering_key("k");
         self.sink.deliver(&envelope_of("third"), &same_key).await?;
         sleep(Duration::from_secs(1)).await;
@@ -374,7 +377,7 @@ async fn the_copies_of_one_bad_record_do_not_open_the_breaker() {
     let watching = async { while counts.recv().await.unwrap() != Some(7) {} };
     tokio::select! {
         report = consumer.run(subscription, handler, Stop::new()) => panic!("{report:?}"),
-        watched = timeout(PATIENCE, watching) => watched.unwrap(),
+        watched = timeout(STEP_TIMEOUT, watching) => watched.unwrap(),
     }
     assert!(!watch.0.load(Ordering::Relaxed));
 }
@@ -392,11 +395,11 @@ async fn an_open_breaker_does_not_delay_a_good_record_behind_bad_ones_of_its_key
         if received.body() != "good" {
             return ready(Settlement::RetryAfter(Duration::from_secs(600)));
         }
-        stopping.by(Instant::now() + PATIENCE);
+        stopping.by(Instant::now() + STEP_TIMEOUT);
         ready(Settlement::Ack)
     };
     let consumer = Consumer::new(ConsumerSettings::default().with_breaker());
     let running = consumer.run(open_with_retries(&cluster, "workers").await, handler, stop);
-    let report = timeout(2 * PATIENCE, running).await.unwrap();
+    let report = timeout(2 * STEP_TIMEOUT, running).await.unwrap();
     assert_eq!((report.acked, report.retried), (1, 20));
 }

@@ -1,4 +1,4 @@
-//! What a consumer group member keeps while nobody receives.
+//! Tests that a group member retains its partitions, buffered records and errors between receives.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,25 +9,25 @@ use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use sink_kafka::{KafkaSource, SourceOptions};
 use tokio::time::{Instant, timeout};
 
-use crate::consuming::{PATIENCE, max, next, nothing_comes, open, put, take};
+use crate::consuming::{STEP_TIMEOUT, assert_nothing_arrives, max, next, open, put, take};
 use crate::support::{Cluster, TOPIC};
 
-/// A record that nobody looks into.
+/// A record whose content does not matter.
 const RECORD: (&[u8], &[u8]) = (b"quay-7", b"{}");
 
-/// The least that lets a member be taken for one that stands still.
-const SIX_SECONDS: [(&str, i64); 2] = [
+/// Short timeouts, after which the group removes a member that has stopped polling.
+const SHORT_TIMEOUTS: [(&str, i64); 2] = [
     ("session.timeout.ms", 6_000),
     ("max.poll.interval.ms", 6_000),
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_handler_that_takes_longer_than_a_poll_may_keeps_its_partitions() {
+async fn a_handler_slower_than_the_max_poll_interval_keeps_its_partitions() {
     let cluster = Cluster::start(1);
     put(&cluster, &[RECORD], &[]);
-    let subscription = open(&cluster, &SIX_SECONDS).await;
+    let subscription = open(&cluster, &SHORT_TIMEOUTS).await;
     let delivery = next(&*subscription).await;
-    // Real time: librdkafka's clock is no test's.
+    // Sleep in real time, because a test cannot control librdkafka's clock.
     tokio::time::sleep(Duration::from_millis(7_500)).await;
     assert!(!delivery.received().lease().is_lost());
     delivery.ack().await.unwrap();
@@ -36,11 +36,11 @@ async fn a_handler_that_takes_longer_than_a_poll_may_keeps_its_partitions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_with_more_delayed_copies_than_it_keeps_stays_one_and_settles_them_when_due() {
+async fn a_member_whose_buffer_is_full_of_delayed_copies_stays_in_the_group() {
     const COPIES: usize = 1_010;
     let cluster = Cluster::start(1);
-    let subscription = open(&cluster, &SIX_SECONDS).await;
-    nothing_comes(&*subscription).await;
+    let subscription = open(&cluster, &SHORT_TIMEOUTS).await;
+    assert_nothing_arrives(&*subscription).await;
     let not_before = HostServices::new().unix_ms() + 8_000;
     let mark = format!("count=2;not_before={not_before};group=workers");
     put(
@@ -59,10 +59,10 @@ async fn a_member_with_more_delayed_copies_than_it_keeps_stays_one_and_settles_t
     for delivery in taken {
         delivery.ack().await.unwrap();
     }
-    nothing_comes(&*subscription).await;
+    assert_nothing_arrives(&*subscription).await;
 }
 
-/// Stores records of as many keys, over all partitions, and returns their bodies.
+/// Stores 300 records with distinct keys, spread over all partitions, and returns their bodies.
 fn put_three_hundred(cluster: &Cluster) -> BTreeSet<String> {
     let all: BTreeSet<String> = (0..300).map(|number| format!("quay-{number}")).collect();
     let records = all.iter().map(|key| (key.as_bytes(), key.as_bytes()));
@@ -75,7 +75,7 @@ fn body(delivery: &dyn Delivery) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backlog_that_is_paused_and_resumed_over_and_over_comes_once() {
+async fn a_backlog_that_is_repeatedly_paused_and_resumed_is_delivered_once() {
     let cluster = Cluster::start(3);
     let all = put_three_hundred(&cluster);
     let subscription = open(&cluster, &[]).await;
@@ -85,24 +85,24 @@ async fn a_backlog_that_is_paused_and_resumed_over_and_over_comes_once() {
             came.push(body(&*delivery));
             delivery.ack().await.unwrap();
         }
-        // Long enough for the source to keep what comes, and to pause the rest.
+        // Long enough for an idle poll to buffer records and pause the partitions.
         tokio::time::sleep(Duration::from_millis(1_200)).await;
     }
-    nothing_comes(&*subscription).await;
+    assert_nothing_arrives(&*subscription).await;
     came.sort();
     assert_eq!(came, all.into_iter().collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_error_that_came_while_nobody_received_is_the_next_receive_s() {
+async fn an_error_during_an_idle_poll_is_returned_by_the_next_receive() {
     let cluster = Cluster::start(1);
     let subscription = open(&cluster, &[]).await;
-    nothing_comes(&*subscription).await;
-    // The client tells it once, however often it is refused.
-    let refusal = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
+    assert_nothing_arrives(&*subscription).await;
+    // librdkafka reports this error only once, however many fetches are rejected.
+    let rejection = RDKafkaRespErr::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
     cluster
         .mock
-        .request_errors(RDKafkaApiKey::Fetch, &[refusal]);
+        .request_errors(RDKafkaApiKey::Fetch, &[rejection]);
     tokio::time::sleep(Duration::from_millis(2_500)).await;
     let error = subscription.receive(max(1)).await.unwrap_err();
     assert_eq!(error.code(), "TopicAuthorizationFailed");
@@ -111,7 +111,7 @@ async fn an_error_that_came_while_nobody_received_is_the_next_receive_s() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_without_a_wait_is_not_empty_while_a_record_is_there() {
+async fn a_receive_without_a_wait_is_not_empty_while_a_record_is_available() {
     let cluster = Cluster::start(1);
     put(&cluster, &[RECORD], &[]);
     let mut options = SourceOptions::new([cluster.mock.bootstrap_servers()], TOPIC, "workers");
@@ -119,7 +119,7 @@ async fn an_answer_without_a_wait_is_not_empty_while_a_record_is_there() {
     let source = KafkaSource::new(&options, &HostServices::new()).unwrap();
     let subscription = source.open(&SubscriptionPlan::new()).await.unwrap();
     next(&*subscription).await.give_back().await.unwrap();
-    // Long enough for the source to look, now and again, for what the group wants.
+    // Long enough for several idle polls to compete with the receives.
     let until = Instant::now() + Duration::from_millis(2_500);
     while Instant::now() < until {
         let mut received = subscription.receive(max(1)).await.unwrap();
@@ -130,11 +130,11 @@ async fn an_answer_without_a_wait_is_not_empty_while_a_record_is_there() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_partition_that_goes_while_it_is_paused_is_read_on_when_it_comes_back() {
+async fn a_partition_revoked_while_paused_is_consumed_when_it_is_assigned_again() {
     let cluster = Cluster::start(2);
     let all = put_three_hundred(&cluster);
     let first = open(&cluster, &[]).await;
-    // Time to join the group, and to keep as much as it does.
+    // Allow time to join the group and to buffer records until the partitions are paused.
     tokio::time::sleep(Duration::from_secs(6)).await;
     let second = open(&cluster, &[]).await;
     drop(next(&*second).await);
@@ -144,12 +144,12 @@ async fn a_partition_that_goes_while_it_is_paused_is_read_on_when_it_comes_back(
         while came.len() < all.len() {
             for delivery in first.receive(max(100)).await.unwrap() {
                 came.insert(body(&*delivery));
-                // Lost where its partition was on its way.
+                // The ack fails with `Lost` if the partition was being reassigned.
                 let _ = delivery.ack().await;
             }
         }
     };
-    let received = timeout(PATIENCE, receiving).await;
+    let received = timeout(STEP_TIMEOUT, receiving).await;
     assert!(received.is_ok(), "{} of {} came", came.len(), all.len());
 }
 
@@ -165,8 +165,8 @@ async fn a_receive_is_not_empty_but_fails_while_the_brokers_stay_down() {
     cluster.mock.broker_down(-1).unwrap();
     let outage = async {
         while subscription.receive(max(1)).await.is_ok() {}
-        // Once the client has reported all that it has to report.
+        // Receives must still fail after librdkafka has reported all its queued errors.
         while subscription.receive(max(1)).await.unwrap_err().code() != "ConnectFailed" {}
     };
-    timeout(PATIENCE, outage).await.unwrap();
+    timeout(STEP_TIMEOUT, outage).await.unwrap();
 }

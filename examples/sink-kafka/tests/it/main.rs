@@ -1,5 +1,5 @@
-//! What librdkafka does on its own account, on its mock cluster: brokers in this process, which
-//! fail as told.
+//! Tests the plugin and librdkafka's own behavior against librdkafka's mock cluster, whose brokers
+//! run in this process and support fault injection.
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests")]
 

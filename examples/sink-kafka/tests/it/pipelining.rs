@@ -1,4 +1,4 @@
-//! The records of one source are in flight together and are stored in order.
+//! Tests that the records of one source are in flight together and are stored in order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +58,7 @@ async fn the_first_poll_fixes_the_order_across_tasks() {
     assert_stored_in_order(&cluster, &hooks);
 }
 
-/// A task on an idle runtime is not polled either.
+/// The stalled future stands in for a task on an idle runtime, which is not polled either.
 #[tokio::test]
 async fn a_delivery_that_is_no_longer_polled_keeps_its_position_and_blocks_no_other() {
     let (hooks, ctx) = (hooks(2), ctx());

@@ -1,4 +1,4 @@
-//! The plugin as a host sees it through the registries.
+//! Tests the plugin through the registries, as a host uses it.
 
 use dispatch_api::consume::SourceRegistry;
 use dispatch_api::plugin::{HostServices, Registry, Restrictions};

@@ -1,4 +1,4 @@
-//! `KafkaSink` on the mock cluster.
+//! Tests `KafkaSink` on the mock cluster.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::support::{Cluster, ctx, envelope, parts};
 
-/// Fails the next requests to store something.
+/// Makes the next produce requests fail with these errors.
 fn fail(cluster: &Cluster, errors: &[Error]) {
     cluster.mock.request_errors(Api::Produce, errors);
 }
@@ -21,7 +21,7 @@ fn now() -> i64 {
     HostServices::new().unix_ms().cast_signed()
 }
 
-fn hook_of(received_at: i64) -> Envelope {
+fn hook_received_at(received_at: i64) -> Envelope {
     Envelope::new(envelope().id(), "github", received_at, "{}")
 }
 
@@ -30,7 +30,10 @@ async fn a_late_hook_and_a_replay_have_the_time_of_sending() {
     let cluster = Cluster::start(1);
     let sink = cluster.sink(&json!({"timeout_ms": 20_000}));
     let began = now();
-    let (late, recent) = (hook_of(began - 8 * 86_400_000), hook_of(began - 60_000));
+    let (late, recent) = (
+        hook_received_at(began - 8 * 86_400_000),
+        hook_received_at(began - 60_000),
+    );
     sink.deliver(&late, &ctx()).await.unwrap();
     let replay = ctx().with_replay_id("r-1");
     sink.deliver(&recent, &replay).await.unwrap();
@@ -89,7 +92,7 @@ async fn a_batch_that_one_record_can_spoil_is_resent_record_by_record() {
 }
 
 #[tokio::test]
-async fn what_the_client_tries_again_is_stored_once_with_the_time_of_its_hook() {
+async fn a_record_that_librdkafka_retries_is_stored_once_with_the_time_of_its_hook() {
     let cluster = Cluster::start(1);
     let sink = cluster.sink(&json!({"timeout_ms": 20_000}));
     let received_at = now() - 60_000;
@@ -100,13 +103,15 @@ async fn what_the_client_tries_again_is_stored_once_with_the_time_of_its_hook() 
         Error::RD_KAFKA_RESP_ERR__TRANSPORT,
     ] {
         fail(&cluster, &[error, error]);
-        sink.deliver(&hook_of(received_at), &ctx()).await.unwrap();
+        sink.deliver(&hook_received_at(received_at), &ctx())
+            .await
+            .unwrap();
     }
     for record in cluster.stored(4) {
         let expected = Timestamp::CreateTime(received_at);
         assert_eq!(record.timestamp(), expected);
     }
-    // Which record has the sequence that they know already, the brokers do not say.
+    // For a duplicate sequence number, the brokers do not report the original record's offset.
     let known = Error::RD_KAFKA_RESP_ERR_DUPLICATE_SEQUENCE_NUMBER;
     fail(&cluster, &[known]);
     let receipt = sink.deliver(&envelope(), &ctx()).await.unwrap();
@@ -132,8 +137,8 @@ async fn a_producer_that_lost_its_sequence_is_replaced() {
 #[tokio::test]
 async fn idempotent_writes_that_are_not_allowed_are_a_config_error_until_they_are() {
     let cluster = Cluster::start(1);
-    let refusal = Error::RD_KAFKA_RESP_ERR_CLUSTER_AUTHORIZATION_FAILED;
-    let errors = &[refusal];
+    let denial = Error::RD_KAFKA_RESP_ERR_CLUSTER_AUTHORIZATION_FAILED;
+    let errors = &[denial];
     cluster.mock.request_errors(Api::InitProducerId, errors);
     let sink = cluster.sink(&json!({}));
     let error = sink.deliver(&envelope(), &ctx()).await.unwrap_err();
@@ -143,16 +148,16 @@ async fn idempotent_writes_that_are_not_allowed_are_a_config_error_until_they_ar
 }
 
 #[tokio::test]
-async fn a_full_queue_asks_to_wait_and_what_is_in_it_is_sent() {
+async fn a_full_queue_returns_retry_after_and_still_sends_its_records() {
     let cluster = Cluster::start(1);
     let properties = json!({"queue.buffering.max.messages": 1, "linger.ms": 400});
     let sink = cluster.sink(&json!({"timeout_ms": 20_000, "properties": properties}));
     let (one, other, context) = (envelope(), envelope(), ctx());
-    let (stored, refused) =
+    let (stored, rejected) =
         tokio::join!(sink.deliver(&one, &context), sink.deliver(&other, &context));
     stored.unwrap();
     let expected = ("retry_after", Outcome::NotStored, "QueueFull");
-    assert_eq!(parts(&refused.unwrap_err()), expected);
+    assert_eq!(parts(&rejected.unwrap_err()), expected);
     cluster.stored(1);
 }
 

@@ -1,4 +1,4 @@
-//! Helpers of the tests.
+//! The mock cluster and the envelopes that the tests share.
 
 use std::time::Duration;
 
@@ -14,25 +14,25 @@ use sink_kafka::KafkaSink;
 
 pub(crate) const TOPIC: &str = "hooks";
 
-/// One broker in this process.
+/// A mock cluster of one broker, which runs in this process.
 pub(crate) struct Cluster {
     pub(crate) mock: MockCluster<'static, DefaultProducerContext>,
 }
 
 impl Cluster {
-    /// [`TOPIC`] has so many partitions.
+    /// Starts the cluster, and creates [`TOPIC`] with the given number of partitions.
     pub(crate) fn start(partitions: i32) -> Self {
         let mock = MockCluster::new(1).unwrap();
         mock.create_topic(TOPIC, partitions, 1).unwrap();
         Self { mock }
     }
 
-    /// The sink of these options, laid over this cluster and [`TOPIC`].
+    /// Returns a sink for [`TOPIC`] on this cluster. `more` adds or overrides options.
     pub(crate) fn sink(&self, more: &Value) -> KafkaSink {
         KafkaSink::from_options(&self.options(more), &HostServices::new().with_seed(1)).unwrap()
     }
 
-    /// [`Cluster::sink`], for a dispatcher.
+    /// Like [`Cluster::sink`], but builds the sink through the registry, as a dispatcher needs it.
     pub(crate) fn built(&self, more: &Value) -> BuiltSink {
         let registry = Registry::linked().unwrap();
         registry
@@ -44,7 +44,7 @@ impl Cluster {
         let mut options = json!({
             "brokers": [self.mock.bootstrap_servers()],
             "topic": TOPIC,
-            // Idle librdkafka threads look for what changed at this pace.
+            // Idle librdkafka threads check for changes at this interval.
             "properties": {"reconnect.backoff.ms": 10, "reconnect.backoff.max.ms": 100},
         });
         let mut more = more.as_object().unwrap().clone();
@@ -56,7 +56,7 @@ impl Cluster {
         options
     }
 
-    /// Everything in the first partition of [`TOPIC`], of which there has to be `count`.
+    /// Returns all records in the first partition of [`TOPIC`], and asserts that there are `count`.
     pub(crate) fn stored(&self, count: usize) -> Vec<OwnedMessage> {
         let consumer: BaseConsumer = ClientConfig::new()
             .set("bootstrap.servers", self.mock.bootstrap_servers())
@@ -64,24 +64,24 @@ impl Cluster {
             .set("enable.auto.commit", "false")
             .create()
             .unwrap();
-        let patience = Duration::from_secs(10);
-        let (_, end) = consumer.fetch_watermarks(TOPIC, 0, patience).unwrap();
+        let timeout = Duration::from_secs(10);
+        let (_, end) = consumer.fetch_watermarks(TOPIC, 0, timeout).unwrap();
         assert_eq!(end, i64::try_from(count).unwrap());
         let mut assignment = TopicPartitionList::new();
         let added = assignment.add_partition_offset(TOPIC, 0, Offset::Beginning);
         added.unwrap();
         consumer.assign(&assignment).unwrap();
-        let next = |_| consumer.poll(patience).expect("a message within 10 s");
+        let next = |_| consumer.poll(timeout).expect("a message within 10 s");
         (0..count).map(|at| next(at).unwrap().detach()).collect()
     }
 }
 
-/// A new envelope of tenant `acme` and source `github`.
+/// Returns a new envelope of tenant `acme` and source `github`.
 pub(crate) fn envelope() -> Envelope {
     envelope_of("{}")
 }
 
-/// A new envelope with this body.
+/// Returns a new envelope with this body.
 pub(crate) fn envelope_of(body: impl Into<String>) -> Envelope {
     let id = HostServices::new().new_envelope_id();
     Envelope::new(id, "github", 1_767_225_600_123, body.into()).with_tenant("acme")
