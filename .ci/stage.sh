@@ -280,6 +280,9 @@ stage_install() {
 
     step "the example in the README of dispatch-api"
     scripts/readme.sh
+
+    step "the plugins, with the documented API alone"
+    scripts/plugin_copies.sh
 }
 
 # These programs are not optimized, so their archive is not kept.

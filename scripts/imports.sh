@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Fails if a module imports one that its list below lacks, or if any crate has an import cycle:
 # modules that import each other can only be understood together. Tests may import anything.
+# Also fails if a plugin uses `dispatch_api::__private`.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -14,6 +15,8 @@ allowed() {
 }
 
 found=$(
+    # Plugins are examples for outsiders. plugin_copies.sh also rejects hidden names, but has to compile.
+    grep -rn __private sink-sqs examples/sink-* --include='*.rs' || true
     allowed sink-sqs <<'END'
 send client errors http identity options telemetry wire
 receive client errors options telemetry wire

@@ -13,14 +13,13 @@ Json = dict[str, Any]
 
 # Released names that the API documentation omits. They must keep working.
 HIDDEN_NAMES = {
-    "is_ever_forwarded",
     "is_header_name",
     "is_needed_for_delivery",
     "legacy_sink_name",
     "normalize",
-    "push_json_string",
-    "shown",
+    "reference",
     "value",
+    "write_a_source",
 }
 
 
@@ -107,6 +106,7 @@ def main(baseline: Path, current: Path) -> None:
     for folder in (baseline, current):
         remove_compat_names(folder / "dispatch_api.json")
         show_hidden_names(folder / "dispatch_api.json")
+        show_hidden_names(folder / "sink_testkit.json")
 
 
 main(Path(sys.argv[1]), Path(sys.argv[2]))

@@ -29,31 +29,28 @@ pub mod value;
 #[doc(hidden)]
 pub use crate::compat::*;
 pub use crate::departure::Departure;
+pub use crate::drain::DrainReport;
 pub use crate::envelope::Envelope;
 pub use crate::error::{ErrorClass, Outcome, SinkError};
 pub use crate::field::Field;
 pub use crate::message::context::DeliveryContext;
 pub use crate::sender::{Outgoing, Sender};
-pub use crate::sink::{Receipt, Sink, deliver_contained};
+pub use crate::sink::{Guarantees, Receipt, Sink, deliver_contained};
 
-/// Items for this crate's macros and for the other crates of this workspace, which depend on its
-/// exact version. Any release may change them.
+/// Items for this crate's macros and for the programs and the testkit of this workspace, which
+/// depend on its exact version. Any release may change them, and no plugin may use them.
 ///
 /// Put a new host-only item here, and not behind `#[doc(hidden)]` in a public module. A host-only
 /// method becomes a function or an extension trait of this module.
 #[doc(hidden)]
 pub mod __private {
-    pub use crate::consume::receive::poll_on;
     pub use crate::departure::BatchLimit;
     pub use crate::dispatch::outbox::delivery_identity;
     pub use crate::error::is_deferral;
     pub use crate::message::private_headers::is_private_header;
     pub use crate::plugin::built::{build_keyed, wrap_built};
     pub use crate::plugin::options::ignored::deserialize_options;
-    pub use crate::plugin::parts::declare_sink;
-    pub use crate::plugin::per_runtime::notice_closed_connections;
     pub use crate::plugin::registry::LINKED_SINKS;
-    pub use crate::plugin::runtime_thread::RuntimeThread;
     pub use crate::plugin::schema::credential_templates;
     pub use crate::plugin::schema::mistakes::{unknown_placeholders, warn_of_unset_credentials};
     pub use crate::plugin::schema::redact::is_blank;

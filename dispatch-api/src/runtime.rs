@@ -1,7 +1,6 @@
-//! What the batcher takes from around it: a lock, a task, the time.
+//! The lock, task and clock functions that the batcher uses.
 //!
-//! `tests/batcher_model` compiles the batcher a second time, with a model checker's in the
-//! place of these.
+//! `tests/batcher_model` compiles the batcher a second time, with a model checker's replacements.
 
 pub(crate) use std::sync::{Mutex, MutexGuard};
 pub(crate) use tokio::runtime::Id as RuntimeId;

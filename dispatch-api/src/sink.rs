@@ -1,8 +1,8 @@
 //! `Sink`: the trait that every destination implements.
 
+mod compat;
 pub(crate) mod diagnosis;
 
-use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::num::NonZeroUsize;
@@ -59,6 +59,14 @@ use crate::message::context::DeliveryContext;
 /// that, the outcome is unknown: the message is stored once or not at all. Other deliveries and the
 /// sink itself are not affected.
 ///
+/// # Implementing
+///
+/// | To | Use |
+/// |---|---|
+/// | Send one message at a time | [`Publish`](crate::plugin::Publish), which is one `send` |
+/// | Send in batches | This trait, with a [`SinkCore`](crate::plugin::SinkCore) and a [`Batcher`](crate::batch::Batcher) |
+/// | Add behavior to another sink | [`InterceptedSink`](crate::plugin::InterceptedSink) |
+///
 /// [`Message::for_delivery`]: crate::message::Message::for_delivery
 #[async_trait]
 pub trait Sink: fmt::Debug + Send + Sync + 'static {
@@ -79,7 +87,7 @@ pub trait Sink: fmt::Debug + Send + Sync + 'static {
     ///
     /// Declare this in [`Guarantees::durable`], and do not override this method.
     fn durable(&self) -> bool {
-        declared_durable(self)
+        compat::durable(self)
     }
 
     /// Returns the size in bytes of the largest body that is sent inside its message.
@@ -96,9 +104,6 @@ pub trait Sink: fmt::Debug + Send + Sync + 'static {
     }
 
     /// Returns the sink's guarantees and limits.
-    ///
-    /// A sink that wraps others must pass the call to each, so that routes can
-    /// [find them](crate::plugin::BuiltSink::new).
     fn guarantees(&self) -> Guarantees;
 
     /// Returns the key within which a sink with [`Ordering::PerKey`] orders this delivery, such as
@@ -122,7 +127,7 @@ pub trait Sink: fmt::Debug + Send + Sync + 'static {
     /// The former name of [`Sink::concurrency_limit`], which older plugins implement.
     #[doc(hidden)]
     fn admission(&self) -> ConcurrencyLimit {
-        ConcurrencyLimit::HostLimited
+        compat::admission(self)
     }
 
     /// Describes the destination, for documentation such as AsyncAPI. The description must not
@@ -146,7 +151,7 @@ pub trait Sink: fmt::Debug + Send + Sync + 'static {
     /// It may make requests that appear as denied in the destination's audit log. Call it only at
     /// an operator's request, and use [`Sink::check`] for periodic checks.
     ///
-    /// The default calls [`Sink::check`]. A sink that wraps another must forward the call.
+    /// The default calls [`Sink::check`].
     async fn diagnose(&self, deadline: Instant) -> Diagnosis {
         Diagnosis::from_check(self.check(deadline).await)
     }
@@ -157,8 +162,7 @@ pub trait Sink: fmt::Debug + Send + Sync + 'static {
     /// The sink stays open, and may buffer later deliveries again. A host calls this method
     /// repeatedly while it waits for deliveries to finish.
     ///
-    /// A sink that sends each delivery separately does not need to implement this method. A sink
-    /// that wraps another must forward the call.
+    /// A sink that sends each delivery separately does not need to implement this method.
     fn flush(&self) {}
 
     /// Shuts the sink down gracefully.
@@ -168,34 +172,6 @@ pub trait Sink: fmt::Debug + Send + Sync + 'static {
     /// that are not yet in flight at the deadline fail with `SinkClosed`. It is safe to call this
     /// method more than once.
     async fn drain(&self, deadline: Instant) -> DrainReport;
-}
-
-/// Reads [`Guarantees::durable`].
-///
-/// Older sinks call `self.durable()` in `guarantees`. That inner call returns `true`, the former
-/// default, instead of recursing.
-fn declared_durable<S: Sink + ?Sized>(sink: &S) -> bool {
-    /// A newtype has the address of the sink that it wraps.
-    #[derive(Clone, Copy, PartialEq)]
-    struct Identity {
-        address: *const (),
-        type_name: &'static str,
-    }
-    thread_local! {
-        static ASKED: Cell<Option<Identity>> = const { Cell::new(None) };
-    }
-    struct Restore(Option<Identity>);
-    impl Drop for Restore {
-        fn drop(&mut self) {
-            ASKED.set(self.0);
-        }
-    }
-    let this = Some(Identity {
-        address: std::ptr::from_ref(sink).cast(),
-        type_name: std::any::type_name::<S>(),
-    });
-    let outer = Restore(ASKED.replace(this));
-    outer.0 == this || sink.guarantees().durable
 }
 
 /// The destination's confirmation of one message.
@@ -511,12 +487,11 @@ pub async fn deliver_contained(
     contained(async { sink.deliver(envelope, ctx).await }).await
 }
 
-/// As [`deliver_contained`], for all that belongs to an attempt.
+/// Like [`deliver_contained`], for a whole attempt.
 pub(crate) async fn contained<T>(
     attempt: impl Future<Output = Result<T, SinkError>>,
 ) -> Result<T, SinkError> {
-    // A sink is shared between tasks already: what a panic leaves behind in one
-    // delivery is visible to others with or without this boundary.
+    // Tasks already share the sink, so catching a panic exposes no state that was hidden before.
     AssertUnwindSafe(attempt)
         .catch_unwind()
         .await
@@ -533,41 +508,10 @@ pub(crate) async fn contained<T>(
 /// panic in it.
 ///
 /// A panic in a metrics recorder or another listener then cannot change the result of the delivery.
-pub fn catch_recorder_panic(tell: impl FnOnce()) {
-    // What a panic leaves behind is the listener's.
-    let _ = std::panic::catch_unwind(AssertUnwindSafe(tell));
+pub fn catch_recorder_panic(report: impl FnOnce()) {
+    // A panic can corrupt only the listener's own state.
+    let _ = std::panic::catch_unwind(AssertUnwindSafe(report));
 }
 
 /// Compiles only while a sink can be a trait object.
 fn _sink_is_object_safe(_: Box<dyn Sink>) {}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[derive(Debug)]
-    struct Declares(fn(&Self) -> bool);
-
-    #[async_trait]
-    impl Sink for Declares {
-        async fn deliver(&self, _: &Envelope, _: &DeliveryContext) -> Result<Receipt, SinkError> {
-            Ok(Receipt::new())
-        }
-
-        fn guarantees(&self) -> Guarantees {
-            Guarantees::new((self.0)(self))
-        }
-
-        async fn drain(&self, _: Instant) -> DrainReport {
-            DrainReport::default()
-        }
-    }
-
-    #[test]
-    fn durable_follows_the_guarantees_even_if_they_are_derived_from_it() {
-        let (volatile, circular) = (Declares(|_| false), Declares(Sink::durable));
-        assert_eq!([volatile.durable(), volatile.durable()], [false; 2]);
-        assert!(Declares(|_| true).durable());
-        assert!(circular.durable() && circular.guarantees().durable);
-    }
-}

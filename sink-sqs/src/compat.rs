@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::options::compat::{millis, register_group, resolved, split_group};
 use crate::options::group_id::MessageGroup;
-use crate::send::message::checked;
+use crate::send::message::with_fields;
 use crate::{QueueOptions, SinkOptions, SqsQueue, SqsSink};
 
 /// An alias, because a generic parameter on [`SqsSink::new`] would break callers' type inference.
@@ -83,7 +83,7 @@ impl SinkOptions {
             .check(&HostServices::new(), Problems::new())
             .map_err(|problems| SinkError::config("InvalidOptions", problems.to_string()))?;
         config.group = group.or(config.group);
-        checked(&config, envelope, ctx, |fields| fields.size)
+        with_fields(&config, envelope, ctx, |fields| fields.size)
     }
 }
 

@@ -11,6 +11,7 @@ pub mod http;
 #[cfg(feature = "conformance")]
 pub mod outbox;
 #[cfg(feature = "conformance")]
+#[doc(hidden)]
 pub mod reference;
 pub mod sqs;
 #[cfg(feature = "conformance")]
@@ -20,4 +21,5 @@ pub mod sqs;
 pub mod write_a_sink {}
 #[cfg(feature = "conformance")]
 /// See "Writing a queue source" in the plugin guide, `docs/plugins.md` in the repository.
+#[doc(hidden)]
 pub mod write_a_source {}

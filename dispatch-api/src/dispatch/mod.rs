@@ -1,4 +1,6 @@
 //! Sending messages: an outbox that stores pending deliveries, and a dispatcher that delivers them.
+//!
+#![doc = include_str!("jobs_table.md")]
 
 mod attempt;
 mod budget;

@@ -6,8 +6,8 @@ use std::sync::{Arc, Weak};
 
 use serde_json::Value;
 
+use super::intercept::declared;
 use super::options::{Problems, unknown};
-use super::parts::declared;
 use super::services::{HostServices, ServicesId};
 use crate::encoding::Fingerprint;
 use crate::sink::Sink;
@@ -63,9 +63,11 @@ impl BuiltSink {
     /// [rejected](crate::routes::SwapReport::rejected).
     ///
     /// The sink may wrap others that are also routed, alone or in other wrappers. None of them is
-    /// drained while another is in use. Routes find the wrapped sinks by calling
-    /// [`Sink::guarantees`], so the wrapper must pass that call to each. To wrap a routed type of
-    /// your own, wrap its [`BuiltSink::sink`].
+    /// drained while another is in use. To wrap one sink, use
+    /// [`InterceptedSink`](super::InterceptedSink). A wrapper of several must call
+    /// [`Sink::guarantees`] on each whenever its own is called, because routes find them that way.
+    /// If they are of your own type, give it a [`SinkCore`](super::SinkCore), or wrap their
+    /// [`BuiltSink::sink`].
     #[must_use]
     pub fn new(sink: Arc<dyn Sink>) -> Self {
         let address = Arc::as_ptr(&sink).addr();

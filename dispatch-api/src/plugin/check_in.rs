@@ -3,9 +3,7 @@
 mod overflow;
 pub(crate) mod turns;
 
-use std::fmt;
 use std::future::poll_fn;
-use std::num::NonZeroUsize;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,15 +18,14 @@ use crate::drain::{DrainReport, InFlight};
 use crate::envelope::Envelope;
 use crate::error::{Outcome, SinkError};
 use crate::message::context::DeliveryContext;
-use crate::plugin::Diagnosis;
+use crate::plugin::intercept::{InterceptedSink, Interceptor};
 use crate::plugin::services::HostServices;
-use crate::sink::{ConcurrencyLimit, Description, Guarantees, Ordering, Receipt, Sink};
+use crate::sink::{Ordering, Receipt, Sink};
 
 /// The timeout of a sink that declares none.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The claim check of one sink. A [`Registry`](super::Registry) adds it to every sink; only a sink
-/// that also has a public constructor needs one of its own.
+/// The claim check of one sink. [`SinkCore`](super::SinkCore) replaces it in the public API.
 #[derive(Debug)]
 pub struct CheckIn {
     store: Arc<dyn ClaimCheck>,
@@ -162,19 +159,18 @@ pub(crate) async fn store_if_large(
 
 /// Adds the services' claim check, if there is one, to a sink of any plugin.
 pub(super) fn with_claim_check(sink: Arc<dyn Sink>, services: &HostServices) -> Arc<dyn Sink> {
-    match CheckIn::new(services) {
-        Some(check_in) => Arc::new(CheckingIn {
-            sink,
-            check_in,
-            in_flight: InFlight::new(),
-            storing: InFlight::new(),
-        }),
-        None => sink,
-    }
+    let Some(check_in) = CheckIn::new(services) else {
+        return sink;
+    };
+    let interceptor = CheckingIn {
+        check_in,
+        in_flight: InFlight::new(),
+        storing: InFlight::new(),
+    };
+    Arc::new(InterceptedSink::new(sink, interceptor))
 }
 
 struct CheckingIn {
-    sink: Arc<dyn Sink>,
     check_in: CheckIn,
     /// The inner sink does not count a delivery while its body is being stored.
     in_flight: InFlight,
@@ -183,69 +179,32 @@ struct CheckingIn {
 }
 
 #[async_trait]
-impl Sink for CheckingIn {
+impl Interceptor for CheckingIn {
     async fn deliver(
         &self,
+        inner: &dyn Sink,
         envelope: &Envelope,
         ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError> {
         if !self.check_in.applies_to(ctx) {
-            return self.sink.deliver(envelope, ctx).await;
+            return inner.deliver(envelope, ctx).await;
         }
         let _running = self.in_flight.enter()?;
         let storing = self.storing.enter()?;
-        let send = |ctx| async move { self.sink.deliver(envelope, &ctx).await };
+        let send = |ctx| async move { inner.deliver(envelope, &ctx).await };
         Box::pin(
             self.check_in
-                .deliver_holding(storing, self, envelope, ctx, send),
+                .deliver_holding(storing, inner, envelope, ctx, send),
         )
         .await
     }
 
-    fn durable(&self) -> bool {
-        self.sink.durable()
-    }
-
-    fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
-        self.sink.inline_max_bytes()
-    }
-
-    fn guarantees(&self) -> Guarantees {
-        self.sink.guarantees()
-    }
-
-    fn ordering_key(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Option<String> {
-        self.sink.ordering_key(envelope, ctx)
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        self.sink.concurrency_limit()
-    }
-
-    fn admission(&self) -> ConcurrencyLimit {
-        self.sink.admission()
-    }
-
-    fn describe(&self) -> Option<Description> {
-        self.sink.describe()
-    }
-
-    async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
-        self.sink.check(deadline).await
-    }
-
-    async fn diagnose(&self, deadline: Instant) -> Diagnosis {
-        self.sink.diagnose(deadline).await
-    }
-
-    fn flush(&self) {
-        self.sink.flush();
-    }
-
-    async fn drain(&self, deadline: Instant) -> DrainReport {
+    async fn drain(&self, inner: &dyn Sink, deadline: Instant) -> DrainReport {
         let inner = async {
-            self.storing.drain_hurrying(deadline, || self.flush()).await;
-            self.sink.drain(deadline).await
+            self.storing
+                .drain_hurrying(deadline, || inner.flush())
+                .await;
+            inner.drain(deadline).await
         };
         let (own, inner) = tokio::join!(self.in_flight.drain(deadline), inner);
         // Both count the deliveries that had reached the inner sink.
@@ -253,11 +212,5 @@ impl Sink for CheckingIn {
             own.answered.max(inner.answered),
             own.unanswered.max(inner.unanswered),
         )
-    }
-}
-
-impl fmt::Debug for CheckingIn {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.sink.fmt(f)
     }
 }

@@ -4,43 +4,51 @@
 //! |---|---|---|
 //! | Plugin author | Send one message | [`Publish`], [`Guarantees`], [`Description`] |
 //! | | Read options | [`read_options`], [`Problems`], [`inline_limit`], [`Template`] |
-//! | | Keep connections | [`Pool`], [`PerRuntime`] |
+//! | | Keep connections | [`Pool`], [`PerRuntime`], [`PerRuntimeClient`], [`RuntimeThread`] |
 //! | | Explain the result of a check | [`Diagnosis`], [`CheckStatus`] |
 //! | | Register the plugin | [`SinkPlugin`], [`register_sink!`](crate::register_sink) |
-//! | | Implement [`Sink`](crate::Sink) directly | [`InFlight`], [`DrainReport`], [`WithFormat`] |
+//! | | Implement [`Sink`](crate::Sink) directly | [`SinkCore`], [`WithFormat`], [`batch`](crate::batch) |
 //! | Host author | Build sinks by name | [`Registry`], [`HostServices`], [`BuiltSink`] |
+//! | | Add behavior to any sink | [`InterceptedSink`] |
 //! | | Accept options from users | [`OptionsSchema`], [`Restrictions`] |
 
 pub(crate) mod built;
 pub(crate) mod check_in;
 mod format;
+mod intercept;
 pub(crate) mod options;
 pub(crate) mod parts;
-pub(crate) mod per_runtime;
+mod per_runtime;
+mod per_runtime_client;
 mod publish;
 pub(crate) mod registry;
 mod restrictions;
-pub(crate) mod runtime_thread;
+mod runtime_thread;
 pub(crate) mod schema;
 pub(crate) mod services;
+mod sink_core;
 mod template;
 
 #[doc(hidden)]
 pub use self::check_in::CheckIn;
 pub use self::format::WithFormat;
-pub use self::options::{Problem, Problems, inline_limit, read_options, unknown};
+pub use self::intercept::{InterceptedSink, Interceptor};
 #[doc(hidden)]
-pub use self::options::{normalize, shown};
+pub use self::options::normalize;
+pub use self::options::{Problem, Problems, inline_limit, read_options, shown, unknown};
 pub use self::per_runtime::PerRuntime;
+pub use self::per_runtime_client::PerRuntimeClient;
 pub use self::publish::{ManagedSink, Publish};
 pub use self::registry::{
     BuildError, BuildSink, BuiltSink, DuplicateKind, Fingerprint, Registry, SinkKey, SinkPlugin,
 };
 pub use self::restrictions::{InvalidEndpoint, Restrictions};
+pub use self::runtime_thread::RuntimeThread;
 #[doc(hidden)]
 pub use self::schema::legacy_sink_name;
 pub use self::schema::{OptionsSchema, REDACTED};
 pub use self::services::{Clock, Extension, HostServices, Pool};
+pub use self::sink_core::SinkCore;
 pub use self::template::{Piece, Template};
 pub use crate::drain::{DrainReport, InFlight, InFlightGuard};
 pub use crate::error::ErrorChain;

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
-use tokio::runtime::{Handle, Id, RuntimeFlavor};
+use tokio::runtime::{Handle, Id};
 use tokio::sync::oneshot;
 
 /// Holds one value for each Tokio runtime that uses it, such as a connection pool.
@@ -12,7 +12,8 @@ use tokio::sync::oneshot;
 /// A connection makes progress only while the runtime that opened it runs. If runtimes share a
 /// pool, an idle one stalls the requests of the others, and one that shuts down fails them.
 ///
-/// A value is dropped when its runtime shuts down, or with the `PerRuntime`.
+/// A value is dropped when its runtime shuts down, or with the `PerRuntime`. For an HTTP client,
+/// use [`PerRuntimeClient`](super::PerRuntimeClient).
 ///
 /// ```
 /// # use {dispatch_api::plugin::PerRuntime, std::sync::Arc};
@@ -91,16 +92,6 @@ impl<T> fmt::Debug for PerRuntime<T> {
         f.debug_struct("PerRuntime")
             .field("runtimes", &lock(&self.entries).len())
             .finish()
-    }
-}
-
-/// Lets a current-thread runtime read its sockets before a request takes a pooled connection. The
-/// server may have closed the connection while the runtime was idle or the process was suspended.
-pub async fn notice_closed_connections() {
-    if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
-        // The first yield polls the sockets, and the second runs the tasks that this has woken.
-        tokio::task::yield_now().await;
-        tokio::task::yield_now().await;
     }
 }
 

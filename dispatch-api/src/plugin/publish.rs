@@ -4,6 +4,7 @@
 mod tests;
 mod window;
 
+use std::borrow::Cow;
 use std::fmt;
 use std::num::NonZeroUsize;
 use std::sync::{Arc, OnceLock};
@@ -21,19 +22,18 @@ use tracing::{Instrument as _, Span};
 
 use self::window::Window;
 use crate::departure::Departure;
-use crate::drain::{DrainReport, InFlight};
+use crate::drain::DrainReport;
 use crate::envelope::Envelope;
 use crate::error::{ErrorClass, Outcome, SinkError};
 use crate::message::additions::invalid_attribute;
 use crate::message::context::DeliveryContext;
 use crate::message::{DEFAULT_INLINE_MAX_BYTES, Format, Message};
 use crate::plugin::Diagnosis;
-use crate::plugin::check_in::CheckIn;
 use crate::plugin::format::WithFormat;
 use crate::plugin::options::{Problems, read_options};
-use crate::plugin::parts::declare_sink;
 use crate::plugin::registry::SinkPlugin;
 use crate::plugin::services::HostServices;
+use crate::plugin::sink_core::SinkCore;
 use crate::retry::throttle_after;
 use crate::sink::{
     ConcurrencyLimit, Description, Guarantees, Ordering, Receipt, Sink, catch_recorder_panic,
@@ -220,8 +220,7 @@ pub trait Publish: fmt::Debug + Send + Sync + Sized + 'static {
 pub struct ManagedSink<P> {
     publish: P,
     services: HostServices,
-    in_flight: InFlight,
-    check_in: Option<CheckIn>,
+    core: SinkCore,
     /// Present if the publisher pipelines.
     window: Option<Window>,
     system: SharedString,
@@ -275,8 +274,7 @@ impl<P: Publish> ManagedSink<P> {
         problems.into_result(Self {
             publish,
             services: services.clone(),
-            in_flight: InFlight::new(),
-            check_in: CheckIn::new(services),
+            core: SinkCore::new(services),
             window: pipelines.then(Window::new),
             // Shared, and not copied for each message.
             system: Arc::<str>::from(description.protocol).into(),
@@ -307,8 +305,7 @@ impl<P: Publish> ManagedSink<P> {
         }
     }
 
-    fn check_additions(&self, ctx: &DeliveryContext) -> Result<(), SinkError> {
-        self.publish.guarantees().check_additions(ctx)?;
+    fn check_attributes(&self, ctx: &DeliveryContext) -> Result<(), SinkError> {
         ctx.attributes().iter().try_for_each(|(name, value)| {
             let checked = self.publish.check_attribute(name, value);
             checked.map_err(|cause| invalid_attribute(name, &cause))
@@ -322,6 +319,25 @@ impl<P: Publish> ManagedSink<P> {
         let ctx = ctx.clone().with_format(self.format);
         let ctx = ctx.with_fixed_attributes(&self.attributes);
         self.publish.encode_delivery(envelope, &ctx)
+    }
+
+    /// Sends a delivery now, or after its wait for the window.
+    async fn admit(
+        &self,
+        envelope: &Envelope,
+        ctx: Cow<'_, DeliveryContext>,
+    ) -> Result<Receipt, SinkError> {
+        if let Some(window) = &self.window
+            && let Some(departure) = ctx.queued()
+        {
+            // A claimed body does not travel in the message.
+            let bytes = ctx.claim().map_or(envelope.body().len(), |_| 0);
+            return window
+                .admit(bytes, self.send_queued(envelope, &ctx, departure))
+                .await;
+        }
+        let deadline = ctx.deadline_within(self.publish.timeout())?;
+        self.send(envelope, &ctx, deadline).await
     }
 
     async fn send(
@@ -350,15 +366,15 @@ impl<P: Publish> ManagedSink<P> {
         let began = Instant::now();
         let span = self.span();
         let sending = self.publish.send(record, deadline);
-        let answer = sending.instrument(span.clone()).await;
-        let answer = answer.map_err(|error| match error.class() {
+        let result = sending.instrument(span.clone()).await;
+        let result = result.map_err(|error| match error.class() {
             ErrorClass::RetryAfter(Duration::ZERO) => {
                 error.with_delay(throttle_after(ctx.attempt_number(), self.services.draw()))
             }
             _ => error,
         });
-        self.record(began.elapsed(), &answer, &span);
-        answer
+        self.record(began.elapsed(), &result, &span);
+        result
     }
 
     /// Sends a delivery that has waited for the window, unless the dispatcher recalled it.
@@ -394,8 +410,8 @@ impl<P: Publish> ManagedSink<P> {
         )
     }
 
-    fn record(&self, took: Duration, answer: &Result<Receipt, SinkError>, span: &Span) {
-        let error = answer.as_ref().map_or_else(SinkError::code, |_| "");
+    fn record(&self, duration: Duration, result: &Result<Receipt, SinkError>, span: &Span) {
+        let error = result.as_ref().map_or_else(SinkError::code, |_| "");
         if !error.is_empty() {
             span.record("error.type", error);
         }
@@ -414,7 +430,7 @@ impl<P: Publish> ManagedSink<P> {
         ];
         catch_recorder_panic(|| {
             histogram!("messaging_client_operation_duration_seconds", &labels)
-                .record(took.as_secs_f64());
+                .record(duration.as_secs_f64());
             counter!("messaging_client_sent_messages_total", &labels).increment(1);
         });
     }
@@ -438,28 +454,9 @@ impl<P: Publish> Sink for ManagedSink<P> {
         envelope: &Envelope,
         ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError> {
-        let _running = self.in_flight.enter()?;
-        if ctx.has_additions() {
-            self.check_additions(ctx)?;
-        }
-        if let Some(check_in) = self.check_in.as_ref().filter(|it| it.applies_to(ctx)) {
-            let send = |ctx: DeliveryContext| async move {
-                let deadline = ctx.deadline_within(self.publish.timeout())?;
-                self.send(envelope, &ctx, deadline).await
-            };
-            return Box::pin(check_in.deliver(self, envelope, ctx, send)).await;
-        }
-        if let Some(window) = &self.window
-            && let Some(departure) = ctx.queued()
-        {
-            // A claimed body does not travel in the message.
-            let bytes = ctx.claim().map_or(envelope.body().len(), |_| 0);
-            return window
-                .admit(bytes, self.send_queued(envelope, ctx, departure))
-                .await;
-        }
-        let deadline = ctx.deadline_within(self.publish.timeout())?;
-        self.send(envelope, ctx, deadline).await
+        self.check_attributes(ctx)?;
+        let send = |ctx| self.admit(envelope, ctx);
+        self.core.deliver(self, envelope, ctx, send).await
     }
 
     fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
@@ -467,10 +464,9 @@ impl<P: Publish> Sink for ManagedSink<P> {
     }
 
     fn guarantees(&self) -> Guarantees {
-        declare_sink(&self.in_flight);
-        self.publish
-            .guarantees()
-            .with_timeout(self.publish.timeout())
+        let guarantees = self.publish.guarantees();
+        self.core
+            .declare(guarantees.with_timeout(self.publish.timeout()))
     }
 
     fn concurrency_limit(&self) -> ConcurrencyLimit {
@@ -479,10 +475,6 @@ impl<P: Publish> Sink for ManagedSink<P> {
 
     fn ordering_key(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Option<String> {
         self.publish.ordering_key(envelope, ctx)
-    }
-
-    fn admission(&self) -> ConcurrencyLimit {
-        self.concurrency_limit()
     }
 
     fn describe(&self) -> Option<Description> {
@@ -498,8 +490,8 @@ impl<P: Publish> Sink for ManagedSink<P> {
     }
 
     async fn drain(&self, deadline: Instant) -> DrainReport {
-        let (report, ()) =
-            tokio::join!(self.in_flight.drain(deadline), self.publish.flush(deadline));
+        let drained = self.core.in_flight().drain(deadline);
+        let (report, ()) = tokio::join!(drained, self.publish.flush(deadline));
         report
     }
 }
@@ -508,7 +500,7 @@ impl<P: fmt::Debug> fmt::Debug for ManagedSink<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ManagedSink")
             .field("publish", &self.publish)
-            .field("in_flight", &self.in_flight.count())
+            .field("in_flight", &self.core.in_flight().count())
             .finish_non_exhaustive()
     }
 }

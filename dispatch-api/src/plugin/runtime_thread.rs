@@ -12,6 +12,9 @@ use crate::error::{Outcome, SinkError};
 
 /// A single-threaded Tokio runtime on its own thread, which starts on first use.
 ///
+/// Use it for work that must continue while the caller's runtime is idle or gone, such as extending
+/// leases or driving a connection that several runtimes share.
+///
 /// Dropping it ends the thread and its tasks, without waiting for them. Its clock cannot be paused.
 #[derive(Debug)]
 pub struct RuntimeThread {

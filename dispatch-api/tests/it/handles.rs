@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dispatch_api::plugin::{
-    BuildError, BuiltSink, DrainReport, Guarantees, HostServices, Problems, Registry, SinkPlugin,
+    BuildError, BuiltSink, DrainReport, Guarantees, HostServices, InterceptedSink, Interceptor,
+    Problems, Registry, SinkPlugin,
 };
 use dispatch_api::routes::{DeliverError, NamedSink, RouteChange, SwapReport, TenantRoutes};
 use dispatch_api::{
@@ -176,6 +177,34 @@ async fn a_sink_is_drained_only_with_the_last_of_its_wrappers() {
             .await;
         assert_eq!(closed.unwrap_err().code(), "SinkClosed");
     }
+}
+
+struct Tagging;
+
+#[async_trait::async_trait]
+impl Interceptor for Tagging {
+    async fn deliver(
+        &self,
+        inner: &dyn Sink,
+        hook: &Envelope,
+        ctx: &DeliveryContext,
+    ) -> Result<Receipt, SinkError> {
+        Ok(inner.deliver(hook, ctx).await?.with_provider_id("tagged"))
+    }
+}
+
+#[tokio::test]
+async fn an_intercepted_sink_of_any_type_stays_open_while_it_is_routed() {
+    // Unlike the bundled sinks, this type does not declare itself.
+    let own_type: Arc<dyn Sink> = Scripted::new(|_| (Duration::ZERO, stored()));
+    let intercepted = InterceptedSink::new(Arc::clone(&own_type), Tagging);
+    let routes = routes_to(&BuiltSink::new(Arc::new(intercepted)));
+    let receipts = routes.deliver(&hook(1, "acme")).await.unwrap();
+    assert_eq!(receipts["main"].provider_id.as_deref(), Some("tagged"));
+
+    swap(&routes, &BuiltSink::new(own_type)).await;
+    let receipts = routes.deliver(&hook(2, "acme")).await.unwrap();
+    assert_ne!(receipts["main"].provider_id.as_deref(), Some("tagged"));
 }
 
 fn from_table(table: Value) -> Result<NamedSink, BuildError> {

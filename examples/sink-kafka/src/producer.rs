@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 
 use bytes::Bytes;
-use dispatch_api::__private::RuntimeThread;
 use dispatch_api::plugin::InFlight;
+use dispatch_api::plugin::RuntimeThread;
 use dispatch_api::{ErrorClass, SinkError};
 use rdkafka::ClientConfig;
 use rdkafka::error::RDKafkaErrorCode as Code;

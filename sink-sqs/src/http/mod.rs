@@ -6,26 +6,21 @@ use std::convert::Infallible;
 use std::fmt;
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
-use dispatch_api::__private::notice_closed_connections;
 use dispatch_api::SinkError;
-use dispatch_api::plugin::{ErrorChain, HostServices, PerRuntime, Problems};
+use dispatch_api::plugin::{ErrorChain, HostServices, PerRuntimeClient, Problems};
 use http::HeaderMap;
 use http_body::{Body, Frame, SizeHint};
 use reqwest::{ClientBuilder, Method, Proxy, Request, redirect, retry};
-use tokio::time::Instant;
 use url::Url;
 
 use self::roots::Roots;
 use crate::credentials::{AssumeRole, Credentials};
-
-/// Connections are replaced after this time, so that a busy client follows a DNS change.
-const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
 
 const USER_AGENT: &str = concat!(env!("CARGO_PKG_NAME"), "/", env!("CARGO_PKG_VERSION"));
 
@@ -114,7 +109,7 @@ impl HttpReply {
 pub(crate) struct HttpPool {
     settings: PoolSettings,
     roots: Arc<Roots>,
-    clients: PerRuntime<Arc<Mutex<Option<Generation>>>>,
+    clients: PerRuntimeClient<reqwest::Client>,
     /// Equal for pools with equal settings and certificates.
     pub(crate) identity: String,
 }
@@ -125,12 +120,6 @@ struct PoolSettings {
     connect_timeout: Duration,
     idle_timeout: Duration,
     max_idle_per_host: usize,
-}
-
-/// A client is replaced periodically, because it cannot limit the age of its connections.
-struct Generation {
-    client: reqwest::Client,
-    since: Instant,
 }
 
 impl fmt::Debug for HttpPool {
@@ -197,30 +186,14 @@ impl HttpPool {
         Self {
             settings,
             roots,
-            clients: PerRuntime::new(),
+            clients: PerRuntimeClient::new(),
             identity: identity.to_owned(),
         }
     }
 
     /// Returns the client of the current runtime.
-    pub(crate) fn client(&self) -> Result<reqwest::Client, Problems> {
-        let (current, now) = (self.clients.get_or_create(Arc::default), Instant::now());
-        let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
-        let current = match &mut *current {
-            Some(current) => current,
-            None => current.insert(Generation {
-                client: self.build_client()?,
-                since: now,
-            }),
-        };
-        if now - current.since >= MAX_CONNECTION_AGE {
-            current.since = now;
-            // The old client stays if the system's certificates have become unreadable.
-            if let Ok(client) = self.build_client() {
-                current.client = client;
-            }
-        }
-        Ok(current.client.clone())
+    pub(crate) async fn client(&self) -> Result<reqwest::Client, Problems> {
+        self.clients.get(|| self.build_client()).await
     }
 
     fn build_client(&self) -> Result<reqwest::Client, Problems> {
@@ -249,8 +222,7 @@ impl HttpPool {
             body: Some(body),
             progress: progress.clone(),
         }));
-        let client = self.client().map_err(HttpError::NoClient)?;
-        notice_closed_connections().await;
+        let client = self.client().await.map_err(HttpError::NoClient)?;
         let sent = client.execute(request).await;
         let mut response = sent.map_err(|error| HttpError::NoReply(error.without_url()))?;
         let length = response.content_length().map(usize::try_from);

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::__private::RuntimeThread;
 use dispatch_api::consume::{
     Delivery, Received, SettleError, Settlement, SourceError, repeat_settlement,
 };
+use dispatch_api::plugin::RuntimeThread;
 use tokio::time::Instant;
 
 use super::api::is_receipt_handle_gone;

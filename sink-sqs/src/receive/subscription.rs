@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use dispatch_api::__private::{RuntimeThread, poll_on};
 use dispatch_api::consume::{Delivery, Polled, Poller, Received, SourceError, Subscription};
+use dispatch_api::plugin::RuntimeThread;
 use tokio::time::Instant;
 
 use super::api::SqsApi;
@@ -101,7 +101,7 @@ impl SqsSubscription {
         let (timeout, wait) = (receiver.queue.api.timeout, receiver.queue.wait);
         let poller = Poller::long_polling(timeout, wait, poll).with_group_locks(is_fifo);
         Ok(Self {
-            poller: poll_on(poller, &runtime),
+            poller: poller.with_runtime(&runtime),
             receiver,
         })
     }

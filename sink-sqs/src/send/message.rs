@@ -49,7 +49,7 @@ pub(crate) struct MessageFields<'a> {
 /// # Errors
 ///
 /// Returns a `Permanent` error if SQS would reject the message.
-pub(crate) fn checked<T>(
+pub(crate) fn with_fields<T>(
     config: &SinkConfig,
     envelope: &Envelope,
     ctx: &DeliveryContext,
@@ -430,7 +430,7 @@ mod tests {
             (STANDARD, "{tenant_id}", "acme/shop/c1", "acme"),
         ] {
             let ctx = DeliveryContext::direct().with_ordering_key(key);
-            let found = checked(&config(queue_url, group), &envelope, &ctx, |fields| {
+            let found = with_fields(&config(queue_url, group), &envelope, &ctx, |fields| {
                 fields.group_id
             });
             assert_eq!(found.unwrap().as_deref(), Some(expected));
@@ -466,7 +466,7 @@ mod tests {
                 Some(id) => direct().with_replay_id(id),
                 None => direct(),
             };
-            let found = checked(&config(queue_url, group), &envelope, &ctx, |fields| {
+            let found = with_fields(&config(queue_url, group), &envelope, &ctx, |fields| {
                 (fields.group_id, fields.deduplication_id)
             });
             let found = found
@@ -485,14 +485,15 @@ mod tests {
             ("canary\0", "U+0000"),
         ] {
             let envelope = envelope().with_dedupe_key(key);
-            let names = checked(&config(STANDARD, ""), &envelope, &direct(), |fields| {
+            let names = with_fields(&config(STANDARD, ""), &envelope, &direct(), |fields| {
                 Vec::from_iter(fields.attributes.iter().map(|(name, _)| name.to_string())).join(" ")
             });
             let others = "ankusa_id ankusa_source_id ankusa_tenant_id ankusa_message_version";
             assert_eq!(names.unwrap(), format!("{others} content_type"));
 
             let envelope = envelope.with_tenant(key);
-            let error = checked(&config(STANDARD, ""), &envelope, &direct(), |_| ()).unwrap_err();
+            let error =
+                with_fields(&config(STANDARD, ""), &envelope, &direct(), |_| ()).unwrap_err();
             assert_eq!(error.code(), "InvalidCharacters");
             assert!(error.text().contains("ankusa_tenant_id"), "{error}");
             assert!(error.text().contains(code_point), "{error}");
@@ -500,13 +501,13 @@ mod tests {
         }
         let others = "\t\n\r é€🌊\u{7f}\u{9f}\u{fffd}\u{1fffe}";
         let envelope = envelope().with_dedupe_key(others);
-        checked(&config(STANDARD, ""), &envelope, &direct(), |_| ()).unwrap();
+        with_fields(&config(STANDARD, ""), &envelope, &direct(), |_| ()).unwrap();
     }
 
     #[test]
     fn empty_values_are_left_out_and_nothing_else_is() {
         let envelope = Envelope::new(ID.parse().unwrap(), "harbor", 0, "{}").with_dedupe_key("");
-        checked(&config(STANDARD, ""), &envelope, &direct(), |fields| {
+        with_fields(&config(STANDARD, ""), &envelope, &direct(), |fields| {
             let names: Vec<_> = fields.attributes.iter().map(|(name, _)| *name).collect();
             assert_eq!(
                 names,
@@ -545,7 +546,7 @@ mod tests {
                 .with_content_type(&*text)
                 .with_headers([HeaderField::new("a", &*text)])
                 .with_trace(&*text, Some(text.clone()));
-            let body = checked(&config(STANDARD, ""), &envelope, &direct(), |fields| fields.body.to_owned());
+            let body = with_fields(&config(STANDARD, ""), &envelope, &direct(), |fields| fields.body.to_owned());
             prop_assert_eq!(first_rejected(&body.unwrap()), None);
         }
 
@@ -564,7 +565,7 @@ mod tests {
             let mut ctx = direct();
             if let Some(replay) = replay { ctx = ctx.with_replay_id(replay); }
             let config = config(if fifo { FIFO } else { STANDARD }, "all");
-            let (size, request) = checked(&config, &envelope, &ctx, |fields| {
+            let (size, request) = with_fields(&config, &envelope, &ctx, |fields| {
                 (fields.size, wire::send_message("u", &members(&fields)))
             }).unwrap();
             prop_assert_eq!(size, recount(&request));

@@ -8,18 +8,18 @@ mod reply;
 mod request;
 pub(crate) mod revocation;
 
+use std::borrow::Cow;
 use std::fmt;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::__private::declare_sink;
 use dispatch_api::batch::BatchEntry;
 use dispatch_api::message::Format;
 use dispatch_api::plugin::{
-    CheckIn, CheckStatus, ConcurrencyLimit, Description, Diagnosis, DrainReport, Fingerprint,
-    Guarantees, HostServices, InFlight, Ordering, Problems, WithFormat,
+    CheckStatus, ConcurrencyLimit, Description, Diagnosis, DrainReport, Fingerprint, Guarantees,
+    HostServices, Ordering, Problems, SinkCore, WithFormat,
 };
 use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use tracing::Span;
 
 use self::batch::SharedBatcher;
-use self::message::{EncodedMessage, SendingSink, checked, group_id};
+use self::message::{EncodedMessage, SendingSink, group_id, with_fields};
 use self::request::QueueSender;
 use crate::client::Client;
 use crate::options::attributes::{FixedAttributes, MAX_ATTRIBUTES, check_fixed};
@@ -58,8 +58,7 @@ pub struct SqsSink {
     batcher: Option<Arc<SharedBatcher>>,
     services: HostServices,
     sender: Arc<QueueSender>,
-    in_flight: InFlight,
-    check_in: Option<Arc<CheckIn>>,
+    core: SinkCore,
 }
 
 impl SqsSink {
@@ -157,8 +156,7 @@ impl SqsSink {
             options: compat::resolved(options, &config),
             config,
             services: services.clone(),
-            in_flight: InFlight::new(),
-            check_in: CheckIn::new(services).map(Arc::new),
+            core: SinkCore::new(services),
         })
     }
 
@@ -203,27 +201,17 @@ impl SqsSink {
         envelope: &Envelope,
         ctx: &DeliveryContext,
     ) -> Result<usize, SinkError> {
-        self.supported_additions().check_additions(ctx)?;
+        self.guarantees().check_additions(ctx)?;
         ctx.encode_fitting(envelope, |ctx| {
-            checked(&self.config, envelope, ctx, |fields| fields.size)
+            with_fields(&self.config, envelope, ctx, |fields| fields.size)
         })
-    }
-
-    /// Returns the part of the guarantees that every delivery is checked against.
-    fn supported_additions(&self) -> Guarantees {
-        let is_fifo = self.config.queue.is_fifo();
-        Guarantees::new(true)
-            .with_attribute_support(true)
-            .with_group_support(true)
-            .with_delay_support(!is_fifo)
-            .with_deduplication_id_support(is_fifo)
     }
 
     fn max_queued(&self) -> Option<NonZeroUsize> {
         let batch = self.config.batch.as_ref()?;
         let mut max = batch.queue_max_entries.min(batch.queue_max_tenant_entries);
         // A message that the batcher rejects after a wait for the claim check has lost its position.
-        if self.check_in.is_some()
+        if self.services.claim_check().is_some()
             && self.config.queue.is_fifo()
             && self.inline_max_bytes().is_some()
         {
@@ -239,7 +227,7 @@ impl SqsSink {
         envelope: &Envelope,
         ctx: &DeliveryContext,
     ) -> Result<(EncodedMessage, Option<String>), SinkError> {
-        checked(&self.config, envelope, ctx, |fields| {
+        with_fields(&self.config, envelope, ctx, |fields| {
             let message = EncodedMessage::new(&fields, ctx.attempt_number(), &self.sending);
             // On a standard queue, a message group affects fairness but not order.
             let ordering_key = fields.group_id.filter(|_| self.config.queue.is_fifo());
@@ -247,7 +235,11 @@ impl SqsSink {
         })
     }
 
-    async fn send(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Result<Receipt, SinkError> {
+    async fn send(
+        &self,
+        envelope: &Envelope,
+        ctx: Cow<'_, DeliveryContext>,
+    ) -> Result<Receipt, SinkError> {
         let deadline = ctx.deadline_within(self.config.connection.timeout)?;
         let (message, ordering_key) =
             ctx.encode_fitting(envelope, |ctx| self.encode(envelope, ctx))?;
@@ -284,13 +276,8 @@ impl Sink for SqsSink {
         envelope: &Envelope,
         ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError> {
-        let _running = self.in_flight.enter()?;
-        self.supported_additions().check_additions(ctx)?;
-        if let Some(check_in) = self.check_in.as_ref().filter(|it| it.applies_to(ctx)) {
-            let send = |ctx| async move { self.send(envelope, &ctx).await };
-            return Box::pin(check_in.deliver(self, envelope, ctx, send)).await;
-        }
-        self.send(envelope, ctx).await
+        let send = |ctx| self.send(envelope, ctx);
+        self.core.deliver(self, envelope, ctx, send).await
     }
 
     fn ordering_key(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Option<String> {
@@ -304,19 +291,17 @@ impl Sink for SqsSink {
         }
     }
 
-    fn admission(&self) -> ConcurrencyLimit {
-        self.concurrency_limit()
-    }
-
     fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
         (self.config.format == Format::Message).then_some(self.config.inline_max_bytes)
     }
 
     fn guarantees(&self) -> Guarantees {
-        // For sinks built by hand. A registry does this for the sinks that it builds.
-        declare_sink(&self.in_flight);
-        let mut guarantees = self
-            .supported_additions()
+        let is_fifo = self.config.queue.is_fifo();
+        let mut guarantees = Guarantees::new(true)
+            .with_attribute_support(true)
+            .with_group_support(true)
+            .with_delay_support(!is_fifo)
+            .with_deduplication_id_support(is_fifo)
             .with_timeout(self.config.connection.timeout)
             .with_batches(self.batcher.is_some())
             .with_adaptive_concurrency(
@@ -327,18 +312,17 @@ impl Sink for SqsSink {
             .with_max_message_bytes(self.config.max_message_bytes)
             .with_max_attributes(MAX_ATTRIBUTES);
         guarantees.max_queued = self.max_queued();
-        if self.config.queue.is_fifo() {
+        if is_fifo {
             let ordering = match self.batcher {
                 Some(_) => Ordering::PerKey,
                 None => Ordering::PerKeyWhenAwaited,
             };
-            guarantees
+            guarantees = guarantees
                 .with_ordering(ordering)
                 .with_dedup_window(DEDUP_WINDOW)
-                .with_dedup_scope(self.dedup_scope)
-        } else {
-            guarantees
+                .with_dedup_scope(self.dedup_scope);
         }
+        self.core.declare(guarantees)
     }
 
     fn describe(&self) -> Option<Description> {
@@ -392,11 +376,12 @@ impl Sink for SqsSink {
     }
 
     async fn drain(&self, deadline: Instant) -> DrainReport {
+        let in_flight = self.core.in_flight();
         let Some(batcher) = &self.batcher else {
-            return self.in_flight.drain(deadline).await;
+            return in_flight.drain(deadline).await;
         };
         // Other sinks may share the batcher, so flush it instead of closing it.
-        let drain = self.in_flight.drain_hurrying(deadline, || batcher.flush());
+        let drain = in_flight.drain_hurrying(deadline, || batcher.flush());
         let report = drain.await;
         if !report.is_complete() {
             batcher.withdraw();
@@ -410,7 +395,7 @@ impl fmt::Debug for SqsSink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SqsSink")
             .field("config", &self.config)
-            .field("in_flight", &self.in_flight.count())
+            .field("in_flight", &self.core.in_flight().count())
             .finish_non_exhaustive()
     }
 }

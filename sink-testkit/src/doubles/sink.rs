@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use dispatch_api::__private::{build_keyed, declare_sink};
-use dispatch_api::plugin::{DrainReport, Fingerprint, Guarantees, InFlight, Ordering, SinkKey};
+use dispatch_api::__private::build_keyed;
+use dispatch_api::plugin::{DrainReport, Fingerprint, Guarantees, Ordering, SinkCore, SinkKey};
 use dispatch_api::routes::NamedSink;
 use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 #[derive(Clone, Debug, Default)]
 pub struct RecordingSink {
     record: Arc<watch::Sender<Record>>,
-    in_flight: InFlight,
+    core: SinkCore,
 }
 
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ impl RecordingSink {
         let built = build_keyed(key, move || {
             Ok(Arc::new(Self {
                 record: Arc::clone(&record),
-                in_flight: InFlight::new(),
+                core: SinkCore::default(),
             }))
         });
         NamedSink::new(name, built.expect("the closure cannot fail"))
@@ -73,7 +73,7 @@ impl RecordingSink {
 #[async_trait]
 impl Sink for RecordingSink {
     async fn deliver(&self, hook: &Envelope, _: &DeliveryContext) -> Result<Receipt, SinkError> {
-        let _running = self.in_flight.enter()?;
+        let _running = self.core.in_flight().enter()?;
         let mut result = Ok(Receipt::new());
         self.record.send_modify(|it| match it.failures.pop_front() {
             Some(error) => result = Err(error),
@@ -83,11 +83,11 @@ impl Sink for RecordingSink {
     }
 
     fn guarantees(&self) -> Guarantees {
-        declare_sink(&self.in_flight);
-        Guarantees::new(true).with_ordering(Ordering::PerKey)
+        self.core
+            .declare(Guarantees::new(true).with_ordering(Ordering::PerKey))
     }
 
     async fn drain(&self, deadline: Instant) -> DrainReport {
-        self.in_flight.drain(deadline).await
+        self.core.in_flight().drain(deadline).await
     }
 }

@@ -175,7 +175,7 @@ async fn the_example_of_the_readme_passes() {
         let (_, rest) = text.split_once("impl Outbox for Jobs").unwrap();
         rest.split_once("\n}\n").unwrap().0
     }
-    let readme = include_str!("../../../dispatch-api/README.md");
+    let readme = include_str!("../../../dispatch-api/src/dispatch/jobs_table.md");
     assert_eq!(example(readme), example(include_str!("tests.rs")));
     play(async || Jobs::default()).await.unwrap();
 }

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use dispatch_api::consume::{Lease, Received, Source, SourceError, Subscription, SubscriptionPlan};
 use dispatch_api::message::Message;
-use dispatch_api::plugin::{DrainReport, Fingerprint, Guarantees, InFlight, Ordering};
+use dispatch_api::plugin::{DrainReport, Fingerprint, Guarantees, Ordering, SinkCore};
 use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use tokio::time::{Instant, sleep};
 
@@ -54,7 +54,7 @@ const WAIT: Duration = Duration::from_millis(20);
 pub struct MemoryQueue {
     broker: Arc<Broker>,
     kind: QueueKind,
-    in_flight: InFlight,
+    core: SinkCore,
 }
 
 impl MemoryQueue {
@@ -78,7 +78,7 @@ impl MemoryQueue {
         Self {
             broker: Arc::new(broker),
             kind,
-            in_flight: InFlight::new(),
+            core: SinkCore::default(),
         }
     }
 
@@ -152,7 +152,7 @@ impl Sink for MemoryQueue {
         envelope: &Envelope,
         ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError> {
-        let _running = self.in_flight.enter()?;
+        let _running = self.core.in_flight().enter()?;
         self.guarantees().check_additions(ctx)?;
         match self.broker.send(QUEUE, self.encode(envelope, ctx)) {
             Ok(stored) => Ok(Receipt::new().with_provider_id(stored.message_id)),
@@ -161,8 +161,9 @@ impl Sink for MemoryQueue {
     }
 
     fn guarantees(&self) -> Guarantees {
-        dispatch_api::__private::declare_sink(&self.in_flight);
-        let guarantees = Guarantees::new(true)
+        let guarantees = self
+            .core
+            .declare(Guarantees::new(true))
             .with_max_message_bytes(MAX_MESSAGE_BYTES)
             .with_max_attributes(MAX_ATTRIBUTES)
             .with_attribute_support(true)
@@ -187,7 +188,7 @@ impl Sink for MemoryQueue {
     }
 
     async fn drain(&self, deadline: Instant) -> DrainReport {
-        self.in_flight.drain(deadline).await
+        self.core.in_flight().drain(deadline).await
     }
 }
 

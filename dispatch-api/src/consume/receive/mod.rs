@@ -72,17 +72,8 @@ pub struct Poller {
     long_polls: Option<Arc<LongPolls>>,
     /// Each channel closes when the runtime's [`tasks::release_unclaimed`] ends.
     releasers: PerRuntime<watch::Receiver<()>>,
-    /// See [`poll_on`].
+    /// See [`Poller::with_runtime`].
     runtime: Option<Handle>,
-}
-
-/// Makes a poller run its tasks on `runtime`, so that an open poll does not depend on its caller's.
-///
-/// A caller whose clock is paused keeps the tasks, because no other runtime shares that clock.
-#[must_use]
-pub fn poll_on(mut poller: Poller, runtime: &Handle) -> Poller {
-    poller.runtime = Some(runtime.clone());
-    poller
 }
 
 impl Poller {
@@ -151,6 +142,17 @@ impl Poller {
     #[must_use]
     pub fn with_group_locks(self, locks_groups: bool) -> Self {
         self.shared.state().buffer.locks_groups = locks_groups;
+        self
+    }
+
+    /// Runs the poller's tasks on `runtime`, such as that of a
+    /// [`RuntimeThread`](crate::plugin::RuntimeThread), so that an open poll continues while its
+    /// caller's runtime is idle.
+    ///
+    /// A caller whose clock is paused still runs the tasks, because no other runtime has that clock.
+    #[must_use]
+    pub fn with_runtime(mut self, runtime: &Handle) -> Self {
+        self.runtime = Some(runtime.clone());
         self
     }
 

@@ -40,8 +40,8 @@ pub struct Problems {
     warnings: Vec<Problem>,
 }
 
-/// Text of unknown origin as it may be shown: on one line, without control characters,
-/// cut after `max` characters.
+/// Prepares untrusted text for an error or a log line: escapes its control characters, and
+/// truncates it after `max` characters.
 #[must_use]
 pub fn shown(text: &str, max: usize) -> String {
     let mut shown = String::new();

@@ -16,11 +16,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use dispatch_api::__private::RuntimeThread;
 use dispatch_api::consume::{
     BuiltSource, RepublishesRetries, Source, SourceError, SourceMeter, Subscription,
     SubscriptionPlan,
 };
+use dispatch_api::plugin::RuntimeThread;
 use dispatch_api::plugin::{HostServices, Problems, read_options};
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::KafkaError;

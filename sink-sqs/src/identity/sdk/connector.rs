@@ -56,7 +56,7 @@ impl Connector {
             .map(|body| body.bytes().unwrap_or_default().to_vec());
         let mut request = reqwest::Request::try_from(request).map_err(failed)?;
         *request.timeout_mut() = self.read_timeout;
-        let client = self.pool.client().map_err(|problems| {
+        let client = self.pool.client().await.map_err(|problems| {
             ConnectorError::user(std::io::Error::other(problems.to_string()).into())
         })?;
         let response = client.execute(request).await.map_err(failed)?;

@@ -1,0 +1,173 @@
+//! `InterceptedSink`: wraps a sink without losing its limits or guarantees.
+
+use std::fmt;
+use std::num::NonZeroUsize;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::parts::declare_wrapped;
+use crate::drain::DrainReport;
+use crate::envelope::Envelope;
+use crate::error::SinkError;
+use crate::message::context::DeliveryContext;
+use crate::sink::diagnosis::Diagnosis;
+use crate::sink::{ConcurrencyLimit, Description, Guarantees, Receipt, Sink};
+
+/// The behavior that an [`InterceptedSink`] adds to its inner sink.
+#[async_trait]
+pub trait Interceptor: Send + Sync + 'static {
+    /// Handles one delivery, usually by passing it to `inner`.
+    ///
+    /// A sink orders deliveries by their first poll. To preserve its order, await nothing before
+    /// `inner.deliver`.
+    ///
+    /// # Errors
+    ///
+    /// See [`Sink::deliver`].
+    async fn deliver(
+        &self,
+        inner: &dyn Sink,
+        envelope: &Envelope,
+        ctx: &DeliveryContext,
+    ) -> Result<Receipt, SinkError>;
+
+    /// Drains `inner`. Override this method if a delivery can wait in the interceptor.
+    async fn drain(&self, inner: &dyn Sink, deadline: Instant) -> DrainReport {
+        inner.drain(deadline).await
+    }
+}
+
+/// A sink that passes its deliveries through an [`Interceptor`], and forwards every other call to
+/// an inner sink.
+///
+/// Use it instead of implementing [`Sink`] for a wrapper, which would lose the inner sink's limits
+/// for each optional method that it omits. The inner sink may also be routed alone or in other
+/// wrappers: routes drain it only when none of them is in use.
+///
+/// ```
+/// use async_trait::async_trait;
+/// use dispatch_api::plugin::{InterceptedSink, Interceptor};
+/// use dispatch_api::{DeliveryContext, Envelope, Outgoing, Receipt, Sender, Sink, SinkError};
+///
+/// struct Timing;
+///
+/// #[async_trait]
+/// impl Interceptor for Timing {
+///     async fn deliver(
+///         &self,
+///         inner: &dyn Sink,
+///         envelope: &Envelope,
+///         ctx: &DeliveryContext,
+///     ) -> Result<Receipt, SinkError> {
+///         let start = tokio::time::Instant::now();
+///         let result = inner.deliver(envelope, ctx).await;
+///         println!("{} took {:?}", envelope.id(), start.elapsed());
+///         result
+///     }
+/// }
+///
+/// # #[tokio::main] async fn main() -> Result<(), SinkError> {
+/// # let sink = sink_testkit::doubles::MemoryQueue::new();
+/// let sender = Sender::new(InterceptedSink::new(std::sync::Arc::new(sink), Timing));
+/// sender.send(Outgoing::text("hello")).await?;
+/// # Ok(()) }
+/// ```
+pub struct InterceptedSink<I> {
+    inner: Arc<dyn Sink>,
+    interceptor: I,
+}
+
+impl<I: Interceptor> InterceptedSink<I> {
+    /// Wraps `inner`. To route the result, pass it to [`BuiltSink::new`](super::BuiltSink::new).
+    #[must_use]
+    pub fn new(inner: Arc<dyn Sink>, interceptor: I) -> Self {
+        Self { inner, interceptor }
+    }
+}
+
+// Written without `async_trait`, which would allocate a second future for every delivery.
+#[deny(clippy::missing_trait_methods)]
+impl<I: Interceptor> Sink for InterceptedSink<I> {
+    fn deliver<'s: 'f, 'e: 'f, 'c: 'f, 'f>(
+        &'s self,
+        envelope: &'e Envelope,
+        ctx: &'c DeliveryContext,
+    ) -> BoxFuture<'f, Result<Receipt, SinkError>> {
+        self.interceptor.deliver(&*self.inner, envelope, ctx)
+    }
+
+    fn durable(&self) -> bool {
+        self.inner.durable()
+    }
+
+    fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
+        self.inner.inline_max_bytes()
+    }
+
+    fn guarantees(&self) -> Guarantees {
+        declare_wrapped(&self.inner);
+        self.inner.guarantees()
+    }
+
+    fn ordering_key(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Option<String> {
+        self.inner.ordering_key(envelope, ctx)
+    }
+
+    fn concurrency_limit(&self) -> ConcurrencyLimit {
+        self.inner.concurrency_limit()
+    }
+
+    fn admission(&self) -> ConcurrencyLimit {
+        self.inner.admission()
+    }
+
+    fn describe(&self) -> Option<Description> {
+        self.inner.describe()
+    }
+
+    fn check<'s: 'f, 'f>(
+        &'s self,
+        deadline: Instant,
+    ) -> BoxFuture<'f, Option<Result<(), SinkError>>> {
+        self.inner.check(deadline)
+    }
+
+    fn diagnose<'s: 'f, 'f>(&'s self, deadline: Instant) -> BoxFuture<'f, Diagnosis> {
+        self.inner.diagnose(deadline)
+    }
+
+    fn flush(&self) {
+        self.inner.flush();
+    }
+
+    fn drain<'s: 'f, 'f>(&'s self, deadline: Instant) -> BoxFuture<'f, DrainReport> {
+        self.interceptor.drain(&*self.inner, deadline)
+    }
+}
+
+impl<I> fmt::Debug for InterceptedSink<I> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
+    }
+}
+
+/// Wraps a sink only so that routes can find it inside further wrappers.
+pub(super) fn declared(sink: Arc<dyn Sink>) -> Arc<dyn Sink> {
+    Arc::new(InterceptedSink::new(sink, PassThrough))
+}
+
+struct PassThrough;
+
+impl Interceptor for PassThrough {
+    fn deliver<'s: 'f, 'i: 'f, 'e: 'f, 'c: 'f, 'f>(
+        &'s self,
+        inner: &'i dyn Sink,
+        envelope: &'e Envelope,
+        ctx: &'c DeliveryContext,
+    ) -> BoxFuture<'f, Result<Receipt, SinkError>> {
+        inner.deliver(envelope, ctx)
+    }
+}

@@ -1,0 +1,114 @@
+//! `SinkCore`: the steps that every sink takes before it sends.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use super::check_in::CheckIn;
+use super::parts::declare_sink;
+use super::services::HostServices;
+use crate::drain::InFlight;
+use crate::envelope::Envelope;
+use crate::error::SinkError;
+use crate::message::context::DeliveryContext;
+use crate::sink::{Guarantees, Receipt, Sink};
+
+/// The common part of a sink that implements [`Sink`] directly. Clones share their state.
+///
+/// It counts the deliveries in flight, rejects those that the sink does not support, and stores
+/// large bodies in the claim check. A sink that sends one message at a time can implement
+/// [`Publish`](super::Publish) instead, which includes all of this.
+///
+/// ```
+/// use std::borrow::Cow;
+///
+/// use async_trait::async_trait;
+/// use dispatch_api::message::{DEFAULT_INLINE_MAX_BYTES, Message};
+/// use dispatch_api::plugin::SinkCore;
+/// use dispatch_api::{DeliveryContext, DrainReport, Envelope, Guarantees, Receipt, Sink, SinkError};
+///
+/// #[derive(Debug)]
+/// struct Printer(SinkCore);
+///
+/// #[async_trait]
+/// impl Sink for Printer {
+///     async fn deliver(&self, hook: &Envelope, ctx: &DeliveryContext) -> Result<Receipt, SinkError> {
+///         let send = |ctx: Cow<'_, DeliveryContext>| {
+///             println!("{}", Message::for_delivery(hook, &ctx, DEFAULT_INLINE_MAX_BYTES).encode());
+///             async { Ok(Receipt::new()) }
+///         };
+///         self.0.deliver(self, hook, ctx, send).await
+///     }
+///
+///     fn guarantees(&self) -> Guarantees {
+///         self.0.declare(Guarantees::new(false))
+///     }
+///
+///     async fn drain(&self, deadline: tokio::time::Instant) -> DrainReport {
+///         self.0.in_flight().drain(deadline).await
+///     }
+/// }
+/// ```
+#[derive(Clone, Debug, Default)]
+pub struct SinkCore {
+    in_flight: InFlight,
+    check_in: Option<Arc<CheckIn>>,
+}
+
+impl SinkCore {
+    /// Creates the core of one sink, which uses the claim check of `services` if there is one.
+    #[must_use]
+    pub fn new(services: &HostServices) -> Self {
+        Self {
+            in_flight: InFlight::new(),
+            check_in: CheckIn::new(services).map(Arc::new),
+        }
+    }
+
+    /// Implements [`Sink::deliver`] for `sink`, which owns this core.
+    ///
+    /// `send` sends the message with the context that it is given, which has the reference of a
+    /// stored body. If the sink guarantees [order](super::Ordering::PerKey), `send` is called and
+    /// first polled in that order.
+    ///
+    /// # Errors
+    ///
+    /// Returns `SinkClosed` after a drain, or the error of [`Guarantees::check_additions`], the
+    /// claim check or `send`.
+    pub async fn deliver<'a, F>(
+        &self,
+        sink: &dyn Sink,
+        envelope: &Envelope,
+        ctx: &'a DeliveryContext,
+        send: impl FnOnce(Cow<'a, DeliveryContext>) -> F,
+    ) -> Result<Receipt, SinkError>
+    where
+        F: Future<Output = Result<Receipt, SinkError>>,
+    {
+        let _running = self.in_flight.enter()?;
+        if ctx.has_additions() {
+            sink.guarantees().check_additions(ctx)?;
+        }
+        match &self.check_in {
+            // Boxed, to keep the future of an ordinary delivery small.
+            Some(check_in) if check_in.applies_to(ctx) => {
+                let send = |ctx| send(Cow::Owned(ctx));
+                Box::pin(check_in.deliver(sink, envelope, ctx, send)).await
+            }
+            _ => send(Cow::Borrowed(ctx)).await,
+        }
+    }
+
+    /// Implements [`Sink::guarantees`]: returns its argument, and lets routes recognize the sink
+    /// inside any wrapper, so that they do not drain it while it is in use.
+    #[must_use]
+    pub fn declare(&self, guarantees: Guarantees) -> Guarantees {
+        declare_sink(&self.in_flight);
+        guarantees
+    }
+
+    /// Returns the count of deliveries in flight, which implements [`Sink::drain`].
+    #[must_use]
+    pub fn in_flight(&self) -> &InFlight {
+        &self.in_flight
+    }
+}

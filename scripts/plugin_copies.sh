@@ -1,0 +1,44 @@
+#!/usr/bin/env bash
+# Compiles copies of the four plugins outside the workspace, against a package of dispatch-api in
+# which every hidden item is private. Compiled dependencies are shared with the workspace.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+source scripts/ci.sh
+
+plugins=(sink-sqs sink-http sink-nats sink-kafka)
+CARGO_BUILD_BUILD_DIR=$(target_dir)
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
+export CARGO_BUILD_BUILD_DIR CARGO_TARGET_DIR=$work/target
+
+cargo package --workspace --exclude small-host --no-verify --exclude-lockfile --allow-dirty --quiet
+for name in dispatch-api sink-testkit "${plugins[@]}"; do
+    mkdir "$work/$name"
+    # With the package's old file times, Cargo would take an earlier run's artifacts.
+    tar --extract --touch --strip-components 1 --file "$work/target/package/$name"-*.crate -C "$work/$name"
+done
+cp Cargo.lock "$work"
+cat >"$work/Cargo.toml" <<MANIFEST
+[workspace]
+resolver = "3"
+members = [$(printf '"%s", ' "${plugins[@]}")]
+exclude = ["dispatch-api", "sink-testkit"]
+
+[patch.crates-io]
+dispatch-api.path = "dispatch-api"
+sink-testkit.path = "sink-testkit"
+
+$(dev_profile)
+MANIFEST
+cd "$work"
+
+# The registration macros expand to `__private` and the `LINKED_*` lists, so those stay public.
+# imports.sh rejects `__private` in a plugin's own code.
+# shellcheck disable=SC2016 # Perl expands the variable.
+find dispatch-api/src -name '*.rs' -exec perl -0pi -e '
+    s/#\[doc\(hidden\)\]\s*((?:#\[[^\]]*\]\s*)*)pub (?=use |(?:const |async )?fn |mod (?!__private))/$1pub(crate) /g' {} +
+# A trait method cannot be private.
+! grep -rnw admission "${plugins[@]/%//src}" || fail "Sink::admission is hidden"
+cargo check --workspace --lib 2>check.log ||
+    fail "$(grep -A 12 '^error' check.log)"
+echo "${plugins[*]}: each compiles with the documented API alone"
