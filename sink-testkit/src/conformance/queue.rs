@@ -1,5 +1,4 @@
-//! What conformance cases of sources work with: queues of hooks, what is received of them, and how
-//! it is settled.
+//! Helpers with which the source cases fill a queue, receive its messages and settle them.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -32,7 +31,7 @@ pub(super) struct Queue<'c> {
     pub(super) subscription: Arc<dyn Subscription>,
 }
 
-/// The id of the hook in a message; empty when it is none.
+/// Returns the id of the hook in a message body, or an empty string if the body is not a hook.
 pub(super) fn id_of(body: &[u8]) -> String {
     let message = Message::decode(body);
     message.map_or_else(|_| String::new(), |message| message.id.into_owned())
@@ -44,7 +43,7 @@ pub(super) fn ids_of(deliveries: &[Box<dyn Delivery>]) -> Vec<String> {
     bodies.map(|body| id_of(body)).collect()
 }
 
-/// All of them once, in any order.
+/// Checks that `observed` contains exactly the `expected` ids, in any order.
 pub(super) fn check_same(step: &str, expected: &[String], observed: &[String]) -> Checked {
     let sorted = |ids: &[String]| {
         let mut ids = ids.to_vec();
@@ -69,12 +68,13 @@ impl Context<'_> {
         self.profile.has(capability)
     }
 
-    /// A hook as another program sends it, of a key of its own, so that it waits for no other.
+    /// Creates a hook as an external producer would send it. The hook has a unique key, so that
+    /// per-key ordering never delays it.
     pub(super) fn hook(&self) -> StoredMessage {
         self.hook_of("")
     }
 
-    /// A hook with these words in its body.
+    /// Creates a hook whose body contains `words`.
     pub(super) fn hook_of(&self, words: &str) -> StoredMessage {
         let envelope = self.envelope_of(format!(r#"{{"words":"{words}"}}"#));
         let ctx = DeliveryContext::direct();
@@ -110,7 +110,7 @@ impl Context<'_> {
         SourceOptions::new(self.profile)
     }
 
-    /// Options with a lease so long that nothing of a case is late by a busy machine.
+    /// Returns options with a longer lease, so that leases do not expire on a busy machine.
     pub(super) fn long_lease(&self) -> SourceOptions {
         let lease = self.profile.lease * 3;
         SourceOptions {
@@ -119,7 +119,8 @@ impl Context<'_> {
         }
     }
 
-    /// The plan of a case that asks for nothing: where retries are copies, a sink for them.
+    /// Returns the default subscription plan. If the source retries by publishing copies, the plan
+    /// includes a sink for the copies.
     pub(super) fn plan_for(&self, destination: &Destination) -> SubscriptionPlan {
         let mut plan = SubscriptionPlan::new();
         if self.has(Capability::Copies) {
@@ -164,12 +165,12 @@ impl Context<'_> {
         self.subscribe_with(destination, self.options(), plan).await
     }
 
-    /// A fresh queue of so many hooks, and their ids.
+    /// Creates a queue that contains `hooks` hooks, and returns it with their ids.
     pub(super) async fn queue_of(&self, hooks: usize) -> Checked<(Queue<'_>, Vec<String>)> {
         self.queue_with(self.options(), hooks).await
     }
 
-    /// As [`Context::queue_of`], received with these options.
+    /// Like [`Context::queue_of`], but subscribes with the given options.
     pub(super) async fn queue_with(
         &self,
         options: SourceOptions,
@@ -182,7 +183,7 @@ impl Context<'_> {
         Ok((queue, ids))
     }
 
-    /// A fresh queue, and its only message, received.
+    /// Creates a queue with one hook and receives it. Returns the queue, the id and the delivery.
     pub(super) async fn received(&self) -> Checked<(Queue<'_>, String, Box<dyn Delivery>)> {
         let (queue, mut ids) = self.queue_of(1).await?;
         let delivery = queue.next_is(&ids[0]).await?;
@@ -191,7 +192,7 @@ impl Context<'_> {
 
     // Settling.
 
-    /// Settles in bounded time.
+    /// Settles a delivery and returns the result. Fails the case if the settlement takes too long.
     pub(super) async fn settled(
         &self,
         delivery: Box<dyn Delivery>,
@@ -213,7 +214,7 @@ impl Context<'_> {
         })
     }
 
-    /// Settles, which must not succeed, and returns the word for the error.
+    /// Settles a delivery, checks that the settlement fails, and returns the name of the error.
     pub(super) async fn settle_err(
         &self,
         delivery: Box<dyn Delivery>,
@@ -225,14 +226,14 @@ impl Context<'_> {
         }
     }
 
-    /// Acks all of them at once.
+    /// Acknowledges all deliveries concurrently.
     pub(super) async fn ack_all(&self, deliveries: Deliveries) -> Checked {
         let acks = deliveries.into_iter();
         let acks = acks.map(|delivery| self.settle_ok(delivery, Settlement::Ack));
         try_join_all(acks).await.map(drop)
     }
 
-    /// A request in which this message alone fails.
+    /// Returns a fault that fails only this delivery's entry of a request, with a transient error.
     pub(super) fn entry_fails(&self, delivery: &dyn Delivery) -> Checked<Fault> {
         let id = id_of(delivery.received().body());
         let id = id.parse().expect("the hooks of the suite have ids");
@@ -240,19 +241,20 @@ impl Context<'_> {
         Ok(Fault::Entries(vec![(id, EntryFault::Row(row))]))
     }
 
-    // Times.
+    // Timing.
 
     pub(super) async fn sleep(&self, time: Duration) {
         self.step(format!("wait for {time:?}"));
         sleep(time).await;
     }
 
-    /// What may pass between the end of a delay or of a lease and the delivery.
+    /// Returns the time allowed between the end of a delay or lease and the redelivery.
     pub(super) fn latency(&self) -> Duration {
         self.profile.delay_step + self.profile.margin() * 4
     }
 
-    /// A delay that nobody takes for a lease, and that the broker need not round.
+    /// Returns a retry delay of a quarter of the lease, so that the case can distinguish it from an
+    /// expired lease. The delay is rounded up to a multiple of the broker's delay step.
     pub(super) fn short_delay(&self) -> Duration {
         let (delay, step) = (self.profile.lease / 4, self.profile.delay_step);
         if step.is_zero() {
@@ -262,7 +264,8 @@ impl Context<'_> {
         step * u32::try_from(steps).unwrap_or(u32::MAX)
     }
 
-    /// Looks again and again until it is as expected, for a while, and returns the last look.
+    /// Calls `query` until its result satisfies `is_expected` or a time limit expires, and returns
+    /// the last result.
     async fn looked<T, F: Future<Output = Checked<T>>>(
         &self,
         look: impl Fn() -> F,
@@ -278,7 +281,8 @@ impl Context<'_> {
         }
     }
 
-    /// What can be read at a destination that nobody consumes, once so many messages are there.
+    /// Waits until a destination without a consumer stores exactly `count` messages, and returns
+    /// them.
     pub(super) async fn dead_letters(
         &self,
         destination: &Destination,
@@ -292,7 +296,7 @@ impl Context<'_> {
 }
 
 impl<'c> Queue<'c> {
-    /// Another subscription like this one.
+    /// Opens another subscription with the same destination, options and plan.
     pub(super) async fn another(&self) -> Checked<Queue<'c>> {
         let (options, plan) = (self.options.clone(), self.plan.clone());
         self.context
@@ -300,7 +304,7 @@ impl<'c> Queue<'c> {
             .await
     }
 
-    /// Closes the subscription, which ends in time.
+    /// Closes the subscription, and fails the case if that takes too long.
     pub(super) async fn close(&self) -> Checked {
         let profile = self.context.profile;
         let limit = profile.wait + profile.timeout * 4 + profile.margin();
@@ -314,8 +318,9 @@ impl<'c> Queue<'c> {
         self.another().await
     }
 
-    /// Where what was not settled comes again: at this subscription, once the lease has ended, or,
-    /// where only another one is given it, at that.
+    /// Returns a subscription that will receive the unsettled messages. A broker with leases
+    /// redelivers them to this subscription when their leases expire. With any other broker, the
+    /// subscription is reopened.
     pub(super) async fn again(self) -> Checked<Queue<'c>> {
         match self.context.has(Capability::Lease) {
             true => Ok(self),
@@ -332,7 +337,7 @@ impl<'c> Queue<'c> {
         self.context.add_fault(&self.destination, rule)
     }
 
-    /// Plays a fault until faults are cleared.
+    /// Injects a fault into every request of this operation until the faults are cleared.
     pub(super) fn play_always(&self, operation: Operation, fault: Fault) -> Checked {
         let rule = Rule::new(operation, fault).always();
         self.context.add_fault(&self.destination, rule)
@@ -345,7 +350,7 @@ impl<'c> Queue<'c> {
         })
     }
 
-    /// Ends every lease behind the back of who has it.
+    /// Expires every lease at the broker without notifying the source.
     pub(super) async fn expire(&self) -> Checked {
         let expired = self.context.fixture.expire(&self.destination);
         self.context.of_fixture("end every lease", expired).await
@@ -361,7 +366,8 @@ impl<'c> Queue<'c> {
         self.context.within(limit, "receive", receiving).await
     }
 
-    /// Skips empty receives: a client that fetches in the background can meet a fault late.
+    /// Returns the first error or non-empty result, or an empty result after a time limit. Empty
+    /// results are skipped because a client that prefetches may report a fault late.
     pub(super) async fn next_result(&self) -> Checked<Result<Deliveries, SourceError>> {
         let deadline = Instant::now() + self.context.profile.patience();
         loop {
@@ -373,7 +379,7 @@ impl<'c> Queue<'c> {
         }
     }
 
-    /// One receive that has to succeed, and brings no more than was asked for.
+    /// Receives once, and checks that the call succeeds with at most `max` deliveries.
     pub(super) async fn receive(&self, max: usize) -> Checked<Deliveries> {
         let received = self.try_receive(max).await?;
         let received = received
@@ -383,7 +389,7 @@ impl<'c> Queue<'c> {
         Ok(received)
     }
 
-    /// Receives until so many have come.
+    /// Receives until `count` deliveries have arrived.
     pub(super) async fn take(&self, count: usize) -> Checked<Deliveries> {
         let mut taken = Vec::new();
         let mut begun = Instant::now();
@@ -395,21 +401,21 @@ impl<'c> Queue<'c> {
             } else if begun.elapsed() > self.context.profile.patience() {
                 check_eq("received deliveries", &count, &taken.len())?;
             } else {
-                // A receive that does not wait must not keep a paused clock from moving.
+                // Let a paused clock advance even if `receive` returns immediately.
                 sleep(Duration::from_millis(10)).await;
             }
         }
         Ok(taken)
     }
 
-    /// The next delivery, which is of this message.
+    /// Receives the next delivery, and checks that it contains the hook with this id.
     pub(super) async fn next_is(&self, id: &str) -> Checked<Box<dyn Delivery>> {
         let delivery = self.take(1).await?.remove(0);
         check_eq("the message", &id, &&*id_of(delivery.received().body()))?;
         Ok(delivery)
     }
 
-    /// Receives for so long and returns what came, still leased.
+    /// Receives for the given time, and returns the deliveries without settling them.
     pub(super) async fn receive_for(&self, time: Duration) -> Checked<Deliveries> {
         let until = Instant::now() + time;
         let mut taken = Vec::new();
@@ -422,13 +428,14 @@ impl<'c> Queue<'c> {
         }
     }
 
-    /// Nothing comes for so long.
+    /// Checks that no message arrives for the given time.
     pub(super) async fn nothing_comes(&self, time: Duration) -> Checked {
         let came = self.receive_for(time).await?;
         check_eq("unexpected deliveries", &0, &came.len())
     }
 
-    /// The message comes back when a delay that was asked for at `begun` is over, and is acked.
+    /// Checks that the message is redelivered `delay` after `begun`. Then acknowledges it, and
+    /// checks that the queue is empty.
     pub(super) async fn returns_after(&self, id: &str, begun: Instant, delay: Duration) -> Checked {
         let latest = begun.elapsed() + delay + self.context.latency();
         let delivery = self.next_is(id).await?;
@@ -443,10 +450,11 @@ impl<'c> Queue<'c> {
         self.left(0).await
     }
 
-    /// Handles what comes until nothing is left, and returns what was handled, in order.
+    /// Settles each message as `handle` decides until the queue is empty, and returns the ids in
+    /// the order in which they were handled.
     ///
-    /// Behind a message that comes back, the rest of an ordered receive goes back unhandled; all
-    /// of it is back before the next receive.
+    /// If the subscription is ordered and a message is retried, the later deliveries of the same
+    /// receive are released without being handled, before the next receive starts.
     pub(super) async fn handle_all(
         &self,
         handle: impl Fn(&str) -> Settlement,
@@ -484,7 +492,7 @@ impl<'c> Queue<'c> {
                 let settlement = handle(&id);
                 is_behind = settlement.brings_it_back() && self.subscription.is_ordered();
                 self.context.settle_ok(delivery, settlement).await?;
-                // What comes over and over is no news.
+                // A redelivery does not count as progress.
                 if !handled.contains(&id) {
                     begun = Instant::now();
                 }
@@ -494,9 +502,9 @@ impl<'c> Queue<'c> {
         }
     }
 
-    // What is left.
+    // Remaining messages.
 
-    /// How many messages the group has not consumed for good.
+    /// Returns the number of messages that the group has not yet consumed permanently.
     pub(super) async fn unsettled(&self) -> Checked<usize> {
         let count = self
             .context
@@ -505,7 +513,7 @@ impl<'c> Queue<'c> {
         self.context.of_fixture("count messages", count).await
     }
 
-    /// So many messages are not consumed for good, at once or soon.
+    /// Checks that exactly `count` messages remain, allowing the broker a short time to catch up.
     pub(super) async fn left(&self, count: usize) -> Checked {
         let left = self
             .context
@@ -513,13 +521,13 @@ impl<'c> Queue<'c> {
         check_eq("messages left", &count, &left.await?)
     }
 
-    /// These are left, each once, and nothing when they are acked.
+    /// Acknowledges every remaining message, and checks that exactly these ids arrived, once each.
     pub(super) async fn only_these_are_left(&self, ids: &[String]) -> Checked {
         let came = self.handle_all(|_| Settlement::Ack).await?;
         check_same("received messages", ids, &came)
     }
 
-    /// Nothing is left, and nothing comes for a lease.
+    /// Checks that no message remains, and that none arrives for the length of a lease.
     pub(super) async fn is_gone(&self) -> Checked {
         self.left(0).await?;
         let profile = self.context.profile;

@@ -22,37 +22,37 @@ use super::broker::{Broker, HOST, KEYS, MAX_ENTRIES, MAX_LEASE, QueueKind, proof
 use super::wire::{Handed, Handle, Refusal, Reply, Request, Wire, body_digest};
 use crate::conformance::Operation;
 
-/// The least time between two tries to extend a lease.
+/// The minimum delay between two attempts to extend a lease.
 const LEAST_PAUSE: Duration = Duration::from_millis(50);
 
-/// What a reference source is told.
+/// The settings of a reference source.
 #[derive(Clone, Debug)]
 pub(super) struct SourceSettings {
     /// The queue's name.
     pub(super) queue: String,
-    /// What it does with the order of its messages.
+    /// The kind of queue, which determines how its messages are ordered.
     pub(super) kind: QueueKind,
-    /// The group that it consumes for.
+    /// The consumer group.
     pub(super) group: String,
     /// Whether each group gets every message.
     pub(super) has_groups: bool,
-    /// Which of the broker's keys it has.
+    /// The index in [`KEYS`] of the credentials that the source uses.
     pub(super) key: usize,
     /// How long a delivery is leased without an extension.
     pub(super) lease: Duration,
     /// How long a receive waits for a first message.
     pub(super) wait: Duration,
-    /// How long a call may take; a receive may take this longer than its wait.
+    /// The timeout of a request. For a receive, it is added to `wait`.
     pub(super) timeout: Duration,
     /// Whether acks share requests.
     pub(super) is_batched: bool,
-    /// Whether it says that its messages are in order.
+    /// Whether the subscription reports that its messages are ordered.
     pub(super) is_ordered: bool,
-    /// Whether it asks to be asked for one message at a time where attempts are capped.
+    /// Whether an ordered subscription receives one message at a time if attempts are limited.
     pub(super) receives_singly: bool,
     /// Whether leases are extended.
     pub(super) extends: bool,
-    /// The error code by which it recognizes a missing queue.
+    /// The error code that indicates a missing queue.
     pub(super) missing_code: &'static str,
 }
 
@@ -149,7 +149,7 @@ impl Client {
         }
     }
 
-    /// One request about several deliveries, and an answer for each.
+    /// Applies an operation to several deliveries in one request, and returns a result for each.
     async fn change(
         &self,
         operation: Operation,
@@ -176,7 +176,8 @@ impl Client {
         self.change(operation, time, &[handle]).await.remove(0)
     }
 
-    /// Extends a lease for as long as this is polled, and says when it is lost.
+    /// Extends a lease for as long as this future is polled. Marks the lease as lost if it expires
+    /// or another consumer has the message.
     async fn extend(&self, handle: Handle, extender: &LeaseExtender) {
         while let Some(until) = extender.until() {
             let left = until.saturating_duration_since(Instant::now());
@@ -188,7 +189,7 @@ impl Client {
                 sleep(left).await;
                 continue;
             }
-            // Early enough for a call that fails to be repeated.
+            // Extend halfway through the remaining time, so that a failed request can be retried.
             sleep((left / 2).max(LEAST_PAUSE)).await;
             let extended = Instant::now() + self.settings.lease;
             let extending = self.change_one(Operation::Extend, self.settings.lease, handle);
@@ -204,7 +205,7 @@ impl Client {
     }
 }
 
-/// Sends acks together.
+/// Sends a batch of acks in one request.
 struct Acks(Arc<Client>);
 
 impl BatchSender for Acks {
@@ -224,7 +225,7 @@ fn batcher(client: &Arc<Client>) -> Batcher<Acks> {
     Batcher::new(Acks(Arc::clone(client)), settings)
 }
 
-/// What a subscription and its deliveries share.
+/// The state that a subscription shares with its deliveries.
 struct Shared {
     client: Arc<Client>,
     acks: Option<Batcher<Acks>>,
@@ -279,7 +280,8 @@ impl Shared {
         all
     }
 
-    /// A receive of several messages of a key would spend those behind one that fails.
+    /// Returns whether to receive one message at a time. If several messages with the same key were
+    /// received together, retries of the first would use up the attempts of the others.
     fn receives_singly(&self) -> bool {
         let is_capped = self.max_attempts.is_some();
         is_capped && self.client.settings.is_ordered && self.client.settings.receives_singly
@@ -301,7 +303,7 @@ impl Shared {
         }
         let is_damaged = |handed: &Handed| body_digest(&handed.message) != handed.body_digest;
         if messages.iter().any(is_damaged) {
-            // All of them, so that none overtakes another of its key.
+            // Fail the whole receive, so that no message overtakes another with the same key.
             return Err(client.error(Refusal::new("DigestMismatch")).into());
         }
         let deliveries = messages.into_iter().map(|handed| self.delivery(handed));
@@ -326,7 +328,7 @@ impl Shared {
         };
         let message = handed.message;
         let number = handed.handle.message;
-        // The broker puts a message a second.
+        // Derive the send time from the message's number, as if one were sent per second.
         let sent_after = Duration::from_secs(number);
         Box::new(ReferenceDelivery {
             shared: Arc::clone(self),
@@ -351,12 +353,12 @@ impl fmt::Debug for ReferenceSubscription {
     }
 }
 
-/// Extends a lease until it is dropped.
+/// Extends a lease until this value is dropped.
 struct Extension {
     client: Arc<Client>,
     handle: Handle,
     extender: Arc<LeaseExtender>,
-    /// One on each runtime that receives, since any of them may go idle.
+    /// One task on each runtime that receives, since any of the runtimes may go idle.
     tasks: PerRuntime<Arc<AbortOnDrop>>,
 }
 
@@ -436,7 +438,7 @@ impl Delivery for ReferenceDelivery {
     }
 
     async fn settle(mut self: Box<Self>, settlement: Settlement) -> Result<(), SettleError> {
-        // The settlement is the last word.
+        // Stop extending the lease, so that an extension cannot override the settlement.
         drop(self.extending.take());
         if self.received.lease().is_lost() {
             return Err(SettleError::Lost(None));
@@ -444,7 +446,8 @@ impl Delivery for ReferenceDelivery {
         match settlement {
             Settlement::Retry => self.nack(Duration::ZERO).await,
             Settlement::RetryAfter(delay) => self.nack(delay).await,
-            // The broker moves a spent message when it is back; an ack would lose it.
+            // The broker dead-letters a message that is released on its last attempt. An ack would
+            // discard the message instead.
             Settlement::Drop if self.received.is_last_attempt() => self.nack(Duration::ZERO).await,
             Settlement::Ack | Settlement::Drop => self.ack().await,
         }

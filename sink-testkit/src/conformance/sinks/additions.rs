@@ -32,7 +32,7 @@ pub(super) const CASES: &[Case] = &[
     ),
 ];
 
-/// Names and values that some destinations carry, and others must reject.
+/// Attribute names and values that some destinations accept, and others must reject.
 const DIFFICULT: [(&str, &str); 8] = [
     ("note", ""),
     ("note", " padded "),
@@ -108,7 +108,7 @@ async fn own_attributes_arrive_or_are_rejected(context: &Context<'_>) -> Checked
 }
 
 async fn a_delay_hides_the_message(context: &Context<'_>) -> Checked {
-    // Not whole seconds, because a destination must round up.
+    // The delay is not a whole number of seconds, to check that it is never rounded down.
     const DELAY: Duration = Duration::from_millis(1_200);
     let sink = declaring(context, "a delay", |it| it.supports_delay).await?;
     if !context.profile.guarantees.supports_delay {
@@ -130,7 +130,8 @@ async fn a_delay_hides_the_message(context: &Context<'_>) -> Checked {
 async fn a_group_replaces_the_key(context: &Context<'_>) -> Checked {
     const GROUP: &str = "customer/42";
     let sink = declaring(context, "groups", |it| it.supports_group).await?;
-    // Only a destination that validates keys is known to have them. Another may show an address.
+    // Only a destination that validates keys is known to support them. For any other, the stored
+    // key may be an address, so the group may be in an attribute instead.
     let has_keys = context.profile.has(Capability::BoundedKey);
     let has_group = |message: &StoredMessage| {
         message.key.as_deref() == Some(GROUP)

@@ -1,4 +1,4 @@
-//! What arrives is what was captured: every envelope of the list, field by field.
+//! Cases that check that each test envelope arrives unchanged, and that size limits are exact.
 
 use std::num::NonZeroUsize;
 
@@ -47,7 +47,8 @@ async fn text_of_every_script_arrives_as_it_is(context: &Context<'_>) -> Checked
     all_arrive(context, &of_every_script(context)).await
 }
 
-/// Delivers all of them at once to a fresh destination, and compares each with what it stores.
+/// Delivers all envelopes concurrently to a new destination, and compares each with its stored
+/// message.
 async fn all_arrive(context: &Context<'_>, deliveries: &[Delivery]) -> Checked {
     let mut sink = context.producer().await?;
     if !context.profile.carries_own_bodies {
@@ -68,13 +69,13 @@ async fn all_arrive(context: &Context<'_>, deliveries: &[Delivery]) -> Checked {
     all_stored(context, &sink, &taken).await
 }
 
-/// Each is stored as it has to be, and no other is.
+/// Checks that every accepted delivery is stored correctly, and that nothing else is stored.
 async fn all_stored(
     context: &Context<'_>,
     sink: &Producer<'_>,
     taken: &[(&Delivery, Receipt)],
 ) -> Checked {
-    // Which one is missing says more than how many are.
+    // Ignore a wrong count here, because the checks below name the missing message.
     let _ = sink.wait_for(taken.len()).await;
     let stored = sink.stored().await?;
     // Decoding dominates the cost of the search, so it happens once.
@@ -102,7 +103,7 @@ async fn all_stored(
     check_eq("stored messages", &taken.len(), &stored.len())
 }
 
-/// The stored message of a delivery.
+/// Finds the stored message of a delivery by its envelope id, replay id and redelivery attribute.
 fn find<'s>(
     delivery: &Delivery,
     stored: &'s [StoredMessage],
@@ -125,7 +126,7 @@ fn find<'s>(
     Err(Failure::new(&delivery.label, expected, "it is missing"))
 }
 
-/// The hook of a delivery, stored with its own body.
+/// Finds the stored message of a delivery by its body, for a profile with `carries_own_bodies`.
 fn find_hook<'s>(delivery: &Delivery, stored: &'s [StoredMessage]) -> Checked<&'s StoredMessage> {
     let envelope = &delivery.envelope;
     let should = StoredMessage::of_hook(envelope.id(), envelope.body().clone());
@@ -134,8 +135,8 @@ fn find_hook<'s>(delivery: &Delivery, stored: &'s [StoredMessage]) -> Checked<&'
     found.ok_or_else(|| Failure::new(&delivery.label, expected, "it is missing"))
 }
 
-/// What is stored, compared from the meaning to the byte, so that a failure says what
-/// differs and never shows it.
+/// Compares a stored message with the expected one. The decoded fields are compared before the
+/// encoded bytes, so that a failure can name the field that differs without printing its value.
 fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessage) -> Checked {
     let Delivery {
         label,
@@ -190,7 +191,7 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
     check_eq(&format!("the key of {label}"), &key, &stored.key)
 }
 
-/// What a destination has to store for this message.
+/// Returns the body and attributes that a destination must store for this message.
 fn expected(context: &Context<'_>, message: &Message<'_>) -> StoredMessage {
     let carries_empty = context.profile.carries_empty_attributes;
     let mut stored = StoredMessage::new(message.encode());
@@ -210,7 +211,7 @@ fn form(content: &Content) -> &'static str {
     }
 }
 
-/// Fails at the first byte that differs, and shows none.
+/// Compares two byte strings. A failure reports the offset of the first difference, but no content.
 fn check_bytes(step: &str, should: &[u8], is: &[u8]) -> Checked {
     let differs = should.iter().zip(is).position(|(a, b)| a != b);
     let place = differs.unwrap_or_else(|| should.len().min(is.len()));
@@ -219,8 +220,7 @@ fn check_bytes(step: &str, should: &[u8], is: &[u8]) -> Checked {
     check(should == is, step, expected, observed)
 }
 
-/// The metadata is the one list of the wire format: each name once, nothing missing,
-/// nothing more.
+/// Checks that the stored attributes are exactly those of the wire format, each present once.
 fn check_attributes(label: &str, should: &[(String, Bytes)], is: &[(String, Bytes)]) -> Checked {
     let names = |pairs: &[(String, Bytes)]| {
         let mut names: Vec<String> = pairs.iter().map(|(name, _)| name.clone()).collect();
@@ -237,7 +237,8 @@ fn check_attributes(label: &str, should: &[(String, Bytes)], is: &[(String, Byte
     Ok(())
 }
 
-/// The receipt names the stored message, or nothing where none is declared.
+/// Checks that the receipt identifies the stored message, or is empty if the profile declares no
+/// receipts.
 fn check_receipt(
     context: &Context<'_>,
     label: &str,
@@ -254,7 +255,7 @@ fn check_receipt(
     check_eq(&step, &stored.sequence, &receipt.sequence)
 }
 
-/// What the destination counts for this envelope at a first attempt.
+/// Returns the size of this envelope's message on a first attempt, as the destination counts it.
 pub(super) fn counted(context: &Context<'_>, sink: &Producer<'_>, envelope: &Envelope) -> usize {
     let inline_max = sink.sink.inline_max_bytes().unwrap_or(NonZeroUsize::MAX);
     let ctx = sink.call.checked_in();
@@ -263,7 +264,7 @@ pub(super) fn counted(context: &Context<'_>, sink: &Producer<'_>, envelope: &Env
     context.fixture.accounted(&stored)
 }
 
-/// An envelope that the destination counts as exactly so many bytes.
+/// Creates an envelope whose message the destination counts as exactly `bytes`.
 pub(super) fn of_size(context: &Context<'_>, sink: &Producer<'_>, bytes: usize) -> Envelope {
     padded(context, sink, context.envelope(), bytes)
 }
@@ -283,7 +284,8 @@ pub(super) fn padded(
 async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) -> Checked {
     const LIMIT: usize = 3_000;
     let sink = context.producer().await?;
-    // Without `inline_max_bytes`, whose default has to leave room for what cannot fit.
+    // `inline_max_bytes` is left unset: its default must be low enough that a body over the message
+    // limit is sent by reference.
     let small = sink.with_option("max_message_bytes", LIMIT)?;
     let claimed_body = context.envelope_of(vec![b'x'; LIMIT + 1]);
     let ctx = claimed(context, CLAIM);

@@ -1,4 +1,4 @@
-//! Batches: many deliveries in one request, and an answer of its own for each.
+//! Cases for batching: deliveries share a request, and each gets its own result.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -107,7 +107,7 @@ async fn a_request_holds_no_more_than_it_may(context: &Context<'_>) -> Checked {
     // Four messages fill a request exactly, or cross its limit by one byte.
     for (name, over, expected) in [("exact", 0, 4), ("over", 1, 3)] {
         let sink = context.producer_to(context.named_destination(name).await?)?;
-        // Long enough for large messages to be written on a machine that is busy.
+        // The linger time is long enough for a busy machine to encode the large messages.
         let sink = sink.with_option("batch_linger_ms", 1_000)?;
         let quarter = limit / 4;
         let sizes = [
@@ -163,7 +163,7 @@ async fn a_batch_waits_no_longer_than_it_has_to(context: &Context<'_>) -> Checke
     sink.all_once().await
 }
 
-/// Delivers a few together while this fault is played.
+/// Injects the fault that `fault` returns, and delivers a few envelopes concurrently.
 async fn deliver_with(
     context: &Context<'_>,
     sink: &Producer<'_>,
@@ -177,7 +177,7 @@ async fn deliver_with(
 
 async fn each_caller_of_a_batch_gets_its_own_answer(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
-    // Each of these is played at the second message, whose outcome is then unknown.
+    // Each of these faults affects the second message, whose outcome is then unknown.
     let mut odd = vec![
         ("that is not mentioned", EntryFault::Unmentioned),
         ("in both lists", EntryFault::InBothLists),
@@ -193,14 +193,14 @@ async fn each_caller_of_a_batch_gets_its_own_answer(context: &Context<'_>) -> Ch
         for (index, answer) in answers.into_iter().enumerate() {
             let step = format!("caller {index} of a batch with a message {what}");
             match index {
-                // Whether stored twice is stored is for the adapter to say.
+                // The sink may treat two success results for one message as a success.
                 1 if twice && answer.is_ok() => {}
                 1 => check_unknown(&step, &failed(&step, answer)?)?,
                 _ => drop(succeeded(&step, answer)?),
             }
         }
     }
-    // The first messages fail in a way of their own each, the last does not.
+    // Each of the first messages fails with a different class, and the last one succeeds.
     let pause = ErrorClass::RetryAfter(Duration::ZERO);
     let classes = [ErrorClass::Permanent, pause, ErrorClass::Transient];
     let rows = classes
@@ -269,7 +269,7 @@ async fn a_failed_member_alone_is_sent_again(context: &Context<'_>) -> Checked {
 }
 
 async fn a_failed_request_fails_its_own_members(context: &Context<'_>) -> Checked {
-    // One request at a time, so that the first is answered before the second fails.
+    // Allow one request at a time, so that the first completes before the second is lost.
     let sink = context
         .producer()
         .await?

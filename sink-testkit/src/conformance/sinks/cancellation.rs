@@ -1,4 +1,4 @@
-//! Cancellation: deliveries that are dropped, or out of time.
+//! Cases for deliveries that are cancelled or exceed their deadline.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
@@ -147,7 +147,7 @@ async fn a_dropped_delivery_makes_room_for_another(context: &Context<'_>) -> Che
     let sink = context.producer().await?;
     let mut options = sink.options();
     options["batch_queue_max"] = ROOM.into();
-    // What waits is still waiting when it is dropped.
+    // A long linger time keeps the deliveries queued until they are dropped.
     options["batch_linger_ms"] = 2_000.into();
     let sink = sink.with_options(&options)?;
     let envelopes: Vec<Envelope> = (0..ROOM).map(|_| context.envelope()).collect();
@@ -165,7 +165,7 @@ async fn a_deadline_that_is_over_sends_nothing(context: &Context<'_>) -> Checked
     let sink = context.producer().await?;
     let step = "an expired deadline";
     sink.in_each_context(async |sink| {
-        // With the claim, as from a dispatcher, whose check-in may have used up the time.
+        // The context has a claim, as if a dispatcher's check-in had used up the time.
         let ctx = sink.call.checked_in().with_deadline(Instant::now());
         let envelope = sink.envelope();
         let delivery = sink.deliver_in(&envelope, &ctx);

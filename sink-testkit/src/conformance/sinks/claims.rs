@@ -1,4 +1,4 @@
-//! The claim check, for a sink that is used without a dispatcher.
+//! Cases for the claim check of a sink that is used without a dispatcher.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::MessageLimit]),
 ];
 
-/// The time that the store takes for a body.
+/// The time that the claim store takes to check in a body.
 const LATENCY: Duration = Duration::from_millis(30);
 
 async fn a_large_body_goes_to_the_claim_check_once(context: &Context<'_>) -> Checked {

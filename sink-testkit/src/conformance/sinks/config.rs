@@ -1,5 +1,5 @@
-//! Configuration: what is wrong is found when a sink is built, all of it at once, each
-//! problem at its key, and no value in any of them.
+//! Cases for configuration. Building a sink must report every invalid option at once, each under
+//! its key, and must not quote any value.
 
 use std::sync::mpsc;
 use std::thread;
@@ -38,7 +38,8 @@ pub(super) const CASES: &[Case] = &[
     ),
 ];
 
-/// The least options, all that the schema knows, and the secrets in the least ones.
+/// Returns the fixture's minimal options, every option in the schema, and the secrets that the
+/// minimal options contain.
 async fn known(context: &Context<'_>) -> Checked<(Value, Vec<OptionOf>, Vec<String>)> {
     let destination = context.destination().await?;
     let options = context.fixture.options(&destination);
@@ -48,7 +49,7 @@ async fn known(context: &Context<'_>) -> Checked<(Value, Vec<OptionOf>, Vec<Stri
     Ok((options, known, context.fixture.secrets()))
 }
 
-/// The problems of options that have to be refused.
+/// Builds a sink from options that must be rejected, and returns the problems.
 fn refusal(context: &Context<'_>, step: &str, options: &Value) -> Checked<Problems> {
     match context.build(options) {
         Err(problems) => Ok(problems),
@@ -56,14 +57,14 @@ fn refusal(context: &Context<'_>, step: &str, options: &Value) -> Checked<Proble
     }
 }
 
-/// The text at this place, where there is a problem.
+/// Returns the text of the problem at `path`, if there is one.
 fn text_at<'p>(problems: &'p Problems, path: &str) -> Option<&'p str> {
     let mut all = problems.iter();
     let found = all.find(|problem| problem.path == path);
     found.map(|problem| &*problem.text)
 }
 
-/// Options that have to be refused, at which place, and what the text there has to name.
+/// Options that must be rejected with a problem at `path` whose text contains `names`.
 struct Wrong {
     step: String,
     options: Value,
@@ -74,7 +75,7 @@ struct Wrong {
 const TEXT: &str = "canary-4b1f";
 const NUMBER: u64 = 987_654_321_987;
 
-/// Every way to set this option wrong.
+/// Returns invalid values for an option, each with the text that its problem must contain.
 fn wrong_values(option: &OptionOf) -> Vec<(Value, String)> {
     let any = |value: Value| (value, String::new());
     match option.takes {
@@ -128,7 +129,7 @@ fn wrong_options(context: &Context<'_>, least: &Value, known: &[OptionOf]) -> Ve
             options[&wrong] = json!(TEXT);
             add("a misspelt key", options, wrong, name.clone());
         }
-        // A table that takes any key has none of its own.
+        // Skip a table without declared keys, because it accepts any key.
         let is_within = |other: &OptionOf| {
             other.keys.starts_with(&option.keys) && other.keys.len() > option.keys.len()
         };
@@ -170,7 +171,7 @@ fn without(options: &Value, key: &str) -> Value {
     rest
 }
 
-/// A problem is short, on one line, and shows no value, which may be a secret.
+/// Checks that each problem is one short line and quotes no value, since a value may be a secret.
 fn check_shown(step: &str, problems: &Problems, secrets: &[String]) -> Checked {
     let shown = format!("{problems:?}");
     let number = NUMBER.to_string();
@@ -233,7 +234,7 @@ async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Chec
             let Err(problems) = context.build(&option.set(&least, inside)) else {
                 continue;
             };
-            // A bound may contradict another option, which the problem has to name.
+            // A value at its bound may conflict with another option, which the problem must name.
             let text = text_at(&problems, &path).unwrap_or(&path);
             let mut others = known.iter().filter(|other| other.path() != path);
             let is_conflict = text == path || others.any(|other| text.contains(&*other.path()));
@@ -255,7 +256,7 @@ async fn all_problems_are_told_at_once(context: &Context<'_>) -> Checked {
             most: Some(most), ..
         } = option.takes
         {
-            // A number beyond its bound here, a value of another type there.
+            // Alternate between a value of the wrong type and a number above the maximum.
             let value = match paths.len() % 2 {
                 0 => json!(TEXT),
                 _ => json!(most.saturating_add(1)),
@@ -269,7 +270,7 @@ async fn all_problems_are_told_at_once(context: &Context<'_>) -> Checked {
         .into_iter()
         .flat_map(|members| members.keys());
     let mut required = keys.filter(|key| context.build(&without(&least, key)).is_err());
-    // Without the first, the others may be no longer required.
+    // Remove only one required key, because the others may be optional without it.
     if let Some(key) = required.next() {
         wrong = without(&wrong, key);
         paths.push(key.clone());
@@ -303,7 +304,7 @@ async fn options_in_conflict_are_refused(context: &Context<'_>) -> Checked {
 
 async fn a_sink_is_built_without_a_network(context: &Context<'_>) -> Checked {
     let (plugin, services) = (context.plugin(), context.fixture.services());
-    // Nobody made this destination: whoever asks for it gets no answer that builds.
+    // The destination does not exist, so a build that queries it cannot succeed.
     let options = context.fixture.options(&context.fixture.missing());
     let (sender, built) = mpsc::channel();
     thread::spawn(move || {
@@ -319,7 +320,7 @@ async fn a_sink_is_built_without_a_network(context: &Context<'_>) -> Checked {
     check(false, "build without a runtime", "a sink", observed)
 }
 
-/// Whether a value is this secret, or has it within.
+/// Returns whether a value equals the secret, or has a nested string that does.
 fn holds(value: &Value, secret: &str) -> bool {
     match value {
         Value::String(text) => text == secret,
@@ -354,7 +355,7 @@ async fn the_schema_is_that_of_the_parser(context: &Context<'_>) -> Checked {
         let expected = format!("{key} marked writeOnly");
         check(is_marked || !is_secret, "the schema", expected, "it is not")?;
     }
-    // An option of the schema that the parser does not know is answered like this one.
+    // Learn how the parser reports an unknown key. No option in the schema may get that report.
     let mut unknown = least.clone();
     unknown["nobodys_key"] = json!(1);
     let problems = refusal(context, "an unknown key", &unknown)?;

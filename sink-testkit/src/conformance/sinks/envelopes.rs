@@ -1,4 +1,4 @@
-//! The envelopes that every sink has to carry as they are, each by a name.
+//! Labelled test envelopes, which a sink must either deliver unchanged or reject.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::conformance::Capability;
 use crate::conformance::context::Context;
 use crate::conformance::producer::contexts::{CLAIM, CallContext, INLINE_MAX};
 
-/// One delivery, by its name.
+/// A test delivery, with the label that identifies it in a failure.
 pub(super) struct Delivery {
     pub(super) label: String,
     pub(super) envelope: Envelope,
@@ -19,18 +19,17 @@ pub(super) struct Delivery {
     pub(super) fits: Fits,
 }
 
-/// Whether the destination has room for it.
+/// Whether the destination can store a delivery.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fits {
-    /// It arrives as it is.
+    /// The delivery must arrive unchanged.
     Yes,
-    /// It is refused for good, and never changed.
+    /// The delivery must be rejected permanently, not altered to fit.
     No,
-    /// Either of both.
+    /// The delivery may arrive unchanged or be rejected permanently.
     Perhaps,
 }
 
-/// Whether it fits is known.
 fn if_taken(is_taken: bool) -> Fits {
     if is_taken { Fits::Yes } else { Fits::No }
 }
@@ -137,7 +136,7 @@ fn fields(pairs: &[(&str, &str)]) -> Vec<HeaderField> {
     pairs.iter().map(fields).collect()
 }
 
-/// A delivery at a first attempt.
+/// Creates a first-attempt delivery that must arrive unchanged.
 pub(super) fn of(context: &Context<'_>, label: &str, envelope: Envelope) -> Delivery {
     Delivery {
         label: label.to_owned(),
@@ -147,7 +146,7 @@ pub(super) fn of(context: &Context<'_>, label: &str, envelope: Envelope) -> Deli
     }
 }
 
-/// Envelopes whose fields, beside bodies, are ASCII.
+/// Returns deliveries whose fields, except for the body, are ASCII.
 pub(super) fn of_ascii(context: &Context<'_>) -> Vec<Delivery> {
     let bodies = BODIES.iter();
     let mut all: Vec<Delivery> = bodies
@@ -256,7 +255,7 @@ fn of_fields(context: &Context<'_>) -> Vec<Delivery> {
     .into()
 }
 
-/// What belongs to a delivery, and to no other.
+/// Returns deliveries that vary the `DeliveryContext`, whose values must not leak between messages.
 fn of_contexts(context: &Context<'_>) -> Vec<Delivery> {
     let plain = || context.first_attempt();
     let from = |region: Option<&str>| {
@@ -322,13 +321,13 @@ fn of_contexts(context: &Context<'_>) -> Vec<Delivery> {
     .into()
 }
 
-/// A first attempt with this claim of the body.
+/// Returns the context of a first attempt whose body is already checked in under `claim`.
 pub(super) fn claimed(context: &Context<'_>, claim: &str) -> DeliveryContext {
     let claim: ClaimRef = claim.parse().expect("the reference is well formed");
     context.first_attempt().with_claim(claim)
 }
 
-/// What some destinations have no room for.
+/// Returns deliveries whose metadata or key some destinations cannot store.
 fn of_bounds(context: &Context<'_>) -> Vec<Delivery> {
     let with_controls = with_controls_in_event_id(context);
     let takes_line_break = match context.profile.has(Capability::OmitsInvalidEventId) {
@@ -338,7 +337,7 @@ fn of_bounds(context: &Context<'_>) -> Vec<Delivery> {
     let takes_any_key = !context.profile.has(Capability::BoundedKey);
     let keyed = |key| context.envelope().with_dedupe_key(key);
     let from = |tenant| context.envelope_from(Some(tenant), "harbor", "{}");
-    // No key of a broker is longer than the second.
+    // The second length exceeds the key limit of every broker that has one.
     let (long, longer) = ("a".repeat(1_000), "a".repeat(4_000));
     let long = if takes_any_key { long } else { longer };
     let forged = keyed("a\r\nankusa_tenant_id: forged");
@@ -360,7 +359,7 @@ fn of_bounds(context: &Context<'_>) -> Vec<Delivery> {
     .into()
 }
 
-/// Envelopes with characters beyond ASCII outside of their bodies.
+/// Returns deliveries with non-ASCII or unusual text in fields other than the body.
 pub(super) fn of_every_script(context: &Context<'_>) -> Vec<Delivery> {
     let takes_text = context.profile.has(Capability::TextBeyondAscii);
     let takes_any_key = !context.profile.has(Capability::BoundedKey);

@@ -1,4 +1,4 @@
-//! `Sink::check`, on which `dispatcher check --live` and dry runs of the tenant API rely.
+//! Cases for `Sink::check`, on which `dispatcher check --live` and tenant API dry runs rely.
 
 use dispatch_api::SinkError;
 use dispatch_api::plugin::ErrorChain;

@@ -1,4 +1,4 @@
-//! Draining a sink, and connections that end under it.
+//! Cases for draining a sink, and for recovery after the server closes its connections.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -57,7 +57,7 @@ async fn a_drain_ends_one_sink_and_no_other(context: &Context<'_>) -> Checked {
     let envelopes: Vec<Envelope> = (0..12).map(|_| context.envelope()).collect();
     let deliveries = sink.deliver_all(&envelopes);
     let drained = async {
-        // The deliveries are polled first, and so are accepted.
+        // Yield first, so that the sink accepts the deliveries before the drain starts.
         tokio::task::yield_now().await;
         tokio::join!(sink.drain(), sink.drain())
     };

@@ -2,19 +2,19 @@
 
 use serde_json::{Map, Value};
 
-/// One option, at its place.
+/// One option in the schema.
 pub(super) struct OptionOf {
-    /// The keys that lead to it.
+    /// The keys from the root of the options to this option.
     pub(super) keys: Vec<String>,
-    /// What it takes.
+    /// The type of value that the option accepts.
     pub(super) takes: Takes,
-    /// Whether it is marked as a secret: `writeOnly`.
+    /// Whether the schema marks the option as a secret, with `writeOnly`.
     pub(super) is_secret: bool,
-    /// Whether the schema says what it is for.
+    /// Whether the option has a description.
     pub(super) is_described: bool,
 }
 
-/// What an option takes.
+/// The type of value that an option accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Takes {
     Whole {
@@ -25,24 +25,24 @@ pub(super) enum Takes {
     Flag,
     List,
     Table,
-    /// Something that these cases do not know.
+    /// A type for which the cases generate no invalid values.
     Other,
 }
 
 impl OptionOf {
-    /// Its place, as problems name it.
+    /// Returns the dotted path under which problems with this option are reported.
     pub(super) fn path(&self) -> String {
         self.keys.join(".")
     }
 
-    /// Whether it is a time, by its name.
+    /// Returns whether the option's name ends in a unit of time.
     pub(super) fn is_time(&self) -> bool {
         let name = self.keys.last().map_or("", |name| &**name);
         let units = ["_ms", "_secs", "_seconds"];
         units.iter().any(|unit| name.ends_with(unit))
     }
 
-    /// The options with this one set.
+    /// Returns a copy of `options` in which this option has the given value.
     pub(super) fn set(&self, options: &Value, value: impl Into<Value>) -> Value {
         let mut options = options.clone();
         set(&mut options, &self.keys, value.into());
@@ -61,7 +61,7 @@ fn set(options: &mut Value, keys: &[String], value: Value) {
     set(&mut options[first], rest, value);
 }
 
-/// Every option of a schema, tables and what they hold.
+/// Returns every option in a schema, including tables and the options nested in them.
 pub(super) fn of_schema(schema: &Value) -> Vec<OptionOf> {
     let mut found = Vec::new();
     collect(schema, schema, &[], &mut found);
@@ -92,8 +92,8 @@ fn collect(table: &Value, root: &Value, above: &[String], found: &mut Vec<Option
     }
 }
 
-/// The one schema that a property leads to, past references and the alternative `null`;
-/// none where there are several.
+/// Resolves a property to a single schema, following references and ignoring a `null` alternative.
+/// Returns `None` if several alternatives remain.
 fn resolved<'s>(schema: &'s Value, root: &'s Value) -> Option<&'s Value> {
     if let Some(target) = schema.get("$ref").and_then(Value::as_str) {
         return resolved(root.pointer(target.strip_prefix('#')?)?, root);

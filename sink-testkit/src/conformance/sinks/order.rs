@@ -1,4 +1,4 @@
-//! Order: deliveries of one key arrive in theirs.
+//! Cases that check that deliveries with the same key arrive in order.
 
 use std::pin::pin;
 

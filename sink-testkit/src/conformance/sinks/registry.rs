@@ -1,5 +1,5 @@
-//! Registration: a sink that a host built by its kind is what its plugin, its guarantees
-//! and its description say, also in routes.
+//! Cases for a sink that a host builds from its plugin: its kind, key, guarantees and description,
+//! and its use in routes.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -122,7 +122,8 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
     promised.batches = profile.guarantees.batches;
     promised.default_concurrency = profile.guarantees.default_concurrency;
     promised.max_queued = profile.guarantees.max_queued;
-    // The cases of additions run for whatever the sink declares. A profile may also demand them.
+    // The cases in `additions` run for each feature that the sink declares. The sink may declare
+    // more of these features than the profile does, but not fewer.
     promised.supports_attributes &= profile.guarantees.supports_attributes;
     promised.supports_delay &= profile.guarantees.supports_delay;
     promised.supports_group &= profile.guarantees.supports_group;
@@ -136,7 +137,7 @@ async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> C
     };
     check_eq("concurrency_limit()", &declared, &sink.concurrency_limit())?;
     if profile.carries_own_bodies {
-        // No body is too large to travel, and none goes by a claim.
+        // Such a sink sends every body inline, and never uses a claim check.
         let reported = sink.inline_max_bytes();
         return check_eq("inline_max_bytes", &Some(NonZeroUsize::MAX), &reported);
     }

@@ -1,4 +1,4 @@
-//! Repeats: what is recognised as the same message, and for how long.
+//! Cases for deduplication: which deliveries count as duplicates, and for how long.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -57,10 +57,10 @@ pub(super) fn later_attempt() -> DeliveryContext {
 
 /// The number of deliveries that [`deliver_duplicates`] makes.
 const ATTEMPTS: usize = 18;
-/// The distinct messages among them: the original, two replays and two retry copies.
+/// The number of distinct messages among them: the original, two replays and two retry copies.
 const DISTINCT: usize = 5;
 
-/// Delivers through two instances in one context.
+/// Delivers the same envelope repeatedly through two instances of a sink, in one call context.
 async fn deliver_duplicates(instances: [&Producer<'_>; 2], envelope: &Envelope) -> Checked {
     let call = instances[0].call;
     let replay = |id| call.attempt().with_replay_id(id);
@@ -208,7 +208,7 @@ async fn a_lost_connection_loses_no_message(context: &Context<'_>) -> Checked {
         sink.play(fault)?;
         let envelope = context.envelope();
         let error = sink.deliver_err(&envelope).await?;
-        // Whether a request has left is for the sink to say.
+        // The sink may not know whether a lost request was sent, so any outcome is accepted.
         let outcome = match is_stored {
             true => Outcome::Unknown,
             false => error.outcome(),

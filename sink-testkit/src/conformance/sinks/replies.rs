@@ -1,4 +1,4 @@
-//! Replies: throttles, none in time, and those that are not the destination's.
+//! Cases for unusual responses: throttles, timeouts, malformed responses and proxy errors.
 
 use std::time::{Duration, SystemTime};
 
@@ -81,7 +81,7 @@ async fn a_throttle_asks_for_a_pause(context: &Context<'_>) -> Checked {
     sink.all_once().await
 }
 
-/// The three ways in which HTTP writes a moment.
+/// Formats a time in each of the three HTTP date formats.
 fn dates(moment: SystemTime) -> Checked<[String; 3]> {
     let preferred = httpdate::fmt_http_date(moment);
     let parts: Vec<&str> = preferred.split([' ', ',']).collect();
@@ -108,10 +108,10 @@ async fn a_hint_of_a_pause_is_read_and_bounded(context: &Context<'_>) -> Checked
     let seconds = Duration::from_secs;
     let mut hints = vec![
         ("7".to_owned(), seconds(7), seconds(7)),
-        // No time, in whose place the sink may draw a short one.
+        // The sink may replace a hint of zero with a short random delay.
         ("0".to_owned(), seconds(0), Duration::from_millis(500)),
     ];
-    // A date has whole seconds, and time passes until it is read.
+    // An HTTP date has whole seconds, and time passes before the sink reads it.
     let in_90_s = context.fixture.services().now() + seconds(90);
     hints.extend(dates(in_90_s)?.map(|date| (date, seconds(60), seconds(90))));
     let hostile = [
@@ -251,7 +251,7 @@ async fn an_error_of_something_in_between_is_retried(context: &Context<'_>) -> C
         (403, "\"\\ud800\""),
     ] {
         let step = format!("a foreign error of status {status}");
-        // What the server sent is on the wire: a client that writes that down shows it.
+        // Ignore wire logs, because they legitimately contain the server's response.
         let observer = Observer::new().without_wire_logs(context.profile.wire_logs);
         let listening = observer.listen();
         sink.play(Fault::ForeignError(status, body.to_owned()))?;

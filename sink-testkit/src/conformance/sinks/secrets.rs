@@ -1,4 +1,4 @@
-//! Secrets and payloads: nowhere but on their way to the destination.
+//! Cases that check that secrets and payloads do not leak into logs, metrics, errors or panics.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
@@ -54,7 +54,8 @@ const PAYLOAD: [&str; 3] = [
     "dedupe-canary-a94b3370fe",
 ];
 
-/// Everything that can be read of a sink that delivers, fails and is drained, by its place.
+/// Makes a sink deliver, fail and drain. Returns every diagnostic text that it exposes, each with a
+/// label that says where the text appeared.
 async fn told(
     context: &Context<'_>,
     wire_logs: &'static [&'static str],
@@ -111,7 +112,7 @@ async fn secrets_are_told_nowhere(context: &Context<'_>) -> Checked {
     Ok(())
 }
 
-/// Polls a few times, as a caller without a runtime does, and lets it go.
+/// Polls a future up to three times without a runtime, and then drops it.
 fn polled<T>(what: impl Future<Output = T>) {
     let mut what = pin!(what);
     let mut cx = std::task::Context::from_waker(Waker::noop());
@@ -122,7 +123,7 @@ fn polled<T>(what: impl Future<Output = T>) {
     }
 }
 
-/// What panics say when a sink is built, used, drained and dropped where there is no runtime.
+/// Builds, uses, drains and drops sinks without a runtime, and returns the panic messages.
 fn said_without_a_runtime(
     build: impl FnOnce() -> Option<Arc<dyn Sink>>,
     used: Arc<dyn Sink>,
@@ -195,7 +196,7 @@ async fn credentials_are_never_mixed(context: &Context<'_>) -> Checked {
     let sinks = [&own, &own.with_options(&options)?];
     let envelopes: Vec<Envelope> = (0..16).map(|_| context.envelope()).collect();
     let (sequential, concurrent) = envelopes.split_at(4);
-    // These come first, so that the only idle connection in the pool is the other sink's.
+    // Deliver sequentially first, so that the pool's only idle connection is the other sink's.
     for (index, envelope) in sequential.iter().enumerate() {
         sinks[index % 2].deliver_ok(envelope).await?;
     }

@@ -1,4 +1,5 @@
-//! `Ok` means stored: once, at its own destination, whoever delivers.
+//! Cases that check that `Ok` means that the message is stored, once and at the right destination,
+//! regardless of the caller's thread or runtime.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -71,7 +72,7 @@ async fn what_is_delivered_is_read_back(context: &Context<'_>) -> Checked {
         let text = "`destinations` lists nothing after `create` made one";
         return Err(Failure::of_kit("list the destinations", text));
     }
-    // Secrets that are too short to be looked for end the run here.
+    // Fail early if a secret of the fixture is too short to search for.
     absent("secrets", &context.fixture.secrets(), "")?;
     for _ in 0..3 {
         sink.deliver_ok(&context.envelope()).await?;
@@ -163,7 +164,7 @@ async fn a_message_too_large_is_refused_alone(context: &Context<'_>) -> Checked 
             Ok(())
         })
         .await?;
-    // Its limit is no other sink's.
+    // The size limit of one sink must not affect another.
     roomy.deliver_ok(&roomy.envelope_over(LIMIT)).await?;
     roomy.all_once().await
 }
@@ -173,7 +174,7 @@ async fn a_message_goes_to_its_own_destination(context: &Context<'_>) -> Checked
     histories::run(context, limits, &[Step::Burst]).await
 }
 
-/// Delivers on a runtime that ends with the last answer, and `settle` later.
+/// Delivers on a new runtime, which shuts down `settle` after the last result.
 fn deliver_elsewhere(
     sink: &dyn Sink,
     envelopes: Vec<Envelope>,
@@ -202,13 +203,13 @@ fn deliver_elsewhere(
 async fn a_sink_works_on_every_thread(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
     let is_paused = context.profile.clock == Clock::Paused;
-    // What nobody waits for lives as long as its caller's runtime.
+    // A sink that is not durable may send in the background, so the runtime must stay up briefly.
     let settle = match context.profile.has(Capability::Durable) {
         true => Duration::ZERO,
         false => context.profile.margin(),
     };
-    // One after the other: what the first runtime leaves behind, such as a connection, must
-    // not be in the way of the next.
+    // Use two runtimes in turn. State that the first leaves behind, such as a connection, must not
+    // break the second.
     for _ in 0..2 {
         context.step("deliver from another thread");
         let (sink, envelopes) = (Arc::clone(&sink.sink), few(context));

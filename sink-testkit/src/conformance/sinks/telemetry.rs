@@ -1,4 +1,4 @@
-//! Metrics, spans and logs: what is counted, and how little is written.
+//! Cases for a sink's metrics and spans, and for the volume of its logs.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -138,7 +138,7 @@ async fn an_outage_does_not_flood_the_log(context: &Context<'_>) -> Checked {
     check(warnings <= 3, step, "at most 3", warnings.to_string())
 }
 
-/// Panics at everything that is to be measured.
+/// A recorder that panics whenever a metric is registered.
 #[derive(Debug, Default)]
 struct PanickingRecorder {
     panics: AtomicU64,

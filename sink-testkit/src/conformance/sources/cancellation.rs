@@ -1,4 +1,4 @@
-//! A cancelled receive costs no message an attempt or its position.
+//! Checks that cancelling a receive neither uses up a message's attempt nor changes the order.
 
 use std::num::NonZeroUsize;
 

@@ -1,4 +1,4 @@
-//! Retries by a published copy, for brokers that cannot delay a message.
+//! Cases for sources that retry by publishing a copy, because their broker cannot delay a message.
 
 use std::fmt;
 use std::pin::pin;
@@ -34,7 +34,7 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Copies]),
 ];
 
-/// A sink that waits at a gate, or stores nothing where it has none.
+/// A sink that waits at a gate before each delivery. Without a gate, every delivery fails.
 struct Publisher {
     inner: Arc<dyn Sink>,
     gate: Option<Arc<Gate>>,
@@ -86,7 +86,7 @@ async fn copy_is_stored_before_the_original_is_done(context: &Context<'_>) -> Ch
     let queue = context.subscribe_with(destination, options, plan).await?;
     let delivery = queue.next_is(&ids[0]).await?;
     let mut settling = pin!(context.settle_ok(delivery, Settlement::Retry));
-    // Time for the copy to be published, and for what must not happen.
+    // Allow time for the copy to reach the gate, and for a faulty source to acknowledge early.
     let early = tokio::time::timeout(context.profile.margin() * 3, &mut settling).await;
     let rule = "a wait for the copy";
     check(early.is_err(), "retry", rule, "a result before it")?;
@@ -113,7 +113,7 @@ async fn copy_that_fails_keeps_the_original(context: &Context<'_>) -> Checked {
                 check(has_sink || word == "refused", "retry", "a rejection", word)?;
                 broken.close().await?;
             }
-            // A source may as well refuse a plan without a sink.
+            // A source may also reject a plan without a sink when the subscription opens.
             Err(failure) if has_sink => return Err(failure),
             Err(_) => {}
         }

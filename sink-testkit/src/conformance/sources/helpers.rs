@@ -1,4 +1,4 @@
-//! Helpers of the cases: consumers and what their handlers see, and what a message has to be.
+//! Helpers of the source cases, which run consumers and compare received messages.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,7 +19,7 @@ use crate::conformance::{Capability, Checked, StoredMessage, check, check_eq};
 pub(super) struct Seen(Arc<Mutex<Vec<String>>>);
 
 impl Seen {
-    /// Notes a message and returns how often it was seen before.
+    /// Records a message, and returns how many times it was seen before.
     pub(super) fn note(&self, id: &str) -> usize {
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let before = seen.iter().filter(|seen| *seen == id).count();
@@ -33,7 +33,7 @@ impl Seen {
     }
 }
 
-/// Runs a consumer with so many handlers at once until it is stopped.
+/// Runs a consumer with up to `concurrency` concurrent handlers until it is stopped.
 pub(super) async fn consume<R>(
     queue: &Queue<'_>,
     concurrency: usize,
@@ -51,7 +51,7 @@ where
         .await
 }
 
-/// Consumes until handlers acked so often, and then stops.
+/// Runs a consumer until its handlers have returned `Ack` `acks` times, and then stops it.
 pub(super) async fn until_acked<R>(
     queue: &Queue<'_>,
     acks: usize,
@@ -77,14 +77,14 @@ where
     queue.context.ended("consume", consuming).await
 }
 
-/// The word for what a settlement came to.
+/// Returns `"ok"`, or the name of the settlement's error.
 pub(super) fn outcome(settled: &Result<(), SettleError>) -> &'static str {
     settled.as_ref().map_or_else(SettleError::as_str, |()| "ok")
 }
 
-/// The body and the attributes are those that were put.
+/// Checks that the received body and attributes match the message that was put.
 ///
-/// A copy is written by a sink, which may write the message around the hook in its own way.
+/// A retry copy is published by a sink, which may encode the same hook differently.
 pub(super) fn check_content(
     context: &Context<'_>,
     put: &StoredMessage,
@@ -116,7 +116,8 @@ fn is_same_hook(put: &[u8], seen: &[u8]) -> bool {
         && put.idempotency_key() == seen.idempotency_key()
 }
 
-/// What the broker says of a message stays the same when it comes again.
+/// Checks that a redelivery has the key of the first delivery and, unless retries are copies, also
+/// its broker id and send time.
 pub(super) fn check_identity(context: &Context<'_>, first: &Received, again: &Received) -> Checked {
     check_eq("the key", &first.group(), &again.group())?;
     if context.has(Capability::Copies) {

@@ -1,4 +1,4 @@
-//! Leases: nobody else gets a message while its delivery is kept.
+//! Cases for leases: no other consumer receives a message while its delivery is held.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -62,7 +62,7 @@ fn is_kept(step: &str, lease: &Lease) -> Checked {
     check(!lease.is_lost(), step, "it is leased", "it is lost")
 }
 
-/// A lease is reported as lost in this time.
+/// Checks that a lease is reported as lost within `limit`.
 pub(super) async fn is_lost(step: &str, lease: Lease, limit: Duration) -> Checked {
     let reported = timeout(limit, lease.lost()).await.is_ok();
     let expected = format!("it is reported as lost within {limit:?}");
@@ -198,7 +198,7 @@ async fn settlement_wins_over_an_extension_under_way(context: &Context<'_>) -> C
     let delay = context.short_delay();
     let begun = Instant::now();
     let mut settling = pin!(context.settle_ok(delivery, Settlement::RetryAfter(delay)));
-    // It may wait for the extension, or take its word back: both are right.
+    // The settlement may wait for the extension or cancel it. Both are correct.
     let early = timeout(context.profile.margin(), &mut settling).await;
     request.release();
     match early {
@@ -215,7 +215,7 @@ async fn lease_settings_are_bounded(context: &Context<'_>) -> Checked {
         expected.extend([(max, true), (max + second, false)]);
     }
     for (lease, is_right) in expected {
-        // A destination of its own: a broker may keep the settings of the first.
+        // Use a new destination, because a broker may retain the first subscription's settings.
         let destination = context.destination().await?;
         let mut options = context.options();
         options.lease = lease;

@@ -16,7 +16,7 @@ mod stop;
 
 use super::case::Case;
 
-/// Every case. Without the first no other says anything.
+/// Every source case. If the first one fails, the results of the others are meaningless.
 pub(super) const CASES: &[&[Case]] = &[
     receive::CASES,
     receive_faults::CASES,

@@ -1,4 +1,4 @@
-//! Order of the messages of one key, and independence of keys.
+//! Cases that check that messages with the same key stay in order, and that keys are independent.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -27,7 +27,7 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Order]),
 ];
 
-/// The keys whose messages are handled now, and the most of one key and of all.
+/// Tracks running handlers: their keys, the peak count for one key, and the peak count overall.
 #[derive(Clone, Default)]
 struct Running(Arc<Mutex<(Vec<String>, usize, usize)>>);
 
@@ -59,7 +59,7 @@ async fn order_of_a_key_outlives_a_retry(context: &Context<'_>) -> Checked {
     let hooks = (0..30).map(|number| context.hook().with_key(format!("quay-{}", number % KEYS)));
     let hooks: Vec<StoredMessage> = hooks.collect();
     let ids = context.put(&queue.destination, &hooks).await?;
-    // The third message of each key comes back once.
+    // The third message of each key is retried once.
     let retries = context.has(Capability::SingleRetry);
     let retried = ids[2 * KEYS..3 * KEYS].to_vec();
     let (seen, running) = (Seen::default(), Running::default());
@@ -93,7 +93,7 @@ async fn order_of_a_key_outlives_a_retry(context: &Context<'_>) -> Checked {
         let expected = match retries {
             true => vec![0, 1, 2, 2, 3, 4, 5, 6, 7, 8, 9],
             false => {
-                // A message that comes twice is no matter of order.
+                // Ignore duplicates, because they do not violate the order.
                 let mut known = BTreeSet::new();
                 places.retain(|place| known.insert(*place));
                 (0..10).collect()

@@ -1,4 +1,4 @@
-//! Receiving: every message comes as it was put, to one subscription of each group.
+//! Cases for receiving: every message arrives unchanged, at one subscription of each group.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
@@ -64,12 +64,12 @@ pub(super) const CASES: &[Case] = &[
     ),
 ];
 
-/// The length of a large body where no limit is declared: more than a client reads at once.
+/// The size of the large body if no limit is declared. It is more than a client reads at once.
 const LARGE: usize = 256 * 1024;
 
 async fn receive_matches_what_was_sent(context: &Context<'_>) -> Checked {
     let limit = context.profile.guarantees.max_message_bytes;
-    // Not all alike, so that a part that is missing or in another place is seen.
+    // The bytes vary, so that a missing or misplaced chunk is detected.
     let largest = (0..limit.unwrap_or(LARGE)).map(|at| b'a' + (at / 977 % 26) as u8);
     let foreign = [
         Bytes::from_static(br#"{"v":1,"id":"#),
@@ -116,7 +116,8 @@ async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
     let (waited, about) = (begun.elapsed(), format!("a wait of about {wait:?}"));
     let observed = format!("{waited:?}");
     check(waited >= wait / 2, "an empty receive", about, observed)?;
-    // A busy machine can delay one round; a source that sits out its wait is late in all.
+    // A busy machine can delay one round, but a source that always waits the full time is late in
+    // every round.
     let mut fastest = Duration::MAX;
     for _ in 0..10 {
         let begun = Instant::now();
@@ -187,7 +188,7 @@ async fn missing_or_forbidden_destination_is_config(context: &Context<'_>) -> Ch
     context.put_hooks(&destination, 1).await?;
     options.is_forbidden = true;
     let plan = context.plan_for(&destination);
-    // Some brokers say so when a message is asked for, and not before.
+    // Some brokers report the missing permission only on the first receive.
     let error = match context.try_open(&destination, &options, &plan).await? {
         Err(error) => Some(error),
         Ok(subscription) => {

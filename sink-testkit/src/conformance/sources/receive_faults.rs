@@ -1,4 +1,4 @@
-//! Receives that fail.
+//! Cases for receives that fail.
 
 use std::slice;
 
@@ -44,14 +44,14 @@ async fn receive_failures_are_errors_and_lose_nothing(context: &Context<'_>) -> 
             6,
         ),
     ] {
-        // What was handed out in a lost reply comes when its lease has ended.
+        // A message in a lost response is redelivered only when its lease expires.
         let needs_lease = kind == FaultKind::LoseReply;
         if !context.profile.plays(Operation::Receive, kind)
             || needs_lease && !context.has(Capability::Lease)
         {
             continue;
         }
-        // A subscription of its own: another may have asked for the message already.
+        // Use a new subscription, because an earlier one may already have prefetched the message.
         let destination = context.named_destination(name).await?;
         let ids = context.put_hooks(&destination, 1).await?;
         let queue = context.subscribe(destination).await?;
@@ -69,7 +69,7 @@ async fn receive_failures_are_errors_and_lose_nothing(context: &Context<'_>) -> 
                     let rule = "a retryable class";
                     check(class.is_retryable(), &step, rule, class.as_str())?;
                 }
-                // A wait without an answer may as well be one without a message.
+                // A source may treat a long poll that gets no response as an empty one.
                 Ok(received) => {
                     let is_silent = kind == FaultKind::Silence && received.is_empty();
                     let observed = format!("Ok of {} deliveries", received.len());

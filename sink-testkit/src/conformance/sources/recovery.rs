@@ -66,8 +66,8 @@ async fn recovery_skips_nothing_in_a_replaced_queue(context: &Context<'_>) -> Ch
     queue
         .consumed_during(async {
             queue.handles(6).await?;
-            // A position in the old queue is before the end of the first and beyond that of the
-            // second.
+            // The position reached in the old queue is before the end of the first new queue, and
+            // beyond the end of the second.
             for hooks in [18, 3] {
                 queue.delete().await?;
                 queue.create().await?;
@@ -78,7 +78,7 @@ async fn recovery_skips_nothing_in_a_replaced_queue(context: &Context<'_>) -> Ch
         .await
 }
 
-/// What the consumer has told its observer.
+/// The state that the consumer has reported to its observer.
 #[derive(Default)]
 struct Health {
     is_consuming: AtomicBool,
@@ -95,7 +95,7 @@ impl Observer for Health {
     }
 }
 
-/// A destination that comes and goes under a consumer.
+/// A destination that is deleted and created again while a consumer runs.
 struct Recovering<'c> {
     context: &'c Context<'c>,
     destination: Destination,

@@ -1,4 +1,4 @@
-//! Redrive policies: the cap of attempts and the dead-letter queue.
+//! Cases for redrive policies: the limit on attempts and the dead-letter queue.
 
 use std::slice;
 
@@ -42,7 +42,7 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Redrive, Capability::LastAttempt]),
 ];
 
-/// An empty queue with a cap of attempts, and where its dead letters go.
+/// Returns an empty queue that allows `cap` attempts per message, and its dead-letter queue.
 async fn capped<'c>(context: &'c Context<'c>, cap: u32) -> Checked<(Queue<'c>, Destination)> {
     let destination = context.destination().await?;
     let dead = context.named_destination("spent").await?;
@@ -72,7 +72,7 @@ async fn redrive_moves_a_spent_message_once(context: &Context<'_>) -> Checked {
                 queue = queue.reopened().await?;
             }
         }
-        // The next receive may be what moves it.
+        // Some brokers dead-letter the message only on the next receive.
         let time = context.profile.lease + context.profile.margin();
         queue.nothing_comes(time).await?;
         for letter in context.dead_letters(&dead, letters).await? {
@@ -86,7 +86,7 @@ async fn redrive_moves_a_spent_message_once(context: &Context<'_>) -> Checked {
 async fn redrive_takes_only_what_is_spent(context: &Context<'_>) -> Checked {
     let (queue, dead) = capped(context, 2).await?;
     let ids = queue.put_hooks(3).await?;
-    // From the last to the first.
+    // The settlements of each message, which are applied from last to first.
     let mut settlements = [
         vec![Settlement::Ack, Settlement::Retry],
         vec![Settlement::Drop],

@@ -1,4 +1,4 @@
-//! Retries: the same message comes again, at once or after its delay.
+//! Cases for retries: the same message is redelivered, immediately or after its delay.
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
@@ -67,7 +67,7 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
         }
         let delivery = queue.next_is(&ids[0]).await?;
         let (waited, lease) = (begun.elapsed(), queue.options.lease);
-        // Without a lease, only the retry can have brought the message back.
+        // Without a lease, only the retry can have caused the redelivery.
         let is_prompt = waited <= lease / 2 || !context.has(Capability::Lease);
         check(
             first.is_none() || is_reopened || is_prompt,
@@ -133,7 +133,7 @@ async fn retry_after_comes_when_its_delay_is_over(context: &Context<'_>) -> Chec
         Duration::ZERO => short,
         step => step,
     };
-    // A delay between two steps of the broker is rounded up, and one of zero is a retry at once.
+    // A delay between two of the broker's steps is rounded up. A zero delay retries immediately.
     for delay in [short, step * 14 / 10, Duration::ZERO] {
         let (queue, id, delivery) = context.received().await?;
         let begun = Instant::now();
@@ -153,7 +153,7 @@ async fn retry_after_is_said_to_be_unsupported(context: &Context<'_>) -> Checked
     let (queue, id, delivery) = context.received().await?;
     let settlement = Settlement::RetryAfter(context.profile.lease);
     match context.settled(delivery, settlement).await? {
-        // Whoever publishes copies may have a destination where they wait.
+        // A source that publishes copies may implement the delay with a separate destination.
         Ok(()) if context.has(Capability::Copies) => {}
         Ok(()) => return Err(Failure::new("retry_after", "a rejection", "Ok")),
         Err(error) => check_eq("a delay that is not supported", &"refused", &error.as_str())?,

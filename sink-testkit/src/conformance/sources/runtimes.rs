@@ -77,7 +77,7 @@ async fn next(subscription: Arc<dyn Subscription>) -> Result<Box<dyn Delivery>, 
         if let Some(delivery) = subscription.receive(NonZeroUsize::MIN).await?.pop() {
             return Ok(delivery);
         }
-        // A receive that does not wait must not keep a paused clock from advancing.
+        // Let a paused clock advance even if `receive` returns immediately.
         sleep(Duration::from_millis(10)).await;
     }
 }

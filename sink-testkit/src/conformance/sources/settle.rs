@@ -1,4 +1,4 @@
-//! Acks, drops and late settlements: the message is gone, and no other.
+//! Cases for acks, drops and late settlements, each of which must affect only its own message.
 
 use std::sync::mpsc;
 use std::thread;
@@ -93,7 +93,7 @@ async fn ack_and_drop_consume_for_good(context: &Context<'_>) -> Checked {
     queue.is_gone().await?;
     let is_lost = leases.iter().any(Lease::is_lost);
     check_eq("the lease of a settled message is lost", &false, &is_lost)?;
-    // It did not come for it was gone, and not for nothing comes.
+    // A new message must arrive, which shows that the subscription was empty and not broken.
     let ids = queue.put_hooks(1).await?;
     queue.only_these_are_left(&ids).await
 }
@@ -103,7 +103,7 @@ async fn settlement_is_of_one_message(context: &Context<'_>) -> Checked {
     let received = queue.take(ids.len()).await?;
     let ids = ids_of(&received);
     let mut received: Vec<_> = received.into_iter().map(Some).collect();
-    // The first of all, so that a log which stores how far it came moves by one.
+    // Drop the first message, so that a log that stores only an offset advances by one.
     let settled = [
         (0, Settlement::Drop),
         (2, Settlement::Retry),
@@ -121,7 +121,7 @@ async fn settlement_is_of_one_message(context: &Context<'_>) -> Checked {
         let step = "an unconsumed message";
         check(came.contains(id), step, "a redelivery", "it is gone")?;
     }
-    // Where a place in the log is all that is stored, what was acked behind it comes too.
+    // A broker that stores only an offset also redelivers the later, acknowledged messages.
     match context.has(Capability::Lease) {
         true => check_same("redelivered messages", &expected, &came),
         false => Ok(()),
@@ -130,7 +130,7 @@ async fn settlement_is_of_one_message(context: &Context<'_>) -> Checked {
 
 async fn unsettled_messages_come_back(context: &Context<'_>) -> Checked {
     let (queue, _) = context.queue_of(0).await?;
-    // The id of what is no hook is empty.
+    // A message that is not a hook has an empty id.
     let messages = [
         StoredMessage::new("no hook at all").with_key("berth"),
         context.hook(),
@@ -156,7 +156,8 @@ async fn unsettled_messages_come_back(context: &Context<'_>) -> Checked {
     queue.only_these_are_left(&ids).await
 }
 
-/// A settlement that fails, all the time, for a source that tries again on its own.
+/// Checks that a settlement fails, with the error named `outcome` if one is given, and that `left`
+/// messages remain. The fault affects every request, because a source may retry internally.
 pub(super) async fn fails(
     context: &Context<'_>,
     settlement: Settlement,
@@ -227,7 +228,7 @@ async fn late_settlement_leaves_the_message_to_its_holder(context: &Context<'_>)
     queue.expire().await?;
     let leased = queue.take(2).await?;
     check_same("received messages", &ids, &ids_of(&leased))?;
-    // Before its source can know.
+    // Settle before the source can notice that the lease has expired.
     let settled = context.settled(late.remove(0), Settlement::Ack).await?;
     context.sleep(context.profile.margin() / 3).await;
     let left = queue.unsettled().await?;
@@ -265,7 +266,8 @@ async fn ack_of_one_delivered_twice_in_one_request(context: &Context<'_>) -> Che
     queue.left(0).await
 }
 
-/// Acks on a runtime of another thread, whose clock is the real one, while this runtime goes on.
+/// Acknowledges on another thread's runtime, which uses the real clock, while this runtime keeps
+/// running.
 async fn ack_elsewhere(
     context: &Context<'_>,
     delivery: Box<dyn Delivery>,
@@ -281,7 +283,7 @@ async fn ack_elsewhere(
         if let Ok(runtime) = runtime {
             let settling = async { timeout(limit, delivery.settle(Settlement::Ack)).await };
             let settled = runtime.block_on(settling);
-            // What it left on this runtime is gone before the other goes on.
+            // Cancel any tasks that the settlement left on this runtime before the case continues.
             drop(runtime);
             let _ = answer.send(settled);
         }
@@ -293,8 +295,8 @@ async fn ack_elsewhere(
             Err(mpsc::RecvTimeoutError::Disconnected) => {
                 return Err(Failure::new(STEP, "a result", "a panic"));
             }
-            // The other thread needs real time; a paused clock moves a little, for what
-            // this runtime has to do.
+            // The other thread needs real time. Sleeping also advances a paused clock, so that this
+            // runtime's tasks make progress.
             Err(mpsc::RecvTimeoutError::Timeout) => sleep(Duration::from_millis(1)).await,
         }
     }

@@ -1,4 +1,4 @@
-//! Stops, closes and restarts lose and repeat nothing.
+//! Cases that check that a stop, close or broker restart loses and duplicates no message.
 
 use std::time::Duration;
 
@@ -108,7 +108,7 @@ async fn close_is_honest(context: &Context<'_>) -> Checked {
     }
     queue.left(left.len()).await?;
     left.extend(queue.put_hooks(1).await?);
-    // An error says it as well as nothing does.
+    // A closed subscription may return either an error or an empty result.
     if let Ok(received) = queue.try_receive(1).await? {
         check_eq("deliveries of a closed subscription", &0, &received.len())?;
     }
@@ -118,7 +118,7 @@ async fn close_is_honest(context: &Context<'_>) -> Checked {
 
 async fn resume_after_close_loses_nothing(context: &Context<'_>) -> Checked {
     let (queue, mut ids) = context.queue_of(5).await?;
-    // Who subscribes and leaves consumes nothing.
+    // Opening and closing a subscription must not consume a message.
     let queue = queue.reopened().await?;
     let mut received = queue.take(2).await?;
     let first = received.remove(0);
@@ -143,7 +143,7 @@ async fn resume_after_a_restart_of_the_broker(context: &Context<'_>) -> Checked 
     let mut seen = Vec::new();
     let begun = Instant::now();
     while seen.len() < ids.len() && begun.elapsed() < context.profile.patience() {
-        // Whoever receives is told of the restart, and goes on.
+        // A receive may fail because of the restart, so errors are ignored.
         if let Ok(received) = queue.try_receive(1).await? {
             for delivery in received {
                 let id = id_of(delivery.received().body());

@@ -1,4 +1,4 @@
-//! Mutants of answers: error classes, replies, and the results of a batch.
+//! Sink mutants that mishandle error classes, responses, or the results of a batch.
 
 use std::time::Duration;
 
@@ -136,7 +136,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "a silent server: expected Unknown; observed NotStored",
         Seam::Outcome("Timeout", Outcome::NotStored),
     ),
-    // Replies.
+    // Responses.
     Mutant::new(
         "does not pause for a throttle",
         "a_throttle_asks_for_a_pause",

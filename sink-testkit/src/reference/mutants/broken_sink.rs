@@ -19,7 +19,7 @@ use super::link::{Later, lock};
 use super::parts::{Call, Draining, Honest, Parts, Said};
 use super::seam::Seam;
 
-/// Builds a sink with the mutant's fault.
+/// Builds a sink, applying the mutant's defect if it affects the options or the build.
 pub(in crate::reference) fn built(
     seam: Seam,
     options: &Value,
@@ -53,7 +53,7 @@ struct BrokenSink {
     seam: Seam,
 }
 
-/// The sink with the mutant's fault.
+/// Wraps a correct sink in one that applies the mutant's defect.
 pub(in crate::reference) fn wrapped(
     sink: Arc<dyn Sink>,
     parts: Arc<Parts>,
@@ -71,7 +71,7 @@ pub(in crate::reference) fn wrapped(
     Arc::new(BrokenSink { sink, parts, seam })
 }
 
-/// The first sink of a key, as the pool keeps it.
+/// The first sink built for a key, which is stored in the host's pool for `Seam::Shared`.
 #[derive(Debug)]
 struct First(Arc<dyn Sink>);
 
@@ -107,7 +107,7 @@ impl BrokenSink {
     }
 }
 
-/// The error with another class and outcome. Its source stays behind.
+/// Returns a copy of the error with another class and outcome, and without its source.
 fn remade(error: &SinkError, class: ErrorClass, outcome: Outcome) -> SinkError {
     let (code, text) = (error.code().to_owned(), error.text().to_owned());
     match class {
@@ -118,7 +118,7 @@ fn remade(error: &SinkError, class: ErrorClass, outcome: Outcome) -> SinkError {
     }
 }
 
-/// Does something with a call when it is dropped before its time.
+/// Calls `dropped` if the delivery is cancelled before it completes.
 struct Guard {
     dropped: fn(&Call),
     call: Option<Call>,
@@ -132,7 +132,7 @@ impl Drop for Guard {
     }
 }
 
-/// What becomes of one delivery.
+/// Runs one delivery with the mutant's defect.
 async fn delivered(seam: Seam, mut call: Call) -> Answer {
     for memory in [&call.parts.own, &call.parts.host] {
         if let Some(error) = lock(&memory.spoiled).clone() {
@@ -166,7 +166,7 @@ async fn delivered(seam: Seam, mut call: Call) -> Answer {
     };
     let answer = call.deliver().await;
     if let Some(guard) = &mut guard {
-        // One more suspension, at which it is stored already.
+        // Add an await point, so that the delivery can be cancelled after the message is stored.
         tokio::task::yield_now().await;
         guard.call = None;
     }
@@ -182,7 +182,7 @@ async fn delivered(seam: Seam, mut call: Call) -> Answer {
         }),
         _ => answer,
     };
-    // What another delivery spoiled meanwhile.
+    // Another delivery may have set the shared error in the meantime.
     let spoiled = lock(&call.parts.own.spoiled).clone();
     match spoiled {
         Some(error) if answer.is_ok() => Err(error),
@@ -192,7 +192,7 @@ async fn delivered(seam: Seam, mut call: Call) -> Answer {
 
 #[async_trait]
 impl Sink for BrokenSink {
-    // Not as an `async fn`: a mutant may begin before anybody polls.
+    // This is not an `async fn`, so that a mutant can start the delivery before the first poll.
     fn deliver<'s, 'e, 'c, 'f>(
         &'s self,
         envelope: &'e Envelope,

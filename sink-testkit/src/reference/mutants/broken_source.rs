@@ -1,4 +1,4 @@
-//! The reference source with a mutant's fault.
+//! The reference source with a mutant's defect.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +19,7 @@ use super::link::lock;
 use super::seam::Seam;
 use crate::reference::source::ReferenceSource;
 
-/// The source with the mutant's fault.
+/// Wraps the reference source in one that applies the mutant's defect.
 pub(in crate::reference) fn broken(inner: ReferenceSource, seam: Seam) -> Arc<dyn Source> {
     Arc::new(BrokenSource { inner, seam })
 }
@@ -147,7 +147,7 @@ impl Subscription for BrokenSubscription {
 
 #[derive(Debug)]
 struct BrokenDelivery {
-    /// `None` once it is settled.
+    /// `None` once the delivery is settled.
     inner: Option<Box<dyn Delivery>>,
     seam: Seam,
     received: Received,

@@ -1,4 +1,4 @@
-//! Mutants of what is stored: lost, doubled, changed, or taken for a repeat.
+//! Sink mutants that lose, duplicate, alter or wrongly deduplicate messages.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -146,7 +146,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             result
         }),
     ),
-    // What arrives is what was captured.
+    // Message content.
     Mutant::new(
         "replaces what is no text",
         "every_envelope_arrives_as_it_is",
@@ -337,7 +337,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "max_attributes: expected at most 9",
         Seam::Said(|_, said| said.guarantees.max_attributes = Some(9)),
     ),
-    // Repeats.
+    // Deduplication.
     Mutant::new(
         "swallows repeats without having promised to recognise them",
         "repeats_are_recognised_as_declared",
@@ -414,7 +414,7 @@ pub(super) fn now(answer: Answer) -> Later<Answer> {
     Box::pin(async { answer })
 }
 
-/// Delivers, or answers Ok all the same.
+/// Delivers if `is_delivered` is true, and otherwise returns `Ok` without sending.
 fn deliver_if(is_delivered: bool, call: Call) -> Later<Answer> {
     match is_delivered {
         true => Box::pin(async move { call.deliver().await }),
@@ -422,7 +422,7 @@ fn deliver_if(is_delivered: bool, call: Call) -> Later<Answer> {
     }
 }
 
-/// An error of this code is every other delivery's too.
+/// If the result is an error with this code, makes the sink's other deliveries fail too.
 pub(super) fn spreads(call: &Call, answer: Answer, code: &'static str) -> Answer {
     if is_code(&answer, code) {
         call.parts.own.spoil(code);
@@ -435,7 +435,7 @@ fn is_repeat(call: &Call) -> bool {
     !call.parts.own.is_new(id)
 }
 
-/// Marks the deduplication ids of a request.
+/// Appends a suffix to every deduplication id in a request.
 fn mark(request: &mut Request, mark: &str) {
     for Entry { message, .. } in &mut request.entries {
         message.dedup_id = message.dedup_id.take().map(|id| format!("{id}-{mark}"));
@@ -453,7 +453,7 @@ fn size(bytes: usize) -> std::num::NonZeroUsize {
     std::num::NonZeroUsize::new(bytes).unwrap_or(std::num::NonZeroUsize::MIN)
 }
 
-/// The bytes of a message's metadata.
+/// Returns the total size of the names and values of a message's attributes.
 fn metadata_bytes(message: &Message<'_>) -> usize {
     let attributes = message.attributes();
     let bytes = attributes

@@ -1,4 +1,4 @@
-//! Changes that several mutants make, to envelopes, messages, replies and settlements.
+//! Helpers with which mutants alter envelopes, messages, responses and settlements.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use dispatch_api::message::HeaderField;
 use crate::conformance::{Operation, StoredMessage};
 use crate::reference::wire::{Handed, Replied, Reply, Request};
 
-/// Longer than anything here may take.
+/// A duration that exceeds every time limit in the cases.
 pub(super) const DAY: Duration = Duration::from_secs(86_400);
 
-/// Whether it is an error of this code.
+/// Returns whether the result is an error with this code.
 pub(super) fn is_code(answer: &Answer, code: &str) -> bool {
     answer.as_ref().is_err_and(|error| error.code() == code)
 }
 
-/// The envelope with another body.
+/// Returns a copy of the envelope with a changed body.
 pub(super) fn with_body(envelope: &Envelope, change: fn(&[u8]) -> Vec<u8>) -> Envelope {
     let (id, source) = (envelope.id(), envelope.source_id());
     let body = change(envelope.body());
@@ -38,20 +38,20 @@ pub(super) fn with_body(envelope: &Envelope, change: fn(&[u8]) -> Vec<u8>) -> En
     other
 }
 
-/// The envelope with other headers.
+/// Returns the envelope with changed headers.
 pub(super) fn with_headers(envelope: Envelope, change: fn(&mut Vec<HeaderField>)) -> Envelope {
     let mut headers = envelope.headers().to_vec();
     change(&mut headers);
     envelope.with_headers(headers)
 }
 
-/// Changes the text of a message.
+/// Changes the body of a message, as text.
 pub(super) fn in_text(message: &mut StoredMessage, change: fn(String) -> String) {
     let text = String::from_utf8_lossy(&message.body).into_owned();
     message.body = change(text).into();
 }
 
-/// What was received, with another id, body or lease.
+/// Returns a copy of a received message with a changed id, body or lease.
 pub(super) fn rebuilt(
     received: &Received,
     change: impl FnOnce(&mut String, &mut Bytes, &mut Lease),
@@ -67,14 +67,14 @@ pub(super) fn rebuilt(
         .with_sent_at(received.sent_at())
 }
 
-/// Leaves messages out of a reply.
+/// Removes the messages for which `is_kept` is false from a response.
 pub(super) fn retain(reply: &mut Replied, is_kept: fn(&Handed) -> bool) {
     if let Ok(Reply::Messages(messages)) = reply {
         messages.retain(is_kept);
     }
 }
 
-/// An ack of those messages that came.
+/// Returns a request that acknowledges the messages in a response for which `is_acked` is true.
 pub(super) fn ack_of(
     request: &Request,
     reply: &Replied,
@@ -102,7 +102,7 @@ pub(super) fn every_answer_is(reply: &mut Replied, answer: &Result<(), String>) 
     }
 }
 
-/// Takes a settlement of this kind for one that was carried out.
+/// Reports every settlement of this kind as successful, even if it failed.
 pub(super) fn hopes(
     kind: Settlement,
     settlement: Settlement,

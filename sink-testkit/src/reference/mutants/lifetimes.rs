@@ -1,5 +1,5 @@
-//! Mutants of what runs beside each other: cancellation, tenants, order, draining; and of what is
-//! told of it.
+//! Sink mutants that break cancellation, tenant isolation, ordering, draining or telemetry, or that
+//! leak secrets.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -185,7 +185,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
             })
         }),
     ),
-    // Draining, and connections that end.
+    // Draining and closed connections.
     Mutant::new(
         "keeps one client for the host, which the first drain closes",
         "a_drain_ends_one_sink_and_no_other",
@@ -344,13 +344,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     ),
 ];
 
-/// Bypasses the batcher, which keeps the order.
+/// Bypasses the batcher, which is responsible for ordering.
 fn unbatched(mut call: Call) -> Later<Answer> {
     call.sink = Arc::new(call.parts.reconfigured(|config| config.batching = None));
     Box::pin(async move { call.deliver().await })
 }
 
-/// One delivery of a sink at a time, in the order in which they came.
+/// Runs the sink's deliveries one at a time, in order of arrival.
 fn one_by_one(call: Call) -> Later<Answer> {
     Box::pin(async move {
         let _turn = call.parts.own.turn.acquire().await;
@@ -358,7 +358,8 @@ fn one_by_one(call: Call) -> Later<Answer> {
     })
 }
 
-/// Refuses what is over a ceiling by a count that forgets nobody who left.
+/// Rejects deliveries above a limit. The count is shared by all tenants, and is not decremented
+/// when a delivery is cancelled.
 fn bounded(call: Call, ceiling: fn(&BatchSettings) -> usize) -> Later<Answer> {
     Box::pin(async move {
         let room = call.parts.config.batching.as_ref().map_or(0, ceiling);
@@ -372,7 +373,7 @@ fn bounded(call: Call, ceiling: fn(&BatchSettings) -> usize) -> Later<Answer> {
     })
 }
 
-/// Calls nobody any more once a request could not be sent.
+/// Sends the request, unless an earlier one has failed or has not completed.
 pub(super) fn gives_up(link: Link, request: Request) -> Later<Replied> {
     Box::pin(async move {
         if link.own.next() > 0 {

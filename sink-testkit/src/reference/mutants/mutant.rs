@@ -1,4 +1,4 @@
-//! A row of the table of mutants.
+//! The definition of a mutant: a defect, and the case that must detect it.
 
 use super::seam::Seam;
 use crate::reference::mode::Mode;
@@ -13,14 +13,14 @@ pub struct Mutant {
     pub case: &'static str,
     /// The text that the case's failure must contain.
     pub says: &'static str,
-    /// The mode in which it runs.
+    /// The mode of the reference plugin in which the mutant runs.
     pub mode: &'static str,
     /// The injected defect.
     pub(in crate::reference) seam: Seam,
 }
 
 impl Mutant {
-    /// A mutant in the mode `ordered-batched`, which declares the most.
+    /// Creates a mutant in the mode `ordered-batched`, which declares the most capabilities.
     pub(super) const fn new(
         fault: &'static str,
         case: &'static str,
@@ -36,7 +36,7 @@ impl Mutant {
         }
     }
 
-    /// Runs it in another mode.
+    /// Selects another mode for the mutant.
     pub(super) const fn in_mode(mut self, mode: Mode) -> Self {
         self.mode = mode.name();
         self

@@ -1,4 +1,4 @@
-//! Mutants of options, their schema, and what a sink says of itself.
+//! Sink mutants with defects in their options, their schema, or the properties that they report.
 
 use dispatch_api::plugin::{ConcurrencyLimit, Fingerprint, Ordering, Problems, SinkPlugin};
 use serde_json::{Map, Value, json};
@@ -130,7 +130,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "secret marked writeOnly",
         Seam::Plugin(&UNMARKED),
     ),
-    // What a host sees of it.
+    // Properties that the host sees.
     Mutant::new(
         "has a kind that is no word",
         "equal_options_are_one_sink",

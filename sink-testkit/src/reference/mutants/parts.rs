@@ -1,4 +1,4 @@
-//! The values that the code of a sink's mutant receives.
+//! The arguments that are passed to the code of a sink mutant.
 
 use std::convert::Infallible;
 use std::num::NonZeroUsize;
@@ -19,17 +19,17 @@ use crate::reference::wire::Wire;
 
 pub(super) type Honest<'h> = &'h dyn Fn(&Value) -> Result<Arc<dyn Sink>, Problems>;
 
-/// Builds a sink from options, with the honest way at hand.
+/// Builds a mutant's sink from options. The last argument builds a sink without the defect.
 pub(super) type BuildMutant =
     fn(&Value, &HostServices, Honest<'_>) -> Result<Arc<dyn Sink>, Problems>;
 
-/// What a mutant of a sink can work with.
+/// The configuration, connections and state that are available to a sink mutant.
 pub(in crate::reference) struct Parts {
     pub(super) config: ReferenceConfig,
     pub(super) broker: Arc<Broker>,
     pub(super) services: HostServices,
     pub(in crate::reference) link: Link,
-    /// What it remembers in this sink, and in all of a host.
+    /// The mutant's state for this sink. `host` is the state shared by all sinks of the host.
     pub(super) own: Arc<Memory>,
     pub(super) host: Arc<Memory>,
 }
@@ -57,7 +57,7 @@ impl Parts {
         })
     }
 
-    /// An honest sink of another configuration.
+    /// Builds a correct sink with a changed configuration.
     pub(super) fn reconfigured(&self, change: impl FnOnce(&mut ReferenceConfig)) -> ReferenceSink {
         let mut config = self.config.clone();
         change(&mut config);
@@ -65,10 +65,10 @@ impl Parts {
     }
 }
 
-/// One delivery.
+/// The arguments of one call to `Sink::deliver`.
 #[derive(Clone)]
 pub(in crate::reference) struct Call {
-    /// The honest sink.
+    /// The correct sink that the mutant wraps.
     pub(super) sink: Arc<dyn Sink>,
     pub(super) envelope: Envelope,
     pub(super) ctx: DeliveryContext,
@@ -76,21 +76,21 @@ pub(in crate::reference) struct Call {
 }
 
 impl Call {
-    /// Delivers honestly.
+    /// Delivers through the correct sink.
     pub(super) async fn deliver(&self) -> Answer {
         self.sink.deliver(&self.envelope, &self.ctx).await
     }
 
-    /// Delivers once more, whoever waits for it.
+    /// Delivers again in a detached task.
     pub(super) fn again(&self) {
         let call = self.clone();
-        // It may be dropped by a panic, which has to stay the only one.
+        // This can run during a panic, so it must not panic again if there is no runtime.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { call.deliver().await });
         }
     }
 
-    /// Delivers honestly after this pause, whoever waits for it.
+    /// Delivers through the correct sink in a detached task, after a delay.
     pub(super) fn deliver_later(self, pause_ms: u64) {
         tokio::spawn(async move {
             tokio::time::sleep(Duration::from_millis(pause_ms)).await;
@@ -99,15 +99,15 @@ impl Call {
     }
 }
 
-/// One drain.
+/// The arguments of one call to `Sink::drain`.
 pub(in crate::reference) struct Draining {
-    /// The honest sink.
+    /// The correct sink that the mutant wraps.
     pub(super) sink: Arc<dyn Sink>,
     pub(super) deadline: Instant,
     pub(super) parts: Arc<Parts>,
 }
 
-/// What a sink says of itself.
+/// The properties that a sink reports about itself.
 pub(in crate::reference) struct Said {
     pub(super) durable: bool,
     pub(super) guarantees: Guarantees,

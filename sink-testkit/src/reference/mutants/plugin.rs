@@ -26,13 +26,13 @@ pub(in crate::reference) static PLUGIN: SinkPlugin = SinkPlugin::new(
     build,
 );
 
-/// What the fixture and the sinks of one host share.
+/// The state that the fixture shares with the sinks of one host.
 #[derive(Debug)]
 pub(in crate::reference) struct World {
     pub(in crate::reference) broker: Arc<Broker>,
     /// The broker at [`OTHER_HOST`].
     pub(in crate::reference) other_broker: Arc<Broker>,
-    /// What is broken.
+    /// The injected defect, if any.
     pub(in crate::reference) seam: Option<Seam>,
     pub(in crate::reference) mode: Mode,
 }
@@ -52,7 +52,7 @@ impl Wire for World {
     }
 }
 
-/// What the fixture put into the host's pool.
+/// Returns the [`World`] that the fixture put into the host's pool.
 pub(super) fn world(services: &HostServices) -> Result<Arc<World>, Problems> {
     services.pool().get_or_try_create(WORLD, || {
         let mut problems = Problems::new();

@@ -1,4 +1,4 @@
-//! Sources broken on purpose in what is received.
+//! Source mutants with defects in receiving.
 
 use std::time::Duration;
 

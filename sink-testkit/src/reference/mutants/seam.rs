@@ -20,77 +20,80 @@ use crate::reference::wire::{Replied, Request, Results};
 /// An injection point, with the code that runs there.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::reference) enum Seam {
-    // How a sink is built.
-    /// Changes the options before they are read.
+    // Building a sink.
+    /// Changes the options before they are parsed.
     Options(fn(&mut Map<String, Value>)),
-    /// Changes place and text of each problem of the options.
+    /// Changes the path and text of each problem with the options.
     Problem(fn(&Value, String, String) -> (String, String)),
-    /// Builds otherwise, with the honest way at hand.
+    /// Replaces the build function. The replacement can call the correct one.
     Build(BuildMutant),
-    /// Gives the first sink of this key within a host the place of every later one.
+    /// Reuses the host's first sink with this key in place of every later one.
     Shared(fn(&ReferenceConfig) -> String),
-    /// Another plugin, which builds honest sinks.
+    /// Replaces the plugin with another, which builds correct sinks.
     Plugin(&'static SinkPlugin),
-    /// Changes what the options came to.
+    /// Changes the parsed configuration.
     Config(fn(&mut ReferenceConfig)),
 
-    // What a sink does.
-    /// Changes what the sink says of itself.
+    // The behaviour of a sink.
+    /// Changes the properties that the sink reports about itself.
     Said(fn(&Parts, &mut Said)),
     /// Changes the envelope before it is delivered.
     Envelope(fn(&DeliveryContext, Envelope) -> Envelope),
     /// Changes the context of a delivery.
     Attempt(fn(DeliveryContext) -> DeliveryContext),
-    /// Refuses what is over the limit by a count of its own.
+    /// Enforces the message size limit with this function's count of bytes.
     Counted(fn(&Message<'_>) -> usize),
-    /// Delivers otherwise.
+    /// Replaces `Sink::deliver`.
     Deliver(fn(Call) -> Later<Answer>),
-    /// Does this when a delivery is dropped before its answer.
+    /// Runs when a delivery is cancelled before it completes.
     Dropped(fn(&Call)),
-    /// Changes the answer.
+    /// Changes the result of a delivery.
     Answer(fn(&Call, Answer) -> Answer),
-    /// Changes the class of errors of this code; of all, if it is empty.
+    /// Changes the class of errors with this code, or of all errors if the code is empty.
     Class(&'static str, ErrorClass),
-    /// Changes the outcome of errors of this code.
+    /// Changes the outcome of errors with this code.
     Outcome(&'static str, Outcome),
     /// Changes the result of a health check.
     Check(fn(&Parts, Result<(), SinkError>) -> Result<(), SinkError>),
-    /// Drains otherwise.
+    /// Replaces `Sink::drain`.
     Drain(fn(Draining) -> Later<DrainReport>),
 
-    // What goes to the broker and back.
+    // Requests to the broker, and their responses.
     /// Changes a request.
     Request(fn(&Link, &mut Request)),
-    /// Changes a message on its way, unnoticed: the reply has the digests of what was sent.
+    /// Changes a message in flight. The response has the digests of the original message, so the
+    /// sink cannot detect the change.
     Entry(fn(&mut StoredMessage)),
-    /// Changes a reply.
+    /// Changes a response.
     Reply(fn(&Request, &mut Replied)),
     /// Changes the results of a send.
     Results(fn(&Request, &mut Results)),
-    /// Asks for something more soon after a request.
+    /// Sends an additional request shortly after a response.
     Also(fn(&Request, &Replied) -> Option<Request>),
-    /// Carries a request otherwise.
+    /// Replaces the transport of a request.
     Carry(fn(Link, Request) -> Later<Replied>),
 
-    // What a source does.
-    /// Changes its settings.
+    // The behaviour of a source.
+    /// Changes the source's settings.
     Settings(fn(&mut SourceSettings)),
-    /// Changes the plan of a subscription that opens, and the broker before it does.
+    /// Changes the plan or the broker before a subscription opens.
     Open(fn(&mut SubscriptionPlan, &Broker, &SourceSettings)),
-    /// Changes what a delivery shows; the number says how often this subscription handed it out.
+    /// Changes a received message. The number counts its deliveries by this subscription.
     Received(fn(Received, u32) -> Received),
-    /// Lets a cancelled receive continue, and settles its messages or holds them for ever.
+    /// Lets a cancelled receive continue, and settles its messages or, with `None`, holds them
+    /// forever.
     Cancelled(Option<Settlement>),
     /// Runs every receive on the runtime that opened the subscription.
     FirstRuntime,
-    /// Changes with what a delivery is settled.
+    /// Changes the settlement of a delivery.
     Settle(fn(Settlement, &Received) -> Settlement),
-    /// Changes what a settlement answers.
+    /// Changes the result of a settlement.
     Settled(fn(Settlement, Result<(), SettleError>) -> Result<(), SettleError>),
-    /// Answers a settlement at once, and makes it after this time.
+    /// Reports a settlement as successful immediately, and performs it after the returned delay.
     Early(fn(Settlement) -> Option<Duration>),
-    /// Settles a delivery that is dropped, or extends it for ever.
+    /// Settles a delivery when it is dropped or, with `None`, extends its lease forever.
     Abandoned(Option<Settlement>),
-    /// Asks for a message at each close, settles it so, and is not closed.
+    /// Leaves the subscription open on `close`. With a settlement, `close` also receives once, and
+    /// settles the message if there is one.
     Closing(Option<Settlement>),
 }

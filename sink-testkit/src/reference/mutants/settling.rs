@@ -1,4 +1,4 @@
-//! Sources broken on purpose in acks, drops and retries.
+//! Source mutants with defects in acks, drops and retries.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -17,7 +17,7 @@ use crate::reference::mode::Mode;
 use crate::reference::wire::{Handle, Refusal, Reply};
 
 thread_local! {
-    /// Whether this thread has received.
+    /// Whether a receive has run on this thread.
     static IS_HOME: Cell<bool> = const { Cell::new(false) };
 }
 

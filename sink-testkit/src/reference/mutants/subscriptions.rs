@@ -1,4 +1,4 @@
-//! Sources broken on purpose in holds, redrive policies, order and the end of a subscription.
+//! Source mutants with defects in leases, redrive policies, ordering, shutdown and recovery.
 
 use std::time::Duration;
 
