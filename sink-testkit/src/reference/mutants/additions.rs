@@ -49,7 +49,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::Entry(|message| message.key = Some("quay-7/harbor".to_owned())),
     ),
     Mutant::new(
-        "deduplicates by the envelope's id in spite of the caller's",
+        "deduplicates by the envelope's id instead of the caller's",
         "an_own_deduplication_id_replaces_the_envelopes",
         "the stored ids",
         Seam::Entry(|message| message.dedup_id = Some(message.envelope_id())),

@@ -16,19 +16,19 @@ use crate::reference::wire::{Refusal, Results};
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
-        "takes every failure for one that time heals",
+        "classifies every error as transient",
         "each_error_has_its_class",
         "row DestinationMissing: expected \"config\"",
         Seam::Class("", ErrorClass::Transient),
     ),
     Mutant::new(
-        "does not say of a throttled message that it is not stored",
+        "reports the outcome of a throttled message as unknown",
         "each_error_has_its_class",
         "row Throttled: expected NotStored",
         Seam::Outcome("Throttled", Outcome::Unknown),
     ),
     Mutant::new(
-        "fails for ever once it has failed",
+        "fails every delivery after its first",
         "each_error_has_its_class",
         "the delivery after DestinationMissing: expected Ok",
         Seam::Answer(|call, answer| {
@@ -49,7 +49,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "makes a code for each error",
+        "generates a unique code for each configuration error",
         "each_error_has_its_class",
         "the code of DestinationMissing",
         Seam::Answer(|call, answer| {
@@ -62,7 +62,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "sends up to three times before it says that the service failed",
+        "sends a throttled request three times before it returns the error",
         "a_failure_is_not_sent_again",
         "requests at Throttled: expected 1; observed 3",
         Seam::Carry(|link, request| {
@@ -78,7 +78,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "answers with an error, and delivers the message later",
+        "returns an error, and delivers the message later",
         "a_failure_is_not_sent_again",
         "messages after failures: expected 0",
         Seam::Deliver(|call| {
@@ -92,7 +92,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "gives a message up when it does not know the error",
+        "classifies an unknown error as permanent",
         "an_unknown_error_loses_no_message",
         "expected a retryable class; observed permanent",
         Seam::Class("ServiceError", ErrorClass::Permanent),
@@ -110,19 +110,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "tries again and again with a secret that is refused",
+        "classifies rejected credentials as a transient error",
         "refused_credentials_are_a_config_error",
         "a wrong secret: expected \"config\"",
         Seam::Class("BadCredentials", ErrorClass::Transient),
     ),
     Mutant::new(
-        "gives a message up for want of credentials",
+        "classifies missing credentials as a permanent error",
         "missing_credentials_lose_no_message",
         "expected config or a retryable class",
         Seam::Class("NoCredentials", ErrorClass::Permanent),
     ),
     Mutant::new(
-        "keeps the credentials that it found first",
+        "never reloads its credentials",
         "credentials_rotate_without_a_rebuild",
         "deliveries with other credentials: expected Ok",
         Seam::Request(|link, request| {
@@ -131,20 +131,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes a message for not stored when nobody answers",
+        "reports a timed-out message as not stored",
         "an_unreachable_server_is_transient_in_time",
         "a silent server: expected Unknown; observed NotStored",
         Seam::Outcome("Timeout", Outcome::NotStored),
     ),
     // Responses.
     Mutant::new(
-        "does not pause for a throttle",
+        "classifies a throttle as transient",
         "a_throttle_asks_for_a_pause",
         "expected retry_after; observed transient",
         Seam::Class("Throttled", ErrorClass::Transient),
     ),
     Mutant::new(
-        "pauses for its own time whatever the destination asks for",
+        "ignores the destination's retry hint",
         "a_hint_of_a_pause_is_read_and_bounded",
         "the hint `7`: expected a delay of 7s",
         Seam::Reply(|_, replied| {
@@ -154,7 +154,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes a hint as it is, however long",
+        "does not cap a retry hint",
         "a_hint_of_a_pause_is_read_and_bounded",
         "the hint `1e30`: expected a delay of 0ns to 3600s",
         Seam::Answer(|_, answer| {
@@ -167,19 +167,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "does not look at the host's deadline",
+        "ignores the host's deadline",
         "a_delivery_without_a_reply_ends_in_time",
         "the host's deadline: expected completion within",
         Seam::Attempt(|ctx| ctx.with_deadline(Instant::now() + Duration::from_secs(3_600))),
     ),
     Mutant::new(
-        "waits for as long as it likes",
+        "ignores its configured timeout",
         "a_delivery_without_a_reply_ends_in_time",
         "the sink's own limit: expected completion within",
         Seam::Config(|config| config.timeout = Duration::from_secs(60)),
     ),
     Mutant::new(
-        "makes a success of whatever it does not understand",
+        "treats an unreadable response as a success",
         "a_success_that_is_not_understood_is_unknown",
         "a success of Empty: expected an error; observed Ok",
         Seam::Answer(|_, answer| match is_code(&answer, "UnexpectedReply") {
@@ -188,7 +188,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "checks digests only of what a dispatcher delivers",
+        "ignores a wrong digest in a direct delivery",
         "a_wrong_digest_leaves_the_outcome_unknown",
         "a wrong digest of the body: expected an error; observed Ok",
         Seam::Answer(|call, answer| match is_code(&answer, "DigestMismatch") {
@@ -197,13 +197,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "gives a message up when it does not understand an error",
+        "classifies a proxy's error as permanent",
         "an_error_of_something_in_between_is_retried",
         "a foreign error of status 500: expected a retryable class",
         Seam::Class("ServiceError", ErrorClass::Permanent),
     ),
     Mutant::new(
-        "writes down a reply that it does not understand",
+        "logs the body of an unreadable error response",
         "an_error_of_something_in_between_is_retried",
         "a foreign error of status 502: expected no secret and no payload",
         Seam::Reply(|_, replied| {
@@ -213,7 +213,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "sends the request to wherever the reply points",
+        "follows a redirect",
         "a_redirect_is_not_followed",
         "requests at the other host: expected 0",
         Seam::Carry(|link, mut request| {
@@ -232,7 +232,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes the next reply for its own, whosever it is",
+        "attributes a late response to the next request",
         "a_late_reply_answers_nobody_else",
         "a delivery without a fault: expected Ok",
         Seam::Carry(|link, request| {
@@ -263,7 +263,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )
     .in_mode(Mode::PlainSingle),
     Mutant::new(
-        "gives the entries of a request one id",
+        "gives every entry of a request the same id",
         "deliveries_share_requests_as_declared",
         "distinct ids of entries: expected 5; observed 1",
         Seam::Request(|_, request| {
@@ -273,7 +273,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "puts one message more into a request than it may",
+        "exceeds the entry limit of a request by one",
         "a_request_holds_no_more_than_it_may",
         "the most messages of a request: expected Some(10); observed Some(11)",
         Seam::Config(|config| {
@@ -283,19 +283,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "makes a request one byte larger than it may",
+        "exceeds the size limit of a request by one byte",
         "a_request_holds_no_more_than_it_may",
         "bytes of a request: expected at most 16384; observed Some(16385)",
         Seam::Config(|config| batches(config, |it| it.max_bytes += 1)),
     ),
     Mutant::new(
-        "lets a direct delivery wait for company",
+        "makes a direct delivery wait for a batch",
         "a_batch_waits_no_longer_than_it_has_to",
         "a direct delivery: expected completion within",
         Seam::Attempt(|ctx| DeliveryContext::attempt(ctx.attempt_number())),
     ),
     Mutant::new(
-        "gives every failed message the failure of the first",
+        "reports the first failed entry's error for every failed entry",
         "each_caller_of_a_batch_gets_its_own_answer",
         "caller 1 of a batch with different failures: expected \"retry_after\"",
         Seam::Results(|_, results| {
@@ -306,7 +306,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes a message that is in both lists for stored",
+        "treats an entry reported as both stored and failed as stored",
         "each_caller_of_a_batch_gets_its_own_answer",
         "in both lists: expected an error; observed Ok",
         Seam::Results(|_, Results { stored, failed }| {
@@ -314,7 +314,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "distrusts a whole reply that has more results than messages",
+        "discards all results of a response that has more results than entries",
         "each_caller_of_a_batch_gets_its_own_answer",
         "caller 0 of a batch with a message with two results: expected Ok",
         Seam::Results(|request, results| {
@@ -324,7 +324,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "matches results by their place in the reply",
+        "matches results to entries by position",
         "each_caller_of_a_batch_gets_its_own_answer",
         "results in reverse: expected Ok",
         Seam::Results(|request, results| {
@@ -336,7 +336,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "makes a deduplication id for each attempt",
+        "generates a new deduplication id for each attempt",
         "a_failed_member_alone_is_sent_again",
         "its deduplication ids: expected 1; observed 2",
         Seam::Request(|link, request| {
@@ -347,7 +347,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "tells the failure of a request to every other caller",
+        "reports a lost request to only half of its callers",
         "a_failed_request_fails_its_own_members",
         "a message of the second request: expected an error; observed Ok",
         Seam::Answer(|call, answer| match is_code(&answer, "ConnectionLost") {

@@ -21,13 +21,13 @@ use crate::reference::wire::{Entry, Request};
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
-        "answers Ok and sends nothing",
+        "returns Ok and sends nothing",
         "what_is_delivered_is_read_back",
         "observed 0 messages",
         Seam::Deliver(|_| now(Ok(Receipt::new()))),
     ),
     Mutant::new(
-        "waits for the answer a little, and answers Ok all the same",
+        "returns Ok if the confirmation takes longer than 100 ms",
         "ok_means_that_the_destination_confirmed",
         "expected no result yet",
         Seam::Deliver(|call| {
@@ -41,7 +41,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "says that a message was refused, and stores it",
+        "reports a message as rejected, but stores it",
         "a_message_too_large_is_refused_alone",
         "leaked rejection",
         Seam::Deliver(|call| {
@@ -57,13 +57,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "refuses the neighbours of a message that is too large",
+        "fails the other deliveries when one message is too large",
         "a_message_too_large_is_refused_alone",
         "caller 0 of a few with a message too large: expected Ok",
         Seam::Answer(|call, answer| spreads(call, answer, "MessageTooLarge")),
     ),
     Mutant::new(
-        "sends what it is given to the destination of the host's first sink",
+        "sends every message to the destination of the host's first sink",
         "a_message_goes_to_its_own_destination",
         "phantom",
         Seam::Shared(|_| "one for all".to_owned()),
@@ -96,7 +96,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "answers Ok as soon as the message is in its own buffer",
+        "returns Ok as soon as the message is buffered",
         "a_sink_works_on_every_thread",
         "lost",
         Seam::Deliver(|call| {
@@ -105,7 +105,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "delivers on the thread that it was built on, and nowhere else",
+        "works only on the thread that built it",
         "a_sink_works_on_every_thread",
         "deliver on another thread: expected Ok",
         Seam::Answer(|call, answer| match std::thread::current().id() {
@@ -114,7 +114,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "begins a delivery before anybody polls it",
+        "starts a delivery before its future is polled",
         "nothing_happens_unasked",
         "unsolicited messages",
         Seam::Deliver(|call| {
@@ -148,7 +148,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     ),
     // Message content.
     Mutant::new(
-        "replaces what is no text",
+        "replaces invalid UTF-8 in a body",
         "every_envelope_arrives_as_it_is",
         "the body of invalid UTF-8",
         Seam::Envelope(|_, envelope| {
@@ -158,7 +158,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "reads a JSON body and writes it anew",
+        "parses and re-encodes a JSON body",
         "every_envelope_arrives_as_it_is",
         "the body of keys out of order, and twice",
         Seam::Envelope(|_, envelope| {
@@ -171,7 +171,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes equal bodies for one message",
+        "deduplicates messages with equal bodies",
         "every_envelope_arrives_as_it_is",
         "the other of two equal bodies: expected it is stored",
         Seam::Deliver(|call| {
@@ -182,7 +182,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "panics when there is nothing in the body",
+        "panics on an empty body",
         "every_envelope_arrives_as_it_is",
         "deliver an empty body: expected Ok; observed transient: SinkPanicked",
         Seam::Envelope(|_, envelope| match envelope.body().is_empty() {
@@ -201,7 +201,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "forwards all headers whatever is chosen",
+        "ignores the configured header forwarding",
         "every_envelope_arrives_as_it_is",
         "the field headers of a list of one header",
         Seam::Attempt(|ctx| ctx.with_forward_headers(HeaderForwarding::Default)),
@@ -237,13 +237,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "sends six pairs of metadata",
+        "sends only the first six attributes",
         "every_envelope_arrives_as_it_is",
         "the names of the metadata of",
         Seam::Entry(|entry| entry.attributes.truncate(6)),
     ),
     Mutant::new(
-        "sends a copy that stands for a retry as the original",
+        "omits the redelivery attribute of a retry copy",
         "every_envelope_arrives_as_it_is",
         "a copy for a retry: expected it is stored",
         Seam::Entry(|entry| {
@@ -253,26 +253,26 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "makes spaces of control characters in metadata",
+        "replaces control characters in metadata with spaces",
         "every_envelope_arrives_as_it_is",
         "the field dedupe_key of U+0001 in metadata: expected it arrives unchanged",
         Seam::Envelope(|_, envelope| keyed(envelope, |key| key.replace(char::is_control, " "))),
     ),
     Mutant::new(
-        "makes the key of the source alone",
+        "omits the tenant from the key",
         "every_envelope_arrives_as_it_is",
         "the key of an empty body",
         Seam::Entry(|entry| entry.key = Some("/harbor".to_owned())),
     ),
     Mutant::new(
-        "groups messages where it is said to have no key",
+        "sets a key although it declares none",
         "every_envelope_arrives_as_it_is",
         "the key of an empty body: expected None",
         Seam::Entry(|entry| entry.key = Some("harbor".to_owned())),
     )
     .in_mode(Mode::PlainSingle),
     Mutant::new(
-        "answers with the receipt of the delivery before",
+        "returns the receipt of the previous delivery",
         "every_envelope_arrives_as_it_is",
         "the receipt of an empty body",
         Seam::Answer(|call, answer| {
@@ -282,20 +282,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "gives receipts where it is said to give none",
+        "returns receipts although it declares none",
         "every_envelope_arrives_as_it_is",
         "the receipt of an empty body: expected Receipt { provider_id: None",
         Seam::Answer(|_, answer| answer.map(|receipt| receipt.with_provider_id("made up"))),
     )
     .in_mode(Mode::Bare),
     Mutant::new(
-        "sends a body of the limit by claim",
+        "sends a body of exactly inline_max_bytes by reference",
         "every_envelope_arrives_as_it_is",
         "the body of the largest inline body: expected inside the message",
         Seam::Config(|config| config.inline_max_bytes = size(config.inline_max_bytes.get() - 1)),
     ),
     Mutant::new(
-        "replaces what is not ASCII in headers",
+        "replaces non-ASCII characters in headers",
         "text_of_every_script_arrives_as_it_is",
         "the field headers of headers of several scripts",
         Seam::Envelope(|_, envelope| {
@@ -308,25 +308,25 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "refuses a message of exactly the limit",
+        "rejects a message of exactly the limit",
         "a_message_counts_as_the_destination_counts_it",
         "exactly the limit: expected Ok",
         Seam::Counted(|message| message.encode().len() + metadata_bytes(message) + 1),
     ),
     Mutant::new(
-        "counts characters",
+        "counts characters instead of bytes",
         "a_message_counts_as_the_destination_counts_it",
         "deliver one byte more, characters of several bytes: expected an error",
         Seam::Counted(|message| message.encode().chars().count() + metadata_bytes(message)),
     ),
     Mutant::new(
-        "carries bodies inside up to a default that no message has room for",
+        "has a default inline_max_bytes that exceeds the message limit",
         "a_message_counts_as_the_destination_counts_it",
         "a claimed body larger than any message: expected Ok",
         Seam::Config(|config| config.inline_max_bytes = size(MAX_BYTES)),
     ),
     Mutant::new(
-        "takes the destination's refusal of a size for a fault that passes",
+        "classifies the destination's size rejection as transient",
         "the_limit_of_the_destination_is_followed",
         "the rejection: expected \"permanent\"",
         Seam::Class("MessageTooLarge", ErrorClass::Transient),
@@ -339,14 +339,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     ),
     // Deduplication.
     Mutant::new(
-        "swallows repeats without having promised to recognise them",
+        "discards duplicates although it declares no deduplication",
         "repeats_are_recognised_as_declared",
         "batched: copies of 18 attempts: expected 18",
         Seam::Deliver(|call| deliver_if(!is_repeat(&call), call)),
     )
     .in_mode(Mode::PlainSingle),
     Mutant::new(
-        "salts deduplication ids anew in every instance",
+        "salts deduplication ids differently in every instance",
         "repeats_are_recognised_as_declared",
         "copies of 18 attempts",
         Seam::Request(|link, request| mark(request, &format!("{:?}", Arc::as_ptr(&link.own)))),
@@ -373,7 +373,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "invents an id for what was stored before",
+        "invents an id for the receipt of a duplicate",
         "the_receipt_of_a_repeat_names_the_first",
         "the id in the receipt of the duplicate",
         Seam::Answer(|call, answer| match is_repeat(call) {
@@ -382,13 +382,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "recognises repeats for ever",
+        "deduplicates beyond the declared window",
         "a_repeat_after_the_window_is_stored_again",
         "messages after the window",
         Seam::Deliver(|call| deliver_if(!is_repeat(&call), call)),
     ),
     Mutant::new(
-        "takes a lost reply for a success",
+        "treats a lost response as a success",
         "a_lost_connection_loses_no_message",
         "expected an error; observed Ok",
         Seam::Answer(|_, answer| match is_code(&answer, "ConnectionLost") {
@@ -397,13 +397,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes a message for not stored when its reply is lost",
+        "reports a message as not stored when its response is lost",
         "a_lost_connection_loses_no_message",
         "a reply is lost: expected Unknown",
         Seam::Outcome("ConnectionLost", Outcome::NotStored),
     ),
     Mutant::new(
-        "makes a deduplication id for each attempt",
+        "generates a new deduplication id for each attempt",
         "a_lost_connection_loses_no_message",
         "duplicate",
         Seam::Request(|link, request| mark(request, &link.own.next().to_string())),

@@ -25,14 +25,14 @@ const SENT: &str = "messaging_client_sent_messages_total";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
-        "sends what was dropped once more, to be sure",
+        "resends a cancelled delivery",
         "a_dropped_delivery_leaves_the_sink_usable",
         "duplicate",
         Seam::Dropped(|call| call.again()),
     )
     .in_mode(Mode::PlainSingle),
     Mutant::new(
-        "keeps waiting for the reply of a request that was dropped",
+        "fails every request after one is cancelled",
         "a_delivery_dropped_on_its_way_is_no_failure",
         "a delivery without a fault: expected Ok",
         Seam::Carry(|link, request| {
@@ -48,31 +48,31 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )
     .in_mode(Mode::PlainSingle),
     Mutant::new(
-        "counts a delivery whose caller went away as failed",
+        "counts a cancelled delivery as failed",
         "a_delivery_dropped_on_its_way_is_no_failure",
         "counted as failed",
         Seam::Dropped(|_| counter!(SENT, "error_type" => "Cancelled").increment(1)),
     ),
     Mutant::new(
-        "fails every delivery that runs when one is dropped",
+        "fails all in-flight deliveries when one is cancelled",
         "callers_that_leave_a_batch_take_nobody_along",
         "the neighbours of deliveries cancelled before sending: expected Ok",
         Seam::Dropped(|call| call.parts.own.spoil("Cancelled")),
     ),
     Mutant::new(
-        "fails every delivery that runs when one runs out of time",
+        "fails all in-flight deliveries when one times out",
         "callers_that_leave_a_batch_take_nobody_along",
         "the neighbours of a caller with a short deadline: expected Ok",
         Seam::Answer(|call, answer| spreads(call, answer, "Timeout")),
     ),
     Mutant::new(
-        "counts a delivery that was dropped while it waited for ever",
+        "never frees the queue slot of a cancelled delivery",
         "a_dropped_delivery_makes_room_for_another",
         "round 1, with room for 2: expected the delivery waits",
         Seam::Deliver(|call| bounded(call, |settings| settings.queue_max_entries)),
     ),
     Mutant::new(
-        "sends a message whose deadline is over, and then says so",
+        "sends a message after its deadline, and reports it as not stored",
         "a_deadline_that_is_over_sends_nothing",
         "leaked rejection",
         Seam::Deliver(|mut call| {
@@ -90,14 +90,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
     ),
     // Tenants and destinations.
     Mutant::new(
-        "delivers one message of the sink at a time",
+        "runs only one delivery at a time",
         "a_held_delivery_holds_up_nothing_unrelated",
         "deliveries beside one that is held: expected completion within",
         Seam::Deliver(one_by_one),
     )
     .in_mode(Mode::OrderedSingle),
     Mutant::new(
-        "answers Ok to what waits behind a request, and delivers it later",
+        "returns Ok for a queued delivery, and sends it later",
         "a_held_delivery_holds_up_nothing_unrelated",
         "deliveries beside one that is held: expected no result yet",
         Seam::Deliver(|call| match call.parts.own.next() {
@@ -110,32 +110,32 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )
     .in_mode(Mode::TextOnly),
     Mutant::new(
-        "opens as many requests as there is work",
+        "ignores batch_max_inflight",
         "no_more_requests_at_once_than_configured",
         "open requests: expected 2; observed 4",
         Seam::Options(|options| drop(options.remove("batch_max_inflight"))),
     ),
     Mutant::new(
-        "sends in the order of arrival, whosever it is",
+        "sends in order of arrival, without fairness between tenants",
         "a_flood_of_one_tenant_starves_no_other",
         "the small tenant's last message: expected among the first 19",
         Seam::Deliver(one_by_one),
     ),
     Mutant::new(
-        "keeps whatever it is given while the destination is away",
+        "ignores batch_queue_max",
         "a_full_queue_asks_to_wait",
         "a delivery over batch_queue_max: expected an immediate rejection",
         Seam::Options(|options| drop(options.remove("batch_queue_max"))),
     ),
     Mutant::new(
-        "takes the ceiling of one tenant for that of all",
+        "applies the per-tenant queue limit to all tenants together",
         "a_full_queue_asks_to_wait",
         "a tenant beside one at its limit: expected Ok",
         Seam::Deliver(|call| bounded(call, |settings| settings.queue_max_tenant_entries)),
     ),
     // Order.
     Mutant::new(
-        "holds back every other message until the next one has left",
+        "delays every second message, so that the next one overtakes it",
         "awaited_messages_of_a_key_keep_their_order",
         "the order of one key",
         Seam::Deliver(|call| match call.parts.own.next() % 2 {
@@ -147,7 +147,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "starts each delivery after a pause that depends on its turn",
+        "starts each delivery after a different delay",
         "pipelined_messages_of_a_key_keep_their_order",
         "the order of one key",
         Seam::Deliver(|call| {
@@ -187,7 +187,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     ),
     // Draining and closed connections.
     Mutant::new(
-        "keeps one client for the host, which the first drain closes",
+        "shares one client across the host, and closes it on the first drain",
         "a_drain_ends_one_sink_and_no_other",
         "expected Ok; observed transient: SinkClosed",
         Seam::Drain(|it| {
@@ -196,7 +196,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "waits for a signal that only the first drain sends",
+        "hangs in every drain after the first",
         "a_drain_ends_one_sink_and_no_other",
         "drain with deliveries in flight: expected completion within",
         Seam::Drain(|it| {
@@ -209,7 +209,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "waits for the last answer, whatever the deadline",
+        "ignores the deadline of a drain",
         "a_drain_waits_for_replies_until_its_deadline",
         "a drain with a deadline: expected completion within",
         Seam::Drain(|it| {
@@ -218,19 +218,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "gives up for good once the destination was away",
+        "never reconnects after the destination restarts",
         "a_restart_of_the_destination_needs_no_rebuild",
         "a delivery without a fault: expected Ok",
         Seam::Carry(gives_up),
     ),
     Mutant::new(
-        "takes one connection after another that the broker has closed",
+        "keeps using connections that the broker has closed",
         "an_idle_connection_that_was_closed_is_replaced",
         "a delivery without a fault: expected Ok",
         Seam::Carry(gives_up),
     ),
     Mutant::new(
-        "starts a task for each sink that never ends",
+        "leaks a task for each sink",
         "tasks_do_not_pile_up",
         "tasks after twenty sinks",
         Seam::Drain(|it| {
@@ -240,7 +240,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     ),
     // Metrics, spans and logs.
     Mutant::new(
-        "counts a message as sent when its request leaves",
+        "counts a message as sent before it is confirmed",
         "messages_are_counted_when_they_are_answered",
         "counted while the reply is held",
         Seam::Request(|_, _| counter!(SENT, "error_type" => "").increment(1)),
@@ -255,7 +255,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "counts some messages where it is said to count none",
+        "records metrics although it declares none",
         "metrics_and_spans_have_their_names",
         "undeclared metrics: expected none",
         Seam::Request(|_, _| counter!(SENT, "error_type" => "").increment(1)),
@@ -270,7 +270,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes a panic of the recorder for a failure, and delivers once more",
+        "resends a message when the metrics recorder panics",
         "a_broken_recorder_changes_no_answer",
         "duplicate",
         Seam::Answer(|call, answer| {
@@ -284,7 +284,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     .in_mode(Mode::PlainBatched),
     // Secrets and payloads.
     Mutant::new(
-        "writes the body into a record at trace level",
+        "logs the body at trace level",
         "payloads_are_told_nowhere",
         "a log record or span: expected no secret and no payload",
         Seam::Answer(|call, answer| {
@@ -293,7 +293,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "shows how the secret begins, for recognition",
+        "shows the first half of its secret in Debug output",
         "secrets_are_told_nowhere",
         "the Debug of the sink: expected no secret and no payload; observed one, its first half",
         Seam::Said(|parts, said| {
@@ -302,7 +302,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "writes the header of basic authentication where the client writes what it sends",
+        "writes the basic authentication header to the wire log",
         "secrets_are_told_nowhere",
         "a log record or span: expected no secret and no payload; observed one, in base64",
         Seam::Request(|_, request| {
@@ -312,7 +312,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "says with what credentials it could not begin",
+        "includes its secret in a panic message",
         "secrets_are_not_in_panic_texts",
         "the panic message: expected no secret and no payload; observed one, in plain text",
         Seam::Deliver(|call| {
@@ -322,7 +322,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "keeps the credentials of a destination's first sink for all",
+        "uses the credentials of a destination's first sink for all its sinks",
         "credentials_are_never_mixed",
         "signed by the other credentials",
         Seam::Shared(|config| config.destination.clone()),

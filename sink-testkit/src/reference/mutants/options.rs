@@ -36,7 +36,7 @@ static AGEING: SinkPlugin =
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
-        "takes no notice of keys that a table does not know",
+        "ignores unknown keys in a nested table",
         "wrong_options_are_refused_at_their_place",
         "an unknown key at link.nobodys_key: expected the options to be rejected",
         Seam::Options(|options| {
@@ -46,7 +46,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "says of a missing key only that something is missing",
+        "reports a missing key without naming it",
         "wrong_options_are_refused_at_their_place",
         "expected a problem at destination",
         Seam::Problem(|_, path, text| match text.contains("missing") {
@@ -55,7 +55,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "refuses a number that is its bound",
+        "rejects a number that equals its maximum",
         "wrong_options_are_refused_at_their_place",
         "timeout_ms = 300000: expected it is accepted",
         Seam::Options(|options| {
@@ -75,7 +75,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "shows the value that it refuses",
+        "quotes the value that it rejects",
         "wrong_options_are_refused_at_their_place",
         "expected no value of the options",
         Seam::Problem(|options, path, text| {
@@ -84,7 +84,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "tells one problem a time",
+        "reports only the first problem",
         "all_problems_are_told_at_once",
         "many problems: expected all of them at once",
         Seam::Build(|options, _, honest| {
@@ -98,7 +98,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes one of two options that contradict each other",
+        "ignores one of two conflicting options",
         "options_in_conflict_are_refused",
         "batch_linger_ms beside batch: expected the options to be rejected",
         Seam::Options(|options| {
@@ -108,7 +108,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "starts a task while it builds",
+        "needs a runtime to build",
         "a_sink_is_built_without_a_network",
         "there is no runtime",
         Seam::Build(
@@ -119,32 +119,32 @@ pub(super) const MUTANTS: &[Mutant] = &[
         ),
     ),
     Mutant::new(
-        "has a schema with an option that is not read",
+        "has an option in its schema that the parser does not know",
         "the_schema_is_that_of_the_parser",
         "the parser: expected the option retries",
         Seam::Plugin(&OF_TOMORROW),
     ),
     Mutant::new(
-        "does not mark its secret",
+        "does not mark its secret as writeOnly",
         "the_schema_is_that_of_the_parser",
         "secret marked writeOnly",
         Seam::Plugin(&UNMARKED),
     ),
     // Properties that the host sees.
     Mutant::new(
-        "has a kind that is no word",
+        "has a kind that is not a lower-case word",
         "equal_options_are_one_sink",
         "the kind: expected a lower-case word",
         Seam::Plugin(&SPACED),
     ),
     Mutant::new(
-        "takes its credentials for others after every delivery",
+        "changes its credentials fingerprint after every delivery",
         "routes_keep_a_sink_of_equal_options",
         "sinks drained by a swap to equal options",
         Seam::Plugin(&AGEING),
     ),
     Mutant::new(
-        "promises an order that the destination does not keep",
+        "declares an ordering that the destination does not provide",
         "the_sink_promises_what_its_profile_declares",
         "guarantees: expected",
         Seam::Said(|_, said| {
@@ -153,25 +153,25 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )
     .in_mode(Mode::PlainBatched),
     Mutant::new(
-        "calls itself not durable beside guarantees that say otherwise",
+        "returns false from durable() although its guarantees are durable",
         "the_sink_promises_what_its_profile_declares",
         "durable()",
         Seam::Said(|_, said| said.durable = false),
     ),
     Mutant::new(
-        "bounds itself and says that the host has to",
+        "limits its own concurrency, but reports HostLimited",
         "the_sink_promises_what_its_profile_declares",
         "concurrency_limit(): expected SelfLimited",
         Seam::Said(|_, said| said.limit = ConcurrencyLimit::HostLimited),
     ),
     Mutant::new(
-        "says the default limit whatever is configured",
+        "does not report the configured inline_max_bytes",
         "the_sink_promises_what_its_profile_declares",
         "inline_max_bytes: expected Some(333)",
         Seam::Said(|_, said| said.inline_max_bytes = None),
     ),
     Mutant::new(
-        "describes a destination of another name",
+        "describes the wrong destination",
         "the_description_names_the_destination",
         "the address: expected",
         Seam::Said(|_, said| {
@@ -181,7 +181,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "quotes the address that it refuses",
+        "quotes the address that it rejects",
         "credentials_in_an_address_are_told_nowhere",
         "an address with credentials: expected no secret and no payload; observed one, in plain text",
         Seam::Problem(|options, path, text| (path, format!("{text}: {}", options["link"]["host"]))),

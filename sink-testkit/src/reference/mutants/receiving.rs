@@ -25,19 +25,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "hands out the body alone",
+        "drops the attributes of a message",
         "receive_matches_what_was_sent",
         "the attribute ankusa_source: expected",
         Seam::Received(|received, _| received.with_attributes(Vec::new())),
     ),
     Mutant::new(
-        "does not say what a message is ordered by",
+        "drops the key of a message",
         "receive_matches_what_was_sent",
         "the key: expected Some(",
         Seam::Received(|received, _| received.with_group(None)),
     ),
     Mutant::new(
-        "does not hand out what is no hook",
+        "skips messages that are not hooks",
         "receive_matches_what_was_sent",
         "received deliveries: expected 6; observed 2",
         Seam::Reply(|_, reply| {
@@ -47,26 +47,26 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "says that it is ordered, and is not",
+        "reports an unordered subscription as ordered",
         "receive_matches_what_was_sent",
         "is_ordered: expected false; observed true",
         Seam::Settings(|settings| settings.is_ordered = true),
     )
     .in_mode(Mode::PlainSingle),
     Mutant::new(
-        "asks whether something is there, and does not wait for it",
+        "returns from a receive without waiting for a message",
         "receive_waits_for_a_first_message",
         "an empty receive: expected a wait",
         Seam::Settings(|settings| settings.wait = Duration::ZERO),
     ),
     Mutant::new(
-        "does not return before it has a message",
+        "waits for a message beyond the configured time",
         "receive_waits_for_a_first_message",
         "receive: expected completion within",
         Seam::Settings(|settings| settings.wait = DAY),
     ),
     Mutant::new(
-        "fails when there is nothing",
+        "returns an error if the queue is empty",
         "receive_waits_for_a_first_message",
         "receive: expected Ok",
         Seam::Reply(|_, reply| {
@@ -76,7 +76,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "holds the messages of a cancelled receive for ever",
+        "holds the messages of a cancelled receive forever",
         "receive_dropped_while_waiting_loses_nothing",
         "remaining messages: expected all of them arrive",
         Seam::Cancelled(None),
@@ -88,7 +88,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::Cancelled(Some(Settlement::Retry)),
     ),
     Mutant::new(
-        "makes a queue that is not there",
+        "creates a missing queue",
         "missing_or_forbidden_destination_is_config",
         "the destinations: expected",
         Seam::Open(|_, broker, settings| {
@@ -98,7 +98,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes a refusal for a fault of the broker",
+        "classifies a permission error as transient",
         "missing_or_forbidden_destination_is_config",
         "the class of a forbidden destination: expected Some(Config)",
         Seam::Reply(|_, reply| every_error_is(reply, "Internal")),
@@ -113,26 +113,26 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )
     .in_mode(Mode::PlainSingle),
     Mutant::new(
-        "takes every group for the same",
+        "treats all groups as one",
         "receive_groups_each_get_all",
         "received deliveries: expected 5; observed 0",
         Seam::Settings(|settings| settings.has_groups = false),
     )
     .in_mode(Mode::PlainSingle),
     Mutant::new(
-        "gives each group every message without having promised it",
+        "delivers every message to each group although it declares no groups",
         "receive_groups_each_get_all",
         "unexpected deliveries: expected 0; observed 5",
         Seam::Settings(|settings| settings.has_groups = true),
     ),
     Mutant::new(
-        "reads the queue whose name its own begins with",
+        "reads a queue whose name is a prefix of the configured one",
         "receive_destinations_do_not_mix",
         "remaining messages: expected all of them arrive",
         Seam::Settings(|settings| settings.queue.truncate("hooks".len())),
     ),
     Mutant::new(
-        "asks for more at once, to have it later",
+        "prefetches more messages than it declares",
         "receive_prefetch_is_bounded",
         "messages in flight after a receive of 2: expected from 2 to 2",
         Seam::Also(|request, _| {
@@ -141,7 +141,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes the body of a message for its id, which Debug shows",
+        "uses the body of a message as its id, which Debug shows",
         "debug_shows_no_payload_and_no_secret",
         "expected no secret and no payload",
         Seam::Received(|received, _| {
@@ -151,7 +151,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "says that nothing came when a receive fails",
+        "reports a failed receive as empty",
         "receive_failures_are_errors_and_lose_nothing",
         "receive 1 with LoseRequest: expected an error; observed Ok",
         Seam::Reply(|request, reply| {
@@ -161,13 +161,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "waits for the answer to a receive as long as it takes",
+        "has no timeout for a receive",
         "receive_failures_are_errors_and_lose_nothing",
         "receive: expected completion within",
         Seam::Settings(|settings| settings.timeout = DAY),
     ),
     Mutant::new(
-        "takes every error for one that passes",
+        "classifies every error as transient",
         "receive_error_classes_are_the_tables",
         "the row DestinationMissing: expected Some(\"config\"); observed Some(\"transient\")",
         Seam::Reply(|_, reply| every_error_is(reply, "Internal")),
@@ -185,7 +185,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "acks a message that does not fit its digest, to be rid of it",
+        "acks a message that does not match its digest",
         "receive_with_a_wrong_digest_is_not_delivered",
         "received deliveries: expected 1; observed 0",
         Seam::Also(|request, reply| {

@@ -23,13 +23,13 @@ thread_local! {
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
-        "answers an ack before it makes it",
+        "reports an ack as successful before it is sent",
         "ack_and_drop_consume_for_good",
         "messages left right after the results: expected 0; observed 20",
         Seam::Early(|settlement| (settlement == Settlement::Ack).then_some(Duration::from_secs(5))),
     ),
     Mutant::new(
-        "gives a dropped message back",
+        "releases a message that is settled with Drop",
         "ack_and_drop_consume_for_good",
         "messages left right after the results: expected 0; observed 20",
         Seam::Settle(|settlement, _| match settlement {
@@ -38,7 +38,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "leaves the last of many acks out of its request",
+        "omits the last ack from a large batch",
         "ack_and_drop_consume_for_good",
         "expected Ok; observed it is not known",
         Seam::Request(|_, request| {
@@ -48,7 +48,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "acks what was received before a message with it",
+        "also acks every earlier message",
         "settlement_is_of_one_message",
         "an unconsumed message: expected a redelivery",
         Seam::Request(|_, request| {
@@ -61,7 +61,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "gives back with a message the one behind it",
+        "also releases a later message on a retry",
         "settlement_is_of_one_message",
         "ack: expected Ok",
         Seam::Request(|_, request| {
@@ -76,7 +76,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "acks what is no hook",
+        "acks messages that are not hooks",
         "unsettled_messages_come_back",
         "messages while they are leased: expected 2; observed 1",
         Seam::Also(|request, reply| {
@@ -92,43 +92,43 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::Abandoned(Some(Settlement::Ack)),
     ),
     Mutant::new(
-        "gives a delivery back when it is dropped",
+        "releases a delivery that is dropped",
         "unsettled_messages_come_back",
         "acks, nacks and extensions: expected",
         Seam::Abandoned(Some(Settlement::Retry)),
     ),
     Mutant::new(
-        "says that an ack that failed was carried out",
+        "reports a failed ack as successful",
         "ack_that_fails_is_no_success",
         "ack: expected an error; observed Ok",
         Seam::Settled(|settlement, settled| hopes(Settlement::Ack, settlement, settled)),
     ),
     Mutant::new(
-        "says that a drop that failed was carried out",
+        "reports a failed drop as successful",
         "drop_that_fails_is_no_success",
         "drop: expected an error; observed Ok",
         Seam::Settled(|settlement, settled| hopes(Settlement::Drop, settlement, settled)),
     ),
     Mutant::new(
-        "takes an ack without an answer for one that changed nothing",
+        "reports an ack whose response is lost as rejected",
         "ack_lost_reply_is_unknown",
         "the outcome: expected \"unknown\"; observed \"refused\"",
         Seam::Settled(|_, settled| unknown_is_refused(settled)),
     ),
     Mutant::new(
-        "waits for the answer to an ack as long as it takes",
+        "has no timeout for an ack",
         "ack_silence_is_unknown_and_bounded",
         "ack: expected completion within",
         Seam::Settings(|settings| settings.timeout = DAY),
     ),
     Mutant::new(
-        "takes an answered request for one whose every part was carried out",
+        "ignores failed entries in the response to a batch of acks",
         "ack_batch_partial_failure_is_told_per_message",
         "the ack that failed in its batch: expected an error; observed Ok",
         Seam::Reply(|_, reply| every_answer_is(reply, &Ok(()))),
     ),
     Mutant::new(
-        "takes one failure of a request for that of all",
+        "fails every ack of a batch if one fails",
         "ack_batch_partial_failure_is_told_per_message",
         "an ack beside it: expected \"ok\"",
         Seam::Reply(|_, reply| {
@@ -140,7 +140,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "says that an ack after a lost hold was carried out",
+        "reports an ack as successful after its lease was lost",
         "late_settlement_leaves_the_message_to_its_holder",
         "a late ack: expected \"lost\"; observed \"ok\"",
         Seam::Settled(|_, settled| match settled {
@@ -149,7 +149,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "acks a message whoever holds it",
+        "acks a message that another consumer holds",
         "late_settlement_leaves_the_message_to_its_holder",
         "messages after a late ack: expected 2; observed 1",
         Seam::Request(|_, request| {
@@ -172,13 +172,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "does not tell the handler of a hold that was lost",
+        "never reports a lease as lost",
         "late_settlement_leaves_the_message_to_its_holder",
         "a lease that another consumer has: expected it is reported as lost",
         Seam::Received(|received, _| rebuilt(&received, |_, _, lease| *lease = Lease::unlimited())),
     ),
     Mutant::new(
-        "names the parts of a request by their messages, so that two of one are refused",
+        "uses message ids as entry ids, so that two acks of one message are rejected",
         "ack_of_one_delivered_twice_in_one_request",
         "the ack of the second delivery: expected \"ok\"",
         Seam::Reply(|request, reply| {
@@ -193,7 +193,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "settles only where it received",
+        "can settle only on the thread that received",
         "ack_from_another_runtime",
         "an ack on another runtime: expected \"ok\"; observed \"unknown\"",
         Seam::Reply(|request, reply| {
@@ -206,7 +206,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )
     .in_mode(Mode::PlainSingle),
     Mutant::new(
-        "lets what is retried wait as long as a hold",
+        "delays an immediate retry",
         "retry_brings_the_same_message_back",
         "a retry: expected it comes well within the lease",
         Seam::Settle(|settlement, _| retry_is(Settlement::RetryAfter(DAY / 1_000), settlement)),
@@ -221,7 +221,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "counts the deliveries of its own subscription",
+        "counts only the deliveries of its own subscription",
         "retry_brings_the_same_message_back",
         "the count of deliveries: expected Some(3); observed Some(1)",
         Seam::Received(|received, count| received.with_redelivery_count(Some(count))),
@@ -235,7 +235,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "gives the time of the receive for that of the sending",
+        "reports the receive time as the send time",
         "retry_brings_the_same_message_back",
         "the time of sending: expected the same time",
         Seam::Received(|received, count| {
@@ -254,7 +254,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     )
     .in_mode(Mode::Log),
     Mutant::new(
-        "acks what is retried for the third time",
+        "acks a message on its third retry",
         "retry_storm_loses_nothing",
         "consume: expected completion within",
         Seam::Settle(|settlement, received| match received.redelivery_count() {
@@ -263,19 +263,19 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "says that a retry that failed was carried out",
+        "reports a failed retry as successful",
         "retry_that_fails_is_no_success",
         "retry: expected an error; observed Ok",
         Seam::Settled(|settlement, settled| hopes(Settlement::Retry, settlement, settled)),
     ),
     Mutant::new(
-        "takes a retry without an answer for one that changed nothing",
+        "reports a retry whose response is lost as rejected",
         "retry_lost_reply_is_unknown",
         "the outcome: expected \"unknown\"; observed \"refused\"",
         Seam::Settled(|_, settled| unknown_is_refused(settled)),
     ),
     Mutant::new(
-        "gives a delayed retry back at once",
+        "ignores the delay of a retry",
         "retry_after_comes_when_its_delay_is_over",
         "the redelivery time: expected between",
         Seam::Settle(|settlement, _| delayed(settlement, |_| Settlement::Retry)),
@@ -291,20 +291,20 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "acks what it cannot delay",
+        "acks a message whose retry it cannot delay",
         "retry_after_comes_when_its_delay_is_over",
         "messages left: expected 1; observed 0",
         Seam::Settle(|settlement, _| delayed(settlement, |_| Settlement::Ack)),
     )
     .in_mode(Mode::Log),
     Mutant::new(
-        "gives back at once what is to wait longer than it can",
+        "retries immediately if the delay exceeds the maximum",
         "retry_after_above_the_maximum_is_shortened_or_refused",
         "unexpected deliveries: expected 0; observed 1",
         Seam::Settle(|settlement, _| delayed(settlement, |_| Settlement::Retry)),
     ),
     Mutant::new(
-        "computes with a delay that is too long, and panics",
+        "panics on a delay that overflows",
         "retry_after_above_the_maximum_is_shortened_or_refused",
         "expected Ok or an error; observed a panic",
         Seam::Settle(|settlement, _| {
@@ -314,21 +314,21 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "answers a retry while its copy is on its way",
+        "reports a retry as successful while its copy is in flight",
         "copy_is_stored_before_the_original_is_done",
         "retry: expected a wait for the copy",
         Seam::Early(|settlement| (settlement == Settlement::Retry).then_some(Duration::ZERO)),
     )
     .in_mode(Mode::Log),
     Mutant::new(
-        "says that a retry whose copy failed was carried out",
+        "reports a retry as successful although its copy failed",
         "copy_that_fails_keeps_the_original",
         "retry: expected an error; observed Ok",
         Seam::Settled(|settlement, settled| hopes(Settlement::Retry, settlement, settled)),
     )
     .in_mode(Mode::Log),
     Mutant::new(
-        "acks what is retried, and publishes nothing",
+        "acks a retried message without publishing a copy",
         "copy_outlives_what_is_acked_behind_its_original",
         "messages left: expected 1; observed 0",
         Seam::Settle(|settlement, _| retry_is(Settlement::Ack, settlement)),

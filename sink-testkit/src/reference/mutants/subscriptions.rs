@@ -13,13 +13,13 @@ use crate::reference::wire::Reply;
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
-        "extends nothing",
+        "never extends a lease",
         "lease_lasts_while_a_delivery_is_kept",
         "unexpected deliveries: expected 0; observed",
         Seam::Settings(|settings| settings.extends = false),
     ),
     Mutant::new(
-        "says of a hold that it has no end",
+        "reports every lease as unlimited",
         "lease_lasts_while_a_delivery_is_kept",
         "the end of a lease that is kept: expected in the future",
         Seam::Received(|received, _| rebuilt(&received, |_, _, lease| *lease = Lease::unlimited())),
@@ -41,13 +41,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::Abandoned(None),
     ),
     Mutant::new(
-        "takes a refused extension for one that was made",
+        "treats a rejected extension as successful",
         "lease_extension_refused_is_lost",
         "a lease that is not extended: expected it is reported as lost",
         Seam::Reply(|_, reply| every_answer_is(reply, &Ok(()))),
     ),
     Mutant::new(
-        "gives a hold up after one extension that failed",
+        "abandons a lease after one failed extension",
         "lease_extension_failure_is_tried_again",
         "unexpected deliveries: expected 0; observed 1",
         Seam::Reply(|request, reply| {
@@ -57,13 +57,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes an answer for the success of every extension in it",
+        "ignores failed entries in the response to an extension",
         "lease_extension_partial_failure_loses_only_those",
         "a lease is lost: expected true; observed false",
         Seam::Reply(|_, reply| every_answer_is(reply, &Ok(()))),
     ),
     Mutant::new(
-        "holds what is to come back as long as an extension would",
+        "lets an extension override a retry delay",
         "settlement_wins_over_an_extension_under_way",
         "the redelivery time: expected between",
         Seam::Settle(|settlement, _| {
@@ -73,7 +73,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes the nearest hold that it can for one that it cannot",
+        "clamps an invalid lease instead of rejecting it",
         "lease_settings_are_bounded",
         "a lease of 0ns is accepted: expected false; observed true",
         Seam::Settings(|settings| {
@@ -81,13 +81,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "delivers a message once more than the cap says",
+        "allows one attempt more than max_attempts",
         "redrive_moves_a_spent_message_once",
         "unexpected deliveries: expected 0; observed 1",
         Seam::Open(|plan, _, _| plan.max_attempts = plan.max_attempts.map(|cap| cap + 1)),
     ),
     Mutant::new(
-        "delivers a message once less than the cap says",
+        "allows one attempt fewer than max_attempts",
         "redrive_moves_a_spent_message_once",
         "received deliveries: expected 1; observed 0",
         Seam::Open(|plan, _, _| plan.max_attempts = plan.max_attempts.map(|cap| cap - 1)),
@@ -102,7 +102,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "puts a message that succeeded at its last attempt where spent ones go",
+        "dead-letters a message that succeeded on its last attempt",
         "redrive_takes_only_what_is_spent",
         "dead letters: expected 1; observed 2",
         Seam::Settle(|settlement, received| match received.redelivery_count() {
@@ -111,13 +111,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "receives ten messages of a key at a time, so that each return of the first costs all of them an attempt",
+        "receives ten messages of a key at once, so that a retry costs each an attempt",
         "redrive_spends_only_what_was_handled",
         "the others, in order: expected",
         Seam::Settings(|settings| settings.receives_singly = false),
     ),
     Mutant::new(
-        "opens with half a policy as with none",
+        "ignores max_attempts if there is no dead-letter queue",
         "redrive_of_a_wrong_policy_is_refused",
         "the class of max_attempts alone: expected Some(Config); observed None",
         Seam::Open(|plan, _, _| {
@@ -127,13 +127,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes a cap of zero for one attempt",
+        "treats max_attempts of zero as one",
         "redrive_of_a_wrong_policy_is_refused",
         "the class of max_attempts of zero: expected Some(Config); observed None",
         Seam::Open(|plan, _, _| plan.max_attempts = plan.max_attempts.map(|cap| cap.max(1))),
     ),
     Mutant::new(
-        "creates a missing queue for spent messages",
+        "creates a missing dead-letter queue",
         "redrive_of_a_wrong_policy_is_refused",
         "the destinations: expected",
         Seam::Open(|plan, broker, settings| {
@@ -145,7 +145,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "hands out the messages of a reply from the last to the first",
+        "delivers the messages of a response in reverse order",
         "order_of_a_key_outlives_a_retry",
         "the order of a key",
         Seam::Reply(|_, reply| {
@@ -155,7 +155,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "takes what another one held for done",
+        "skips messages that an earlier consumer received but did not settle",
         "order_outlives_a_handover",
         "remaining messages: expected all of them arrive",
         Seam::Reply(|_, reply| retain(reply, |handed| handed.count == 1)),
@@ -167,25 +167,25 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::Settle(|settlement, _| retry_is(Settlement::Ack, settlement)),
     ),
     Mutant::new(
-        "lets what it should give back wait for its hold",
+        "delays the redelivery of unhandled messages when it stops",
         "stop_gives_back_what_was_not_handled",
         "redelivered messages: expected well within its lease",
         Seam::Settle(|settlement, _| retry_is(Settlement::RetryAfter(DAY / 1_000), settlement)),
     ),
     Mutant::new(
-        "does not end before the broker has answered once more",
+        "does not finish closing until the broker responds",
         "stop_with_a_silent_broker_is_bounded",
         "stop: expected completion within",
         Seam::Closing(Some(Settlement::Retry)),
     ),
     Mutant::new(
-        "goes on after it was closed",
+        "keeps receiving after it is closed",
         "close_is_honest",
         "deliveries of a closed subscription: expected 0; observed 1",
         Seam::Closing(None),
     ),
     Mutant::new(
-        "takes a message along when it is closed",
+        "consumes a message when it is closed",
         "resume_after_close_loses_nothing",
         "messages left: expected 4",
         Seam::Closing(Some(Settlement::Ack)),
@@ -203,7 +203,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::Settings(|settings| settings.missing_code = ""),
     ),
     Mutant::new(
-        "takes a deleted queue for an empty one",
+        "treats a deleted queue as empty",
         "recovery_reports_a_deleted_queue_and_resumes",
         "report the missing queue: expected completion within",
         Seam::Reply(|request, reply| {
