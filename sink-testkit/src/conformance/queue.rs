@@ -266,14 +266,14 @@ impl Context<'_> {
 
     /// Calls `query` until its result satisfies `is_expected` or a time limit expires, and returns
     /// the last result.
-    async fn looked<T, F: Future<Output = Checked<T>>>(
+    async fn poll_until<T, F: Future<Output = Checked<T>>>(
         &self,
-        look: impl Fn() -> F,
+        query: impl Fn() -> F,
         is_expected: impl Fn(&T) -> bool,
     ) -> Checked<T> {
         let begun = Instant::now();
         loop {
-            let seen = look().await?;
+            let seen = query().await?;
             if is_expected(&seen) || begun.elapsed() > self.profile.margin() * 10 {
                 return Ok(seen);
             }
@@ -289,7 +289,9 @@ impl Context<'_> {
         count: usize,
     ) -> Checked<Vec<StoredMessage>> {
         let stored = || self.stored(destination);
-        let letters = self.looked(stored, |stored| stored.len() >= count).await?;
+        let letters = self
+            .poll_until(stored, |stored| stored.len() >= count)
+            .await?;
         check_eq("dead letters", &count, &letters.len())?;
         Ok(letters)
     }
@@ -517,7 +519,7 @@ impl<'c> Queue<'c> {
     pub(super) async fn left(&self, count: usize) -> Checked {
         let left = self
             .context
-            .looked(|| self.unsettled(), |left| *left == count);
+            .poll_until(|| self.unsettled(), |left| *left == count);
         check_eq("messages left", &count, &left.await?)
     }
 

@@ -23,7 +23,7 @@ use super::wire::{Handed, Handle, Refusal, Reply, Request, Wire, body_digest};
 use crate::conformance::Operation;
 
 /// The minimum delay between two attempts to extend a lease.
-const LEAST_PAUSE: Duration = Duration::from_millis(50);
+const MIN_EXTENSION_DELAY: Duration = Duration::from_millis(50);
 
 /// The settings of a reference source.
 #[derive(Clone, Debug)]
@@ -190,7 +190,7 @@ impl Client {
                 continue;
             }
             // Extend halfway through the remaining time, so that a failed request can be retried.
-            sleep((left / 2).max(LEAST_PAUSE)).await;
+            sleep((left / 2).max(MIN_EXTENSION_DELAY)).await;
             let extended = Instant::now() + self.settings.lease;
             let extending = self.change_one(Operation::Extend, self.settings.lease, handle);
             match extending.await {
@@ -301,8 +301,8 @@ impl Shared {
         if messages.is_empty() {
             return Ok(Polled::Empty);
         }
-        let is_damaged = |handed: &Handed| body_digest(&handed.message) != handed.body_digest;
-        if messages.iter().any(is_damaged) {
+        let is_corrupt = |handed: &Handed| body_digest(&handed.message) != handed.body_digest;
+        if messages.iter().any(is_corrupt) {
             // Fail the whole receive, so that no message overtakes another with the same key.
             return Err(client.error(Refusal::new("DigestMismatch")).into());
         }

@@ -7,7 +7,7 @@ use dispatch_api::message::{Content, HeaderField, Message, Redelivery};
 use dispatch_api::{Envelope, Receipt};
 use futures_util::future::join_all;
 
-use super::envelopes::{Delivery, Fits, claimed, of_ascii, of_every_script};
+use super::envelopes::{Delivery, Fits, ascii_deliveries, claimed, non_ascii_deliveries};
 use super::helpers::check_refused;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
@@ -40,11 +40,11 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 async fn every_envelope_arrives_as_it_is(context: &Context<'_>) -> Checked {
-    all_arrive(context, &of_ascii(context)).await
+    all_arrive(context, &ascii_deliveries(context)).await
 }
 
 async fn text_of_every_script_arrives_as_it_is(context: &Context<'_>) -> Checked {
-    all_arrive(context, &of_every_script(context)).await
+    all_arrive(context, &non_ascii_deliveries(context)).await
 }
 
 /// Delivers all envelopes concurrently to a new destination, and compares each with its stored

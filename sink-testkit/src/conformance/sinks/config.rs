@@ -8,7 +8,7 @@ use std::time::Duration;
 use dispatch_api::plugin::Problems;
 use serde_json::{Value, json};
 
-use super::options::{OptionOf, Takes, of_schema};
+use super::options::{SchemaOption, ValueType, schema_options};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::{Capability, Case, Checked, Failure, check};
@@ -40,17 +40,17 @@ pub(super) const CASES: &[Case] = &[
 
 /// Returns the fixture's minimal options, every option in the schema, and the secrets that the
 /// minimal options contain.
-async fn known(context: &Context<'_>) -> Checked<(Value, Vec<OptionOf>, Vec<String>)> {
+async fn known(context: &Context<'_>) -> Checked<(Value, Vec<SchemaOption>, Vec<String>)> {
     let destination = context.destination().await?;
     let options = context.fixture.options(&destination);
     context.built(&options)?;
-    let known = of_schema(&(context.plugin().schema)());
+    let known = schema_options(&(context.plugin().schema)());
     check(!known.is_empty(), "the schema", "options", "none")?;
     Ok((options, known, context.fixture.secrets()))
 }
 
 /// Builds a sink from options that must be rejected, and returns the problems.
-fn refusal(context: &Context<'_>, step: &str, options: &Value) -> Checked<Problems> {
+fn expect_problems(context: &Context<'_>, step: &str, options: &Value) -> Checked<Problems> {
     match context.build(options) {
         Err(problems) => Ok(problems),
         Ok(_) => Err(Failure::new(step, "the options to be rejected", "a sink")),
@@ -65,7 +65,7 @@ fn text_at<'p>(problems: &'p Problems, path: &str) -> Option<&'p str> {
 }
 
 /// Options that must be rejected with a problem at `path` whose text contains `names`.
-struct Wrong {
+struct InvalidOptions {
     step: String,
     options: Value,
     path: String,
@@ -76,10 +76,10 @@ const TEXT: &str = "canary-4b1f";
 const NUMBER: u64 = 987_654_321_987;
 
 /// Returns invalid values for an option, each with the text that its problem must contain.
-fn wrong_values(option: &OptionOf) -> Vec<(Value, String)> {
+fn wrong_values(option: &SchemaOption) -> Vec<(Value, String)> {
     let any = |value: Value| (value, String::new());
-    match option.takes {
-        Takes::Whole { least, most } => {
+    match option.value_type {
+        ValueType::Integer { least, most } => {
             let mut wrong: Vec<_> = match option.is_time() {
                 true => [json!("5 parsecs"), json!(-1), json!(1.5), json!(true)].into(),
                 false => vec![json!(TEXT)],
@@ -94,17 +94,21 @@ fn wrong_values(option: &OptionOf) -> Vec<(Value, String)> {
             wrong.extend(beyond.map(|(value, bound)| (value.into(), bound.to_string())));
             wrong
         }
-        Takes::Flag | Takes::List | Takes::Table => vec![any(json!(TEXT))],
-        Takes::Text => vec![any(json!(NUMBER))],
-        Takes::Other => Vec::new(),
+        ValueType::Flag | ValueType::List | ValueType::Table => vec![any(json!(TEXT))],
+        ValueType::Text => vec![any(json!(NUMBER))],
+        ValueType::Other => Vec::new(),
     }
 }
 
-fn wrong_options(context: &Context<'_>, least: &Value, known: &[OptionOf]) -> Vec<Wrong> {
+fn wrong_options(
+    context: &Context<'_>,
+    least: &Value,
+    known: &[SchemaOption],
+) -> Vec<InvalidOptions> {
     let mut all = Vec::new();
     let mut add = |what: &str, options: Value, path: String, names: String| {
         let step = format!("{what} at {path}");
-        all.push(Wrong {
+        all.push(InvalidOptions {
             step,
             options,
             path,
@@ -130,10 +134,10 @@ fn wrong_options(context: &Context<'_>, least: &Value, known: &[OptionOf]) -> Ve
             add("a misspelt key", options, wrong, name.clone());
         }
         // Skip a table without declared keys, because it accepts any key.
-        let is_within = |other: &OptionOf| {
+        let is_within = |other: &SchemaOption| {
             other.keys.starts_with(&option.keys) && other.keys.len() > option.keys.len()
         };
-        if option.takes == Takes::Table && known.iter().any(is_within) {
+        if option.value_type == ValueType::Table && known.iter().any(is_within) {
             let options = option.set(least, json!({ "nobodys_key": TEXT }));
             add(
                 "an unknown key",
@@ -172,7 +176,7 @@ fn without(options: &Value, key: &str) -> Value {
 }
 
 /// Checks that each problem is one short line and quotes no value, since a value may be a secret.
-fn check_shown(step: &str, problems: &Problems, secrets: &[String]) -> Checked {
+fn check_safe_to_print(step: &str, problems: &Problems, secrets: &[String]) -> Checked {
     let shown = format!("{problems:?}");
     let number = NUMBER.to_string();
     let mut values = [TEXT, &number]
@@ -191,15 +195,15 @@ fn check_shown(step: &str, problems: &Problems, secrets: &[String]) -> Checked {
 
 async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Checked {
     let (least, known, secrets) = known(context).await?;
-    for Wrong {
+    for InvalidOptions {
         step,
         options,
         path,
         names,
     } in wrong_options(context, &least, &known)
     {
-        let problems = refusal(context, &step, &options)?;
-        check_shown(&step, &problems, &secrets)?;
+        let problems = expect_problems(context, &step, &options)?;
+        check_safe_to_print(&step, &problems, &secrets)?;
         let Some(text) = text_at(&problems, &path) else {
             let paths: Vec<&str> = problems.iter().map(|problem| &*problem.path).collect();
             let expected = format!("a problem at {path}");
@@ -221,12 +225,12 @@ async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Chec
         ("a list", json!([TEXT])),
         ("a text", json!(TEXT)),
     ] {
-        let problems = refusal(context, step, &options)?;
+        let problems = expect_problems(context, step, &options)?;
         check(!problems.is_empty(), step, "a problem", "none")?;
-        check_shown(step, &problems, &secrets)?;
+        check_safe_to_print(step, &problems, &secrets)?;
     }
     for option in &known {
-        let Takes::Whole { least: from, most } = option.takes else {
+        let ValueType::Integer { least: from, most } = option.value_type else {
             continue;
         };
         let path = option.path();
@@ -252,9 +256,9 @@ async fn all_problems_are_told_at_once(context: &Context<'_>) -> Checked {
     wrong["nobodys_key"] = json!(1);
     let mut paths = vec!["nobodys_key".to_owned()];
     for option in &known {
-        if let Takes::Whole {
+        if let ValueType::Integer {
             most: Some(most), ..
-        } = option.takes
+        } = option.value_type
         {
             // Alternate between a value of the wrong type and a number above the maximum.
             let value = match paths.len() % 2 {
@@ -275,7 +279,7 @@ async fn all_problems_are_told_at_once(context: &Context<'_>) -> Checked {
         wrong = without(&wrong, key);
         paths.push(key.clone());
     }
-    let problems = refusal(context, "many problems", &wrong)?;
+    let problems = expect_problems(context, "many problems", &wrong)?;
     paths.retain(|path| text_at(&problems, path).is_none());
     let observed = format!("none at {paths:?}");
     let rule = "all of them at once";
@@ -295,7 +299,7 @@ async fn options_in_conflict_are_refused(context: &Context<'_>) -> Checked {
             options[key] = value.clone();
         }
         let step = format!("{one} beside {other}");
-        let text = refusal(context, &step, &options)?.to_string();
+        let text = expect_problems(context, &step, &options)?.to_string();
         let names_both = text.contains(one) && text.contains(other);
         check(names_both, &step, "both in the problems", "not both")?;
     }
@@ -321,11 +325,11 @@ async fn a_sink_is_built_without_a_network(context: &Context<'_>) -> Checked {
 }
 
 /// Returns whether a value equals the secret, or has a nested string that does.
-fn holds(value: &Value, secret: &str) -> bool {
+fn contains_secret(value: &Value, secret: &str) -> bool {
     match value {
         Value::String(text) => text == secret,
-        Value::Array(values) => values.iter().any(|value| holds(value, secret)),
-        Value::Object(members) => members.values().any(|value| holds(value, secret)),
+        Value::Array(values) => values.iter().any(|value| contains_secret(value, secret)),
+        Value::Object(members) => members.values().any(|value| contains_secret(value, secret)),
         _ => false,
     }
 }
@@ -350,7 +354,9 @@ async fn the_schema_is_that_of_the_parser(context: &Context<'_>) -> Checked {
         let option = known.iter().find(|option| option.path() == key);
         let expected = format!("the option {key}");
         check(option.is_some(), "the schema", expected, "it is missing")?;
-        let is_secret = secrets.iter().any(|secret| holds(&least[key], secret));
+        let is_secret = secrets
+            .iter()
+            .any(|secret| contains_secret(&least[key], secret));
         let is_marked = option.is_some_and(|option| option.is_secret);
         let expected = format!("{key} marked writeOnly");
         check(is_marked || !is_secret, "the schema", expected, "it is not")?;
@@ -358,7 +364,7 @@ async fn the_schema_is_that_of_the_parser(context: &Context<'_>) -> Checked {
     // Learn how the parser reports an unknown key. No option in the schema may get that report.
     let mut unknown = least.clone();
     unknown["nobodys_key"] = json!(1);
-    let problems = refusal(context, "an unknown key", &unknown)?;
+    let problems = expect_problems(context, "an unknown key", &unknown)?;
     let text = text_at(&problems, "nobodys_key").unwrap_or_default();
     let before = text.split("nobodys_key").next().unwrap_or_default();
     for option in &known {

@@ -30,8 +30,8 @@ pub(super) enum Fits {
     Perhaps,
 }
 
-fn if_taken(is_taken: bool) -> Fits {
-    if is_taken { Fits::Yes } else { Fits::No }
+fn fits_if(is_accepted: bool) -> Fits {
+    if is_accepted { Fits::Yes } else { Fits::No }
 }
 
 /// A sink that never sends control characters may reject the hook, or omit the attributes.
@@ -102,7 +102,7 @@ const HEADERS: &[(&str, &[(&str, &str)])] = &[
         &[("X Bad", "1"), ("X-Bad:", "1"), ("", "1")],
     ),
     ("headers with reserved names", RESERVED),
-    ("blocked headers", NEVER),
+    ("blocked headers", BLOCKED),
 ];
 
 const RESERVED: &[(&str, &str)] = &[
@@ -117,7 +117,7 @@ const RESERVED: &[(&str, &str)] = &[
     ("MessageGroupId", "forged"),
 ];
 
-const NEVER: &[(&str, &str)] = &[
+const BLOCKED: &[(&str, &str)] = &[
     ("Authorization", "Bearer canary"),
     ("Proxy-Authorization", "Basic canary"),
     ("Cookie", "session=canary"),
@@ -137,7 +137,7 @@ fn fields(pairs: &[(&str, &str)]) -> Vec<HeaderField> {
 }
 
 /// Creates a first-attempt delivery that must arrive unchanged.
-pub(super) fn of(context: &Context<'_>, label: &str, envelope: Envelope) -> Delivery {
+pub(super) fn delivery(context: &Context<'_>, label: &str, envelope: Envelope) -> Delivery {
     Delivery {
         label: label.to_owned(),
         envelope,
@@ -147,28 +147,28 @@ pub(super) fn of(context: &Context<'_>, label: &str, envelope: Envelope) -> Deli
 }
 
 /// Returns deliveries whose fields, except for the body, are ASCII.
-pub(super) fn of_ascii(context: &Context<'_>) -> Vec<Delivery> {
+pub(super) fn ascii_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let bodies = BODIES.iter();
     let mut all: Vec<Delivery> = bodies
-        .map(|(label, body)| of(context, label, context.envelope_of(*body)))
+        .map(|(label, body)| delivery(context, label, context.envelope_of(*body)))
         .collect();
     all.extend(HEADERS.iter().map(|(label, pairs)| {
         let envelope = context.envelope().with_headers(fields(pairs));
-        of(context, label, envelope)
+        delivery(context, label, envelope)
     }));
-    all.extend(of_fields(context));
-    all.extend(of_contexts(context));
-    all.extend(of_bounds(context));
+    all.extend(field_deliveries(context));
+    all.extend(context_deliveries(context));
+    all.extend(boundary_deliveries(context));
     all.extend(
         CallContext::ALL
             .into_iter()
-            .flat_map(|call| of_attribute_limits(context, call)),
+            .flat_map(|call| attribute_limit_deliveries(context, call)),
     );
     all
 }
 
 /// Envelopes at the limits on the number and the characters of attributes.
-fn of_attribute_limits(context: &Context<'_>, call: CallContext) -> [Delivery; 2] {
+fn attribute_limit_deliveries(context: &Context<'_>, call: CallContext) -> [Delivery; 2] {
     const MAX_ATTRIBUTES: usize = 10;
     let profile = context.profile;
     let keyed = |key| {
@@ -199,7 +199,7 @@ fn of_attribute_limits(context: &Context<'_>, call: CallContext) -> [Delivery; 2
     ]
 }
 
-fn of_fields(context: &Context<'_>) -> Vec<Delivery> {
+fn field_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     const PARENT: &str = "00-7a1c9d2e54b84f0aa3c6e1d07f92b358-c41e07a95d3b6f28-01";
     let plain = || context.envelope();
     let from = |tenant, source| {
@@ -251,12 +251,12 @@ fn of_fields(context: &Context<'_>) -> Vec<Delivery> {
         ("a plain type", typed("text/plain")),
         ("an empty type", typed("")),
     ]
-    .map(|(label, envelope)| of(context, label, envelope))
+    .map(|(label, envelope)| delivery(context, label, envelope))
     .into()
 }
 
 /// Returns deliveries that vary the `DeliveryContext`, whose values must not leak between messages.
-fn of_contexts(context: &Context<'_>) -> Vec<Delivery> {
+fn context_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let plain = || context.first_attempt();
     let from = |region: Option<&str>| {
         let region = region.map(str::to_owned);
@@ -271,8 +271,8 @@ fn of_contexts(context: &Context<'_>) -> Vec<Delivery> {
     let signature = "Qx_-7".repeat(8) + "QQQ";
     let signed = CLAIM.replace("v1", "v2") + ":1798761600:" + &signature;
     let sized = |bytes| context.envelope_of(vec![b'x'; bytes]);
-    let never = context.envelope().with_headers(fields(NEVER));
-    let never_names: Vec<&str> = NEVER.iter().map(|(name, _)| *name).collect();
+    let blocked = context.envelope().with_headers(fields(BLOCKED));
+    let blocked_names: Vec<&str> = BLOCKED.iter().map(|(name, _)| *name).collect();
     let original = context.envelope().with_dedupe_key("mv-88");
     let again = || original.clone();
     let any = || context.envelope();
@@ -290,7 +290,11 @@ fn of_contexts(context: &Context<'_>) -> Vec<Delivery> {
             forwarding(&["x-HARBOR-event"]),
         ),
         ("an empty list of headers", any(), forwarding(&[])),
-        ("a list of blocked headers", never, forwarding(&never_names)),
+        (
+            "a list of blocked headers",
+            blocked,
+            forwarding(&blocked_names),
+        ),
         ("a third attempt", any(), later_attempt()),
         ("a direct delivery", any(), DeliveryContext::direct()),
         (
@@ -316,7 +320,7 @@ fn of_contexts(context: &Context<'_>) -> Vec<Delivery> {
     ]
     .map(|(label, envelope, ctx)| Delivery {
         ctx,
-        ..of(context, label, envelope)
+        ..delivery(context, label, envelope)
     })
     .into()
 }
@@ -328,7 +332,7 @@ pub(super) fn claimed(context: &Context<'_>, claim: &str) -> DeliveryContext {
 }
 
 /// Returns deliveries whose metadata or key some destinations cannot store.
-fn of_bounds(context: &Context<'_>) -> Vec<Delivery> {
+fn boundary_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let with_controls = with_controls_in_event_id(context);
     let takes_line_break = match context.profile.has(Capability::OmitsInvalidEventId) {
         true => Fits::Yes,
@@ -348,19 +352,19 @@ fn of_bounds(context: &Context<'_>) -> Vec<Delivery> {
         (
             "a tenant of two words",
             from("two words"),
-            if_taken(takes_any_key),
+            fits_if(takes_any_key),
         ),
-        ("a long tenant", from(&long), if_taken(takes_any_key)),
+        ("a long tenant", from(&long), fits_if(takes_any_key)),
     ]
     .map(|(label, envelope, fits)| Delivery {
         fits,
-        ..of(context, label, envelope)
+        ..delivery(context, label, envelope)
     })
     .into()
 }
 
 /// Returns deliveries with non-ASCII or unusual text in fields other than the body.
-pub(super) fn of_every_script(context: &Context<'_>) -> Vec<Delivery> {
+pub(super) fn non_ascii_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let takes_text = context.profile.has(Capability::TextBeyondAscii);
     let takes_any_key = !context.profile.has(Capability::BoundedKey);
     let with = |fields: Vec<HeaderField>| context.envelope().with_headers(fields);
@@ -382,11 +386,11 @@ pub(super) fn of_every_script(context: &Context<'_>) -> Vec<Delivery> {
             Fits::Yes,
         ),
         ("a header that is not UTF-8", with(octets), Fits::Yes),
-        ("a key of several scripts", scripts, if_taken(takes_text)),
+        ("a key of several scripts", scripts, fits_if(takes_text)),
         (
             "a tenant beyond ASCII",
             tenant,
-            if_taken(takes_text && takes_any_key),
+            fits_if(takes_text && takes_any_key),
         ),
         ("an empty source", from(None, ""), Fits::Perhaps),
         ("a source of zero", from(Some(""), "\0"), Fits::Perhaps),
@@ -401,7 +405,7 @@ pub(super) fn of_every_script(context: &Context<'_>) -> Vec<Delivery> {
     ]
     .map(|(label, envelope, fits)| Delivery {
         fits,
-        ..of(context, label, envelope)
+        ..delivery(context, label, envelope)
     })
     .into()
 }

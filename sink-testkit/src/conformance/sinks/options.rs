@@ -3,11 +3,11 @@
 use serde_json::{Map, Value};
 
 /// One option in the schema.
-pub(super) struct OptionOf {
+pub(super) struct SchemaOption {
     /// The keys from the root of the options to this option.
     pub(super) keys: Vec<String>,
     /// The type of value that the option accepts.
-    pub(super) takes: Takes,
+    pub(super) value_type: ValueType,
     /// Whether the schema marks the option as a secret, with `writeOnly`.
     pub(super) is_secret: bool,
     /// Whether the option has a description.
@@ -16,8 +16,8 @@ pub(super) struct OptionOf {
 
 /// The type of value that an option accepts.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Takes {
-    Whole {
+pub(super) enum ValueType {
+    Integer {
         least: u64,
         most: Option<u64>,
     },
@@ -29,7 +29,7 @@ pub(super) enum Takes {
     Other,
 }
 
-impl OptionOf {
+impl SchemaOption {
     /// Returns the dotted path under which problems with this option are reported.
     pub(super) fn path(&self) -> String {
         self.keys.join(".")
@@ -62,24 +62,24 @@ fn set(options: &mut Value, keys: &[String], value: Value) {
 }
 
 /// Returns every option in a schema, including tables and the options nested in them.
-pub(super) fn of_schema(schema: &Value) -> Vec<OptionOf> {
+pub(super) fn schema_options(schema: &Value) -> Vec<SchemaOption> {
     let mut found = Vec::new();
     collect(schema, schema, &[], &mut found);
     found
 }
 
-fn collect(table: &Value, root: &Value, above: &[String], found: &mut Vec<OptionOf>) {
+fn collect(table: &Value, root: &Value, above: &[String], found: &mut Vec<SchemaOption>) {
     let Some(Value::Object(properties)) = table.get("properties") else {
         return;
     };
     for (name, property) in properties {
         let keys = [above, std::slice::from_ref(name)].concat();
         let resolved = resolved(property, root);
-        let says = |word: &str| property.get(word).or_else(|| resolved?.get(word));
-        found.push(OptionOf {
-            takes: resolved.map_or(Takes::Other, takes),
-            is_secret: says("writeOnly") == Some(&Value::Bool(true)),
-            is_described: says("description")
+        let keyword = |word: &str| property.get(word).or_else(|| resolved?.get(word));
+        found.push(SchemaOption {
+            value_type: resolved.map_or(ValueType::Other, value_type),
+            is_secret: keyword("writeOnly") == Some(&Value::Bool(true)),
+            is_described: keyword("description")
                 .and_then(Value::as_str)
                 .is_some_and(|text| !text.trim().is_empty()),
             keys: keys.clone(),
@@ -111,7 +111,7 @@ fn resolved<'s>(schema: &'s Value, root: &'s Value) -> Option<&'s Value> {
     Some(schema)
 }
 
-fn takes(schema: &Value) -> Takes {
+fn value_type(schema: &Value) -> ValueType {
     let names = match schema.get("type") {
         Some(Value::String(name)) => vec![&**name],
         Some(Value::Array(names)) => names.iter().filter_map(Value::as_str).collect(),
@@ -120,14 +120,14 @@ fn takes(schema: &Value) -> Takes {
     let names: Vec<&str> = names.into_iter().filter(|name| *name != "null").collect();
     let bound = |word: &str| schema.get(word).and_then(Value::as_u64);
     match *names {
-        ["integer"] => Takes::Whole {
+        ["integer"] => ValueType::Integer {
             least: bound("minimum").unwrap_or(0),
             most: bound("maximum"),
         },
-        ["string"] if schema.get("enum").is_none() => Takes::Text,
-        ["boolean"] => Takes::Flag,
-        ["array"] => Takes::List,
-        ["object"] => Takes::Table,
-        _ => Takes::Other,
+        ["string"] if schema.get("enum").is_none() => ValueType::Text,
+        ["boolean"] => ValueType::Flag,
+        ["array"] => ValueType::List,
+        ["object"] => ValueType::Table,
+        _ => ValueType::Other,
     }
 }

@@ -61,7 +61,7 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Send, &[FaultKind::HoldReply]),
 ];
 
-fn pause_of(step: &str, class: ErrorClass) -> Checked<Duration> {
+fn retry_delay(step: &str, class: ErrorClass) -> Checked<Duration> {
     match class {
         ErrorClass::RetryAfter(pause) => Ok(pause),
         other => Err(Failure::new(step, "retry_after", other.as_str())),
@@ -73,7 +73,7 @@ async fn a_throttle_asks_for_a_pause(context: &Context<'_>) -> Checked {
     sink.play(Fault::Throttle(None))?;
     let envelope = context.envelope();
     let error = sink.deliver_err(&envelope).await?;
-    let pause = pause_of("a throttle", error.class())?;
+    let pause = retry_delay("a throttle", error.class())?;
     let is_short = pause <= Duration::from_secs(60);
     let rule = "a delay of at most a minute";
     check(is_short, "a throttle", rule, format!("{pause:?}"))?;
@@ -132,7 +132,7 @@ async fn a_hint_of_a_pause_is_read_and_bounded(context: &Context<'_>) -> Checked
         let step = format!("the hint `{hint}`");
         sink.play(Fault::Throttle(Some(hint)))?;
         let answer = sink.deliver(&context.envelope()).await;
-        let pause = pause_of(&step, failed(&step, answer)?.class())?;
+        let pause = retry_delay(&step, failed(&step, answer)?.class())?;
         let expected = format!("a delay of {least:?} to {most:?}");
         let holds = (least..=most).contains(&pause);
         check(holds, &step, expected, format!("{pause:?}"))?;
@@ -279,8 +279,13 @@ async fn a_redirect_is_not_followed(context: &Context<'_>) -> Checked {
         let strayed = context.faults()?.strayed();
         check_eq("requests at the other host", &0, &strayed)?;
         let class = failed("a redirect", answer)?.class();
-        let is_said = matches!(class, ErrorClass::Config | ErrorClass::Transient);
-        check(is_said, "a redirect", "config or transient", class.as_str())?;
+        let is_expected_class = matches!(class, ErrorClass::Config | ErrorClass::Transient);
+        check(
+            is_expected_class,
+            "a redirect",
+            "config or transient",
+            class.as_str(),
+        )?;
     }
     sink.all_once().await
 }

@@ -56,7 +56,7 @@ const PAYLOAD: [&str; 3] = [
 
 /// Makes a sink deliver, fail and drain. Returns every diagnostic text that it exposes, each with a
 /// label that says where the text appeared.
-async fn told(
+async fn diagnostics(
     context: &Context<'_>,
     wire_logs: &'static [&'static str],
 ) -> Checked<Vec<(&'static str, String)>> {
@@ -93,7 +93,7 @@ async fn told(
 
 async fn payloads_are_told_nowhere(context: &Context<'_>) -> Checked {
     let payload = PAYLOAD.map(str::to_owned);
-    for (place, text) in told(context, context.profile.wire_logs).await? {
+    for (place, text) in diagnostics(context, context.profile.wire_logs).await? {
         absent(place, &payload, &text)?;
     }
     Ok(())
@@ -101,19 +101,19 @@ async fn payloads_are_told_nowhere(context: &Context<'_>) -> Checked {
 
 async fn secrets_are_told_nowhere(context: &Context<'_>) -> Checked {
     let mut secrets = context.fixture.secrets();
-    let told = told(context, &[]).await?;
+    let diagnostics = diagnostics(context, &[]).await?;
     if secrets.is_empty() {
         return Err(Failure::of_kit("secrets", "`Fixture::secrets` is empty"));
     }
     secrets.extend(context.fixture.proofs());
-    for (place, text) in told {
+    for (place, text) in diagnostics {
         absent(place, &secrets, &text)?;
     }
     Ok(())
 }
 
 /// Polls a future up to three times without a runtime, and then drops it.
-fn polled<T>(what: impl Future<Output = T>) {
+fn poll_and_drop<T>(what: impl Future<Output = T>) {
     let mut what = pin!(what);
     let mut cx = std::task::Context::from_waker(Waker::noop());
     for _ in 0..3 {
@@ -124,7 +124,7 @@ fn polled<T>(what: impl Future<Output = T>) {
 }
 
 /// Builds, uses, drains and drops sinks without a runtime, and returns the panic messages.
-fn said_without_a_runtime(
+fn panics_without_a_runtime(
     build: impl FnOnce() -> Option<Arc<dyn Sink>>,
     used: Arc<dyn Sink>,
     envelope: &Envelope,
@@ -136,8 +136,8 @@ fn said_without_a_runtime(
     let ctx = DeliveryContext::direct();
     let built = catch_unwind(AssertUnwindSafe(build)).ok().flatten();
     for sink in [built, Some(used)].into_iter().flatten() {
-        quietly(&mut || polled(sink.deliver(envelope, &ctx)));
-        quietly(&mut || polled(sink.drain(Instant::now())));
+        quietly(&mut || poll_and_drop(sink.deliver(envelope, &ctx)));
+        quietly(&mut || poll_and_drop(sink.drain(Instant::now())));
         let mut sink = Some(sink);
         quietly(&mut || drop(sink.take()));
     }
@@ -154,10 +154,10 @@ async fn secrets_are_not_in_panic_texts(context: &Context<'_>) -> Checked {
     context.step("use the sink without a runtime");
     let thread = thread::spawn(move || {
         let build = || (plugin.build)(&options, &services).ok();
-        said_without_a_runtime(build, used, &envelope)
+        panics_without_a_runtime(build, used, &envelope)
     });
     match tokio::task::spawn_blocking(move || thread.join()).await {
-        Ok(Ok(said)) => absent("the panic message", &secrets, &said),
+        Ok(Ok(messages)) => absent("the panic message", &secrets, &messages),
         _ => Err(Failure::of_kit("use the sink without a runtime", "a panic")),
     }
 }
@@ -183,8 +183,12 @@ async fn credentials_in_an_address_are_told_nowhere(context: &Context<'_>) -> Ch
             }
         }
     };
-    let told = format!("{seen}\n{}\n{:?}", observer.text(), observer.series());
-    absent("an address with credentials", &[PASSWORD.to_owned()], &told)
+    let diagnostics = format!("{seen}\n{}\n{:?}", observer.text(), observer.series());
+    absent(
+        "an address with credentials",
+        &[PASSWORD.to_owned()],
+        &diagnostics,
+    )
 }
 
 async fn credentials_are_never_mixed(context: &Context<'_>) -> Checked {

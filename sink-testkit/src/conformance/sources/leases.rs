@@ -58,7 +58,7 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Lease]),
 ];
 
-fn is_kept(step: &str, lease: &Lease) -> Checked {
+fn check_leased(step: &str, lease: &Lease) -> Checked {
     check(!lease.is_lost(), step, "it is leased", "it is lost")
 }
 
@@ -88,7 +88,7 @@ async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked 
         other.nothing_comes(Duration::ZERO).await?;
         for delivery in &deliveries {
             let lease = delivery.received().lease();
-            is_kept("a delivery that is kept", lease)?;
+            check_leased("a delivery that is kept", lease)?;
             if !context.has(Capability::Lease) {
                 continue;
             }
@@ -113,7 +113,7 @@ async fn lease_extension_stops_with_its_delivery(context: &Context<'_>) -> Check
     for is_settled in [true, false] {
         let (queue, id, delivery) = context.received().await?;
         context.sleep(lease * 3 / 2).await;
-        is_kept("a delivery that is kept", delivery.received().lease())?;
+        check_leased("a delivery that is kept", delivery.received().lease())?;
         let extensions = || queue.requests(Operation::Extend);
         check(extensions() > 0, "extensions of a lease", "some", "none")?;
         match is_settled {
@@ -161,7 +161,7 @@ async fn lease_extension_failure_is_tried_again(context: &Context<'_>) -> Checke
     queue.play(Operation::Extend, Fault::LoseRequest)?;
     let other = queue.another().await?;
     other.nothing_comes(lease * 3 / 2).await?;
-    is_kept("after a failed extension", delivery.received().lease())?;
+    check_leased("after a failed extension", delivery.received().lease())?;
     context.settle_ok(delivery, Settlement::Ack).await?;
     queue.left(0).await
 }

@@ -41,9 +41,9 @@ async fn recovery_waits_for_a_missing_queue(context: &Context<'_>) -> Checked {
     queue.delete().await?;
     queue
         .consumed_during(async {
-            queue.is_reported().await?;
+            queue.wait_for_failure().await?;
             queue.create().await?;
-            queue.handles(2).await
+            queue.put_and_wait(2).await
         })
         .await
 }
@@ -52,11 +52,11 @@ async fn recovery_reports_a_deleted_queue_and_resumes(context: &Context<'_>) -> 
     let queue = Recovering::new(context).await?;
     queue
         .consumed_during(async {
-            queue.handles(2).await?;
+            queue.put_and_wait(2).await?;
             queue.delete().await?;
-            queue.is_reported().await?;
+            queue.wait_for_failure().await?;
             queue.create().await?;
-            queue.handles(2).await
+            queue.put_and_wait(2).await
         })
         .await
 }
@@ -65,13 +65,13 @@ async fn recovery_skips_nothing_in_a_replaced_queue(context: &Context<'_>) -> Ch
     let queue = Recovering::new(context).await?;
     queue
         .consumed_during(async {
-            queue.handles(6).await?;
+            queue.put_and_wait(6).await?;
             // The position reached in the old queue is before the end of the first new queue, and
             // beyond the end of the second.
             for hooks in [18, 3] {
                 queue.delete().await?;
                 queue.create().await?;
-                queue.handles(hooks).await?;
+                queue.put_and_wait(hooks).await?;
             }
             Ok(())
         })
@@ -163,7 +163,7 @@ impl<'c> Recovering<'c> {
         self.context.ended(step, waiting).await
     }
 
-    async fn is_reported(&self) -> Checked {
+    async fn wait_for_failure(&self) -> Checked {
         let is_down = async || {
             self.health.has_failed.load(Ordering::SeqCst)
                 && !self.health.is_consuming.load(Ordering::SeqCst)
@@ -172,7 +172,7 @@ impl<'c> Recovering<'c> {
     }
 
     /// Puts hooks, and waits until all are handled and settled.
-    async fn handles(&self, count: usize) -> Checked {
+    async fn put_and_wait(&self, count: usize) -> Checked {
         let context = self.context;
         let ids = context.put_hooks(&self.destination, count).await?;
         let are_handled = async || {

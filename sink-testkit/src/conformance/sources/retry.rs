@@ -10,7 +10,7 @@ use futures_util::FutureExt as _;
 use tokio::time::Instant;
 
 use super::helpers::{Seen, check_content, check_identity, until_acked};
-use super::settle::fails;
+use super::settle::check_settlement_fails;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::queue::id_of;
@@ -119,12 +119,12 @@ async fn retry_storm_loses_nothing(context: &Context<'_>) -> Checked {
 
 async fn retry_that_fails_is_no_success(context: &Context<'_>) -> Checked {
     let fault = Fault::UnknownError(500);
-    fails(context, Settlement::Retry, fault, (None, 1)).await
+    check_settlement_fails(context, Settlement::Retry, fault, (None, 1)).await
 }
 
 async fn retry_lost_reply_is_unknown(context: &Context<'_>) -> Checked {
     let fault = Fault::LoseReply;
-    fails(context, Settlement::Retry, fault, (Some("unknown"), 1)).await
+    check_settlement_fails(context, Settlement::Retry, fault, (Some("unknown"), 1)).await
 }
 
 async fn retry_after_comes_when_its_delay_is_over(context: &Context<'_>) -> Checked {

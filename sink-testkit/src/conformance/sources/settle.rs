@@ -158,7 +158,7 @@ async fn unsettled_messages_come_back(context: &Context<'_>) -> Checked {
 
 /// Checks that a settlement fails, with the error named `outcome` if one is given, and that `left`
 /// messages remain. The fault affects every request, because a source may retry internally.
-pub(super) async fn fails(
+pub(super) async fn check_settlement_fails(
     context: &Context<'_>,
     settlement: Settlement,
     fault: Fault,
@@ -183,21 +183,21 @@ pub(super) async fn fails(
 
 async fn ack_that_fails_is_no_success(context: &Context<'_>) -> Checked {
     let fault = Fault::UnknownError(500);
-    fails(context, Settlement::Ack, fault, (None, 1)).await
+    check_settlement_fails(context, Settlement::Ack, fault, (None, 1)).await
 }
 
 async fn drop_that_fails_is_no_success(context: &Context<'_>) -> Checked {
-    fails(context, Settlement::Drop, Fault::LoseRequest, (None, 1)).await
+    check_settlement_fails(context, Settlement::Drop, Fault::LoseRequest, (None, 1)).await
 }
 
 async fn ack_lost_reply_is_unknown(context: &Context<'_>) -> Checked {
     let fault = Fault::LoseReply;
-    fails(context, Settlement::Ack, fault, (Some("unknown"), 0)).await
+    check_settlement_fails(context, Settlement::Ack, fault, (Some("unknown"), 0)).await
 }
 
 async fn ack_silence_is_unknown_and_bounded(context: &Context<'_>) -> Checked {
     let fault = Fault::Silence;
-    fails(context, Settlement::Ack, fault, (Some("unknown"), 1)).await
+    check_settlement_fails(context, Settlement::Ack, fault, (Some("unknown"), 1)).await
 }
 
 async fn ack_batch_partial_failure_is_told_per_message(context: &Context<'_>) -> Checked {

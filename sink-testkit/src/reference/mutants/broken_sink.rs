@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::link::{Later, lock};
-use super::parts::{Call, Draining, Honest, Parts, Said};
+use super::parts::{Call, Draining, Honest, Parts, Properties};
 use super::seam::Seam;
 
 /// Builds a sink, applying the mutant's defect if it affects the options or the build.
@@ -35,13 +35,13 @@ pub(in crate::reference) fn built(
             }
             honest(&options)
         }
-        Seam::Problem(tell) => honest(options).map_err(|problems| {
-            let mut told = Problems::new();
+        Seam::Problem(rewrite) => honest(options).map_err(|problems| {
+            let mut changed = Problems::new();
             for problem in problems.iter() {
-                let (path, text) = tell(options, problem.path.clone(), problem.text.clone());
-                told.add(path, text);
+                let (path, text) = rewrite(options, problem.path.clone(), problem.text.clone());
+                changed.add(path, text);
             }
-            told
+            changed
         }),
         _ => honest(options),
     }
@@ -91,8 +91,8 @@ impl Sink for First {
 }
 
 impl BrokenSink {
-    fn said(&self) -> Said {
-        let mut said = Said {
+    fn properties(&self) -> Properties {
+        let mut properties = Properties {
             durable: self.sink.durable(),
             guarantees: self.sink.guarantees(),
             limit: self.sink.concurrency_limit(),
@@ -100,10 +100,10 @@ impl BrokenSink {
             description: self.sink.describe(),
             debug: format!("{:?}", self.sink),
         };
-        if let Seam::Said(change) = self.seam {
-            change(&self.parts, &mut said);
+        if let Seam::Properties(change) = self.seam {
+            change(&self.parts, &mut properties);
         }
-        said
+        properties
     }
 }
 
@@ -217,23 +217,23 @@ impl Sink for BrokenSink {
     }
 
     fn durable(&self) -> bool {
-        self.said().durable
+        self.properties().durable
     }
 
     fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
-        self.said().inline_max_bytes
+        self.properties().inline_max_bytes
     }
 
     fn guarantees(&self) -> Guarantees {
-        self.said().guarantees
+        self.properties().guarantees
     }
 
     fn concurrency_limit(&self) -> ConcurrencyLimit {
-        self.said().limit
+        self.properties().limit
     }
 
     fn describe(&self) -> Option<Description> {
-        self.said().description
+        self.properties().description
     }
 
     async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
@@ -264,6 +264,6 @@ impl Sink for BrokenSink {
 
 impl fmt::Debug for BrokenSink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.said().debug)
+        f.write_str(&self.properties().debug)
     }
 }

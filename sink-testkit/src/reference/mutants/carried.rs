@@ -60,7 +60,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "fails the other deliveries when one message is too large",
         "a_message_too_large_is_refused_alone",
         "caller 0 of a few with a message too large: expected Ok",
-        Seam::Answer(|call, answer| spreads(call, answer, "MessageTooLarge")),
+        Seam::Answer(|call, answer| spread_error(call, answer, "MessageTooLarge")),
     ),
     Mutant::new(
         "sends every message to the destination of the host's first sink",
@@ -335,7 +335,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "sends more attributes than it declares",
         "every_envelope_arrives_as_it_is",
         "max_attributes: expected at most 9",
-        Seam::Said(|_, said| said.guarantees.max_attributes = Some(9)),
+        Seam::Properties(|_, properties| properties.guarantees.max_attributes = Some(9)),
     ),
     // Deduplication.
     Mutant::new(
@@ -361,15 +361,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "deduplicates without declaring a scope",
         "each_sink_of_a_route_stores_its_copy",
         "read back: expected 2 messages; observed 1 messages",
-        Seam::Said(|_, said| said.guarantees.dedup_scope = None),
+        Seam::Properties(|_, properties| properties.guarantees.dedup_scope = None),
     ),
     Mutant::new(
         "declares another scope in every instance",
         "each_sink_of_a_route_stores_its_copy",
         "the deduplication scope of a second sink",
-        Seam::Said(|parts, said| {
+        Seam::Properties(|parts, properties| {
             let instance = format!("{:?}", Arc::as_ptr(&parts.own));
-            said.guarantees.dedup_scope = Some(Fingerprint::of([instance.as_bytes()]));
+            properties.guarantees.dedup_scope = Some(Fingerprint::of([instance.as_bytes()]));
         }),
     ),
     Mutant::new(
@@ -423,7 +423,7 @@ fn deliver_if(is_delivered: bool, call: Call) -> Later<Answer> {
 }
 
 /// If the result is an error with this code, makes the sink's other deliveries fail too.
-pub(super) fn spreads(call: &Call, answer: Answer, code: &'static str) -> Answer {
+pub(super) fn spread_error(call: &Call, answer: Answer, code: &'static str) -> Answer {
     if is_code(&answer, code) {
         call.parts.own.spoil(code);
     }

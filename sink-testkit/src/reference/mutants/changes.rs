@@ -90,20 +90,20 @@ pub(super) fn ack_of(
     Some(ack)
 }
 
-pub(super) fn every_error_is(reply: &mut Replied, code: &str) {
+pub(super) fn set_error_code(reply: &mut Replied, code: &str) {
     if let Err(refusal) = reply {
         code.clone_into(&mut refusal.code);
     }
 }
 
-pub(super) fn every_answer_is(reply: &mut Replied, answer: &Result<(), String>) {
+pub(super) fn set_all_results(reply: &mut Replied, answer: &Result<(), String>) {
     if let Ok(Reply::Answers(answers)) = reply {
         answers.fill(answer.clone());
     }
 }
 
 /// Reports every settlement of this kind as successful, even if it failed.
-pub(super) fn hopes(
+pub(super) fn ignore_failure(
     kind: Settlement,
     settlement: Settlement,
     settled: Result<(), SettleError>,
@@ -121,7 +121,7 @@ pub(super) fn unknown_is_refused(settled: Result<(), SettleError>) -> Result<(),
     }
 }
 
-pub(super) fn retry_is(other: Settlement, settlement: Settlement) -> Settlement {
+pub(super) fn replace_retry(other: Settlement, settlement: Settlement) -> Settlement {
     match settlement {
         Settlement::Retry => other,
         settlement => settlement,

@@ -13,7 +13,7 @@ use metrics::counter;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::carried::{now, spreads};
+use super::carried::{now, spread_error};
 use super::link::{Later, Link, lock};
 use super::parts::Call;
 use super::{Mutant, Seam};
@@ -63,7 +63,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "fails all in-flight deliveries when one times out",
         "callers_that_leave_a_batch_take_nobody_along",
         "the neighbours of a caller with a short deadline: expected Ok",
-        Seam::Answer(|call, answer| spreads(call, answer, "Timeout")),
+        Seam::Answer(|call, answer| spread_error(call, answer, "Timeout")),
     ),
     Mutant::new(
         "never frees the queue slot of a cancelled delivery",
@@ -221,13 +221,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "never reconnects after the destination restarts",
         "a_restart_of_the_destination_needs_no_rebuild",
         "a delivery without a fault: expected Ok",
-        Seam::Carry(gives_up),
+        Seam::Carry(never_reconnect),
     ),
     Mutant::new(
         "keeps using connections that the broker has closed",
         "an_idle_connection_that_was_closed_is_replaced",
         "a delivery without a fault: expected Ok",
-        Seam::Carry(gives_up),
+        Seam::Carry(never_reconnect),
     ),
     Mutant::new(
         "leaks a task for each sink",
@@ -296,9 +296,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "shows the first half of its secret in Debug output",
         "secrets_are_told_nowhere",
         "the Debug of the sink: expected no secret and no payload; observed one, its first half",
-        Seam::Said(|parts, said| {
+        Seam::Properties(|parts, properties| {
             let secret = &parts.config.secret;
-            said.debug = format!("Sink {{ secret: {}… }}", &secret[..secret.len() / 2]);
+            properties.debug = format!("Sink {{ secret: {}… }}", &secret[..secret.len() / 2]);
         }),
     ),
     Mutant::new(
@@ -374,7 +374,7 @@ fn bounded(call: Call, ceiling: fn(&BatchSettings) -> usize) -> Later<Answer> {
 }
 
 /// Sends the request, unless an earlier one has failed or has not completed.
-pub(super) fn gives_up(link: Link, request: Request) -> Later<Replied> {
+pub(super) fn never_reconnect(link: Link, request: Request) -> Later<Replied> {
     Box::pin(async move {
         if link.own.next() > 0 {
             return Err(Refusal::new("NotSent"));

@@ -14,21 +14,21 @@ const fn with_schema(schema: fn() -> Value) -> SinkPlugin {
     SinkPlugin::new("reference", SUMMARY, schema, build)
 }
 
-static OF_TOMORROW: SinkPlugin = with_schema(|| {
+static WITH_UNPARSED_OPTION: SinkPlugin = with_schema(|| {
     changed_schema(|options| {
         let retries = json!({"type": "boolean", "description": "Whether to retry."});
         options.insert("retries".to_owned(), retries);
     })
 });
 
-static UNMARKED: SinkPlugin =
+static WITH_UNMARKED_SECRET: SinkPlugin =
     with_schema(|| changed_schema(|options| options["secret"]["writeOnly"] = false.into()));
 
-static SPACED: SinkPlugin =
+static WITH_INVALID_KIND: SinkPlugin =
     SinkPlugin::new("Reference Broker", SUMMARY, ReferenceConfig::schema, build);
 
-static AGEING: SinkPlugin =
-    with_schema(ReferenceConfig::schema).with_credentials(|options, services| {
+static WITH_UNSTABLE_FINGERPRINT: SinkPlugin = with_schema(ReferenceConfig::schema)
+    .with_credentials(|options, services| {
         let name = options["destination"].as_str().unwrap_or_default();
         let stored = world(services).map_or(0, |world| world.broker.stored(name).len());
         Fingerprint::of([&stored.to_be_bytes()[..]])
@@ -89,11 +89,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "many problems: expected all of them at once",
         Seam::Build(|options, _, honest| {
             honest(options).map_err(|problems| {
-                let mut told = Problems::new();
+                let mut first = Problems::new();
                 for problem in problems.iter().take(1) {
-                    told.add(problem.path.clone(), problem.text.clone());
+                    first.add(problem.path.clone(), problem.text.clone());
                 }
-                told
+                first
             })
         }),
     ),
@@ -122,33 +122,36 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "has an option in its schema that the parser does not know",
         "the_schema_is_that_of_the_parser",
         "the parser: expected the option retries",
-        Seam::Plugin(&OF_TOMORROW),
+        Seam::Plugin(&WITH_UNPARSED_OPTION),
     ),
     Mutant::new(
         "does not mark its secret as writeOnly",
         "the_schema_is_that_of_the_parser",
         "secret marked writeOnly",
-        Seam::Plugin(&UNMARKED),
+        Seam::Plugin(&WITH_UNMARKED_SECRET),
     ),
     // Properties that the host sees.
     Mutant::new(
         "has a kind that is not a lower-case word",
         "equal_options_are_one_sink",
         "the kind: expected a lower-case word",
-        Seam::Plugin(&SPACED),
+        Seam::Plugin(&WITH_INVALID_KIND),
     ),
     Mutant::new(
         "changes its credentials fingerprint after every delivery",
         "routes_keep_a_sink_of_equal_options",
         "sinks drained by a swap to equal options",
-        Seam::Plugin(&AGEING),
+        Seam::Plugin(&WITH_UNSTABLE_FINGERPRINT),
     ),
     Mutant::new(
         "declares an ordering that the destination does not provide",
         "the_sink_promises_what_its_profile_declares",
         "guarantees: expected",
-        Seam::Said(|_, said| {
-            said.guarantees = said.guarantees.clone().with_ordering(Ordering::PerKey);
+        Seam::Properties(|_, properties| {
+            properties.guarantees = properties
+                .guarantees
+                .clone()
+                .with_ordering(Ordering::PerKey);
         }),
     )
     .in_mode(Mode::PlainBatched),
@@ -156,26 +159,26 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "returns false from durable() although its guarantees are durable",
         "the_sink_promises_what_its_profile_declares",
         "durable()",
-        Seam::Said(|_, said| said.durable = false),
+        Seam::Properties(|_, properties| properties.durable = false),
     ),
     Mutant::new(
         "limits its own concurrency, but reports HostLimited",
         "the_sink_promises_what_its_profile_declares",
         "concurrency_limit(): expected SelfLimited",
-        Seam::Said(|_, said| said.limit = ConcurrencyLimit::HostLimited),
+        Seam::Properties(|_, properties| properties.limit = ConcurrencyLimit::HostLimited),
     ),
     Mutant::new(
         "does not report the configured inline_max_bytes",
         "the_sink_promises_what_its_profile_declares",
         "inline_max_bytes: expected Some(333)",
-        Seam::Said(|_, said| said.inline_max_bytes = None),
+        Seam::Properties(|_, properties| properties.inline_max_bytes = None),
     ),
     Mutant::new(
         "describes the wrong destination",
         "the_description_names_the_destination",
         "the address: expected",
-        Seam::Said(|_, said| {
-            if let Some(description) = &mut said.description {
+        Seam::Properties(|_, properties| {
+            if let Some(description) = &mut properties.description {
                 "default".clone_into(&mut description.address);
             }
         }),

@@ -108,7 +108,7 @@ pub(in crate::reference) struct Draining {
 }
 
 /// The properties that a sink reports about itself.
-pub(in crate::reference) struct Said {
+pub(in crate::reference) struct Properties {
     pub(super) durable: bool,
     pub(super) guarantees: Guarantees,
     pub(super) limit: ConcurrencyLimit,

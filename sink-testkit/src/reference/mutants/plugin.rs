@@ -69,14 +69,14 @@ pub(in crate::reference) const WORLD: &str = "the reference broker";
 
 pub(super) fn build(options: &Value, services: &HostServices) -> Result<Arc<dyn Sink>, Problems> {
     let world = world(services)?;
-    let whole = |options: &Value| whole(options, services, &world);
+    let build_sink = |options: &Value| build_sink(options, services, &world);
     match world.seam {
-        Some(seam) => built(seam, options, services, &whole),
-        None => whole(options),
+        Some(seam) => built(seam, options, services, &build_sink),
+        None => build_sink(options),
     }
 }
 
-fn whole(
+fn build_sink(
     options: &Value,
     services: &HostServices,
     world: &Arc<World>,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dispatch_api::consume::Settlement;
 use dispatch_api::message::Message;
 
-use super::changes::{DAY, ack_of, every_error_is, rebuilt, retain};
+use super::changes::{DAY, ack_of, rebuilt, retain, set_error_code};
 use super::{Mutant, Seam};
 use crate::conformance::Operation;
 use crate::reference::broker::{Alphabet, MAX_BYTES};
@@ -101,7 +101,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "classifies a permission error as transient",
         "missing_or_forbidden_destination_is_config",
         "the class of a forbidden destination: expected Some(Config)",
-        Seam::Reply(|_, reply| every_error_is(reply, "Internal")),
+        Seam::Reply(|_, reply| set_error_code(reply, "Internal")),
     ),
     Mutant::new(
         "gives each source a group of its own",
@@ -170,7 +170,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "classifies every error as transient",
         "receive_error_classes_are_the_tables",
         "the row DestinationMissing: expected Some(\"config\"); observed Some(\"transient\")",
-        Seam::Reply(|_, reply| every_error_is(reply, "Internal")),
+        Seam::Reply(|_, reply| set_error_code(reply, "Internal")),
     ),
     Mutant::new(
         "does not compare a body with its digest",

@@ -10,7 +10,7 @@ use dispatch_api::{DeliveryContext, Envelope, ErrorClass, Outcome, SinkError};
 use serde_json::{Map, Value};
 
 use super::link::{Later, Link};
-use super::parts::{BuildMutant, Call, Draining, Parts, Said};
+use super::parts::{BuildMutant, Call, Draining, Parts, Properties};
 use crate::conformance::StoredMessage;
 use crate::reference::broker::Broker;
 use crate::reference::config::ReferenceConfig;
@@ -36,7 +36,7 @@ pub(in crate::reference) enum Seam {
 
     // The behaviour of a sink.
     /// Changes the properties that the sink reports about itself.
-    Said(fn(&Parts, &mut Said)),
+    Properties(fn(&Parts, &mut Properties)),
     /// Changes the envelope before it is delivered.
     Envelope(fn(&DeliveryContext, Envelope) -> Envelope),
     /// Changes the context of a delivery.

@@ -9,7 +9,8 @@ use dispatch_api::consume::{Lease, SettleError, Settlement};
 use dispatch_api::message::Message;
 
 use super::changes::{
-    DAY, ack_of, delayed, every_answer_is, hopes, rebuilt, retry_is, unknown_is_refused,
+    DAY, ack_of, delayed, ignore_failure, rebuilt, replace_retry, set_all_results,
+    unknown_is_refused,
 };
 use super::{Mutant, Seam};
 use crate::conformance::Operation;
@@ -18,7 +19,7 @@ use crate::reference::wire::{Handle, Refusal, Reply};
 
 thread_local! {
     /// Whether a receive has run on this thread.
-    static IS_HOME: Cell<bool> = const { Cell::new(false) };
+    static HAS_RECEIVED: Cell<bool> = const { Cell::new(false) };
 }
 
 pub(super) const MUTANTS: &[Mutant] = &[
@@ -101,13 +102,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "reports a failed ack as successful",
         "ack_that_fails_is_no_success",
         "ack: expected an error; observed Ok",
-        Seam::Settled(|settlement, settled| hopes(Settlement::Ack, settlement, settled)),
+        Seam::Settled(|settlement, settled| ignore_failure(Settlement::Ack, settlement, settled)),
     ),
     Mutant::new(
         "reports a failed drop as successful",
         "drop_that_fails_is_no_success",
         "drop: expected an error; observed Ok",
-        Seam::Settled(|settlement, settled| hopes(Settlement::Drop, settlement, settled)),
+        Seam::Settled(|settlement, settled| ignore_failure(Settlement::Drop, settlement, settled)),
     ),
     Mutant::new(
         "reports an ack whose response is lost as rejected",
@@ -125,7 +126,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "ignores failed entries in the response to a batch of acks",
         "ack_batch_partial_failure_is_told_per_message",
         "the ack that failed in its batch: expected an error; observed Ok",
-        Seam::Reply(|_, reply| every_answer_is(reply, &Ok(()))),
+        Seam::Reply(|_, reply| set_all_results(reply, &Ok(()))),
     ),
     Mutant::new(
         "fails every ack of a batch if one fails",
@@ -136,7 +137,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
                 return;
             };
             let failure = answers.iter().find(|answer| answer.is_err()).cloned();
-            every_answer_is(reply, &failure.unwrap_or(Ok(())));
+            set_all_results(reply, &failure.unwrap_or(Ok(())));
         }),
     ),
     Mutant::new(
@@ -198,8 +199,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "an ack on another runtime: expected \"ok\"; observed \"unknown\"",
         Seam::Reply(|request, reply| {
             if request.operation == Operation::Receive {
-                IS_HOME.set(true);
-            } else if !IS_HOME.get() {
+                HAS_RECEIVED.set(true);
+            } else if !HAS_RECEIVED.get() {
                 *reply = Err(Refusal::new("WrongThread"));
             }
         }),
@@ -209,7 +210,9 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "delays an immediate retry",
         "retry_brings_the_same_message_back",
         "a retry: expected it comes well within the lease",
-        Seam::Settle(|settlement, _| retry_is(Settlement::RetryAfter(DAY / 1_000), settlement)),
+        Seam::Settle(|settlement, _| {
+            replace_retry(Settlement::RetryAfter(DAY / 1_000), settlement)
+        }),
     ),
     Mutant::new(
         "acks a message at its tenth retry",
@@ -258,7 +261,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "retry_storm_loses_nothing",
         "consume: expected completion within",
         Seam::Settle(|settlement, received| match received.redelivery_count() {
-            Some(3..) => retry_is(Settlement::Ack, settlement),
+            Some(3..) => replace_retry(Settlement::Ack, settlement),
             _ => settlement,
         }),
     ),
@@ -266,7 +269,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "reports a failed retry as successful",
         "retry_that_fails_is_no_success",
         "retry: expected an error; observed Ok",
-        Seam::Settled(|settlement, settled| hopes(Settlement::Retry, settlement, settled)),
+        Seam::Settled(|settlement, settled| ignore_failure(Settlement::Retry, settlement, settled)),
     ),
     Mutant::new(
         "reports a retry whose response is lost as rejected",
@@ -324,14 +327,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "reports a retry as successful although its copy failed",
         "copy_that_fails_keeps_the_original",
         "retry: expected an error; observed Ok",
-        Seam::Settled(|settlement, settled| hopes(Settlement::Retry, settlement, settled)),
+        Seam::Settled(|settlement, settled| ignore_failure(Settlement::Retry, settlement, settled)),
     )
     .in_mode(Mode::Log),
     Mutant::new(
         "acks a retried message without publishing a copy",
         "copy_outlives_what_is_acked_behind_its_original",
         "messages left: expected 1; observed 0",
-        Seam::Settle(|settlement, _| retry_is(Settlement::Ack, settlement)),
+        Seam::Settle(|settlement, _| replace_retry(Settlement::Ack, settlement)),
     )
     .in_mode(Mode::Log),
 ];

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use dispatch_api::consume::{Lease, Settlement};
 
-use super::changes::{DAY, delayed, every_answer_is, rebuilt, retain, retry_is};
-use super::lifetimes::gives_up;
+use super::changes::{DAY, delayed, rebuilt, replace_retry, retain, set_all_results};
+use super::lifetimes::never_reconnect;
 use super::{Mutant, Seam};
 use crate::conformance::Operation;
 use crate::reference::broker::{Alphabet, MAX_BYTES};
@@ -44,7 +44,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "treats a rejected extension as successful",
         "lease_extension_refused_is_lost",
         "a lease that is not extended: expected it is reported as lost",
-        Seam::Reply(|_, reply| every_answer_is(reply, &Ok(()))),
+        Seam::Reply(|_, reply| set_all_results(reply, &Ok(()))),
     ),
     Mutant::new(
         "abandons a lease after one failed extension",
@@ -60,7 +60,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "ignores failed entries in the response to an extension",
         "lease_extension_partial_failure_loses_only_those",
         "a lease is lost: expected true; observed false",
-        Seam::Reply(|_, reply| every_answer_is(reply, &Ok(()))),
+        Seam::Reply(|_, reply| set_all_results(reply, &Ok(()))),
     ),
     Mutant::new(
         "lets an extension override a retry delay",
@@ -164,13 +164,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "acks the messages of handlers that were dropped",
         "stop_gives_back_what_was_not_handled",
         "messages left: expected 4; observed",
-        Seam::Settle(|settlement, _| retry_is(Settlement::Ack, settlement)),
+        Seam::Settle(|settlement, _| replace_retry(Settlement::Ack, settlement)),
     ),
     Mutant::new(
         "delays the redelivery of unhandled messages when it stops",
         "stop_gives_back_what_was_not_handled",
         "redelivered messages: expected well within its lease",
-        Seam::Settle(|settlement, _| retry_is(Settlement::RetryAfter(DAY / 1_000), settlement)),
+        Seam::Settle(|settlement, _| {
+            replace_retry(Settlement::RetryAfter(DAY / 1_000), settlement)
+        }),
     ),
     Mutant::new(
         "does not finish closing until the broker responds",
@@ -194,7 +196,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         "does not connect again after its connection broke",
         "resume_after_a_restart_of_the_broker",
         "received messages: expected 2 messages",
-        Seam::Carry(gives_up),
+        Seam::Carry(never_reconnect),
     ),
     Mutant::new(
         "does not recognize a missing queue",
