@@ -30,7 +30,7 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Send, &[FaultKind::HoldReply]),
     case!(
         a_restart_of_the_destination_needs_no_rebuild,
-        "after the destination restarted the same sink delivers again"
+        "the same sink delivers again after the destination restarts"
     )
     .needs(&[Capability::Restart]),
     case!(

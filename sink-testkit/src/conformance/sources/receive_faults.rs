@@ -20,7 +20,7 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Receive, &[FaultKind::UnknownError]),
     case!(
         receive_error_classes_are_the_tables,
-        "an error of the broker has the class that the adapter's table gives it"
+        "each broker error has the class that the profile's error table declares"
     )
     .plays(Operation::Receive, &[FaultKind::Row]),
     case!(

@@ -336,7 +336,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "generates a new deduplication id for each attempt",
+        "generates a new deduplication id for a retried batch entry",
         "a_failed_member_alone_is_sent_again",
         "its deduplication ids: expected 1; observed 2",
         Seam::Request(|link, request| {

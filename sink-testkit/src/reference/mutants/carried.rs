@@ -123,7 +123,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         }),
     ),
     Mutant::new(
-        "creates a destination that is missing",
+        "creates a missing destination when it is built",
         "nothing_happens_unasked",
         "destinations after building",
         Seam::Build(|options, services, honest| {

@@ -167,7 +167,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         Seam::Settings(|settings| settings.timeout = DAY),
     ),
     Mutant::new(
-        "classifies every error as transient",
+        "classifies every receive error as transient",
         "receive_error_classes_are_the_tables",
         "the row DestinationMissing: expected Some(\"config\"); observed Some(\"transient\")",
         Seam::Reply(|_, reply| set_error_code(reply, "Internal")),
