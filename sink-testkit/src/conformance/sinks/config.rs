@@ -1,5 +1,5 @@
-//! Configuration: what is wrong is found when a sink is built, all of it at once, each
-//! problem at its key, and no value in any of them.
+//! Cases for configuration. Building a sink must report every invalid option at once, each under
+//! its key, and must not quote any value.
 
 use std::sync::mpsc;
 use std::thread;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use dispatch_api::plugin::Problems;
 use serde_json::{Value, json};
 
-use super::options::{OptionOf, Takes, of_schema};
+use super::options::{SchemaOption, ValueType, schema_options};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::{Capability, Case, Checked, Failure, check};
@@ -38,33 +38,34 @@ pub(super) const CASES: &[Case] = &[
     ),
 ];
 
-/// The least options, all that the schema knows, and the secrets in the least ones.
-async fn known(context: &Context<'_>) -> Checked<(Value, Vec<OptionOf>, Vec<String>)> {
+/// Returns the fixture's minimal options, every option in the schema, and the secrets that the
+/// minimal options contain.
+async fn known(context: &Context<'_>) -> Checked<(Value, Vec<SchemaOption>, Vec<String>)> {
     let destination = context.destination().await?;
     let options = context.fixture.options(&destination);
     context.built(&options)?;
-    let known = of_schema(&(context.plugin().schema)());
+    let known = schema_options(&(context.plugin().schema)());
     check(!known.is_empty(), "the schema", "options", "none")?;
     Ok((options, known, context.fixture.secrets()))
 }
 
-/// The problems of options that have to be refused.
-fn refusal(context: &Context<'_>, step: &str, options: &Value) -> Checked<Problems> {
+/// Builds a sink from options that must be rejected, and returns the problems.
+fn expect_problems(context: &Context<'_>, step: &str, options: &Value) -> Checked<Problems> {
     match context.build(options) {
         Err(problems) => Ok(problems),
         Ok(_) => Err(Failure::new(step, "the options to be rejected", "a sink")),
     }
 }
 
-/// The text at this place, where there is a problem.
+/// Returns the text of the problem at `path`, if there is one.
 fn text_at<'p>(problems: &'p Problems, path: &str) -> Option<&'p str> {
     let mut all = problems.iter();
     let found = all.find(|problem| problem.path == path);
     found.map(|problem| &*problem.text)
 }
 
-/// Options that have to be refused, at which place, and what the text there has to name.
-struct Wrong {
+/// Options that must be rejected with a problem at `path` whose text contains `names`.
+struct InvalidOptions {
     step: String,
     options: Value,
     path: String,
@@ -74,11 +75,11 @@ struct Wrong {
 const TEXT: &str = "canary-4b1f";
 const NUMBER: u64 = 987_654_321_987;
 
-/// Every way to set this option wrong.
-fn wrong_values(option: &OptionOf) -> Vec<(Value, String)> {
+/// Returns invalid values for an option, each with the text that its problem must contain.
+fn wrong_values(option: &SchemaOption) -> Vec<(Value, String)> {
     let any = |value: Value| (value, String::new());
-    match option.takes {
-        Takes::Whole { least, most } => {
+    match option.value_type {
+        ValueType::Integer { least, most } => {
             let mut wrong: Vec<_> = match option.is_time() {
                 true => [json!("5 parsecs"), json!(-1), json!(1.5), json!(true)].into(),
                 false => vec![json!(TEXT)],
@@ -93,17 +94,21 @@ fn wrong_values(option: &OptionOf) -> Vec<(Value, String)> {
             wrong.extend(beyond.map(|(value, bound)| (value.into(), bound.to_string())));
             wrong
         }
-        Takes::Flag | Takes::List | Takes::Table => vec![any(json!(TEXT))],
-        Takes::Text => vec![any(json!(NUMBER))],
-        Takes::Other => Vec::new(),
+        ValueType::Flag | ValueType::List | ValueType::Table => vec![any(json!(TEXT))],
+        ValueType::Text => vec![any(json!(NUMBER))],
+        ValueType::Other => Vec::new(),
     }
 }
 
-fn wrong_options(context: &Context<'_>, least: &Value, known: &[OptionOf]) -> Vec<Wrong> {
+fn wrong_options(
+    context: &Context<'_>,
+    least: &Value,
+    known: &[SchemaOption],
+) -> Vec<InvalidOptions> {
     let mut all = Vec::new();
     let mut add = |what: &str, options: Value, path: String, names: String| {
         let step = format!("{what} at {path}");
-        all.push(Wrong {
+        all.push(InvalidOptions {
             step,
             options,
             path,
@@ -128,11 +133,11 @@ fn wrong_options(context: &Context<'_>, least: &Value, known: &[OptionOf]) -> Ve
             options[&wrong] = json!(TEXT);
             add("a misspelt key", options, wrong, name.clone());
         }
-        // A table that takes any key has none of its own.
-        let is_within = |other: &OptionOf| {
+        // Skip a table without declared keys, because it accepts any key.
+        let is_within = |other: &SchemaOption| {
             other.keys.starts_with(&option.keys) && other.keys.len() > option.keys.len()
         };
-        if option.takes == Takes::Table && known.iter().any(is_within) {
+        if option.value_type == ValueType::Table && known.iter().any(is_within) {
             let options = option.set(least, json!({ "nobodys_key": TEXT }));
             add(
                 "an unknown key",
@@ -170,8 +175,8 @@ fn without(options: &Value, key: &str) -> Value {
     rest
 }
 
-/// A problem is short, on one line, and shows no value, which may be a secret.
-fn check_shown(step: &str, problems: &Problems, secrets: &[String]) -> Checked {
+/// Checks that each problem is one short line and quotes no value, since a value may be a secret.
+fn check_safe_to_print(step: &str, problems: &Problems, secrets: &[String]) -> Checked {
     let shown = format!("{problems:?}");
     let number = NUMBER.to_string();
     let mut values = [TEXT, &number]
@@ -190,15 +195,15 @@ fn check_shown(step: &str, problems: &Problems, secrets: &[String]) -> Checked {
 
 async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Checked {
     let (least, known, secrets) = known(context).await?;
-    for Wrong {
+    for InvalidOptions {
         step,
         options,
         path,
         names,
     } in wrong_options(context, &least, &known)
     {
-        let problems = refusal(context, &step, &options)?;
-        check_shown(&step, &problems, &secrets)?;
+        let problems = expect_problems(context, &step, &options)?;
+        check_safe_to_print(&step, &problems, &secrets)?;
         let Some(text) = text_at(&problems, &path) else {
             let paths: Vec<&str> = problems.iter().map(|problem| &*problem.path).collect();
             let expected = format!("a problem at {path}");
@@ -220,12 +225,12 @@ async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Chec
         ("a list", json!([TEXT])),
         ("a text", json!(TEXT)),
     ] {
-        let problems = refusal(context, step, &options)?;
+        let problems = expect_problems(context, step, &options)?;
         check(!problems.is_empty(), step, "a problem", "none")?;
-        check_shown(step, &problems, &secrets)?;
+        check_safe_to_print(step, &problems, &secrets)?;
     }
     for option in &known {
-        let Takes::Whole { least: from, most } = option.takes else {
+        let ValueType::Integer { least: from, most } = option.value_type else {
             continue;
         };
         let path = option.path();
@@ -233,7 +238,7 @@ async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Chec
             let Err(problems) = context.build(&option.set(&least, inside)) else {
                 continue;
             };
-            // A bound may contradict another option, which the problem has to name.
+            // A value at its bound may conflict with another option, which the problem must name.
             let text = text_at(&problems, &path).unwrap_or(&path);
             let mut others = known.iter().filter(|other| other.path() != path);
             let is_conflict = text == path || others.any(|other| text.contains(&*other.path()));
@@ -251,11 +256,11 @@ async fn all_problems_are_told_at_once(context: &Context<'_>) -> Checked {
     wrong["nobodys_key"] = json!(1);
     let mut paths = vec!["nobodys_key".to_owned()];
     for option in &known {
-        if let Takes::Whole {
+        if let ValueType::Integer {
             most: Some(most), ..
-        } = option.takes
+        } = option.value_type
         {
-            // A number beyond its bound here, a value of another type there.
+            // Alternate between a value of the wrong type and a number above the maximum.
             let value = match paths.len() % 2 {
                 0 => json!(TEXT),
                 _ => json!(most.saturating_add(1)),
@@ -269,12 +274,12 @@ async fn all_problems_are_told_at_once(context: &Context<'_>) -> Checked {
         .into_iter()
         .flat_map(|members| members.keys());
     let mut required = keys.filter(|key| context.build(&without(&least, key)).is_err());
-    // Without the first, the others may be no longer required.
+    // Remove only one required key, because the others may be optional without it.
     if let Some(key) = required.next() {
         wrong = without(&wrong, key);
         paths.push(key.clone());
     }
-    let problems = refusal(context, "many problems", &wrong)?;
+    let problems = expect_problems(context, "many problems", &wrong)?;
     paths.retain(|path| text_at(&problems, path).is_none());
     let observed = format!("none at {paths:?}");
     let rule = "all of them at once";
@@ -294,7 +299,7 @@ async fn options_in_conflict_are_refused(context: &Context<'_>) -> Checked {
             options[key] = value.clone();
         }
         let step = format!("{one} beside {other}");
-        let text = refusal(context, &step, &options)?.to_string();
+        let text = expect_problems(context, &step, &options)?.to_string();
         let names_both = text.contains(one) && text.contains(other);
         check(names_both, &step, "both in the problems", "not both")?;
     }
@@ -303,7 +308,7 @@ async fn options_in_conflict_are_refused(context: &Context<'_>) -> Checked {
 
 async fn a_sink_is_built_without_a_network(context: &Context<'_>) -> Checked {
     let (plugin, services) = (context.plugin(), context.fixture.services());
-    // Nobody made this destination: whoever asks for it gets no answer that builds.
+    // The destination does not exist, so a build that queries it cannot succeed.
     let options = context.fixture.options(&context.fixture.missing());
     let (sender, built) = mpsc::channel();
     thread::spawn(move || {
@@ -319,12 +324,12 @@ async fn a_sink_is_built_without_a_network(context: &Context<'_>) -> Checked {
     check(false, "build without a runtime", "a sink", observed)
 }
 
-/// Whether a value is this secret, or has it within.
-fn holds(value: &Value, secret: &str) -> bool {
+/// Returns whether a value equals the secret, or has a nested string that does.
+fn contains_secret(value: &Value, secret: &str) -> bool {
     match value {
         Value::String(text) => text == secret,
-        Value::Array(values) => values.iter().any(|value| holds(value, secret)),
-        Value::Object(members) => members.values().any(|value| holds(value, secret)),
+        Value::Array(values) => values.iter().any(|value| contains_secret(value, secret)),
+        Value::Object(members) => members.values().any(|value| contains_secret(value, secret)),
         _ => false,
     }
 }
@@ -349,15 +354,17 @@ async fn the_schema_is_that_of_the_parser(context: &Context<'_>) -> Checked {
         let option = known.iter().find(|option| option.path() == key);
         let expected = format!("the option {key}");
         check(option.is_some(), "the schema", expected, "it is missing")?;
-        let is_secret = secrets.iter().any(|secret| holds(&least[key], secret));
+        let is_secret = secrets
+            .iter()
+            .any(|secret| contains_secret(&least[key], secret));
         let is_marked = option.is_some_and(|option| option.is_secret);
         let expected = format!("{key} marked writeOnly");
         check(is_marked || !is_secret, "the schema", expected, "it is not")?;
     }
-    // An option of the schema that the parser does not know is answered like this one.
+    // Learn how the parser reports an unknown key. No option in the schema may get that report.
     let mut unknown = least.clone();
     unknown["nobodys_key"] = json!(1);
-    let problems = refusal(context, "an unknown key", &unknown)?;
+    let problems = expect_problems(context, "an unknown key", &unknown)?;
     let text = text_at(&problems, "nobodys_key").unwrap_or_default();
     let before = text.split("nobodys_key").next().unwrap_or_default();
     for option in &known {

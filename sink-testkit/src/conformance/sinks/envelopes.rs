@@ -1,4 +1,4 @@
-//! The envelopes that every sink has to carry as they are, each by a name.
+//! Labelled test envelopes, which a sink must either deliver unchanged or reject.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::conformance::Capability;
 use crate::conformance::context::Context;
 use crate::conformance::producer::contexts::{CLAIM, CallContext, INLINE_MAX};
 
-/// One delivery, by its name.
+/// A test delivery, with the label that identifies it in a failure.
 pub(super) struct Delivery {
     pub(super) label: String,
     pub(super) envelope: Envelope,
@@ -19,20 +19,19 @@ pub(super) struct Delivery {
     pub(super) fits: Fits,
 }
 
-/// Whether the destination has room for it.
+/// Whether the destination can store a delivery.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fits {
-    /// It arrives as it is.
+    /// The delivery must arrive unchanged.
     Yes,
-    /// It is refused for good, and never changed.
+    /// The delivery must be rejected permanently, not altered to fit.
     No,
-    /// Either of both.
+    /// The delivery may arrive unchanged or be rejected permanently.
     Perhaps,
 }
 
-/// Whether it fits is known.
-fn if_taken(is_taken: bool) -> Fits {
-    if is_taken { Fits::Yes } else { Fits::No }
+fn fits_if(is_accepted: bool) -> Fits {
+    if is_accepted { Fits::Yes } else { Fits::No }
 }
 
 /// A sink that never sends control characters may reject the hook, or omit the attributes.
@@ -103,7 +102,7 @@ const HEADERS: &[(&str, &[(&str, &str)])] = &[
         &[("X Bad", "1"), ("X-Bad:", "1"), ("", "1")],
     ),
     ("headers with reserved names", RESERVED),
-    ("blocked headers", NEVER),
+    ("blocked headers", BLOCKED),
 ];
 
 const RESERVED: &[(&str, &str)] = &[
@@ -118,7 +117,7 @@ const RESERVED: &[(&str, &str)] = &[
     ("MessageGroupId", "forged"),
 ];
 
-const NEVER: &[(&str, &str)] = &[
+const BLOCKED: &[(&str, &str)] = &[
     ("Authorization", "Bearer canary"),
     ("Proxy-Authorization", "Basic canary"),
     ("Cookie", "session=canary"),
@@ -137,8 +136,8 @@ fn fields(pairs: &[(&str, &str)]) -> Vec<HeaderField> {
     pairs.iter().map(fields).collect()
 }
 
-/// A delivery at a first attempt.
-pub(super) fn of(context: &Context<'_>, label: &str, envelope: Envelope) -> Delivery {
+/// Creates a first-attempt delivery that must arrive unchanged.
+pub(super) fn delivery(context: &Context<'_>, label: &str, envelope: Envelope) -> Delivery {
     Delivery {
         label: label.to_owned(),
         envelope,
@@ -147,29 +146,29 @@ pub(super) fn of(context: &Context<'_>, label: &str, envelope: Envelope) -> Deli
     }
 }
 
-/// Envelopes whose fields, beside bodies, are ASCII.
-pub(super) fn of_ascii(context: &Context<'_>) -> Vec<Delivery> {
+/// Returns deliveries whose fields, except for the body, are ASCII.
+pub(super) fn ascii_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let bodies = BODIES.iter();
     let mut all: Vec<Delivery> = bodies
-        .map(|(label, body)| of(context, label, context.envelope_of(*body)))
+        .map(|(label, body)| delivery(context, label, context.envelope_of(*body)))
         .collect();
     all.extend(HEADERS.iter().map(|(label, pairs)| {
         let envelope = context.envelope().with_headers(fields(pairs));
-        of(context, label, envelope)
+        delivery(context, label, envelope)
     }));
-    all.extend(of_fields(context));
-    all.extend(of_contexts(context));
-    all.extend(of_bounds(context));
+    all.extend(field_deliveries(context));
+    all.extend(context_deliveries(context));
+    all.extend(boundary_deliveries(context));
     all.extend(
         CallContext::ALL
             .into_iter()
-            .flat_map(|call| of_attribute_limits(context, call)),
+            .flat_map(|call| attribute_limit_deliveries(context, call)),
     );
     all
 }
 
 /// Envelopes at the limits on the number and the characters of attributes.
-fn of_attribute_limits(context: &Context<'_>, call: CallContext) -> [Delivery; 2] {
+fn attribute_limit_deliveries(context: &Context<'_>, call: CallContext) -> [Delivery; 2] {
     const MAX_ATTRIBUTES: usize = 10;
     let profile = context.profile;
     let keyed = |key| {
@@ -200,7 +199,7 @@ fn of_attribute_limits(context: &Context<'_>, call: CallContext) -> [Delivery; 2
     ]
 }
 
-fn of_fields(context: &Context<'_>) -> Vec<Delivery> {
+fn field_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     const PARENT: &str = "00-7a1c9d2e54b84f0aa3c6e1d07f92b358-c41e07a95d3b6f28-01";
     let plain = || context.envelope();
     let from = |tenant, source| {
@@ -252,12 +251,12 @@ fn of_fields(context: &Context<'_>) -> Vec<Delivery> {
         ("a plain type", typed("text/plain")),
         ("an empty type", typed("")),
     ]
-    .map(|(label, envelope)| of(context, label, envelope))
+    .map(|(label, envelope)| delivery(context, label, envelope))
     .into()
 }
 
-/// What belongs to a delivery, and to no other.
-fn of_contexts(context: &Context<'_>) -> Vec<Delivery> {
+/// Returns deliveries that vary the `DeliveryContext`, whose values must not leak between messages.
+fn context_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let plain = || context.first_attempt();
     let from = |region: Option<&str>| {
         let region = region.map(str::to_owned);
@@ -272,8 +271,8 @@ fn of_contexts(context: &Context<'_>) -> Vec<Delivery> {
     let signature = "Qx_-7".repeat(8) + "QQQ";
     let signed = CLAIM.replace("v1", "v2") + ":1798761600:" + &signature;
     let sized = |bytes| context.envelope_of(vec![b'x'; bytes]);
-    let never = context.envelope().with_headers(fields(NEVER));
-    let never_names: Vec<&str> = NEVER.iter().map(|(name, _)| *name).collect();
+    let blocked = context.envelope().with_headers(fields(BLOCKED));
+    let blocked_names: Vec<&str> = BLOCKED.iter().map(|(name, _)| *name).collect();
     let original = context.envelope().with_dedupe_key("mv-88");
     let again = || original.clone();
     let any = || context.envelope();
@@ -291,7 +290,11 @@ fn of_contexts(context: &Context<'_>) -> Vec<Delivery> {
             forwarding(&["x-HARBOR-event"]),
         ),
         ("an empty list of headers", any(), forwarding(&[])),
-        ("a list of blocked headers", never, forwarding(&never_names)),
+        (
+            "a list of blocked headers",
+            blocked,
+            forwarding(&blocked_names),
+        ),
         ("a third attempt", any(), later_attempt()),
         ("a direct delivery", any(), DeliveryContext::direct()),
         (
@@ -317,19 +320,19 @@ fn of_contexts(context: &Context<'_>) -> Vec<Delivery> {
     ]
     .map(|(label, envelope, ctx)| Delivery {
         ctx,
-        ..of(context, label, envelope)
+        ..delivery(context, label, envelope)
     })
     .into()
 }
 
-/// A first attempt with this claim of the body.
+/// Returns the context of a first attempt whose body is already checked in under `claim`.
 pub(super) fn claimed(context: &Context<'_>, claim: &str) -> DeliveryContext {
     let claim: ClaimRef = claim.parse().expect("the reference is well formed");
     context.first_attempt().with_claim(claim)
 }
 
-/// What some destinations have no room for.
-fn of_bounds(context: &Context<'_>) -> Vec<Delivery> {
+/// Returns deliveries whose metadata or key some destinations cannot store.
+fn boundary_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let with_controls = with_controls_in_event_id(context);
     let takes_line_break = match context.profile.has(Capability::OmitsInvalidEventId) {
         true => Fits::Yes,
@@ -338,7 +341,7 @@ fn of_bounds(context: &Context<'_>) -> Vec<Delivery> {
     let takes_any_key = !context.profile.has(Capability::BoundedKey);
     let keyed = |key| context.envelope().with_dedupe_key(key);
     let from = |tenant| context.envelope_from(Some(tenant), "harbor", "{}");
-    // No key of a broker is longer than the second.
+    // The second length exceeds the key limit of every broker that has one.
     let (long, longer) = ("a".repeat(1_000), "a".repeat(4_000));
     let long = if takes_any_key { long } else { longer };
     let forged = keyed("a\r\nankusa_tenant_id: forged");
@@ -349,19 +352,19 @@ fn of_bounds(context: &Context<'_>) -> Vec<Delivery> {
         (
             "a tenant of two words",
             from("two words"),
-            if_taken(takes_any_key),
+            fits_if(takes_any_key),
         ),
-        ("a long tenant", from(&long), if_taken(takes_any_key)),
+        ("a long tenant", from(&long), fits_if(takes_any_key)),
     ]
     .map(|(label, envelope, fits)| Delivery {
         fits,
-        ..of(context, label, envelope)
+        ..delivery(context, label, envelope)
     })
     .into()
 }
 
-/// Envelopes with characters beyond ASCII outside of their bodies.
-pub(super) fn of_every_script(context: &Context<'_>) -> Vec<Delivery> {
+/// Returns deliveries with non-ASCII or unusual text in fields other than the body.
+pub(super) fn non_ascii_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let takes_text = context.profile.has(Capability::TextBeyondAscii);
     let takes_any_key = !context.profile.has(Capability::BoundedKey);
     let with = |fields: Vec<HeaderField>| context.envelope().with_headers(fields);
@@ -383,11 +386,11 @@ pub(super) fn of_every_script(context: &Context<'_>) -> Vec<Delivery> {
             Fits::Yes,
         ),
         ("a header that is not UTF-8", with(octets), Fits::Yes),
-        ("a key of several scripts", scripts, if_taken(takes_text)),
+        ("a key of several scripts", scripts, fits_if(takes_text)),
         (
             "a tenant beyond ASCII",
             tenant,
-            if_taken(takes_text && takes_any_key),
+            fits_if(takes_text && takes_any_key),
         ),
         ("an empty source", from(None, ""), Fits::Perhaps),
         ("a source of zero", from(Some(""), "\0"), Fits::Perhaps),
@@ -402,7 +405,7 @@ pub(super) fn of_every_script(context: &Context<'_>) -> Vec<Delivery> {
     ]
     .map(|(label, envelope, fits)| Delivery {
         fits,
-        ..of(context, label, envelope)
+        ..delivery(context, label, envelope)
     })
     .into()
 }

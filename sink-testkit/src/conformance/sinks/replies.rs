@@ -1,4 +1,4 @@
-//! Replies: throttles, none in time, and those that are not the destination's.
+//! Cases for unusual responses: throttles, timeouts, malformed responses and proxy errors.
 
 use std::time::{Duration, SystemTime};
 
@@ -61,7 +61,7 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Send, &[FaultKind::HoldReply]),
 ];
 
-fn pause_of(step: &str, class: ErrorClass) -> Checked<Duration> {
+fn retry_delay(step: &str, class: ErrorClass) -> Checked<Duration> {
     match class {
         ErrorClass::RetryAfter(pause) => Ok(pause),
         other => Err(Failure::new(step, "retry_after", other.as_str())),
@@ -73,7 +73,7 @@ async fn a_throttle_asks_for_a_pause(context: &Context<'_>) -> Checked {
     sink.play(Fault::Throttle(None))?;
     let envelope = context.envelope();
     let error = sink.deliver_err(&envelope).await?;
-    let pause = pause_of("a throttle", error.class())?;
+    let pause = retry_delay("a throttle", error.class())?;
     let is_short = pause <= Duration::from_secs(60);
     let rule = "a delay of at most a minute";
     check(is_short, "a throttle", rule, format!("{pause:?}"))?;
@@ -81,7 +81,7 @@ async fn a_throttle_asks_for_a_pause(context: &Context<'_>) -> Checked {
     sink.all_once().await
 }
 
-/// The three ways in which HTTP writes a moment.
+/// Formats a time in each of the three HTTP date formats.
 fn dates(moment: SystemTime) -> Checked<[String; 3]> {
     let preferred = httpdate::fmt_http_date(moment);
     let parts: Vec<&str> = preferred.split([' ', ',']).collect();
@@ -108,10 +108,10 @@ async fn a_hint_of_a_pause_is_read_and_bounded(context: &Context<'_>) -> Checked
     let seconds = Duration::from_secs;
     let mut hints = vec![
         ("7".to_owned(), seconds(7), seconds(7)),
-        // No time, in whose place the sink may draw a short one.
+        // The sink may replace a hint of zero with a short random delay.
         ("0".to_owned(), seconds(0), Duration::from_millis(500)),
     ];
-    // A date has whole seconds, and time passes until it is read.
+    // An HTTP date has whole seconds, and time passes before the sink reads it.
     let in_90_s = context.fixture.services().now() + seconds(90);
     hints.extend(dates(in_90_s)?.map(|date| (date, seconds(60), seconds(90))));
     let hostile = [
@@ -132,7 +132,7 @@ async fn a_hint_of_a_pause_is_read_and_bounded(context: &Context<'_>) -> Checked
         let step = format!("the hint `{hint}`");
         sink.play(Fault::Throttle(Some(hint)))?;
         let answer = sink.deliver(&context.envelope()).await;
-        let pause = pause_of(&step, failed(&step, answer)?.class())?;
+        let pause = retry_delay(&step, failed(&step, answer)?.class())?;
         let expected = format!("a delay of {least:?} to {most:?}");
         let holds = (least..=most).contains(&pause);
         check(holds, &step, expected, format!("{pause:?}"))?;
@@ -251,7 +251,7 @@ async fn an_error_of_something_in_between_is_retried(context: &Context<'_>) -> C
         (403, "\"\\ud800\""),
     ] {
         let step = format!("a foreign error of status {status}");
-        // What the server sent is on the wire: a client that writes that down shows it.
+        // Ignore wire logs, because they legitimately contain the server's response.
         let observer = Observer::new().without_wire_logs(context.profile.wire_logs);
         let listening = observer.listen();
         sink.play(Fault::ForeignError(status, body.to_owned()))?;
@@ -279,8 +279,13 @@ async fn a_redirect_is_not_followed(context: &Context<'_>) -> Checked {
         let strayed = context.faults()?.strayed();
         check_eq("requests at the other host", &0, &strayed)?;
         let class = failed("a redirect", answer)?.class();
-        let is_said = matches!(class, ErrorClass::Config | ErrorClass::Transient);
-        check(is_said, "a redirect", "config or transient", class.as_str())?;
+        let is_expected_class = matches!(class, ErrorClass::Config | ErrorClass::Transient);
+        check(
+            is_expected_class,
+            "a redirect",
+            "config or transient",
+            class.as_str(),
+        )?;
     }
     sink.all_once().await
 }

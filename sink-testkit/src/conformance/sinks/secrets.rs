@@ -1,4 +1,4 @@
-//! Secrets and payloads: nowhere but on their way to the destination.
+//! Cases that check that secrets and payloads do not leak into logs, metrics, errors or panics.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
@@ -54,8 +54,9 @@ const PAYLOAD: [&str; 3] = [
     "dedupe-canary-a94b3370fe",
 ];
 
-/// Everything that can be read of a sink that delivers, fails and is drained, by its place.
-async fn told(
+/// Makes a sink deliver, fail and drain. Returns every diagnostic text that it exposes, each with a
+/// label that says where the text appeared.
+async fn diagnostics(
     context: &Context<'_>,
     wire_logs: &'static [&'static str],
 ) -> Checked<Vec<(&'static str, String)>> {
@@ -92,7 +93,7 @@ async fn told(
 
 async fn payloads_are_told_nowhere(context: &Context<'_>) -> Checked {
     let payload = PAYLOAD.map(str::to_owned);
-    for (place, text) in told(context, context.profile.wire_logs).await? {
+    for (place, text) in diagnostics(context, context.profile.wire_logs).await? {
         absent(place, &payload, &text)?;
     }
     Ok(())
@@ -100,19 +101,19 @@ async fn payloads_are_told_nowhere(context: &Context<'_>) -> Checked {
 
 async fn secrets_are_told_nowhere(context: &Context<'_>) -> Checked {
     let mut secrets = context.fixture.secrets();
-    let told = told(context, &[]).await?;
+    let diagnostics = diagnostics(context, &[]).await?;
     if secrets.is_empty() {
         return Err(Failure::of_kit("secrets", "`Fixture::secrets` is empty"));
     }
     secrets.extend(context.fixture.proofs());
-    for (place, text) in told {
+    for (place, text) in diagnostics {
         absent(place, &secrets, &text)?;
     }
     Ok(())
 }
 
-/// Polls a few times, as a caller without a runtime does, and lets it go.
-fn polled<T>(what: impl Future<Output = T>) {
+/// Polls a future up to three times without a runtime, and then drops it.
+fn poll_and_drop<T>(what: impl Future<Output = T>) {
     let mut what = pin!(what);
     let mut cx = std::task::Context::from_waker(Waker::noop());
     for _ in 0..3 {
@@ -122,8 +123,8 @@ fn polled<T>(what: impl Future<Output = T>) {
     }
 }
 
-/// What panics say when a sink is built, used, drained and dropped where there is no runtime.
-fn said_without_a_runtime(
+/// Builds, uses, drains and drops sinks without a runtime, and returns the panic messages.
+fn panics_without_a_runtime(
     build: impl FnOnce() -> Option<Arc<dyn Sink>>,
     used: Arc<dyn Sink>,
     envelope: &Envelope,
@@ -135,8 +136,8 @@ fn said_without_a_runtime(
     let ctx = DeliveryContext::direct();
     let built = catch_unwind(AssertUnwindSafe(build)).ok().flatten();
     for sink in [built, Some(used)].into_iter().flatten() {
-        quietly(&mut || polled(sink.deliver(envelope, &ctx)));
-        quietly(&mut || polled(sink.drain(Instant::now())));
+        quietly(&mut || poll_and_drop(sink.deliver(envelope, &ctx)));
+        quietly(&mut || poll_and_drop(sink.drain(Instant::now())));
         let mut sink = Some(sink);
         quietly(&mut || drop(sink.take()));
     }
@@ -153,10 +154,10 @@ async fn secrets_are_not_in_panic_texts(context: &Context<'_>) -> Checked {
     context.step("use the sink without a runtime");
     let thread = thread::spawn(move || {
         let build = || (plugin.build)(&options, &services).ok();
-        said_without_a_runtime(build, used, &envelope)
+        panics_without_a_runtime(build, used, &envelope)
     });
     match tokio::task::spawn_blocking(move || thread.join()).await {
-        Ok(Ok(said)) => absent("the panic message", &secrets, &said),
+        Ok(Ok(messages)) => absent("the panic message", &secrets, &messages),
         _ => Err(Failure::of_kit("use the sink without a runtime", "a panic")),
     }
 }
@@ -182,8 +183,12 @@ async fn credentials_in_an_address_are_told_nowhere(context: &Context<'_>) -> Ch
             }
         }
     };
-    let told = format!("{seen}\n{}\n{:?}", observer.text(), observer.series());
-    absent("an address with credentials", &[PASSWORD.to_owned()], &told)
+    let diagnostics = format!("{seen}\n{}\n{:?}", observer.text(), observer.series());
+    absent(
+        "an address with credentials",
+        &[PASSWORD.to_owned()],
+        &diagnostics,
+    )
 }
 
 async fn credentials_are_never_mixed(context: &Context<'_>) -> Checked {
@@ -195,7 +200,7 @@ async fn credentials_are_never_mixed(context: &Context<'_>) -> Checked {
     let sinks = [&own, &own.with_options(&options)?];
     let envelopes: Vec<Envelope> = (0..16).map(|_| context.envelope()).collect();
     let (sequential, concurrent) = envelopes.split_at(4);
-    // These come first, so that the only idle connection in the pool is the other sink's.
+    // Deliver sequentially first, so that the pool's only idle connection is the other sink's.
     for (index, envelope) in sequential.iter().enumerate() {
         sinks[index % 2].deliver_ok(envelope).await?;
     }

@@ -16,10 +16,10 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::link::{Later, lock};
-use super::parts::{Call, Draining, Honest, Parts, Said};
+use super::parts::{Call, Draining, Honest, Parts, Properties};
 use super::seam::Seam;
 
-/// Builds a sink with the mutant's fault.
+/// Builds a sink, applying the mutant's defect if it affects the options or the build.
 pub(in crate::reference) fn built(
     seam: Seam,
     options: &Value,
@@ -35,13 +35,13 @@ pub(in crate::reference) fn built(
             }
             honest(&options)
         }
-        Seam::Problem(tell) => honest(options).map_err(|problems| {
-            let mut told = Problems::new();
+        Seam::Problem(rewrite) => honest(options).map_err(|problems| {
+            let mut changed = Problems::new();
             for problem in problems.iter() {
-                let (path, text) = tell(options, problem.path.clone(), problem.text.clone());
-                told.add(path, text);
+                let (path, text) = rewrite(options, problem.path.clone(), problem.text.clone());
+                changed.add(path, text);
             }
-            told
+            changed
         }),
         _ => honest(options),
     }
@@ -53,7 +53,7 @@ struct BrokenSink {
     seam: Seam,
 }
 
-/// The sink with the mutant's fault.
+/// Wraps a correct sink in one that applies the mutant's defect.
 pub(in crate::reference) fn wrapped(
     sink: Arc<dyn Sink>,
     parts: Arc<Parts>,
@@ -71,7 +71,7 @@ pub(in crate::reference) fn wrapped(
     Arc::new(BrokenSink { sink, parts, seam })
 }
 
-/// The first sink of a key, as the pool keeps it.
+/// The first sink built for a key, which is stored in the host's pool for `Seam::Shared`.
 #[derive(Debug)]
 struct First(Arc<dyn Sink>);
 
@@ -91,8 +91,8 @@ impl Sink for First {
 }
 
 impl BrokenSink {
-    fn said(&self) -> Said {
-        let mut said = Said {
+    fn properties(&self) -> Properties {
+        let mut properties = Properties {
             durable: self.sink.durable(),
             guarantees: self.sink.guarantees(),
             limit: self.sink.concurrency_limit(),
@@ -100,14 +100,14 @@ impl BrokenSink {
             description: self.sink.describe(),
             debug: format!("{:?}", self.sink),
         };
-        if let Seam::Said(change) = self.seam {
-            change(&self.parts, &mut said);
+        if let Seam::Properties(change) = self.seam {
+            change(&self.parts, &mut properties);
         }
-        said
+        properties
     }
 }
 
-/// The error with another class and outcome. Its source stays behind.
+/// Returns a copy of the error with another class and outcome, and without its source.
 fn remade(error: &SinkError, class: ErrorClass, outcome: Outcome) -> SinkError {
     let (code, text) = (error.code().to_owned(), error.text().to_owned());
     match class {
@@ -118,7 +118,7 @@ fn remade(error: &SinkError, class: ErrorClass, outcome: Outcome) -> SinkError {
     }
 }
 
-/// Does something with a call when it is dropped before its time.
+/// Calls `dropped` if the delivery is cancelled before it completes.
 struct Guard {
     dropped: fn(&Call),
     call: Option<Call>,
@@ -132,7 +132,7 @@ impl Drop for Guard {
     }
 }
 
-/// What becomes of one delivery.
+/// Runs one delivery with the mutant's defect.
 async fn delivered(seam: Seam, mut call: Call) -> Answer {
     for memory in [&call.parts.own, &call.parts.host] {
         if let Some(error) = lock(&memory.spoiled).clone() {
@@ -166,7 +166,7 @@ async fn delivered(seam: Seam, mut call: Call) -> Answer {
     };
     let answer = call.deliver().await;
     if let Some(guard) = &mut guard {
-        // One more suspension, at which it is stored already.
+        // Add an await point, so that the delivery can be cancelled after the message is stored.
         tokio::task::yield_now().await;
         guard.call = None;
     }
@@ -182,7 +182,7 @@ async fn delivered(seam: Seam, mut call: Call) -> Answer {
         }),
         _ => answer,
     };
-    // What another delivery spoiled meanwhile.
+    // Another delivery may have set the shared error in the meantime.
     let spoiled = lock(&call.parts.own.spoiled).clone();
     match spoiled {
         Some(error) if answer.is_ok() => Err(error),
@@ -192,7 +192,7 @@ async fn delivered(seam: Seam, mut call: Call) -> Answer {
 
 #[async_trait]
 impl Sink for BrokenSink {
-    // Not as an `async fn`: a mutant may begin before anybody polls.
+    // This is not an `async fn`, so that a mutant can start the delivery before the first poll.
     fn deliver<'s, 'e, 'c, 'f>(
         &'s self,
         envelope: &'e Envelope,
@@ -217,23 +217,23 @@ impl Sink for BrokenSink {
     }
 
     fn durable(&self) -> bool {
-        self.said().durable
+        self.properties().durable
     }
 
     fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
-        self.said().inline_max_bytes
+        self.properties().inline_max_bytes
     }
 
     fn guarantees(&self) -> Guarantees {
-        self.said().guarantees
+        self.properties().guarantees
     }
 
     fn concurrency_limit(&self) -> ConcurrencyLimit {
-        self.said().limit
+        self.properties().limit
     }
 
     fn describe(&self) -> Option<Description> {
-        self.said().description
+        self.properties().description
     }
 
     async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
@@ -264,6 +264,6 @@ impl Sink for BrokenSink {
 
 impl fmt::Debug for BrokenSink {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.said().debug)
+        f.write_str(&self.properties().debug)
     }
 }

@@ -26,13 +26,13 @@ pub(in crate::reference) static PLUGIN: SinkPlugin = SinkPlugin::new(
     build,
 );
 
-/// What the fixture and the sinks of one host share.
+/// The state that the fixture shares with the sinks of one host.
 #[derive(Debug)]
 pub(in crate::reference) struct World {
     pub(in crate::reference) broker: Arc<Broker>,
     /// The broker at [`OTHER_HOST`].
     pub(in crate::reference) other_broker: Arc<Broker>,
-    /// What is broken.
+    /// The injected defect, if any.
     pub(in crate::reference) seam: Option<Seam>,
     pub(in crate::reference) mode: Mode,
 }
@@ -52,7 +52,7 @@ impl Wire for World {
     }
 }
 
-/// What the fixture put into the host's pool.
+/// Returns the [`World`] that the fixture put into the host's pool.
 pub(super) fn world(services: &HostServices) -> Result<Arc<World>, Problems> {
     services.pool().get_or_try_create(WORLD, || {
         let mut problems = Problems::new();
@@ -69,14 +69,14 @@ pub(in crate::reference) const WORLD: &str = "the reference broker";
 
 pub(super) fn build(options: &Value, services: &HostServices) -> Result<Arc<dyn Sink>, Problems> {
     let world = world(services)?;
-    let whole = |options: &Value| whole(options, services, &world);
+    let build_sink = |options: &Value| build_sink(options, services, &world);
     match world.seam {
-        Some(seam) => built(seam, options, services, &whole),
-        None => whole(options),
+        Some(seam) => built(seam, options, services, &build_sink),
+        None => build_sink(options),
     }
 }
 
-fn whole(
+fn build_sink(
     options: &Value,
     services: &HostServices,
     world: &Arc<World>,
