@@ -24,47 +24,55 @@ use crate::errors::{self, not_stored, unknown};
 use crate::inbox::Inbox;
 use crate::options::ConnectionConfig;
 
-/// How often an idle connection is tested. Two tests without an answer end it.
+/// The interval between pings on an idle connection. Two unanswered pings close the connection.
 const PING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A shorter silence never ends a connection, whatever the timeouts of its requests.
+/// The minimum time without incoming data before a connection is closed, however short the timeouts
+/// of its requests are.
 const MIN_SILENCE: Duration = Duration::from_secs(2);
 
-/// How long a pull that brought something goes on without anything more. A server that may let
-/// no more out until something is settled does not end it.
-const QUIET: Duration = Duration::from_millis(50);
+/// The time that a pull waits for another message after it has received one. The server does not
+/// end a pull when it withholds messages at `max_ack_pending`.
+const PULL_IDLE_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// How many refusals a delivery may fall behind by before it misses one and times out.
-const REFUSALS_KEPT: usize = 256;
+/// The number of publish denials that are buffered for requests in flight. A request that lags
+/// further behind may miss its denial and time out.
+const MAX_BUFFERED_DENIALS: usize = 256;
 
 /// One connection to one server.
 ///
-/// It never connects again by itself: the client would then send what was waiting, after
-/// its callers were told that it failed. What replaces it is a new one.
+/// A connection never reconnects, because the client would then send queued messages whose callers
+/// have already received an error. The link opens a new connection instead.
 pub(crate) struct Connection {
     client: Client,
     inbox: Inbox,
     denials: Arc<Denials>,
-    is_over: AtomicBool,
+    is_closed: AtomicBool,
+    /// Detects a server that has stopped responding.
     silence: Mutex<Option<Silence>>,
 }
 
-/// The time since the first request after which the connection has received nothing.
+/// A period in which the connection has received no data. It starts with the first request after
+/// the last incoming data.
 #[derive(Clone, Copy)]
 struct Silence {
     since: Instant,
-    /// The longest timeout of its requests, so that a short one does not fail other sinks.
+    /// The longest timeout of the requests in this period, so that a sink with a short timeout does
+    /// not close the connection for other sinks.
     limit: Duration,
     bytes_received: u64,
 }
 
-/// What the server forbade. It says so beside the protocol, never in a reply.
+/// The permission violations that the server has reported. They arrive as connection-level errors,
+/// never as replies to the offending message.
 struct Denials {
+    /// Broadcasts each subject to which publishing was denied.
     publishing: broadcast::Sender<String>,
+    /// Becomes `true` when a subscription to replies is denied.
     inbox: watch::Sender<bool>,
 }
 
-/// A message to be answered.
+/// An outgoing message that expects a reply.
 pub struct Outgoing {
     pub(crate) subject: String,
     pub(crate) headers: HeaderMap,
@@ -72,7 +80,7 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    /// A message without headers.
+    /// Creates a message without headers.
     pub(crate) fn new(subject: impl Into<String>, payload: impl Into<Bytes>) -> Self {
         Self {
             subject: subject.into(),
@@ -96,7 +104,7 @@ impl Outgoing {
         headers + self.payload.len()
     }
 
-    /// Checks the size against a maximum, called `limit`.
+    /// Checks that the size is at most `max`. `limit` is the name of that limit in the error.
     pub(crate) fn check_size(&self, max: usize, limit: &str) -> Result<(), SinkError> {
         let size = self.size();
         if size <= max {
@@ -121,11 +129,11 @@ impl fmt::Debug for Outgoing {
     }
 }
 
-/// Why a message has no answer of a stream.
+/// The reason that a request or a pull failed.
 pub(crate) enum Failure {
-    /// It never left: the connection was over before.
+    /// The connection closed before the message was queued, so another connection can send it.
     NotSent,
-    /// Everything else.
+    /// Any other failure.
     Error(SinkError),
 }
 
@@ -155,22 +163,23 @@ impl Connection {
             if let Some(count) = UNUSABLE.due() {
                 tracing::warn!(%error, count, "cannot load credentials_file; nothing is sent");
             }
-            // It was good when the sink was built, and may just be written anew.
+            // The error is transient: the file was valid when the sink was built, and may be in the
+            // middle of an update.
             not_stored("InvalidCredentials", format!("credentials_file {error}"))
         })?;
         let was_open = Arc::new(AtomicBool::new(false));
         let denials = Arc::new(Denials {
-            publishing: broadcast::channel(REFUSALS_KEPT).0,
+            publishing: broadcast::channel(MAX_BUFFERED_DENIALS).0,
             inbox: watch::Sender::new(false),
         });
         let mut options = ConnectOptions::with_auth_callback({
             let was_open = Arc::clone(&was_open);
             move |nonce| {
-                // The client connects again after a loss, at least once. Without an
-                // identity it gives up, and with it what was waiting.
+                // The client always attempts at least one reconnection. Failing the authentication
+                // makes it stop and discard its queued messages.
                 ready(match was_open.load(Ordering::Acquire) {
                     true => Err(AuthError::new("the connection closed; reconnecting")),
-                    false => identity.answer(&nonce).map_err(AuthError::new),
+                    false => identity.auth_for(&nonce).map_err(AuthError::new),
                 })
             }
         })
@@ -182,7 +191,7 @@ impl Connection {
         .event_callback({
             let denials = Arc::clone(&denials);
             move |event| {
-                denials.notice(&event);
+                denials.record(&event);
                 ready(())
             }
         });
@@ -206,23 +215,24 @@ impl Connection {
             client,
             inbox,
             denials,
-            is_over: AtomicBool::new(false),
+            is_closed: AtomicBool::new(false),
             silence: Mutex::default(),
         })
     }
 
-    /// Whether it may still be used.
+    /// Returns whether the connection can still be used.
     pub(crate) fn is_open(&self) -> bool {
-        !self.is_over.load(Ordering::Acquire) && self.client.connection_state() == State::Connected
+        !self.is_closed.load(Ordering::Acquire)
+            && self.client.connection_state() == State::Connected
     }
 
-    /// Sends a message and waits for the answer to it. Calls `on_queued` once no later message can
+    /// Sends a message and waits for its reply. Calls `on_queued` once no later message can
     /// overtake this one.
     ///
     /// # Errors
     ///
-    /// [`Failure`]. At the deadline the outcome is unknown, because the message may have
-    /// left.
+    /// Returns a [`Failure`]. After a timeout the outcome is unknown, because the message may have
+    /// been sent.
     pub(crate) async fn request(
         &self,
         message: &Outgoing,
@@ -231,25 +241,28 @@ impl Connection {
     ) -> Result<Message, Failure> {
         message.check_size(self.client.max_payload(), "the server's max_payload")?;
         self.expect_data(deadline);
-        let answering = async {
+        let exchange = async {
             let reply = self.inbox.register().ok_or_else(|| self.not_sent())?;
             let queued = self.publish(message, reply.subject.clone()).await;
-            queued.map_err(|error| self.failed(&error))?;
+            queued.map_err(|error| self.publish_failure(&error))?;
             on_queued();
             match reply.receive().await {
                 Some(reply) => Ok(reply),
                 None => {
-                    self.is_over.store(true, Ordering::Release);
+                    self.is_closed.store(true, Ordering::Release);
                     let text = "the connection closed before the stream acknowledged the message";
                     Err(unknown("ConnectionLost", text).into())
                 }
             }
         };
-        let result = self.allowed(&message.subject, deadline, answering).await;
+        let result = self
+            .run_exchange(&message.subject, deadline, exchange)
+            .await;
         if result.is_err() && self.is_silent() {
-            // Requests in flight must fail too, or those on the next connection could overtake them.
+            // Requests in flight must fail too, or requests on the next connection could overtake
+            // them.
             self.inbox.close();
-            self.is_over.store(true, Ordering::Release);
+            self.is_closed.store(true, Ordering::Release);
         }
         result
     }
@@ -258,6 +271,7 @@ impl Connection {
         self.client.statistics().in_bytes.load(Ordering::Relaxed)
     }
 
+    /// Starts a [`Silence`] for a request, or extends the limit of the current one.
     fn expect_data(&self, deadline: Instant) {
         let (now, bytes_received) = (Instant::now(), self.bytes_received());
         let mut silence = self.silence.lock().unwrap_or_else(PoisonError::into_inner);
@@ -277,74 +291,75 @@ impl Connection {
         })
     }
 
-    /// Sends a message that is answered by up to `max` messages, and hands over each as it
-    /// comes. Returns when all have come, or a status says that no more do.
+    /// Sends a pull request and passes each message to `on_message` as it arrives. Returns after
+    /// `max` messages, when a status ends the pull, or when no further message follows within
+    /// [`PULL_IDLE_TIMEOUT`].
     ///
     /// # Errors
     ///
-    /// [`Failure`]; what was handed over stays so.
+    /// Returns a [`Failure`]. Messages that were already passed to `on_message` remain valid.
     pub(crate) async fn pull(
         &self,
         message: &Outgoing,
         max: usize,
         deadline: Instant,
-        take: &(dyn Fn(Message) + Send + Sync),
+        on_message: &(dyn Fn(Message) + Send + Sync),
     ) -> Result<(), Failure> {
         let pulling = async {
             let inbox = self.client.new_inbox();
-            let asking = async {
-                let answers = self.client.subscribe(inbox.clone()).await.ok()?;
+            let subscribe_and_send = async {
+                let replies = self.client.subscribe(inbox.clone()).await.ok()?;
                 let (subject, payload) = (message.subject.clone(), message.payload.clone());
-                let asked = self.client.publish_with_reply(subject, inbox, payload);
-                asked.await.ok()?;
-                Some(answers)
+                let sent = self.client.publish_with_reply(subject, inbox, payload);
+                sent.await.ok()?;
+                Some(replies)
             };
-            let Some(mut answers) = asking.await else {
+            let Some(mut replies) = subscribe_and_send.await else {
                 return Err(self.not_sent());
             };
             let mut left = max;
             let mut is_draining = false;
             while left > 0 {
-                let answer = match left < max && !is_draining {
-                    false => answers.next().await,
-                    true => match timeout(QUIET, answers.next()).await {
-                        Ok(answer) => answer,
+                let reply = match left < max && !is_draining {
+                    false => replies.next().await,
+                    true => match timeout(PULL_IDLE_TIMEOUT, replies.next()).await {
+                        Ok(reply) => reply,
                         Err(_) => {
-                            // Ends once the server knows that nobody listens any more, and
-                            // all that it sent before is here.
-                            is_draining = answers.drain().await.is_ok();
+                            // Draining unsubscribes, and ends the stream after the messages that
+                            // the server has already sent.
+                            is_draining = replies.drain().await.is_ok();
                             continue;
                         }
                     },
                 };
-                let Some(message) = answer else {
+                let Some(message) = reply else {
                     if is_draining {
                         break;
                     }
-                    self.is_over.store(true, Ordering::Release);
+                    self.is_closed.store(true, Ordering::Release);
                     let text = "the connection closed during the receive";
                     return Err(unknown("ConnectionLost", text).into());
                 };
                 match message.status {
                     None | Some(StatusCode::OK) => {
                         left -= 1;
-                        take(message);
+                        on_message(message);
                     }
                     Some(StatusCode::IDLE_HEARTBEAT) => {}
                     Some(StatusCode::NOT_FOUND | StatusCode::TIMEOUT) => break,
                     Some(status) => {
-                        let words = message.description.as_deref().unwrap_or_default();
-                        return Err(errors::pull_refused(status.as_u16(), words).into());
+                        let description = message.description.as_deref().unwrap_or_default();
+                        return Err(errors::pull_rejected(status.as_u16(), description).into());
                     }
                 }
             }
             Ok(())
         };
-        self.allowed(&message.subject, deadline, pulling).await
+        self.run_exchange(&message.subject, deadline, pulling).await
     }
 
-    /// Goes through with an exchange, unless the server forbids it or the deadline comes first.
-    async fn allowed<T>(
+    /// Runs `exchange` until it completes, the server denies permission or the deadline passes.
+    async fn run_exchange<T>(
         &self,
         subject: &str,
         deadline: Instant,
@@ -353,8 +368,8 @@ impl Connection {
         if *self.denials.inbox.borrow() {
             return Err(errors::inbox_denied(false).into());
         }
-        // Before the message leaves, so that no refusal of it is missed.
-        let denied = self.denials.of(subject);
+        // Subscribe before the message is sent, so that its denial cannot be missed.
+        let denied = self.denials.wait_for_denial(subject);
         tokio::select! {
             biased;
             ended = exchange => ended,
@@ -377,7 +392,7 @@ impl Connection {
             .await
     }
 
-    fn failed(&self, error: &PublishError) -> Failure {
+    fn publish_failure(&self, error: &PublishError) -> Failure {
         let error = match error.kind() {
             PublishErrorKind::MaxPayloadExceeded => SinkError::permanent(
                 "MessageTooLarge",
@@ -391,9 +406,9 @@ impl Connection {
         error.into()
     }
 
-    /// Marks the connection as ended before a message was queued.
+    /// Marks the connection as closed, and returns the failure for a message that was not queued.
     fn not_sent(&self) -> Failure {
-        self.is_over.store(true, Ordering::Release);
+        self.is_closed.store(true, Ordering::Release);
         Failure::NotSent
     }
 }
@@ -407,20 +422,20 @@ impl fmt::Debug for Connection {
 }
 
 impl Denials {
-    fn notice(&self, event: &Event) {
+    fn record(&self, event: &Event) {
         let Event::ServerError(ServerError::Other(text)) = event else {
             return;
         };
         if let Some(subject) = denied_subject(text, "publish") {
-            // Nobody listens when all deliveries have ended.
+            // Sending fails if no request is in flight, which is harmless.
             let _ = self.publishing.send(subject.to_owned());
         } else if denied_subject(text, "subscription").is_some() {
             self.inbox.send_replace(true);
         }
     }
 
-    /// Ends when the server forbids publishing to `subject`, or listening for answers.
-    fn of(&self, subject: &str) -> impl Future<Output = SinkError> {
+    /// Completes when the server denies publishing to `subject` or subscribing to replies.
+    fn wait_for_denial(&self, subject: &str) -> impl Future<Output = SinkError> {
         let mut publishing = self.publishing.subscribe();
         async move {
             let publishing = async {
@@ -428,7 +443,7 @@ impl Denials {
                     match publishing.recv().await {
                         Ok(denied) if denied == subject => return errors::publish_denied(),
                         Ok(_) | Err(RecvError::Lagged(_)) => {}
-                        // The sender lives as long as this.
+                        // This cannot happen, because `self` owns the sender.
                         Err(RecvError::Closed) => std::future::pending().await,
                     }
                 }
@@ -445,8 +460,8 @@ impl Denials {
     }
 }
 
-/// The subject of `Permissions Violation for Publish to "hooks.acme"`, if the text is one
-/// of that operation.
+/// Extracts the subject from an error such as `Permissions Violation for Publish to "hooks.acme"`.
+/// Returns `None` unless `text` is a denial of `operation`.
 fn denied_subject<'a>(text: &'a str, operation: &str) -> Option<&'a str> {
     let (before, rest) = text.split_once('"')?;
     let before = before.to_ascii_lowercase();

@@ -14,12 +14,12 @@ pub(crate) enum Credentials {
     None,
     Token(Zeroizing<String>),
     User(String, Zeroizing<String>),
-    /// Read anew for every connection.
+    /// A credentials file, which is read again for every connection.
     File(PathBuf),
 }
 
 impl Credentials {
-    /// What tells these from others, without holding them.
+    /// Returns a digest that identifies the credentials without revealing them.
     pub(crate) fn fingerprint(&self) -> Fingerprint {
         match self {
             Self::None => Fingerprint::default(),
@@ -35,12 +35,11 @@ impl Credentials {
         }
     }
 
-    /// What one connection authenticates with. Reads the file, if there is one, and so
-    /// blocks for that long.
+    /// Loads the identity for one connection. This blocks while it reads a credentials file.
     ///
     /// # Errors
     ///
-    /// What is wrong with the file.
+    /// Returns a description of the problem if the file is unreadable or incomplete.
     pub(crate) fn load(&self) -> Result<Identity, String> {
         let mut auth = Auth::new();
         match self {
@@ -67,7 +66,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// What one connection authenticates with.
+/// The loaded credentials with which one connection authenticates.
 pub(crate) struct Identity {
     auth: Auth,
     /// Signs the server's challenge.
@@ -75,8 +74,8 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Reads a credentials file as the NATS tools write it: a user's JWT, and the seed of the key
-    /// that signs for it.
+    /// Reads a credentials file in the format of the NATS tools: a user JWT and the seed of the
+    /// user's signing key.
     fn read(path: &Path) -> Result<Self, String> {
         let text = std::fs::read_to_string(path).map(Zeroizing::new);
         let text = text.map_err(|error| format!("cannot be read ({})", error.kind()))?;
@@ -96,12 +95,12 @@ impl Identity {
         })
     }
 
-    /// The answer to a server's challenge.
+    /// Returns the authentication data for the server's challenge. Signs `nonce` if there is a key.
     ///
     /// # Errors
     ///
-    /// When the seed cannot sign.
-    pub(crate) fn answer(&self, nonce: &[u8]) -> Result<Auth, nkeys::error::Error> {
+    /// Fails if the key cannot sign.
+    pub(crate) fn auth_for(&self, nonce: &[u8]) -> Result<Auth, nkeys::error::Error> {
         let mut auth = self.auth.clone();
         if let Some(key) = &self.key {
             auth.signature = Some(key.sign(nonce)?);
@@ -110,7 +109,7 @@ impl Identity {
     }
 }
 
-/// The line between the marks of a section.
+/// Returns the first non-empty line between the markers of the section `name`.
 fn section<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let begin = format!("BEGIN {name}");
     let mut lines = text.lines();
@@ -124,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_signs_the_challenge_or_says_what_it_lacks_and_quotes_nothing() {
+    fn a_file_signs_the_challenge_or_is_rejected_without_being_quoted() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let credentials = Credentials::File(file.path().to_owned());
         let load = |text: &str| {
@@ -145,10 +144,10 @@ mod tests {
             assert!(!problem.contains("canary"), "{problem}");
         }
         let before = credentials.fingerprint();
-        let auth = load(&seeded(&seed)).unwrap().answer(b"nonce").unwrap();
+        let auth = load(&seeded(&seed)).unwrap().auth_for(b"nonce").unwrap();
         assert_eq!(auth.jwt.as_deref(), Some("canary"));
         key.verify(b"nonce", &auth.signature.unwrap()).unwrap();
-        // Sinks with a file that changed are others.
+        // A changed file changes the fingerprint.
         assert!(credentials.fingerprint() != before);
     }
 }

@@ -1,4 +1,4 @@
-//! Reads a stream's reply, and maps errors of JetStream and of connections to error classes.
+//! Parses a stream's acknowledgement, and maps JetStream and connection errors to error classes.
 
 use std::borrow::Cow;
 use std::time::Duration;
@@ -7,41 +7,42 @@ use async_nats::{ConnectError, ConnectErrorKind};
 use dispatch_api::{ErrorClass, Outcome, Receipt, SinkError};
 use serde::Deserialize;
 
-/// A stream's reply to a message: a refusal also has a sequence, 0.
+/// A stream's reply to a published message. An error reply also has a sequence, which is 0.
 #[derive(Deserialize)]
 struct PubAck {
-    error: Option<Refusal>,
+    error: Option<ApiError>,
     #[serde(default)]
     stream: String,
     #[serde(default)]
     seq: u64,
 }
 
-/// Why a stream, or the API, refuses.
+/// The error object in a reply from a stream or from the JetStream API.
 #[derive(Deserialize)]
-pub(crate) struct Refusal {
-    /// Like an HTTP status.
+pub(crate) struct ApiError {
+    /// A status code with the same meaning as in HTTP.
     #[serde(default)]
     pub(crate) code: u16,
-    /// What identifies the fault.
+    /// The JetStream error number, which identifies the cause.
     #[serde(default)]
     pub(crate) err_code: u32,
     #[serde(default)]
     description: String,
 }
 
-/// Reads a stream's reply to a message. A duplicate is stored: its sequence is that of the first.
+/// Parses a stream's reply to a published message. A duplicate counts as stored, and has the
+/// sequence of the original.
 ///
 /// # Errors
 ///
-/// What the stream refuses with, see [`refused`]; `Transient`, outcome unknown, code
-/// `UnexpectedReply`, for what no stream writes.
+/// Returns the stream's error, as classified by [`rejected`]. A reply that is not an
+/// acknowledgement is a `Transient` error with the code `UnexpectedReply` and an unknown outcome.
 pub(crate) fn read_ack(payload: &[u8]) -> Result<Receipt, SinkError> {
     match serde_json::from_slice(payload) {
         Ok(PubAck {
-            error: Some(refusal),
+            error: Some(api_error),
             ..
-        }) => Err(refused(&refusal).with_response(payload, [])),
+        }) => Err(rejected(&api_error).with_response(payload, [])),
         Ok(PubAck { stream, seq, .. }) if !stream.is_empty() && seq > 0 => Ok(Receipt::new()
             .with_provider_id(format!("{stream}/{seq}"))
             .with_sequence(seq.to_string())),
@@ -53,17 +54,21 @@ pub(crate) fn read_ack(payload: &[u8]) -> Result<Receipt, SinkError> {
     }
 }
 
-/// Turns a refusal into an error by the server's number of it.
-pub(crate) fn refused(refusal: &Refusal) -> SinkError {
+/// Classifies a JetStream error by its error number.
+pub(crate) fn rejected(api_error: &ApiError) -> SinkError {
     use ErrorClass::{Config, Permanent, Transient};
-    // No refusal says how long.
+    // JetStream errors do not specify a retry delay.
     const LATER: ErrorClass = ErrorClass::RetryAfter(Duration::ZERO);
-    // A limit with the policy to discard new messages is named in the text alone.
-    let is_full = refusal.description.to_ascii_lowercase().contains("maximum");
-    let (class, name, advice) = match refusal.err_code {
+    // Only the description distinguishes a full stream that discards new messages from other
+    // storage failures.
+    let is_full = api_error
+        .description
+        .to_ascii_lowercase()
+        .contains("maximum");
+    let (class, name, advice) = match api_error.err_code {
         10002 | 10023 | 10028 | 10047 => (
             LATER,
-            match refusal.err_code {
+            match api_error.err_code {
                 10002 => "ResourcesExceeded",
                 _ => "InsufficientResources",
             },
@@ -113,27 +118,27 @@ pub(crate) fn refused(refusal: &Refusal) -> SinkError {
             "DuplicateInProcess",
             "the stream is still storing an earlier attempt of this message",
         ),
-        _ if refusal.code == 429 => (
+        _ if api_error.code == 429 => (
             LATER,
             "TooManyRequests",
             "the server is throttling requests",
         ),
         _ => (Transient, "StreamError", "the stream rejected the message"),
     };
-    let text = format!("{advice} (err_code {})", refusal.err_code);
-    // The server's own failures may come after it began to store.
-    let is_known_refusal = class == LATER || (400..500).contains(&refusal.code);
-    let outcome = match is_known_refusal && name != "DuplicateInProcess" {
+    let text = format!("{advice} (err_code {})", api_error.err_code);
+    // An internal server error may occur after the server has started to store the message.
+    let is_definite_rejection = class == LATER || (400..500).contains(&api_error.code);
+    let outcome = match is_definite_rejection && name != "DuplicateInProcess" {
         true => Outcome::NotStored,
         false => Outcome::Unknown,
     };
     let error = match class {
         Permanent => SinkError::permanent(name, text),
         Config => SinkError::config(name, text),
-        ErrorClass::RetryAfter(pause) => SinkError::retry_after(pause, outcome, name, text),
+        ErrorClass::RetryAfter(delay) => SinkError::retry_after(delay, outcome, name, text),
         Transient => SinkError::transient(outcome, name, text),
     };
-    match refusal.code {
+    match api_error.code {
         0 => error,
         code => error.with_status(code),
     }
@@ -141,7 +146,7 @@ pub(crate) fn refused(refusal: &Refusal) -> SinkError {
 
 pub(crate) const NO_RESPONDERS: &str = "NoResponders";
 
-/// The subject has no subscriber at the moment.
+/// Returns the error for a subject that currently has no subscriber.
 pub(crate) fn no_responders(subject: &str) -> SinkError {
     let text = format!(
         "no stream responds on the subject `{subject}`: a leader election may be in progress; if \
@@ -150,7 +155,7 @@ pub(crate) fn no_responders(subject: &str) -> SinkError {
     not_stored(NO_RESPONDERS, text).with_status(503)
 }
 
-/// Nobody listens on the subject: no stream takes it, or JetStream is off.
+/// Returns the error for a subject that no stream matches, or for a server without JetStream.
 pub(crate) fn no_stream(subject: &str) -> SinkError {
     SinkError::config(
         "NoStream",
@@ -162,19 +167,19 @@ pub(crate) fn no_stream(subject: &str) -> SinkError {
     .with_status(503)
 }
 
-/// Turns the status that ends a pull, other than an ordinary end, into an error.
-pub(crate) fn pull_refused(status: u16, words: &str) -> SinkError {
-    let words = words.to_ascii_lowercase();
-    let says = |word: &str| status == 409 && words.contains(word);
-    let error = if says("consumer deleted") {
+/// Classifies the status of a pull that ended abnormally.
+pub(crate) fn pull_rejected(status: u16, description: &str) -> SinkError {
+    let description = description.to_ascii_lowercase();
+    let is_conflict_with = |word: &str| status == 409 && description.contains(word);
+    let error = if is_conflict_with("consumer deleted") {
         consumer_deleted()
-    } else if says("push") || says("maxrequest") {
+    } else if is_conflict_with("push") || is_conflict_with("maxrequest") {
         SinkError::config(
             "ConsumerDiffers",
             "the durable consumer is now a push consumer, or has lower pull limits: change \
              durable, or reopen the source",
         )
-    } else if says("maxwaiting") {
+    } else if is_conflict_with("maxwaiting") {
         not_stored(
             "TooManyReceives",
             "the durable consumer has reached its max_waiting limit",
@@ -188,12 +193,12 @@ pub(crate) fn pull_refused(status: u16, words: &str) -> SinkError {
     error.with_status(status)
 }
 
-/// Nobody answers for the consumer at this moment.
+/// The error code for a consumer that currently does not respond.
 pub(crate) const CONSUMER_UNAVAILABLE: &str = "ConsumerUnavailable";
 
 pub(crate) const CONSUMER_NOT_FOUND: &str = "ConsumerNotFound";
 
-/// Somebody deleted the durable consumer.
+/// Returns the error for a durable consumer that was deleted.
 pub(crate) fn consumer_deleted() -> SinkError {
     SinkError::config(
         CONSUMER_NOT_FOUND,
@@ -202,7 +207,7 @@ pub(crate) fn consumer_deleted() -> SinkError {
     )
 }
 
-/// Turns a failure to connect into an error. Nothing was sent.
+/// Classifies a failure to connect. No message was sent.
 pub(crate) fn not_connected(error: ConnectError) -> SinkError {
     match error.kind() {
         ConnectErrorKind::AuthorizationViolation => SinkError::config(
@@ -226,17 +231,17 @@ pub(crate) fn not_connected(error: ConnectError) -> SinkError {
     .with_source(error)
 }
 
-/// A fault that time may heal, of something that did not happen.
+/// Returns a transient error for an operation that had no effect.
 pub(crate) fn not_stored(code: &'static str, text: impl Into<Cow<'static, str>>) -> SinkError {
     SinkError::transient(Outcome::NotStored, code, text)
 }
 
-/// A fault that time may heal, of something that may have happened all the same.
+/// Returns a transient error for an operation that may have taken effect.
 pub(crate) fn unknown(code: &'static str, text: &'static str) -> SinkError {
     SinkError::transient(Outcome::Unknown, code, text)
 }
 
-/// The server forbids publishing to the subject.
+/// Returns the error for a user who may not publish to the subject.
 pub(crate) fn publish_denied() -> SinkError {
     SinkError::config(
         "PermissionDenied",
@@ -244,8 +249,8 @@ pub(crate) fn publish_denied() -> SinkError {
     )
 }
 
-/// The server forbids listening for answers: the first message may be stored, and no
-/// further one is sent.
+/// Returns the error for a user who may not subscribe to replies. A message that was `sent` before
+/// the denial arrived may be stored. Later messages are not sent.
 pub(crate) fn inbox_denied(sent: bool) -> SinkError {
     const TEXT: &str = "this user may not subscribe to _INBOX.>, where acknowledgements arrive: grant the \
          permission";
@@ -259,7 +264,7 @@ pub(crate) fn inbox_denied(sent: bool) -> SinkError {
 mod tests {
     use super::*;
 
-    // Every number of the table is played by the conformance suite.
+    // The conformance suite tests every error number that the table lists.
     #[test]
     fn a_reply_without_a_known_number_is_classed_by_its_status_and_never_quoted() {
         use Outcome::{NotStored, Unknown};
@@ -281,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_stream_writes_leaves_the_outcome_unknown() {
+    fn a_reply_that_is_not_an_ack_leaves_the_outcome_unknown() {
         for reply in ["", "ok", "{}", r#"{"seq":7}"#, r#"{"stream":"A","seq":0}"#] {
             let error = read_ack(reply.as_bytes()).unwrap_err();
             assert_eq!(error.code(), "UnexpectedReply", "{reply}");

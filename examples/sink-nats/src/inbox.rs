@@ -1,7 +1,7 @@
 //! Matches replies to requests through one subscription per connection.
 //!
-//! `async_nats::Client::request` does not report when it has queued a message, which pipelining in
-//! order depends on. It also retains an entry for every request that is never answered.
+//! `async_nats::Client::request` does not report when it has queued a message, which ordered
+//! pipelining depends on. It also retains an entry for every request that never gets a reply.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -15,11 +15,11 @@ use crate::connection::{Connection, Failure, Outgoing};
 use crate::errors::not_stored;
 use crate::options::ConnectionConfig;
 
-/// How many connections are tried for one message. One can end unnoticed while it is idle:
-/// then the message never left, and goes by the next one.
-const SENDS: u32 = 2;
+/// The maximum number of connections that are tried for one message. An idle connection can close
+/// unnoticed, in which case the message is not sent and can use the next connection.
+const MAX_SEND_ATTEMPTS: u32 = 2;
 
-/// Holds a connection, made when it is first needed and again when it is lost.
+/// Holds a connection, which is opened on first use and replaced when it is lost.
 ///
 /// The connection and its requests run on the link's own thread. Order needs a single connection,
 /// which must not stall when one caller's runtime is idle.
@@ -33,12 +33,13 @@ pub(crate) struct Link {
 #[derive(Default)]
 struct Slot {
     current: Option<Arc<Connection>>,
-    /// The last failure to connect, for those who waited for it.
+    /// The time and error of the last failure to connect. Requests that were waiting at that time
+    /// fail with the same error.
     failed: Option<(Instant, SinkError)>,
 }
 
 impl Link {
-    /// The link of this configuration, one for all of a host that agree on it.
+    /// Finds or creates the host's link for this configuration.
     pub(crate) fn shared(config: ConnectionConfig, services: &HostServices) -> Arc<Self> {
         let roots: Vec<_> = config
             .root_certificates
@@ -46,7 +47,7 @@ impl Link {
             .map(|path| std::fs::read(path).unwrap_or_default())
             .collect();
         let roots = Fingerprint::of(roots.iter().map(Vec::as_slice)).to_hex();
-        // Holds no secret.
+        // The key contains no secret.
         let key = format!(
             "{config:?} {roots} {}",
             config.credentials.fingerprint().to_hex()
@@ -64,7 +65,7 @@ impl Link {
         link
     }
 
-    /// The servers as they may be shown, joined by commas.
+    /// Returns the server addresses without credentials, joined by commas.
     pub(crate) fn servers(&self) -> String {
         let servers = self.config.servers.iter();
         let servers: Vec<_> = servers
@@ -73,23 +74,25 @@ impl Link {
         servers.join(",")
     }
 
-    /// Sends one message and returns the answer to it. `nobody` is the error where nobody
-    /// listens on the subject. Concurrent requests are sent in the order of their first poll.
+    /// Sends one message and returns its reply. Concurrent requests are sent in the order of their
+    /// first poll.
     ///
     /// # Errors
     ///
-    /// What went wrong, with the outcome.
+    /// Returns the result of `no_responders` if the subject has no subscriber. Also fails if
+    /// connecting or the request fails; the error's outcome shows whether the message may have been
+    /// stored.
     pub(crate) async fn request(
         self: &Arc<Self>,
         message: Arc<Outgoing>,
         deadline: Instant,
-        nobody: impl FnOnce() -> SinkError,
+        no_responders: impl FnOnce() -> SinkError,
     ) -> Result<Message, SinkError> {
-        let (link, asked) = (Arc::clone(self), Instant::now());
-        let exchange = async move { link.exchange(&message, asked, deadline).await };
+        let (link, requested_at) = (Arc::clone(self), Instant::now());
+        let exchange = async move { link.exchange(&message, requested_at, deadline).await };
         let reply = self.thread.run(exchange).await?;
         match reply.status {
-            Some(StatusCode::NO_RESPONDERS) => Err(nobody()),
+            Some(StatusCode::NO_RESPONDERS) => Err(no_responders()),
             _ => Ok(reply),
         }
     }
@@ -97,15 +100,15 @@ impl Link {
     async fn exchange(
         &self,
         message: &Outgoing,
-        asked: Instant,
+        requested_at: Instant,
         deadline: Instant,
     ) -> Result<Message, SinkError> {
-        let mut turn = Some(self.lock(deadline).await?);
-        for _ in 0..SENDS {
-            // A message that was not queued keeps its turn for the next connection.
-            let Some(slot) = &mut turn else { break };
-            let connection = self.connection(slot, asked, deadline).await?;
-            match connection.request(message, deadline, || turn = None).await {
+        let mut guard = Some(self.lock(deadline).await?);
+        for _ in 0..MAX_SEND_ATTEMPTS {
+            // A message that was not queued still holds the lock, so the retry preserves order.
+            let Some(slot) = &mut guard else { break };
+            let connection = self.connection(slot, requested_at, deadline).await?;
+            match connection.request(message, deadline, || guard = None).await {
                 Err(Failure::NotSent) => {}
                 Err(Failure::Error(error)) => return Err(error),
                 Ok(reply) => return Ok(reply),
@@ -114,25 +117,26 @@ impl Link {
         Err(connections_lost())
     }
 
-    /// Sends a message that is answered by up to `max` messages, and hands over each as it
-    /// comes. See [`Connection::pull`]. It must be called on the link's thread.
+    /// Sends a pull request and passes up to `max` messages to `on_message` as they arrive. See
+    /// [`Connection::pull`]. This must be called on the link's thread.
     ///
     /// # Errors
     ///
-    /// What went wrong; what was handed over stays so.
+    /// Fails if connecting or the pull fails. Messages that were already passed to `on_message`
+    /// remain valid.
     pub(crate) async fn pull(
         &self,
         message: &Outgoing,
         max: usize,
         deadline: Instant,
-        take: &(dyn Fn(Message) + Send + Sync),
+        on_message: &(dyn Fn(Message) + Send + Sync),
     ) -> Result<(), SinkError> {
-        for _ in 0..SENDS {
-            let asked = Instant::now();
+        for _ in 0..MAX_SEND_ATTEMPTS {
+            let requested_at = Instant::now();
             let mut slot = self.lock(deadline).await?;
-            let connection = self.connection(&mut slot, asked, deadline).await?;
+            let connection = self.connection(&mut slot, requested_at, deadline).await?;
             drop(slot);
-            match connection.pull(message, max, deadline, take).await {
+            match connection.pull(message, max, deadline, on_message).await {
                 Err(Failure::NotSent) => {}
                 Err(Failure::Error(error)) => return Err(error),
                 Ok(()) => return Ok(()),
@@ -148,12 +152,12 @@ impl Link {
             .map_err(|_| connect_timeout())
     }
 
-    /// The open connection, or a new one. One caller connects, and those that have been waiting
-    /// since `asked` share its failure.
+    /// Returns the open connection, or opens a new one. If an attempt to connect has failed since
+    /// `requested_at`, returns its error instead of trying again.
     async fn connection(
         &self,
         slot: &mut Slot,
-        asked: Instant,
+        requested_at: Instant,
         deadline: Instant,
     ) -> Result<Arc<Connection>, SinkError> {
         if let Some(connection) = slot.current.as_ref().filter(|current| current.is_open()) {
@@ -161,7 +165,7 @@ impl Link {
         }
         slot.current = None;
         if let Some((at, error)) = &slot.failed
-            && *at > asked
+            && *at > requested_at
         {
             return Err(error.clone());
         }
@@ -174,8 +178,8 @@ impl Link {
         connected
     }
 
-    /// Tries the servers in their order. A refusal that an operator has to mend is told
-    /// rather than one that time may heal.
+    /// Tries the servers in order. If all fail, a configuration error takes precedence over a
+    /// transient one, because an operator has to fix it.
     async fn connect(&self) -> Result<Connection, SinkError> {
         let mut failed: Option<SinkError> = None;
         for server in &self.config.servers {

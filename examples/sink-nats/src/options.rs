@@ -1,4 +1,4 @@
-//! What users write: the options of both directions.
+//! The configuration options of the sink and the source, and their validation.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -14,11 +14,11 @@ use zeroize::Zeroizing;
 
 use crate::credentials::Credentials;
 
-// The comments on the fields are the options' reference: they become the descriptions of the
-// JSON schema, which also says what `read_options` checks.
+// The doc comments on the fields are the user's reference: they become the descriptions in the JSON
+// schema. The schema also defines the constraints that `read_options` checks.
 
-/// Defines the options of one direction: its own, and those of the connection. They are one
-/// table to the user, and serde's `flatten` would lose the places of problems.
+/// Defines an options struct with the given fields and the shared connection options. The user
+/// writes both in one table, and serde's `flatten` would lose the key at which a problem occurs.
 macro_rules! options_with_connection {
     ($role:ident $(#[$attribute:meta])* $name:ident { $($own:tt)* }) => {
         dispatch_api::options_struct! {
@@ -60,12 +60,12 @@ macro_rules! options_with_connection {
         }
 
         impl $name {
-            /// How long an exchange may take.
+            /// Returns the request timeout.
             pub(crate) fn timeout(&self) -> Duration {
                 Duration::from_millis(self.timeout_ms.unwrap_or(5_000))
             }
 
-            /// How connections are made; reads the files that are named.
+            /// Validates the connection options, and reads the files that they name.
             pub(crate) fn connection(&self, problems: &mut Problems) -> ConnectionConfig {
                 let texts = [&self.token, &self.user, &self.password, &self.credentials_file];
                 let tls = self.tls.clone().unwrap_or_default();
@@ -85,7 +85,7 @@ macro_rules! options_with_connection {
             }
         }
 
-        /// Shows no value: until options are checked, any text may be a misplaced secret.
+        /// Omits all values, because any unvalidated text may be a misplaced secret.
         impl fmt::Debug for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.debug_struct(stringify!($name)).finish_non_exhaustive()
@@ -183,7 +183,7 @@ impl SourceOptions {
     }
 }
 
-/// How connections are encrypted.
+/// The TLS settings of a connection.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "NatsTlsOptions")]
@@ -194,7 +194,7 @@ pub struct TlsOptions {
     pub root_certificates: Option<Vec<String>>,
 }
 
-/// How connections are made. Sinks and sources that agree on it share one connection.
+/// The validated connection options. Sinks and sources with equal options share one connection.
 #[derive(Clone, Debug)]
 pub(crate) struct ConnectionConfig {
     pub(crate) servers: Vec<ServerAddr>,
@@ -297,7 +297,7 @@ mod tests {
     use dispatch_api::plugin::HostServices;
     use serde_json::{Value, json};
 
-    /// Checks what is said of these options, laid over the least that are complete.
+    /// Merges `more` into a minimal valid configuration, and checks the problems that are reported.
     fn check(more: &Value, expected: &[&str]) {
         let mut options = json!({"servers": ["127.0.0.1"], "subject": "hooks.acme"});
         let members = options.as_object_mut().unwrap();
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_at_its_key_and_never_quoted() {
+    fn a_problem_is_reported_at_its_key_without_quoting_the_value() {
         check(&json!({"servers": []}), &["servers: missing: set it"]);
         for (server, problem) in [
             ("", "expected host"),
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_of_one_kind_and_whole() {
+    fn conflicting_or_incomplete_credentials_are_rejected() {
         for (options, expected) in [
             (
                 json!({"token": "t", "password": "canary"}),
@@ -357,7 +357,7 @@ mod tests {
         ] {
             check(&options, &[expected]);
         }
-        // A blank one is none.
+        // A blank value counts as unset.
         let options = json!({"token": " ", "user": "u", "password": "p"});
         check(&options, &[]);
     }

@@ -21,10 +21,10 @@ use crate::options::SinkOptions;
 use crate::stream;
 use crate::subject::SubjectTemplate;
 
-/// The header by which a stream recognises a repeat.
+/// The header by which a stream deduplicates messages.
 pub(crate) const MESSAGE_ID: &str = "Nats-Msg-Id";
 
-/// Unacknowledged messages per sink.
+/// The default limit on unacknowledged messages per sink.
 const DEFAULT_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(128).expect("128 is not zero");
 
 /// A sink that publishes each delivery to a fixed or templated subject, and waits for the stream's
@@ -38,7 +38,8 @@ pub struct NatsPublisher {
     inline_max_bytes: NonZeroUsize,
     max_message_bytes: Option<usize>,
     duplicate_window: Option<Duration>,
-    /// The same for all sinks: the options do not show which subjects and servers share a stream.
+    /// Equal for all NATS sinks, because the options do not show which subjects and servers share a
+    /// stream.
     dedup_scope: Fingerprint,
     timeout: Duration,
     /// Shared by every sink of the host with the same servers and credentials.
@@ -126,7 +127,7 @@ impl Publish for NatsPublisher {
     }
 
     async fn send(&self, record: Outgoing, deadline: Instant) -> Result<Receipt, SinkError> {
-        // The template names no tenant.
+        // Errors show the template instead of the subject, so that they do not name a tenant.
         stream::publish(&self.link, record, self.subject.as_str(), deadline).await
     }
 
@@ -177,7 +178,7 @@ impl Publish for NatsPublisher {
                 .with_dedup_scope(self.dedup_scope)
                 .with_deduplication_id_support(true);
         }
-        // The stream's window is known only by the options, and promised only by them.
+        // The sink does not query the stream's window, so it guarantees only a configured one.
         if let Some(window) = self.duplicate_window.filter(|window| !window.is_zero()) {
             guarantees = guarantees.with_dedup_window(window);
         }
@@ -188,7 +189,8 @@ impl Publish for NatsPublisher {
     }
 }
 
-/// A line break would begin another header, or end the headers.
+/// Rejects a header value that contains a line break or NUL. A line break would start another
+/// header, or end the headers.
 fn check_header(name: &str, value: &str) -> Result<(), SinkError> {
     match value.find(['\r', '\n', '\0']) {
         None => Ok(()),
@@ -209,7 +211,7 @@ mod tests {
     use dispatch_api::{DeliveryContext, Envelope};
 
     #[test]
-    fn a_line_break_or_nul_in_a_header_is_refused_by_name_and_never_quoted() {
+    fn a_line_break_or_nul_in_a_header_is_rejected_by_name_and_never_quoted() {
         let options = SinkOptions::new(["127.0.0.1"], "hooks");
         let publisher = NatsPublisher::new(options, &HostServices::new(), Problems::new());
         let publisher = publisher.unwrap();

@@ -9,7 +9,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use crate::connection::Outgoing;
-use crate::errors::{NO_RESPONDERS, Refusal, no_responders, no_stream, read_ack, refused};
+use crate::errors::{ApiError, NO_RESPONDERS, no_responders, no_stream, read_ack, rejected};
 use crate::link::Link;
 
 /// The JetStream API may not respond at all while it elects its own leader.
@@ -57,7 +57,7 @@ pub(crate) async fn count(
         // An error response also has a total of 0.
         Ok(StreamNames {
             error: Some(error), ..
-        }) => Err(refused(&error)),
+        }) => Err(rejected(&error)),
         Ok(StreamNames { total, .. }) => Ok(total),
         Err(_) => Ok(None),
     }
@@ -65,6 +65,6 @@ pub(crate) async fn count(
 
 #[derive(Deserialize)]
 struct StreamNames {
-    error: Option<Refusal>,
+    error: Option<ApiError>,
     total: Option<u64>,
 }

@@ -11,8 +11,8 @@ const MAX_SUBJECT_BYTES: usize = 2_048;
 
 /// A subject whose tokens may be placeholders.
 ///
-/// A placeholder is a whole token and what it stands for never holds a separator, so that
-/// two envelopes have the same subject only if they agree on every placeholder.
+/// A placeholder is a whole token, and its encoded value never contains a separator. Two envelopes
+/// therefore have the same subject only if they have the same value for every placeholder.
 #[derive(Clone, Debug)]
 pub(crate) struct SubjectTemplate {
     text: String,
@@ -20,27 +20,27 @@ pub(crate) struct SubjectTemplate {
 }
 
 impl SubjectTemplate {
-    /// Reads a template.
+    /// Parses a template.
     ///
     /// # Errors
     ///
-    /// What is wrong with it.
+    /// Returns a description of the problem if the template is invalid.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let template = Template::parse(text)?;
         let pieces = template.pieces();
-        let is_bound = pieces.windows(2).all(|pair| match pair {
+        let has_whole_tokens = pieces.windows(2).all(|pair| match pair {
             [Piece::Literal(before), _] => before.ends_with('.'),
             [_, Piece::Literal(after)] => after.starts_with('.'),
             _ => false,
         });
-        if !is_bound {
+        if !has_whole_tokens {
             return Err(
                 "contains a placeholder inside a token: it must be a whole token, so that tenants \
                  cannot collide"
                     .to_owned(),
             );
         }
-        check_plain(&template.expand(Some("-"), "-", String::push_str))?;
+        check_publish_subject(&template.expand(Some("-"), "-", String::push_str))?;
         Ok(Self {
             text: text.to_owned(),
             template,
@@ -52,11 +52,11 @@ impl SubjectTemplate {
         &self.text
     }
 
-    /// The subject of a message.
+    /// Returns the subject for a tenant and a source.
     ///
     /// # Errors
     ///
-    /// `Permanent`, code `InvalidSubject`, when it would be too long for a server.
+    /// Returns a `Permanent` error with the code `InvalidSubject` if the subject is too long.
     pub(crate) fn expand(
         &self,
         tenant_id: Option<&str>,
@@ -76,10 +76,10 @@ impl SubjectTemplate {
     }
 }
 
-/// Appends a value as one token: letters, digits and most punctuation marks as they are,
-/// everything else, by UTF-8 byte, as `%` and two hex digits; nothing at all as `%`.
+/// Appends a value as one token. ASCII letters, digits and most punctuation are copied, and every
+/// other byte is percent-encoded. An empty value becomes `%`.
 ///
-/// Different values make different tokens: `%` itself is always written as `%25`.
+/// Different values produce different tokens, because `%` itself is always encoded as `%25`.
 fn push_token(subject: &mut String, value: &str) {
     if value.is_empty() {
         subject.push('%');
@@ -111,7 +111,7 @@ pub(crate) fn check_filter(subject: &str) -> Result<(), &'static str> {
 }
 
 /// Checks a subject that messages are published to.
-pub(crate) fn check_plain(subject: &str) -> Result<(), &'static str> {
+pub(crate) fn check_publish_subject(subject: &str) -> Result<(), &'static str> {
     check_filter(subject)?;
     if subject.contains(['*', '>']) {
         return Err("contains a wildcard: messages are published to one subject");
@@ -122,8 +122,8 @@ pub(crate) fn check_plain(subject: &str) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Whether `filter`, which may hold wildcards, takes `subject`.
-pub(crate) fn takes(filter: &str, subject: &str) -> bool {
+/// Returns whether `filter`, which may contain wildcards, matches `subject`.
+pub(crate) fn filter_matches(filter: &str, subject: &str) -> bool {
     let mut filter = filter.split('.');
     let mut subject = subject.split('.');
     loop {
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_template_that_could_mix_tenants_up_or_reach_beyond_is_refused() {
+    fn an_ambiguous_malformed_or_reserved_template_is_rejected() {
         for (template, problem) in [
             ("hooks.{tenant_id}-{source_id}", "inside a token"),
             ("{tenant_id}{source_id}", "inside a token"),
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subject_that_would_break_the_connection_is_refused_and_not_quoted() {
+    fn an_overlong_subject_is_rejected_and_not_quoted() {
         let template = SubjectTemplate::parse("hooks.{source_id}").unwrap();
         let expand = |length| template.expand(None, &"s".repeat(length));
         assert_eq!(expand(2_042).unwrap().len(), 2_048);
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_takes_what_its_wildcards_stand_for() {
+    fn a_filter_matches_subjects_by_its_wildcards() {
         for (filter, subject, expected) in [
             ("hooks.acme", "hooks.acme", true),
             ("hooks.*", "hooks.acme", true),
@@ -225,7 +225,11 @@ mod tests {
             ("hooks.acme", "hooks", false),
             ("hooks", "hooks.acme", false),
         ] {
-            assert_eq!(takes(filter, subject), expected, "{filter} {subject}");
+            assert_eq!(
+                filter_matches(filter, subject),
+                expected,
+                "{filter} {subject}"
+            );
         }
     }
 

@@ -13,20 +13,21 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Settings;
 use super::checkpoint::Checkpoint;
-use super::durable::checked;
+use super::durable::check_consumer;
 use super::identity::Identity;
 use super::info::{ConsumerInfo, StreamInfo};
 use crate::connection::Outgoing;
-use crate::errors::{self, Refusal};
+use crate::errors::{self, ApiError};
 use crate::link::Link;
 use crate::stream;
 
-/// There is no consumer of this name.
+/// The JetStream error number for a consumer that does not exist.
 const NO_CONSUMER: u32 = 10014;
-/// A consumer of this name was created by somebody else meanwhile.
+/// The JetStream error number for a consumer that already exists with another configuration.
 const CONSUMER_EXISTS: u32 = 10148;
 
-/// How long a pull may stay silent after its expiry before the server is asked.
+/// The time after a pull's expiry at which the source stops waiting for its status and looks up the
+/// consumer.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(100);
 
 pub(super) const STREAM_NOT_FOUND: &str = "StreamNotFound";
@@ -45,7 +46,7 @@ pub(crate) struct ConsumerApi {
     pub(super) checkpoint: Arc<Mutex<Option<Checkpoint>>>,
 }
 
-/// Where a message is acknowledged.
+/// The address to which a message's acknowledgements are sent.
 #[derive(Clone, Debug)]
 pub(super) struct ReplyTo {
     pub(super) subject: Arc<str>,
@@ -60,12 +61,12 @@ impl ConsumerApi {
             .unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The moment by which a request that starts now has to be answered.
+    /// Returns the deadline for a request that starts now.
     pub(super) fn deadline(&self) -> Instant {
         Instant::now() + self.settings.timeout
     }
 
-    /// The consumer in the API's subjects.
+    /// Returns `<stream>.<durable>`, which names the consumer in API subjects.
     fn path(&self) -> String {
         format!("{}.{}", self.settings.stream, self.settings.durable)
     }
@@ -74,32 +75,32 @@ impl ConsumerApi {
     pub(super) async fn stream(&self, deadline: Instant) -> Result<&StreamInfo, SinkError> {
         let subject = format!("STREAM.INFO.{}", self.settings.stream);
         let found = self.api(&subject, Bytes::new(), deadline).await?;
-        let found = found.map_err(|no| self.refused(&no))?;
+        let found = found.map_err(|api_error| self.rejected(&api_error))?;
         let stream = serde_json::from_value(found).map_err(unexpected)?;
         Ok(self.stream.get_or_init(|| stream))
     }
 
-    /// The consumer; `None` where there is none of the name.
+    /// Looks up the consumer. Returns `None`, and records a deletion, if it does not exist.
     pub(super) async fn consumer(
         &self,
         deadline: Instant,
     ) -> Result<Option<ConsumerInfo>, SinkError> {
         let subject = format!("CONSUMER.INFO.{}", self.path());
         let found = self
-            .info_unless(NO_CONSUMER, &subject, Bytes::new(), deadline)
+            .request_consumer_info(NO_CONSUMER, &subject, Bytes::new(), deadline)
             .await;
         let is_deleted = match &found {
             Ok(info) => info.is_none(),
             Err(error) => error.code() == STREAM_NOT_FOUND,
         };
         if is_deleted {
-            self.identity.deleted();
+            self.identity.record_deletion();
         }
         found
     }
 
-    /// Creates the consumer, and never changes one that exists; `None` where there is one of the
-    /// name already, of another configuration.
+    /// Creates the consumer, but never changes an existing one. Returns `None` if a consumer with
+    /// this name already exists with another configuration.
     pub(super) async fn create(
         &self,
         config: &Value,
@@ -111,65 +112,67 @@ impl ConsumerApi {
         {
             subject = format!("{subject}.{filter}");
         }
-        // Servers know the action from 2.10 on.
+        // Servers support the `action` field since version 2.10.
         let stream = &self.settings.stream;
         let request = json!({"stream_name": stream, "config": config, "action": "create"});
-        self.info_unless(CONSUMER_EXISTS, &subject, request.to_string(), deadline)
+        self.request_consumer_info(CONSUMER_EXISTS, &subject, request.to_string(), deadline)
             .await
     }
 
-    /// The consumer that an answer tells of; `None` for this refusal.
-    async fn info_unless(
+    /// Sends a request whose response describes the consumer, and updates the identity and the
+    /// checkpoint. Returns `None` if the server responds with the error number `expected_err_code`.
+    async fn request_consumer_info(
         &self,
-        none: u32,
+        expected_err_code: u32,
         subject: &str,
         request: impl Into<Bytes>,
         deadline: Instant,
     ) -> Result<Option<ConsumerInfo>, SinkError> {
-        let asked = Instant::now();
+        let requested_at = Instant::now();
         match self.api(subject, request, deadline).await? {
             Ok(found) => {
                 let info = ConsumerInfo {
                     raw_config: Map::deserialize(&found["config"]).map_err(unexpected)?,
                     ..ConsumerInfo::deserialize(&found).map_err(unexpected)?
                 };
-                self.identity.found(&info.created, asked);
-                // A consumer that the source rejects must not return when an operator deletes it.
+                self.identity.record_lookup(&info.created, requested_at);
+                // Do not checkpoint a consumer that the source rejects, or it would be restored
+                // after an operator deletes it.
                 if let Some(stream) = self.stream.get()
-                    && checked(&self.settings, &info.config).is_ok()
+                    && check_consumer(&self.settings, &info.config).is_ok()
                 {
                     *self.checkpoint() = Some(Checkpoint::new(stream, &info));
                 }
                 Ok(Some(info))
             }
-            Err(refusal) if refusal.err_code == none => Ok(None),
-            Err(refusal) => Err(self.refused(&refusal)),
+            Err(api_error) if api_error.err_code == expected_err_code => Ok(None),
+            Err(api_error) => Err(self.rejected(&api_error)),
         }
     }
 
-    /// The streams that take a subject.
-    pub(super) async fn streams_of(
+    /// Returns the names of the streams that match `subject`.
+    pub(super) async fn streams_matching(
         &self,
         subject: &str,
         deadline: Instant,
     ) -> Result<Vec<String>, SinkError> {
         let request = json!({"subject": subject}).to_string();
         let found = self.api("STREAM.NAMES", request, deadline).await?;
-        let mut found = found.map_err(|no| self.refused(&no))?;
+        let mut found = found.map_err(|api_error| self.rejected(&api_error))?;
         let streams: Option<_> =
             serde_json::from_value(found["streams"].take()).map_err(unexpected)?;
         Ok(streams.unwrap_or_default())
     }
 
-    /// Pulls up to `max` messages, and hands over each as it comes.
+    /// Pulls up to `max` messages, and passes each to `on_message` as it arrives.
     pub(super) async fn pull(
         &self,
         max: usize,
         wait: Duration,
-        take: &(dyn Fn(async_nats::Message) + Send + Sync),
+        on_message: &(dyn Fn(async_nats::Message) + Send + Sync),
     ) -> Result<(), SinkError> {
         let subject = format!("$JS.API.CONSUMER.MSG.NEXT.{}", self.path());
-        // What is there, or else the first that comes before it expires.
+        // The server returns the available messages, or else waits for one until the pull expires.
         let request = json!({"batch": max, "no_wait": true, "expires": nanos(wait)});
         let message = Outgoing::new(subject, request.to_string());
         let deadline = self.deadline() + wait;
@@ -180,14 +183,14 @@ impl ConsumerApi {
         };
         let pulled = tokio::select! {
             biased;
-            pulled = self.link.pull(&message, max, deadline, take) => pulled,
+            pulled = self.link.pull(&message, max, deadline, on_message) => pulled,
             true = has_expired => Ok(()),
         };
         let mut error = match pulled {
             Ok(()) => return Ok(()),
-            Err(error) => denied(error, &message.subject),
+            Err(error) => with_denied_subject(error, &message.subject),
         };
-        // Some servers say nothing to a pull of a consumer that is not there.
+        // Some servers do not respond to a pull for a consumer that does not exist.
         if matches!(error.code(), errors::CONSUMER_UNAVAILABLE | "Timeout") {
             match self.consumer(self.deadline()).await {
                 Ok(None) => error = errors::consumer_deleted(),
@@ -196,7 +199,7 @@ impl ConsumerApi {
             }
         }
         if matches!(error.code(), errors::CONSUMER_NOT_FOUND | STREAM_NOT_FOUND) {
-            self.identity.deleted();
+            self.identity.record_deletion();
         }
         Err(error)
     }
@@ -205,31 +208,34 @@ impl ConsumerApi {
     ///
     /// # Errors
     ///
-    /// Everything but the server's confirmation.
+    /// Fails unless the server confirms the settlement.
     pub(super) async fn settle(
         &self,
         reply: &ReplyTo,
         kind: Bytes,
         deadline: Instant,
     ) -> Result<(), SinkError> {
-        // A busy subscription does not pull, and would notice a deletion in no other way.
-        let needed = Instant::now();
-        let turn = timeout_at(deadline, self.identity.lookups.lock()).await;
-        if !self.identity.was_current_at(needed)
+        // Look up the consumer first, because a busy subscription does not pull and would not
+        // otherwise notice a deletion.
+        let needed_at = Instant::now();
+        let lookup_guard = timeout_at(deadline, self.identity.lookups.lock()).await;
+        if !self.identity.was_current_at(needed_at)
             && let Err(error) = self.consumer(deadline).await
             && error.code() != STREAM_NOT_FOUND
         {
             return Err(error);
         }
-        drop(turn);
+        drop(lookup_guard);
         self.acknowledge(reply, kind, deadline).await
     }
 
-    /// Sends an acknowledgement of some kind, and returns when the server confirms it.
+    /// Sends an acknowledgement of the given `kind`, such as `+ACK`, and waits for the server to
+    /// confirm it.
     ///
     /// # Errors
     ///
-    /// Everything but the confirmation.
+    /// Fails if the consumer was deleted after the message arrived, or if the server does not
+    /// confirm the acknowledgement.
     pub(super) async fn acknowledge(
         &self,
         reply: &ReplyTo,
@@ -240,14 +246,17 @@ impl ConsumerApi {
             return Err(errors::consumer_deleted());
         }
         let message = Outgoing::new(&*reply.subject, kind);
-        let nobody = || {
+        let no_responders = || {
             errors::not_stored(
                 errors::CONSUMER_UNAVAILABLE,
                 "the consumer is not accepting acknowledgements: it was deleted, or a leader \
                  election is in progress",
             )
         };
-        let confirmed = self.link.request(Arc::new(message), deadline, nobody).await;
+        let confirmed = self
+            .link
+            .request(Arc::new(message), deadline, no_responders)
+            .await;
         if confirmed
             .as_ref()
             .is_err_and(|error| error.code() == errors::CONSUMER_UNAVAILABLE)
@@ -257,14 +266,14 @@ impl ConsumerApi {
         }
         confirmed
             .map(|_| ())
-            .map_err(|error| denied(error, "$JS.ACK.>"))
+            .map_err(|error| with_denied_subject(error, "$JS.ACK.>"))
     }
 
     /// Publishes a message, and returns when a stream has stored it.
     ///
     /// # Errors
     ///
-    /// Everything but the stream's acknowledgement.
+    /// Fails unless a stream acknowledges the message.
     pub(super) async fn store(
         &self,
         message: Outgoing,
@@ -272,41 +281,44 @@ impl ConsumerApi {
     ) -> Result<(), SinkError> {
         let subject = message.subject.clone();
         let stored = stream::publish(&self.link, message, &subject, deadline).await;
-        stored.map(drop).map_err(|error| denied(error, &subject))
+        stored
+            .map(drop)
+            .map_err(|error| with_denied_subject(error, &subject))
     }
 
-    /// Asks the API; the inner error is its refusal.
+    /// Sends a request to the JetStream API. The inner error is an error response from the API.
     async fn api(
         &self,
         subject: &str,
         payload: impl Into<Bytes>,
         deadline: Instant,
-    ) -> Result<Result<Value, Refusal>, SinkError> {
+    ) -> Result<Result<Value, ApiError>, SinkError> {
         let message = Arc::new(Outgoing::new(format!("$JS.API.{subject}"), payload));
-        let nobody = || {
+        let no_responders = || {
             SinkError::config(
                 "JetStreamNotEnabled",
                 "JetStream does not respond: enable it for the server and the account",
             )
         };
-        let answer = self
+        let response = self
             .link
-            .request(Arc::clone(&message), deadline, nobody)
+            .request(Arc::clone(&message), deadline, no_responders)
             .await;
-        let answer = answer.map_err(|error| denied(error, &message.subject))?;
-        let mut answer: Value = serde_json::from_slice(&answer.payload).map_err(unexpected)?;
-        match answer.get_mut("error") {
-            Some(refusal) => serde_json::from_value(refusal.take()).map(Err),
-            None => Ok(Ok(answer)),
+        let response = response.map_err(|error| with_denied_subject(error, &message.subject))?;
+        let mut response: Value = serde_json::from_slice(&response.payload).map_err(unexpected)?;
+        match response.get_mut("error") {
+            Some(api_error) => serde_json::from_value(api_error.take()).map(Err),
+            None => Ok(Ok(response)),
         }
         .map_err(unexpected)
     }
 
-    fn refused(&self, refusal: &Refusal) -> SinkError {
+    /// Classifies an error response, with advice that applies to a source instead of a sink.
+    fn rejected(&self, api_error: &ApiError) -> SinkError {
         let Settings {
             stream, durable, ..
         } = &*self.settings;
-        let known = errors::refused(refusal);
+        let known = errors::rejected(api_error);
         let (code, text) = match known.code() {
             "NoStream" => (
                 STREAM_NOT_FOUND,
@@ -315,23 +327,23 @@ impl ConsumerApi {
                      stream; the source never creates one"
                 ),
             ),
-            "StreamError" if (400..500).contains(&refusal.code) => (
+            "StreamError" if (400..500).contains(&api_error.code) => (
                 "ConsumerRefused",
                 format!(
                     "the server rejected the durable consumer `{durable}` of `{stream}` (err_code \
                      {}): correct filter_subject, ack_wait_ms or max_ack_pending, or raise the \
                      stream's limits",
-                    refusal.err_code
+                    api_error.err_code
                 ),
             ),
             _ => return known,
         };
-        SinkError::config(code, text).with_status(refusal.code)
+        SinkError::config(code, text).with_status(api_error.code)
     }
 }
 
-/// A refusal to publish names the subject, which here is no tenant's.
-fn denied(error: SinkError, subject: &str) -> SinkError {
+/// Adds the subject to a `PermissionDenied` error. Unlike a sink's subject, it names no tenant.
+fn with_denied_subject(error: SinkError, subject: &str) -> SinkError {
     match (error.class(), error.code()) {
         (ErrorClass::Config, "PermissionDenied") => SinkError::config(
             "PermissionDenied",

@@ -11,7 +11,7 @@ pub(super) struct Checkpoint {
     config: Map<String, Value>,
     /// Identifies the stream to which `next` refers.
     stream_created: String,
-    /// The stream sequence before which the consumer has nothing left to deliver.
+    /// The stream sequence at which to resume. All earlier messages of the consumer are settled.
     next: u64,
 }
 

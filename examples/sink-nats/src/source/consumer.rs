@@ -8,18 +8,18 @@ use tokio::time::Instant;
 
 use super::Settings;
 use super::api::{ConsumerApi, nanos};
-use super::durable::{Durable, checked};
+use super::durable::{Durable, check_consumer};
 use super::info::{ConsumerConfig, ConsumerInfo, StreamInfo};
 
-/// The `ack_wait` of a consumer that is created, unless it is configured.
+/// The `ack_wait` of a new consumer if `ack_wait_ms` is not set.
 const DEFAULT_ACK_WAIT: Duration = Duration::from_secs(30);
 
-/// Finds the consumer, or creates it. One that is there is never changed.
+/// Finds or creates the consumer. An existing consumer is never changed.
 ///
 /// # Errors
 ///
-/// `Config` where the stream is missing, or the consumer is not what the options say or what a
-/// source needs; or why the server could not be asked.
+/// Returns a `Config` error if the stream is missing, or if the consumer differs from the options
+/// or is unsuitable for a source. Also fails if a request to the server fails.
 pub(super) async fn bind(api: &ConsumerApi, deadline: Instant) -> Result<Durable, SourceError> {
     let config = &*api.settings;
     let stream = api.stream(deadline).await?;
@@ -27,7 +27,7 @@ pub(super) async fn bind(api: &ConsumerApi, deadline: Instant) -> Result<Durable
         Some(found) => found,
         None => match create(api, stream, deadline).await? {
             Some(created) => created,
-            // Somebody else was faster.
+            // Another client created the consumer first.
             None => api.consumer(deadline).await?.ok_or_else(|| {
                 SourceError::transient(
                     "ConsumerUnavailable",
@@ -36,7 +36,7 @@ pub(super) async fn bind(api: &ConsumerApi, deadline: Instant) -> Result<Durable
             })?,
         },
     };
-    checked(config, &found.config)
+    check_consumer(config, &found.config)
 }
 
 /// Restores the consumer that the source used before, or else creates one from the options.
@@ -46,7 +46,9 @@ async fn create(
     deadline: Instant,
 ) -> Result<Option<ConsumerInfo>, SourceError> {
     let Some(checkpoint) = api.checkpoint().clone() else {
-        return Ok(api.create(&json!(wanted(&api.settings)), deadline).await?);
+        return Ok(api
+            .create(&json!(new_consumer_config(&api.settings)), deadline)
+            .await?);
     };
     let config = checkpoint.into_config(stream);
     let created = api.create(&config, deadline).await?;
@@ -60,7 +62,7 @@ async fn create(
     Ok(created)
 }
 
-fn wanted(config: &Settings) -> ConsumerConfig {
+fn new_consumer_config(config: &Settings) -> ConsumerConfig {
     ConsumerConfig {
         durable_name: Some(config.durable.clone()),
         ack_policy: "explicit".to_owned(),

@@ -1,8 +1,8 @@
-//! `max_attempts` and `dead_letter`: where spent messages go.
+//! The dead-letter policy for messages that have reached `max_attempts`.
 //!
-//! JetStream's own `max_deliver` stops delivering a message and leaves it where it is, so the
-//! source moves it itself: it publishes a copy, and takes the message out once a stream has
-//! confirmed that.
+//! JetStream's `max_deliver` only stops delivering a message and leaves it in the stream. The
+//! source therefore moves the message itself: it publishes a copy, and terminates the original once
+//! a stream has acknowledged the copy.
 
 use async_nats::HeaderMap;
 use dispatch_api::consume::{SourceError, SubscriptionPlan};
@@ -10,23 +10,23 @@ use tokio::time::Instant;
 
 use super::api::ConsumerApi;
 use crate::sink::MESSAGE_ID;
-use crate::subject::{check_plain, takes};
+use crate::subject::{check_publish_subject, filter_matches};
 
-/// A declared policy.
+/// The dead-letter policy of a subscription.
 #[derive(Clone, Debug)]
 pub(super) struct DeadLetter {
-    /// 1 and more.
+    /// The number of deliveries after which a message is dead-lettered. At least 1.
     pub(super) max_attempts: u32,
     pub(super) subject: String,
 }
 
 impl DeadLetter {
-    /// What a plan declares; `None` where it says nothing of spent messages.
+    /// Reads the policy from a subscription plan. Returns `None` if the plan has none.
     ///
     /// # Errors
     ///
-    /// `Config`: what can be said against it without asking the server.
-    pub(super) fn declared(plan: &SubscriptionPlan) -> Result<Option<Self>, SourceError> {
+    /// Returns a `Config` error if the plan is invalid. This does not contact the server.
+    pub(super) fn from_plan(plan: &SubscriptionPlan) -> Result<Option<Self>, SourceError> {
         if plan.out_retry.is_some() {
             return Err(SourceError::config(
                 "OutRetry",
@@ -38,7 +38,7 @@ impl DeadLetter {
             return Ok(None);
         };
         let subject = subject.trim();
-        check_plain(subject).map_err(|problem| {
+        check_publish_subject(subject).map_err(|problem| {
             SourceError::config("InvalidDeadLetter", format!("dead_letter {problem}"))
         })?;
         Ok(Some(Self {
@@ -47,12 +47,14 @@ impl DeadLetter {
         }))
     }
 
-    /// Checks that a stream takes the subject, and that the consumer does not deliver it again.
-    /// `filters` are the consumer's; none: it delivers every subject.
+    /// Checks that a stream matches the dead-letter subject, and that the consumer would not
+    /// receive the copies. `filters` are the consumer's subject filters; an empty list matches
+    /// every subject.
     ///
     /// # Errors
     ///
-    /// `Config` where that is not so; or why the server could not be asked.
+    /// Returns a `Config` error if either check fails. Also fails if the request to the server
+    /// fails.
     pub(super) async fn check(
         &self,
         api: &ConsumerApi,
@@ -60,7 +62,7 @@ impl DeadLetter {
         deadline: Instant,
     ) -> Result<(), SourceError> {
         let subject = &self.subject;
-        let streams = api.streams_of(subject, deadline).await?;
+        let streams = api.streams_matching(subject, deadline).await?;
         if streams.is_empty() {
             return Err(SourceError::config(
                 "DeadLetterMissing",
@@ -71,7 +73,7 @@ impl DeadLetter {
             ));
         }
         let is_delivered =
-            filters.is_empty() || filters.iter().any(|filter| takes(filter, subject));
+            filters.is_empty() || filters.iter().any(|filter| filter_matches(filter, subject));
         if streams.contains(&api.settings.stream) && is_delivered {
             return Err(SourceError::config(
                 "DeadLetterIsSource",
@@ -85,9 +87,11 @@ impl DeadLetter {
     }
 }
 
-/// The headers of a copy: those of the message but for what is meant for a stream's eyes, which
-/// could refuse the copy or take it for a repeat of the message, and an id of the copy's own,
-/// so that moving it twice stores it once.
+/// Returns the headers for the dead-letter copy of a message.
+///
+/// `Nats-*` headers are omitted, because they could make the stream reject the copy or treat it as
+/// a duplicate of the original. `id` becomes the copy's message id, so that moving a message twice
+/// stores one copy.
 pub(super) fn headers_of_copy(headers: &HeaderMap, id: &str) -> HeaderMap {
     let mut copy = HeaderMap::new();
     for (name, values) in headers.iter() {
@@ -111,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_copy_keeps_its_headers_but_for_those_that_a_stream_obeys() {
+    fn a_copy_has_its_own_id_and_all_headers_except_reserved_ones() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("X-Tag", "a"),

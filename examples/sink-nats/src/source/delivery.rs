@@ -16,7 +16,8 @@ use super::lease::ExtendedLease;
 use super::origin::Origin;
 use crate::connection::Outgoing;
 
-/// The longest delay of a retry: the server adds it to the time of day in nanoseconds.
+/// The maximum retry delay. The server adds the delay to the current time in nanoseconds, which
+/// must not overflow.
 const MAX_DELAY: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// One received message, leased until it is settled or dropped.
@@ -24,7 +25,7 @@ pub(super) struct NatsDelivery {
     pub(super) api: Arc<ConsumerApi>,
     pub(super) dead_letter: Option<Arc<DeadLetter>>,
     pub(super) received: Received,
-    /// As they came.
+    /// The original headers, for a dead-letter copy.
     pub(super) headers: HeaderMap,
     pub(super) origin: Origin,
     pub(super) reply: ReplyTo,
@@ -34,38 +35,38 @@ pub(super) struct NatsDelivery {
 }
 
 impl NatsDelivery {
-    /// How often it is delivered before it is a dead letter.
+    /// Returns the number of deliveries after which the message is dead-lettered.
     pub(super) fn max_attempts(&self) -> u64 {
         let policy = self.dead_letter.as_ref();
         policy.map_or(u64::MAX, |policy| policy.max_attempts.into())
     }
 
-    /// Moves the message to the dead-letter subject: a copy first, and only when a stream has
-    /// confirmed that, the message out of the consumer.
+    /// Copies the message to the dead-letter subject, and terminates the original once a stream has
+    /// acknowledged the copy. Without a dead-letter policy, only terminates the message.
     ///
     /// # Errors
     ///
-    /// The message stays; a copy may be there.
-    pub(super) async fn bury(&self) -> Result<(), SettleError> {
+    /// After an error the original may be redelivered, and the copy may already be stored.
+    pub(super) async fn move_to_dead_letter(&self) -> Result<(), SettleError> {
         let Some(policy) = &self.dead_letter else {
-            return self.confirmed(Bytes::from_static(b"+TERM")).await;
+            return self.send_settlement(Bytes::from_static(b"+TERM")).await;
         };
         let copied = self.copy(&policy.subject).await;
         let code = copied.as_ref().map_or_else(SinkError::code, |()| "");
         self.api.meter.dead_lettered(code);
         copied.map_err(SettleError::from)?;
-        self.confirmed(Bytes::from_static(b"+TERM")).await
+        self.send_settlement(Bytes::from_static(b"+TERM")).await
     }
 
     async fn copy(&self, subject: &str) -> Result<(), SinkError> {
-        // The sequence alone would be another message's after the stream was made anew.
+        // Include the timestamp, because a recreated stream reuses sequence numbers.
         let id = format!("{}@{}", self.received.id(), self.origin.stored_at);
         let mut message = Outgoing::new(subject, self.received.body().clone());
         message.headers = headers_of_copy(&self.headers, &id);
         self.api.store(message, self.api.deadline()).await
     }
 
-    async fn carry_out(&self, settlement: Settlement) -> Result<(), SettleError> {
+    async fn apply_settlement(&self, settlement: Settlement) -> Result<(), SettleError> {
         let kind = match settlement {
             Settlement::Ack => Bytes::from_static(b"+ACK"),
             Settlement::RetryAfter(delay) if !delay.is_zero() => {
@@ -77,18 +78,18 @@ impl NatsDelivery {
                 if self.received.lease().is_lost() {
                     return Err(SettleError::Lost(None));
                 }
-                return self.bury().await;
+                return self.move_to_dead_letter().await;
             }
             Settlement::Drop => Bytes::from_static(b"+TERM"),
         };
-        self.confirmed(kind).await
+        self.send_settlement(kind).await
     }
 
-    /// The last word about the message.
-    async fn confirmed(&self, kind: Bytes) -> Result<(), SettleError> {
+    /// Stops extending the lease, sends the final acknowledgement and waits for its confirmation.
+    async fn send_settlement(&self, kind: Bytes) -> Result<(), SettleError> {
         let is_ack = kind.starts_with(b"+ACK");
-        // Anything but the acknowledgement of what was handled would be applied to somebody
-        // else's delivery.
+        // After the lease is lost, a nak or term would affect another receiver's delivery. An ack
+        // is still correct, because the message was handled.
         if !self.lease.end().await && !is_ack {
             return Err(SettleError::Lost(None));
         }
@@ -111,7 +112,7 @@ impl Delivery for NatsDelivery {
     async fn settle(self: Box<Self>, settlement: Settlement) -> Result<(), SettleError> {
         let api = Arc::clone(&self.api);
         // Settlements share a lock, which a caller on an idle runtime must not hold.
-        let settling = async move { self.carry_out(settlement).await };
+        let settling = async move { self.apply_settlement(settlement).await };
         let result = api.link.thread.run(settling).await;
         let code = result.as_ref().map_or_else(SettleError::code, |()| "");
         api.meter.settled(settlement.as_str(), code);

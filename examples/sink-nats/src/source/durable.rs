@@ -7,24 +7,27 @@ use dispatch_api::consume::SourceError;
 use super::Settings;
 use super::info::ConsumerConfig;
 
-/// The most messages of a receive, whatever is asked for: each is held by a task.
+/// The maximum number of messages per receive. Each message needs a task that extends its lease.
 const MAX_BATCH: usize = 256;
 
-/// A consumer as a source uses it.
+/// The effective settings of a validated consumer.
 #[derive(Debug)]
 pub(super) struct Durable {
     pub(super) ack_wait: Duration,
     pub(super) wait: Duration,
     pub(super) max_batch: usize,
-    /// What it delivers; none: every subject.
+    /// The consumer's subject filters. An empty list matches every subject.
     pub(super) filters: Vec<String>,
 }
 
-/// What is needed of a consumer, and what the options say of it.
-pub(super) fn checked(config: &Settings, found: &ConsumerConfig) -> Result<Durable, SourceError> {
+/// Checks that a consumer meets the source's requirements and matches its options.
+pub(super) fn check_consumer(
+    config: &Settings,
+    found: &ConsumerConfig,
+) -> Result<Durable, SourceError> {
     let mut filters = found.filter_subjects.clone();
     filters.extend(found.filter_subject.clone().filter(|it| !it.is_empty()));
-    // With a backoff the server waits as long as that says, and another time each delivery.
+    // A backoff list replaces `ack_wait` with a separate value for each delivery. Use the shortest.
     let ack_wait = found.backoff.iter().copied().min();
     let ack_wait = Duration::from_nanos(ack_wait.unwrap_or(found.ack_wait));
     let wanted_pending = config.max_ack_pending.map(i64::try_from);
@@ -57,15 +60,15 @@ pub(super) fn checked(config: &Settings, found: &ConsumerConfig) -> Result<Durab
     {
         format!("has a max_ack_pending of {has}, which differs from the option")
     } else {
-        // 0 stands for none.
-        let most = found.max_batch.filter(|max| *max > 0);
-        let most = most.and_then(|max| usize::try_from(max).ok());
-        let longest = found.max_expires.filter(|max| *max > 0);
-        let longest = longest.map_or(config.wait, Duration::from_nanos);
+        // 0 means no limit.
+        let batch_limit = found.max_batch.filter(|max| *max > 0);
+        let batch_limit = batch_limit.and_then(|max| usize::try_from(max).ok());
+        let wait_limit = found.max_expires.filter(|max| *max > 0);
+        let wait_limit = wait_limit.map_or(config.wait, Duration::from_nanos);
         return Ok(Durable {
             ack_wait,
-            wait: longest.min(config.wait),
-            max_batch: most.unwrap_or(MAX_BATCH).min(MAX_BATCH),
+            wait: wait_limit.min(config.wait),
+            max_batch: batch_limit.unwrap_or(MAX_BATCH).min(MAX_BATCH),
             filters,
         });
     };

@@ -1,16 +1,18 @@
-//! Tells a consumer from a later one of the same name.
+//! Detects that a consumer was deleted, or replaced by another of the same name.
 //!
-//! An acknowledgement names a sequence number, which in a new stream is that of another message.
+//! An acknowledgement names a sequence number, which belongs to another message in a recreated
+//! stream.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a lookup counts as current. The protocol has no conditional acknowledgement, so some
-/// interval remains; this one costs at most 20 requests per second.
+/// The time for which a lookup counts as current. The protocol has no conditional acknowledgement,
+/// so a race cannot be ruled out. This value costs at most 20 lookups per second.
 const MAX_AGE: Duration = Duration::from_millis(50);
 
+/// Tracks which instance of the consumer a subscription is using.
 #[derive(Debug, Default)]
 pub(super) struct Identity {
     state: Mutex<State>,
@@ -28,35 +30,40 @@ struct State {
 struct Lookup {
     /// The consumer's creation time, as the server prints it.
     created: String,
-    asked: Instant,
+    requested_at: Instant,
 }
 
 impl Identity {
-    /// How often the consumer was found deleted or replaced.
+    /// Returns the number of times that the consumer was found to be deleted or replaced.
     pub(super) fn deletions(&self) -> u64 {
         self.state().deletions
     }
 
-    pub(super) fn deleted(&self) {
+    pub(super) fn record_deletion(&self) {
         let mut state = self.state();
         state.deletions += 1;
         state.last = None;
     }
 
-    pub(super) fn found(&self, created: &str, asked: Instant) {
+    /// Records a successful lookup. A changed creation time counts as a deletion.
+    pub(super) fn record_lookup(&self, created: &str, requested_at: Instant) {
         let mut state = self.state();
         let created = created.to_owned();
         let is_replaced = state.last.as_ref().is_some_and(|it| it.created != created);
         state.deletions += u64::from(is_replaced);
-        state.last = Some(Lookup { created, asked });
+        state.last = Some(Lookup {
+            created,
+            requested_at,
+        });
     }
 
+    /// Returns whether the last lookup was still current at the time `at`.
     pub(super) fn was_current_at(&self, at: Instant) -> bool {
         let state = self.state();
         state
             .last
             .as_ref()
-            .is_some_and(|it| at < it.asked + MAX_AGE)
+            .is_some_and(|it| at < it.requested_at + MAX_AGE)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// What of a consumer's configuration matters here. Times are nanoseconds.
+/// The fields of a consumer's configuration that the source uses. Durations are in nanoseconds.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default)]
 pub(super) struct ConsumerConfig {

@@ -12,25 +12,26 @@ use tokio::time::{Instant, sleep_until};
 
 use super::api::{ConsumerApi, ReplyTo};
 
-/// The least time between two tries to extend a lease.
-const LEAST_PAUSE: Duration = Duration::from_millis(20);
+/// The minimum delay between two attempts to extend a lease.
+const MIN_EXTENSION_DELAY: Duration = Duration::from_millis(20);
 
-/// What extends a lease.
+/// The "work in progress" acknowledgement, which restarts a message's ack wait.
 const PROGRESS: Bytes = Bytes::from_static(b"+WPI");
 
-/// The lease of a received message: a task extends it at half of the time that is left, until it
-/// is ended or dropped. It is lost when it times out before the server confirmed an extension.
+/// The lease of a received message. A task extends it whenever half of the remaining time has
+/// passed, until the lease is ended or dropped. The lease is lost if it expires before the server
+/// confirms an extension.
 #[derive(Debug)]
 pub(super) struct ExtendedLease {
     extender: Arc<LeaseExtender>,
     lease: Lease,
     extending: AbortHandle,
-    /// Ends with the task.
+    /// Closed when the extension task ends.
     ended: watch::Receiver<()>,
 }
 
 impl ExtendedLease {
-    /// Begins the lease of a message that came now.
+    /// Starts the lease of a message that has just arrived.
     ///
     /// Must be called within a tokio runtime.
     pub(super) fn begin(api: Arc<ConsumerApi>, reply: ReplyTo, ack_wait: Duration) -> Self {
@@ -51,24 +52,24 @@ impl ExtendedLease {
         }
     }
 
-    /// The holder's view.
+    /// Returns the handle through which a handler observes the lease.
     pub(super) fn lease(&self) -> Lease {
         self.lease.clone()
     }
 
-    /// Extends it no more, and returns when nothing does. Whether it still stands.
+    /// Stops the extension task and waits for it to end. Returns whether the lease is still held.
     ///
-    /// An extension under way is not waited for: it was sent before whatever is sent next, by
-    /// the same connection, and the server takes them in that order.
+    /// This does not wait for an extension in flight. That extension precedes any later message on
+    /// the same connection, and the server processes them in order.
     pub(super) async fn end(&self) -> bool {
         self.extending.abort();
-        // Nothing is ever sent: it ends with the task, or with its runtime.
+        // No value is ever sent, so this returns when the task or its runtime drops the sender.
         let _ = self.ended.clone().changed().await;
-        let is_over = self
+        let has_expired = self
             .extender
             .until()
             .is_some_and(|until| until <= Instant::now());
-        if is_over {
+        if has_expired {
             self.extender.lose();
         }
         !self.extender.is_lost()
@@ -102,7 +103,7 @@ async fn extend(
         let deadline = until.min(api.deadline());
         match api.acknowledge(&reply, PROGRESS, deadline).await {
             Ok(()) => {
-                // The server counts from a moment after the request was made.
+                // The server restarts the ack wait after `began`, so this expiry is conservative.
                 until = began + ack_wait;
                 extender.extend_to(until);
             }
@@ -115,6 +116,6 @@ async fn extend(
             }
         }
         let now = Instant::now();
-        due = now + (until.saturating_duration_since(now) / 2).max(LEAST_PAUSE);
+        due = now + (until.saturating_duration_since(now) / 2).max(MIN_EXTENSION_DELAY);
     }
 }

@@ -57,7 +57,7 @@ pub struct NatsSource {
     checkpoint: Arc<Mutex<Option<Checkpoint>>>,
 }
 
-/// What of the options is the consumer's.
+/// The validated options, except for those of the connection.
 #[derive(Debug)]
 pub(crate) struct Settings {
     /// `<stream>/<durable>`.
@@ -142,7 +142,7 @@ pub(crate) fn build(options: &Value, services: &HostServices) -> Result<BuiltSou
     Ok(BuiltSource::new(name, source, wait))
 }
 
-/// A name is a token of the subjects by which the server is asked.
+/// Validates the name of a stream or a consumer, which becomes one token of API subjects.
 fn name(key: &str, value: Option<&str>, problems: &mut Problems) -> String {
     let name = value.unwrap_or_default().trim();
     let is_good = |c: char| c.is_ascii_graphic() && !matches!(c, '.' | '*' | '>' | '/' | '\\');
@@ -158,7 +158,7 @@ fn name(key: &str, value: Option<&str>, problems: &mut Problems) -> String {
 #[async_trait]
 impl Source for NatsSource {
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
-        let dead_letter = DeadLetter::declared(plan)?;
+        let dead_letter = DeadLetter::from_plan(plan)?;
         let api = ConsumerApi {
             link: Arc::clone(&self.link),
             settings: Arc::clone(&self.settings),

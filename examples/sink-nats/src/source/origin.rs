@@ -1,13 +1,13 @@
 //! Reads stream sequence and delivery count from a reply subject.
 
-/// What stands in the reply subject of a delivered message.
+/// The metadata in the reply subject of a delivered message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Origin {
-    /// How often it was delivered, the first time being 1.
+    /// The number of deliveries, including this one.
     pub(super) delivered: u64,
-    /// Its sequence in the stream.
+    /// The message's sequence number in the stream.
     pub(super) sequence: u64,
-    /// When the stream stored it, in nanoseconds of the Unix time.
+    /// The time at which the stream stored the message, in nanoseconds since the Unix epoch.
     pub(super) stored_at: u64,
 }
 

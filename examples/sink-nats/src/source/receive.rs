@@ -22,7 +22,7 @@ use super::lease::ExtendedLease;
 use super::origin::Origin;
 use crate::errors;
 
-/// A consumer that is consumed.
+/// An open subscription to a durable consumer.
 #[derive(Debug)]
 pub(super) struct NatsSubscription {
     shared: Arc<Shared>,
@@ -44,7 +44,7 @@ impl NatsSubscription {
     }
 }
 
-/// What opening a source found out.
+/// The state that a subscription shares with its polls.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) api: Arc<ConsumerApi>,
@@ -52,7 +52,7 @@ pub(super) struct Shared {
     pub(super) durable: Durable,
     /// Every delivery in flight holds a clone.
     pub(super) in_flight: Arc<()>,
-    /// The consumer has limited the wait, as it does if it ends at an empty queue.
+    /// Whether the caller has limited the wait, which it does if it stops at an empty queue.
     pub(super) is_batch_run: AtomicBool,
 }
 
@@ -85,35 +85,39 @@ impl Shared {
     async fn poll(self: Arc<Self>, max: usize, wait: Duration) -> Result<Polled, SourceError> {
         let max = max.min(self.durable.max_batch);
         let arrived = Mutex::new(Vec::new());
-        let take = |message: Message| {
+        let on_message = |message: Message| {
             if let Some(delivery) = self.delivery(message) {
                 let mut arrived = arrived.lock().unwrap_or_else(PoisonError::into_inner);
                 arrived.push(delivery);
             }
         };
-        let mut pulled = self.api.pull(max, wait, &take).await;
+        let mut pulled = self.api.pull(max, wait, &on_message).await;
         let arrived = arrived.into_inner().unwrap_or_else(PoisonError::into_inner);
         if pulled.is_ok() && arrived.is_empty() {
             pulled = self.confirm_empty().await;
         }
         if let Err(error) = pulled {
             self.api.meter.receive_failed(error.code());
-            // What came before is there all the same; the next receive tells of the fault.
+            // Return the messages that arrived before the error. If the error persists, the next
+            // receive reports it.
             if arrived.is_empty() {
                 return Err(error.into());
             }
         }
         let is_empty = arrived.is_empty();
-        let (spent, good): (Vec<_>, Vec<_>) = arrived
+        let (exhausted, deliverable): (Vec<_>, Vec<_>) = arrived
             .into_iter()
             .partition(|delivery| delivery.origin.delivered > delivery.max_attempts());
-        let burials: Vec<_> = spent.iter().map(|delivery| self.bury(delivery)).collect();
-        join_all(burials).await;
-        self.api.meter.received(good.len(), "");
+        let moves: Vec<_> = exhausted
+            .iter()
+            .map(|delivery| self.move_to_dead_letter(delivery))
+            .collect();
+        join_all(moves).await;
+        self.api.meter.received(deliverable.len(), "");
         let boxed = |delivery| Box::new(delivery) as Box<dyn Delivery>;
         Ok(match is_empty {
             true => Polled::Empty,
-            false => Polled::Messages(good.into_iter().map(boxed).collect()),
+            false => Polled::Messages(deliverable.into_iter().map(boxed).collect()),
         })
     }
 
@@ -147,11 +151,12 @@ impl Shared {
         Ok(())
     }
 
-    /// A message that stays is delivered again when its lease is over, and tried again then.
-    async fn bury(&self, delivery: &NatsDelivery) {
+    /// Dead-letters a message that has exceeded `max_attempts`. If that fails, the server
+    /// redelivers the message after its lease expires, and the move is retried.
+    async fn move_to_dead_letter(&self, delivery: &NatsDelivery) {
         static NOT_MOVED: RateLimitedLog = RateLimitedLog::new();
         self.api.meter.received(1, "MaxAttemptsExceeded");
-        if let Err(error) = delivery.bury().await
+        if let Err(error) = delivery.move_to_dead_letter().await
             && let Some(count) = NOT_MOVED.due()
         {
             tracing::warn!(
@@ -164,6 +169,8 @@ impl Shared {
         }
     }
 
+    /// Creates a delivery and starts its lease. Returns `None` if the message has no valid
+    /// JetStream reply subject.
     fn delivery(&self, message: Message) -> Option<NatsDelivery> {
         let origin = message.reply.as_deref().and_then(Origin::parse);
         let (Some(reply), Some(origin)) = (message.reply, origin) else {
@@ -200,7 +207,7 @@ impl Shared {
         let is_last = policy.is_some_and(|policy| origin.delivered >= policy.max_attempts.into());
         let received = Received::new(id, message.payload, lease.lease())
             .with_attributes(attributes.collect())
-            // More than that many is as many as anybody asks about.
+            // The count saturates, because no attempt limit exceeds `u32::MAX`.
             .with_redelivery_count(Some(u32::try_from(origin.delivered).unwrap_or(u32::MAX)))
             .with_last_attempt(is_last)
             .with_sent_at(UNIX_EPOCH.checked_add(Duration::from_nanos(origin.stored_at)));
