@@ -1,4 +1,4 @@
-//! Tells public addresses from private ones, and resolves names to public ones alone.
+//! Classifies addresses as public or private, and filters private ones out of DNS results.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use hyper_util::client::legacy::connect::dns::Name;
 use tower_service::Service;
 
-/// A URL's host as a resolver or TLS takes it: an IPv6 address loses its brackets.
+/// Returns a URL's host in the form that DNS and TLS expect: an IPv6 address has no brackets.
 pub(crate) fn bare_host(host: Option<&str>) -> &str {
     host.unwrap_or_default().trim_matches(['[', ']'])
 }
@@ -26,7 +26,7 @@ pub(crate) fn is_localhost(host: Option<&str>) -> bool {
     name.rsplit('.').next() == Some("localhost")
 }
 
-/// Whether an address is on the internet, and not of this machine, its networks or a special use.
+/// Whether an address is globally routable, as opposed to loopback, private or special-use.
 pub(crate) fn is_public(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => match address.octets() {
@@ -41,7 +41,7 @@ pub(crate) fn is_public(address: IpAddr) -> bool {
     }
 }
 
-/// Finds the addresses of a name that may be connected to.
+/// A DNS resolver that omits private addresses unless `allow_private` is set.
 #[derive(Clone, Copy)]
 pub(crate) struct Resolver {
     pub(crate) allow_private: bool,

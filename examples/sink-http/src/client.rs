@@ -22,7 +22,8 @@ use crate::connector::{BoxError, Connector, Route, SharedStatusLine};
 use crate::proxy::Proxy;
 use crate::tls::{Tls, TlsFiles};
 
-/// Short, because with one endpoint per tenant idle connections dominate memory and descriptors.
+/// The time after which an idle connection is closed. It is short because, with one endpoint per
+/// tenant, idle connections dominate the use of memory and file descriptors.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// No request starts on an older connection, so that a busy sink follows a DNS change.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
@@ -36,7 +37,7 @@ pub(crate) struct ClientSettings {
     pub(crate) files: TlsFiles,
 }
 
-/// What an endpoint has responded.
+/// An endpoint's response.
 pub(crate) enum Reply {
     Parsed(Response<Incoming>),
     /// The status of a head that is otherwise malformed or incomplete.
@@ -56,6 +57,7 @@ struct Pool {
 }
 
 impl SharedClient {
+    /// Finds or creates the host's client for these settings.
     pub(crate) fn get(
         settings: ClientSettings,
         services: &HostServices,
@@ -100,7 +102,8 @@ impl SharedClient {
 
     /// Sends a request, and returns when the head of the response has arrived.
     pub(crate) async fn send(&self, mut request: Request<Full<Bytes>>) -> Result<Reply, Error> {
-        // Through a tunnel, they would reach the endpoint.
+        // Add the proxy's credentials only for plain HTTP. In a tunnel they would reach the
+        // endpoint.
         if request.uri().scheme() == Some(&Scheme::HTTP)
             && let Some(proxy) = &self.connector.0.proxy
             && let Some(credentials) = proxy.authorization.clone()
@@ -112,7 +115,9 @@ impl SharedClient {
         notice_closed_connections().await;
         match self.client().request(request).await {
             Ok(response) => Ok(Reply::Parsed(response)),
-            Err(error) => status_despite(&error).map(Reply::Status).ok_or(error),
+            Err(error) => status_of_malformed_response(&error)
+                .map(Reply::Status)
+                .ok_or(error),
         }
     }
 
@@ -129,7 +134,8 @@ impl SharedClient {
             let client = Client::builder(TokioExecutor::new())
                 .pool_timer(TokioTimer::new())
                 .pool_idle_timeout(IDLE_TIMEOUT)
-                // These keep `Retry-After`, the body and the connection usable.
+                // Tolerate malformed headers, so that `Retry-After`, the body and the connection
+                // remain usable.
                 .http1_allow_obsolete_multiline_headers_in_responses(true)
                 .http1_allow_spaces_after_header_name_in_responses(true)
                 .http1_ignore_invalid_headers_in_responses(true)
@@ -144,7 +150,7 @@ impl SharedClient {
 }
 
 /// The status of a response that the parser has rejected, or that ended within its head.
-fn status_despite(error: &Error) -> Option<u16> {
+fn status_of_malformed_response(error: &Error) -> Option<u16> {
     let cause = error.source()?.downcast_ref::<hyper::Error>()?;
     if !cause.is_parse() && !cause.is_incomplete_message() {
         return None;

@@ -34,7 +34,7 @@ pub(crate) struct Route {
     pub(crate) allow_private: bool,
     pub(crate) connect_timeout: Duration,
     pub(crate) proxy: Option<Proxy>,
-    /// `None` if neither the endpoint nor the proxy needs it.
+    /// `None` if neither the endpoint nor the proxy uses TLS.
     pub(crate) tls: Option<Tls>,
 }
 
@@ -81,13 +81,15 @@ impl Route {
         let mut tcp = HttpConnector::new_with_resolver(Resolver { allow_private });
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        // It is divided among the addresses, so that one that is silent leaves time for the next.
+        // The timeout is divided among the host's addresses, so that an unresponsive address leaves
+        // time for the next.
         tcp.set_connect_timeout(Some(self.connect_timeout));
         Ok(Box::new(tcp.call(to.clone()).await?.into_inner()))
     }
 
-    /// The proxy may choose any of the host's addresses. A name that does not resolve here passes,
-    /// because in many networks only the proxy can resolve public names.
+    /// Rejects a proxied endpoint that has any private address, because the proxy may choose any of
+    /// them. A name that does not resolve locally is accepted, because in many networks only the
+    /// proxy can resolve public names.
     async fn check_proxied(&self, endpoint: &Uri) -> Result<(), &'static str> {
         if self.allow_private {
             return Ok(());
@@ -143,7 +145,7 @@ impl SharedStatusLine {
 pub(crate) struct Stream {
     io: Box<dyn Io>,
     status_line: SharedStatusLine,
-    /// Requests go to a proxy, and so name their whole URL.
+    /// Whether requests go to a proxy without a tunnel, and so must contain the absolute URL.
     is_proxied: bool,
 }
 
@@ -186,7 +188,8 @@ impl AsyncWrite for Stream {
         cx: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        // Before the write, so that not even a failed request inherits its predecessor's status.
+        // Reset the status before the write, so that even a failed request cannot inherit the
+        // status of the previous one.
         self.status_line.lock().expect_response();
         Pin::new(&mut self.io).poll_write_vectored(cx, slices)
     }

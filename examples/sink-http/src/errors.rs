@@ -1,4 +1,4 @@
-//! Maps answers other than success, and requests without an answer, to error classes.
+//! Maps unsuccessful responses, and requests without a response, to error classes.
 
 use std::error::Error;
 use std::io;
@@ -13,8 +13,8 @@ use crate::connector::BoxError;
 use crate::proxy::TunnelError;
 use crate::tls::is_ca_used_by_server;
 
-/// Classifies a status other than 2xx. `delay` is that of the response's `Retry-After`, and
-/// `location` its redacted `Location`.
+/// Classifies a status other than 2xx. `delay` comes from the response's `Retry-After` header, and
+/// `location` is its redacted `Location` header.
 pub(crate) fn rejected(
     status: u16,
     delay: Option<Duration>,
@@ -36,7 +36,8 @@ pub(crate) fn rejected(
             Some(delay) => SinkError::retry_after(delay, Unknown, "Unavailable", text),
             None => SinkError::transient(Unknown, "Unavailable", text),
         },
-        // A deployment or a secret rotation causes these for a short time.
+        // These statuses get a grace period, because a deployment or a secret rotation can cause
+        // them briefly.
         300..=399 => {
             config("Redirected", "redirects are not followed; correct url").with_grace_period()
         }
@@ -48,8 +49,8 @@ pub(crate) fn rejected(
     error.with_status(status)
 }
 
-/// Why there is no response.
-pub(crate) fn unanswered(error: hyper_util::client::legacy::Error) -> SinkError {
+/// Classifies the failure of a request that received no response.
+pub(crate) fn no_response(error: hyper_util::client::legacy::Error) -> SinkError {
     let advice = tls_cause(&error).and_then(tls_advice);
     // In TLS 1.3, the rejection of the client's certificate arrives after the request was written.
     let failure = match error.is_connect() || advice.is_some() {
@@ -59,7 +60,7 @@ pub(crate) fn unanswered(error: hyper_util::client::legacy::Error) -> SinkError 
     failure.with_source(error)
 }
 
-/// Why a connection without a request has failed.
+/// Classifies the failure of a health check, which connects without sending a request.
 pub(crate) fn unreachable(error: BoxError) -> SinkError {
     let advice = tls_cause(&*error).and_then(tls_advice);
     connect_failed(Some(&*error), advice).with_source(error)
@@ -95,7 +96,8 @@ fn tls_cause<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> 
     error.downcast_ref().or_else(|| tls_cause(cause?))
 }
 
-/// Not part of [`tls_advice`], because after the handshake this error leaves the outcome unknown.
+/// Returns whether the server sent data that is not TLS. This is not part of [`tls_advice`],
+/// because after the handshake this error leaves the outcome unknown.
 fn is_not_tls(error: &(dyn Error + 'static)) -> bool {
     matches!(
         tls_cause(error),
@@ -131,11 +133,12 @@ fn tls_advice(error: &rustls::Error) -> Option<&'static str> {
     })
 }
 
-/// The pause that a `Retry-After` header asks for, in whole seconds or until a date.
+/// Parses a `Retry-After` header, which is a number of seconds or a date, into a delay of at most
+/// [`RETRY_AFTER_CEILING`].
 pub(crate) fn retry_after(value: &str, now: SystemTime) -> Option<Duration> {
     let seconds = value.parse().map(Duration::from_secs);
-    let pause = seconds.or_else(|_| {
+    let delay = seconds.or_else(|_| {
         httpdate::parse_http_date(value).map(|at| at.duration_since(now).unwrap_or_default())
     });
-    Some(pause.ok()?.min(RETRY_AFTER_CEILING))
+    Some(delay.ok()?.min(RETRY_AFTER_CEILING))
 }

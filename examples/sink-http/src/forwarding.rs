@@ -35,7 +35,8 @@ const PROXY_HEADERS: &[&str] = &[
     "x-scheme",
 ];
 
-/// Families of such headers. `cf-` would be too broad: providers use it too.
+/// Prefixes of further proxy headers. `cf-` would be too broad, because webhook providers use it
+/// too.
 const PROXY_PREFIXES: &[&str] = &[
     "cf-connecting-",
     "cf-ip",
@@ -94,18 +95,20 @@ impl HeaderFilter {
         };
         let hop_by_hop = hop_by_hop(hook);
         move |name| {
-            // A pattern such as `x-*` is no decision to forward a proxy's credentials.
+            // Only an exact name counts: a pattern such as `x-*` must not forward a proxy's
+            // credentials.
             let is_listed = listed.iter().any(|entry| entry.eq_ignore_ascii_case(name));
             let name = canonical(name);
             let is_reserved = self.is_reserved(&name);
             let is_from_proxy = is_proxy_header(&name) || hop_by_hop.contains(&name);
-            let is_rival = self.is_signed && SVIX_HEADERS.contains(&&*name);
-            !is_reserved && (is_listed || !(is_from_proxy || is_rival))
+            let overrides_signature = self.is_signed && SVIX_HEADERS.contains(&&*name);
+            !is_reserved && (is_listed || !(is_from_proxy || overrides_signature))
         }
     }
 }
 
-/// CGI, WSGI and PHP map `X_Tenant` or `X.Tenant` to the same variable as `X-Tenant`.
+/// Lowercases a header name and replaces its punctuation with `-`. CGI, WSGI and PHP map `X_Tenant`
+/// or `X.Tenant` to the same variable as `X-Tenant`.
 fn canonical(name: &str) -> String {
     let mut name = name.replace(|character: char| !character.is_ascii_alphanumeric(), "-");
     name.make_ascii_lowercase();
@@ -128,7 +131,8 @@ fn hop_by_hop(hook: &Envelope) -> HashSet<String> {
         .collect()
 }
 
-/// How many HTTP sinks the hook will have passed when it arrives.
+/// Returns the outgoing hop count: the number of HTTP sinks that the hook has passed, including
+/// this one.
 pub(crate) fn next_hop(hook: &Envelope) -> u32 {
     let mut headers = hook.headers().iter();
     let hops = headers.find(|header| header.name().eq_ignore_ascii_case(HOPS_HEADER));

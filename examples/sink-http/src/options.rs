@@ -1,4 +1,4 @@
-//! What users write.
+//! The configuration options of the HTTP sink, and their validation.
 
 use std::collections::HashMap;
 
@@ -87,7 +87,7 @@ impl HttpOptions {
         }
     }
 
-    /// A key for each secret.
+    /// Parses each secret into a signing key.
     pub(crate) fn keys(&self) -> Result<Vec<SigningKey>, &'static str> {
         let secrets = match &self.secret {
             None if self.allow_unsigned == Some(false) => {

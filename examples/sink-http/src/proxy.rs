@@ -43,7 +43,7 @@ pub(crate) enum TunnelError {
 }
 
 impl Proxy {
-    /// `allow_private` is the sink's option.
+    /// Parses the `proxy` option. `allow_private` is the sink's option of that name.
     pub(crate) fn parse(
         text: &str,
         allow_private: bool,
@@ -72,7 +72,7 @@ impl Proxy {
         })
     }
 
-    /// Asks the proxy at the other end of `stream` for a tunnel to an `https` endpoint.
+    /// Requests a tunnel to an `https` endpoint from the proxy at the other end of `stream`.
     pub(crate) async fn tunnel(
         &self,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,

@@ -1,4 +1,4 @@
-//! The parts of a sink's options that must not be shown.
+//! Finds and redacts the secrets in a sink's options.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,13 +12,14 @@ const PUBLIC_HEADERS: [&str; 3] = ["accept", "content-type", "user-agent"];
 /// A shorter path segment is more likely a word than a token.
 const MIN_TOKEN_BYTES: usize = 16;
 
-/// The URL as it may be shown. Any part of its path or query can be a token.
+/// Returns only the URL's origin, because any part of its path or query can be a token.
 pub(crate) fn redacted(url: &Url) -> String {
     url.origin().ascii_serialization()
 }
 
-/// The target of a redirect from `url`, without its query, what it repeats of `url`, and what may be
-/// a token of its own.
+/// Returns the target of a redirect from `url` in a form that is safe to log. The query is omitted.
+/// A path segment is masked if it also occurs in the path or query of `url`, or is long enough to
+/// be a token.
 pub(crate) fn redacted_location(location: &str, url: &Url) -> Option<String> {
     let target = url.join(location).ok()?;
     let is_secret = |segment: &str| {
@@ -36,7 +37,7 @@ pub(crate) fn redacted_location(location: &str, url: &Url) -> Option<String> {
     Some(shown(&(origin + &path.join("/")), 200))
 }
 
-/// The credentials that an endpoint knows, and so may repeat in a response.
+/// Returns the credentials that an endpoint knows, and so may echo in a response.
 pub(crate) fn known_to_endpoint(options: &HttpOptions, url: &Url) -> Vec<String> {
     let mut secrets = options.secrets().to_vec();
     secrets.extend((url.path() != "/").then(|| url.path().to_owned()));

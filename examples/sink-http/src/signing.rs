@@ -48,7 +48,7 @@ impl SigningKey {
         key
     }
 
-    /// One entry of the `webhook-signature` header.
+    /// Returns one entry of the `webhook-signature` header.
     pub(crate) fn sign(&self, id: &str, timestamp: &str, body: &[u8]) -> String {
         let mut hmac = hmac::Context::with_key(&self.hmac);
         hmac.update(format!("{id}.{timestamp}.").as_bytes());
@@ -57,7 +57,7 @@ impl SigningKey {
     }
 }
 
-/// Why a valid secret is probably not what its owner intended.
+/// Returns a warning if a valid secret is probably a configuration mistake.
 fn warning(secret: &str, key: &[u8]) -> Option<&'static str> {
     if secret != secret.trim() {
         Some(

@@ -22,7 +22,7 @@ use url::Url;
 
 use crate::addresses::{is_localhost, is_private_literal};
 use crate::client::{ClientSettings, Reply, SharedClient};
-use crate::errors::{rejected, retry_after, timed_out, unanswered, unreachable};
+use crate::errors::{no_response, rejected, retry_after, timed_out, unreachable};
 use crate::forwarding::{HeaderFilter, next_hop};
 use crate::options::{EXPECTED_URL, HttpOptions};
 use crate::proxy::{IgnoredVariables, Proxy};
@@ -42,15 +42,16 @@ const DEFAULT_HEADERS: [(HeaderName, &str); 2] = [
 /// Beyond these limits, a new connection is cheaper than reading the rest of a response body.
 const MAX_DISCARDED_BYTES: usize = 64 * 1024;
 const DISCARD_TIMEOUT: Duration = Duration::from_millis(500);
-/// More than an error keeps, so that it recognizes a secret at its limit.
+/// The number of bytes of a response body that are retained. It exceeds the excerpt in an error, so
+/// that a secret that straddles the end of the excerpt is still redacted.
 const MAX_RETAINED_BYTES: usize = 2 * 1024;
 
 pub(crate) struct HttpPublisher {
     url: Url,
-    /// The same, as the client takes it.
+    /// `url` in the type that the HTTP client requires.
     uri: Uri,
     keys: Vec<Arc<SigningKey>>,
-    /// Removed from the responses that errors carry.
+    /// The credentials to redact from the response excerpts in errors.
     secrets: Vec<String>,
     filter: HeaderFilter,
     final_statuses: Vec<u16>,
@@ -116,7 +117,8 @@ impl Publish for HttpPublisher {
         let settings = ClientSettings {
             is_https: url.scheme() == "https",
             allow_private: options.allow_private,
-            // Shorter than the delivery, so that the error can say that nothing was sent.
+            // Connecting times out before the delivery does, so that the error can report that
+            // nothing was sent.
             connect_timeout: timeout / 2,
             proxy,
             files,
@@ -185,7 +187,7 @@ impl Publish for HttpPublisher {
         }
     }
 
-    /// An endpoint gets the whole hook, and never a claim.
+    /// An endpoint always receives the whole body, never a claim-check reference.
     fn inline_max_bytes(&self) -> NonZeroUsize {
         NonZeroUsize::MAX
     }
@@ -217,7 +219,7 @@ impl Publish for HttpPublisher {
         let timestamp = (self.services.unix_ms() / 1_000).to_string();
         let signatures = self.signatures(&id, &timestamp, body);
         let is_signed = !signatures.is_empty();
-        // An endpoint may reject a long or unusual header, which must not cost the delivery.
+        // Omit a long or non-ASCII event type, because an endpoint may reject the request for it.
         let event_type = message.event_type.as_deref();
         let event_type = event_type.filter(|it| it.len() <= MAX_EVENT_TYPE_BYTES && it.is_ascii());
         let own = [
@@ -239,14 +241,14 @@ impl Publish for HttpPublisher {
             ("webhook-timestamp", is_signed.then_some(&timestamp)),
             ("webhook-signature", is_signed.then_some(&signatures)),
         ];
-        // The sender's trace state belongs to the context that the attempt's replaces.
+        // Omit the sender's `tracestate` if this attempt's trace context replaces the sender's.
         let forwarded = message
             .headers
             .iter()
             .filter(|(name, _)| name != "tracestate" || message.traceparent.is_none());
         let forwarded = forwarded.map(|(name, value)| (&**name, Some(&**value)));
         let mut headers = HeaderMap::new();
-        // Room for these, those of the options and the client's.
+        // Reserve room for all headers, including those that the sink and the client add.
         let attributes = message.own_attributes();
         let count = message.headers.len() + attributes.len() + self.headers.len();
         let reserved = headers.try_reserve(count + 32);
@@ -254,7 +256,7 @@ impl Publish for HttpPublisher {
         reserved.map_err(|_| SinkError::permanent("TooManyHeaders", text))?;
         for (name, value) in forwarded.chain(own) {
             let value = value.map(|value| HeaderValue::from_bytes(value.as_bytes()));
-            // What HTTP cannot carry is left out, and reads as absent.
+            // A header whose name or value is invalid in HTTP is omitted.
             if let (Ok(name), Some(Ok(value))) = (name.parse::<HeaderName>(), value) {
                 headers.insert(name, value);
             }
@@ -281,7 +283,7 @@ impl Publish for HttpPublisher {
         (mut headers, body): Self::Record,
         deadline: Instant,
     ) -> Result<Receipt, SinkError> {
-        // The client leaves the length out where it is 0, and some servers insist on it.
+        // The client omits a length of 0, but some servers require the header.
         headers.insert(CONTENT_LENGTH, body.len().into());
         headers
             .entry(ACCEPT)
@@ -291,7 +293,7 @@ impl Publish for HttpPublisher {
         *request.uri_mut() = self.uri.clone();
         *request.headers_mut() = headers;
         let sent = timeout_at(deadline, self.client.send(request)).await;
-        let (status, headers, body) = match sent.map_err(|_| timed_out())?.map_err(unanswered)? {
+        let (status, headers, body) = match sent.map_err(|_| timed_out())?.map_err(no_response)? {
             Reply::Parsed(response) => {
                 let (head, body) = response.into_parts();
                 (
@@ -324,7 +326,7 @@ impl HttpPublisher {
         redacted(&self.url)
     }
 
-    /// The signatures by Standard Webhooks, one with each key.
+    /// Returns the Standard Webhooks signatures, one per key, separated by spaces.
     fn signatures(&self, id: &str, timestamp: &str, body: &[u8]) -> String {
         let signatures = self.keys.iter().map(|key| key.sign(id, timestamp, body));
         signatures.collect::<Vec<_>>().join(" ")
@@ -337,8 +339,9 @@ impl fmt::Debug for HttpPublisher {
     }
 }
 
-/// Returns the start of the body. A short one is read to its end, so that the connection can be
-/// reused. The status has decided the delivery, so this ignores errors and returns before `deadline`.
+/// Returns the start of the body. A short body is read to its end, so that the connection can be
+/// reused. The status has already determined the result, so this ignores errors and returns before
+/// `deadline`.
 async fn read_body(mut body: Incoming, deadline: Instant) -> Vec<u8> {
     let mut start = Vec::new();
     let remaining = deadline.saturating_duration_since(Instant::now());
@@ -407,18 +410,18 @@ mod tests {
         let many = (0..30_000).map(|number| HeaderField::new(number.to_string(), ""));
         let hook = hook.with_headers(many);
         let message = Message::for_delivery(&hook, &replay, NonZeroUsize::MAX);
-        let refused = publisher(&options).encode(&message).unwrap_err();
-        assert_eq!(refused.code(), "TooManyHeaders");
+        let error = publisher(&options).encode(&message).unwrap_err();
+        assert_eq!(error.code(), "TooManyHeaders");
     }
 
     #[test]
-    fn what_may_be_a_token_in_a_url_is_not_shown() {
+    fn the_path_and_query_of_a_url_are_not_shown() {
         let options = json!({ "url": "https://a.example/T07/Xy7pQ2mN8rT4vW6z?key=k" });
         assert_eq!(publisher(&options).endpoint(), "https://a.example");
     }
 
     #[tokio::test]
-    async fn a_name_of_this_machine_is_not_connected_to() {
+    async fn localhost_is_rejected_without_allow_private() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://localhost:{}", listener.local_addr().unwrap().port());
         let publisher = publisher(&json!({ "url": url }));

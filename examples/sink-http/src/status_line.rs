@@ -1,9 +1,10 @@
 //! Reads the status of a response as it arrives, so that it is known even if the rest of the head
 //! is too malformed for the HTTP client.
 
-/// More than any status line has before its reason phrase.
+/// The number of bytes of a status line that are examined. It covers the version and the status.
 const MAX_PREFIX_BYTES: usize = 32;
 
+/// The state of the incremental status line parser.
 #[derive(Debug, Default)]
 pub(crate) enum StatusLine {
     /// No request has been written, or the response has no status line.
@@ -19,7 +20,7 @@ pub(crate) enum StatusLine {
 }
 
 impl StatusLine {
-    /// A request is being written, so no earlier status applies.
+    /// Discards any earlier status. Called whenever a request is written.
     pub(crate) fn expect_response(&mut self) {
         *self = Self::Reading(Vec::new());
     }

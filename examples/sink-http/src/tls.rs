@@ -106,12 +106,13 @@ fn provider() -> Arc<CryptoProvider> {
 #[derive(Clone)]
 pub(crate) struct Tls {
     pub(crate) to_endpoint: TlsConnector,
-    /// Presents no certificate.
+    /// The connector for an HTTPS proxy, which presents no client certificate.
     pub(crate) to_proxy: TlsConnector,
 }
 
 impl Tls {
-    /// Shares the roots within the host, because the system's take milliseconds to load.
+    /// Creates the connectors. The roots are shared within the host, because loading the system's
+    /// roots takes milliseconds.
     pub(crate) fn new(files: &TlsFiles, services: &HostServices) -> Result<Self, Error> {
         let key = files.roots_fingerprint(services);
         let trust = services
@@ -135,28 +136,29 @@ impl Tls {
     }
 }
 
-/// The system's verification with further roots. Like OpenSSL, it also accepts a trusted root as
-/// the server's own certificate, which is what `openssl req -x509` creates.
+/// The system's certificate verifier, with additional roots. Like OpenSSL, it also accepts a
+/// trusted root as the server's own certificate, which is what `openssl req -x509` creates.
 #[derive(Debug)]
 struct Trust {
     verifier: Verifier,
-    /// The roots that the operator has named.
+    /// The roots from `root_certificates` and `SSL_CERT_FILE`.
     named: Certificates,
 }
 
 impl Trust {
     fn load(roots: &Certificates, services: &HostServices) -> Result<Self, Error> {
-        let of_environment = services
+        let from_environment = services
             .env("SSL_CERT_FILE")
             .and_then(|path| certificates(&path).ok());
         Ok(Self {
             verifier: Verifier::new_with_extra_roots(roots.clone(), provider())?,
-            named: [roots.clone(), of_environment.unwrap_or_default()].concat(),
+            named: [roots.clone(), from_environment.unwrap_or_default()].concat(),
         })
     }
 }
 
-/// `webpki` reports this only for a certificate that is within its validity period.
+/// Returns whether the server presented a CA certificate as its own. `webpki` reports this error
+/// only for a certificate that is within its validity period.
 pub(crate) fn is_ca_used_by_server(error: &Error) -> bool {
     matches!(
         error,

@@ -1,4 +1,4 @@
-//! Response heads, well-formed and not, as the sink and as curl read them.
+//! Tests how the sink parses valid and malformed response heads, and compares it with curl.
 
 use dispatch_api::plugin::HostServices;
 use dispatch_api::{DeliveryContext, Sink as _, SinkError};
@@ -11,7 +11,8 @@ use super::{HttpSink, hook};
 const FRAMING: &str = "the status says that the hook was accepted, whatever follows it";
 const NOT_A_STATUS: &str = "a hook counts as delivered only with a status of three digits";
 
-/// A response, the status that the sink reads, and why curl 7.88 reads another.
+/// Each row has a response, the status that the sink reads, and the reason if curl 7.88 reads
+/// another.
 #[rustfmt::skip]
 const HEADS: &[(&str, Option<u16>, &str)] = &[
     ("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n", Some(200), ""),
@@ -62,7 +63,8 @@ const HEADS: &[(&str, Option<u16>, &str)] = &[
     ("HTTP/1.1 100 Continue\r\n\r\n", None, "curl reports the interim status"),
 ];
 
-/// Responds to the requests of each connection with these, and then closes it. Returns its URL.
+/// Starts an endpoint and returns its URL. On each connection, the endpoint sends one of
+/// `responses` per request and then closes the connection.
 async fn endpoint(responses: &[&str]) -> String {
     let expand = |response: &&str| {
         let response = response.replace("{many}", &"x-a: b\r\n".repeat(120));

@@ -1,4 +1,4 @@
-//! What the sink sends to an endpoint on the loopback interface, and how it reads the response.
+//! Tests the sink's requests and its handling of responses against a loopback endpoint.
 
 mod heads;
 mod networks;
@@ -23,7 +23,7 @@ type HttpSink = ManagedSink<HttpPublisher>;
 struct Response {
     status: u16,
     content_length: usize,
-    /// How much of the body is actually sent.
+    /// The number of body bytes that are actually sent.
     body_bytes: usize,
 }
 
@@ -66,7 +66,8 @@ impl Endpoint {
         self.sink.deliver(&hook(), &DeliveryContext::direct()).await
     }
 
-    /// The headers that arrive for a hook that was received with `headers`.
+    /// Delivers a hook that was received with `headers`, and returns the headers that the endpoint
+    /// receives.
     async fn forward(&self, headers: &[(&str, &str)], forwarding: HeaderForwarding) -> HeaderMap {
         let fields = headers
             .iter()

@@ -1,4 +1,4 @@
-//! Proxies, private roots and client certificates.
+//! Tests proxies, private roots and client certificates.
 
 use std::sync::{Arc, Mutex};
 
@@ -52,7 +52,7 @@ impl Pki {
         self.folder.path().join(name).to_str().unwrap().to_owned()
     }
 
-    /// One that is a CA itself is self-signed.
+    /// Issues a certificate. A CA certificate is self-signed, and any other is signed by this CA.
     fn issue(&self, name: &str, parameters: &CertificateParams) -> Identity {
         let key = KeyPair::generate().unwrap();
         let certificate = match parameters.is_ca {
@@ -80,7 +80,7 @@ impl Pki {
     }
 }
 
-/// An endpoint that is also a proxy for `ann:p@ss`, and the heads that it has received.
+/// An endpoint that also acts as a proxy for the user `ann:p@ss`. It records the request heads.
 #[derive(Clone)]
 struct Server {
     url: String,
@@ -156,7 +156,8 @@ fn services() -> HostServices {
     HostServices::new().with_environment(|_| None)
 }
 
-/// `ok`, or the error with its causes. `allow_private` defaults to true.
+/// Delivers a hook, and returns `ok` or the error with its causes. `allow_private` defaults to
+/// true.
 async fn deliver_in(services: &HostServices, mut options: Value) -> String {
     let members = options.as_object_mut().unwrap();
     members.entry("allow_private").or_insert(true.into());
@@ -172,7 +173,7 @@ async fn deliver(options: Value) -> String {
 }
 
 #[track_caller]
-fn assert_says(found: &str, expected: &str) {
+fn assert_matches_text(found: &str, expected: &str) {
     let is_expected = found == expected || expected != "ok" && found.contains(expected);
     assert!(is_expected, "{found} instead of {expected}");
 }
@@ -200,7 +201,7 @@ async fn a_private_root_and_a_client_certificate_apply_only_to_their_own_sink() 
             "add its issuer to root_certificates",
         ),
     ] {
-        assert_says(&deliver_in(&services, options).await, expected);
+        assert_matches_text(&deliver_in(&services, options).await, expected);
     }
 }
 
@@ -215,7 +216,7 @@ async fn https_to_a_plain_endpoint_names_the_scheme() {
         stream
     };
     let (found, _open) = tokio::join!(deliver(json!({ "url": url })), reject);
-    assert_says(&found, "write http:// in url");
+    assert_matches_text(&found, "write http:// in url");
 }
 
 #[tokio::test]
@@ -236,11 +237,11 @@ async fn a_self_signed_ca_certificate_is_accepted_if_it_is_trusted_valid_and_of_
         let server =
             Server::start(Some(pki.acceptor(pki.issue("server", &parameters), false))).await;
         let options = json!({"url": server.url, "root_certificates": [pki.path(root)]});
-        assert_says(&deliver(options).await, expected);
+        assert_matches_text(&deliver(options).await, expected);
         let path = pki.path(root);
         let services = services()
             .with_environment(move |name| (name == "SSL_CERT_FILE").then(|| path.clone()));
-        assert_says(
+        assert_matches_text(
             &deliver_in(&services, json!({"url": server.url})).await,
             expected,
         );
@@ -266,10 +267,10 @@ async fn requests_pass_a_proxy_whose_credentials_do_not_reach_the_endpoint() {
             let url = format!("{}/hooks", endpoint.url);
             let options =
                 json!({"url": url, "proxy": via, "root_certificates": [pki.path("ca.pem")]});
-            assert_says(&deliver(options).await, expected);
+            assert_matches_text(&deliver(options).await, expected);
         }
-        assert_says(&proxy.heads(), &secure.url.replace("https://", "CONNECT "));
-        assert_says(&proxy.heads(), &format!("POST {}/hooks ", plain.url));
+        assert_matches_text(&proxy.heads(), &secure.url.replace("https://", "CONNECT "));
+        assert_matches_text(&proxy.heads(), &format!("POST {}/hooks ", plain.url));
     }
     assert_eq!(secure.heads().matches("POST /hooks ").count(), 2);
     assert!(!secure.heads().contains("proxy-") && plain.heads().is_empty());
@@ -280,24 +281,24 @@ async fn a_proxy_may_be_private_but_does_not_lead_to_a_private_endpoint() {
     let proxy = Server::start(None).await;
     let through =
         |url: &str| json!({"url": url, "proxy": proxy.as_proxy(), "allow_private": false});
-    assert_says(
+    assert_matches_text(
         &deliver(through(&proxy.url)).await,
         "the host has a private address",
     );
     assert_eq!(proxy.heads(), "");
     // Only the proxy could resolve this name.
-    assert_says(&deliver(through("http://hooks.invalid")).await, "ok");
+    assert_matches_text(&deliver(through("http://hooks.invalid")).await, "ok");
 
     let mut restrictions = Restrictions::new();
     restrictions.allow_endpoints_of("http", &json!({"url": proxy.url}));
     restrictions.allow_endpoint(&proxy.url).unwrap();
     let restricted = services().with_restrictions(restrictions.clone());
     let denied = deliver_in(&restricted, through("http://hooks.invalid")).await;
-    assert_says(&denied, "no public address");
-    assert_says(&denied, "check proxy");
+    assert_matches_text(&denied, "no public address");
+    assert_matches_text(&denied, "check proxy");
     restrictions.allow_proxy(&proxy.url).unwrap();
     let restricted = services().with_restrictions(restrictions);
-    assert_says(
+    assert_matches_text(
         &deliver_in(&restricted, through("http://hooks.invalid")).await,
         "ok",
     );
