@@ -22,7 +22,8 @@ use object_store::{Error, ObjectStore, ObjectStoreExt as _, ObjectStoreScheme};
 use sha2::{Digest as _, Sha256};
 use tokio::time::timeout;
 
-/// Less than an attempt may take: a store that hangs is no failure of the sink.
+/// The timeout of an object store operation. It is shorter than an attempt's timeout, so that a
+/// hanging store is not reported as a failure of the sink.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Records stored bodies, so that they can be deleted when they expire.
@@ -93,7 +94,7 @@ impl ObjectClaimCheck {
     ///
     /// The object store is unavailable or denies access.
     pub async fn delete(&self, path: &str) -> Result<(), ClaimError> {
-        match self.objects.delete(&self.place(path)).await {
+        match self.objects.delete(&self.object_path(path)).await {
             Ok(()) | Err(Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(ClaimError::Unavailable(error.into())),
         }
@@ -108,14 +109,16 @@ impl ObjectClaimCheck {
         self.delete_tenant_until(tenant, i64::MAX).await
     }
 
-    /// The same for the hooks that were received by this time.
+    /// Like [`Self::delete_tenant`], but only for hooks that were received at or before `until`, in
+    /// Unix milliseconds.
     #[doc(hidden)]
     pub async fn delete_tenant_until(&self, tenant: &str, until: i64) -> Result<(), ClaimError> {
-        // No body is stored under such a name, and an empty one would select every tenant.
+        // No body is stored under an invalid tenant name, and an empty name would select every
+        // tenant.
         if ClaimRef::new(tenant, ClaimId::new(0, 0, 0)).is_err() {
             return Ok(());
         }
-        let listed = self.objects.list(Some(&self.place(tenant)));
+        let listed = self.objects.list(Some(&self.object_path(tenant)));
         let last = last_claim_id(until);
         let is_covered =
             move |path: &Path| ready(until == i64::MAX || path.filename() <= Some(last.as_str()));
@@ -138,7 +141,7 @@ impl ObjectClaimCheck {
     /// The bucket is missing or unreachable, or denies one of the three operations.
     pub async fn probe(&self) -> Result<(), ClaimError> {
         // No tenant's folder has a name with a dot.
-        let path = self.place(&format!(".probe-{}", HostServices::new().new_envelope_id()));
+        let path = self.object_path(&format!(".probe-{}", HostServices::new().new_envelope_id()));
         let probe = async {
             self.objects.put(&path, "probe".into()).await?;
             let read = self.objects.head(&path).await;
@@ -150,8 +153,9 @@ impl ObjectClaimCheck {
         }
     }
 
-    /// Where the body `<tenant>/<claim id>` is. Neither has a character that could leave the folder.
-    fn place(&self, path: &str) -> Path {
+    /// Prepends the store's prefix to `path`. Tenant names and claim ids contain no character that
+    /// could escape the folder.
+    fn object_path(&self, path: &str) -> Path {
         path.split('/').fold(self.prefix.clone(), Path::join)
     }
 
@@ -161,15 +165,15 @@ impl ObjectClaimCheck {
         envelope: &Envelope,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let path = path(claim);
-        // Before the body: none is left that nobody knows of.
+        // Update the index first, so that a failure cannot leave a body that is never deleted.
         let is_known = match self.index.get() {
             Some(index) => index.add(&path, envelope).await?,
             None => false,
         };
-        let place = self.place(&path);
-        if !is_known || self.objects.head(&place).await.is_err() {
+        let object_path = self.object_path(&path);
+        if !is_known || self.objects.head(&object_path).await.is_err() {
             let body = envelope.body().clone();
-            self.objects.put(&place, body.into()).await?;
+            self.objects.put(&object_path, body.into()).await?;
         }
         Ok(())
     }
@@ -186,7 +190,7 @@ pub fn path(claim: &ClaimRef) -> String {
     format!("{}/{}", claim.tenant(), claim.id())
 }
 
-/// As text, this sorts after the claim id of every hook that was received by this time.
+/// Returns the greatest claim id, in text order, of a hook received at or before `received_at`.
 #[doc(hidden)]
 pub fn last_claim_id(received_at: i64) -> ClaimId {
     const MAX_TIME: i64 = (1 << 48) - 1;
@@ -220,7 +224,7 @@ impl ClaimCheck for ObjectClaimCheck {
         })?;
         let stored = timeout(TIMEOUT, self.store(&claim, envelope)).await;
         stored
-            .unwrap_or_else(|late| Err(late.into()))
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
             .map_err(|error| {
                 SinkError::transient(
                     Outcome::NotStored,
@@ -233,13 +237,13 @@ impl ClaimCheck for ObjectClaimCheck {
     }
 
     async fn fetch(&self, claim: &ClaimRef) -> Result<Bytes, ClaimError> {
-        let place = self.place(&path(claim));
-        let read = async { self.objects.get(&place).await?.bytes().await };
+        let object_path = self.object_path(&path(claim));
+        let read = async { self.objects.get(&object_path).await?.bytes().await };
         match timeout(TIMEOUT, read).await {
             Ok(Ok(body)) => Ok(body),
             Ok(Err(Error::NotFound { .. })) => Err(ClaimError::NotFound),
             Ok(Err(error)) => Err(ClaimError::Unavailable(error.into())),
-            Err(late) => Err(ClaimError::Unavailable(late.into())),
+            Err(elapsed) => Err(ClaimError::Unavailable(elapsed.into())),
         }
     }
 }
@@ -250,7 +254,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_tenant_that_no_reference_can_name_is_refused_for_good() {
+    async fn a_tenant_name_that_is_invalid_in_a_reference_is_rejected() {
         let bodies = ObjectClaimCheck::at_url("file:///nowhere").unwrap();
         let id = HostServices::new().new_envelope_id();
         let envelope = Envelope::new(id, "github", 0, "a large body").with_tenant("../other");

@@ -14,7 +14,7 @@ use crate::terminal::tell;
 pub struct Signals {
     interrupt: Signal,
     terminate: Signal,
-    /// None where the process was started to outlive its terminal.
+    /// `None` if SIGHUP does not stop the process: under `nohup`, or in a service that reloads.
     hang_up: Option<Signal>,
 }
 
@@ -65,8 +65,8 @@ impl Signals {
     }
 }
 
-/// Whether SIGHUP is ignored, as `nohup` has it: listening would end that. Linux alone says so
-/// without unsafe code.
+/// Returns whether SIGHUP is ignored, as under `nohup`. Installing a handler would override that.
+/// Only Linux exposes this setting without unsafe code, so the result is `false` elsewhere.
 fn ignores_hang_up() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mut lines = status.lines();

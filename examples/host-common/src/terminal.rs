@@ -51,9 +51,9 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Logs to standard error, filtered by `RUST_LOG` (such as `debug` or `sink_sqs=debug`). The default
-/// level is `info` for the programs and `warn` for libraries. A terminal gets colours unless
-/// `NO_COLOR` is set.
+/// Logs to standard error, filtered by `RUST_LOG` (such as `debug` or `sink_sqs=debug`). The
+/// default level is `info` for the programs and `warn` for libraries. A terminal gets colours
+/// unless `NO_COLOR` is set.
 pub fn log_to_standard_error() {
     log(LogFormat::Text);
 }
@@ -85,11 +85,11 @@ fn log_with_default(format: LogFormat, default: Targets) {
     let lines = tracing_subscriber::fmt::layer().with_writer(io::stderr);
     let layer = match format {
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
-        // It looks at NO_COLOR itself, and not at where it writes.
+        // The layer checks `NO_COLOR` itself, but not whether it writes to a terminal.
         LogFormat::Text if io::stderr().is_terminal() => lines.boxed(),
         LogFormat::Text => lines.with_ansi(false).boxed(),
     };
-    // A second call finds the first one's subscriber, which is as good.
+    // A second call fails harmlessly, and leaves the first subscriber installed.
     let _ = tracing_subscriber::registry()
         .with(layer)
         .with(filter)

@@ -29,10 +29,10 @@ use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{self, SdkTracerProvider, SpanData};
 use tokio::time::Instant;
 
-/// How long a process that ends waits for the collector.
-const FLUSH_TIME: Duration = Duration::from_secs(5);
+/// The maximum time that an exiting process waits for the collector.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `None`: tracing is off.
+/// The process's tracer provider, or `None` if tracing is disabled.
 static PROVIDER: OnceLock<Option<SdkTracerProvider>> = OnceLock::new();
 
 fn provider() -> Option<&'static SdkTracerProvider> {
@@ -82,18 +82,18 @@ fn provider() -> Option<&'static SdkTracerProvider> {
 /// Exports the remaining spans, waiting up to five seconds. Later spans are lost.
 pub async fn flush() {
     if let Some(Some(provider)) = PROVIDER.get() {
-        let flushed = tokio::task::spawn_blocking(|| provider.shutdown_with_timeout(FLUSH_TIME));
+        let flushed = tokio::task::spawn_blocking(|| provider.shutdown_with_timeout(FLUSH_TIMEOUT));
         let _ = flushed.await;
     }
 }
 
-/// Logs once a minute that the collector fails. The SDK would at each batch.
+/// Wraps the OTLP exporter to log failures at most once a minute. The SDK would log one per batch.
 #[derive(Debug)]
 struct Exporter(SpanExporter, RateLimitedLog);
 
 impl trace::SpanExporter for Exporter {
     async fn export(&self, mut batch: Vec<SpanData>) -> OTelSdkResult {
-        // These deliveries sent no request.
+        // Drop the spans of deferred and recalled deliveries, which sent no request.
         batch.retain(|span| match &span.status {
             Status::Error { description: code } => !is_deferral(code) && code != "Recalled",
             _ => true,
@@ -135,8 +135,10 @@ impl Span {
     }
 }
 
-/// Begins a span of this hook below `traceparent` and `tracestate`, or a trace where they say
-/// nothing. Returns it with its own two. `None`: tracing is off.
+/// Starts a span for the hook `id` as a child of `traceparent` and `tracestate`, or starts a new
+/// trace if there is no valid parent.
+///
+/// Returns the span with its own `traceparent` and `tracestate`, or `None` if tracing is disabled.
 fn begin(
     span: SpanBuilder,
     id: &dyn Display,
@@ -161,7 +163,7 @@ fn begin(
     Some((Span(Some(span)), traceparent, tracestate))
 }
 
-/// Begins a span of this hook, which is sent on with its context.
+/// Starts a span for `hook`, and replaces the hook's trace context with the span's.
 fn begin_with(span: SpanBuilder, hook: Envelope) -> (Span, Envelope) {
     match begin(span, &hook.id(), hook.traceparent(), hook.tracestate()) {
         Some((span, traceparent, tracestate)) => (span, hook.with_trace(traceparent, tracestate)),
@@ -222,12 +224,12 @@ impl Sink for Traced {
             span.set("messaging.system", to.protocol);
             span.set("messaging.destination.name", to.address);
         }
-        let answer = self.0.deliver(&hook, ctx).await;
-        if let Err(error) = &answer {
+        let result = self.0.deliver(&hook, ctx).await;
+        if let Err(error) = &result {
             span.set("ankusa.error_class", error.class().as_str());
         }
-        span.end(answer.as_ref().err().map(SinkError::code));
-        answer
+        span.end(result.as_ref().err().map(SinkError::code));
+        result
     }
 
     fn durable(&self) -> bool {

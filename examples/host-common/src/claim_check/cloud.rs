@@ -7,7 +7,7 @@ use url::Url;
 
 use super::s3;
 
-/// Returns `None` for any other scheme.
+/// Creates the store for an S3, GCS or Azure URL. Returns `None` for any other scheme.
 pub(super) fn open(scheme: &ObjectStoreScheme, url: &Url) -> Result<Option<Box<dyn ObjectStore>>> {
     // The dispatcher retries too, with a backoff that does not delay the hook's ordering key.
     let retry = RetryConfig {

@@ -106,7 +106,7 @@ impl Environment {
         is_requested && is_available
     }
 
-    /// Accepts the same spellings as `object_store`.
+    /// Returns whether a variable is set to true, in any spelling that `object_store` accepts.
     fn is_true(&self, name: &str) -> bool {
         let value = self.0.get(name).map(|value| value.to_ascii_lowercase());
         matches!(value.as_deref(), Some("true" | "1" | "on" | "yes" | "y"))

@@ -24,7 +24,8 @@ pub fn fill(value: Value, path: &str, services: &HostServices, problems: &mut Pr
     filler.value(value, path)
 }
 
-/// A malformed placeholder may be part of a literal secret, so it is never quoted.
+/// An error in a placeholder. A malformed placeholder is never quoted, because it may be part of a
+/// literal secret.
 #[derive(Debug, thiserror::Error)]
 enum PlaceholderError {
     #[error("`${{` without `}}`; write `$$` for a literal `$`")]
@@ -44,6 +45,7 @@ enum PlaceholderError {
     EmptyFile(String),
 }
 
+/// Expands the placeholders in a value recursively, and collects the problems.
 pub(super) struct Filler<'a> {
     pub(super) services: &'a HostServices,
     pub(super) options: ParseOptions,
@@ -56,7 +58,8 @@ impl Filler<'_> {
             Value::String(text) if text.contains('$') => {
                 Value::String(self.text(&text, path).unwrap_or_else(|error| {
                     self.problems.add_unreadable(path, error.to_string());
-                    // Not blank, so that it is not also reported as missing.
+                    // The substitute is not blank, so that the option is not also reported as
+                    // missing.
                     "unset".to_owned()
                 }))
             }
@@ -117,7 +120,8 @@ impl Filler<'_> {
         self.options.shell_variables.iter().any(matches) && self.services.env(name).is_none()
     }
 
-    /// A secret written as `"$NAME"` would be that easily guessed text.
+    /// Reports `$NAME` without braces. It is not expanded, so a secret written that way would be
+    /// easy to guess.
     fn check_braces(&mut self, text: &str, path: &str) -> Result<(), PlaceholderError> {
         if let Some(name) = text.strip_prefix('$')
             && is_name(name)
@@ -202,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_variable_fills_its_place_and_a_default_an_unset_ones() {
+    fn a_placeholder_expands_to_its_variable_or_else_its_default() {
         assert_eq!(filled("in ${REGION}!").as_deref(), Ok("in eu-west-1!"));
         assert_eq!(filled("${REGION:-x}").as_deref(), Ok("eu-west-1"));
         assert_eq!(filled("${NOPE:-a:-b}").as_deref(), Ok("a:-b"));
@@ -210,12 +214,12 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_dollar_stays_and_a_doubled_one_is_one() {
+    fn a_single_dollar_is_literal_and_a_double_dollar_is_an_escape() {
         assert_eq!(filled("5$ $x $${REGION}").as_deref(), Ok("5$ $x ${REGION}"));
     }
 
     #[test]
-    fn a_value_brings_no_placeholders_of_its_own() {
+    fn substituted_text_is_not_expanded_again() {
         assert_eq!(filled("${TRICK}").as_deref(), Ok("${REGION}"));
     }
 

@@ -42,8 +42,8 @@ fn hint(text: &str, offset: usize) -> &'static str {
     }
 }
 
-/// The value without TOML's own kinds: a date is its text, and what JSON has no number
-/// for is a problem.
+/// Converts TOML to JSON. A date becomes a string, and `nan` and `inf` are reported as problems
+/// because JSON cannot represent them.
 fn to_json(value: toml::Value, path: &str, problems: &mut Problems) -> Value {
     match value {
         toml::Value::String(text) => Value::String(text),
@@ -78,14 +78,14 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn a_fault_is_named_by_its_place_and_does_not_quote_the_line() {
+    fn a_syntax_error_has_its_position_and_does_not_quote_the_line() {
         let problems = parse("a = 1\nsecret = \"canary\n").unwrap_err().to_string();
         assert!(problems.starts_with("line 2, column"), "{problems}");
         assert!(!problems.contains("canary"), "{problems}");
     }
 
     #[test]
-    fn what_is_no_number_is_not_taken_for_a_default() {
+    fn nan_and_infinity_are_rejected() {
         for number in ["nan", "inf", "-inf"] {
             let problems = parse(&format!("[sinks.main]\ntimeout_ms = {number}\n"));
             let problems = problems.unwrap_err().to_string();
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_given_twice_is_refused() {
+    fn a_duplicate_key_is_rejected() {
         let problems = parse("a = 1\na = 2\n").unwrap_err().to_string();
         assert!(
             problems.starts_with("line 2, column 1: not TOML: duplicate key"),

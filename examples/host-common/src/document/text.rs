@@ -56,7 +56,7 @@ enum Encoding {
 }
 
 impl Decoder {
-    /// Never occurs in UTF-8.
+    /// A byte that never occurs in valid UTF-8.
     const INVALID: u8 = 0xff;
 
     /// Appends the complete characters of `chunk` to `output`.

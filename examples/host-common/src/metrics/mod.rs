@@ -10,19 +10,21 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 
-/// Upper bounds of buckets in seconds: those that OpenTelemetry advises for a client's requests.
-const SECONDS: [f64; 14] = [
+/// The default histogram buckets in seconds, which OpenTelemetry recommends for client requests.
+const DURATION_BUCKETS: [f64; 14] = [
     0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0,
 ];
-/// Of the answers to senders, and of commits.
-const SHORT_SECONDS: [f64; 10] = [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5];
+/// The buckets in seconds for ingest requests and commits, which are faster.
+const SHORT_DURATION_BUCKETS: [f64; 10] =
+    [0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 2.5];
 
-/// Of the messages of a batch, and of its bytes: 1 KiB to 1 MiB.
-const ENTRIES: [f64; 10] = [1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0, 8.0, 9.0, 10.0];
-const BYTES: [f64; 6] = [1024.0, 4096.0, 16384.0, 65536.0, 262_144.0, 1_048_576.0];
+/// The buckets for the number of messages in a batch.
+const ENTRY_BUCKETS: [f64; 10] = [1.0, 2.0, 3.0, 4.0, 5.0, 6.0, 7.0, 8.0, 9.0, 10.0];
+/// The buckets for the size of a batch: 1 KiB to 1 MiB.
+const BYTE_BUCKETS: [f64; 6] = [1024.0, 4096.0, 16384.0, 65536.0, 262_144.0, 1_048_576.0];
 
-/// How often what was recorded is summed up, so that it takes no more and more memory.
-const UPKEEP: Duration = Duration::from_secs(5);
+/// The interval at which recorded samples are aggregated, which bounds their memory use.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Installs the global metrics recorder. If `instance` is set, every metric has it as a label.
 ///
@@ -36,19 +38,25 @@ pub fn record(instance: Option<&str>) -> Result<PrometheusHandle, BuildError> {
     if let Some(instance) = instance {
         metrics = metrics.add_global_label("instance", instance);
     }
-    // Without buckets a histogram would be served as a summary, which cannot be added up.
+    // Without buckets a histogram would be served as a summary, which cannot be aggregated.
     let metrics = metrics
-        .set_buckets(&SECONDS)?
-        .set_buckets_for_metric(Matcher::Suffix("_entries".to_owned()), &ENTRIES)?
-        .set_buckets_for_metric(Matcher::Suffix("_bytes".to_owned()), &BYTES)?
-        .set_buckets_for_metric(Matcher::Prefix("ankusa_ingest".to_owned()), &SHORT_SECONDS)?
-        .set_buckets_for_metric(Matcher::Prefix("ankusa_wal".to_owned()), &SHORT_SECONDS)?
+        .set_buckets(&DURATION_BUCKETS)?
+        .set_buckets_for_metric(Matcher::Suffix("_entries".to_owned()), &ENTRY_BUCKETS)?
+        .set_buckets_for_metric(Matcher::Suffix("_bytes".to_owned()), &BYTE_BUCKETS)?
+        .set_buckets_for_metric(
+            Matcher::Prefix("ankusa_ingest".to_owned()),
+            &SHORT_DURATION_BUCKETS,
+        )?
+        .set_buckets_for_metric(
+            Matcher::Prefix("ankusa_wal".to_owned()),
+            &SHORT_DURATION_BUCKETS,
+        )?
         .install_recorder()?;
     catalog::describe();
     let recorded = metrics.clone();
     tokio::spawn(async move {
         loop {
-            tokio::time::sleep(UPKEEP).await;
+            tokio::time::sleep(UPKEEP_INTERVAL).await;
             recorded.run_upkeep();
         }
     });
