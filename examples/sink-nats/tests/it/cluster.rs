@@ -1,4 +1,4 @@
-//! Leader changes in a three-node cluster.
+//! Tests delivery during leader changes in a three-node cluster.
 
 use std::net::TcpListener;
 use std::time::Duration;
@@ -95,7 +95,8 @@ impl Cluster {
 async fn assert_all_delivered(change: impl AsyncFnOnce(&mut Cluster)) {
     let mut cluster = Cluster::start().await;
     let mut servers: Vec<_> = cluster.nodes.iter().map(NatsServer::address).collect();
-    // One sink per node: the leader's loses its connection, and the others see the election.
+    // Use one sink per node: the leader's sink loses its connection, and the others see the
+    // election.
     let mut backlogs = Vec::new();
     for _ in &cluster.nodes {
         let backlog = Backlog::start(

@@ -1,4 +1,4 @@
-//! How connections are made, shared, replaced and closed.
+//! Tests how connections are opened, shared, replaced and closed.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::support::{ctx, envelope, envelope_of, parts, sink, sink_in, soon};
 #[tokio::test]
 async fn the_next_server_of_the_list_is_tried_when_one_is_down() {
     let server = FakeServer::start(None).await;
-    // Nothing listens there.
+    // Nothing listens on port 1.
     let servers = json!({"servers": ["127.0.0.1:1", server.address()]});
     let sink = sink("", &servers);
     sink.deliver(&envelope(), &ctx()).await.unwrap();
@@ -26,7 +26,7 @@ async fn the_next_server_of_the_list_is_tried_when_one_is_down() {
 }
 
 #[tokio::test]
-async fn what_was_told_to_be_late_is_not_sent_by_a_later_connection() {
+async fn a_timed_out_message_is_not_sent_by_a_later_connection() {
     let server = FakeServer::start(None).await;
     let sink = Arc::new(sink(
         &server.address(),
@@ -34,7 +34,7 @@ async fn what_was_told_to_be_late_is_not_sent_by_a_later_connection() {
     ));
     sink.deliver(&envelope(), &ctx()).await.unwrap();
     server.stall(true);
-    // Far more than the sockets between the two hold.
+    // Send far more data than the socket buffers hold.
     let mut running = tokio::task::JoinSet::new();
     for _ in 0..32 {
         let sink = Arc::clone(&sink);
@@ -49,7 +49,7 @@ async fn what_was_told_to_be_late_is_not_sent_by_a_later_connection() {
     server.close_all();
     server.stall(false);
     let last = envelope();
-    // The loss may be noticed only now.
+    // The sink may notice the lost connection only now, so retry.
     soon(async { while sink.deliver(&last, &ctx()).await.is_err() {} }).await;
     let published = server.published().into_iter();
     let of_later_connections = published.filter(|(connection, _)| *connection > 0);
@@ -59,7 +59,7 @@ async fn what_was_told_to_be_late_is_not_sent_by_a_later_connection() {
 }
 
 #[tokio::test]
-async fn a_credentials_file_answers_the_challenge_of_every_connection() {
+async fn a_credentials_file_is_read_for_every_connection_and_signs_the_challenge() {
     let key = nkeys::KeyPair::new_user();
     let file = tempfile::NamedTempFile::new().unwrap();
     let write = |jwt: &str| {

@@ -1,4 +1,5 @@
-//! `NatsSource` against real NATS servers: what the conformance suite does not ask of it.
+//! Tests `NatsSource` against real servers, for behaviour that the conformance suite does not
+//! cover.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 use crate::support::server::NatsServer;
 use crate::support::soon;
 
-/// A source of the stream `HOOKS` through the consumer `worker`.
+/// Builds a source that reads the stream `HOOKS` through the consumer `worker`.
 fn source(server: &NatsServer, change: impl FnOnce(&mut SourceOptions)) -> NatsSource {
     let mut options = SourceOptions::new([server.address()], "HOOKS", "worker");
     options.ack_wait_ms = Some(1_000);
@@ -27,7 +28,7 @@ fn source(server: &NatsServer, change: impl FnOnce(&mut SourceOptions)) -> NatsS
     NatsSource::new(&options, &HostServices::new()).unwrap()
 }
 
-/// [`source`], opened without a plan.
+/// Opens a [`source`] with an empty subscription plan.
 async fn open(
     server: &NatsServer,
     change: impl FnOnce(&mut SourceOptions),
@@ -50,7 +51,7 @@ fn at_most(max: usize) -> NonZeroUsize {
     NonZeroUsize::new(max).unwrap()
 }
 
-/// The next delivery; there has to be one.
+/// Waits for the next delivery, and panics if none arrives.
 async fn next(subscription: &Arc<dyn Subscription>) -> Box<dyn Delivery> {
     soon(async {
         loop {
@@ -87,8 +88,8 @@ fn filtered() -> pull::Config {
     }
 }
 
-/// How many messages of the consumer are neither delivered nor settled, and how many are out.
-async fn left(server: &NatsServer) -> (u64, usize) {
+/// Returns the consumer's numbers of undelivered messages and of delivered but unsettled messages.
+async fn pending_counts(server: &NatsServer) -> (u64, usize) {
     let stream = server.jetstream().await.get_stream("HOOKS").await.unwrap();
     let mut consumer: PullConsumer = stream.get_consumer("worker").await.unwrap();
     let info = consumer.info().await.unwrap();
@@ -101,7 +102,7 @@ fn parts(error: &SourceError) -> (&'static str, &str) {
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn a_receive_ends_where_max_ack_pending_lets_no_more_out() {
+async fn a_receive_returns_early_at_max_ack_pending() {
     let server = NatsServer::start("");
     server.create_stream().await;
     for body in ["a", "b", "c"] {
@@ -121,7 +122,7 @@ async fn a_receive_ends_where_max_ack_pending_lets_no_more_out() {
         delivery.ack().await.unwrap();
     }
     next(&subscription).await.ack().await.unwrap();
-    assert_eq!(left(&server).await, (0, 0));
+    assert_eq!(pending_counts(&server).await, (0, 0));
 }
 
 #[tokio::test]
@@ -274,7 +275,7 @@ async fn a_recreated_consumer_has_the_last_configuration_that_the_source_accepte
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn a_consumer_that_was_deleted_is_told_and_nothing_is_created_behind_its_back() {
+async fn a_receive_reports_a_deleted_consumer_instead_of_recreating_it() {
     let server = NatsServer::start("");
     let stream = server.create_stream().await;
     let subscription = open(&server, |options| options.timeout_ms = Some(500));
@@ -290,14 +291,14 @@ async fn a_consumer_that_was_deleted_is_told_and_nothing_is_created_behind_its_b
 async fn a_delivery_of_a_deleted_stream_does_not_acknowledge_a_message_of_its_successor() {
     let server = NatsServer::start("");
     let jetstream = server.jetstream().await;
-    let patient = |options: &mut SourceOptions| {
+    let long_timeouts = |options: &mut SourceOptions| {
         options.ack_wait_ms = Some(60_000);
         options.timeout_ms = Some(2_000);
     };
     for is_busy in [false, true] {
         server.create_stream().await;
         publish(&server, "old").await;
-        let first = open(&server, patient).await.unwrap();
+        let first = open(&server, long_timeouts).await.unwrap();
         let old = next(&first).await;
         jetstream.delete_stream("HOOKS").await.unwrap();
         if is_busy {
@@ -309,9 +310,9 @@ async fn a_delivery_of_a_deleted_stream_does_not_acknowledge_a_message_of_its_su
 
         server.create_stream().await;
         publish(&server, "new").await;
-        let _new = next(&open(&server, patient).await.unwrap()).await;
+        let _new = next(&open(&server, long_timeouts).await.unwrap()).await;
         assert_eq!(old.ack().await.unwrap_err().code(), "ConsumerNotFound");
-        assert_eq!(left(&server).await, (0, 1));
+        assert_eq!(pending_counts(&server).await, (0, 1));
         jetstream.delete_stream("HOOKS").await.unwrap();
     }
 }
@@ -352,7 +353,7 @@ async fn the_permissions_in_the_readme_suffice_with_and_without_a_filter() {
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn a_missing_consumer_is_created_as_the_options_say_and_one_that_differs_is_refused() {
+async fn a_missing_consumer_is_created_from_the_options_and_a_differing_one_is_rejected() {
     let server = NatsServer::start("");
     let stream = server.create_stream().await;
     for _ in 0..2 {
@@ -363,12 +364,12 @@ async fn a_missing_consumer_is_created_as_the_options_say_and_one_that_differs_i
         opened.await.unwrap();
     }
     for different in ["ack_wait_ms", "max_ack_pending", "filter_subject"] {
-        let refused = open(&server, |options| match different {
+        let opened = open(&server, |options| match different {
             "ack_wait_ms" => options.ack_wait_ms = Some(2_000),
             "max_ack_pending" => options.max_ack_pending = Some(3),
             _ => options.filter_subject = Some("hooks.globex".to_owned()),
         });
-        let error = refused.await.unwrap_err();
+        let error = opened.await.unwrap_err();
         assert_eq!(parts(&error), ("config", "ConsumerDiffers"), "{different}");
         assert!(error.text().contains(different), "{error}");
     }
@@ -384,7 +385,7 @@ async fn a_missing_consumer_is_created_as_the_options_say_and_one_that_differs_i
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn a_consumer_that_is_there_is_used_as_it_is() {
+async fn an_existing_consumer_is_used_unchanged() {
     let server = NatsServer::start("");
     let stream = server.create_stream().await;
     let config = pull::Config {
@@ -409,7 +410,7 @@ async fn a_consumer_that_is_there_is_used_as_it_is() {
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn a_consumer_that_cannot_keep_the_contract_is_refused() {
+async fn an_unsuitable_consumer_is_rejected() {
     let server = NatsServer::start("");
     let stream = server.create_stream().await;
     let durable = |name: &str| pull::Config {
@@ -433,8 +434,8 @@ async fn a_consumer_that_cannot_keep_the_contract_is_refused() {
         ("all", "ack_policy"),
         ("pushed", "push"),
     ] {
-        let refused = open(&server, |options| options.durable = Some(name.to_owned()));
-        let error = refused.await.unwrap_err();
+        let opened = open(&server, |options| options.durable = Some(name.to_owned()));
+        let error = opened.await.unwrap_err();
         assert_eq!(parts(&error), ("config", "ConsumerDiffers"), "{name}");
         assert!(error.text().contains(word), "{error}");
     }
@@ -468,7 +469,7 @@ async fn create_dead_stream(server: &NatsServer) -> stream::Stream {
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn a_message_that_cannot_be_moved_stays() {
+async fn a_message_that_cannot_be_dead_lettered_is_redelivered() {
     let server = NatsServer::start("");
     server.create_stream().await;
     create_dead_stream(&server).await;
@@ -483,28 +484,29 @@ async fn a_message_that_cannot_be_moved_stays() {
         panic!("{error:?}");
     };
     assert_eq!(error.code(), "NoStream");
-    assert_eq!(left(&server).await, (0, 1));
-    // It comes back, and is moved once that can be done.
+    assert_eq!(pending_counts(&server).await, (0, 1));
+    // The message is redelivered, and is moved once the dead-letter stream exists again.
     let mut dead = create_dead_stream(&server).await;
     soon(async {
         while dead.info().await.unwrap().state.messages == 0 {
-            // The server occasionally does not count a redelivery. That one is left to expire.
+            // The server occasionally does not count a redelivery. Such a delivery is left to
+            // expire.
             for delivery in subscription.receive(at_most(5)).await.unwrap() {
                 assert_eq!(delivery.received().redelivery_count(), Some(1));
             }
         }
     })
     .await;
-    assert_eq!(left(&server).await, (0, 0));
+    assert_eq!(pending_counts(&server).await, (0, 0));
 }
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn a_dead_letter_subject_of_the_same_stream_is_taken_where_the_filter_leaves_it_out() {
+async fn a_dead_letter_subject_in_the_same_stream_is_accepted_if_the_filter_excludes_it() {
     let server = NatsServer::start("");
     let stream = server.create_stream().await;
     let mut headers = HeaderMap::new();
-    // The stream would take a copy with the same id for a repeat, and not store it.
+    // The stream would discard a copy with the same id as a duplicate.
     headers.insert("Nats-Msg-Id", "m-1");
     let jetstream = server.jetstream().await;
     let stored = jetstream.publish_with_headers("hooks.acme", headers, "hello".into());

@@ -1,4 +1,4 @@
-//! Helpers: a scripted NATS server.
+//! A scripted NATS server for tests that inject faults.
 
 use std::sync::{Arc, Mutex};
 
@@ -12,26 +12,27 @@ use crate::wire::{Frame, read_frame};
 
 #[derive(Default)]
 struct Shared {
-    /// What it says to the next message beside the protocol, instead of an answer.
+    /// The `-ERR` text that the server sends instead of acknowledging the next message.
     error: Mutex<Option<&'static str>>,
-    /// The number of the connection, and the message's id.
+    /// The connection number and the id of each published message.
     published: Mutex<Vec<(usize, String)>>,
     connects: Mutex<Vec<Value>>,
-    /// How many messages must arrive before the first is acknowledged.
+    /// The number of messages that must arrive before the first is acknowledged.
     ack_threshold: Mutex<usize>,
     stalled: watch::Sender<bool>,
-    /// Ends what runs on the connections so far.
+    /// A change to this value closes all open connections.
     closed: watch::Sender<u64>,
 }
 
-/// A server on a loopback port, which acknowledges all messages but the first if it has an error.
+/// A server on a loopback port that acknowledges every message. If it is started with an error, it
+/// sends that error instead of the first acknowledgement.
 pub(crate) struct FakeServer {
     address: String,
     shared: Arc<Shared>,
     accepting: JoinHandle<()>,
 }
 
-/// The challenge that the server greets with.
+/// The authentication challenge in the server's `INFO` greeting.
 pub(crate) const NONCE: &str = "challenge";
 
 impl FakeServer {
@@ -42,11 +43,11 @@ impl FakeServer {
             error: Mutex::new(error),
             ..Shared::default()
         });
-        let of_all = Arc::clone(&shared);
+        let server_state = Arc::clone(&shared);
         let accepting = tokio::spawn(async move {
             for number in 0.. {
                 let (socket, _) = listener.accept().await.unwrap();
-                let shared = Arc::clone(&of_all);
+                let shared = Arc::clone(&server_state);
                 tokio::spawn(async move {
                     let mut closed = shared.closed.subscribe();
                     tokio::select! {
@@ -68,12 +69,12 @@ impl FakeServer {
         self.address.clone()
     }
 
-    /// Every message that came, in order: the number of its connection, and its id.
+    /// Returns the connection number and the id of each message, in order of arrival.
     pub(crate) fn published(&self) -> Vec<(usize, String)> {
         self.shared.published.lock().unwrap().clone()
     }
 
-    /// What clients said of themselves, in order.
+    /// Returns the options of each `CONNECT` frame, in order of arrival.
     pub(crate) fn connects(&self) -> Vec<Value> {
         self.shared.connects.lock().unwrap().clone()
     }
@@ -83,12 +84,12 @@ impl FakeServer {
         *self.shared.ack_threshold.lock().unwrap() = count;
     }
 
-    /// Reads no further, or goes on reading.
+    /// Stops or resumes reading from the connections.
     pub(crate) fn stall(&self, stalled: bool) {
         self.shared.stalled.send_replace(stalled);
     }
 
-    /// Closes every connection there is.
+    /// Closes all open connections.
     pub(crate) fn close_all(&self) {
         self.shared.closed.send_modify(|count| *count += 1);
     }
@@ -115,10 +116,10 @@ async fn serve(mut socket: TcpStream, number: usize, shared: &Shared) -> std::io
     while let Some(bytes) = read_frame(&mut socket).await? {
         let _ = stalled.wait_for(|stalled| !stalled).await;
         let frame = Frame::parse(&bytes);
-        let answer = match frame.verb() {
+        let response = match frame.verb() {
             "CONNECT" => {
-                let said = serde_json::from_slice(&bytes["CONNECT ".len()..]).unwrap();
-                shared.connects.lock().unwrap().push(said);
+                let options = serde_json::from_slice(&bytes["CONNECT ".len()..]).unwrap();
+                shared.connects.lock().unwrap().push(options);
                 continue;
             }
             "PING" => "PONG\r\n".to_owned(),
@@ -148,7 +149,7 @@ async fn serve(mut socket: TcpStream, number: usize, shared: &Shared) -> std::io
             }
             _ => continue,
         };
-        socket.get_mut().write_all(answer.as_bytes()).await?;
+        socket.get_mut().write_all(response.as_bytes()).await?;
     }
     Ok(())
 }

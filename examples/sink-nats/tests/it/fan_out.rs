@@ -1,4 +1,4 @@
-//! Two sinks of one route, under a dispatcher.
+//! Tests a dispatcher route with two sinks that publish to the same stream.
 
 use dispatch_api::plugin::{HostServices, Registry};
 use dispatch_api::routes::NamedSink;

@@ -1,7 +1,7 @@
-//! The sink and the source against servers of its own: real ones, and scripted ones that fail as told.
+//! Integration tests of the sink and the source. Each test starts its own real or scripted server.
 //!
-//! The real ones need the program `nats-server` on the `PATH` (Debian: `apt-get install
-//! nats-server`). Their tests are ignored by default; `-- --ignored` runs them.
+//! Tests with a real server need the program `nats-server` on the `PATH` (Debian:
+//! `apt-get install nats-server`). They are ignored by default; `-- --ignored` runs them.
 
 #![expect(
     clippy::panic,

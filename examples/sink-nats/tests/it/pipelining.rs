@@ -1,4 +1,4 @@
-//! The messages of one source are in flight together and are stored in order.
+//! Tests that the messages of one webhook source are pipelined and stored in order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -75,7 +75,7 @@ async fn the_dispatcher_sends_many_messages_before_the_first_ack() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn the_first_poll_fixes_the_order_across_tasks() {
-    // More than a task's cooperative budget, and than the client's command queue.
+    // This count exceeds both a task's cooperative budget and the client's command queue.
     let hooks = hooks(2_500);
     let server = FakeServer::start(None).await;
     let sink = Arc::new(sink(&server.address(), &json!({"timeout_ms": 60_000})));
@@ -95,7 +95,7 @@ async fn the_first_poll_fixes_the_order_across_tasks() {
     assert_published_in_order(&server, &hooks);
 }
 
-/// A task on an idle runtime is not polled either.
+/// This also covers a task on an idle runtime, which is not polled either.
 #[tokio::test]
 async fn a_delivery_that_is_no_longer_polled_keeps_its_position_and_blocks_no_other() {
     let (hooks, ctx) = (hooks(2), ctx());

@@ -1,4 +1,4 @@
-//! The sink and the source as a host sees them.
+//! Tests the sink and the source through the plugin interfaces that a host uses.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;

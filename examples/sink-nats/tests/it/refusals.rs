@@ -1,4 +1,4 @@
-//! How a real NATS server refuses what the conformance suite does not ask of it.
+//! Tests rejections by a real NATS server that the conformance suite does not cover.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::support::{ctx, envelope, envelope_of, parts, sink};
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn a_user_who_may_not_listen_for_answers_sends_one_message_and_no_more() {
+async fn a_user_who_may_not_subscribe_to_replies_sends_only_one_message() {
     let server = NatsServer::start(
         r#"authorization { users: [
           { user: "deaf", password: "p", permissions: { subscribe: ["nothing"] } }
@@ -58,7 +58,7 @@ async fn a_message_of_exactly_the_servers_maximum_is_stored_and_one_byte_more_is
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn a_stream_that_is_full_and_discards_new_messages_asks_to_wait() {
+async fn a_full_stream_that_discards_new_messages_is_a_retry_after_error() {
     let server = NatsServer::start("");
     for (name, max_messages, max_bytes) in [("few", 1, -1), ("small", -1, 1_000)] {
         let mut stream = server
@@ -81,7 +81,7 @@ async fn a_stream_that_is_full_and_discards_new_messages_asks_to_wait() {
     }
 }
 
-/// A stream of the server at `NATS_URL` has to take `hooks.acme`.
+/// The server at `NATS_URL` must have a stream that matches `hooks.acme`.
 #[tokio::test]
 #[ignore = "needs NATS_URL"]
 async fn a_named_server_stores_a_message() {
@@ -94,14 +94,14 @@ async fn a_named_server_stores_a_message() {
 
 #[tokio::test]
 #[ignore = "needs nats-server"]
-async fn a_check_finds_the_stream_or_says_that_none_takes_the_subject() {
+async fn a_check_finds_the_stream_or_reports_that_none_matches_the_subject() {
     let server = NatsServer::start("");
     server.create_stream().await;
     let deadline = Instant::now() + Duration::from_secs(5);
     for (subject, expected) in [("hooks.{tenant_id}", None), ("nobodys", Some("NoStream"))] {
         let sink = sink(&server.address(), &json!({"subject": subject}));
-        let answer = sink.check(deadline).await.unwrap();
-        let error = answer.err();
+        let result = sink.check(deadline).await.unwrap();
+        let error = result.err();
         assert_eq!(error.as_ref().map(|error| error.code()), expected);
     }
 }

@@ -1,4 +1,4 @@
-//! Helpers of the tests.
+//! Helpers that build sinks and envelopes for the integration tests.
 
 #[path = "../live/server.rs"]
 #[allow(dead_code, reason = "the conformance suites use more of it")]
@@ -14,12 +14,12 @@ use sink_nats::NatsSink;
 
 pub(crate) const SUBJECT: &str = "hooks.acme";
 
-/// The sink of these options, laid over one server and [`SUBJECT`].
+/// Builds a sink for `server` and [`SUBJECT`]. The options in `more` take precedence.
 pub(crate) fn sink(server: &str, more: &Value) -> NatsSink {
     sink_in(&HostServices::new().with_seed(1), server, more)
 }
 
-/// [`sink`], in this host.
+/// Like [`sink`], with the given host services.
 pub(crate) fn sink_in(services: &HostServices, server: &str, more: &Value) -> NatsSink {
     let mut options = json!({"servers": [server], "subject": SUBJECT});
     let members = options.as_object_mut().unwrap();
@@ -56,7 +56,7 @@ pub(crate) fn parts(error: &SinkError) -> (&'static str, Outcome, &str) {
     (error.class().as_str(), error.outcome(), error.code())
 }
 
-/// Waits for something that happens soon, and not for ever.
+/// Awaits `future`, and panics if it takes more than 20 seconds.
 pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(20), future)
         .await

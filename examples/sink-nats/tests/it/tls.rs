@@ -1,4 +1,4 @@
-//! TLS connections.
+//! Tests TLS connections.
 
 use dispatch_api::{Outcome, Sink as _};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
@@ -38,18 +38,18 @@ async fn a_server_is_trusted_by_the_configured_root_alone_and_by_its_name() {
     let error = trusted.deliver(&envelope(), &ctx()).await.unwrap_err();
     assert_eq!(parts(&error).2, "NoStream", "connected and asked");
 
-    let refused = ("transient", Outcome::NotStored, "ConnectFailed");
+    let connect_failed = ("transient", Outcome::NotStored, "ConnectFailed");
     let misnamed = sink(&format!("127.0.0.1:{port}"), &trusting);
     let error = misnamed.deliver(&envelope(), &ctx()).await.unwrap_err();
-    assert_eq!(parts(&error), refused);
+    assert_eq!(parts(&error), connect_failed);
     let untrusting = sink(&format!("tls://localhost:{port}"), &json!({}));
     let error = untrusting.deliver(&envelope(), &ctx()).await.unwrap_err();
-    assert_eq!(parts(&error), refused);
+    assert_eq!(parts(&error), connect_failed);
 
     // Nothing is sent to a server without encryption.
     let plain = FakeServer::start(None).await;
     let encrypting = sink(&plain.address(), &trusting);
     let error = encrypting.deliver(&envelope(), &ctx()).await.unwrap_err();
-    assert_eq!(parts(&error), refused);
+    assert_eq!(parts(&error), connect_failed);
     assert_eq!(plain.connects().len(), 0);
 }

@@ -1,4 +1,4 @@
-//! A plain NATS client that creates and reads streams, apart from the sink.
+//! A plain NATS client that creates and reads streams independently of the sink.
 
 use async_nats::{ConnectOptions, HeaderMap, HeaderValue};
 use base64::Engine as _;
@@ -27,28 +27,28 @@ impl Client {
         Ok(Self(options.connect(address).await?))
     }
 
-    /// Asks the JetStream API, whose answer can have an error.
-    async fn ask(&mut self, api: &str, request: &Value) -> Result<Value, FixtureError> {
+    /// Sends a JetStream API request and returns the response, which may be an error response.
+    async fn call_unchecked(&mut self, api: &str, request: &Value) -> Result<Value, FixtureError> {
         let subject = format!("$JS.API.{api}");
         // Some calls accept only an empty payload.
         let request = match request {
             Value::Null => String::new(),
             request => request.to_string(),
         };
-        let answer = self.0.request(subject, request.into()).await?;
-        Ok(serde_json::from_slice(&answer.payload)?)
+        let response = self.0.request(subject, request.into()).await?;
+        Ok(serde_json::from_slice(&response.payload)?)
     }
 
-    /// Asks the JetStream API, which has to do it.
+    /// Sends a JetStream API request, and fails on an error response.
     async fn call(&mut self, api: &str, request: &Value) -> Result<Value, FixtureError> {
-        let answer = self.ask(api, request).await?;
-        match answer.get("error") {
-            None => Ok(answer),
+        let response = self.call_unchecked(api, request).await?;
+        match response.get("error") {
+            None => Ok(response),
             Some(error) => Err(FixtureError::new(format!("{api}: {error}"))),
         }
     }
 
-    /// Publishes a message to a stream, which has to store it.
+    /// Publishes a message, and fails unless the reply has a stream sequence.
     pub(crate) async fn publish(
         &mut self,
         subject: &str,
@@ -61,18 +61,18 @@ impl Client {
             headers.append(&**name, value);
         }
         let (subject, body) = (subject.to_owned(), Bytes::copy_from_slice(body));
-        let answer = match headers.is_empty() {
+        let response = match headers.is_empty() {
             true => self.0.request(subject, body).await?,
             false => self.0.request_with_headers(subject, headers, body).await?,
         };
-        let answer: Value = serde_json::from_slice(&answer.payload)?;
-        match answer["seq"].as_u64() {
+        let response: Value = serde_json::from_slice(&response.payload)?;
+        match response["seq"].as_u64() {
             Some(_) => Ok(()),
-            None => Err(FixtureError::new(format!("publish: {answer}"))),
+            None => Err(FixtureError::new(format!("publish: {response}"))),
         }
     }
 
-    /// How the server describes a consumer; `None` where there is none.
+    /// Returns the server's description of a consumer, or `None` if it does not exist.
     pub(crate) async fn consumer(
         &mut self,
         stream: &str,
@@ -80,7 +80,7 @@ impl Client {
     ) -> Result<Option<Value>, FixtureError> {
         const NO_CONSUMER: u64 = 10014;
         let api = format!("CONSUMER.INFO.{stream}.{durable}");
-        let info = self.ask(&api, &json!({})).await?;
+        let info = self.call_unchecked(&api, &json!({})).await?;
         match info["error"]["err_code"].as_u64() {
             None => Ok(Some(info)),
             Some(NO_CONSUMER) => Ok(None),
@@ -100,7 +100,7 @@ impl Client {
         self.call(&api, &request).await.map(drop)
     }
 
-    /// How many messages are in a stream.
+    /// Returns the number of messages in a stream.
     pub(crate) async fn count(&mut self, stream: &str) -> Result<usize, FixtureError> {
         let api = format!("STREAM.INFO.{stream}");
         let info = self.call(&api, &json!({})).await?;
@@ -136,10 +136,10 @@ impl Client {
         }
     }
 
-    /// The sequence of the last message of a stream; `None` where there is no stream.
+    /// Returns the sequence of a stream's last message, or `None` if the stream does not exist.
     pub(crate) async fn last(&mut self, stream: &str) -> Result<Option<u64>, FixtureError> {
         let api = format!("STREAM.INFO.{stream}");
-        let info = self.ask(&api, &json!({})).await?;
+        let info = self.call_unchecked(&api, &json!({})).await?;
         Ok(info["state"]["last_seq"].as_u64())
     }
 
@@ -150,8 +150,8 @@ impl Client {
         sequence: u64,
     ) -> Result<Raw, FixtureError> {
         let api = format!("STREAM.MSG.GET.{stream}");
-        let answer = self.call(&api, &json!({ "seq": sequence })).await?;
-        let message = &answer["message"];
+        let response = self.call(&api, &json!({ "seq": sequence })).await?;
+        let message = &response["message"];
         let bytes = |key: &str| -> Result<Bytes, FixtureError> {
             let text = message[key].as_str().unwrap_or_default();
             Ok(Bytes::from(STANDARD.decode(text)?))

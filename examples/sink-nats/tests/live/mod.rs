@@ -1,4 +1,5 @@
-//! What the conformance suites share: servers, and plain requests past whatever is under test.
+//! Helpers that the conformance suites share: servers, a frame parser, and a client that bypasses
+//! the code under test.
 #![allow(dead_code, reason = "each suite uses a part")]
 
 pub(crate) mod client;

@@ -9,26 +9,27 @@ use std::time::Duration;
 use async_nats::jetstream::{self, stream};
 use tempfile::TempDir;
 
-/// One server, on a port and with a store that it keeps over restarts.
+/// A server process whose port and store are preserved across restarts.
 pub(crate) struct NatsServer {
     program: PathBuf,
     port: u16,
-    /// Its configuration and its store.
+    /// Holds the server's configuration, store and log.
     directory: TempDir,
     child: Child,
 }
 
 impl NatsServer {
-    /// Starts one whose configuration also has these lines. Panics if the program is missing.
+    /// Starts a server with additional `configuration` lines. Panics if `nats-server` is not
+    /// installed.
     pub(crate) fn start(configuration: &str) -> Self {
         let program = find_program().expect("nats-server is not on the PATH: install it");
-        // Between the choice of a free port and its use somebody else may take it.
+        // Retry, because another process may take the chosen port before the server binds it.
         (0..10)
             .find_map(|_| Self::try_start(&program, configuration))
             .expect("nats-server finds no port that stays free")
     }
 
-    /// `None` where it ends at once.
+    /// Returns `None` if the server exits before it is ready.
     fn try_start(program: &Path, configuration: &str) -> Option<Self> {
         let directory = tempfile::tempdir().unwrap();
         let port = TcpListener::bind("127.0.0.1:0")
@@ -58,7 +59,6 @@ impl NatsServer {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// The port.
     pub(crate) fn port(&self) -> u16 {
         self.port
     }
@@ -81,13 +81,13 @@ impl NatsServer {
         panic!("nats-server does not listen for routes:\n{}", self.log());
     }
 
-    /// Ends the server as a crash does.
+    /// Kills the server, which simulates a crash.
     pub(crate) fn kill(&mut self) {
         let _ = self.child.kill();
         self.child.wait().unwrap();
     }
 
-    /// Ends the server in order: what it knows is written down.
+    /// Shuts the server down gracefully, so that it persists its state.
     pub(crate) fn stop(&mut self) {
         let ran = Command::new("kill")
             .args(["-TERM", &self.child.id().to_string()])
@@ -96,7 +96,8 @@ impl NatsServer {
         self.child.wait().unwrap();
     }
 
-    /// Starts it again after [`NatsServer::kill`] or [`NatsServer::stop`]: same port, same store.
+    /// Restarts the server after [`NatsServer::kill`] or [`NatsServer::stop`], with the same port
+    /// and store.
     pub(crate) fn restart(&mut self) {
         for _ in 0..10 {
             self.child = spawn(&self.program, &self.directory);
@@ -112,7 +113,7 @@ impl NatsServer {
         jetstream::new(async_nats::connect(self.address()).await.unwrap())
     }
 
-    /// Creates the stream `HOOKS`, which takes `hooks.>`.
+    /// Creates the stream `HOOKS` for the subjects `hooks.>`.
     pub(crate) async fn create_stream(&self) -> stream::Stream {
         self.create_stream_with(|_| {}).await
     }
@@ -131,8 +132,9 @@ impl NatsServer {
         self.jetstream().await.create_stream(config).await.unwrap()
     }
 
-    /// Waits until it greets, which it does once everything of it runs; `false` where it ends
-    /// before. On its port another server may greet.
+    /// Waits for the server's `INFO` greeting, which it sends once it has fully started. Returns
+    /// `false` if the process exits first. The name is checked because another server may have
+    /// taken the port.
     fn is_ready(&mut self) -> bool {
         let name = format!("\"{}\"", name_of(&self.directory));
         for _ in 0..200 {
@@ -178,14 +180,14 @@ fn pause() {
 
 pub(crate) fn find_program() -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
-    // Debian puts it where not every user looks.
+    // Debian installs the server in `/usr/sbin`, which is not on every user's `PATH`.
     std::env::split_paths(&path)
         .chain([PathBuf::from("/usr/sbin"), PathBuf::from("/usr/local/bin")])
         .map(|directory| directory.join("nats-server"))
         .find(|program| program.is_file())
 }
 
-/// A name that no other server has.
+/// Derives a unique server name from the temporary directory.
 fn name_of(directory: &TempDir) -> String {
     let name = directory.path().file_name().unwrap();
     name.to_string_lossy().into_owned()

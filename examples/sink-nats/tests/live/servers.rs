@@ -1,4 +1,4 @@
-//! NATS servers that conformance cases borrow.
+//! A pool of NATS servers for the conformance tests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,8 +9,8 @@ use sink_testkit::conformance::{Destination, FixtureError};
 use super::client::Client;
 use super::server::NatsServer;
 
-/// Who may do what. The sink's own user and another may do everything, one may publish
-/// nothing, and one reads back.
+/// The servers' users. `harbor`, which the sink uses, and `depot` have all permissions. `stranger`
+/// may not publish, and `reader` reads the stored messages back.
 const USERS: &str = r#"authorization { users: [
   { user: "harbor", password: "harbor-s3cret-41c09be77d2f4a" }
   { user: "depot", password: "depot-s3cret-9d07ac15e3b862" }
@@ -18,7 +18,7 @@ const USERS: &str = r#"authorization { users: [
   { user: "reader", password: "reader" }
 ] }"#;
 
-/// The servers that nobody uses now.
+/// The pool of idle servers.
 #[derive(Default)]
 pub(crate) struct Servers(Mutex<Vec<NatsServer>>);
 
@@ -27,7 +27,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Servers {
-    /// A server for one case.
+    /// Takes an idle server for one test, or starts a new one.
     pub(crate) async fn borrow(self: Arc<Self>) -> Result<Borrowed, FixtureError> {
         static CASES: AtomicU64 = AtomicU64::new(1);
         let idle = lock(&self.0).pop();
@@ -43,18 +43,18 @@ impl Servers {
         })
     }
 
-    /// Ends all servers. No case runs any more.
+    /// Stops the idle servers. Call this after the last test has ended.
     pub(crate) fn stop(&self) {
         lock(&self.0).clear();
     }
 }
 
-/// A server of one case, for the next when it is dropped.
+/// A server that one test is using. Dropping it returns the server to the pool.
 pub(crate) struct Borrowed {
     server: Mutex<Option<NatsServer>>,
     pub(crate) servers: Arc<Servers>,
     pub(crate) address: String,
-    /// Tells this case's streams from those of others on the same server.
+    /// Distinguishes this test's streams from those of earlier tests on the same server.
     prefix: String,
 }
 
@@ -63,7 +63,7 @@ impl Borrowed {
         Destination::new(format!("{}{name}", self.prefix))
     }
 
-    /// Creates a stream that takes its own name, with a changed configuration.
+    /// Creates a stream whose only subject is its name. The settings in `more` take precedence.
     pub(crate) async fn create(
         &self,
         name: &str,
@@ -83,7 +83,7 @@ impl Borrowed {
         Ok(destination)
     }
 
-    /// The streams of this case.
+    /// Returns the names of this test's streams.
     pub(crate) async fn streams(&self) -> Result<Vec<String>, FixtureError> {
         let mut client = Client::connect(&self.address).await?;
         let mut names = client.names().await?;
@@ -91,12 +91,11 @@ impl Borrowed {
         Ok(names)
     }
 
-    /// Ends the server, in order or as a crash does, and starts it again on the same port and
-    /// store.
-    pub(crate) fn restart(&self, in_order: bool) {
+    /// Stops the server, gracefully or by killing it, and restarts it with the same port and store.
+    pub(crate) fn restart(&self, is_graceful: bool) {
         let mut server = lock(&self.server);
         let server = server.as_mut().unwrap();
-        match in_order {
+        match is_graceful {
             true => server.stop(),
             false => server.kill(),
         }

@@ -1,4 +1,4 @@
-//! Frames of the NATS protocol, and what a connection says of itself.
+//! Parses frames of the NATS protocol, and tracks a client's user and subscriptions.
 
 use std::collections::HashMap;
 use std::io;
@@ -32,10 +32,10 @@ pub(crate) async fn read_frame(
     Ok(Some(frame.into()))
 }
 
-/// A frame, taken apart.
+/// A parsed frame.
 pub(crate) struct Frame {
     words: Vec<String>,
-    /// The headers of the content, as they are.
+    /// The unparsed header block.
     head: Bytes,
     pub(crate) payload: Bytes,
 }
@@ -59,17 +59,17 @@ impl Frame {
         }
     }
 
-    /// What the frame is: `PUB`, `MSG`, `INFO` and so on.
+    /// Returns the frame's operation, such as `PUB`, `MSG` or `INFO`.
     pub(crate) fn verb(&self) -> &str {
         self.word(0)
     }
 
-    /// A word of the line; empty where there is none.
+    /// Returns a word of the control line, or an empty string if `index` is out of range.
     pub(crate) fn word(&self, index: usize) -> &str {
         self.words.get(index).map_or("", |word| &**word)
     }
 
-    /// The bytes of headers and payload.
+    /// Returns the size of the headers and the payload in bytes.
     pub(crate) fn size(&self) -> usize {
         self.head.len() + self.payload.len()
     }
@@ -93,16 +93,16 @@ pub(crate) fn headers(block: &Bytes) -> Vec<(String, Bytes)> {
     lines.filter_map(header).collect()
 }
 
-/// What a client said of itself: its user, and where it listens for replies.
+/// The user and the subscriptions of one client connection.
 #[derive(Clone, Default)]
 pub(crate) struct Session {
     pub(crate) user: Option<String>,
-    /// The ids of subscriptions by their subjects, without a last `*`.
+    /// Subscription ids by subject, without a trailing `*`.
     subscriptions: HashMap<String, String>,
 }
 
 impl Session {
-    /// Remembers what a frame of the client says, and takes it apart.
+    /// Parses a frame from the client, and records its user or subscription.
     pub(crate) fn sent(&mut self, frame: &Bytes) -> Frame {
         let parsed = Frame::parse(frame);
         match parsed.verb() {
@@ -120,14 +120,17 @@ impl Session {
         parsed
     }
 
-    /// By what the replies to this subject are known. What a consumer delivers has the subject
-    /// that it was published to, so that only a subscription of its own tells.
+    /// Returns the key that matches replies to a request with this reply subject.
+    ///
+    /// If the subject has its own subscription, the key is the subscription id, because a message
+    /// from a consumer carries the subject to which it was published. Otherwise the key is the
+    /// subject.
     pub(crate) fn key(&self, reply_to: &str) -> String {
         let id = self.subscriptions.get(reply_to);
         id.map_or(reply_to, |id| id).to_owned()
     }
 
-    /// The key of a frame of the server.
+    /// Returns the [`Session::key`] of the request to which a server frame replies.
     pub(crate) fn key_of_reply(&self, reply: &Frame) -> String {
         let (subject, id) = (reply.word(1), reply.word(2));
         let mut own = self.subscriptions.iter();
@@ -137,7 +140,7 @@ impl Session {
         }
     }
 
-    /// A reply to a message of the client: a status, if there is one, or a payload.
+    /// Builds the frame that replies to `request`, with an optional status and a payload.
     pub(crate) fn reply(&self, request: &Frame, status: Option<&str>, payload: &[u8]) -> Bytes {
         let subject = request.word(2);
         let shared = subject
