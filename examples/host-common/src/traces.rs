@@ -6,16 +6,13 @@
 use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fmt::Display;
-use std::num::NonZeroUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
 use dispatch_api::__private::{is_deferral, wrap_built};
 use dispatch_api::message::Message;
-use dispatch_api::plugin::{
-    BuiltSink, ConcurrencyLimit, Description, Diagnosis, DrainReport, Guarantees, RateLimitedLog,
-};
+use dispatch_api::plugin::{BuiltSink, InterceptedSink, Interceptor, RateLimitedLog};
 use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use opentelemetry::propagation::TextMapPropagator as _;
 use opentelemetry::trace::{
@@ -27,7 +24,6 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::trace::{self, SdkTracerProvider, SpanData};
-use tokio::time::Instant;
 
 /// The maximum time that an exiting process waits for the collector.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -206,69 +202,33 @@ pub fn process_in(
 /// Wraps a sink so that each attempt gets a span, if tracing is enabled.
 pub fn traced(built: BuiltSink) -> BuiltSink {
     match provider() {
-        Some(_) => wrap_built(built, |sink| Arc::new(Traced(sink))),
+        Some(_) => wrap_built(built, |sink| Arc::new(InterceptedSink::new(sink, Tracing))),
         None => built,
     }
 }
 
-#[derive(Debug)]
-struct Traced(Arc<dyn Sink>);
+struct Tracing;
 
 #[async_trait]
-impl Sink for Traced {
-    async fn deliver(&self, hook: &Envelope, ctx: &DeliveryContext) -> Result<Receipt, SinkError> {
+impl Interceptor for Tracing {
+    async fn deliver(
+        &self,
+        inner: &dyn Sink,
+        hook: &Envelope,
+        ctx: &DeliveryContext,
+    ) -> Result<Receipt, SinkError> {
         let span = SpanBuilder::from_name("ankusa.dispatch.attempt").with_kind(SpanKind::Producer);
         let (mut span, hook) = begin_with(span, hook.clone());
         span.set("ankusa.attempt", i64::from(ctx.attempt_number().get()));
-        if let Some(to) = self.0.describe() {
+        if let Some(to) = inner.describe() {
             span.set("messaging.system", to.protocol);
             span.set("messaging.destination.name", to.address);
         }
-        let result = self.0.deliver(&hook, ctx).await;
+        let result = inner.deliver(&hook, ctx).await;
         if let Err(error) = &result {
             span.set("ankusa.error_class", error.class().as_str());
         }
         span.end(result.as_ref().err().map(SinkError::code));
         result
-    }
-
-    fn durable(&self) -> bool {
-        self.0.durable()
-    }
-
-    fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
-        self.0.inline_max_bytes()
-    }
-
-    fn guarantees(&self) -> Guarantees {
-        self.0.guarantees()
-    }
-
-    fn ordering_key(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Option<String> {
-        self.0.ordering_key(envelope, ctx)
-    }
-
-    fn concurrency_limit(&self) -> ConcurrencyLimit {
-        self.0.concurrency_limit()
-    }
-
-    fn describe(&self) -> Option<Description> {
-        self.0.describe()
-    }
-
-    async fn check(&self, deadline: Instant) -> Option<Result<(), SinkError>> {
-        self.0.check(deadline).await
-    }
-
-    async fn diagnose(&self, deadline: Instant) -> Diagnosis {
-        self.0.diagnose(deadline).await
-    }
-
-    fn flush(&self) {
-        self.0.flush();
-    }
-
-    async fn drain(&self, deadline: Instant) -> DrainReport {
-        self.0.drain(deadline).await
     }
 }

@@ -2,12 +2,11 @@
 
 use std::convert::Infallible;
 use std::error::Error as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dispatch_api::__private::notice_closed_connections;
-use dispatch_api::plugin::{Fingerprint, HostServices, PerRuntime};
+use dispatch_api::plugin::{Fingerprint, HostServices, PerRuntimeClient};
 use http::header::{HeaderValue, PROXY_AUTHORIZATION};
 use http::uri::Scheme;
 use http::{Extensions, Request, Response, Uri};
@@ -15,7 +14,6 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use tokio::time::Instant;
 use tower_service::Service as _;
 
 use crate::connector::{BoxError, Connector, Route, SharedStatusLine};
@@ -25,8 +23,6 @@ use crate::tls::{Tls, TlsFiles};
 /// The time after which an idle connection is closed. It is short because, with one endpoint per
 /// tenant, idle connections dominate the use of memory and file descriptors.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// No request starts on an older connection, so that a busy sink follows a DNS change.
-const MAX_CONNECTION_AGE: Duration = Duration::from_secs(60);
 
 /// Everything that distinguishes one client from another. Headers are per request.
 pub(crate) struct ClientSettings {
@@ -47,13 +43,7 @@ pub(crate) enum Reply {
 /// A connection pool.
 pub(crate) struct SharedClient {
     connector: Connector,
-    /// Created by the first request, and replaced with all its connections when it is too old.
-    pool: PerRuntime<Arc<Mutex<Option<Pool>>>>,
-}
-
-struct Pool {
-    client: Arc<Client<Connector, Full<Bytes>>>,
-    created: Instant,
+    pool: PerRuntimeClient<Arc<Client<Connector, Full<Bytes>>>>,
 }
 
 impl SharedClient {
@@ -94,7 +84,7 @@ impl SharedClient {
             };
             Ok::<_, Infallible>(Self {
                 connector: Connector(Arc::new(route)),
-                pool: PerRuntime::new(),
+                pool: PerRuntimeClient::new(),
             })
         });
         Ok(client)
@@ -112,8 +102,9 @@ impl SharedClient {
                 .headers_mut()
                 .insert(PROXY_AUTHORIZATION, credentials);
         }
-        notice_closed_connections().await;
-        match self.client().request(request).await {
+        let build = || Ok::<_, Infallible>(Arc::new(self.build_client()));
+        let Ok(client) = self.pool.get(build).await;
+        match client.request(request).await {
             Ok(response) => Ok(Reply::Parsed(response)),
             Err(error) => status_of_malformed_response(&error)
                 .map(Reply::Status)
@@ -126,26 +117,16 @@ impl SharedClient {
         self.connector.clone().call(endpoint).await.map(drop)
     }
 
-    fn client(&self) -> Arc<Client<Connector, Full<Bytes>>> {
-        let pool = self.pool.get_or_create(Arc::default);
-        let mut pool = pool.lock().unwrap_or_else(PoisonError::into_inner);
-        pool.take_if(|pool| pool.created.elapsed() >= MAX_CONNECTION_AGE);
-        let pool = pool.get_or_insert_with(|| {
-            let client = Client::builder(TokioExecutor::new())
-                .pool_timer(TokioTimer::new())
-                .pool_idle_timeout(IDLE_TIMEOUT)
-                // Tolerate malformed headers, so that `Retry-After`, the body and the connection
-                // remain usable.
-                .http1_allow_obsolete_multiline_headers_in_responses(true)
-                .http1_allow_spaces_after_header_name_in_responses(true)
-                .http1_ignore_invalid_headers_in_responses(true)
-                .build(self.connector.clone());
-            Pool {
-                client: Arc::new(client),
-                created: Instant::now(),
-            }
-        });
-        Arc::clone(&pool.client)
+    fn build_client(&self) -> Client<Connector, Full<Bytes>> {
+        Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            // Tolerate malformed headers, so that `Retry-After`, the body and the connection
+            // remain usable.
+            .http1_allow_obsolete_multiline_headers_in_responses(true)
+            .http1_allow_spaces_after_header_name_in_responses(true)
+            .http1_ignore_invalid_headers_in_responses(true)
+            .build(self.connector.clone())
     }
 }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_nats::{Message, StatusCode};
-use dispatch_api::__private::RuntimeThread;
+use dispatch_api::plugin::RuntimeThread;
 use dispatch_api::plugin::{Fingerprint, HostServices};
 use dispatch_api::{ErrorClass, SinkError};
 use tokio::sync::{Mutex, MutexGuard};

@@ -1,4 +1,4 @@
-//! Runs the suite against the outbox in the README of `dispatch-api`, over a table in memory.
+//! Runs the suite against the example outbox of `dispatch_api::dispatch`, over a table in memory.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex};
@@ -170,13 +170,13 @@ impl OutboxFixture for Jobs {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_example_of_the_readme_passes() {
+async fn the_documented_example_passes() {
     fn example(text: &str) -> &str {
         let (_, rest) = text.split_once("impl Outbox for Jobs").unwrap();
         rest.split_once("\n}\n").unwrap().0
     }
-    let readme = include_str!("../../../dispatch-api/src/dispatch/jobs_table.md");
-    assert_eq!(example(readme), example(include_str!("tests.rs")));
+    let documented = include_str!("../../../dispatch-api/src/dispatch/jobs_table.md");
+    assert_eq!(example(documented), example(include_str!("tests.rs")));
     play(async || Jobs::default()).await.unwrap();
 }
 

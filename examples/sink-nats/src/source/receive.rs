@@ -8,7 +8,6 @@ use std::time::{Duration, UNIX_EPOCH};
 use async_nats::Message;
 use async_trait::async_trait;
 use bytes::Bytes;
-use dispatch_api::__private::poll_on;
 use dispatch_api::SinkError;
 use dispatch_api::consume::{Delivery, Polled, Poller, Received, SourceError, Subscription};
 use dispatch_api::plugin::{ErrorChain, RateLimitedLog};
@@ -38,7 +37,7 @@ impl NatsSubscription {
         let poll = move |max, wait| Arc::clone(&polled).poll(max, wait);
         let poller = Poller::long_polling(api.settings.timeout, wait, poll);
         Ok(Self {
-            poller: poll_on(poller, api.link.thread.handle()?),
+            poller: poller.with_runtime(api.link.thread.handle()?),
             shared,
         })
     }

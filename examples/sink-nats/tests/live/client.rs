@@ -67,8 +67,9 @@ impl Client {
         };
         let response: Value = serde_json::from_slice(&response.payload)?;
         match response["seq"].as_u64() {
-            Some(_) => Ok(()),
-            None => Err(FixtureError::new(format!("publish: {response}"))),
+            Some(1..) => Ok(()),
+            // An error response has the sequence number 0.
+            _ => Err(FixtureError::new(format!("publish: {response}"))),
         }
     }
 
