@@ -32,7 +32,7 @@ pub(crate) fn parts_of(sink: &Arc<dyn Sink>) -> Vec<Part> {
 }
 
 /// Declares a sink by the counter that its drain closes, which its clones share.
-pub(super) fn declare_sink(in_flight: &InFlight) {
+pub(crate) fn declare_sink(in_flight: &InFlight) {
     declare(|| in_flight.downgrade());
 }
 

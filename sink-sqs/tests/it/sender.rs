@@ -116,7 +116,7 @@ async fn the_trace_attributes_of_a_raw_message_yield_to_its_size() {
         .preflight(&hook, &ctx())
         .unwrap();
     let tight = sink(&server, QUEUE, |it| {
-        it.max_message_bytes = Some(untraced as u64)
+        it.max_message_bytes = Some(untraced as u64);
     });
     let traced = hook.with_trace("00-parent", None);
     assert_eq!(tight.preflight(&traced, &ctx()).unwrap(), untraced);
