@@ -1,4 +1,9 @@
-//! One attempt: stores a large body, waits for its turn, and calls the sink under a timeout.
+//! Runs one delivery attempt: stores a large body in the claim-check store, waits for the earlier
+//! attempts of its ordering key, and calls the sink under a timeout.
+//!
+//! The attempts of a *pipelined* key run concurrently, but make their first call to the sink in
+//! order. A request *departs* when the sink sends it, which can be long after the call if the sink
+//! has a queue of its own.
 
 use std::future::poll_fn;
 use std::num::NonZeroU32;
@@ -25,7 +30,7 @@ use crate::routes::{SinkGuard, TenantRoutes};
 use crate::sink::{Receipt, contained};
 use crate::stop::Stop;
 
-/// What all attempts share.
+/// The services, settings and signals that all attempts of a dispatcher share.
 pub(super) struct Environment {
     pub(super) services: HostServices,
     pub(super) settings: DispatchSettings,
@@ -39,7 +44,8 @@ impl Environment {
         (self.leased_until)().is_some_and(|until| until <= Instant::now())
     }
 
-    /// Returns when running attempts must be abandoned.
+    /// Waits until running attempts must be abandoned, because the shutdown deadline has passed or
+    /// the lease has expired.
     async fn interrupted(&self) {
         let lease_over = async {
             while let Some(until) = (self.leased_until)() {
@@ -58,8 +64,8 @@ impl Environment {
     }
 }
 
-/// A link in the chain that passes the attempts of a pipelined key to the sink in order.
-/// Dropping it before [`Turn::pass`] releases all later attempts of the chain.
+/// A link in the chain that makes the attempts of a pipelined key call the sink in order. If it is
+/// dropped before [`Turn::pass`], all later attempts of the chain end without being sent.
 #[derive(Default)]
 pub(super) struct Turn {
     pub(super) previous: Option<oneshot::Receiver<()>>,
@@ -67,6 +73,8 @@ pub(super) struct Turn {
 }
 
 impl Turn {
+    /// Waits for the previous attempt to pass its turn. Returns `false` if that attempt ended
+    /// without doing so.
     async fn wait(&mut self) -> bool {
         match self.previous.take() {
             Some(previous) => previous.await.is_ok(),
@@ -82,10 +90,10 @@ impl Turn {
     }
 }
 
-/// How an attempt ended.
+/// The result of an attempt.
 pub(super) enum Attempted {
     NotSent,
-    /// Not sent, because the sink cannot accept it for this long.
+    /// The sink deferred the delivery without sending it, and cannot accept it for this long.
     QueueFull(Duration),
     /// The claim-check store failed, and the sink was not called.
     CheckInFailed(SinkError),
@@ -94,10 +102,12 @@ pub(super) enum Attempted {
     Interrupted(Request),
 }
 
+/// The request in which a delivery was sent.
 #[derive(Clone, Copy)]
 pub(super) struct Request {
     pub(super) departed: Instant,
     pub(super) is_batch: bool,
+    /// The concurrency limit of the sink's batcher when the request departed.
     pub(super) batches: Option<BatchLimit>,
 }
 
@@ -107,6 +117,7 @@ pub(super) struct Attempt {
     pub(super) sink: SinkGuard,
     pub(super) forward_headers: Arc<HeaderForwarding>,
     pub(super) ordering_key: Option<Arc<str>>,
+    /// The suffix that makes the deduplication id specific to this sink, if one is needed.
     pub(super) sink_mark: Option<Fingerprint>,
     pub(super) gate: Gate,
 }
@@ -126,7 +137,8 @@ impl Attempt {
             .ticket(&self.sink, &envelope, &first_ctx);
         let (mut first_ctx, mut place) = (Some(first_ctx), None);
         let mut has_overflowed = false;
-        // A second pass sends a claim, which does not overflow.
+        // If the sink rejects the inline message as too large, a second pass sends a claim-check
+        // reference instead. There is no third pass.
         loop {
             // The bodies of one key are stored concurrently; only the sink is called in order.
             let prepared = async {
@@ -187,7 +199,8 @@ impl Attempt {
         let delivering = contained(async {
             let mut delivering = pin!(in_place(place, self.sink.deliver(envelope, &ctx)));
             poll_fn(|cx| {
-                // The sink keeps the order of first polls, unless it defers this delivery.
+                // The sink orders deliveries by their first poll, so the next attempt may proceed
+                // after that, unless this delivery has to be sent again.
                 let polled = delivering.as_mut().poll(cx);
                 let is_deferred = matches!(&polled, Poll::Ready(Err(error))
                     if matches!(error.class(), ErrorClass::RetryAfter(_)));
@@ -198,7 +211,8 @@ impl Attempt {
             })
             .await
         });
-        // Pinned here so that it stays queued until the gate is closed: nothing may overtake it.
+        // The future is pinned here so that an interrupted delivery stays in the sink's queue until
+        // the gate is closed. Otherwise a later delivery could overtake it.
         tokio::pin!(delivering);
         let result = tokio::select! {
             biased;
@@ -249,6 +263,8 @@ impl Attempt {
         }
     }
 
+    /// Whether the delivery must no longer be sent, because it was recalled, a shutdown was
+    /// requested or the lease has expired.
     fn is_withdrawn(&self) -> bool {
         self.gate.is_closed()
             || self.environment.stop.deadline().is_some()
@@ -273,7 +289,8 @@ impl Attempt {
         ctx
     }
 
-    /// Stores a body that the sink takes by reference, and adds the reference to the context.
+    /// Stores the body in the claim-check store if it is too large for the sink, and adds its
+    /// reference to the context.
     async fn check_in(
         &self,
         envelope: &Envelope,
@@ -302,7 +319,8 @@ impl Attempt {
     }
 }
 
-/// Returns `limit` after the request has left. Time in the sink's own queue does not count.
+/// Waits until `limit` has elapsed since the request departed. Time in the sink's own queue does
+/// not count.
 async fn expired(departure: &Departure, limit: Duration) {
     loop {
         sleep(limit).await;

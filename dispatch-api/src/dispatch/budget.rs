@@ -1,4 +1,7 @@
-//! A bound on claimed deliveries and their bytes, which several sinks share.
+//! Limits the number and size of the deliveries that slow or failing lanes may claim together.
+//!
+//! A *lane* is the deliveries of one tenant at one sink. The scheduler gives each lane a *class* by
+//! its latency and its failures.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -6,18 +9,18 @@ use std::sync::Arc;
 /// The estimated size of a hook without its body.
 const HOOK_BYTES: usize = 1_024;
 
-/// An amount of deliveries.
+/// A number of deliveries and their total size.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Load {
-    /// Their number.
+    /// The number of deliveries.
     pub deliveries: usize,
-    /// Their size.
+    /// Their estimated size in bytes.
     pub bytes: usize,
 }
 
 impl Load {
-    /// One delivery with a body of this size.
+    /// Returns the load of one delivery with a body of this size.
     pub(super) fn of(body: usize) -> Self {
         Self {
             deliveries: 1,
@@ -42,12 +45,14 @@ impl Load {
         }
     }
 
-    /// The number of deliveries that fit into this much room. One fits whatever its size.
+    /// Treats the load as free capacity, and returns how many deliveries fit into it. While any
+    /// bytes are free, a delivery of any size fits.
     pub(super) fn fitting(self) -> usize {
         if self.bytes == 0 { 0 } else { self.deliveries }
     }
 
-    /// What is left of `max` for a sink, which holds no more than is left for all others.
+    /// Returns the part of `max` that a sink may still claim. The sink's own deliveries count
+    /// twice, so that it holds no more than remains free for all other sinks.
     pub(super) fn room(max: Self, held: Self, held_by_sink: Self) -> Self {
         let mut room = max;
         room.subtract(held);
@@ -56,24 +61,25 @@ impl Load {
     }
 }
 
-/// The part of all claims that the lanes of a class may hold.
+/// The share of the claim capacity that the lanes of some classes may hold together.
 ///
-/// An outbox serves lanes in an order of its own, and would give the first ones every delivery that
-/// becomes free. While a sink's part is exhausted, each of its lanes is therefore served once before
-/// any is served again.
+/// An outbox serves lanes in an order of its own, and would give all capacity that becomes free to
+/// the first ones. While a sink's share is exhausted, each of its lanes is therefore served once
+/// before any is served again.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     max: Load,
     held: Load,
     sinks: HashMap<Arc<str>, Load>,
-    /// The tenants that must wait for the others, by sink.
+    /// For each sink whose share is exhausted, the tenants that have been served and must wait for
+    /// the others.
     served: HashMap<Arc<str>, HashSet<Arc<str>>>,
-    /// The lanes that the current claim has served.
+    /// The sink and tenant of each delivery that the current claim has added.
     serving: Vec<(Arc<str>, Arc<str>)>,
 }
 
 impl Budget {
-    /// A budget of `eighths` of `total`.
+    /// Creates a budget of `eighths` / 8 of `total`.
     pub(super) fn new(total: Load, eighths: usize) -> Self {
         Self {
             max: Load {
@@ -84,7 +90,8 @@ impl Budget {
         }
     }
 
-    /// Forgets what is held, because the classes of the lanes may have changed.
+    /// Resets the held load, because the classes of the lanes may have changed. The caller counts
+    /// it again with [`Budget::hold`].
     pub(super) fn begin_claim(&mut self) {
         self.held = Load::default();
         self.sinks.clear();
@@ -95,6 +102,7 @@ impl Budget {
         self.sinks.entry(Arc::clone(sink)).or_default().add(load);
     }
 
+    /// Counts a newly claimed delivery, and records that its lane has been served.
     pub(super) fn take(&mut self, sink: &Arc<str>, tenant: &Arc<str>, load: Load) {
         self.hold(sink, load);
         self.serving.push((Arc::clone(sink), Arc::clone(tenant)));
@@ -113,7 +121,7 @@ impl Budget {
         Load::room(self.max, self.held, held_by_sink)
     }
 
-    /// Returns whether a lane that had to wait may now be served.
+    /// Ends a claim. Returns whether a lane that had to wait may now be served.
     pub(super) fn end_claim(&mut self) -> bool {
         let mut served = std::mem::take(&mut self.served);
         let sinks = served.len();

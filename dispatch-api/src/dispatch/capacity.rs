@@ -1,4 +1,8 @@
-//! How much more may be claimed: the memory bounds, narrowed by the scheduler's windows.
+//! Computes how many more deliveries an outbox may add to a claim.
+//!
+//! Three kinds of limit apply: the memory limits in the settings, the budgets that slow or failing
+//! lanes share, and each lane's window. A *lane* is the deliveries of one tenant at one sink, and
+//! its *window* is the number of deliveries that the scheduler lets one claim add to it.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,26 +14,30 @@ use crate::routes::RouteSnapshot;
 
 /// The maximum number of claimed deliveries per sink and tenant.
 const TENANT_DELIVERIES: usize = 1_024;
-/// One sink and tenant may hold all bytes divided by this.
+/// One lane may hold at most `max_inflight_bytes` divided by this.
 const TENANT_BYTES: usize = 4;
-/// A tenant leaves its own number of deliveries, divided by this, to the other tenants.
+/// A lane must leave some of its sink's capacity free for other tenants: the number of deliveries
+/// that it holds, divided by this.
 const TENANT_HEADROOM: usize = 4;
-/// The eighths of all claims that the lanes of these classes may hold together. Two remain for the
-/// fast lanes (Containment), and a lane that hangs or is slow takes none from one that is quicker.
+/// The share of the capacity, in eighths, that the lanes of each group of classes may hold
+/// together. Two eighths remain for the fast lanes, and a hanging or slow lane cannot take the
+/// share of a faster class (the Containment invariant in `docs/guarantees.md`).
 const SHARES: [(&[Class], usize); 3] = [
     (&[Class::Failing], 1),
     (&[Class::Slow, Class::Hanging], 5),
     (&[Class::Hanging], 2),
 ];
 
-/// Capacity only shrinks during a claim. An outbox that skips a delivery for lack of it therefore
-/// skips the later ones too, and keeps their order.
+/// The claimed deliveries of a dispatcher, and the limits on claiming more.
+///
+/// Capacity only shrinks during a claim. An outbox that skips a delivery for lack of capacity
+/// therefore skips the later ones too, which preserves their order.
 #[derive(Debug, Default)]
 pub(super) struct Capacity {
     max: Load,
     held: Load,
     sinks: HashMap<Arc<str>, SinkLoad>,
-    /// One for each of [`SHARES`].
+    /// One budget for each entry of [`SHARES`].
     budgets: [Budget; SHARES.len()],
     /// `None` outside a dispatcher, where each sink gets [`PREFETCH`] deliveries in total.
     routes: Option<Arc<RouteSnapshot>>,
@@ -44,7 +52,7 @@ struct SinkLoad {
     tenants: HashMap<Arc<str>, Load>,
 }
 
-/// The positions of the budgets that limit a class.
+/// Returns the indexes of the budgets that limit a class.
 fn budgets_of(class: Class) -> impl Iterator<Item = usize> {
     (0..SHARES.len()).filter(move |index| SHARES[*index].0.contains(&class))
 }
@@ -85,7 +93,8 @@ impl Capacity {
         }
     }
 
-    /// Returns whether the next claim may find more at once.
+    /// Ends a claim. Returns whether another claim should follow at once, because this one has
+    /// filled a window or a waiting lane may now be served.
     pub(super) fn end_claim(&mut self) -> bool {
         let budgets = self.budgets.iter_mut();
         budgets.fold(self.has_filled_window, |has_more, budget| {
@@ -93,12 +102,13 @@ impl Capacity {
         })
     }
 
-    /// Whether the lanes of a class are waiting for each other's claims.
+    /// Whether a budget is exhausted, so that its lanes are waiting for each other.
     pub(super) fn is_scarce(&self) -> bool {
         self.budgets.iter().any(Budget::is_exhausted)
     }
 
-    /// Whether a shared limit is nearly reached, or that of a lane with deliveries to settle.
+    /// Whether ended deliveries should be settled now to free capacity: a shared limit is nearly
+    /// reached, or the limit of a lane for which `has_ended` is true.
     pub(super) fn needs_settlement(&self, has_ended: impl Fn(&str, &str) -> bool) -> bool {
         let is_near = |held: Load, limit: Load| {
             held.deliveries >= limit.deliveries - limit.deliveries / 4
@@ -124,7 +134,8 @@ impl Capacity {
         self.routes.as_ref()
     }
 
-    /// A sink holds no more than is left for all other sinks, so that something always is.
+    /// Returns how many more deliveries a sink may claim. A sink holds no more than remains free
+    /// for all other sinks, so that some capacity always remains.
     pub(super) fn left_at(&self, sink: &str) -> usize {
         let held = self
             .sinks
@@ -152,11 +163,13 @@ impl Capacity {
         windows.map_or(Window::of(PREFETCH), |windows| windows.of(tenant))
     }
 
+    /// Returns the end of the lane's backlog from which the outbox should claim.
     pub(super) fn end(&self, sink: &str, tenant: &str) -> End {
         self.window(sink, tenant).end
     }
 
-    /// What the lane may claim together with others like it, unless it is a fast lane and no probe.
+    /// Returns the capacity that the lane shares with other slow, failing or probing lanes. Returns
+    /// `None` for a fast lane that is not probing.
     pub(super) fn restricted_room(&self, sink: &str, tenant: &str) -> Option<Load> {
         let windows = self.windows.get(sink)?;
         let window = windows.of(tenant);
@@ -196,13 +209,13 @@ impl Capacity {
             .min(restricted.map_or(usize::MAX, Load::fitting))
     }
 
-    /// The size of the bodies after which [`Capacity::left`] is 0.
+    /// Returns the total size of the bodies that the lane may claim before [`Capacity::left`] is 0.
     pub(super) fn bytes_left(&self, sink: &str, tenant: &str) -> usize {
         let sink = self.sinks.get(sink);
         let at_sink = sink.map(|sink| sink.held).unwrap_or_default();
         let own = sink.and_then(|sink| sink.tenants.get(tenant));
         let own = (self.max.bytes / TENANT_BYTES).saturating_sub(own.map_or(0, |held| held.bytes));
-        // Each delivery takes its own room, and as much again for the other sinks.
+        // As in `left_at`, each delivery counts twice against the sink's capacity.
         own.min(Load::room(self.max, self.held, at_sink).bytes.div_ceil(2))
     }
 
@@ -225,7 +238,7 @@ impl Capacity {
         sink.tenants.entry(tenant).or_default().add(load);
     }
 
-    /// Counts it as settled.
+    /// Frees the capacity of a settled delivery with a body of this size.
     pub(super) fn release(&mut self, name: &str, tenant: Option<&str>, body: usize) {
         let (load, tenant) = (Load::of(body), tenant.unwrap_or_default());
         self.held.subtract(load);

@@ -1,14 +1,15 @@
-//! The clock by which deliveries age.
+//! The clock that measures how long a delivery has been retried.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A smaller difference between two readings counts as time that has passed.
+/// A forward jump of the outbox's clock by at least this much is a *step*: the clock was set. A
+/// smaller jump counts as elapsed time.
 const MIN_STEP_MS: u64 = 60_000;
 
-/// What a clock showed at an instant.
+/// A time in unix milliseconds, and the instant at which it was read.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
     unix_ms: u64,
@@ -26,12 +27,12 @@ impl Reading {
     }
 }
 
-/// Follows the outbox's clock, or else counts from one reading of the wall clock. Setting either of
-/// them forward ages no delivery.
+/// Follows the outbox's clock if the outbox reports one, and otherwise counts from one reading of
+/// the wall clock. Setting either clock forward does not use up a delivery's retry time.
 pub(super) struct RetryClock {
     reading: Reading,
     follows_outbox: bool,
-    /// The times that the last step of the outbox's clock has skipped.
+    /// The range of times that the last step of the outbox's clock skipped.
     skipped: Range<u64>,
 }
 
@@ -56,9 +57,10 @@ impl RetryClock {
         self.reading.extrapolate()
     }
 
+    /// Returns the time that has elapsed since `unix_ms`, without the last step.
     pub(super) fn since(&self, unix_ms: u64) -> Duration {
         let (now, Range { start, end }) = (self.now(), &self.skipped);
-        // A step that was taken back has skipped nothing.
+        // A step does not count if the clock has since been set back.
         let skipped = match unix_ms <= *start && *end <= now + MIN_STEP_MS / 2 {
             true => end - start,
             false => 0,

@@ -1,4 +1,4 @@
-//! `Dispatcher`: claims what is due, delivers it, and settles it.
+//! `Dispatcher`: claims due deliveries from an outbox, delivers them, and settles their results.
 
 use std::fmt;
 use std::sync::Arc;
@@ -108,7 +108,7 @@ impl<O: Outbox> Dispatcher<O> {
         self.controls.open.borrow().clone()
     }
 
-    /// The state of the sinks that were used lately, ordered by name. It lags by about 100 ms.
+    /// The state of the recently used sinks, ordered by name. It lags by about 100 ms.
     #[doc(hidden)]
     #[must_use]
     pub fn report(&self) -> Arc<[SinkReport]> {
@@ -150,7 +150,8 @@ impl<O: Outbox> Dispatcher<O> {
     }
 
     /// Returns the sink's unsent deliveries to the outbox, and claims none until the guard is
-    /// dropped, so that the caller can change them there. They are released shortly after this call.
+    /// dropped, so that the caller can change them there. They are released shortly after this
+    /// call.
     pub fn hold(&self, sink: impl Into<Arc<str>>) -> Hold {
         let (sink, holds) = (sink.into(), self.controls.holds.clone());
         holds.send_modify(|held| held.push(Arc::clone(&sink)));
@@ -200,7 +201,7 @@ impl<O: Outbox> Dispatcher<O> {
             tokio::select! {
                 biased;
                 _ = self.routes.drain(stop.deadline().unwrap_or_else(Instant::now)) => {}
-                // It may have come nearer.
+                // A later shutdown request may have set an earlier deadline.
                 () = stop.deadline_passed() => {}
             }
         };

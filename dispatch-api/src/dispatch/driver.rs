@@ -1,5 +1,8 @@
-//! The dispatcher's loop. It alternates between settling and claiming, and keeps the request slots
-//! filled while it waits for the outbox.
+//! The dispatcher's main loop.
+//!
+//! Each *round* settles the deliveries that have ended and then claims new ones. While the loop
+//! waits for the outbox, it keeps handling events and starting attempts, so that the sinks stay
+//! busy.
 
 use std::collections::{BTreeSet, HashMap};
 use std::error::Error;
@@ -22,25 +25,27 @@ use crate::rate_limited_log::RateLimitedLog;
 use crate::routes::{DeliveryOptions, RouteSnapshot, TenantRoutes, telemetry};
 use crate::sink::Ordering;
 
-/// The delay after a failed call of the outbox. It doubles up to the maximum.
+/// The backoff after a failed call to the outbox. It doubles up to the maximum.
 const OUTBOX_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_OUTBOX_BACKOFF: Duration = Duration::from_secs(5);
-/// The shortest time between two reports, and what each sink or failing lane in one adds to it.
+/// The minimum time between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+/// Each sink or failing lane in a report delays the next report by this much.
 const REPORT_INTERVAL_PER_ENTRY: Duration = Duration::from_micros(100);
 
-/// How a host observes and controls a running dispatcher.
+/// The channels through which a host observes and controls a running dispatcher.
 #[derive(Default)]
 pub(super) struct Controls {
     pub(super) open: watch::Sender<Vec<OpenBreaker>>,
     pub(super) report: watch::Sender<Arc<[SinkReport]>>,
     pub(super) rate_shares: watch::Sender<RateShares>,
     pub(super) requests: watch::Sender<Vec<RetryAt>>,
-    /// The sink of each live hold.
+    /// The sink of each `Hold` that has not been dropped.
     pub(super) holds: watch::Sender<Vec<Arc<str>>>,
     pub(super) paused: watch::Sender<bool>,
 }
 
+/// The arguments of a call to `Dispatcher::retry_at`.
 pub(super) struct RetryAt {
     pub(super) sink: Arc<str>,
     pub(super) tenant: Arc<str>,
@@ -148,7 +153,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
         }
     }
 
-    /// Until when the deliveries that have ended wait for others to share their settlement, if they do.
+    /// Returns the time until which settlement is postponed, so that several successful deliveries
+    /// share one call to the outbox. Returns `None` if it is not postponed.
     fn settlement_delay(&self) -> Option<Instant> {
         let until = self
             .settled_at
@@ -205,7 +211,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 claim.assume_ordered(&sink);
             }
         }
-        // With peers the backlog moves minutes later, which is too long to wait.
+        // With peers, a backlog moves only after `route_patience`. That can be minutes, which is
+        // too long to hold back a new sink.
         let moves_late = claim.has_peers && !self.environment.settings.route_patience.is_zero();
         if claim.moves_backlogs || moves_late {
             self.needs_round |= self.handover.cancel();
@@ -299,7 +306,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
         telemetry::in_flight(self.claim.capacity.in_flight());
     }
 
-    /// Repeats a settlement until it succeeds or the deadline of a stop has passed.
+    /// Retries a settlement until it succeeds or the shutdown deadline passes. Returns whether it
+    /// succeeded.
     async fn store(&mut self, ended: &[Ended<O::Key>]) -> bool {
         let mut backoff = OUTBOX_BACKOFF;
         while let Err(error) = self.serve_until(self.outbox.settle(ended)).await {
@@ -380,12 +388,13 @@ impl<'a, O: Outbox> Driver<'a, O> {
         }
     }
 
-    /// Catches up with the routes and the lease, which other tasks change.
+    /// Reloads the routes and the lease, which other tasks change.
     fn observe(&mut self) {
         if self.swaps.has_changed().unwrap_or(false) {
             self.load_routes();
         }
-        // A lease that was not seen renewed in time may have lapsed, even if there is a new one.
+        // If the last known expiry has passed, the lease may have lapsed, even if the outbox now
+        // reports a later one.
         if self
             .leased_until
             .is_some_and(|until| until <= Instant::now())
@@ -398,7 +407,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
     fn load_routes(&mut self) {
         self.swaps.mark_unchanged();
         if self.is_stopping() {
-            // The sinks are draining, and may send what they have queued.
+            // Keep the old routes: their sinks are draining, and may send what they have queued.
             return;
         }
         let (old, new, now) = (&self.snapshot, self.routes.snapshot(), Instant::now());
@@ -406,7 +415,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             self.executor.scheduler.probe_failing(now);
         }
         let mut changed = Vec::from_iter(new.changed_sinks(old));
-        // Shared sinks are the first to get a metric label.
+        // Metric labels are limited, and shared sinks get theirs before the tenants' own sinks.
         changed.sort_by_key(|sink| new.owner(sink).is_some());
         let scheduler = &mut self.executor.scheduler;
         let removed = changed.iter().filter(|name| !new.has_sink(name));
@@ -514,7 +523,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
 
 impl<O: Outbox> Drop for Driver<'_, O> {
     fn drop(&mut self) {
-        // Attempts are aborted one by one. A sink must not send a later one without an earlier one.
+        // Attempts are aborted one by one. Recall them all first, so that a sink cannot send a
+        // later delivery after an earlier one was aborted.
         self.executor.scheduler.recall(None, None);
     }
 }

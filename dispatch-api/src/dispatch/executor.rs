@@ -24,7 +24,7 @@ use crate::error::{Outcome, SinkError};
 use crate::routes::{NamedSink, RouteSnapshot, SinkGuard, Target, TenantRoutes, UNROUTED};
 use crate::sink::{ConcurrencyLimit, Guarantees, Ordering};
 
-/// The minimum delay of a lane whose sink's own queue is full.
+/// The minimum time for which a tenant's deliveries wait after the sink's own queue was full.
 const MIN_FULL_DELAY: Duration = Duration::from_millis(10);
 
 pub(super) struct Executor<K> {
@@ -41,6 +41,7 @@ pub(super) struct Executor<K> {
     pub(super) report: DrainReport,
 }
 
+/// A claimed delivery, as the payload of a scheduler job.
 pub(super) struct Claimed<K> {
     /// Boxed, because it is large and moves through several queues.
     delivery: Box<DueDelivery<K>>,
@@ -72,10 +73,12 @@ impl PipelineId {
     }
 }
 
-/// The running attempts of a pipelined key.
+/// The running attempts of an ordering key whose deliveries run concurrently but must call the sink
+/// in order.
 #[derive(Default)]
 struct Pipeline {
     running: usize,
+    /// Signals that the most recent attempt has passed its turn.
     tail: Option<oneshot::Receiver<()>>,
 }
 
@@ -95,7 +98,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
         }
     }
 
-    /// Queues a claimed delivery and returns the ordering of its sink, or ends it if it has no route.
+    /// Queues a claimed delivery and returns the ordering of its sink. If the delivery has no
+    /// usable route, ends it and returns `None`.
     pub(super) fn accept(
         &mut self,
         delivery: DueDelivery<K>,
@@ -244,7 +248,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
         }
     }
 
-    /// The suffix of the deduplication id, if the hook may reach the sink's scope a second time.
+    /// Returns a suffix for the deduplication id if the hook may reach the sink's deduplication
+    /// scope a second time, because the delivery has moved or another sink has the same scope.
     fn sink_mark(&self, delivery: &DueDelivery<K>, sink: &SinkGuard) -> Option<Fingerprint> {
         let scope = sink.guarantees().dedup_scope?;
         let is_needed =
@@ -294,7 +299,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
     fn joined(&mut self, joined: Result<Finished<K>, JoinError>) {
         match joined.map_err(JoinError::try_into_panic) {
             Ok(finished) => self.finish(finished),
-            // Panics of a delivery are contained; any other would leave its hook claimed forever.
+            // A sink's panic is caught inside the attempt. Any other panic must propagate, or its
+            // delivery would stay claimed forever.
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
             // The runtime is shutting down.
             Err(Err(_)) => {}
@@ -371,7 +377,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
             .attempted(&delivery.sink, delivery.envelope.tenant_id(), Some(&error));
         let failure = self.policy.failed(&mut delivery, request, error);
         let end = if self.routes.has_replaced(sink, delivery.address()) {
-            // The failure says nothing about the sink that has this name now.
+            // The sink was replaced during the attempt, so the failure must not count against its
+            // replacement.
             self.scheduler.finish(permit, Verdict::Released, now);
             failure.end_after_swap()
         } else {
@@ -420,7 +427,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
     }
 }
 
-/// Whether the sink has the destination that the delivery was handed out for, if any.
+/// Whether the target has the destination for which the delivery was claimed. True if the outbox
+/// did not specify one.
 fn is_for<K>(delivery: &DueDelivery<K>, target: &Target) -> bool {
     delivery.destination.is_none() || delivery.destination == target.sink.named.destination
 }

@@ -12,13 +12,15 @@ use super::capacity::Capacity;
 use super::scheduler::{PREFETCH, Window, Windows};
 use crate::routes::UNROUTED;
 
-/// A failed claim may have missed a backlog, but a lasting fault of one lane must not block sinks.
+/// After this many failed claims in a row, the handover proceeds anyway. A failed claim may have
+/// missed a backlog, but a lasting fault of one lane must not block the new sinks.
 const MAX_FAILED_CLAIMS: u32 = 10;
 
 #[derive(Default)]
 pub(super) struct Handover {
+    /// The new sinks that are held back.
     sinks: HashSet<Arc<str>>,
-    /// The tenants whose backlog is still moving. `None` until a claim has shown them all.
+    /// The tenants whose backlog is still moving. `None` until a claim has found all of them.
     tenants: Option<HashSet<Arc<str>>>,
     failed_claims: u32,
 }
@@ -29,11 +31,12 @@ impl Handover {
         self.tenants = None;
     }
 
-    /// Returns whether a handover was in progress.
+    /// Ends the handover. Returns whether one was in progress.
     pub(super) fn cancel(&mut self) -> bool {
         !std::mem::take(self).sinks.is_empty()
     }
 
+    /// Keeps the next claim from adding deliveries of the held-back sinks and tenants.
     pub(super) fn close_windows(&self, windows: &mut HashMap<Arc<str>, Windows>) {
         for sink in &self.sinks {
             let windows = windows

@@ -1,4 +1,4 @@
-//! The rate-limited log of what fails at which sink.
+//! Logs failed deliveries and circuit breaker changes, with a rate limit for each kind of event.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,13 +14,14 @@ const MOST_KINDS: usize = 1_024;
 /// Logs each kind of failure of a sink at once, and then at most once a minute.
 #[derive(Default)]
 pub(super) struct FailureLog {
-    /// By sink, code, and what comes next.
+    /// Keyed by sink, error code and the action that follows, such as `retrying`.
     kinds: HashMap<(Arc<str>, String, &'static str), RateLimitedLog>,
+    /// Limits how often `kinds` is cleared when it is full.
     resets: RateLimitedLog,
 }
 
 impl FailureLog {
-    /// A delivery failed, with this end.
+    /// Logs a delivery that ended with an error. Other ends are ignored.
     pub(super) fn failed<K>(&mut self, delivery: &DueDelivery<K>, end: &End) {
         let (error, pause, then) = match end {
             End::Retry(pause, error) => (error, Some(*pause), "retrying"),
@@ -70,11 +71,11 @@ impl FailureLog {
         }
     }
 
-    /// The number of such events since the last log line, if another line is due.
+    /// Counts an event. If a log line is due, returns the number of such events since the last one.
     fn due(&mut self, sink: &Arc<str>, code: &str, then: &'static str) -> Option<u64> {
         let kind = (Arc::clone(sink), code.to_owned(), then);
         if self.kinds.len() >= MOST_KINDS && !self.kinds.contains_key(&kind) {
-            // Starting over keeps old kinds from hiding new ones forever.
+            // Clear the map, so that old kinds do not suppress new ones forever.
             self.resets.due()?;
             self.kinds.clear();
         }

@@ -1,4 +1,4 @@
-//! `MemoryOutbox`: an outbox that forgets everything when the process ends.
+//! `MemoryOutbox`: an outbox in memory, whose contents are lost when the process ends.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Bound;
@@ -12,7 +12,7 @@ use super::outbox::{Claim, DueDelivery, End, Ended, Outbox, OutboxError};
 use super::run::{Release, RunId};
 use crate::envelope::{Envelope, EnvelopeId};
 
-/// When a delivery is due, and a number that rises with each that is accepted.
+/// A delivery's position in its queue: its due time, then its number in the order of acceptance.
 type Place = (Instant, u64);
 
 /// An in-memory [`Outbox`], for tests and for hooks that are persisted elsewhere.
@@ -31,15 +31,17 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct State {
-    /// By sink and tenant.
+    /// The unclaimed deliveries, by sink and tenant.
     queues: BTreeMap<(Arc<str>, Option<String>), Queue>,
     claimed: HashMap<(Arc<str>, Place), Claimed>,
     strict: StrictKeys,
     /// The sinks of each hook that has deliveries left, and how many are left.
     hooks: HashMap<EnvelopeId, (Vec<Arc<str>>, usize)>,
     accepted: u64,
+    /// The number of deliveries that have been claimed so far.
     handed_out: u64,
-    /// `wait` looks for what is due later than this.
+    /// The last claim saw every delivery that was due by this time, so `wait` looks only for later
+    /// ones.
     seen: Option<Instant>,
     dead: Vec<Ended<Place>>,
 }
@@ -53,9 +55,10 @@ struct Claimed {
 #[derive(Debug)]
 struct Queue {
     waiting: BTreeMap<Place, DueDelivery<Place>>,
-    /// The places of the deliveries that were never tried.
+    /// The positions of the deliveries that were never attempted.
     untried: BTreeSet<Place>,
-    /// How many deliveries had been handed out when it had its last turn.
+    /// The value of `State::handed_out` when this queue was last served. The queue with the lowest
+    /// value is served first.
     turn: u64,
 }
 
@@ -75,7 +78,8 @@ impl Queue {
     }
 }
 
-/// The ordering keys of strict sinks that have a pending delivery.
+/// The ordering keys that have pending deliveries at sinks with strict order. Only the oldest
+/// delivery of a key, its *head*, may be claimed.
 #[derive(Debug, Default)]
 struct StrictKeys {
     /// The key of each head, by sink and acceptance number.
@@ -92,7 +96,7 @@ struct StrictKey {
 }
 
 impl StrictKeys {
-    /// Returns the delivery if it may be handed out, and otherwise holds it behind its key's head.
+    /// Returns the delivery if it may be claimed, and otherwise stores it behind its key's head.
     fn admit(
         &mut self,
         due: DueDelivery<Place>,
@@ -175,7 +179,7 @@ impl MemoryOutbox {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing is left half done under this lock.
+        // Every change under the lock is complete, so the state is valid after a panic.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -201,7 +205,7 @@ impl State {
     }
 
     fn insert(&mut self, due: DueDelivery<Place>) {
-        // The last claim did not see it.
+        // The last claim did not see this delivery, so `wait` must not skip it.
         self.seen = self.seen.filter(|seen| *seen < due.key.0);
         let tenant = due.envelope.tenant_id().map(str::to_owned);
         let queue = self.queues.entry((Arc::clone(&due.sink), tenant));
@@ -235,7 +239,7 @@ impl State {
             End::Dead(_) => self.dead.push(ended.clone()),
             End::Moved(to, error) => {
                 let (had, _) = self.hooks.entry(delivery.envelope.id()).or_default();
-                // Its own sink did not get it, and may take it again when it is back.
+                // The old sink did not receive the hook, so the hook may move back to it later.
                 had.retain(|sink| *sink != delivery.sink);
                 let new = to.iter().filter(|sink| !had.contains(sink));
                 let new: Vec<_> = new.map(Arc::clone).collect();
@@ -281,7 +285,7 @@ impl Outbox for MemoryOutbox {
         } = &mut *state;
         let mut queues: Vec<_> = queues.iter_mut().collect();
         queues.sort_by_cached_key(|(_, queue)| (queue.turn, queue.first()));
-        // By turns, until nobody has anything left that fits.
+        // Serve the queues round-robin, until none has a due delivery that fits.
         while !queues.is_empty() {
             queues.retain_mut(|((sink, tenant), queue)| {
                 let is_due = queue.first().is_some_and(|(due, _)| due <= now);
@@ -334,7 +338,7 @@ impl Outbox for MemoryOutbox {
         };
         let pushed = self.shared.pushed.notified();
         match next {
-            // Either way something may be due.
+            // A delivery may be due after either the timeout or a push.
             Some(next) => _ = timeout_at(next, pushed).await,
             None => pushed.await,
         }

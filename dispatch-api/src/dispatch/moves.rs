@@ -16,14 +16,14 @@ const MAX_REMOVED_SINKS: usize = 1_024;
 
 #[derive(Default)]
 pub(super) struct Moves {
-    /// By hook and new sink.
+    /// The pending deliveries that have moved, by hook and new sink.
     pending: BTreeSet<(EnvelopeId, Arc<str>)>,
-    /// The last destination of each removed sink, which tells a rename from a move.
+    /// The last destination of each removed sink, which distinguishes a rename from a move.
     removed: HashMap<Arc<str>, Arc<str>>,
 }
 
 impl Moves {
-    /// `routes` are the last that had the sink.
+    /// Records the destination of a removed sink. `routes` is the last snapshot that had the sink.
     pub(super) fn sink_removed(&mut self, sink: &Arc<str>, routes: &RouteSnapshot) {
         if self.removed.len() >= MAX_REMOVED_SINKS {
             self.removed.clear();

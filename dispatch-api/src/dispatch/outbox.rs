@@ -1,4 +1,4 @@
-//! `Outbox`: where deliveries wait until they are due.
+//! `Outbox`: the storage of pending deliveries, and the types that it exchanges with a dispatcher.
 
 use std::collections::{BTreeSet, HashMap};
 use std::error::Error;
@@ -92,7 +92,7 @@ pub struct Claim<K> {
     pub(super) capacity: Capacity,
     /// The options of the sinks that require strict order.
     pub(super) strict: HashMap<Arc<str>, DeliveryOptions>,
-    /// The sinks that are known not to order.
+    /// The sinks that are known not to preserve order.
     pub(super) unordered: BTreeSet<Arc<str>>,
     order_revision: u64,
     pub(super) paused: BTreeSet<Arc<str>>,
@@ -108,7 +108,8 @@ pub struct Claim<K> {
     due: Vec<DueDelivery<K>>,
 }
 
-// Part of the public API. A claim only reads the routes that it refers to, and calls no sink.
+// These impls are part of the public API. They hold because a claim only reads the routes that it
+// refers to, and calls no sink.
 impl<K: UnwindSafe> UnwindSafe for Claim<K> {}
 impl<K: RefUnwindSafe> RefUnwindSafe for Claim<K> {}
 
@@ -119,7 +120,7 @@ pub(super) struct Recall {
     pub(super) tenant: Option<Arc<str>>,
 }
 
-/// Unique in the process, because an outbox can outlive its dispatcher.
+/// Returns a revision that is unique in the process, because an outbox can outlive its dispatcher.
 fn new_order_revision() -> u64 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     NEXT.fetch_add(1, atomic::Ordering::Relaxed)
@@ -181,13 +182,14 @@ impl<K> Claim<K> {
     /// all the failing ones before them.
     #[must_use]
     pub fn wants_newest(&self, sink: &str, tenant: Option<&str>) -> bool {
-        // The lane may have learned this before its sink was replaced.
+        // The scheduler may have chosen the newest end before an ordered sink replaced the old one.
         !self.is_ordered(sink)
             && self.capacity.end(sink, tenant.unwrap_or_default()) == scheduler::End::Newest
     }
 
-    /// If the tenant is slow or failing, returns the capacity that all such tenants share at the sink.
-    /// An outbox that reads for several tenants before it calls [`push`](Claim::push) needs this.
+    /// If the tenant is slow or failing, returns the capacity that all such tenants share at the
+    /// sink. An outbox that reads for several tenants before it calls [`push`](Claim::push) needs
+    /// this.
     #[doc(hidden)]
     #[must_use]
     pub fn restricted_room(&self, sink: &str, tenant: Option<&str>) -> Option<Load> {
@@ -276,7 +278,8 @@ impl<K> Claim<K> {
 
     /// Reports whether another dispatcher may have had other routes when the deliveries were read.
     /// If not, the backlog of a removed sink does not wait for
-    /// [`route_patience`](DispatchSettings::route_patience). Until this is called, peers are assumed.
+    /// [`route_patience`](DispatchSettings::route_patience). Until this is called, peers are
+    /// assumed.
     pub fn set_has_peers(&mut self, has_peers: bool) {
         self.has_peers = has_peers;
     }
@@ -305,17 +308,19 @@ impl<K> Claim<K> {
         self.moves_backlogs = true;
     }
 
-    /// Reports the present on the clock that the outbox uses for [`Tries`]. Call it in every claim.
-    /// Otherwise the dispatcher counts from the wall time at its start.
+    /// Reports the current time on the clock that the outbox uses for [`Tries`]. Call it in every
+    /// claim. Otherwise the dispatcher counts from the wall time at its start.
     #[doc(hidden)]
     pub fn set_time(&mut self, unix_ms: u64) {
         self.time = Some(Reading::now(unix_ms));
     }
 
-    /// Lets successful deliveries share a settlement, until this long after the previous one. Any other
-    /// result, a shortage of capacity or a stop ends the wait. It applies until the next claim.
+    /// Lets successful deliveries share a settlement, until this long after the previous one. Any
+    /// other result, a shortage of capacity or a shutdown ends the wait. The interval applies until
+    /// the next claim.
     ///
-    /// Do not call it while a delivery to an ordered sink is claimed: the next one of its key would wait.
+    /// Do not call this method while a delivery to an ordered sink is claimed, because the next
+    /// delivery of its key would have to wait.
     #[doc(hidden)]
     pub fn set_settlement_interval(&mut self, interval: Duration) {
         self.settlement_interval = interval;
@@ -411,8 +416,9 @@ impl<K> DueDelivery<K> {
         self
     }
 
-    /// Sets the [destination](crate::routes::NamedSink::with_destination) for which the delivery was
-    /// claimed. If that changes before the attempt starts, the delivery ends as [`End::NotTried`].
+    /// Sets the [destination](crate::routes::NamedSink::with_destination) for which the delivery
+    /// was claimed. If that changes before the attempt starts, the delivery ends as
+    /// [`End::NotTried`].
     #[doc(hidden)]
     #[must_use]
     pub fn with_destination(mut self, destination: Arc<str>) -> Self {

@@ -1,4 +1,5 @@
-//! Turns the result of an attempt into a verdict for the scheduler and an end for the outbox.
+//! Applies the retry policy: turns a failed attempt into a `Verdict`, which updates the scheduler,
+//! and an `End`, which the outbox stores. Also ends the deliveries that have no route.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -17,9 +18,10 @@ use crate::sink::Receipt;
 
 /// How long a hook is retried after an error [with a grace period](SinkError::with_grace_period).
 const GRACE_PERIOD: Duration = Duration::from_secs(300);
-/// The longest backoff behind an open breaker, which needs a hook that is due for its next probe.
+/// The maximum backoff while a circuit breaker is open, because its next probe needs a hook that is
+/// due.
 const PROBE_BACKOFF: Duration = MAX_DELAY.saturating_mul(3);
-/// The recovery time that even the shortest outage may have.
+/// Jitter may lengthen a backoff up to this much, however short the outage has been.
 const MIN_RECOVERY: Duration = Duration::from_secs(2);
 /// The backoff of a hook that waits for a route.
 const ROUTE_BACKOFF: Duration = Duration::from_secs(3);
@@ -39,11 +41,11 @@ pub(super) struct Policy {
 pub(super) struct Failure {
     pub(super) verdict: Verdict,
     pub(super) error: SinkError,
-    /// What remains of the error's grace period.
+    /// The remainder of the error's grace period.
     grace: Duration,
-    /// `None`: the retry policy allows no further attempt.
+    /// The delay before the next attempt, or `None` if the retry policy allows no further one.
     backoff: Option<Duration>,
-    /// The longest backoff if its own breaker is open.
+    /// The maximum backoff if the circuit breaker of the hook's lane or destination is open.
     probe_backoff: Duration,
 }
 
@@ -57,7 +59,7 @@ impl Policy {
         }
     }
 
-    /// Returns what remains of the grace period of a counted attempt's error.
+    /// Returns the remainder of the error's grace period. Call it after [`Policy::count`].
     fn grace(&self, tries: &mut Tries, error: &SinkError) -> Duration {
         if !error.has_grace_period() {
             tries.grace_at = Some(0);
@@ -67,7 +69,7 @@ impl Policy {
         if tries.grace_at == Some(0) {
             tries.grace_at = Some(now);
         }
-        // A pause moves `first_at` forward.
+        // Pausing a sink moves `first_at` forward, so the later of the two times applies.
         let since = tries.grace_at.max(tries.first_at).unwrap_or(now);
         GRACE_PERIOD.saturating_sub(self.clock.since(since))
     }
@@ -129,7 +131,9 @@ impl Policy {
             _ => PROBE_BACKOFF,
         };
 
-        // Such errors dead-letter at once, so each one counts until the breaker stops the losses.
+        // A `Config` error without a grace period dead-letters its hook at once. Each one therefore
+        // counts toward the breaker, even on a retry or in a batch, so that the breaker opens soon
+        // and stops further dead letters.
         let is_final_config = error.class() == ErrorClass::Config && !error.has_grace_period();
         let request = request.filter(|_| settings.breaker && error.code() != CLAIM_CHECK_MISSING);
         let first_attempt = Instant::now()
@@ -215,7 +219,8 @@ impl Policy {
 }
 
 impl Failure {
-    /// The end if the sink was replaced during the attempt: its successor is tried at once.
+    /// Returns the end of a delivery whose sink was replaced during the attempt. If a retry is
+    /// allowed, it is due at once.
     pub(super) fn end_after_swap(self) -> End {
         match self.backoff {
             Some(_) => End::Retry(Duration::ZERO, self.error),
@@ -223,6 +228,8 @@ impl Failure {
         }
     }
 
+    /// Returns the end of the delivery. `is_ordered` is true if the scheduler preserves the order
+    /// of its key, and `opened` is the circuit breaker that is open for it, if any.
     pub(super) fn end(self, is_ordered: bool, opened: Option<Opened>) -> End {
         let Some(mut backoff) = self.backoff else {
             return End::Dead(self.error);

@@ -1,4 +1,4 @@
-//! What a dispatcher tells its host about its sinks.
+//! The reports in which a dispatcher describes the state of its sinks to its host.
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
@@ -66,7 +66,7 @@ impl SinkReport {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct LaneReport {
-    /// Empty if the hooks have no tenant.
+    /// The tenant's id, which is empty if the hooks have no tenant.
     pub tenant: Arc<str>,
     /// The effect of the failures on its deliveries.
     pub state: LaneState,
@@ -110,7 +110,7 @@ pub enum Limit {
 pub struct RateUse {
     /// The tenant, if the sink is a template.
     pub tenant: Option<Arc<str>>,
-    /// When its attempts so far no longer count against the limit.
+    /// The time at which the dispatcher's attempts so far stop counting against the limit.
     pub until: Instant,
 }
 
@@ -128,7 +128,7 @@ impl Default for RateShares {
 }
 
 impl RateShares {
-    /// The same number for every sink.
+    /// Creates shares in which every rate limit is divided among `nodes` dispatchers.
     #[must_use]
     pub fn new(nodes: NonZeroU32) -> Self {
         Self {

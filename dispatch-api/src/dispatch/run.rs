@@ -1,4 +1,5 @@
-//! Tells an in-memory outbox when the run that claimed from it has ended.
+//! Releases the deliveries that a dispatcher has claimed from an in-memory outbox when its run
+//! ends.
 
 use std::fmt;
 use std::sync::Weak;
@@ -7,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RunId(u64);
 
-/// An outbox whose claims no lease or restart would release.
+/// An outbox that has no lease expiry or restart to release its claimed deliveries.
 pub(super) trait Release: Send + Sync {
     /// Makes the deliveries that the run has not settled pending again.
     fn release(&self, run: RunId);

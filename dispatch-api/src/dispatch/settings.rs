@@ -8,7 +8,8 @@ use crate::message::Origin;
 use crate::retry::RetryPolicy;
 
 const DEFAULT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Lets a sink report its own timeout, which says more than the dispatcher's.
+/// Added to a sink's timeout, so that the sink reports its own timeout error, which is more
+/// specific than the dispatcher's.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 
 /// The settings of a [`Dispatcher`](super::Dispatcher).

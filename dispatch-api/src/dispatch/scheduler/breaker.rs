@@ -1,7 +1,9 @@
-//! A circuit breaker over a set of members: the hooks of a tenant, or the tenants of a sink.
+//! A circuit breaker over a set of *members*: the hooks of a tenant, or the tenants of a sink.
 //!
-//! While it is closed, each failing member is evidence once. From then on it is a *suspect* with a
-//! backoff of its own. While it is open, every request is a probe, and all follow one schedule.
+//! While the breaker is closed, each failing member counts once as *evidence* toward opening it. A
+//! member that has failed is a *suspect*, and has a backoff of its own; any other is *fresh*. While
+//! the breaker is open, every request is a *probe*. Probes are sent in rounds, with a delay between
+//! two rounds, until one succeeds.
 
 use std::time::Duration;
 
@@ -18,13 +20,13 @@ pub(in crate::dispatch) const MIN_DELAY: Duration = Duration::from_secs(1);
 /// With [`MAX_PROBES`] in a round, a long outage costs about 32 requests per minute.
 pub(in crate::dispatch) const MAX_DELAY: Duration = Duration::from_secs(15);
 const MAX_PROBES: usize = 8;
-/// A success says something about its destination for this long.
+/// For this long, a success counts as a sign that its destination works.
 pub(super) const RECENT: Duration = Duration::from_secs(10);
 
-/// What the members of a breaker are.
+/// The kind of member whose failures a breaker counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Members {
-    /// A run of them may be poison.
+    /// Consecutive failures may be *poison* hooks, which always fail, and not an outage.
     Hooks,
     Tenants,
 }
@@ -42,29 +44,32 @@ pub(super) struct Breaker {
     has_suspect_probe: bool,
 }
 
-/// Nothing is sent before `until`. After it, probes are sent until one succeeds.
+/// The state of an open breaker. Nothing is sent before `until`. After it, probes are sent until
+/// one succeeds.
 #[derive(Clone, Copy, Debug)]
 struct Open {
     since: Instant,
     until: Instant,
     cause: Cause,
-    /// The failed probes that start the next delay, at least.
+    /// The minimum number of failed probes before the next delay.
     min_probes: usize,
-    /// It has had a delay of at least [`MIN_DELAY`].
+    /// Whether the breaker has been open, or will be, for at least [`MIN_DELAY`]. Only then is it
+    /// reported to operators.
     is_outage: bool,
 }
 
+/// The reason why a breaker is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
     Failures,
     Throttle,
-    /// A probe after failures was throttled.
+    /// Failures opened the breaker, and then a probe was throttled.
     Both,
-    /// Another dispatcher opened it, possibly for a throttle.
+    /// Another dispatcher opened the breaker, possibly for a throttle.
     Adopted,
 }
 
-/// The terms on which a breaker admits a delivery.
+/// Whether a breaker admits a delivery normally or as a probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
     Normal,
@@ -76,14 +81,15 @@ pub(super) enum Admission {
 #[derive(Clone, Copy, Debug)]
 pub(in crate::dispatch) struct Evidence {
     pub(in crate::dispatch) hook: EnvelopeId,
-    /// The hook's first attempt, if this was a later one.
+    /// The time of the hook's first attempt, if the failed attempt was a retry.
     pub(in crate::dispatch) failing_since: Option<Instant>,
     pub(in crate::dispatch) departed: Instant,
-    /// Failures with the same departure time were one request, and count once.
+    /// If true, failures with the same departure time were one request, and count once.
     pub(in crate::dispatch) is_batch: bool,
-    /// The hook becomes a dead letter unless a breaker is open, at once or after a grace period.
+    /// The error is a `Config` error. Unless a breaker is open, the hook is dead-lettered, at once
+    /// or after a grace period.
     pub(in crate::dispatch) is_config: bool,
-    /// It has no grace period.
+    /// The error is a `Config` error without a grace period.
     pub(in crate::dispatch) is_final: bool,
     /// The shortest delay that a breaker may open with.
     pub(in crate::dispatch) min_delay: Duration,
@@ -91,6 +97,7 @@ pub(in crate::dispatch) struct Evidence {
 }
 
 impl Breaker {
+    /// Returns a copy in which no probe is running.
     pub(super) fn without_probes(&self) -> Self {
         Self {
             has_fresh_probe: false,
@@ -99,7 +106,8 @@ impl Breaker {
         }
     }
 
-    /// A suspect's probe never delays a fresh member's.
+    /// Returns `None` if the member may not send a request now. A suspect's probe never delays that
+    /// of a fresh member.
     pub(super) fn admit(&self, is_suspect: bool, now: Instant) -> Option<Admission> {
         match self.open {
             None => Some(Admission::Normal),
@@ -147,11 +155,13 @@ impl Breaker {
             return;
         }
         self.failures.clear();
-        // So soon after an outage has ended, good hooks among poison are likelier than another.
+        // Just after a success has closed the breaker, more poison hooks are likelier than a new
+        // outage, so probe through them without a delay.
         let is_relapse = members == Members::Hooks
             && self.open.is_none()
             && self.closed_at.is_some_and(|at| now - at < RECENT);
-        // It depends on time and not on the number of probes, so forced probes do not lengthen it.
+        // The delay depends on the length of the outage and not on the number of probes, so forced
+        // probes do not lengthen it.
         let delay = (outage / OUTAGE_DIVISOR).min(MAX_DELAY);
         let (delay, min_probes) = match is_relapse {
             true => (Duration::ZERO, 4 * MAX_PROBES),
@@ -169,6 +179,9 @@ impl Breaker {
         });
     }
 
+    /// Whether a failure counts. It does not if its request is already counted, if it departed
+    /// before the current round of probes, or, while the breaker is closed, if its hook is already
+    /// counted or a later request has succeeded.
     fn is_new(&self, evidence: &Evidence) -> bool {
         let Evidence {
             hook,
@@ -188,7 +201,7 @@ impl Breaker {
         }
     }
 
-    /// Opens for at least `delay`, and longer as the throttling goes on.
+    /// Opens the breaker for at least `delay`, and for longer as the throttling continues.
     pub(super) fn throttled(&mut self, delay: Duration, now: Instant) {
         let since = self.opened_at().unwrap_or(now);
         let until = now + delay.max(((now - since) / OUTAGE_DIVISOR).min(MAX_DELAY));
@@ -206,7 +219,8 @@ impl Breaker {
         });
     }
 
-    /// Opens until a future instant, ends the delay for a past one, and closes for `None`.
+    /// If `at` is in the future, opens the breaker until then. A past instant ends the delay of an
+    /// open breaker, and `None` closes the breaker.
     pub(super) fn retry_at(&mut self, at: Option<Instant>, now: Instant) {
         match (at, &mut self.open) {
             (None, _) => self.close(),
@@ -254,7 +268,8 @@ impl Breaker {
         self.open.map(|open| open.until)
     }
 
-    /// The end of its delay, or else the latest failure that counts toward opening it.
+    /// Returns the end of the delay if the breaker is open, and otherwise the departure of the
+    /// latest failure that counts toward opening it.
     pub(super) fn troubled_at(&self) -> Option<Instant> {
         self.until()
             .or(self.failures.last().map(|last| last.departed))
@@ -273,7 +288,7 @@ impl Breaker {
         self.until().filter(|until| now < *until)
     }
 
-    /// The time of the next probe, for operators. A brief delay is not an outage.
+    /// Returns the time of the next probe, for operators. A brief delay is not reported.
     pub(super) fn reported_until(&self) -> Option<Instant> {
         self.open
             .filter(|open| open.is_outage)

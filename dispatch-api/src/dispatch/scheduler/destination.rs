@@ -1,4 +1,8 @@
-//! One instance of a sink: its lanes, and the request slots, limits and breaker that they share.
+//! Schedules the jobs of one *destination*: a sink, or one tenant's instance of a template.
+//!
+//! A destination has a lane for each tenant. The lanes share its request slots, its rate limit and
+//! its circuit breaker. The parent module defines these terms, and `docs/scheduler.md` explains the
+//! rules.
 
 mod probes;
 
@@ -19,14 +23,15 @@ use super::{DestinationId, Job, Permit, Started, Verdict};
 use crate::adaptive::{INITIAL_LIMIT, Sample};
 use crate::dispatch::report::Limit;
 
-/// A request is overdue after this multiple of the best lane's latency, plus the margin, and at the
-/// latest after the timeout divided by it.
+/// A request is *overdue* after this multiple of the best lane's latency plus `OVERDUE_MARGIN`, and
+/// at the latest after the sink's timeout divided by this factor.
 const OVERDUE_FACTOR: u32 = 4;
 const OVERDUE_MARGIN: Duration = Duration::from_millis(100);
-/// A lane that takes longer than this claims as a slow lane even if there is no better one at its
-/// destination: claims are shared with all other destinations (Containment).
+/// A lane whose requests take longer than this claims as a slow lane, even if its destination has
+/// no faster one, because all destinations share the claim capacity (Containment).
 const SLOW_TO_CLAIM: Duration = Duration::from_millis(750);
-/// With fewer slots, keeping one free would cost more than a fifth of the throughput.
+/// A fast lane leaves one slot free only if there are at least this many. With fewer, that would
+/// cost more than a fifth of the throughput.
 const MIN_SLOTS_TO_RESERVE: usize = 5;
 
 pub(super) struct Destination<T> {
@@ -37,15 +42,16 @@ pub(super) struct Destination<T> {
     pub(super) limiter: Limiter,
     pub(super) slots: Slots,
     yardstick: Yardstick,
-    /// A lane that keeps hanging has started out of turn, so the next one must wait for its turn.
+    /// A lane that keeps hanging has started out of turn, so the next such lane must wait for its
+    /// turn.
     has_skipped_turn: bool,
 }
 
-/// What the lanes of a destination are compared with.
+/// The reference values with which the lanes of a destination are compared to classify them.
 #[derive(Clone, Copy, Default)]
 struct Yardstick {
     best_latency: Option<Duration>,
-    /// A request that takes longer is overdue, whatever the other lanes take.
+    /// A request that takes longer than this is overdue, whatever the latency of the other lanes.
     ceiling: Duration,
     /// When a lane that has not hung last succeeded.
     clean_success: Option<Instant>,
@@ -55,6 +61,7 @@ struct Yardstick {
 }
 
 impl Yardstick {
+    /// Returns the overdue threshold that follows from the best lane's latency, if that is known.
     fn relative(self) -> Option<Duration> {
         Some(self.best_latency? * OVERDUE_FACTOR + OVERDUE_MARGIN)
     }
@@ -67,13 +74,15 @@ impl Yardstick {
         self.has_several_lanes && lane.cost(now) > self.overdue()
     }
 
-    /// A slow lane's request says something about the destination only if no faster one ran beside it.
+    /// Whether a request may adjust the adaptive limit. A slow lane's request may do so only if no
+    /// faster lane has succeeded since it departed.
     fn is_representative(self, is_slow: bool, departed: Instant) -> bool {
         !is_slow || self.fast_success < Some(departed)
     }
 
     fn class<T>(self, lane: &Lane<T>, now: Instant) -> Class {
-        // If all lanes have hung, the destination was at fault (Recovery).
+        // A lane is blamed for hanging only if another has succeeded since. If all lanes have hung,
+        // the destination was at fault (Recovery).
         let has_hung = lane.has_hung(now) && lane.hung_at < self.clean_success;
         match lane.health {
             Health::Hanging(_) => Class::Hanging,
@@ -97,7 +106,7 @@ impl<T> Destination<T> {
         }
     }
 
-    /// The same evidence and limits, without any jobs.
+    /// Returns a copy with the same failure history and limits, but without any jobs.
     pub(super) fn without_jobs(&self, now: Instant) -> Self {
         let lanes = self.lanes.iter();
         let lanes = lanes.map(|(tenant, lane)| (Arc::clone(tenant), lane.without_jobs(now)));
@@ -112,11 +121,13 @@ impl<T> Destination<T> {
         copy
     }
 
+    /// Returns the tenant's lane, which is created if necessary, and marks it as active.
     pub(super) fn lane(&mut self, tenant: &Arc<str>, now: Instant) -> &mut Lane<T> {
         self.active.insert(Arc::clone(tenant));
         if !self.yardstick.has_several_lanes && self.lanes.keys().any(|other| other != tenant) {
             self.yardstick.has_several_lanes = true;
-            // The trouble of the only lane may have lowered the limit.
+            // Until now there was only one lane, whose failures may have lowered the adaptive
+            // limit.
             if self.limiter.slots() < Some(INITIAL_LIMIT) {
                 self.limiter.restart(now);
             }
@@ -194,7 +205,9 @@ impl<T> Destination<T> {
         None
     }
 
-    /// An adaptive limit can fall below the requests that slow lanes have already started.
+    /// Returns the number of slots, or `None` if the sink limits itself. An adaptive limit can fall
+    /// below the number of requests that slow lanes have already started, so it is raised to leave
+    /// the fast lanes their quarter.
     fn usable_slots(&self) -> Option<usize> {
         let slots = self.limiter.slots()?;
         Some(match self.limiter.adaptive {
@@ -203,13 +216,15 @@ impl<T> Destination<T> {
         })
     }
 
-    /// Whether a lane that works is waiting. Lanes leave their queue only when it is their turn.
+    /// Whether a working lane has a job that waits for a slot. A queued lane may have no job,
+    /// because lanes leave their queue only when it is their turn.
     fn has_waiting_lane(&self) -> bool {
         let mut lanes = self.slots.waiting().filter_map(|name| self.lanes.get(name));
         lanes.any(|lane| lane.has_ready() && lane.health.is_working())
     }
 
-    /// The error names the limit that keeps a lane from starting.
+    /// Starts a job of the first lane in turn that may have a slot. If there is none, returns the
+    /// limit that holds a lane back, if any.
     fn start_in_turn(
         &mut self,
         id: &DestinationId,
@@ -252,8 +267,9 @@ impl<T> Destination<T> {
         Err(limit)
     }
 
-    /// Starts the lane that began to hang last, which is the most likely to have recovered. A short
-    /// outage must not cost a round of all the lanes that hang (Recovery).
+    /// Starts a job of the lane that began to hang last, which is the most likely to have
+    /// recovered. After a short outage, a lane then need not wait for a request of every other
+    /// hanging lane (Recovery).
     fn start_out_of_turn(&mut self, id: &DestinationId, now: Instant) -> Option<Started<T>> {
         let lanes = self.slots.hanging().filter_map(|tenant| {
             let lane = self.lanes.get(tenant)?;
@@ -270,8 +286,9 @@ impl<T> Destination<T> {
         Some(started)
     }
 
-    /// Beside other lanes, a lane takes another slot only while it holds fewer than are free. One that
-    /// is known to be fast may take all but one, in case it turns slow (Containment).
+    /// Whether the lane may take another slot. If there are other lanes, it may do so only while it
+    /// holds fewer slots than are free. A lane that is known to be fast may take all but one, which
+    /// stays free in case the lane turns slow (Containment).
     fn is_within_share(&self, lane: &Lane<T>, now: Instant) -> bool {
         let slots = self.usable_slots();
         let Some(slots) = slots.filter(|_| self.yardstick.has_several_lanes) else {
@@ -282,7 +299,8 @@ impl<T> Destination<T> {
             Class::Fast if lane.latency.is_some() && !lane.is_suspect(now) => {
                 lane.running() + usize::from(slots >= MIN_SLOTS_TO_RESERVE) < slots
             }
-            // It is as slow as the best lane, and would otherwise leave half of the slots idle.
+            // This lane is about as fast as the best one, so all lanes are slow. The general rule
+            // would leave half of the slots idle.
             Class::Slow
                 if !lane.is_suspect(now) && Some(lane.cost(now)) <= self.yardstick.relative() =>
             {
@@ -352,7 +370,8 @@ impl<T> Destination<T> {
         self.update_turn(&permit.tenant, now);
     }
 
-    /// Applies a verdict to the smallest scope that explains it.
+    /// Updates the state of the lane and of the destination with a job's verdict. A failure affects
+    /// the smallest scope that explains it.
     fn learn(&mut self, permit: &Permit, verdict: Verdict, now: Instant, released: &mut Vec<T>) {
         let Some(lane) = self.lanes.get_mut(&permit.tenant) else {
             return;
@@ -411,14 +430,15 @@ impl<T> Destination<T> {
         }
     }
 
-    /// The latencies of slow lanes look like a queue, and must not take the slots of the others.
+    /// Sets the floor of the adaptive limit. The latency of a slow lane looks like queueing at the
+    /// destination, and must not reduce the slots of the other lanes.
     fn set_has_slow_lane(&mut self, has_slow_lane: bool) {
         if let Some(adaptive) = &mut self.limiter.adaptive {
             adaptive.set_floor(if has_slow_lane { INITIAL_LIMIT } else { 1 });
         }
     }
 
-    /// Learns from the time that a failed request took.
+    /// Updates the lane's latency and health, and the adaptive limit, after a failed request.
     fn record_failure(
         &mut self,
         permit: &Permit,
@@ -434,7 +454,7 @@ impl<T> Destination<T> {
         lane.record_latency(took);
         let is_timeout = took > self.yardstick.ceiling;
         let is_late = took > self.yardstick.overdue();
-        // A later request that has succeeded says more than this one.
+        // The lane is not hanging if a request that departed later has succeeded.
         let has_recovered = lane.breaker.has_succeeded_since(evidence.departed);
         let event = Event::Failed {
             departed: evidence.departed,
@@ -452,7 +472,7 @@ impl<T> Destination<T> {
         if let (Some(adaptive), Some(sample)) = (&mut self.limiter.adaptive, permit.sample)
             && (self.yardstick).is_representative(permit.class != Class::Fast, evidence.departed)
         {
-            // One tenant's trouble must not take the slots of the others.
+            // One tenant's failures must not reduce the slots of the others.
             let floor = match self.yardstick.has_several_lanes {
                 true => INITIAL_LIMIT,
                 false => 1,
@@ -492,7 +512,8 @@ impl<T> Destination<T> {
         visit(&mut self.outage.breaker);
     }
 
-    /// Forgets what the lanes have cost at an earlier destination.
+    /// Resets the latencies and the adaptive limit, which were measured at a sink that has since
+    /// been replaced.
     pub(super) fn forget_latencies(&mut self, now: Instant) {
         self.yardstick.best_latency = None;
         self.limiter.restart(now);
@@ -502,7 +523,8 @@ impl<T> Destination<T> {
         }
     }
 
-    /// Adds its lanes to the windows of their sink. Returns whether the next claim must ask again.
+    /// Adds the windows of the lanes to those of their sink. Returns whether the destination is
+    /// still active, so that the next claim must call this again.
     pub(super) fn fill_windows(
         &mut self,
         id: &DestinationId,
@@ -551,15 +573,17 @@ impl<T> Destination<T> {
         !self.active.is_empty() || is_open
     }
 
-    /// When a job that cannot start now may be able to.
+    /// Returns the next time at which a probe or a rate-limited job may start.
     pub(super) fn next_start(&self, now: Instant) -> Option<Instant> {
         let at = [self.outage.next_probe(now), self.limiter.next_token(now)];
         at.into_iter().flatten().min()
     }
 
-    /// Drops idle lanes. Returns whether anything is left to remember.
+    /// Drops the lanes that have been idle for long. Returns whether the destination still has
+    /// state that must be kept.
     ///
-    /// A failing lane that is idle only because it cannot claim must not count as untried again.
+    /// A failing lane is kept while it may be idle only because it cannot claim. Otherwise it would
+    /// count as untried again.
     pub(super) fn sweep(&mut self, are_claims_scarce: bool, now: Instant) -> bool {
         let troubled_at = self.outage.breaker.troubled_at();
         let is_troubled = troubled_at.is_some_and(|at| now < at + FAILURE_MEMORY);

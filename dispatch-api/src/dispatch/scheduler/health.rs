@@ -1,14 +1,14 @@
-//! What the results of its requests say about a lane.
+//! Tracks whether a lane is working, failing or hanging, from the results of its requests.
 
 use tokio::time::Instant;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Health {
-    /// It is untried, or its last request succeeded.
+    /// The lane is untried, or its last request succeeded.
     #[default]
     Working,
     Failing(Failures),
-    /// Its last request failed after a long time.
+    /// The lane's last request was overdue when it failed.
     Hanging(Failures),
 }
 
@@ -16,7 +16,8 @@ pub(super) enum Health {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Failures {
     pub(super) since: Instant,
-    /// A request that left after the first failure has failed too, or the breaker has opened.
+    /// A request that departed after the first failure has failed too, or the lane was throttled,
+    /// or its breaker has opened.
     pub(super) are_repeated: bool,
     pub(super) has_config_error: bool,
 }
@@ -24,10 +25,11 @@ pub(super) struct Failures {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Event {
     Succeeded,
-    /// A request ended in time, and says nothing else about the lane.
+    /// The lane is no longer hanging, but its failures still count.
     Responded,
     Failed {
         departed: Instant,
+        /// The request was overdue.
         is_late: bool,
         is_config: bool,
         /// The lane was throttled, or its breaker is open.

@@ -1,4 +1,8 @@
-//! The claimed deliveries of one tenant at one sink, and the evidence about them.
+//! A *lane*: the claimed deliveries (*jobs*) of one tenant at one sink, with their latency, health
+//! and circuit breaker.
+//!
+//! To *rewind* a lane is to release its queued jobs, so that they are claimed again in their old
+//! order. To *recall* it also takes back the jobs that wait in the sink's own queue.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -28,11 +32,11 @@ pub(super) struct Lane<T> {
     /// For each serial key that has a job ready or running, the jobs behind that one.
     blocked: BTreeMap<Arc<str>, VecDeque<Ready<T>>>,
     order: Order,
-    /// Jobs are being released. Later ones are not accepted, or they would overtake those.
+    /// The lane is releasing its jobs. New jobs are released too, or they would overtake those.
     is_rewinding: bool,
     started_since_claim: usize,
     reading: Reading,
-    /// The end that the last claim was asked to read.
+    /// The end of the backlog from which the last claim was to read.
     claimed_from: End,
     /// When a job last finished.
     progress_at: Instant,
@@ -42,15 +46,15 @@ pub(super) struct Lane<T> {
     running: VecDeque<Instant>,
     /// The hook that the latest throttle hit.
     throttled_hook: Option<EnvelopeId>,
-    /// Its place among the lanes that wait for a slot.
+    /// The lane's position among those that wait for a slot.
     pub(super) turn: Option<Turn>,
-    /// The place that it had when it last started a job.
+    /// The position that the lane had when it last started a job.
     pub(super) last_turn: Option<Turn>,
     /// The sink's own queue is full until then.
     pub(super) full_until: Option<Instant>,
     /// The request latency. It rises at once and falls gradually.
     pub(super) latency: Option<Duration>,
-    /// When the last request that failed after a long time departed.
+    /// When the last request that hung departed. A request *hangs* if it fails after a long time.
     pub(super) hung_at: Option<Instant>,
     pub(super) health: Health,
     pub(super) last_failure: Option<Box<Failure>>,
@@ -58,7 +62,7 @@ pub(super) struct Lane<T> {
     pub(super) gate: Gate,
 }
 
-/// What keeps the order of a lane's jobs.
+/// The component that preserves the order of a lane's jobs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Order {
     None,
@@ -68,6 +72,7 @@ enum Order {
 
 pub(super) struct Ready<T> {
     pub(super) job: Job<T>,
+    /// The end of the backlog from which the job was claimed.
     pub(super) end: End,
 }
 
@@ -105,7 +110,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// The same evidence, without any jobs.
+    /// Returns a copy with the same latency and failure history, but without any jobs.
     pub(super) fn without_jobs(&self, now: Instant) -> Self {
         Self {
             order: self.order,
@@ -188,13 +193,15 @@ impl<T> Lane<T> {
         self.reading.failed(end);
     }
 
-    /// Records that a failed request took long.
+    /// Records that a request failed after a long time.
     pub(super) fn hung(&mut self, end: End, departed: Instant) {
         self.hung_at = Some(departed);
         self.reading.hung(end);
     }
 
-    /// `is_sink_working`: another lane has succeeded since the hook first failed.
+    /// Opens the lane's breaker after a throttle, unless the throttle concerns only one hook.
+    /// `is_sink_working` is true if a lane of the destination has succeeded since the hook first
+    /// failed.
     pub(super) fn throttled(
         &mut self,
         throttle: Throttle,
@@ -202,7 +209,7 @@ impl<T> Lane<T> {
         is_sink_working: bool,
         now: Instant,
     ) {
-        // A throttle that keeps hitting one hook while others succeed is not the lane's.
+        // A throttle that keeps hitting one hook while others succeed must not delay the lane.
         let is_same_hook = self
             .throttled_hook
             .replace(evidence.hook)
@@ -245,8 +252,8 @@ impl<T> Lane<T> {
         }
     }
 
-    /// How many deliveries the next claim may add: enough to refill every request slot until the
-    /// claim after it, or else the next probe.
+    /// Returns how many deliveries the next claim may add: enough to refill every request slot
+    /// until the claim after it or, if the breaker is open, enough for the next probe.
     pub(super) fn window(&mut self, prefetch: usize, now: Instant) -> usize {
         let started = std::mem::take(&mut self.started_since_claim);
         if self.is_rewinding || self.blocked_until(now).is_some() {
@@ -268,7 +275,7 @@ impl<T> Lane<T> {
         }
     }
 
-    /// The end from which the next claim reads.
+    /// Chooses the end of the backlog from which the next claim reads.
     pub(super) fn end(&mut self) -> End {
         self.claimed_from = match self.order {
             Order::None => self.reading.next,
@@ -287,18 +294,21 @@ impl<T> Lane<T> {
         self.latency = Some(decayed.max(sample));
     }
 
-    /// How long its next request is expected to take: its latency, or the age of its oldest request.
+    /// Returns how long the next request is expected to take: the lane's latency, or the age of its
+    /// oldest running request if that is greater.
     pub(super) fn cost(&self, now: Instant) -> Duration {
         let age = self.running.front().map(|oldest| now - *oldest);
         self.latency.max(age).unwrap_or_default()
     }
 
-    /// Whether a failure of the lane would be no news.
+    /// Whether the lane has failed or hung recently, so that another failure would be no evidence
+    /// against its destination.
     pub(super) fn is_suspect(&self, now: Instant) -> bool {
         self.breaker.is_failing() || !self.health.is_working() || self.has_hung(now)
     }
 
-    /// Whether it has waited since its last request for as long as it had been failing then.
+    /// Whether the time since the lane's last request is at least as long as the lane had been
+    /// failing before it.
     pub(super) fn is_probe_overdue(&self, now: Instant) -> bool {
         let is_overdue = |since: Instant| now - self.progress_at >= self.progress_at - since;
         self.health
@@ -326,7 +336,7 @@ impl<T> Lane<T> {
         !self.is_idle() || now - self.progress_at < Duration::from_secs(1)
     }
 
-    /// Whether it has no jobs, and nothing keeps it from taking some.
+    /// Whether the lane has no jobs, and nothing prevents it from claiming some.
     pub(super) fn is_at_rest(&self, now: Instant) -> bool {
         self.is_idle()
             && !self.is_rewinding

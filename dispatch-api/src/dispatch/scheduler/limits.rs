@@ -1,4 +1,5 @@
-//! The concurrency and rate limits of a destination, and which of them holds it back.
+//! Enforces the concurrency and rate limits of a destination, and tracks which of them delays its
+//! deliveries.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use crate::departure::BatchLimit;
 use crate::dispatch::report::Limit;
 use crate::routes::RateLimit;
 
-/// The time over which a limit must have been reached to be reported.
+/// The time constant of the moving average in `Limiter::waiting_share`.
 const WAITING_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +22,7 @@ pub(in crate::dispatch) enum Concurrency {
     Unlimited,
 }
 
-/// What the options of a sink ask for.
+/// The limits that a sink's options specify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::dispatch) struct Limits {
     pub(in crate::dispatch) concurrency: Concurrency,
@@ -34,7 +35,7 @@ pub(in crate::dispatch) struct Limits {
 pub(super) struct Limiter {
     pub(super) limits: Limits,
     pub(super) adaptive: Option<Box<AdaptiveLimit>>,
-    /// What the sink's batcher last reported.
+    /// The concurrency limit that the sink's batcher last reported.
     batches: Option<BatchLimit>,
     /// How many dispatchers share a cluster-wide rate limit.
     pub(super) nodes: NonZeroU32,
@@ -78,7 +79,7 @@ impl Limiter {
         self.limits = limits;
     }
 
-    /// Forgets what it has learned about the destination.
+    /// Resets the adaptive limit and the batcher's last report.
     pub(super) fn restart(&mut self, now: Instant) {
         self.batches = None;
         if let Some(adaptive) = &mut self.adaptive {
@@ -86,7 +87,7 @@ impl Limiter {
         }
     }
 
-    /// The number of request slots. `None`: the sink limits itself.
+    /// Returns the number of request slots, or `None` if the sink limits itself.
     pub(super) fn slots(&self) -> Option<usize> {
         match self.limits.concurrency {
             Concurrency::Fixed(slots) => Some(slots),
@@ -94,7 +95,8 @@ impl Limiter {
         }
     }
 
-    /// The limit on requests in flight, whoever enforces it.
+    /// Returns the limit on requests in flight, whether the scheduler or the sink's batcher
+    /// enforces it.
     pub(super) fn concurrency(&self) -> Option<usize> {
         self.slots().or(self.batches.map(|batches| batches.limit))
     }
@@ -116,6 +118,8 @@ impl Limiter {
         (!wait.is_zero()).then(|| now + wait)
     }
 
+    /// Reduces the bucket to one token if other dispatchers share the rate limit, because they may
+    /// have used the burst already.
     pub(super) fn forgo_shared_burst(&mut self, now: Instant) {
         let is_shared = self.limits.rate.is_some_and(|rate| rate.is_shared) && self.nodes.get() > 1;
         if let Some(rate) = self.rate().filter(|_| is_shared) {

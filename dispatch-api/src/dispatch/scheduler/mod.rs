@@ -1,6 +1,19 @@
 //! Decides which claimed delivery is sent next, and how many more may be claimed.
 //!
-//! A state machine without I/O, tasks or a clock. `docs/scheduler.md` explains its rules.
+//! The scheduler is a state machine without I/O, tasks or a clock. `docs/scheduler.md` explains its
+//! rules. A capitalized word in parentheses, such as (Containment), names the invariant in
+//! `docs/guarantees.md` that a rule serves.
+//!
+//! # Terms
+//!
+//! - A *job* is a claimed delivery. To *release* it is to return it to the outbox untried.
+//! - A *destination* is a sink, or one tenant's instance of a template.
+//! - A *lane* is the jobs of one tenant at one destination.
+//! - A *slot* is the right to have one request in flight at a destination.
+//! - A lane's *class* (fast, failing, slow or hanging) limits its share of slots and claims.
+//! - A lane's *window* is the number of deliveries that the next claim may add to it.
+//! - A *probe* is a request that is sent while a circuit breaker is open.
+//! - A request *departs* when the sink sends it, after any wait in the sink's own queue.
 
 mod breaker;
 mod destination;
@@ -56,21 +69,21 @@ impl DestinationId {
         }
     }
 
-    /// Sorts before all other destinations of the sink.
+    /// Returns the id that sorts before all other destinations of the sink.
     fn first_of(sink: Arc<str>) -> Self {
         Self { sink, tenant: None }
     }
 }
 
-/// How a job relates to the earlier jobs of its ordering key.
+/// The order in which a job runs relative to the earlier jobs of its ordering key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Sequence {
     Unordered,
-    /// The outbox hands it out after they have ended.
+    /// The outbox lets the job be claimed only after the earlier ones have ended.
     Strict,
-    /// It starts after they have started.
+    /// The job starts after the earlier ones have started.
     Pipelined(Arc<str>),
-    /// It starts after they have finished.
+    /// The job starts after the earlier ones have finished.
     Serial(Arc<str>),
 }
 
@@ -95,7 +108,7 @@ pub(super) struct Started<T> {
     pub(super) permit: Permit,
 }
 
-/// What a running job holds until [`Scheduler::finish`].
+/// The slot and the breaker admissions that a running job holds until [`Scheduler::finish`].
 pub(super) struct Permit {
     pub(super) destination: DestinationId,
     pub(super) sequence: Sequence,
@@ -105,17 +118,18 @@ pub(super) struct Permit {
     class: Class,
     end: End,
     started: Instant,
-    /// Absent if the lane is failing, and says nothing about the concurrency limit.
+    /// The input for the adaptive limit. `None` if the lane was failing, because the result then
+    /// does not reflect the destination's load.
     sample: Option<Sample>,
 }
 
-/// What a finished job says about its destination.
+/// The result of a job, as far as it affects scheduling.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Verdict {
     Succeeded {
         departed: Instant,
     },
-    /// A failure that says nothing about other hooks.
+    /// A failure that concerns only this hook, and does not count toward a circuit breaker.
     HookFailed {
         took: Duration,
     },
@@ -132,25 +146,26 @@ pub(super) enum Verdict {
 /// An open circuit breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Opened {
-    /// That of the lane or its destination, which admits only probes.
+    /// The breaker of the lane or of its destination, which admits only probes.
     Own,
-    /// That of its template, which keeps hooks from being dead-lettered but limits no retry.
+    /// The breaker of the template, which prevents dead letters but does not limit retries.
     Template,
 }
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Throttle {
-    /// What the destination asked for.
+    /// The delay that the destination requested.
     pub(super) delay: Duration,
-    /// The hook's own delay by the retry policy.
+    /// The hook's backoff under the retry policy.
     pub(super) backoff: Duration,
 }
 
 pub(super) struct Scheduler<T> {
     destinations: BTreeMap<DestinationId, Destination<T>>,
-    /// Those that may have jobs or an open breaker. Each claim visits only these.
+    /// The destinations that may have jobs or an open breaker. Each claim visits only these.
     active: BTreeSet<DestinationId>,
-    /// Destinations that changed since they last had nothing to start.
+    /// The destinations that may have a job to start, because they changed since they last had
+    /// none.
     runnable: BTreeSet<DestinationId>,
     timers: BTreeSet<(Instant, DestinationId)>,
     released: Vec<T>,
@@ -158,7 +173,7 @@ pub(super) struct Scheduler<T> {
     swept_at: Instant,
     rate_shares: RateShares,
     have_breakers_changed: bool,
-    /// Since the last report.
+    /// Whether the state has changed since the last report.
     has_changed: bool,
 }
 
@@ -254,8 +269,9 @@ impl<T> Scheduler<T> {
         }
     }
 
-    /// The instances of a template share their credentials, so the first configuration error of each
-    /// counts toward a breaker of the template. Returns whether that is open.
+    /// Applies a verdict to the circuit breaker of a template, and returns whether that breaker is
+    /// open. The instances of a template share their credentials, so the first configuration error
+    /// of each instance counts toward it.
     fn share_verdict(
         &mut self,
         sink: &Arc<str>,
@@ -319,7 +335,7 @@ impl<T> Scheduler<T> {
         std::mem::take(&mut self.released)
     }
 
-    /// The limits of the next claim, by sink. Other sinks get [`PREFETCH`] per tenant.
+    /// Returns the windows of the next claim, by sink. Other sinks get [`PREFETCH`] per tenant.
     pub(super) fn windows(
         &mut self,
         are_claims_scarce: bool,
@@ -390,7 +406,7 @@ impl<T> Scheduler<T> {
         }
     }
 
-    /// Copies what is known about a sink to its new name. Its running jobs finish under the old one.
+    /// Copies the state of a sink to its new name. Its running jobs finish under the old name.
     pub(super) fn renamed(&mut self, old: &Arc<str>, new: &Arc<str>, now: Instant) {
         let destinations = self
             .destinations

@@ -1,8 +1,8 @@
-//! The circuit breaker of a shared sink, which is derived from its lanes.
+//! The circuit breaker of a shared sink, which opens when several of its lanes fail.
 //!
-//! Only a request can tell an outage from many bad tenants. An open breaker therefore still admits
-//! one request of each *fresh* lane, at a limited rate. The other lanes are *suspects*, and share
-//! the rounds of probes.
+//! Only a request can distinguish an outage of the sink from many failing tenants. An open breaker
+//! therefore still admits one request of each *fresh* lane, which has not failed recently, at a
+//! limited rate. The other lanes are *suspects*, and share the breaker's rounds of probes.
 
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ impl Outage {
         self.last_good = Some(Arc::clone(tenant));
     }
 
-    /// Counts a failure or a throttle, before the lane does.
+    /// Counts a failure or a throttle. Call it before the lane records the same failure.
     pub(super) fn failed<T>(
         &mut self,
         permit: &Permit,
@@ -48,7 +48,8 @@ impl Outage {
         let counts = if self.breaker.is_open() {
             permit.sink_admission == Admission::SuspectProbe
         } else {
-            // While the sink works, only a lane that has also worked is evidence against it.
+            // While the sink has recent successes, a failure counts against it only if the lane has
+            // recent successes too, or if the error dead-letters its hook at once.
             lane.health.is_working()
                 && (evidence.is_final || has_worked(&lane.breaker) || !has_worked(&self.breaker))
         };
@@ -57,18 +58,20 @@ impl Outage {
         }
     }
 
-    /// When the next probe that is not allowed now will be.
+    /// Returns the next future time at which a probe becomes allowed, if the breaker is open.
     pub(super) fn next_probe(&self, now: Instant) -> Option<Instant> {
         let times = [self.breaker.until()?, self.next_fresh_probe];
         times.into_iter().filter(|at| now < *at).min()
     }
 
-    /// The host has asked that nothing is sent.
+    /// Whether even fresh lanes must wait, because the delay may be that of a throttle. This
+    /// applies when the host has opened the breaker with `Dispatcher::retry_at`.
     pub(super) fn is_held(&self, now: Instant) -> bool {
         self.breaker.may_be_throttled() && self.breaker.blocked_until(now).is_some()
     }
 
-    /// Whether it is the lane that succeeded last, and has not failed in this round.
+    /// Whether this lane should probe first, because it had the last success and has not failed in
+    /// the current round of probes.
     pub(super) fn prefers<T>(&self, tenant: &Arc<str>, lane: &Lane<T>) -> bool {
         let failed_at = lane.last_failure.as_ref().map(|failure| failure.at);
         self.last_good.as_ref() == Some(tenant) && failed_at <= self.breaker.until()

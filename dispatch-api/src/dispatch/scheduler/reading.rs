@@ -1,7 +1,7 @@
-//! Chooses the end of an unordered lane from which the next claim reads.
+//! Chooses whether the next claim reads the oldest or the newest hooks of an unordered lane.
 //!
-//! A run of poison hooks looks like an outage from the front of a lane. While the oldest hooks keep
-//! failing, claims therefore alternate between both ends.
+//! Seen from the front of a backlog, a run of hooks that always fail looks like an outage. While
+//! the oldest hooks keep failing, claims therefore alternate between both ends of the backlog.
 
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ pub(in crate::dispatch) enum End {
     Newest,
 }
 
+/// The end that the next claim reads, and the recent results at both ends.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Reading {
     pub(super) next: End,
@@ -27,6 +28,7 @@ pub(super) struct Reading {
     failures: usize,
     /// A success at the newest end has not been followed by one at the oldest.
     has_newest_succeeded: bool,
+    /// The first success at the newest end since the last failure at the oldest.
     newest_since: Option<Instant>,
 }
 
@@ -36,7 +38,8 @@ impl Reading {
             *self = Self::default();
             return;
         }
-        // After an outage the oldest hooks work too, and should not wait for all the others.
+        // The first success at the newest end may mean that an outage is over, so try the oldest
+        // hooks again. Only after another one do claims stay at the newest end for a while.
         let is_backlog_bad = std::mem::replace(&mut self.has_newest_succeeded, true);
         let since = *self.newest_since.get_or_insert(now);
         if !is_backlog_bad || now - since > MAX_NEWEST_TIME {
@@ -51,7 +54,8 @@ impl Reading {
         }
     }
 
-    /// One timeout is enough to try the other end, because several would take minutes.
+    /// Records a request that failed after a long time. One is enough to try the newest end,
+    /// because several would take minutes.
     pub(super) fn hung(&mut self, end: End) {
         if end == End::Oldest {
             self.set_failures(self.failures.max(THRESHOLD));

@@ -46,7 +46,7 @@ impl<T> Scheduler<T> {
         self.has_changed
     }
 
-    /// The sinks that were used lately, ordered by name.
+    /// Returns the reports of the recently used sinks, ordered by name.
     pub(in crate::dispatch) fn report(&mut self, now: Instant) -> Vec<SinkReport> {
         self.has_changed = false;
         let mut sinks: Vec<SinkReport> = Vec::new();
@@ -64,7 +64,7 @@ impl<T> Scheduler<T> {
 
 impl<T> Destination<T> {
     fn describe(&self, id: &DestinationId, sink: &mut SinkReport, now: Instant) {
-        // A template comes before its instances.
+        // A template sorts before its instances, so `sink` already has the template's breaker.
         let open_until = sink.open_until.max(self.outage.breaker.reported_until());
         let limiter = &self.limiter;
         sink.open_until = open_until;

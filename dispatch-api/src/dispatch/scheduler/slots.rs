@@ -1,24 +1,25 @@
 //! Divides the request slots of a destination among its lanes.
 //!
-//! A request cannot be preempted, so the lanes that may hold a slot for long get only some of them.
-//! Within a class, lanes get equal slot time, by start-time fair queuing.
+//! A *lane* is one tenant's deliveries, and a *slot* is the right to have one request in flight. A
+//! request cannot be preempted, so the classes of lanes that may hold a slot for long get only some
+//! of the slots. Within a class, lanes get equal slot time, by start-time fair queuing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a lane's next request is expected to cost. It decides the lane's share of the slots and of
-/// the claims.
+/// Classifies a lane by the expected cost of its next request. The class determines the lane's
+/// share of the slots and of the claims.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::dispatch) enum Class {
-    /// It is untried, works, or has had a single quick error.
+    /// The lane is untried, works, or has had a single quick error.
     #[default]
     Fast,
-    /// Its requests keep failing, but end quickly.
+    /// The lane's requests keep failing, but end quickly.
     Failing,
-    /// It is much slower than the best lane, has an overdue request, or has hung recently.
+    /// The lane is much slower than the best one, has an overdue request, or has hung recently.
     Slow,
-    /// Its last request failed after a long time.
+    /// The lane's last request failed after a long time.
     Hanging,
 }
 
@@ -26,7 +27,7 @@ impl Class {
     const ALL: [Self; 4] = [Self::Fast, Self::Failing, Self::Slow, Self::Hanging];
 }
 
-/// A lane's place in the queue of its class.
+/// A lane's position in the queue of its class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn {
     pub(super) class: Class,
@@ -39,7 +40,8 @@ pub(super) struct Turn {
 #[derive(Default)]
 struct Queue {
     lanes: BTreeMap<Turn, Arc<str>>,
-    /// The slot time that each of its lanes has had, at least.
+    /// A lower bound on the slot time of a lane that joins the queue: the virtual time of fair
+    /// queuing.
     service: Duration,
     running: usize,
 }
@@ -50,12 +52,13 @@ pub(super) struct Slots {
     next_number: u64,
 }
 
-/// The reserve of the fast lanes, and what each other class is entitled to.
+/// Returns a quarter of the slots, and at least one. This many are reserved for the fast lanes, and
+/// each other class is entitled to as many.
 pub(super) fn quarter(limit: usize) -> usize {
     (limit / 4).max(1)
 }
 
-/// The slots that the lanes of the other classes may hold together.
+/// Returns the number of slots that all classes except [`Class::Fast`] may hold together.
 pub(super) fn restricted_share(limit: usize) -> usize {
     limit.saturating_sub(quarter(limit)).max(1)
 }
@@ -65,7 +68,7 @@ impl Slots {
         &self.queues[class as usize]
     }
 
-    /// Queues a lane behind its `last` turn. One that has had less than its share goes first.
+    /// Queues a lane whose previous turn was `last`. Lanes that have had less slot time go first.
     pub(super) fn enqueue(
         &mut self,
         tenant: Arc<str>,
@@ -113,14 +116,16 @@ impl Slots {
         self.queues.iter().map(|queue| queue.running).sum()
     }
 
-    /// The requests that lanes of the other classes than [`Class::Fast`] have started.
+    /// Returns the number of running requests in all classes except [`Class::Fast`].
     pub(super) fn running_restricted(&self) -> usize {
         self.running() - self.queue(Class::Fast).running
     }
 
-    /// The order in which the classes are offered a free slot: by how long their next lane has waited.
+    /// Returns the order in which the classes are offered a free slot. The class whose next lane
+    /// has waited longest comes first.
     ///
-    /// Another class goes before the fast lanes only within its quarter (Progress, Containment).
+    /// Another class goes before the fast lanes only while it holds less than a quarter of the
+    /// slots (Progress, Containment).
     pub(super) fn order(&self, limit: usize) -> [Class; 4] {
         let mut classes = Class::ALL;
         classes.sort_by_key(|class| {
@@ -131,8 +136,9 @@ impl Slots {
         classes
     }
 
-    /// Whether a class may have another slot. The others leave a quarter to the fast lanes
-    /// (Containment), and hanging lanes get only a quarter, so that slow ones still deliver.
+    /// Whether a class may have another slot. The other classes leave a quarter of the slots to the
+    /// fast lanes (Containment). Hanging lanes get only a quarter, so that slow lanes still
+    /// deliver.
     pub(super) fn admits(&self, class: Class, limit: usize) -> bool {
         match class {
             Class::Fast => true,
@@ -145,7 +151,8 @@ impl Slots {
         let queue = &mut self.queues[turn.class as usize];
         queue.lanes.remove(&turn);
         queue.running += 1;
-        // It advances with every request, or a stream of new lanes would keep out all others.
+        // The queue's virtual time advances with every request. Otherwise a stream of new lanes
+        // would starve all others.
         let share = turn.cost / (queue.lanes.len() as u32 + 1);
         queue.service = turn.service.max(queue.service + share);
     }

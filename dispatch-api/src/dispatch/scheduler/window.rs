@@ -1,4 +1,5 @@
-//! How many deliveries one claim may add to each lane.
+//! Windows, which limit how many deliveries one claim may add to each lane (one tenant at one
+//! sink).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -9,11 +10,13 @@ use super::slots::Class;
 /// How many deliveries a lane claims before its throughput is known.
 pub(in crate::dispatch) const PREFETCH: usize = 8;
 
-/// The terms on which a lane may claim.
+/// The limit on one lane in the next claim.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(in crate::dispatch) struct Window {
+    /// The number of deliveries that the claim may still add.
     pub(in crate::dispatch) size: usize,
     pub(in crate::dispatch) class: Class,
+    /// The end of the lane's backlog from which the claim should read.
     pub(in crate::dispatch) end: End,
     /// Set while the breaker of the whole sink is open.
     pub(in crate::dispatch) probe: Option<Probe>,
@@ -31,7 +34,7 @@ impl Window {
 /// The kinds of lane that probe a sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::dispatch) enum Probe {
-    /// It has not failed lately.
+    /// The lane has not failed recently.
     Fresh,
     Suspect,
 }
@@ -40,10 +43,11 @@ pub(in crate::dispatch) enum Probe {
 #[derive(Debug)]
 pub(in crate::dispatch) struct Windows {
     pub(in crate::dispatch) tenants: HashMap<Arc<str>, Window>,
-    /// For each tenant that is not listed.
+    /// The window of each tenant that is not in `tenants`.
     pub(in crate::dispatch) default: Window,
-    /// How many deliveries all lanes with that [`Window::probe`] may add together.
+    /// The number of deliveries that all lanes with [`Probe::Fresh`] may add together.
     pub(in crate::dispatch) fresh_probes: usize,
+    /// The number of deliveries that all lanes with [`Probe::Suspect`] may add together.
     pub(in crate::dispatch) suspect_probes: usize,
 }
 

@@ -1,4 +1,7 @@
 //! Chooses the probes of a destination whose circuit breaker is open.
+//!
+//! A *fresh* lane has not failed recently, and may probe at a limited rate. The other lanes are
+//! *suspects*, and share the breaker's rounds of probes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,8 +20,9 @@ impl<T> Destination<T> {
         self.limiter.slots().unwrap_or(PREFETCH)
     }
 
-    /// Starts a job of the lane that is most likely to succeed, and releases those that would
-    /// have to wait for long: another dispatcher may be able to deliver them.
+    /// Starts a job of the lane that is most likely to succeed. Releases the jobs of the other
+    /// suspects, which would have to wait for long, because another dispatcher may be able to
+    /// deliver them.
     pub(super) fn start_probe(
         &mut self,
         id: &DestinationId,
@@ -82,7 +86,8 @@ impl<T> Destination<T> {
         let admits_suspect = free > 0
             && self.outage.breaker.admit(true, now).is_some()
             && self.limiter.next_token(now).is_none();
-        // One more, so that no slot is free while a fresh lane is waiting in the outbox.
+        // Claim one more probe than there are free slots, so that no slot is idle while a fresh
+        // lane has deliveries in the outbox.
         windows.fresh_probes = (free + 1).min(PREFETCH).saturating_sub(queued);
         windows.suspect_probes = usize::from(admits_suspect && queued == 0);
         windows.default = Window {
