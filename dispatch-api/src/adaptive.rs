@@ -2,8 +2,11 @@
 //!
 //! The *baseline* is the latency without queueing. The limit doubles while the latency stays near
 //! it. Beyond that, the limit is the number of requests in flight at which the latency would reach
-//! its target, by Little's law. Only a lower limit can tell a queue from a destination that has
-//! become slower, so the baseline is measured again at a third of the limit from time to time.
+//! its target, by Little's law.
+//!
+//! The limit is adjusted after each *period* of about one round trip. Only a lower limit can
+//! distinguish a queue from a destination that has become slower, so from time to time a
+//! *measurement* determines the baseline again at a third of the limit.
 
 use std::time::Duration;
 
@@ -21,25 +24,28 @@ const TOLERANCE: f64 = 1.25;
 /// A period lasts for about one round trip, and at least for this many requests and this time.
 const PERIOD_REQUESTS: u32 = 16;
 const PERIOD_TIME: Duration = Duration::from_millis(50);
-/// The baseline is measured after this many round trips, and at most this often.
+/// The baseline is measured again after this many round trips, and at most once in
+/// `MEASURE_INTERVAL`.
 const MEASURE_ROUND_TRIPS: u32 = 60;
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The limit is halved if more than one request in this many times out or is throttled.
 const OVERLOAD_ODDS: f64 = 20.0;
-/// Other errors may have nothing to do with the load, so it takes this many, and a larger share.
+/// Other errors may be unrelated to the load, so they halve the limit only if there are at least
+/// this many, and one in `ERROR_ODDS` requests fails.
 const MIN_ERRORS: u32 = 5;
 const ERROR_ODDS: f64 = 10.0;
-/// After an error that load cannot explain, errors only undo growth for this long.
+/// For this long after an error that load cannot explain, errors do not lower the limit below its
+/// initial value.
 const UNRELATED_TIME: Duration = Duration::from_secs(60);
 /// For this long the limit stays below the one that caused an overload.
 const CEILING_TIME: Duration = Duration::from_secs(10);
 
-/// The circumstances in which a request left.
+/// The time at which a request was sent, and the load at that time.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sample {
     pub(crate) departed: Instant,
-    /// Including this request.
+    /// The number of requests in flight, including this one.
     pub(crate) in_flight: usize,
 }
 
@@ -58,6 +64,7 @@ pub(crate) struct AdaptiveLimit {
     period: Period,
 }
 
+/// A measurement of the baseline that is in progress.
 #[derive(Clone, Copy, Debug)]
 struct Measurement {
     /// The last period at the full limit.
@@ -66,15 +73,16 @@ struct Measurement {
     previous: Duration,
 }
 
+/// The last event that halved the limit.
 #[derive(Clone, Copy, Debug)]
 struct Overload {
     at: Instant,
     ceiling: f64,
-    /// The only evidence is errors, which may have another cause.
+    /// The overload is inferred only from errors, which may have another cause.
     is_presumed: bool,
 }
 
-/// The means of a period.
+/// The mean latency and the mean number of requests in flight during a period.
 #[derive(Clone, Copy, Debug)]
 struct Load {
     latency: Duration,
@@ -83,7 +91,7 @@ struct Load {
 
 #[derive(Clone, Debug)]
 struct Period {
-    /// Earlier responses are ignored.
+    /// Successes before this time are ignored.
     begins: Instant,
     successes: u32,
     overloads: u32,
@@ -224,7 +232,7 @@ impl AdaptiveLimit {
         let busy = period.total_latency.div_duration_f64(now - period.begins);
         let is_light = busy < self.limit / 4.0;
         if load.latency < baseline || (is_light && load.in_flight < 2.0) {
-            // Halfway, because the lowest of many noisy means is too low.
+            // Move only halfway, because the lowest of many noisy means is too low.
             self.baseline = Some((baseline + load.latency) / 2);
         }
         let is_congested = load.latency > target(baseline);
@@ -233,10 +241,11 @@ impl AdaptiveLimit {
         }
         let mut limit = self.limit_for(load, baseline);
         let interval = MEASURE_INTERVAL.max(baseline * MEASURE_ROUND_TRIPS);
-        // Unless a queue may be holding the limit down, a measurement would only cause one.
+        // Measure only if queueing may be holding the limit down. Otherwise the lower limit of a
+        // measurement would only delay requests.
         let is_held = is_congested || (period.was_limit_reached && limit < self.limit * 2.0);
         if is_light {
-            // A measurement would take too long, and bursts need some room.
+            // Under light load a measurement would take too long. Keep some room for bursts.
             limit = limit.max(self.limit.min(INITIAL_LIMIT as f64));
         } else if (is_held && now - self.measured_at >= interval) || limit < self.good_limit * 0.45
         {
@@ -265,10 +274,11 @@ impl AdaptiveLimit {
     fn measure(&mut self, measurement: Measurement, load: Load, now: Instant) {
         self.measurement = Some(measurement);
         self.set_limit(self.limit.min(load.in_flight) / 3.0, now);
-        // The requests in flight still see the queue.
+        // Skip the requests that are already in flight, whose latency still includes the queue.
         self.period = Period::new(now + load.latency * 3 / 2);
     }
 
+    /// Ends a period of a measurement: either lowers the limit again, or adopts the new baseline.
     fn measured(&mut self, measurement: Measurement, load: Load, old: Duration, now: Instant) {
         let is_less = |a: Duration, b: Duration| a.mul_f64(TOLERANCE) < b;
         let has_changed = is_less(load.latency, old) || is_less(old, load.latency);

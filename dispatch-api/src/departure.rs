@@ -1,11 +1,15 @@
 //! Tracks a delivery through a sink's own queue, so that waiting there is not an attempt.
+//!
+//! A delivery *departs* when the sink sends its request. Until then, the dispatcher can *recall* it
+//! by closing its gate.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::time::Instant;
 
-/// Shared by the deliveries of one sink and tenant. Once it is closed, none of them departs.
+/// A flag that the deliveries of one sink and tenant share. Once it is closed, none of them
+/// departs.
 ///
 /// A gate never reopens, so a delivery cannot overtake an earlier one that was recalled.
 #[derive(Clone, Debug, Default)]
@@ -23,21 +27,21 @@ impl Gate {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// The sink has not queued the delivery: its request leaves when the sink is called.
+    /// The sink has not queued the delivery, so its request departs when the sink is called.
     Direct,
     Queued,
     Departed(Instant, Option<BatchLimit>),
 }
 
-/// The limit on a batcher's requests in flight when one of them left.
+/// The limit on a batcher's requests in flight, at the time when a request was sent.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchLimit {
-    /// The number of requests.
+    /// The maximum number of requests in flight.
     pub limit: usize,
-    /// Whether it adapts.
+    /// Whether the limit is adaptive.
     pub is_adaptive: bool,
-    /// Requests have had to wait for it.
+    /// Whether batches have recently had to wait because of the limit.
     pub is_reached: bool,
 }
 
@@ -74,7 +78,8 @@ impl Departure {
     #[doc(hidden)]
     #[must_use]
     pub fn depart_under(&self, limit: Option<BatchLimit>, now: Instant) -> bool {
-        // The gate is read under the lock: `Queued` behind a closed gate is final.
+        // The gate is read under the lock, so a delivery that is seen as `Queued` after its gate
+        // has closed can never depart.
         let mut stage = self.lock();
         let is_open = !self.0.gate.is_closed();
         if is_open {

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::engine::GeneralPurposeConfig;
 use sha2::{Digest as _, Sha256};
 
-/// The engine for what a machine can do beyond the language's own instructions.
+/// The engine that uses the CPU's SIMD instructions, if it has them.
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 static BASE64: std::sync::LazyLock<base64::engine::Simd> =
     std::sync::LazyLock::new(|| base64::engine::Simd::standard(GeneralPurposeConfig::new()));
@@ -14,7 +14,7 @@ static BASE64: std::sync::LazyLock<base64::engine::Simd> =
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 static BASE64: base64::engine::GeneralPurpose = base64::engine::general_purpose::STANDARD;
 
-/// Appends bytes as base64 of the standard alphabet, padded.
+/// Appends bytes as padded base64 with the standard alphabet.
 pub(crate) fn push_base64(out: &mut String, bytes: &[u8]) {
     BASE64.encode_string(bytes, out);
 }

@@ -88,7 +88,7 @@ impl fmt::Debug for EnvelopeId {
 #[error("an envelope id is a UUID such as 0199f3a0-4c11-7b2e-9d10-6f2a7c55e901")]
 pub struct InvalidEnvelopeId;
 
-/// How the host verified a hook when it captured it.
+/// The result of the host's verification of a hook when it was captured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verification {
@@ -184,7 +184,7 @@ impl fmt::Debug for HeaderField {
 /// ```
 #[derive(Clone)]
 pub struct Envelope {
-    /// Behind a pointer, because a hook moves through many queues and futures.
+    /// The fields are behind a pointer, because a hook moves through many queues and futures.
     fields: Arc<Fields>,
 }
 

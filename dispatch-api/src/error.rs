@@ -187,8 +187,8 @@ impl SinkError {
         self
     }
 
-    /// Adds the first KiB of the destination's response, without any of the `secrets` that it echoes.
-    /// Pass more than a KiB if there is more, so that a secret at the limit is recognized.
+    /// Adds the first KiB of the destination's response, without any of the `secrets` that it
+    /// echoes. Pass more than a KiB if there is more, so that a secret at the limit is recognized.
     #[must_use]
     pub fn with_response<'a>(
         mut self,
@@ -220,7 +220,7 @@ impl SinkError {
         self.inner.has_grace_period
     }
 
-    /// Sets how long the destination asks to wait.
+    /// Changes the class to `RetryAfter` with this delay.
     pub(crate) fn with_delay(mut self, delay: Duration) -> Self {
         self.inner.class = ErrorClass::RetryAfter(delay);
         self

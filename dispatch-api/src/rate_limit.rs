@@ -23,7 +23,7 @@ impl RateLimit {
         })
     }
 
-    /// Makes it the limit of all dispatchers together, which the host divides with
+    /// Applies the limit to all dispatchers together. The host divides it with
     /// [`Dispatcher::share_rates`](crate::dispatch::Dispatcher::share_rates).
     #[doc(hidden)]
     #[must_use]
@@ -32,7 +32,7 @@ impl RateLimit {
         self
     }
 
-    /// The part of one of `nodes` dispatchers.
+    /// Returns the share of one of `nodes` dispatchers. A limit that is not shared is unchanged.
     pub(crate) fn divided(self, nodes: NonZeroU32) -> Self {
         match self.is_shared {
             true => Self {

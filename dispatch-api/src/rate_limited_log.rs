@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long one kind of warning rests.
+/// The minimum time between two log lines for one kind of warning.
 const REST: Duration = Duration::from_secs(60);
 
 /// Limits one kind of warning to one log line per minute, and counts the suppressed occurrences.
@@ -39,7 +39,7 @@ impl RateLimitedLog {
     /// Counts one occurrence. If it should be logged, returns the number of occurrences since the
     /// last logged one, including this one. Otherwise returns `None`.
     pub fn due(&self) -> Option<u64> {
-        // Both values are written one after the other: a panic leaves nothing half done.
+        // A panic cannot leave the two values inconsistent, so poisoning is ignored.
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (told, count) = &mut *state;
         *count += 1;

@@ -47,14 +47,14 @@ pub fn throttle_after(attempt: NonZeroU32, draw: Draw) -> Duration {
     draw.of(exponential(THROTTLE_BASE, THROTTLE_CAP, attempt))
 }
 
-/// `base` doubled for every attempt after the first, never over `cap`.
+/// Returns `base`, doubled for every attempt after the first, up to `cap`.
 pub(crate) fn exponential(base: Duration, cap: Duration, attempt: NonZeroU32) -> Duration {
     let doublings = attempt.get() - 1;
     let factor = 1_u32.checked_shl(doublings).unwrap_or(u32::MAX);
     base.saturating_mul(factor).min(cap)
 }
 
-/// 0.8 to 1.2 of the pause, so that the average stays what it was.
+/// Returns 0.8 to 1.2 times the backoff, so that its average is unchanged.
 pub(crate) fn jittered(pause: Duration, draw: Draw) -> Duration {
     let spread = draw.of(pause / 5).saturating_mul(2);
     (pause - pause / 5).saturating_add(spread)
@@ -168,7 +168,7 @@ mod tests {
             (300, DAY, transient, None),
             (1, 0, ErrorClass::Permanent, None),
             (1, 0, ErrorClass::Config, None),
-            // The longer one counts, up to an hour.
+            // The longer of the requested delay and the backoff applies, up to an hour.
             (13, 0, asked(1), Some(300_000)),
             (1, 0, asked(7_000), Some(7_000)),
             (1, 0, asked(u64::MAX), Some(3_600_000)),

@@ -1,4 +1,4 @@
-//! `Stop`: asks an engine to stop, and says by when.
+//! `Stop`: requests a graceful shutdown with a deadline.
 
 use std::sync::Arc;
 
@@ -12,7 +12,8 @@ use tokio::time::{Instant, sleep_until};
 #[derive(Clone, Debug)]
 pub struct Stop {
     deadline: Arc<watch::Sender<Option<Instant>>>,
-    /// Wakes waiters in order, where `watch` wakes them at random: a seeded run has to repeat.
+    /// Wakes waiters in order, so that a seeded test is reproducible. `watch` wakes them in random
+    /// order.
     changed: Arc<Notify>,
 }
 

@@ -16,9 +16,9 @@ pub trait BatchSender: Send + Sync + 'static {
 
     /// Sends one request, and returns one result per entry, in the order of `entries`.
     ///
-    /// [`BatchReply`](super::BatchReply) helps to produce a complete list. An entry without a result fails with
-    /// `Transient`, outcome `Unknown` and code `BatchEntryMissing`. If this method panics, all its
-    /// entries fail in the same way, with code `SinkPanicked`.
+    /// [`BatchReply`](super::BatchReply) helps to produce a complete list. An entry without a
+    /// result fails with `Transient`, outcome `Unknown` and code `BatchEntryMissing`. If this
+    /// method panics, all its entries fail in the same way, with code `SinkPanicked`.
     ///
     /// The future is cancelled only if its runtime shuts down or stops running. It must apply its
     /// own timeout.

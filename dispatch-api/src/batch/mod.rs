@@ -23,7 +23,7 @@ use crate::drain::DrainReport;
 use crate::error::{Outcome, SinkError};
 use crate::runtime::{current_runtime, now, timeout_at};
 
-/// How many admissions may pass between two reports of the load.
+/// The load is reported to the sender at least once in this many admissions.
 const LOAD_REPORTED_EVERY: u64 = 16;
 
 /// Combines deliveries to one destination into batch requests.
@@ -140,7 +140,7 @@ impl<S: BatchSender> Batcher<S> {
                 "Timeout",
                 "the delivery's deadline passed while it waited for its batch",
             )),
-            // The answer may have come in this moment.
+            // The result may have arrived just after the deadline.
             None => answer.try_recv().unwrap_or_else(|_| {
                 Err(SinkError::transient(
                     Outcome::Unknown,
@@ -165,9 +165,10 @@ impl<S: BatchSender> Batcher<S> {
             Err(full) => return Ok(Err(full)),
         };
         if let Some(worker) = state.worker(runtime) {
-            // The gauges also follow a queue that only grows.
+            // Wake the worker to report the load, so that the gauges follow a queue that only
+            // grows.
             let is_report_due = ticket.number().is_multiple_of(LOAD_REPORTED_EVERY);
-            // The worker that an earlier entry has woken may be idle.
+            // With several runtimes, the worker that an earlier entry woke may not be running.
             let has_peers = state.workers.len() > 1;
             if is_direct || is_report_due || has_peers || state.queue.wakes_sender() {
                 worker.wake.notify_one();
@@ -179,7 +180,8 @@ impl<S: BatchSender> Batcher<S> {
                 turns: AtomicU64::new(0),
                 is_idle: AtomicBool::new(false),
             });
-            // The new worker may take their callers' entries, so they must start to probe it.
+            // The new worker may send the entries of other runtimes' callers, so their workers must
+            // start to check that it keeps running.
             state.peers(runtime).for_each(|peer| peer.wake.notify_one());
             state.workers.push(Arc::clone(&worker));
             drop(state);
@@ -237,6 +239,7 @@ impl<S: BatchSender> Batcher<S> {
         self.refuse(|entry| self.shared.sender.is_withdrawn(entry));
     }
 
+    /// Fails the queued entries that `is_selected` matches with `SinkClosed`.
     fn refuse(&self, meant: impl Fn(&S::Entry) -> bool) {
         let refused = self
             .shared
@@ -257,7 +260,7 @@ impl<S: BatchSender> Batcher<S> {
 
 impl<S: BatchSender> Drop for Batcher<S> {
     fn drop(&mut self) {
-        // Whoever waits for an answer holds the batcher: nobody waits now.
+        // Every waiting caller borrows the batcher, so none is left. Let the workers exit.
         self.shared.update(|state| state.is_closed = true);
     }
 }
@@ -272,14 +275,15 @@ impl<S: BatchSender> fmt::Debug for Batcher<S> {
     }
 }
 
-/// Cancels an entry that still waits when its caller goes away.
+/// Removes an entry from the queue when its caller's future is dropped.
 struct CancelOnDrop<'a, S: BatchSender> {
     shared: &'a Shared<S>,
     ticket: Option<Ticket>,
 }
 
 impl<S: BatchSender> CancelOnDrop<'_, S> {
-    /// `None` once the entry has left the queue.
+    /// Returns the time from which a direct entry's timeout counts, or `None` once the entry has
+    /// left the queue.
     fn last_progress(&self) -> Option<Instant> {
         self.shared
             .state()
@@ -287,8 +291,8 @@ impl<S: BatchSender> CancelOnDrop<'_, S> {
             .last_progress(self.ticket.as_ref()?)
     }
 
-    /// Takes the entry out, if it still waits. Entries enter a batch under the same lock:
-    /// one that was cancelled is never sent, and one that was not has left.
+    /// Removes the entry if it is still queued, and returns whether it was. Batches are formed
+    /// under the same lock, so a cancelled entry is never sent.
     fn cancel(&mut self) -> bool {
         let Some(ticket) = self.ticket.take() else {
             return false;

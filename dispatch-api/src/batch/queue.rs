@@ -1,4 +1,9 @@
-//! The queue of a batcher: which entries wait and which leave next. No task, no lock, no clock.
+//! The queue of a batcher, which decides when a batch is sent and which entries it contains.
+//!
+//! The queue is a state machine without a task, a lock or a clock. Entries wait in *lanes*: one for
+//! each ordering key, and one for each tenant's entries without a key. The oldest entry of a lane
+//! is its *head*. The lane of an ordering key is *locked* while a request with its entries is in
+//! flight. An entry is *unanswered* from its admission until it has a result.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -12,18 +17,18 @@ use super::settings::{BatchSettings, FlushReason, QueueFull};
 use crate::adaptive::{AdaptiveLimit, Sample};
 use crate::departure::BatchLimit;
 
-/// Every entry is looked up a dozen times on its way through. The hash is seeded at random,
-/// and nobody outside sees what it costs.
+/// A map with a fast hasher, because each entry is looked up about a dozen times. The seed is
+/// random, and outsiders cannot observe the timing in order to construct collisions.
 type Map<K, V> = HashMap<K, V, RandomState>;
 
 /// An entry to be admitted.
 #[derive(Debug)]
 pub(super) struct Arrival<T> {
     pub(super) tenant: Arc<str>,
-    /// Entries of one ordering key leave in order, one request at a time.
+    /// Entries with the same ordering key are sent in order, one request at a time.
     pub(super) ordering_key: Option<Arc<str>>,
     pub(super) bytes: usize,
-    /// It is sent alone, and waits only for its ordering key.
+    /// A direct entry is sent alone, and waits only for the earlier entries of its ordering key.
     pub(super) is_direct: bool,
     pub(super) entry: T,
 }
@@ -41,7 +46,7 @@ impl Ticket {
     }
 }
 
-/// Entries that leave in one request, in the order of the request.
+/// The entries of one request, in the order in which they are sent.
 #[derive(Debug)]
 pub(super) struct Batch<T> {
     pub(super) entries: Vec<T>,
@@ -52,47 +57,46 @@ pub(super) struct Batch<T> {
     pub(super) reserved: Reserved,
 }
 
-/// Lanes, tenants and bytes that a request keeps until it is answered: give it to
-/// [`Queue::answered`].
+/// The lanes and the queue capacity that a request holds until it finishes. Pass it to
+/// [`Queue::answered`] to release them.
 #[derive(Debug, Default)]
 pub(super) struct Reserved {
     lanes: Vec<LaneKey>,
     tenants: Vec<Arc<str>>,
     bytes: usize,
-    /// The requests in flight when it left, including itself.
+    /// The number of requests in flight when this one was sent, including itself.
     in_flight: usize,
     /// A direct request takes no request slot.
     is_direct: bool,
 }
 
-/// What the response to a request says about the load of the destination.
+/// The result of a request, as input for the adaptive concurrency limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Feedback {
     Succeeded {
         departed: Instant,
     },
-    /// It timed out or was throttled.
+    /// The request timed out or was throttled.
     Overloaded {
         departed: Instant,
     },
-    /// It had another transient error.
+    /// The request failed with another transient error.
     Failed {
         departed: Instant,
     },
     Nothing,
 }
 
-/// What to do now.
+/// The next action of a worker.
 #[derive(Debug)]
 pub(super) enum Next<T> {
-    /// Send this, and ask again.
+    /// Send this batch, and call [`Queue::next`] again.
     Send(Batch<T>),
-    /// Nothing until something is admitted or answered, or this moment comes.
+    /// Wait until an entry is admitted, a request finishes, or this time is reached.
     Wait(Option<Instant>),
 }
 
-/// Entries of one ordering key, or of one tenant without a key, in the order of
-/// admission.
+/// Identifies a lane: by its ordering key or, for entries without one, by its tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum LaneKey {
     Ordered(Arc<str>),
@@ -105,7 +109,7 @@ enum LaneKey {
 struct Lane<T> {
     waiting: VecDeque<Waiting<T>>,
     bytes: usize,
-    /// A request with entries of this lane is in flight: nothing leaves.
+    /// A request with entries of this lane is in flight, so no other entry of it may be sent.
     locked: bool,
     /// When a request with its entries last succeeded.
     succeeded_at: Option<Instant>,
@@ -121,40 +125,41 @@ struct Waiting<T> {
     entry: T,
 }
 
-/// How many entries, and how many bytes.
+/// A number of entries and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Load {
     pub(super) entries: usize,
     pub(super) bytes: usize,
 }
 
-/// For this long after a batch has waited for it, the limit counts as reached.
+/// The concurrency limit is reported as reached for this long after a full batch had to wait.
 const LIMIT_MEMORY: Duration = Duration::from_secs(1);
 
-/// How many tenants without a listed lane may stay in the turns.
+/// The number of stale tenants that `Queue::turns` may hold, in addition to one for each tenant
+/// with a listed lane.
 const MOST_IDLE_TURNS: usize = 64;
 
 /// The queue of one destination.
 ///
-/// A lane that is not locked and not empty is listed by its head, the oldest entry:
-/// in `heads`, and under the head's tenant in `tenants`. If the head is direct, the lane is only
-/// in `direct_heads`.
+/// A lane that is neither locked nor empty is *listed*: it is indexed by its head in `heads`, and
+/// under the head's tenant in `tenants`. If the head is direct, the lane is only in `direct_heads`.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     settings: BatchSettings,
     lanes: Map<LaneKey, Lane<T>>,
-    /// The listed lanes by the number of their head: the first one is due first.
+    /// The listed lanes by the number of their head, so that the first one is due first.
     heads: BTreeMap<u64, LaneKey>,
     direct_heads: BTreeMap<u64, LaneKey>,
     /// The listed lanes by the tenant and the number of their head.
     tenants: Map<Arc<str>, BTreeMap<u64, LaneKey>>,
-    /// Whose turn it is. Holds every tenant with a listed lane once, and perhaps some
-    /// that have none any more.
+    /// The round-robin order of the tenants. It contains every tenant with a listed lane once, and
+    /// may contain stale tenants that no longer have one.
     turns: VecDeque<Arc<str>>,
+    /// The tenants in `turns`.
     in_turns: HashSet<Arc<str>, RandomState>,
-    /// What waits in listed lanes.
+    /// The entries that wait in listed lanes.
     ready: Load,
-    /// What was admitted and is not answered.
+    /// The admitted entries that have no result yet.
     unanswered: Load,
     unanswered_by_tenant: Map<Arc<str>, usize>,
     requests: usize,
@@ -187,8 +192,8 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Takes an entry in, or says which ceiling it would pass. An empty queue takes any, or one
-    /// that is larger than a ceiling would never leave.
+    /// Admits an entry, or returns the limit that it would exceed. An empty queue admits any entry,
+    /// because one that is larger than a limit could otherwise never be sent.
     pub(super) fn admit(&mut self, arrival: Arrival<T>, now: Instant) -> Result<Ticket, QueueFull> {
         let Arrival {
             tenant,
@@ -233,7 +238,7 @@ impl<T> Queue<T> {
             succeeded_at: None,
         });
         if is_direct && lane.waiting.back().is_some_and(|last| !last.is_direct) {
-            // It must not wait for the linger time of the entries before it.
+            // A direct entry must not wait for the linger time of the entries before it.
             self.flush_below = number;
         }
         lane.bytes += bytes;
@@ -256,7 +261,8 @@ impl<T> Queue<T> {
         Ok(Ticket { lane: key, number })
     }
 
-    /// Whether an entry that was just admitted may make a batch leave.
+    /// Whether the worker must be woken for the entry that was just admitted, because that entry
+    /// starts a linger time or fills a batch.
     pub(super) fn wakes_sender(&self) -> bool {
         self.requests < self.limit() && (self.ready.entries == 1 || self.is_full())
     }
@@ -278,7 +284,7 @@ impl<T> Queue<T> {
         lane.succeeded_at.max(Some(lane.waiting[index].admitted_at))
     }
 
-    /// Cancels a waiting entry; `None` when it has left already.
+    /// Removes a waiting entry. Returns `None` if it has already left the queue.
     pub(super) fn cancel(&mut self, ticket: &Ticket) -> Option<T> {
         let lane = self.lanes.get_mut(&ticket.lane)?;
         let index = lane
@@ -305,8 +311,8 @@ impl<T> Queue<T> {
         Some(waiting.entry)
     }
 
-    /// Takes tenants that have no listed lane any more out of the turns, once they are the
-    /// most: batches do it as they form, and where callers go away none may ever form.
+    /// Removes the stale tenants from `turns` once they are the majority. Forming a batch removes
+    /// them too, but if all callers cancel their entries, no batch is ever formed.
     fn forget_turns(&mut self) {
         if self.turns.len() > 2 * self.tenants.len() + MOST_IDLE_TURNS {
             let tenants = &self.tenants;
@@ -315,7 +321,7 @@ impl<T> Queue<T> {
         }
     }
 
-    /// What to do now.
+    /// Returns a batch if one is due and may be sent, and otherwise how long to wait.
     pub(super) fn next(&mut self, now: Instant) -> Next<T> {
         if self.settings.adaptive_inflight != self.adaptive.is_some() {
             let is_adaptive = self.settings.adaptive_inflight;
@@ -349,7 +355,7 @@ impl<T> Queue<T> {
         Next::Send(self.form_batch(reason, now))
     }
 
-    /// Releases what a request reserved, once all its entries are answered.
+    /// Releases the reservation of a finished request.
     pub(super) fn answered(&mut self, reserved: Reserved, feedback: Feedback, now: Instant) {
         if !reserved.is_direct {
             self.free_slot(&reserved, feedback, now);
@@ -395,12 +401,12 @@ impl<T> Queue<T> {
         self.requests -= 1;
     }
 
-    /// Sets other bounds, and returns those that reserved.
+    /// Replaces the settings, and returns the previous ones.
     pub(super) fn reconfigure(&mut self, settings: BatchSettings) -> BatchSettings {
         std::mem::replace(&mut self.settings, settings)
     }
 
-    /// Lets nothing that waits now linger any longer.
+    /// Ends the linger time of all entries that are waiting now.
     pub(super) fn flush(&mut self) {
         self.flush_below = self.next_number;
     }
@@ -411,7 +417,8 @@ impl<T> Queue<T> {
         waiting.map(|waiting| &waiting.entry)
     }
 
-    /// Cancels the waiting entries that `meant` names, and returns them in the order of admission.
+    /// Removes the waiting entries that `is_selected` matches, and returns them in the order of
+    /// admission.
     pub(super) fn take_waiting(&mut self, meant: impl Fn(&T) -> bool) -> Vec<T> {
         let mut tickets = Vec::new();
         for (key, lane) in &self.lanes {
@@ -429,12 +436,12 @@ impl<T> Queue<T> {
             .collect()
     }
 
-    /// What was admitted and is not answered.
+    /// Returns the number and size of the admitted entries that have no result yet.
     pub(super) fn unanswered(&self) -> Load {
         self.unanswered
     }
 
-    /// How many requests are in flight.
+    /// Returns the number of requests in flight, without direct ones.
     pub(super) fn requests(&self) -> usize {
         self.requests
     }
@@ -444,11 +451,11 @@ impl<T> Queue<T> {
             || self.ready.bytes >= self.settings.max_bytes
     }
 
-    /// Takes entries tenant by tenant, each tenant's oldest first, until the batch is full
-    /// or the next entry does not fit.
+    /// Takes entries from the tenants round-robin, each tenant's oldest first, until the batch is
+    /// full or the next entry does not fit.
     ///
-    /// A turn drains an ordering key as far as it fits. A request locks every key in it, so taking
-    /// one entry from each would leave nothing for the other request slots.
+    /// A tenant's turn takes as many entries of one ordering key as fit. A request locks every key
+    /// in it, so taking one entry from each key would leave nothing for the other request slots.
     fn form_batch(&mut self, reason: FlushReason, now: Instant) -> Batch<T> {
         let mut entries = Vec::with_capacity(self.settings.max_entries.get());
         let (mut bytes, mut oldest) = (0, None::<Instant>);
@@ -474,7 +481,7 @@ impl<T> Queue<T> {
                 unfinished = Some((Arc::clone(&tenant), key.clone()));
             }
             match &key {
-                // Kept until the answer, empty or not.
+                // An ordered lane is kept until the request finishes, even if it is empty.
                 LaneKey::Ordered(_) if reserved.lanes.contains(&key) => {}
                 LaneKey::Ordered(_) => reserved.lanes.push(key),
                 LaneKey::Unordered(_) | LaneKey::Single(_) => self.forget_if_empty(&key),
@@ -527,7 +534,8 @@ impl<T> Queue<T> {
         }
     }
 
-    /// The tenant whose turn it is, and its lane with the oldest head.
+    /// Removes the next tenant from the round-robin order, and returns it and its lane with the
+    /// oldest head.
     fn next_turn(&mut self) -> Option<(Arc<str>, LaneKey)> {
         loop {
             let tenant = self.turns.pop_front()?;
@@ -573,7 +581,7 @@ impl<T> Queue<T> {
         waiting
     }
 
-    /// Holds a lane back until its request is answered.
+    /// Keeps a lane's entries from being sent until its request has finished.
     fn lock(&mut self, key: &LaneKey) {
         self.unlist(key);
         if let Some(lane) = self.lanes.get_mut(key) {
@@ -631,7 +639,7 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Counts one entry of a tenant as answered.
+    /// Removes one entry of a tenant from the counts of unanswered entries.
     fn settle(&mut self, tenant: &Arc<str>, bytes: usize) {
         self.unanswered.entries -= 1;
         self.unanswered.bytes -= bytes;

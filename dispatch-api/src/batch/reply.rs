@@ -1,4 +1,4 @@
-//! Turns the reply to a batch into exactly one answer for each entry.
+//! Turns the response to a batch request into exactly one result for each entry.
 
 use crate::error::{Outcome, SinkError};
 use crate::sink::Receipt;
@@ -19,6 +19,7 @@ pub struct BatchReply {
     foreign: usize,
 }
 
+/// The results that a response lists for one entry.
 #[derive(Debug)]
 enum Said {
     Nothing,

@@ -1,4 +1,4 @@
-//! Settings of a batcher, and why it refuses an entry or sends a batch.
+//! The settings of a batcher, and its reasons for rejecting an entry or sending a batch.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! The state that a batcher's callers and workers share under one lock.
+//!
+//! A *worker* is the task that sends requests on one Tokio runtime, and its *peers* are the workers
+//! of the other runtimes.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
@@ -26,11 +29,12 @@ pub(super) struct State<E> {
     /// Batches that have left the queue, and wait for the worker of one of their callers.
     pub(super) formed: Vec<Batch<Slot<E>>>,
     pub(super) requests: Vec<Request>,
-    /// One for each runtime that has submitted an entry and has not shut down.
+    /// One worker for each runtime that has submitted an entry and has not shut down.
     pub(super) workers: Vec<Arc<Worker>>,
     pub(super) is_closed: bool,
 }
 
+/// A queued entry, and the caller that waits for its result.
 pub(super) struct Slot<E> {
     pub(super) entry: E,
     pub(super) caller: Caller,
@@ -45,7 +49,7 @@ pub(super) struct Caller {
 /// A request in flight. It is recorded here so that another worker can end it.
 pub(super) struct Request {
     pub(super) runtime: RuntimeId,
-    /// Unique within the runtime.
+    /// The request's number, which is unique within the runtime.
     pub(super) number: u64,
     pub(super) callers: Vec<Caller>,
     pub(super) reserved: Reserved,
@@ -55,7 +59,7 @@ pub(super) struct Request {
 pub(super) struct Worker {
     pub(super) runtime: RuntimeId,
     pub(super) wake: Notify,
-    /// How often the task has run.
+    /// The number of iterations of the task's loop, by which peers check that it still runs.
     pub(super) turns: AtomicU64,
     /// Set by a worker that found this runtime idle, and cleared when it runs again.
     pub(super) is_idle: AtomicBool,
@@ -66,10 +70,11 @@ impl Caller {
         if let (Some(departure), Err(error)) = (&self.departure, &answer)
             && matches!(error.class(), ErrorClass::RetryAfter(_))
         {
-            // The next batch is formed before the dispatcher learns of the throttle.
+            // Recall the queued deliveries here, because the next batch is formed before the
+            // dispatcher learns of the throttle.
             departure.recall_queued();
         }
-        // A caller that went away wants no answer.
+        // The caller may have dropped its future.
         let _ = self.reply.send(answer);
     }
 
@@ -144,8 +149,9 @@ impl<E> State<E> {
         }
     }
 
-    /// The worker that should send the batch instead of that of `runtime`. A runtime on which a
-    /// caller waits for the response keeps running until it arrives; any other may not.
+    /// Returns the worker that should send the batch instead of the worker of `runtime`, if any. A
+    /// runtime on which a caller waits for the response keeps running until it arrives, whereas any
+    /// other runtime may stop.
     fn other_sender(&self, batch: &Batch<Slot<E>>, runtime: RuntimeId) -> Option<&Arc<Worker>> {
         let has_caller_on = |id| batch.entries.iter().any(|slot| slot.caller.waits_on(id));
         self.peers(runtime)
@@ -153,7 +159,8 @@ impl<E> State<E> {
             .filter(|_| !has_caller_on(runtime))
     }
 
-    /// Whether a caller on `runtime` waits for an unsent entry, or for one of the selected requests.
+    /// Whether a caller on `runtime` waits for an unsent entry, or for one of the selected
+    /// requests.
     pub(super) fn is_awaited_on(
         &self,
         runtime: RuntimeId,

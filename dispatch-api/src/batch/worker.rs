@@ -1,4 +1,8 @@
 //! The task that sends a batcher's requests on one runtime.
+//!
+//! A runtime can stop running its tasks without shutting down, for example between two calls to
+//! `block_on`. Workers therefore probe each other, and abandon the requests of such an *idle*
+//! runtime, so that its ordering keys and request slots do not stay locked.
 
 use std::future::{pending, poll_fn};
 use std::panic::AssertUnwindSafe;
@@ -43,7 +47,7 @@ struct Response {
 
 /// A test of whether the other workers still run.
 struct Probe {
-    /// Each worker, with its number of turns when it was woken.
+    /// Each other worker, with the value of its `turns` when the probe woke it.
     peers: Vec<(Arc<Worker>, u64)>,
     deadline: Instant,
 }
@@ -134,7 +138,8 @@ impl<S: BatchSender> Task<S> {
             callers,
             reserved: batch.reserved,
         });
-        // Later requests share the sender, and see the effects of a panic in any case.
+        // Later requests share the sender and see the effects of a panic in any case, so unwind
+        // safety would protect nothing.
         let sending = AssertUnwindSafe(async move {
             match entries.is_empty() {
                 true => Vec::new(),
@@ -210,7 +215,8 @@ impl<S: BatchSender> Task<S> {
     }
 }
 
-/// Fails the work of this runtime when the task ends, also when the runtime drops it.
+/// Fails the requests and the queued entries of this runtime when the task ends, including when the
+/// runtime drops it.
 impl<S: BatchSender> Drop for Task<S> {
     fn drop(&mut self) {
         let runtime = self.worker.runtime;

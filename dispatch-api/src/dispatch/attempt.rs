@@ -200,7 +200,7 @@ impl Attempt {
             let mut delivering = pin!(in_place(place, self.sink.deliver(envelope, &ctx)));
             poll_fn(|cx| {
                 // The sink orders deliveries by their first poll, so the next attempt may proceed
-                // after that, unless this delivery has to be sent again.
+                // after that, unless this delivery may have to be sent again.
                 let polled = delivering.as_mut().poll(cx);
                 let is_deferred = matches!(&polled, Poll::Ready(Err(error))
                     if matches!(error.class(), ErrorClass::RetryAfter(_)));

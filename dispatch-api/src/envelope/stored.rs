@@ -11,7 +11,8 @@ use super::{Envelope, EnvelopeId, Fields, HeaderField, Verification};
 
 const VERSION: u32 = 1;
 
-/// No field is skipped or reordered, because some formats identify fields by position.
+/// The stored form. No field may be skipped or reordered, because some formats identify fields by
+/// position.
 #[derive(Serialize, Deserialize)]
 #[serde(rename = "Envelope", expecting = "a stored envelope")]
 struct Stored<Text> {
@@ -115,7 +116,7 @@ impl<'de> Deserialize<'de> for Envelope {
 mod tests {
     use super::*;
 
-    /// Frozen: if a test fails, fix the code.
+    /// This vector must never change. If a test fails, fix the code.
     const VERSION_1: &str = include_str!("../../tests/vectors/envelope-v1.json").trim_ascii_end();
 
     #[test]

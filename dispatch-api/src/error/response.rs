@@ -3,9 +3,10 @@
 use std::collections::HashSet;
 
 const MAX_BYTES: usize = 1_024;
-/// Any run of this many bytes of a secret is hidden, so that escaping or truncation does not reveal it.
+/// Any run of this many bytes of a secret is hidden, so that escaping or truncation does not reveal
+/// the secret.
 const PIECE_BYTES: usize = 8;
-/// Shorter values occur by chance.
+/// Shorter secrets are not hidden, because they would match by chance.
 const MIN_SECRET_BYTES: usize = 4;
 
 pub(super) fn excerpt<'a>(body: &[u8], secrets: impl IntoIterator<Item = &'a str>) -> String {

@@ -10,7 +10,7 @@ use futures_util::{FutureExt as _, stream};
 use super::{FieldValue, json, media_type, path};
 
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
-/// Each member costs a new decoder, even if it is empty.
+/// The limit on concatenated gzip streams. Each costs a new decoder, even if it is empty.
 const MAX_GZIP_MEMBERS: usize = 1_024;
 const FORM: &str = "application/x-www-form-urlencoded";
 const MULTIPART: &str = "multipart/form-data";
@@ -68,7 +68,7 @@ pub(super) struct Body<'a> {
 }
 
 impl Body<'_> {
-    /// One value per path.
+    /// Returns one value for each path, in the same order.
     pub(super) fn read(&self, paths: &[String]) -> Vec<FieldValue<'static>> {
         self.try_read(paths)
             .unwrap_or_else(|error| vec![FieldValue::Unreadable(error); paths.len()])
@@ -118,7 +118,7 @@ fn text_parts(content_type: &str, body: &[u8]) -> Option<Vec<FormField<'static>>
     let chunks = stream::iter([Ok::<_, Infallible>(body.to_vec())]);
     let mut multipart = multer::Multipart::new(chunks, boundary);
     let mut parts = Vec::new();
-    // The whole body is there, so no future has to wait.
+    // The whole body is in memory, so every future is ready at once.
     while let Some(part) = multipart.next_field().now_or_never()?.ok()? {
         if let (Some(name), None) = (part.name(), part.file_name()) {
             let name = name.to_owned();

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use super::FieldValue;
 use super::path::{self, Segments};
 
-/// One value per path, or `None` if `json` is not valid JSON.
+/// Returns one value for each path, or `None` if `json` is not valid JSON.
 pub(super) fn read(json: &str, paths: &[String]) -> Option<Vec<FieldValue<'static>>> {
     let paths: Vec<_> = paths
         .iter()
@@ -60,7 +60,7 @@ impl<'a> Node<'a> {
         }
         let mut child = Self {
             name,
-            // Without leading zeros, so that no two children have the same index.
+            // A name with leading zeros is not an index, so that no two children have the same one.
             index: name
                 .parse()
                 .ok()
@@ -85,7 +85,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// Its methods return `None` on a syntax error.
+/// A cursor in a JSON text. Its methods return `None` on a syntax error.
 struct Scanner<'a> {
     rest: &'a str,
 }

@@ -183,7 +183,7 @@ pub struct Fields<'a> {
     body: Body<'a>,
     /// The wanted body paths, sorted and distinct.
     paths: Vec<String>,
-    /// One value per path.
+    /// One value for each of `paths`.
     values: OnceLock<Vec<FieldValue<'static>>>,
 }
 

@@ -1,3 +1,5 @@
+//! Tests of paths, and of reading fields from JSON, form and gzip bodies.
+
 use std::io::Write as _;
 
 use flate2::Compression;

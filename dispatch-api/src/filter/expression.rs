@@ -46,7 +46,7 @@ pub(super) enum Subject {
     Field(Field),
 }
 
-/// `neq`, `not_in` and `exists = false` are parsed as negations of these.
+/// The test of a condition. `neq`, `not_in` and `exists = false` are parsed as negations of these.
 #[derive(PartialEq, Eq)]
 pub(super) enum Predicate {
     In(Vec<String>),
@@ -67,7 +67,8 @@ impl Expression {
     }
 }
 
-/// One `decisive` operand settles the result, even if others are undecided.
+/// Combines the operands of `all` or `any`. One `decisive` operand determines the result, even if
+/// others are undecided.
 fn combine(operands: impl Iterator<Item = Verdict>, decisive: Verdict) -> Verdict {
     let mut result = decisive.negated();
     for operand in operands {

@@ -49,7 +49,8 @@ pub(super) fn parse(written: &Value) -> Result<Parsed, Problems> {
     }
 }
 
-/// Its methods report a problem before they return `None` or leave out a list entry.
+/// Collects the subjects and problems of a filter. Each method reports a problem before it returns
+/// `None` or omits a list entry.
 #[derive(Default)]
 struct Parser {
     subjects: Vec<Subject>,

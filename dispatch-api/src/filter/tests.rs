@@ -1,3 +1,5 @@
+//! Tests of parsing and evaluating filters.
+
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;

@@ -28,7 +28,8 @@ impl Additions {
         }
     }
 
-    /// Applies the rules that hold at every destination, so that a swap does not change them.
+    /// Applies the rules that hold at every destination, so that swapping a sink does not change
+    /// which additions are valid.
     pub(crate) fn validate(&self) -> Result<(), SinkError> {
         for (name, _) in &self.attributes {
             check_attribute_name(name).map_err(|cause| invalid_attribute(name, &cause))?;

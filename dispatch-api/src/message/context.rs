@@ -1,4 +1,5 @@
-//! `DeliveryContext`: the attempt number, the headers to forward, the claim of one delivery.
+//! `DeliveryContext`: the parameters of one attempt, such as its number, the headers to forward and
+//! the claim-check reference.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -48,7 +49,8 @@ pub struct DeliveryContext {
     attempt: NonZeroU32,
     replay_id: Option<String>,
     claim: Option<ClaimRef>,
-    /// The inline message was too large, so the claim applies to a body of any size.
+    /// The inline message was too large, so the claim-check reference is sent whatever the size of
+    /// the body.
     pub(crate) requires_claim: bool,
     /// The caller has applied the claim check, so the sink must not.
     pub(crate) is_checked_in: bool,
@@ -240,12 +242,12 @@ impl DeliveryContext {
     }
 
     /// Calls `encode` with this context. If it rejects the message permanently, calls it again for
-    /// a message without the event type, the ordering key and the trace attributes, which must never
-    /// cost a delivery.
+    /// a message without the event type, the ordering key and the trace attributes, so that these
+    /// optional attributes never cause a delivery to fail.
     ///
     /// # Errors
     ///
-    /// That of the last call.
+    /// Returns the error of the last call to `encode`.
     #[doc(hidden)]
     pub fn encode_fitting<T>(
         &self,
@@ -260,7 +262,8 @@ impl DeliveryContext {
         }
     }
 
-    /// `None` if the message has none of the optional attributes of this format.
+    /// Returns a copy that omits the *labels*: the optional attributes of this format. Returns
+    /// `None` if there are none to omit.
     pub(crate) fn without_labels(&self, envelope: &Envelope, format: Format) -> Option<Self> {
         let has_labels = envelope.event_type().is_some()
             || self.ordering_key.is_some()
@@ -394,7 +397,7 @@ impl DeliveryContext {
     }
 }
 
-/// An envelope's id with the marks of a replay, of a copy and of a sink behind it.
+/// Appends the suffixes for a replay, a retry copy and a sink to `id`, as far as they apply.
 pub(super) fn deduplication_id(
     mut id: String,
     replay_id: Option<&str>,

@@ -151,14 +151,14 @@ fn invalid(field: &'static str) -> DecodeError {
 struct Members<'a>(Vec<(Cow<'a, str>, Value<'a>)>);
 
 impl<'a> Members<'a> {
-    /// The last member of this name.
+    /// Takes the value of the last member with this name.
     fn take(&mut self, name: &str) -> Value<'a> {
         let mut members = self.0.iter_mut().rev();
         let member = members.find(|(known, _)| known == name);
         member.map_or(Value::Absent, |(_, value)| std::mem::take(value))
     }
 
-    /// The checks, in the order of the format: the first failure wins.
+    /// Runs the checks in the order that the wire format specifies, and returns the first failure.
     fn check(mut self) -> Result<Message<'a>, DecodeError> {
         let Value::Unsigned(version @ 1..=2) = self.take("v") else {
             return Err(DecodeErrorCode::UnsupportedVersion.into());
@@ -283,10 +283,10 @@ fn is_digest(text: &str) -> bool {
             .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
 }
 
-/// A JSON value, kept only as far as a message needs.
+/// A JSON value, with only the detail that a message needs.
 ///
-/// Deeper values are walked through, so that the parser's own checks (nesting,
-/// escapes, UTF-8) hold for them too.
+/// Arrays are discarded but still traversed, so that the parser checks their nesting, escapes and
+/// UTF-8 too.
 #[derive(Default)]
 enum Value<'a> {
     #[default]
@@ -316,7 +316,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Any other type counts as absent, because earlier decoders ignore these fields.
+    /// Reads an optional label. A value that is not a non-empty string counts as absent, because
+    /// earlier decoders ignore these fields.
     fn label(self) -> Option<Cow<'a, str>> {
         match self {
             Self::Text(text) if !text.is_empty() => Some(text),
@@ -354,7 +355,7 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Of members with one name the last counts, as in any JSON object.
+/// Removes duplicate members. The last one with each name is kept, as for the message's own keys.
 fn last_of_each_name<'a>(Members(mut members): Members<'a>) -> Vec<(Cow<'a, str>, Value<'a>)> {
     let mut seen = HashSet::with_capacity(members.len());
     members.reverse();

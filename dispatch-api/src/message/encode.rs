@@ -14,7 +14,7 @@ macro_rules! literal {
     };
 }
 
-/// The key of a member that is not the first.
+/// The literal for an object key that is not the first: a comma, the quoted name and a colon.
 macro_rules! key {
     ($name:literal) => {
         literal!(
@@ -45,7 +45,7 @@ impl Message<'_> {
     ///
     /// Use it for a destination whose requests are JSON and contain messages as strings.
     pub fn encode_quoted_into(&self, text: &mut String, quoted: &mut String) {
-        /// Quotes of the keys and of the strings, each with a backslash in front.
+        /// Room for the backslashes before the quotes of the keys and strings.
         const ESCAPES: usize = 192;
         let capacity = self.encoded_capacity();
         text.reserve(capacity);
@@ -117,7 +117,8 @@ impl Message<'_> {
         out.literal(same("}"));
     }
 
-    /// Enough for a message without escapes, so that the text is allocated once.
+    /// Returns a capacity that suffices for a message without escapes, so that the text is
+    /// allocated once.
     fn encoded_capacity(&self) -> usize {
         const KEYS_AND_FIXED_FIELDS: usize = 512;
         let optional = [
@@ -152,14 +153,15 @@ impl Message<'_> {
     }
 }
 
-/// A piece of the format itself: as it stands in a message, and within a JSON string.
+/// A fixed piece of the message's syntax, both as plain text and escaped for use inside a JSON
+/// string.
 #[derive(Clone, Copy)]
 struct Literal {
     plain: &'static str,
     escaped: &'static str,
 }
 
-/// One that needs no escape.
+/// Returns a literal that needs no escaping.
 const fn same(text: &'static str) -> Literal {
     Literal {
         plain: text,
@@ -167,7 +169,7 @@ const fn same(text: &'static str) -> Literal {
     }
 }
 
-/// Where a message is written.
+/// The output of the encoder.
 trait Out {
     fn literal(&mut self, literal: Literal);
     fn string(&mut self, text: &str);
@@ -195,15 +197,15 @@ impl Out for String {
     }
 }
 
-/// A message, and the inside of a JSON string that holds it.
+/// Writes a message twice: as it is to `text`, and as the content of a JSON string to `quoted`.
 struct Twice<'a> {
     text: &'a mut String,
     quoted: &'a mut String,
 }
 
 impl Twice<'_> {
-    /// Writes the string that the text has from `from` on, quotes included, again. A clean
-    /// one has nothing to escape between them.
+    /// Copies the JSON string at `text[from..]`, including its quotes, to `quoted` and escapes it.
+    /// `is_clean` means that nothing between the quotes needs escaping.
     fn push_quoted(&mut self, from: usize, is_clean: bool) {
         let written = &self.text[from + 1..self.text.len() - 1];
         self.quoted.push_str("\\\"");
@@ -224,7 +226,7 @@ impl Out for Twice<'_> {
     fn string(&mut self, text: &str) {
         let from = self.text.len();
         push_json_string(self.text, text);
-        // An escape is longer than what it stands for.
+        // Every escape lengthens the text, so there was none if only the two quotes were added.
         let is_clean = self.text.len() - from == text.len() + 2;
         self.push_quoted(from, is_clean);
     }
@@ -267,7 +269,7 @@ pub fn push_json_string(out: &mut String, text: &str) {
     out.push('"');
 }
 
-/// As [`push_json_string`], without the quotes around it.
+/// Like [`push_json_string`], but without the surrounding quotes.
 fn push_escaped(out: &mut String, text: &str) {
     let bytes = text.as_bytes();
     if is_clean(bytes) {
@@ -278,7 +280,8 @@ fn push_escaped(out: &mut String, text: &str) {
     let mut at = 0;
     while let Some(next) = next_candidate(bytes, at) {
         at = next;
-        // A raw JSON payload has a quote every few bytes. It can stay part of the next clean run.
+        // A raw JSON payload has a quote every few bytes. Write only the backslash, and copy the
+        // quote with the next run of unescaped bytes.
         if bytes[at] == b'"' {
             out.push_str(&text[clean_from..at]);
             out.push('\\');
@@ -312,7 +315,7 @@ fn push_escaped(out: &mut String, text: &str) {
     out.push_str(&text[clean_from..]);
 }
 
-/// Whether nothing in a text can need an escape, which is the rule.
+/// Whether no byte of the text can need an escape, which is the common case.
 fn is_clean(bytes: &[u8]) -> bool {
     let has_candidate = |bytes: &[u8]| {
         bytes
@@ -325,20 +328,20 @@ fn is_clean(bytes: &[u8]) -> bool {
     let (steps, rest) = bytes.as_chunks::<STEP>();
     let (words, _) = rest.as_chunks::<WORD>();
     let is_candidate_in = |word: &[u8; WORD]| candidate_in(u64::from_le_bytes(*word)).is_some();
-    // The last word may overlap what was looked at.
+    // The last word covers the remaining bytes, and may overlap those already checked.
     !(steps.iter().any(|step| has_candidate(step))
         || words.iter().any(is_candidate_in)
         || is_candidate_in(last))
 }
 
 const WORD: usize = size_of::<u64>();
-/// As many bytes as a machine compares in a few instructions.
+/// The number of bytes that a CPU can compare in a few vector instructions.
 const STEP: usize = 32;
 
-/// The place of the first byte from `from` on that an escape may begin with.
+/// Returns the index of the first candidate for an escape at or after `from`.
 fn next_candidate(bytes: &[u8], from: usize) -> Option<usize> {
     let mut at = from;
-    // Text between quotes is short: word by word finds the place at once.
+    // Quotes are usually close together, so search the first few words one by one.
     for _ in 0..STEP / WORD {
         let Some(word) = bytes[at..].first_chunk::<WORD>() else {
             break;
@@ -348,8 +351,8 @@ fn next_candidate(bytes: &[u8], from: usize) -> Option<usize> {
         }
         at += WORD;
     }
-    // What is longer is base64 as a rule. Without a branch inside, a step is compared at
-    // once.
+    // A longer run is usually base64. The fold has no branch, so the bytes of a step are compared
+    // in parallel.
     while let Some(step) = bytes[at..].first_chunk::<STEP>() {
         if step
             .iter()
@@ -369,16 +372,17 @@ fn next_candidate(bytes: &[u8], from: usize) -> Option<usize> {
     Some(at + rest)
 }
 
+/// Whether a byte is a *candidate*: it needs an escape, or may begin U+FFFE or U+FFFF.
 const fn is_candidate(byte: u8) -> bool {
     (byte < 0x20) | (byte == b'"') | (byte == b'\\') | (byte == 0xef)
 }
 
-/// The place of the first candidate among eight bytes, the first one lowest.
+/// Returns the index of the first candidate among the eight bytes of a little-endian word.
 fn candidate_in(word: u64) -> Option<usize> {
     const ONES: u64 = u64::MAX / 0xff;
     const HIGH: u64 = ONES << 7;
-    // The high bit of a byte is set where it is less than `than`. The borrow of a byte
-    // that is can reach those above it, never those below, and the lowest one counts.
+    // `less` sets the high bit of each byte that is less than `than`. A borrow from such a byte can
+    // also mark higher bytes, but never lower ones, and only the lowest mark is used.
     let less = |word: u64, than: u64| word.wrapping_sub(ONES * than) & !word & HIGH;
     let equal = |byte: u8| less(word ^ (ONES * u64::from(byte)), 1);
     let found = less(word, 0x20) | equal(b'"') | equal(b'\\') | equal(0xef);
@@ -430,7 +434,7 @@ mod tests {
         for (raw, written) in escaped {
             for before in 0..100 {
                 for after in 0..40 {
-                    // Neighbours of what is escaped, in bytes.
+                    // These characters are close in byte value to those that are escaped.
                     let head: String = " !#[]~\u{7f}é\u{fffd}"
                         .chars()
                         .cycle()

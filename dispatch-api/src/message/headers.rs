@@ -1,4 +1,4 @@
-//! Which headers of a hook travel with its message.
+//! Selects the headers of a hook that are forwarded with its message.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -6,9 +6,9 @@ use std::collections::HashMap;
 use super::private_headers::{is_proxy_credential, matches};
 use crate::envelope::{Envelope, HeaderField};
 
-/// Names that are never forwarded, whatever a host configures: credentials, among them
-/// the secrets that senders show as they are, and headers that belong to one connection or
-/// describe the original body.
+/// The headers that are never forwarded, whatever a host configures: credentials, including the
+/// secrets that providers send in plain text, and headers that belong to one connection or describe
+/// the original body.
 const NEVER: [&str; 19] = [
     "authorization",
     "connection",
@@ -31,10 +31,10 @@ const NEVER: [&str; 19] = [
     "x-telegram-bot-api-secret-token",
 ];
 
-/// Up to so many headers of one hook are compared with each other.
+/// With up to this many headers, repeated names are found by a linear search.
 const COMPARED_AT_MOST: usize = 16;
 
-/// Every name that begins so is never forwarded either.
+/// Headers with this prefix are never forwarded either.
 const NEVER_PREFIX: &str = "x-ankusa-";
 
 /// The header that counts how many HTTP sinks a hook has passed, by which a host detects a loop.
@@ -91,8 +91,8 @@ impl HeaderForwarding {
             return forwarded;
         }
         forwarded.reserve(headers.len());
-        // Few headers are compared one by one; of many, a hostile sender's, each is found
-        // by its hash.
+        // A hostile sender can send very many headers, for which a linear search would take
+        // quadratic time.
         let mut places: Option<HashMap<Cow<'a, str>, usize>> =
             (headers.len() > COMPARED_AT_MOST).then(|| HashMap::with_capacity(headers.len()));
         for header in headers {
@@ -193,14 +193,15 @@ impl HeaderForwarding {
     }
 }
 
-/// Whether a header of this name, in lower case, is forwarded if it is wanted.
+/// Whether any configuration can forward the header with this lower-case name.
 #[must_use]
 pub fn is_ever_forwarded(lower_case_name: &str) -> bool {
     !NEVER.contains(&lower_case_name) && !lower_case_name.starts_with(NEVER_PREFIX)
 }
 
-/// Whether a host must store this header with its hook: either it can be forwarded, or an HTTP sink
-/// needs it: [`HOPS_HEADER`], and a `connection` header that marks such a header as hop-by-hop.
+/// Whether a host must store this header with its hook, because it can be forwarded or an HTTP sink
+/// needs it. An HTTP sink needs [`HOPS_HEADER`], and a `connection` header that marks a forwardable
+/// header as hop-by-hop.
 #[must_use]
 pub fn is_needed_for_delivery(lower_case_name: &str, value: &[u8]) -> bool {
     if lower_case_name != "connection" {
@@ -212,13 +213,13 @@ pub fn is_needed_for_delivery(lower_case_name: &str, value: &[u8]) -> bool {
         .any(|option| option != "close" && is_ever_forwarded(&option))
 }
 
-/// Whether a text is a header's name: a token of RFC 9110, section 5.1.
+/// Whether `name` is a valid header name: a token of RFC 9110, section 5.1.
 #[must_use]
 pub fn is_header_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(|byte| LOWERED[usize::from(byte)] != 0)
 }
 
-/// Every byte that a header's name may hold in lower case, and 0 for any other.
+/// Maps each byte that is valid in a header name to its lower-case form, and any other byte to 0.
 static LOWERED: [u8; 256] = {
     let mut lowered = [0; 256];
     let mut byte = 0_u8;
@@ -237,7 +238,7 @@ static LOWERED: [u8; 256] = {
     lowered
 };
 
-/// A header's name in lower case; none for what is no name.
+/// Returns a header name in lower case, or `None` if it is not a valid name.
 fn lower_case(name: &str) -> Option<Cow<'_, str>> {
     let (mut is_name, mut is_lower) = (!name.is_empty(), true);
     for byte in name.bytes() {
@@ -255,7 +256,7 @@ fn lower_case(name: &str) -> Option<Cow<'_, str>> {
 mod tests {
     use super::*;
 
-    /// The forwarded names and values, as `name: value` each.
+    /// Returns each forwarded header as `name: value`.
     fn forward(forwarding: &HeaderForwarding, fields: &[(&str, &str)]) -> Vec<String> {
         let headers = fields.iter();
         let headers: Vec<_> = headers

@@ -82,7 +82,7 @@ pub struct Message<'a> {
     pub sha256: Option<Cow<'a, str>>,
     /// The body, or a reference to it.
     pub content: Content,
-    /// How the hook was verified.
+    /// The result of the hook's verification.
     pub verification: Option<Verification>,
     /// The W3C `traceparent`.
     pub traceparent: Option<Cow<'a, str>>,
@@ -101,7 +101,7 @@ pub struct Message<'a> {
     pub redelivery: Option<Arc<Redelivery>>,
     /// Selects what [`Message::payload`] returns.
     pub format: Format,
-    /// Part of the deduplication id only, so that a decoded message has none.
+    /// The sink's suffix of the deduplication id. It is not encoded, so a decoded message has none.
     sink_mark: Option<Fingerprint>,
     additions: Option<Arc<Additions>>,
     /// The message would be too large with its optional attributes.
@@ -376,7 +376,8 @@ impl Message<'_> {
         self.additions.as_ref().map_or(&[], |it| &it.attributes)
     }
 
-    /// Whether a hook's sender chooses the value of this one of the [attributes](Self::attributes).
+    /// Whether a sink may omit this [attribute](Self::attributes), because the hook's sender
+    /// chooses its value.
     ///
     /// If the destination would reject such a value, a sink omits the attribute. A dead letter
     /// could never be replayed, because the value is stored with the hook.

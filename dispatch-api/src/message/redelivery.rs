@@ -1,4 +1,4 @@
-//! Copies that stand for a retry, at brokers that cannot delay a message.
+//! The metadata of retry copies, which a source publishes if its broker cannot delay a message.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -77,8 +77,8 @@ impl Redelivery {
         })
     }
 
-    /// The end of a deduplication id: the same for the same copy, however often it is
-    /// published, and another for another attempt or group.
+    /// Returns the suffix of the copy's deduplication id. It is the same each time that a copy is
+    /// published, and differs between attempts and between groups.
     pub(crate) fn deduplication_mark(&self) -> String {
         let group = self.group.as_deref().unwrap_or_default();
         let group = sha256_hex(group.as_bytes());

@@ -1,4 +1,4 @@
-//! Turns a received message back into an envelope, to send it on.
+//! Turns a received message back into an envelope, so that it can be published again.
 
 use bytes::Bytes;
 

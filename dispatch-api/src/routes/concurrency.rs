@@ -1,4 +1,4 @@
-//! A limit on requests in flight: a number, or `"auto"`.
+//! Parses the `concurrency` option, a limit on requests in flight that is a number or `"auto"`.
 
 use std::borrow::Cow;
 use std::num::NonZeroUsize;

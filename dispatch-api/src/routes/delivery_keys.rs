@@ -62,7 +62,7 @@ enum RateScope {
 }
 
 impl DeliveryKeys {
-    /// The keys.
+    /// The names of these options in a sink's table.
     pub const NAMES: [&str; 4] = ["ordering_key", "ordered", "concurrency", "rate_limit"];
 
     /// Removes these options from a sink's table and validates them. A key that is in the plugin's
@@ -113,7 +113,8 @@ impl DeliveryKeys {
         suggest_keys(schema.as_json(), &Self::NAMES, problems);
     }
 
-    /// Returns the services to build the sink with, from which a sink that batches takes its limit.
+    /// Returns the services with which to build the sink. A sink that batches takes its concurrency
+    /// limit from them.
     pub fn services_for(delivery: &DeliveryOptions, services: &HostServices) -> HostServices {
         let is_adaptive = delivery.adaptive_concurrency
             || (delivery.concurrency.is_none() && services.adaptive_concurrency());

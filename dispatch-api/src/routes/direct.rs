@@ -57,7 +57,8 @@ impl TenantRoutes {
     }
 
     /// Repeats a failed delivery of the hook like [`TenantRoutes::deliver_batched`], but skips the
-    /// sinks for whose names `failed` has a receipt or a `Permanent` error. The result includes those.
+    /// sinks for whose names `failed` has a receipt or a `Permanent` error. The result includes
+    /// those earlier results.
     ///
     /// # Errors
     ///
@@ -100,7 +101,7 @@ impl TenantRoutes {
                 Default::default()
             }
         };
-        // Two sinks of a route can have one name.
+        // Two sinks of a route can have the same name. If either failed, the receipt is void.
         receipts.retain(|name, _| !errors.contains_key(name));
         errors.retain(|_, error| error.class() == ErrorClass::Permanent);
         Ok(Attempt {
@@ -137,7 +138,8 @@ impl TenantRoutes {
             let is_selected = |sink: &NamedSink| routed.sinks.contains(&sink.name);
             let selection = self.take(hook.source_id(), hook.tenant_id(), is_selected);
             if Arc::ptr_eq(&table, &self.table.load()) {
-                // A suspended route names a sink that it does not have.
+                // A suspended route selects `UNROUTED`, which has no sink, so it counts as no
+                // route.
                 let selection = selection.filter(|it| it.sinks.len() >= routed.sinks.len())?;
                 return Some((routed, selection));
             }
@@ -196,7 +198,8 @@ impl Attempt {
     }
 }
 
-/// Distinguishes the deduplication id of a sink that shares its scope with another of the hook.
+/// Returns a suffix for the sink's deduplication id if another of the hook's sinks has the same
+/// deduplication scope.
 fn mark_of(sink: &SinkGuard, all: &[SinkGuard]) -> Option<Fingerprint> {
     let scope = Some(sink.guarantees().dedup_scope?);
     let sharing = all.iter().filter(|it| it.guarantees().dedup_scope == scope);

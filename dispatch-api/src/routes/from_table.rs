@@ -122,8 +122,9 @@ pub fn build_sample(
     build(tenant).or_else(|error| build("123456789012").map_err(|_| error))
 }
 
-/// Makes a template own its sample. What the instances share through the pool, such as root
-/// certificates and credentials, then stays cached when all of them have been dropped as idle.
+/// Wraps `build` so that it owns the template's sample sink. Resources that the instances share
+/// through the pool, such as root certificates and credentials, then stay cached when all instances
+/// have been dropped as idle.
 pub fn keeping_sample<F: Fn(&str) -> Result<BuiltSink, BuildError>>(
     sample: &Arc<dyn Sink>,
     build: F,

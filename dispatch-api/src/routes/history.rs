@@ -1,4 +1,4 @@
-//! Which sinks of a route took the place of its earlier ones.
+//! Records which sinks replaced the former sinks of a route, so that a backlog can follow them.
 //!
 //! A fallback for custom outboxes: the dispatcher's own store does not need it. Add no rules here.
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::NamedSink;
 
-/// The most former sinks that a route remembers.
+/// The maximum number of former sinks in a route's history.
 const MAX_FORMER_SINKS: usize = 64;
 
 /// Identifies a list of sinks.
@@ -34,10 +34,11 @@ pub struct RouteHistory {
     /// The only tenant that uses the route.
     pub(super) tenant: Option<String>,
     pub(super) sinks: Vec<Member>,
-    /// Most recent first.
+    /// The sinks that have left the route, most recent first.
     former: Vec<Former>,
 }
 
+/// A current sink of a route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Member {
     pub(super) name: String,
@@ -47,7 +48,8 @@ pub(super) struct Member {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Former {
     name: String,
-    /// Always current sinks, so that no chain needs to be followed.
+    /// The sinks that replaced this one. They are always current sinks, so that no chain needs to
+    /// be followed.
     successors: Vec<String>,
 }
 
@@ -67,7 +69,7 @@ pub(super) fn find<'a>(sinks: &'a [NamedSink], name: &str) -> Option<&'a NamedSi
 }
 
 impl RouteHistory {
-    /// The history after the route's sinks have become `next`.
+    /// Returns the history after the route's sinks have changed to `next`.
     pub(super) fn advance(&self, next: &[NamedSink], tenant: Option<&str>) -> Self {
         let former = self.names().filter(|name| find(next, name).is_none());
         let former = former.take(MAX_FORMER_SINKS).map(|name| Former {
@@ -105,7 +107,7 @@ impl RouteHistory {
         self.names().any(|name| name == sink)
     }
 
-    /// The sinks among `next` that take the place of a current or former sink.
+    /// Returns the sinks in `next` that replace a current or former sink.
     pub(super) fn successors(&self, sink: &str, next: &[NamedSink]) -> BTreeSet<Arc<str>> {
         let former = self.former.iter().find(|former| former.name == sink);
         let current = self.sinks.iter().filter(|member| match former {
@@ -118,7 +120,7 @@ impl RouteHistory {
             .collect()
     }
 
-    /// The sinks among `next` that take the place of a sink with another name.
+    /// Returns the sinks in `next` that replace any sink whose name is not in `next`.
     pub(super) fn all_successors(&self, next: &[NamedSink]) -> BTreeSet<Arc<str>> {
         self.names()
             .filter(|name| find(next, name).is_none())
@@ -126,7 +128,8 @@ impl RouteHistory {
             .collect()
     }
 
-    /// The sink with the same name; else the one with the same destination; else all that are new.
+    /// Returns the sinks in `next` that replace `member`: the sink with the same name, or else a
+    /// new one with the same destination, or else all new sinks that are not renamed ones.
     fn replacements<'a>(&self, member: &Member, next: &'a [NamedSink]) -> Vec<&'a NamedSink> {
         if let Some(kept) = find(next, &member.name) {
             return vec![kept];

@@ -1,4 +1,7 @@
 //! Decides when a routed sink is drained: once no route leads to it or to a sink inside it.
+//!
+//! Sinks can wrap each other, and each layer is a *part*. Uses are counted for each part, so that
+//! draining a wrapper does not close an inner sink that another route still uses.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::SeqCst;
@@ -17,7 +20,7 @@ pub(super) struct Lifetime(Arc<[Arc<State>]>);
 /// The state of one part, shared by all its wrappers and names, and by all routes in the process.
 #[derive(Debug)]
 struct State {
-    /// Keeps the part's address from being reused.
+    /// A weak reference, which keeps the part's address from being reused.
     part: Part,
     uses: AtomicUsize,
     is_closed: AtomicBool,
@@ -30,8 +33,9 @@ pub(super) struct Use(Lifetime);
 
 type ByAddress = HashMap<usize, Arc<State>>;
 
-/// A caller can wrap one `Arc` any number of times, and only its address links the results.
-/// The lock also makes acquiring and closing atomic.
+/// Locks the process-wide map of parts. It is keyed by address, because a caller can wrap one `Arc`
+/// any number of times, and only the address shows that the wrappers share it. The lock also makes
+/// acquiring and closing atomic.
 fn lock() -> MutexGuard<'static, ByAddress> {
     static KNOWN: LazyLock<Mutex<ByAddress>> = LazyLock::new(Mutex::default);
     KNOWN.lock().unwrap_or_else(PoisonError::into_inner)
@@ -43,8 +47,8 @@ impl Lifetime {
         Self::of_parts(parts, &mut lock())
     }
 
-    /// Starts using a sink that has just been built. A plugin may return a drained object again,
-    /// and then answers for its state.
+    /// Starts using a sink that has just been built. If the plugin has returned a drained object
+    /// again, that object counts as open, and the plugin is responsible for making it work.
     pub(super) fn renew(sink: &Arc<dyn Sink>) -> (Self, Use) {
         let parts = parts_of(sink);
         let mut known = lock();
@@ -80,12 +84,13 @@ impl Lifetime {
         Self(states.collect())
     }
 
-    /// The routed deliveries of the innermost sink, through any wrapper.
+    /// Returns the counter of routed deliveries. It belongs to the innermost sink, so all wrappers
+    /// share it.
     pub(super) fn in_flight(&self) -> &InFlight {
         &self.0[self.0.len() - 1].in_flight
     }
 
-    /// Returns `None` if the sink is closed.
+    /// Starts a use of the sink. Returns `None` if the sink is closed.
     pub(super) fn acquire(&self) -> Option<Use> {
         let _atomic = lock();
         (!self.is_closed()).then(|| self.count_use())
@@ -111,7 +116,7 @@ impl Lifetime {
         true
     }
 
-    /// The sinks inside it may still be open.
+    /// Marks the outermost sink as closed. The sinks inside it may still be open.
     pub(super) fn mark_closed(&self) {
         self.0[0].is_closed.store(true, SeqCst);
     }

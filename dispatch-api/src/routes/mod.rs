@@ -66,7 +66,7 @@ use crate::retry::RetryPolicy;
 #[derive(Debug)]
 pub struct TenantRoutes {
     table: ArcSwap<RouteSnapshot>,
-    /// Held while a new table is made from the one in use.
+    /// Locked while the next snapshot is derived from the current one.
     swapping: Mutex<OpenSinks>,
     swapped: watch::Sender<()>,
     meters: Mutex<Meters>,
@@ -113,7 +113,7 @@ impl TenantRoutes {
         });
     }
 
-    /// Whether `sink` was this tenant's own and the tenant has since been removed.
+    /// Whether `sink` was one of this tenant's own sinks, and the tenant has since been removed.
     #[must_use]
     pub fn is_of_removed_tenant(&self, tenant_id: &str, sink: &str) -> bool {
         self.table.load().is_of_removed_tenant(tenant_id, sink)
@@ -125,9 +125,9 @@ impl TenantRoutes {
         self.table.load_full()
     }
 
-    /// The running sink or template with this key, so that a change need not build it again. It has
-    /// the given name, default options and no filter. Returns `None` if several different sinks
-    /// have the key.
+    /// Returns the running sink or template with this key, so that a change need not build it
+    /// again. It has the given name, default options and no filter. Returns `None` if several
+    /// different sinks have the key.
     ///
     /// Only the key is compared. If your sinks also differ in their services or wrappers, add that
     /// to their keys with [`SinkKey::with_setting`].
@@ -146,8 +146,8 @@ impl TenantRoutes {
         self.route_with_key(hook, &[])
     }
 
-    /// Like [`TenantRoutes::route`], and reads the first of these fields that holds a key in the same
-    /// pass over the body.
+    /// Like [`TenantRoutes::route`], and reads the first of these fields that holds a key in the
+    /// same pass over the body.
     #[must_use]
     pub fn route_with_key(&self, hook: &Envelope, key: &[Field]) -> Option<Routed> {
         self.table.load().route(hook, key).inspect(Routed::count)
@@ -168,12 +168,12 @@ impl TenantRoutes {
         self.meters.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes with every swap.
+    /// Returns a receiver that is notified of every swap.
     pub(crate) fn swaps(&self) -> watch::Receiver<()> {
         self.swapped.subscribe()
     }
 
-    /// The retry policy of a source's own.
+    /// Returns the source's own retry policy, if it has one.
     pub(crate) fn retry(&self, source_id: &str) -> Option<RetryPolicy> {
         self.table.load().sources.get(source_id)?.retry
     }
@@ -247,9 +247,9 @@ impl TenantRoutes {
                 .filter(|named| wanted(named))
                 .map(|named| SinkGuard::take(named, tenant_id, table.serial))
                 .collect();
-            // A sink that lets nobody in was swapped out after the table was loaded: the
-            // new one is there already. Where the table is still the same, it leads back to
-            // a drained sink, which answers for itself: `SinkClosed`.
+            // A sink without a guard is drained. If it was swapped out after the table was loaded,
+            // try again with the new table. If the table is unchanged, return the drained sink,
+            // whose deliveries fail with `SinkClosed`.
             let is_whole = guards.iter().all(|sink| sink.guard.is_some());
             if is_whole || Arc::ptr_eq(&table, &self.table.load()) {
                 return Some(Selection {
@@ -327,7 +327,7 @@ impl TenantRoutes {
     }
 
     fn lock(&self) -> MutexGuard<'_, OpenSinks> {
-        // The snapshot is stored whole: a panic while it is made changes nothing.
+        // The snapshot is replaced in one step, so a panic while it is built changes nothing.
         self.swapping.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -35,7 +35,8 @@ pub struct DeliveryOptions {
 }
 
 impl DeliveryOptions {
-    /// The hook's key: `tenant/source/value`, or `tenant/source` if it has no value.
+    /// Returns the hook's ordering key: `tenant/source/value`, or `tenant/source` if it has no
+    /// value.
     pub(crate) fn key_of(&self, envelope: &Envelope) -> String {
         let tenant = envelope.tenant_id().unwrap_or_default();
         let source = envelope.source_id();

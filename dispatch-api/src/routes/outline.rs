@@ -16,7 +16,7 @@ use crate::filter::Filter;
 pub struct RouteOutline {
     /// `None` for a tenant that uses its sources' sinks.
     pub sinks: Option<Vec<SinkOutline>>,
-    /// Its sinks are unknown.
+    /// The route's sinks are unknown.
     pub is_suspended: bool,
     /// The only tenant of a source.
     pub tenant: Option<String>,
@@ -26,26 +26,26 @@ pub struct RouteOutline {
     pub admits_any_tenant: bool,
     /// A sink whose filter cannot read the body gets a dead letter instead of the hook.
     pub dead_letters_unreadable: bool,
-    /// Where the source's hooks have their event type.
+    /// The fields that hold the event type of the source's hooks.
     pub event_type: Vec<Field>,
 }
 
-/// A sink at its place in a route.
+/// A sink of a route, as plain data.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SinkOutline {
-    /// Its name.
+    /// The sink's name.
     pub name: Arc<str>,
-    /// Its queue or endpoint, if that is known.
+    /// The sink's queue or endpoint, if that is known.
     pub destination: Option<Arc<str>>,
-    /// Selects its hooks.
+    /// The filter that selects the sink's hooks.
     pub filter: Option<Filter>,
-    /// It may deliver in order.
+    /// Whether the sink may preserve order.
     pub keeps_order: bool,
-    /// It requires strict order.
+    /// Whether the sink requires strict order.
     pub is_strict: bool,
-    /// A hash of all its options. `None` if it could not be built.
+    /// A hash of all the sink's options, or `None` if the sink could not be built.
     pub instance: Option<u64>,
 }
 
@@ -92,7 +92,7 @@ impl TenantRoute {
 }
 
 impl RouteTable {
-    /// One of its routes.
+    /// Returns the outline of a route, if the table has it.
     #[doc(hidden)]
     #[must_use]
     pub fn outline(&self, id: &RouteId) -> Option<RouteOutline> {
@@ -133,7 +133,7 @@ impl RouteTable {
 }
 
 impl RouteSnapshot {
-    /// One of its routes.
+    /// Returns the outline of a route, if the snapshot has it.
     #[doc(hidden)]
     #[must_use]
     pub fn outline(&self, id: &RouteId) -> Option<RouteOutline> {

@@ -1,4 +1,5 @@
-//! `PerTenant`: one sink a tenant, built at its first hook and drained when idle.
+//! `PerTenant`: a template that builds a sink for each tenant at the tenant's first hook, and
+//! drains that sink when it is idle.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +21,7 @@ use crate::plugin::parts::declare_sink;
 use crate::plugin::registry::{BuildError, BuiltSink};
 use crate::sink::{Guarantees, Receipt, Sink};
 
-/// A sink that nobody used for so long is drained, and built again when it is needed.
+/// A sink that has not been used for this long is drained, and built again when it is needed.
 const IDLE: Duration = Duration::from_secs(600);
 
 type Build = dyn Fn(&str) -> Result<BuiltSink, BuildError> + Send + Sync;
@@ -34,7 +35,8 @@ pub(super) struct PerTenant {
     pub(super) is_durable: OnceLock<bool>,
 }
 
-/// A sink that is not idle while somebody holds the outer of the two.
+/// A handle to a tenant's sink. The outer `Arc` counts the users: the sink is not idle while a
+/// clone of it exists.
 pub(super) type Held = Arc<Arc<dyn Sink>>;
 
 struct Tenant {
@@ -68,7 +70,7 @@ impl PerTenant {
         })
     }
 
-    /// The same template, open and without instances.
+    /// Returns a copy of the template that is open and has no instances.
     pub(super) fn renewed(&self) -> Arc<Self> {
         let renewed = Self::new(Arc::clone(&self.build));
         if let Some(&is_durable) = self.is_durable.get() {
@@ -77,19 +79,20 @@ impl PerTenant {
         renewed
     }
 
-    /// The sink of this tenant, built now if there is none.
+    /// Returns the tenant's sink, and builds it if there is none.
     pub(super) fn of(&self, tenant: Option<&str>) -> Held {
         let name = tenant.unwrap_or("default");
         let mut tenants = self.tenants();
         if let Some(tenant) = tenants.get_mut(name) {
             tenant.used = Instant::now();
             if tenant.watcher.is_closed() {
-                // Its runtime has shut down.
+                // The watcher's runtime has shut down.
                 tenant.watcher = self.watch(name);
             }
             return Arc::clone(&tenant.sink);
         }
-        // Here a panic would end whoever chooses sinks for everybody.
+        // Catch a plugin's panic, which would otherwise end the task that selects the sinks of all
+        // tenants.
         let unbuilt = |why: String| -> Held { Arc::new(Arc::new(Unbuilt(why))) };
         let build = || (self.build)(name).map(|it| (Lifetime::renew(&it.sink), Arc::new(it.sink)));
         let ((lifetime, in_use), sink) = match catch_unwind(AssertUnwindSafe(build)) {
@@ -119,7 +122,7 @@ impl PerTenant {
     }
 
     fn tenants(&self) -> MutexGuard<'_, BTreeMap<String, Tenant>> {
-        // Nothing is left half done under this lock.
+        // Every change under the lock is complete, so the map is valid after a panic.
         self.tenants.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -150,7 +153,7 @@ async fn drain_when_idle(
         }
     };
     if let Some(tenant) = idle {
-        // Nobody holds it: this only closes what it has open.
+        // The sink has no deliveries, so draining only closes its connections.
         tenant.retire(Instant::now() + IDLE).await;
     }
 }
@@ -192,7 +195,7 @@ impl fmt::Debug for PerTenant {
     }
 }
 
-/// Refuses the deliveries of a tenant whose sink cannot be built.
+/// A placeholder for a sink that cannot be built. It rejects every delivery with this text.
 #[derive(Debug)]
 pub(super) struct Unbuilt(pub(super) String);
 
@@ -203,7 +206,8 @@ impl Sink for Unbuilt {
     }
 
     fn guarantees(&self) -> Guarantees {
-        // Otherwise an error about the message would hide the one about the options.
+        // Claim support for everything, or an error about the message would hide the error about
+        // the options.
         Guarantees::new(false)
             .with_attribute_support(true)
             .with_delay_support(true)

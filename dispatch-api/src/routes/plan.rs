@@ -1,4 +1,4 @@
-//! What a change of the routes means for pending deliveries.
+//! Computes how a change of the routes affects pending deliveries.
 //!
 //! A fallback for custom outboxes: the dispatcher's own store does not need it. Add no rules here.
 
@@ -134,7 +134,7 @@ impl RouteSnapshot {
 struct Planner<'a> {
     before: &'a RouteSnapshot,
     after: &'a RouteSnapshot,
-    /// The previous sinks of the affected routes. After a restart, only histories know them.
+    /// The previous sinks of the affected routes. After a restart, only the histories contain them.
     recorded: BTreeSet<&'a str>,
     rebuilt: BTreeSet<Arc<str>>,
 }
@@ -162,7 +162,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// The lists of sinks that the route's hooks went to.
+    /// Returns the histories whose sinks received the route's hooks before the change.
     fn previous(&self, id: &RouteId) -> Vec<&'a RouteHistory> {
         match (self.before.active_history(id), id) {
             (Some(history), _) => vec![history],
@@ -174,7 +174,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The lists of sinks that the route's hooks go to now. A removed route has an empty one.
+    /// Returns the lists of sinks that receive the route's hooks after the change. A removed route
+    /// has an empty list.
     fn next(&self, id: &RouteId) -> Vec<&'a [NamedSink]> {
         match id {
             RouteId::Source(id) => {

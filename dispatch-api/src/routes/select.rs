@@ -33,7 +33,8 @@ pub struct Routed {
 }
 
 impl Routed {
-    /// Divides sinks by their filters. `event_type` lists where the hook has its event type.
+    /// Divides sinks by their filters. `event_type` lists the fields that may hold the hook's event
+    /// type.
     #[doc(hidden)]
     pub fn by_filters<'a>(
         hook: &Envelope,
@@ -89,7 +90,7 @@ impl Routed {
     }
 }
 
-/// Where a pending delivery belongs.
+/// The action to take for a pending delivery under the current routes.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Reroute {
@@ -166,6 +167,7 @@ impl RouteSnapshot {
         }
     }
 
+    /// Finds the successors of a sink that is not on the hook's route, and applies their filters.
     fn follow(&self, route: &Route<'_>, hook: &Envelope, sink: &str) -> Reroute {
         let tenant = hook.tenant_id().filter(|_| !route.source.keeps_sinks);
         let mut ids = vec![RouteId::Source(hook.source_id().to_owned())];
@@ -182,7 +184,8 @@ impl RouteSnapshot {
         });
         let is_orphaned = successors.is_empty() && sink != UNROUTED;
         let routed = if successors.is_empty() {
-            // The successor of another sink may have received the hook under its earlier name.
+            // Skip the successors of other sinks, which may have received the hook under their
+            // earlier names.
             let taken =
                 history.map_or_else(BTreeSet::new, |history| history.all_successors(route.sinks));
             route.select(hook, |sink| !taken.contains(sink.name()))
@@ -203,7 +206,8 @@ impl RouteSnapshot {
         self.tenants.get(tenant).is_none() && self.own_sinks_ever(tenant).any(|own| own == sink)
     }
 
-    /// Whether this hook would have gone to its tenant's own sinks, had the tenant not been removed.
+    /// Whether the tenant has been removed, and would otherwise receive this source's hooks at its
+    /// own sinks.
     fn has_lost_tenant(&self, source_id: &str, tenant: &str) -> bool {
         let source = self.sources.get(source_id);
         // Every shared source serves the default tenant, declared or not.

@@ -1,4 +1,4 @@
-//! A copy-on-write hash map. A clone is one pointer, and a write copies one shard.
+//! A copy-on-write hash map. A clone copies one pointer, and a write copies one shard.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -21,15 +21,15 @@ struct Entry<K, V> {
     pair: Arc<(K, V)>,
 }
 
-/// Where a key is, or would be inserted.
+/// The position at which a key is, or would be inserted.
 struct Location {
     hash: u64,
     shard: usize,
     index: Option<usize>,
 }
 
-/// The same in every process.
-/// The value can differ between builds, so it must never be stored.
+/// Hashes a key with a fixed seed. The value is the same in every process of one build, but can
+/// differ between builds, so it must never be stored.
 pub(super) fn hash_of(key: impl Hash) -> u64 {
     FixedState::default().hash_one(key)
 }
@@ -71,7 +71,8 @@ impl<K: Clone + Eq + Hash, V: Clone> ShardedMap<K, V> {
         change(&mut Arc::make_mut(&mut shard[index].pair).1);
     }
 
-    /// The keys that were written since one map was cloned from the other. Shared shards are skipped.
+    /// Returns the keys that were written or removed since one map was cloned from the other.
+    /// Shards that both maps share are skipped.
     pub(super) fn written_keys<'a>(&'a self, other: &'a Self) -> Vec<&'a K> {
         let mut keys = Vec::new();
         for (ours, theirs) in self.0.iter().zip(other.0.iter()) {

@@ -27,7 +27,8 @@ pub struct NamedSink {
     is_available: bool,
 }
 
-/// What the dispatcher needs to know about a sink's name.
+/// The properties of a named sink that the dispatcher uses. A sink counts as reconfigured when its
+/// profile changes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Profile {
     pub(crate) key: SinkKey,
@@ -35,9 +36,10 @@ pub(crate) struct Profile {
     pub(crate) options: Arc<DeliveryOptions>,
     pub(crate) is_per_tenant: bool,
     pub(crate) is_available: bool,
-    /// True for every template, because its instances may not exist yet.
+    /// Whether the sink may preserve order. True for every template, because its instances may not
+    /// exist yet.
     pub(crate) may_order: bool,
-    /// Its configuration shows that it keeps no order.
+    /// Whether the configuration shows that the sink does not preserve order.
     pub(crate) is_unordered: bool,
 }
 
@@ -103,7 +105,8 @@ impl NamedSink {
         }
     }
 
-    /// Sets how deliveries are ordered and limited. Use the same options wherever the name is routed.
+    /// Sets how deliveries are ordered and limited. Use the same options wherever the name is
+    /// routed.
     #[must_use]
     pub fn with_options(mut self, options: DeliveryOptions) -> Self {
         self.options = Arc::new(options);
@@ -126,8 +129,8 @@ impl NamedSink {
         self
     }
 
-    /// States the order that every instance of a template keeps. Otherwise a dispatcher assumes
-    /// that they keep one until it has delivered to the template.
+    /// Declares the ordering of every instance of a template. Otherwise a dispatcher assumes that
+    /// the instances preserve order until it has delivered to the template.
     #[doc(hidden)]
     #[must_use]
     pub fn with_instance_ordering(self, ordering: Ordering) -> Self {
@@ -145,7 +148,7 @@ impl NamedSink {
         self
     }
 
-    /// How deliveries are ordered and limited.
+    /// Returns the options that order and limit deliveries.
     #[must_use]
     pub fn options(&self) -> &DeliveryOptions {
         &self.options
@@ -197,11 +200,11 @@ impl Deref for NamedSink {
 /// A guard that holds a sink during a delivery. A swap waits until the guard is dropped.
 pub struct SinkGuard {
     pub(crate) named: NamedSink,
-    /// The tenant's own, of a template.
+    /// The tenant's instance, if the sink is a template.
     own: Option<Held>,
-    /// `None`: the sink is drained already.
+    /// `None` if the sink is already drained.
     pub(super) guard: Option<InFlightGuard>,
-    /// The version of the routes that selected it.
+    /// The serial number of the route snapshot that selected the sink.
     pub(super) serial: u64,
 }
 
@@ -210,7 +213,7 @@ impl SinkGuard {
         let guard = named.slot.lifetime.in_flight().try_enter();
         let template = named.slot.template();
         Self {
-            // A drained template answers for itself.
+            // A drained template builds no instance, and rejects the delivery itself.
             own: template
                 .filter(|_| guard.is_some())
                 .map(|all| all.of(tenant_id)),
@@ -237,7 +240,8 @@ impl SinkGuard {
         self.named.is_per_tenant()
     }
 
-    /// Notices a sink that its owner or a wrapper has drained, so that the next swap replaces it.
+    /// Marks the sink as closed if `error` shows that its owner or a wrapper has drained it, so
+    /// that the next swap replaces it.
     pub(crate) fn note_if_closed(&self, error: &SinkError) {
         if error.code() == "SinkClosed" && !self.is_per_tenant() {
             self.named.slot.lifetime.mark_closed();

@@ -1,4 +1,5 @@
-//! One instance of a sink, shared by every route that leads to it.
+//! `Slot`: one instance of a sink, shared by every route that leads to it, and the means to build
+//! it again after it is drained.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -17,15 +18,17 @@ pub(super) struct Slot {
     pub(super) identity: Identity,
     pub(super) sink: Arc<dyn Sink>,
     pub(super) lifetime: Lifetime,
-    /// The order that the instances of a template keep, if it is known.
+    /// The ordering of a template's instances, if it is known.
     pub(super) instance_ordering: OnceLock<Ordering>,
     origin: Origin,
 }
 
+/// The way in which a sink was built, which determines whether it can be built again.
 enum Origin {
+    /// The caller built the sink, so it cannot be built again.
     Hand,
     Recipe(Rebuild),
-    /// The same object as `sink`.
+    /// The sink is this template, which is the same object as `Slot::sink`.
     Template(Arc<PerTenant>),
 }
 
@@ -59,7 +62,8 @@ impl Slot {
         }
     }
 
-    /// It is stored and enters deduplication ids, so no release may compute it differently.
+    /// Returns the destination of a sink for which the host sets none. The value is stored and is
+    /// part of deduplication ids, so no release may compute it differently.
     pub(super) fn default_destination(&self) -> Option<Arc<str>> {
         let fingerprint = if self.key.is_stable() {
             self.key.fingerprint()

@@ -1,4 +1,5 @@
-//! An immutable version of the routes. Deriving the next one costs in proportion to the change.
+//! An immutable version of the routes. The cost of deriving the next version is proportional to the
+//! size of the change.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,19 +22,21 @@ pub struct RouteSnapshot {
     pub(super) sources: ShardedMap<String, SourceRoute>,
     pub(super) tenants: ShardedMap<String, TenantRoute>,
     pub(super) histories: ShardedMap<RouteId, RouteHistory>,
-    /// By tenant, from [`TenantRoutes::remember`](super::TenantRoutes::remember).
+    /// The sinks that each tenant once had, from
+    /// [`TenantRoutes::remember`](super::TenantRoutes::remember).
     pub(super) remembered: ShardedMap<String, BTreeSet<String>>,
-    /// The ids of the sources of one tenant. Those that serve any tenant are under `None`.
+    /// The ids of the sources that are restricted to each tenant. Sources that serve any tenant are
+    /// under `None`.
     source_ids: ShardedMap<Option<String>, BTreeSet<String>>,
     names: ShardedMap<Arc<str>, Name>,
-    /// Instances with one key differ in their identity.
+    /// The routed instances, by key. Instances with the same key differ in their `Identity`.
     instances: ShardedMap<SinkKey, Vec<Instance>>,
     suspended_routes: usize,
-    /// How often all routes were replaced.
+    /// The number of changes that replaced all routes.
     pub(crate) reloads: u64,
     pub(super) serial: u64,
     pub(super) is_drained: bool,
-    /// It is not in use, so it records no metrics.
+    /// The snapshot belongs to a `RoutePlan` and is not in use, so it records no metrics.
     pub(super) is_planned: bool,
 }
 
@@ -42,7 +45,7 @@ struct Name {
     /// The sink that was last routed under this name.
     sink: NamedSink,
     profile: Profile,
-    /// The only tenant whose routes have used it.
+    /// The tenant, if only one tenant's routes have used the name.
     owner: Option<String>,
     uses: usize,
 }
@@ -87,7 +90,8 @@ impl RouteSnapshot {
         let last = &self.names.get(name)?.sink;
         match self.instance(&last.slot) {
             Some(instance) if Arc::ptr_eq(&instance.sink.slot, &last.slot) => Some(last),
-            // It was retired, and another route uses the name for another sink.
+            // The sink last routed under this name was retired, but another route uses the name for
+            // a different sink.
             _ => self.sinks().find(|sink| sink.name() == name),
         }
     }
@@ -202,7 +206,7 @@ impl RouteSnapshot {
         ids
     }
 
-    /// Returns the sinks that no route uses any more.
+    /// Applies a change, and returns the sinks that no route uses any more.
     pub(super) fn apply(&mut self, change: &RouteChange, start: &mut Start<'_>) -> Vec<NamedSink> {
         static NEXT_SERIAL: AtomicU64 = AtomicU64::new(1);
         self.serial = NEXT_SERIAL.fetch_add(1, Ordering::Relaxed);
@@ -219,14 +223,14 @@ impl RouteSnapshot {
                 }
             });
         }
-        // Last, so that a sink which passes from one route to another is kept.
+        // Release the old sinks last, so that a sink which moves to another route is not retired.
         replaced
             .iter()
             .filter_map(|sink| self.release(sink))
             .collect()
     }
 
-    /// Returns the source's previous sinks.
+    /// Sets or removes the route of a source, and returns its previous sinks.
     fn set_source(
         &mut self,
         id: &str,
@@ -253,7 +257,7 @@ impl RouteSnapshot {
         old.map_or_else(Vec::new, |old| old.sinks.to_vec())
     }
 
-    /// Returns the tenant's previous sinks.
+    /// Sets or removes the route of a tenant, and returns its previous sinks.
     fn set_tenant(
         &mut self,
         id: &str,
@@ -294,7 +298,8 @@ impl RouteSnapshot {
         }
     }
 
-    /// Counts a use of a sink. Returns it with the running instance that can stand in for it, if any.
+    /// Counts a use of a sink, and returns the sink. If an interchangeable instance is running, the
+    /// result uses that instance.
     fn retain(
         &mut self,
         mut sink: NamedSink,

@@ -1,7 +1,11 @@
-//! Keeps an ordering key in order when a swap gives its destination another sink.
+//! Preserves the order of an ordering key when a swap replaces the sink of its destination.
 //!
 //! A sink orders only its own deliveries. After a reload with new services or credentials, the new
 //! sink's deliveries therefore wait for those of the same key that are in flight at the old one.
+//!
+//! The old sink is the new one's *predecessor*. A delivery takes a `Ticket` for the `Line` of its
+//! key, waits until no predecessor has deliveries there, and then holds a `Place` while it is in
+//! flight.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -31,6 +35,8 @@ struct Key {
     ordering_key: Option<String>,
 }
 
+/// The deliveries of one key: the sinks that have some in flight, and the queue of those that wait
+/// for a predecessor.
 #[derive(Default)]
 struct Line {
     senders: Mutex<Vec<Sender>>,
@@ -41,10 +47,10 @@ struct Line {
 /// A sink with deliveries of one key in flight.
 struct Sender {
     sink: Arc<dyn Sink>,
-    /// The oldest version of the routes that selected one of them.
+    /// The serial number of the oldest route snapshot that selected this sink for a delivery.
     serial: u64,
     progress_at: Instant,
-    /// Each delivery has a receiver. Dropping the sender abandons them.
+    /// Each delivery in flight holds a receiver. Dropping this sender abandons those deliveries.
     deliveries: watch::Sender<()>,
 }
 
@@ -69,7 +75,8 @@ pub(crate) struct Place<'a> {
 }
 
 impl Succession {
-    /// Returns `None` if the sink keeps no order among concurrent deliveries.
+    /// Returns a ticket for the hook's key, or `None` if the sink does not order concurrent
+    /// deliveries.
     pub(crate) fn ticket<'a>(
         &'a self,
         guard: &'a SinkGuard,
@@ -80,7 +87,7 @@ impl Succession {
         if guarantees.ordering != Ordering::PerKey {
             return None;
         }
-        // The delivery will repeat and report a panic.
+        // If the sink panics here, it will panic again during the delivery, which reports it.
         let ordering_key = catch_unwind(AssertUnwindSafe(|| guard.ordering_key(hook, ctx))).ok()?;
         let key = Key {
             scope: guarantees.dedup_scope,
@@ -107,8 +114,8 @@ impl Ticket<'_> {
     /// Waits until no predecessor of the sink has a delivery of this key in flight. Calls return in
     /// the order of their first polls.
     ///
-    /// A predecessor that finishes none within the sink's timeout, perhaps on an idle runtime, is
-    /// abandoned. After twice that time, the wait fails as transient.
+    /// If a predecessor finishes no delivery within the sink's timeout, perhaps because its runtime
+    /// is idle, its deliveries are abandoned. After twice that time, the wait fails as transient.
     pub(crate) async fn enter(&self) -> Result<Place<'_>, SinkError> {
         let line = self.line.as_deref().expect("the ticket is not dropped");
         if line.waiting.is_empty()
@@ -174,7 +181,8 @@ impl Ticket<'_> {
         })
     }
 
-    /// Whether earlier routes selected another sink for the same destination.
+    /// Whether `other` is a predecessor: a different sink that earlier routes selected for the same
+    /// destination.
     fn follows(&self, other: &Sender) -> bool {
         let address = |sink: &dyn Sink| sink.describe().map(|to| (to.protocol, to.address));
         let has_its_address =
@@ -198,7 +206,8 @@ impl Drop for Ticket<'_> {
     }
 }
 
-/// Runs a delivery in its place, if it has one.
+/// Runs a delivery. If it has a `place`, it fails as soon as a successor abandons it, and later
+/// deliveries of its key proceed after its first poll.
 pub(crate) async fn in_place<T>(
     place: Option<&mut Place<'_>>,
     delivery: impl Future<Output = Result<T, SinkError>> + Unpin,

@@ -60,7 +60,8 @@ impl Staged {
             let unused = Vec::from_iter(sinks.iter().map(|sink| open.0.remove(&address(sink))));
             open.0.extend(self.opened.0);
             publish(self.routes);
-            // Only now may other routes close them.
+            // Other `TenantRoutes` may close the retired sinks only after the new routes are
+            // published.
             drop(unused);
         }
         Retired { sinks, rejected }
@@ -76,7 +77,8 @@ pub struct Retired {
 }
 
 impl Retired {
-    /// Waits for their deliveries in flight, until the deadline at the latest, and closes them.
+    /// Waits for the sinks' deliveries in flight, until the deadline at the latest, and closes the
+    /// sinks.
     ///
     /// A sink stays open if it has been routed again, if other routes use it, or if it wraps or is
     /// wrapped by one that is in use.
@@ -91,7 +93,8 @@ impl Retired {
             let in_flight = named.slot.lifetime.in_flight();
             let routed = in_flight.drain_hurrying(deadline, || named.flush()).await;
             let rest = named.drain(deadline).await;
-            // Both count the same deliveries; the sink may have more callers.
+            // Both reports count the routed deliveries, so they must not be added. The sink's own
+            // report may also include other callers.
             let report = DrainReport::new(
                 routed.answered.max(rest.answered),
                 routed.unanswered.max(rest.unanswered),

@@ -45,6 +45,7 @@ pub(super) struct SourceRoute {
     pub(super) forward_headers: Arc<HeaderForwarding>,
     pub(super) retry: Option<RetryPolicy>,
     pub(super) event_type: Vec<Field>,
+    /// A tenant's own sinks do not replace those of this source.
     pub(super) keeps_sinks: bool,
     pub(super) tenant: Option<String>,
     pub(super) is_suspended: bool,
@@ -55,7 +56,7 @@ pub(super) struct SourceRoute {
 #[derive(Clone, Debug)]
 pub(super) enum TenantRoute {
     Own(Arc<[NamedSink]>),
-    /// It deliberately uses its sources' sinks.
+    /// The tenant is declared, and uses its sources' sinks.
     Shared,
     Suspended,
 }
@@ -207,7 +208,8 @@ impl RouteTable {
         self
     }
 
-    /// The tenants' own sinks, for [`TenantRoutes::remember`](super::TenantRoutes::remember) after a restart.
+    /// Returns the tenants' own sinks, to pass to
+    /// [`TenantRoutes::remember`](super::TenantRoutes::remember) after a restart.
     #[must_use]
     pub fn tenant_sinks(&self) -> BTreeSet<TenantSink> {
         self.tenants
@@ -294,26 +296,27 @@ impl RouteChange {
         self
     }
 
-    /// Also removes a tenant, unless the table sets it. The backlog of its own sinks is dead-lettered.
+    /// Also removes a tenant, unless the table sets it. The backlog of its own sinks is
+    /// dead-lettered.
     #[must_use]
     pub fn without_tenant(mut self, tenant_id: impl Into<String>) -> Self {
         self.removed.insert(RouteId::Tenant(tenant_id.into()));
         self
     }
 
-    /// The routes that it sets.
+    /// Returns the routes that the change sets.
     #[must_use]
     pub fn table(&self) -> &RouteTable {
         &self.table
     }
 
-    /// Whether it removes every route that it does not set.
+    /// Whether the change removes every route that it does not set.
     #[must_use]
     pub fn replaces_all(&self) -> bool {
         self.replaces_all
     }
 
-    /// The routes that it sets, or removes by name.
+    /// Returns the routes that the change sets, or removes by name.
     pub fn ids(&self) -> impl Iterator<Item = RouteId> {
         let sources = self.table.sources.keys().cloned().map(RouteId::Source);
         let tenants = self.table.tenants.keys().cloned().map(RouteId::Tenant);

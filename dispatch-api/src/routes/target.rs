@@ -24,13 +24,14 @@ pub(crate) struct Target {
 }
 
 impl TenantRoutes {
-    /// `None` if the sink is missing or unavailable.
+    /// Returns the sink at this address, or `None` if it is missing or unavailable.
     pub(crate) fn target(&self, address: Address<'_>) -> Option<Target> {
         loop {
             let table = self.table.load();
             let named = table.sink_at(address).filter(|sink| sink.is_available())?;
             let sink = SinkGuard::take(named, address.hook.tenant_id(), table.serial);
-            // Otherwise the sink was swapped out after the table was loaded.
+            // Try again if the sink is drained because it was swapped out after the table was
+            // loaded.
             if sink.guard.is_some() || Arc::ptr_eq(&table, &self.table.load()) {
                 let source = table.sources.get(address.hook.source_id());
                 return Some(Target {
@@ -43,7 +44,7 @@ impl TenantRoutes {
     }
 
     /// Whether another sink of the hook's route has this deduplication scope. Filters are ignored,
-    /// so that changing one changes no id.
+    /// so that changing a filter does not change any deduplication id.
     pub(crate) fn shares_scope(&self, address: Address<'_>, scope: Fingerprint) -> bool {
         let table = self.table.load();
         let sinks = table.sinks_on_route(address.hook).iter();
@@ -65,7 +66,8 @@ impl TenantRoutes {
 }
 
 impl RouteSnapshot {
-    /// The hook's own route comes first, because routes may use one name for different sinks.
+    /// Returns the sink at this address. The hook's own route is searched first, because routes may
+    /// use one name for different sinks.
     pub(crate) fn sink_at(&self, address: Address<'_>) -> Option<&NamedSink> {
         match find(self.sinks_on_route(address.hook), address.sink) {
             None if address.is_directed => self.named(address.sink),
@@ -73,7 +75,7 @@ impl RouteSnapshot {
         }
     }
 
-    /// As [`RouteSnapshot::reroute`], for a delivery that no other sink may take.
+    /// Like [`RouteSnapshot::reroute`], for a directed delivery, which never moves to another sink.
     pub(crate) fn reroute_directed(&self, address: Address<'_>) -> Reroute {
         match self.sink_at(address) {
             Some(sink) if !sink.is_available() => Reroute::Suspended,

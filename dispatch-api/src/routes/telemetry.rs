@@ -7,18 +7,18 @@ use metrics::{Counter, counter, gauge};
 use crate::error::{ErrorClass, SinkError};
 use crate::sink::catch_recorder_panic;
 
-/// The label of every value beyond a limit.
+/// The label that replaces every value beyond these limits.
 const OTHER: &str = "other";
 const MAX_SINKS: usize = 500;
 const MAX_TENANTS: usize = 1_000;
-/// The most combinations of a sink with a tenant, and of a sink with an error code.
+/// The maximum number of combinations of a sink with a tenant, and of a sink with an error code.
 const MAX_PAIRS: usize = 2_000;
 
 const FILTERED: &str = "ankusa_dispatch_filtered_total";
 const UNREADABLE: &str = "ankusa_dispatch_filter_unreadable_total";
 const BREAKERS_OPEN: &str = "ankusa_dispatch_breakers_open";
 
-/// Creates the series without labels.
+/// Registers the series that have no labels, so that they start at zero.
 pub(crate) fn start() {
     catch_recorder_panic(|| {
         counter!(FILTERED).increment(0);
@@ -40,7 +40,8 @@ pub(super) fn unreadable() {
     catch_recorder_panic(|| counter!(UNREADABLE).increment(1));
 }
 
-/// The metrics that name a sink. The first sinks and tenants keep their names as labels.
+/// The metrics that have a sink label. Sinks and tenants are labeled with their names until a limit
+/// is reached, and with `other` after that.
 #[derive(Debug, Default)]
 pub(crate) struct Meters {
     sinks: HashMap<String, SinkMeters>,
@@ -55,7 +56,8 @@ struct SinkMeters {
     codes: HashSet<String>,
 }
 
-/// Registered together, so that an alert sees a zero before the first failure.
+/// The counters of one sink and tenant. They are registered together, so that an alert sees a zero
+/// before the first failure.
 #[derive(Debug)]
 struct TenantMeters {
     delivered: Counter,
@@ -147,7 +149,8 @@ impl Meters {
         });
     }
 
-    /// Sinks without a label of their own are left out: their limits cannot be added up.
+    /// Records a sink's concurrency limit. Sinks that are labeled `other` are omitted, because
+    /// their limits cannot be added up.
     pub(crate) fn concurrency_limit(&mut self, sink: &str, limit: usize) {
         if self.sink_label(sink) == sink {
             let sink = sink.to_owned();

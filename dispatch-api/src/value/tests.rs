@@ -1,3 +1,5 @@
+//! Tests of the readers for numbers, durations, sizes, times, names and secrets.
+
 use super::*;
 
 const NEW_YEAR: i64 = 1_767_225_600_000;
