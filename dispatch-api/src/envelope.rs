@@ -527,13 +527,13 @@ mod tests {
     }
 
     #[test]
-    fn a_made_id_is_a_version_7_uuid_of_the_given_millisecond() {
+    fn a_generated_id_is_a_version_7_uuid_of_the_given_millisecond() {
         let id = EnvelopeId::v7(1_767_225_600_123, &[0xff; 10]);
         assert_eq!(id.to_string(), "019b76da-a87b-7fff-bfff-ffffffffffff");
     }
 
     #[test]
-    fn an_id_in_any_other_form_is_refused() {
+    fn an_id_in_any_other_form_is_rejected() {
         for text in ["", "evt_1", "0199f3a04c117b2e9d106f2a7c55e901"] {
             assert_eq!(text.parse::<EnvelopeId>(), Err(InvalidEnvelopeId), "{text}");
         }

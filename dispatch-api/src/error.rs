@@ -361,10 +361,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_is_not_stored_and_not_retried() {
-        for refused in [SinkError::permanent("X", ""), SinkError::config("X", "")] {
-            assert_eq!(refused.outcome(), Outcome::NotStored);
-            assert!(!refused.class().is_retryable());
+    fn permanent_and_config_errors_are_not_stored_and_not_retryable() {
+        for error in [SinkError::permanent("X", ""), SinkError::config("X", "")] {
+            assert_eq!(error.outcome(), Outcome::NotStored);
+            assert!(!error.class().is_retryable());
         }
         for class in [
             ErrorClass::Transient,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The minimum time between two log lines for one kind of warning.
-const REST: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Limits one kind of warning to one log line per minute, and counts the suppressed occurrences.
 ///
@@ -41,12 +41,12 @@ impl RateLimitedLog {
     pub fn due(&self) -> Option<u64> {
         // A panic cannot leave the two values inconsistent, so poisoning is ignored.
         let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (told, count) = &mut *state;
+        let (logged_at, count) = &mut *state;
         *count += 1;
-        if told.is_some_and(|told| told.elapsed() < REST) {
+        if logged_at.is_some_and(|logged_at| logged_at.elapsed() < LOG_INTERVAL) {
             return None;
         }
-        *told = Some(Instant::now());
+        *logged_at = Some(Instant::now());
         Some(std::mem::take(count))
     }
 }
@@ -56,11 +56,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn one_is_told_a_minute_with_how_many_there_were() {
+    async fn one_warning_per_minute_is_logged_with_its_count() {
         let log = RateLimitedLog::new();
         assert_eq!(log.due(), Some(1));
         assert_eq!(log.due(), None);
-        tokio::time::advance(REST - Duration::from_millis(1)).await;
+        tokio::time::advance(LOG_INTERVAL - Duration::from_millis(1)).await;
         assert_eq!(log.due(), None);
         tokio::time::advance(Duration::from_millis(1)).await;
         assert_eq!(log.due(), Some(3));

@@ -108,27 +108,27 @@ impl RetryPolicy {
         draw: Draw,
     ) -> Option<Duration> {
         let left = self.max_elapsed.saturating_sub(elapsed);
-        let is_last = self.max_attempts.is_some_and(|most| attempt >= most) || left.is_zero();
+        let is_last = self.max_attempts.is_some_and(|max| attempt >= max) || left.is_zero();
         if !class.is_retryable() || is_last {
             return None;
         }
-        let own = self.own_pause(attempt, draw);
+        let own = self.own_backoff(attempt, draw);
         let pause = match class {
-            ErrorClass::RetryAfter(asked) => {
-                let asked = asked.min(RETRY_AFTER_CEILING);
+            ErrorClass::RetryAfter(requested) => {
+                let requested = requested.min(RETRY_AFTER_CEILING);
                 let spread = if self.jitter {
-                    draw.of(asked / 5)
+                    draw.of(requested / 5)
                 } else {
                     Duration::ZERO
                 };
-                own.max((asked + spread).min(RETRY_AFTER_CEILING))
+                own.max((requested + spread).min(RETRY_AFTER_CEILING))
             }
             _ => own,
         };
         Some(pause.min(left))
     }
 
-    fn own_pause(&self, attempt: NonZeroU32, draw: Draw) -> Duration {
+    fn own_backoff(&self, attempt: NonZeroU32, draw: Draw) -> Duration {
         let pause = exponential(self.base, self.max, attempt);
         match self.jitter {
             true => jittered(pause, draw).min(self.max),
@@ -148,13 +148,13 @@ mod tests {
     }
 
     #[test]
-    fn pauses_double_up_to_the_cap_and_the_last_attempt_comes_a_day_after_the_first() {
+    fn backoffs_double_up_to_the_cap_and_the_last_attempt_comes_a_day_after_the_first() {
         let plain = RetryPolicy {
             jitter: false,
             max_attempts: NonZeroU32::new(500),
             ..RetryPolicy::default()
         };
-        let asked = |millis| ErrorClass::RetryAfter(Duration::from_millis(millis));
+        let requested = |millis| ErrorClass::RetryAfter(Duration::from_millis(millis));
         let transient = ErrorClass::Transient;
         for (number, elapsed, class, millis) in [
             (1, 0, transient, Some(100)),
@@ -169,9 +169,9 @@ mod tests {
             (1, 0, ErrorClass::Permanent, None),
             (1, 0, ErrorClass::Config, None),
             // The longer of the requested delay and the backoff applies, up to an hour.
-            (13, 0, asked(1), Some(300_000)),
-            (1, 0, asked(7_000), Some(7_000)),
-            (1, 0, asked(u64::MAX), Some(3_600_000)),
+            (13, 0, requested(1), Some(300_000)),
+            (1, 0, requested(7_000), Some(7_000)),
+            (1, 0, requested(u64::MAX), Some(3_600_000)),
         ] {
             let elapsed = Duration::from_secs(elapsed);
             let pause = plain.pause(attempt(number), elapsed, class, Draw::new(0.5));
@@ -183,19 +183,19 @@ mod tests {
     #[test]
     fn jitter_stays_within_a_fifth_and_under_the_cap_and_never_undercuts_a_request() {
         let policy = RetryPolicy::default();
-        let asked = ErrorClass::RetryAfter(Duration::from_secs(120));
+        let requested = ErrorClass::RetryAfter(Duration::from_secs(120));
         let years = ErrorClass::RetryAfter(Duration::MAX);
         for step in 0..=1_000 {
             let draw = Draw::new(f64::from(step) / 1_000.0);
-            for (number, class, least, most) in [
+            for (number, class, min, max) in [
                 (2, ErrorClass::Transient, 160, 240),
                 (13, ErrorClass::Transient, 240_000, 300_000),
-                (9, asked, 120_000, 144_000),
+                (9, requested, 120_000, 144_000),
                 (1, years, 3_600_000, 3_600_000),
             ] {
                 let pause = policy.pause(attempt(number), Duration::ZERO, class, draw);
                 let millis = pause.unwrap().as_millis();
-                assert!((least..=most).contains(&millis), "{draw:?} gave {millis}");
+                assert!((min..=max).contains(&millis), "{draw:?} gave {millis}");
             }
         }
     }

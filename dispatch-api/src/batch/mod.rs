@@ -170,7 +170,7 @@ impl<S: BatchSender> Batcher<S> {
             let is_report_due = ticket.number().is_multiple_of(LOAD_REPORTED_EVERY);
             // With several runtimes, the worker that an earlier entry woke may not be running.
             let has_peers = state.workers.len() > 1;
-            if is_direct || is_report_due || has_peers || state.queue.wakes_sender() {
+            if is_direct || is_report_due || has_peers || state.queue.should_wake_worker() {
                 worker.wake.notify_one();
             }
         } else {
@@ -227,7 +227,7 @@ impl<S: BatchSender> Batcher<S> {
             return DrainReport::new(before as u64, 0);
         }
         let unanswered = self.load().0;
-        self.refuse(|_| true);
+        self.reject_queued(|_| true);
         DrainReport::new(before.saturating_sub(unanswered) as u64, unanswered as u64)
     }
 
@@ -236,15 +236,15 @@ impl<S: BatchSender> Batcher<S> {
     /// They fail with `Transient`, outcome `NotStored` and code `SinkClosed`. Other entries are not
     /// affected.
     pub fn withdraw(&self) {
-        self.refuse(|entry| self.shared.sender.is_withdrawn(entry));
+        self.reject_queued(|entry| self.shared.sender.is_withdrawn(entry));
     }
 
     /// Fails the queued entries that `is_selected` matches with `SinkClosed`.
-    fn refuse(&self, meant: impl Fn(&S::Entry) -> bool) {
-        let refused = self
+    fn reject_queued(&self, is_selected: impl Fn(&S::Entry) -> bool) {
+        let rejected = self
             .shared
-            .update(|state| state.queue.take_waiting(|slot| meant(&slot.entry)));
-        for slot in refused {
+            .update(|state| state.queue.take_waiting(|slot| is_selected(&slot.entry)));
+        for slot in rejected {
             slot.caller.answer(Err(closed()));
         }
     }

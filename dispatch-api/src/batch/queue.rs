@@ -137,7 +137,7 @@ const LIMIT_MEMORY: Duration = Duration::from_secs(1);
 
 /// The number of stale tenants that `Queue::turns` may hold, in addition to one for each tenant
 /// with a listed lane.
-const MOST_IDLE_TURNS: usize = 64;
+const MAX_STALE_TURNS: usize = 64;
 
 /// The queue of one destination.
 ///
@@ -263,7 +263,7 @@ impl<T> Queue<T> {
 
     /// Whether the worker must be woken for the entry that was just admitted, because that entry
     /// starts a linger time or fills a batch.
-    pub(super) fn wakes_sender(&self) -> bool {
+    pub(super) fn should_wake_worker(&self) -> bool {
         self.requests < self.limit() && (self.ready.entries == 1 || self.is_full())
     }
 
@@ -307,14 +307,14 @@ impl<T> Queue<T> {
         }
         self.forget_if_empty(&ticket.lane);
         self.settle(&waiting.tenant, waiting.bytes);
-        self.forget_turns();
+        self.prune_turns();
         Some(waiting.entry)
     }
 
     /// Removes the stale tenants from `turns` once they are the majority. Forming a batch removes
     /// them too, but if all callers cancel their entries, no batch is ever formed.
-    fn forget_turns(&mut self) {
-        if self.turns.len() > 2 * self.tenants.len() + MOST_IDLE_TURNS {
+    fn prune_turns(&mut self) {
+        if self.turns.len() > 2 * self.tenants.len() + MAX_STALE_TURNS {
             let tenants = &self.tenants;
             self.turns.retain(|tenant| tenants.contains_key(tenant));
             self.in_turns.retain(|tenant| tenants.contains_key(tenant));
@@ -419,10 +419,14 @@ impl<T> Queue<T> {
 
     /// Removes the waiting entries that `is_selected` matches, and returns them in the order of
     /// admission.
-    pub(super) fn take_waiting(&mut self, meant: impl Fn(&T) -> bool) -> Vec<T> {
+    pub(super) fn take_waiting(&mut self, is_selected: impl Fn(&T) -> bool) -> Vec<T> {
         let mut tickets = Vec::new();
         for (key, lane) in &self.lanes {
-            for waiting in lane.waiting.iter().filter(|waiting| meant(&waiting.entry)) {
+            for waiting in lane
+                .waiting
+                .iter()
+                .filter(|waiting| is_selected(&waiting.entry))
+            {
                 tickets.push(Ticket {
                     lane: key.clone(),
                     number: waiting.number,
@@ -486,7 +490,7 @@ impl<T> Queue<T> {
                 LaneKey::Ordered(_) => reserved.lanes.push(key),
                 LaneKey::Unordered(_) | LaneKey::Single(_) => self.forget_if_empty(&key),
             }
-            self.take_turn_again(tenant);
+            self.enqueue_turn(tenant);
         }
         reserved.bytes = bytes;
         for key in &reserved.lanes {
@@ -548,7 +552,7 @@ impl<T> Queue<T> {
         }
     }
 
-    fn take_turn_again(&mut self, tenant: Arc<str>) {
+    fn enqueue_turn(&mut self, tenant: Arc<str>) {
         if self.tenants.contains_key(&tenant) && self.in_turns.insert(Arc::clone(&tenant)) {
             self.turns.push_back(tenant);
         }
@@ -609,7 +613,7 @@ impl<T> Queue<T> {
             .entry(Arc::clone(&tenant))
             .or_default()
             .insert(number, key.clone());
-        self.take_turn_again(tenant);
+        self.enqueue_turn(tenant);
     }
 
     fn unlist(&mut self, key: &LaneKey) {
@@ -657,7 +661,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn tenants_whose_callers_all_went_away_leave_no_turn_behind() {
+    async fn cancelled_entries_do_not_accumulate_stale_turns() {
         let mut queue = Queue::new(BatchSettings::default());
         let now = Instant::now();
         for number in 0..10_000 {
@@ -670,7 +674,7 @@ mod tests {
             };
             let ticket = queue.admit(arrival, now).expect("there is room");
             assert_eq!(queue.cancel(&ticket), Some(number));
-            assert!(queue.turns.len() <= MOST_IDLE_TURNS + 1, "{number}");
+            assert!(queue.turns.len() <= MAX_STALE_TURNS + 1, "{number}");
             assert_eq!(queue.in_turns.len(), queue.turns.len());
         }
     }

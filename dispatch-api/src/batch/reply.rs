@@ -15,14 +15,14 @@ pub type Answer = Result<Receipt, SinkError>;
 /// are counted as foreign and otherwise ignored.
 #[derive(Debug)]
 pub struct BatchReply {
-    said: Vec<Said>,
+    listed: Vec<Listed>,
     foreign: usize,
 }
 
 /// The results that a response lists for one entry.
 #[derive(Debug)]
-enum Said {
-    Nothing,
+enum Listed {
+    Never,
     Once(Answer),
     MoreThanOnce,
 }
@@ -32,19 +32,19 @@ impl BatchReply {
     #[must_use]
     pub fn new(entries: usize) -> Self {
         Self {
-            said: (0..entries).map(|_| Said::Nothing).collect(),
+            listed: (0..entries).map(|_| Listed::Never).collect(),
             foreign: 0,
         }
     }
 
     /// Records the result of the entry at `index`. Pass `None` for an id that matches no entry.
     pub fn note(&mut self, index: Option<usize>, answer: Answer) {
-        match index.and_then(|index| self.said.get_mut(index)) {
+        match index.and_then(|index| self.listed.get_mut(index)) {
             None => self.foreign += 1,
-            Some(said) => {
-                *said = match said {
-                    Said::Nothing => Said::Once(answer),
-                    Said::Once(_) | Said::MoreThanOnce => Said::MoreThanOnce,
+            Some(listed) => {
+                *listed = match listed {
+                    Listed::Never => Listed::Once(answer),
+                    Listed::Once(_) | Listed::MoreThanOnce => Listed::MoreThanOnce,
                 };
             }
         }
@@ -59,16 +59,16 @@ impl BatchReply {
     /// Returns one result per entry, in the order of the request.
     #[must_use]
     pub fn finish(self) -> Vec<Answer> {
-        self.said
+        self.listed
             .into_iter()
-            .map(|said| match said {
-                Said::Once(answer) => answer,
-                Said::Nothing => Err(SinkError::transient(
+            .map(|listed| match listed {
+                Listed::Once(answer) => answer,
+                Listed::Never => Err(SinkError::transient(
                     Outcome::Unknown,
                     "BatchEntryMissing",
                     "the batch response does not list this entry",
                 )),
-                Said::MoreThanOnce => Err(SinkError::transient(
+                Listed::MoreThanOnce => Err(SinkError::transient(
                     Outcome::Unknown,
                     "BatchEntryContradicted",
                     "the batch response lists this entry more than once",
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn each_entry_gets_one_answer_whatever_was_said() {
+    fn each_entry_gets_one_result_whatever_the_response_lists() {
         let mut reply = BatchReply::new(6);
         reply.note(Some(5), Ok(Receipt::new()));
         reply.note(Some(1), failed());

@@ -156,8 +156,15 @@ impl<S: BatchSender> Task<S> {
     /// Gives each caller of a request its result, unless the request was abandoned.
     fn finish(&self, response: Response) {
         let runtime = self.worker.runtime;
-        let is_it = |it: &mut Request| it.runtime == runtime && it.number == response.number;
-        let Some(request) = self.shared.state().requests.extract_if(.., is_it).next() else {
+        let is_same_request =
+            |it: &mut Request| it.runtime == runtime && it.number == response.number;
+        let Some(request) = self
+            .shared
+            .state()
+            .requests
+            .extract_if(.., is_same_request)
+            .next()
+        else {
             return;
         };
         let (answers, otherwise): (_, fn() -> SinkError) = match response.answers {

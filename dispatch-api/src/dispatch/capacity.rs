@@ -13,12 +13,12 @@ use super::settings::DispatchSettings;
 use crate::routes::RouteSnapshot;
 
 /// The maximum number of claimed deliveries per sink and tenant.
-const TENANT_DELIVERIES: usize = 1_024;
+const MAX_TENANT_DELIVERIES: usize = 1_024;
 /// One lane may hold at most `max_inflight_bytes` divided by this.
-const TENANT_BYTES: usize = 4;
+const TENANT_BYTES_DIVISOR: usize = 4;
 /// A lane must leave some of its sink's capacity free for other tenants: the number of deliveries
 /// that it holds, divided by this.
-const TENANT_HEADROOM: usize = 4;
+const TENANT_HEADROOM_DIVISOR: usize = 4;
 /// The share of the capacity, in eighths, that the lanes of each group of classes may hold
 /// together. Two eighths remain for the fast lanes, and a hanging or slow lane cannot take the
 /// share of a faster class (the Containment invariant in `docs/guarantees.md`).
@@ -115,8 +115,8 @@ impl Capacity {
                 || held.bytes >= limit.bytes - limit.bytes / 4
         };
         let lane_limit = Load {
-            deliveries: TENANT_DELIVERIES,
-            bytes: self.max.bytes / TENANT_BYTES,
+            deliveries: MAX_TENANT_DELIVERIES,
+            bytes: self.max.bytes / TENANT_BYTES_DIVISOR,
         };
         self.is_scarce()
             || self.sinks.iter().any(|(name, sink)| {
@@ -191,11 +191,16 @@ impl Capacity {
             .routes
             .as_ref()
             .is_some_and(|routes| routes.is_suspended(sink, tenant));
-        if is_suspended || held.is_some_and(|held| held.bytes >= self.max.bytes / TENANT_BYTES) {
+        if is_suspended
+            || held.is_some_and(|held| held.bytes >= self.max.bytes / TENANT_BYTES_DIVISOR)
+        {
             return 0;
         }
         let held = held.map_or(0, |held| held.deliveries);
-        let (at_sink, own) = (self.left_at(sink), TENANT_DELIVERIES.saturating_sub(held));
+        let (at_sink, own) = (
+            self.left_at(sink),
+            MAX_TENANT_DELIVERIES.saturating_sub(held),
+        );
         // Deliveries without a route are only moved or dead-lettered, and need no window.
         if !self.is_routed(sink) {
             return at_sink.min(own);
@@ -203,7 +208,7 @@ impl Capacity {
         let window = self.window(sink, tenant);
         let restricted = self.restricted_room(sink, tenant);
         at_sink
-            .saturating_sub(held / TENANT_HEADROOM)
+            .saturating_sub(held / TENANT_HEADROOM_DIVISOR)
             .min(own)
             .min(window.size)
             .min(restricted.map_or(usize::MAX, Load::fitting))
@@ -214,7 +219,8 @@ impl Capacity {
         let sink = self.sinks.get(sink);
         let at_sink = sink.map(|sink| sink.held).unwrap_or_default();
         let own = sink.and_then(|sink| sink.tenants.get(tenant));
-        let own = (self.max.bytes / TENANT_BYTES).saturating_sub(own.map_or(0, |held| held.bytes));
+        let own = (self.max.bytes / TENANT_BYTES_DIVISOR)
+            .saturating_sub(own.map_or(0, |held| held.bytes));
         // As in `left_at`, each delivery counts twice against the sink's capacity.
         own.min(Load::room(self.max, self.held, at_sink).bytes.div_ceil(2))
     }

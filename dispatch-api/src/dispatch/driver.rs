@@ -353,8 +353,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
             .chain(lease_check)
             .min();
         loop {
-            let has_news = self.executor.scheduler.has_changed();
-            if has_news && self.next_report <= Instant::now() {
+            let is_report_stale = self.executor.scheduler.has_changed();
+            if is_report_stale && self.next_report <= Instant::now() {
                 self.publish_report();
                 continue;
             }
@@ -367,7 +367,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 Ok(()) = self.paused.changed() => {}
                 () = self.executor.finish_attempts() => {}
                 () = until(timer) => {}
-                () = sleep_until(self.next_report), if has_news => continue,
+                () = sleep_until(self.next_report), if is_report_stale => continue,
             }
             break;
         }

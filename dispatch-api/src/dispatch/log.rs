@@ -9,7 +9,7 @@ use crate::plugin::shown;
 use crate::rate_limited_log::RateLimitedLog;
 
 /// The maximum number of kinds of failure that are tracked at once.
-const MOST_KINDS: usize = 1_024;
+const MAX_KINDS: usize = 1_024;
 
 /// Logs each kind of failure of a sink at once, and then at most once a minute.
 #[derive(Default)]
@@ -74,7 +74,7 @@ impl FailureLog {
     /// Counts an event. If a log line is due, returns the number of such events since the last one.
     fn due(&mut self, sink: &Arc<str>, code: &str, then: &'static str) -> Option<u64> {
         let kind = (Arc::clone(sink), code.to_owned(), then);
-        if self.kinds.len() >= MOST_KINDS && !self.kinds.contains_key(&kind) {
+        if self.kinds.len() >= MAX_KINDS && !self.kinds.contains_key(&kind) {
             // Clear the map, so that old kinds do not suppress new ones forever.
             self.resets.due()?;
             self.kinds.clear();

@@ -346,8 +346,8 @@ fn next_candidate(bytes: &[u8], from: usize) -> Option<usize> {
         let Some(word) = bytes[at..].first_chunk::<WORD>() else {
             break;
         };
-        if let Some(place) = candidate_in(u64::from_le_bytes(*word)) {
-            return Some(at + place);
+        if let Some(offset) = candidate_in(u64::from_le_bytes(*word)) {
+            return Some(at + offset);
         }
         at += WORD;
     }
@@ -363,8 +363,8 @@ fn next_candidate(bytes: &[u8], from: usize) -> Option<usize> {
         at += STEP;
     }
     while let Some(word) = bytes[at..].first_chunk::<WORD>() {
-        if let Some(place) = candidate_in(u64::from_le_bytes(*word)) {
-            return Some(at + place);
+        if let Some(offset) = candidate_in(u64::from_le_bytes(*word)) {
+            return Some(at + offset);
         }
         at += WORD;
     }
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn what_json_demands_and_sqs_refuses_is_escaped_and_nothing_else() {
+    fn only_characters_that_json_or_sqs_rejects_are_escaped() {
         for (text, expected) in [
             ("", r#""""#),
             ("a\"b\\c\n\r\t\u{8}\u{0}", r#""a\"b\\c\n\r\t\u0008\u0000""#),
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn an_escape_is_found_at_every_place() {
+    fn an_escape_is_found_at_every_offset() {
         let escaped = [
             ("\"", "\\\""),
             ("\\", "\\\\"),

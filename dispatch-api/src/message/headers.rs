@@ -32,7 +32,7 @@ const NEVER: [&str; 19] = [
 ];
 
 /// With up to this many headers, repeated names are found by a linear search.
-const COMPARED_AT_MOST: usize = 16;
+const MAX_LINEAR_SEARCH: usize = 16;
 
 /// Headers with this prefix are never forwarded either.
 const NEVER_PREFIX: &str = "x-ankusa-";
@@ -93,8 +93,8 @@ impl HeaderForwarding {
         forwarded.reserve(headers.len());
         // A hostile sender can send very many headers, for which a linear search would take
         // quadratic time.
-        let mut places: Option<HashMap<Cow<'a, str>, usize>> =
-            (headers.len() > COMPARED_AT_MOST).then(|| HashMap::with_capacity(headers.len()));
+        let mut indexes: Option<HashMap<Cow<'a, str>, usize>> =
+            (headers.len() > MAX_LINEAR_SEARCH).then(|| HashMap::with_capacity(headers.len()));
         for header in headers {
             let Some(name) = lower_case(header.name()) else {
                 continue;
@@ -102,19 +102,19 @@ impl HeaderForwarding {
             if !self.allows(&name) {
                 continue;
             }
-            let place = match &places {
-                Some(places) => places.get(&name).copied(),
+            let index = match &indexes {
+                Some(indexes) => indexes.get(&name).copied(),
                 None => forwarded.iter().position(|(earlier, _)| *earlier == name),
             };
-            match place {
-                Some(place) => {
-                    let joined = forwarded[place].1.to_mut();
+            match index {
+                Some(index) => {
+                    let joined = forwarded[index].1.to_mut();
                     joined.push_str(", ");
                     joined.push_str(header.value());
                 }
                 None => {
-                    if let Some(places) = &mut places {
-                        places.insert(name.clone(), forwarded.len());
+                    if let Some(indexes) = &mut indexes {
+                        indexes.insert(name.clone(), forwarded.len());
                     }
                     forwarded.push((name, Cow::Borrowed(header.value())));
                 }
@@ -230,10 +230,10 @@ static LOWERED: [u8; 256] = {
         byte += 1;
     }
     let marks = b"!#$%&'*+-.^_`|~";
-    let mut place = 0;
-    while place < marks.len() {
-        lowered[marks[place] as usize] = marks[place];
-        place += 1;
+    let mut index = 0;
+    while index < marks.len() {
+        lowered[marks[index] as usize] = marks[index];
+        index += 1;
     }
     lowered
 };
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_lowered_repeats_joined_and_a_list_names_what_travels() {
+    fn names_are_lowercased_repeats_are_joined_and_a_list_selects_headers() {
         let fields = [("X-Multi", "b"), ("Accept", "*/*"), ("x-multi", "a")];
         let only = HeaderForwarding::Only(vec!["X-MULTI".to_owned()]);
         for (forwarding, expected) in [
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_connection_headers_and_our_own_prefix_never_travel_in_any_disguise() {
+    fn reserved_headers_are_never_forwarded_in_any_spelling() {
         let names = "AUTHORIZATION|Proxy-Authorization|Cookie|Set-Cookie|X-Api-Key|X-Auth-Token|\
                      X-Gitlab-Token|X-Hook-Secret|X-Telegram-Bot-Api-Secret-Token|Connection|Host|\
                      TE|Content-Length|Content-Type|X-Ankusa-Id|x-ankusa-|authorization | cookie|\

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_beside_a_copy_is_read_back_and_nothing_else_is_a_copy() {
+    fn the_attribute_round_trips_and_other_text_is_rejected() {
         let at = 1_767_225_600_123;
         for (written, text) in [
             (redelivery(2, None, None), "count=2"),

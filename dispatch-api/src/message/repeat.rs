@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_is_sent_once_more_is_the_same_bytes() {
+    fn a_republished_message_has_the_same_bytes() {
         let large: &'static [u8] = Box::leak(vec![b'x'; 70_000].into_boxed_slice());
         let claim = ClaimRef::new("quay-7", ClaimId::new(1_767_225_600_123, 7, 0)).unwrap();
         let direct = DeliveryContext::direct();
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn another_body_and_an_id_that_no_envelope_has_are_refused() {
+    fn a_wrong_body_or_an_id_that_is_not_a_uuid_is_rejected() {
         let envelope = envelope(b"{}");
         let ctx = DeliveryContext::direct();
         let mut message = Message::for_delivery(&envelope, &ctx, DEFAULT_INLINE_MAX_BYTES);

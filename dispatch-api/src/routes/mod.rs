@@ -250,8 +250,8 @@ impl TenantRoutes {
             // A sink without a guard is drained. If it was swapped out after the table was loaded,
             // try again with the new table. If the table is unchanged, return the drained sink,
             // whose deliveries fail with `SinkClosed`.
-            let is_whole = guards.iter().all(|sink| sink.guard.is_some());
-            if is_whole || Arc::ptr_eq(&table, &self.table.load()) {
+            let are_all_open = guards.iter().all(|sink| sink.guard.is_some());
+            if are_all_open || Arc::ptr_eq(&table, &self.table.load()) {
                 return Some(Selection {
                     sinks: guards,
                     forward_headers: Arc::clone(&route.source.forward_headers),

@@ -22,7 +22,7 @@ use crate::plugin::registry::{BuildError, BuiltSink};
 use crate::sink::{Guarantees, Receipt, Sink};
 
 /// A sink that has not been used for this long is drained, and built again when it is needed.
-const IDLE: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 type Build = dyn Fn(&str) -> Result<BuiltSink, BuildError> + Send + Sync;
 
@@ -132,7 +132,7 @@ async fn drain_when_idle(
     name: String,
     mut dropped: oneshot::Receiver<()>,
 ) {
-    let mut at = Instant::now() + IDLE;
+    let mut at = Instant::now() + IDLE_TIMEOUT;
     let idle = loop {
         if timeout_at(at, &mut dropped).await.is_ok() {
             return;
@@ -147,14 +147,14 @@ async fn drain_when_idle(
         if Arc::strong_count(&tenant.sink) > 1 {
             tenant.used = Instant::now();
         }
-        at = tenant.used + IDLE;
+        at = tenant.used + IDLE_TIMEOUT;
         if at <= Instant::now() {
             break tenants.remove(&name);
         }
     };
     if let Some(tenant) = idle {
         // The sink has no deliveries, so draining only closes its connections.
-        tenant.retire(Instant::now() + IDLE).await;
+        tenant.retire(Instant::now() + IDLE_TIMEOUT).await;
     }
 }
 

@@ -270,7 +270,7 @@ impl Breaker {
 
     /// Returns the end of the delay if the breaker is open, and otherwise the departure of the
     /// latest failure that counts toward opening it.
-    pub(super) fn troubled_at(&self) -> Option<Instant> {
+    pub(super) fn failing_at(&self) -> Option<Instant> {
         self.until()
             .or(self.failures.last().map(|last| last.departed))
     }

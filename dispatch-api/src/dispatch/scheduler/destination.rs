@@ -354,7 +354,7 @@ impl<T> Destination<T> {
         released: &mut Vec<T>,
     ) {
         let round = self.outage.breaker.until();
-        self.learn(permit, verdict, now, released);
+        self.apply_verdict(permit, verdict, now, released);
         let lane = self.lane(&permit.tenant, now);
         if lane.breaker.blocked_until(now).is_some() {
             lane.recall(released);
@@ -372,7 +372,13 @@ impl<T> Destination<T> {
 
     /// Updates the state of the lane and of the destination with a job's verdict. A failure affects
     /// the smallest scope that explains it.
-    fn learn(&mut self, permit: &Permit, verdict: Verdict, now: Instant, released: &mut Vec<T>) {
+    fn apply_verdict(
+        &mut self,
+        permit: &Permit,
+        verdict: Verdict,
+        now: Instant,
+        released: &mut Vec<T>,
+    ) {
         let Some(lane) = self.lanes.get_mut(&permit.tenant) else {
             return;
         };
@@ -585,9 +591,9 @@ impl<T> Destination<T> {
     /// A failing lane is kept while it may be idle only because it cannot claim. Otherwise it would
     /// count as untried again.
     pub(super) fn sweep(&mut self, are_claims_scarce: bool, now: Instant) -> bool {
-        let troubled_at = self.outage.breaker.troubled_at();
-        let is_troubled = troubled_at.is_some_and(|at| now < at + FAILURE_MEMORY);
-        let is_down = is_troubled && self.outage.breaker.is_open();
+        let failing_at = self.outage.breaker.failing_at();
+        let has_recent_failure = failing_at.is_some_and(|at| now < at + FAILURE_MEMORY);
+        let is_down = has_recent_failure && self.outage.breaker.is_open();
         self.lanes.retain(|_, lane| {
             if !lane.is_idle() {
                 lane.occupied_at = now;
@@ -606,7 +612,7 @@ impl<T> Destination<T> {
         self.yardstick.has_several_lanes = self.lanes.len() > 1;
         let is_slow = |lane| self.yardstick.is_slow(lane, now);
         self.set_has_slow_lane(self.lanes.values().any(is_slow));
-        !self.lanes.is_empty() || is_troubled || now < self.limiter.bucket_full_at
+        !self.lanes.is_empty() || has_recent_failure || now < self.limiter.bucket_full_at
     }
 }
 

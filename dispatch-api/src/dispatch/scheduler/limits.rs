@@ -12,7 +12,7 @@ use crate::dispatch::report::Limit;
 use crate::routes::RateLimit;
 
 /// The time constant of the moving average in `Limiter::waiting_share`.
-const WAITING_TIME: Duration = Duration::from_secs(3);
+const WAITING_TIME_CONSTANT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::dispatch) enum Concurrency {
@@ -151,7 +151,7 @@ impl Limiter {
     }
 
     fn waiting_share(&self, now: Instant) -> f64 {
-        let weight = (-(now - self.waiting_share_at).div_duration_f64(WAITING_TIME)).exp();
+        let weight = (-(now - self.waiting_share_at).div_duration_f64(WAITING_TIME_CONSTANT)).exp();
         self.waiting_share * weight + f64::from(self.is_waiting) * (1.0 - weight)
     }
 

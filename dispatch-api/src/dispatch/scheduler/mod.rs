@@ -261,7 +261,7 @@ impl<T> Scheduler<T> {
         self.timers
             .extend(lane.blocked_until(now).map(|until| (until, id.clone())));
         let is_template_open =
-            id.tenant.is_some() && self.share_verdict(&id.sink, verdict, health, now);
+            id.tenant.is_some() && self.update_template_breaker(&id.sink, verdict, health, now);
         self.runnable.insert(permit.destination);
         match is_open {
             true => Some(Opened::Own),
@@ -272,7 +272,7 @@ impl<T> Scheduler<T> {
     /// Applies a verdict to the circuit breaker of a template, and returns whether that breaker is
     /// open. The instances of a template share their credentials, so the first configuration error
     /// of each instance counts toward it.
-    fn share_verdict(
+    fn update_template_breaker(
         &mut self,
         sink: &Arc<str>,
         verdict: Verdict,

@@ -40,9 +40,9 @@ impl Reading {
         }
         // The first success at the newest end may mean that an outage is over, so try the oldest
         // hooks again. Only after another one do claims stay at the newest end for a while.
-        let is_backlog_bad = std::mem::replace(&mut self.has_newest_succeeded, true);
+        let had_newest_succeeded = std::mem::replace(&mut self.has_newest_succeeded, true);
         let since = *self.newest_since.get_or_insert(now);
-        if !is_backlog_bad || now - since > MAX_NEWEST_TIME {
+        if !had_newest_succeeded || now - since > MAX_NEWEST_TIME {
             self.next = End::Oldest;
         }
     }
