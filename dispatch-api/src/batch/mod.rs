@@ -54,11 +54,12 @@ const LOAD_REPORTED_EVERY: u64 = 16;
 ///
 /// - A model checker (shuttle) tests concurrent behavior in `tests/batcher_model`. It runs this
 ///   code with its own lock, task and clock, under random schedules. Submissions, deadlines,
-///   cancelled callers, flushes, drains, withdrawals and runtime shutdown all race against the tasks
-///   that form batches. Correctness needs two invariants. An entry is queued, in a batch or
+///   cancelled callers, flushes, drains, withdrawals and runtime shutdown all race against the
+///   tasks that form batches. Correctness needs two invariants. An entry is queued, in a batch or
 ///   removed, and moves between these states only under the lock. The code that moves an entry is
 ///   responsible for its result.
-/// - 10,000 random cases in `tests/it/batcher_properties` test sequential behavior, including timing.
+/// - 10,000 random cases in `tests/it/batcher_properties` test sequential behavior, including
+///   timing.
 pub struct Batcher<S: BatchSender> {
     shared: Arc<Shared<S>>,
 }

@@ -81,8 +81,8 @@ impl Field {
     /// A value in the body. `events.0.id`, `events[0].id`, `$.events[0].id` and `/events/0/id`
     /// are equivalent. Write a member whose name contains a dot as `['a.b']` or `/a.b`.
     ///
-    /// In a form, URL-encoded or multipart, the path names a form field that is not a file. If there
-    /// is no such field, the path applies to the JSON in the field `payload`.
+    /// In a form, URL-encoded or multipart, the path names a form field that is not a file. If
+    /// there is no such field, the path applies to the JSON in the field `payload`.
     ///
     /// # Errors
     ///

@@ -261,8 +261,8 @@ fn optional(out: &mut impl Out, key: Literal, value: Option<&str>) {
 
 /// Appends `text` to `out` as a JSON string, quotes included.
 ///
-/// Escapes the characters that JSON requires to be escaped, and U+FFFE and U+FFFF, which JSON allows
-/// but SQS rejects. All other characters are written unchanged.
+/// Escapes the characters that JSON requires to be escaped, and U+FFFE and U+FFFF, which JSON
+/// allows but SQS rejects. All other characters are written unchanged.
 pub fn push_json_string(out: &mut String, text: &str) {
     out.push('"');
     push_escaped(out, text);

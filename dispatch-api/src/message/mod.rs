@@ -312,10 +312,10 @@ impl Message<'_> {
     /// values omits it. `ankusa_dedupe_key` and `ankusa_replay_id` are present only if the message
     /// has them, and [`Redelivery::ATTRIBUTE`] only for a retry copy.
     ///
-    /// `ankusa_ordering_key` and `ankusa_event_type` follow, and in the raw format `traceparent` and
-    /// `tracestate`, as far as the total stays within ten pairs. Each is omitted if a broker could
-    /// reject or alter it: if it exceeds 256 bytes, has a control character, U+FFFE or U+FFFF, or
-    /// starts or ends with white space.
+    /// `ankusa_ordering_key` and `ankusa_event_type` follow, and in the raw format `traceparent`
+    /// and `tracestate`, as far as the total stays within ten pairs. Each is omitted if a broker
+    /// could reject or alter it: if it exceeds 256 bytes, has a control character, U+FFFE or
+    /// U+FFFF, or starts or ends with white space.
     #[must_use]
     pub fn attributes(&self) -> Vec<(&'static str, Cow<'_, str>)> {
         let mut attributes = Vec::with_capacity(8);

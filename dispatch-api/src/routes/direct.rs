@@ -26,7 +26,8 @@ impl TenantRoutes {
     /// callers should use a [`Sender`](crate::Sender::for_routes), which batches and retries.
     ///
     /// [`DeliveryOptions`](super::DeliveryOptions) need a
-    /// [`Dispatcher`](crate::dispatch::Dispatcher). Dropping the future leaves the outcomes unknown.
+    /// [`Dispatcher`](crate::dispatch::Dispatcher). Dropping the future leaves the outcomes
+    /// unknown.
     ///
     /// # Errors
     ///
@@ -43,7 +44,8 @@ impl TenantRoutes {
     ///
     /// Such a sink adds up to its linger time, limits its requests in flight, and returns
     /// `RetryAfter` when its queue is full. The time in that queue does not count toward the sink's
-    /// timeout, so apply your own if a caller waits. Any other sink behaves as for a direct delivery.
+    /// timeout, so apply your own if a caller waits. Any other sink behaves as for a direct
+    /// delivery.
     ///
     /// # Errors
     ///
@@ -231,7 +233,8 @@ impl DeliverError {
         self.class().is_retryable()
     }
 
-    /// Returns one class for all errors, such as for [`RetryPolicy::pause`](crate::retry::RetryPolicy::pause).
+    /// Returns one class for all errors, such as for
+    /// [`RetryPolicy::pause`](crate::retry::RetryPolicy::pause).
     ///
     /// It is the first of these that any sink returned: the longest `RetryAfter`, `Transient`,
     /// `Config` and `Permanent`. A missing route is `Config`.

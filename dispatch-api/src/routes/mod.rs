@@ -275,11 +275,13 @@ impl TenantRoutes {
     ///   registry built both from equal options and clones of the same services, or if you gave
     ///   [`NamedSink::per_tenant`] the same key for both.
     /// - If both sinks keep [`Ordering::PerKey`](crate::plugin::Ordering::PerKey) at the same
-    ///   destination, a delivery to the new one waits for those of its key at the old one. They fail
-    ///   as transient if none finishes within the sink's timeout, and so does the waiting delivery
-    ///   after twice that time. This does not apply to calls through [`TenantRoutes::select`].
-    /// - A sink that is no longer on any route, alone or [in a wrapper](crate::plugin::BuiltSink::new),
-    ///   is drained, until the deadline at the latest.
+    ///   destination, a delivery to the new one waits for those of its key at the old one. They
+    ///   fail as transient if none finishes within the sink's timeout, and so does the waiting
+    ///   delivery after twice that time. This does not apply to calls through
+    ///   [`TenantRoutes::select`].
+    /// - A sink that is no longer on any route, alone or
+    ///   [in a wrapper](crate::plugin::BuiltSink::new), is drained, until the deadline at the
+    ///   latest.
     /// - A drained sink that a registry built is built again when it returns to a route. If that
     ///   fails, or the sink was built by hand, the swap changes nothing, logs an error and reports
     ///   the sink in [`SwapReport::rejected`].

@@ -26,8 +26,8 @@ pub struct DeliveryOptions {
     /// the [`HostServices`](crate::plugin::HostServices::sink_concurrency) that it is built with.
     pub concurrency: Option<NonZeroUsize>,
     /// Whether the number of requests in flight follows the destination instead, between 1 and
-    /// 1,024. It starts at 8, rises while the latency stays near its minimum, and falls when requests
-    /// queue, time out or are throttled. A sink that batches takes this from its
+    /// 1,024. It starts at 8, rises while the latency stays near its minimum, and falls when
+    /// requests queue, time out or are throttled. A sink that batches takes this from its
     /// [`HostServices`](crate::plugin::HostServices::adaptive_concurrency) too.
     pub adaptive_concurrency: bool,
     /// The maximum rate of attempts.

@@ -133,8 +133,8 @@ impl RouteSnapshot {
         }
     }
 
-    /// Whether [`RouteSnapshot::reroute`] needs the hook's headers and body. Otherwise it reads only
-    /// the source and the tenant.
+    /// Whether [`RouteSnapshot::reroute`] needs the hook's headers and body. Otherwise it reads
+    /// only the source and the tenant.
     #[must_use]
     pub fn needs_request(&self, source_id: &str, tenant_id: Option<&str>, sink: &str) -> bool {
         self.find_route(source_id, tenant_id).is_some_and(|route| {
