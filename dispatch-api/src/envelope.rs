@@ -88,7 +88,7 @@ impl fmt::Debug for EnvelopeId {
 #[error("an envelope id is a UUID such as 0199f3a0-4c11-7b2e-9d10-6f2a7c55e901")]
 pub struct InvalidEnvelopeId;
 
-/// How the host verified a hook when it captured it.
+/// The result of the host's verification of a hook when it was captured.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Verification {
@@ -184,7 +184,7 @@ impl fmt::Debug for HeaderField {
 /// ```
 #[derive(Clone)]
 pub struct Envelope {
-    /// Behind a pointer, because a hook moves through many queues and futures.
+    /// The fields are behind a pointer, because a hook moves through many queues and futures.
     fields: Arc<Fields>,
 }
 
@@ -527,13 +527,13 @@ mod tests {
     }
 
     #[test]
-    fn a_made_id_is_a_version_7_uuid_of_the_given_millisecond() {
+    fn a_generated_id_is_a_version_7_uuid_of_the_given_millisecond() {
         let id = EnvelopeId::v7(1_767_225_600_123, &[0xff; 10]);
         assert_eq!(id.to_string(), "019b76da-a87b-7fff-bfff-ffffffffffff");
     }
 
     #[test]
-    fn an_id_in_any_other_form_is_refused() {
+    fn an_id_in_any_other_form_is_rejected() {
         for text in ["", "evt_1", "0199f3a04c117b2e9d106f2a7c55e901"] {
             assert_eq!(text.parse::<EnvelopeId>(), Err(InvalidEnvelopeId), "{text}");
         }

@@ -187,8 +187,8 @@ impl SinkError {
         self
     }
 
-    /// Adds the first KiB of the destination's response, without any of the `secrets` that it echoes.
-    /// Pass more than a KiB if there is more, so that a secret at the limit is recognized.
+    /// Adds the first KiB of the destination's response, without any of the `secrets` that it
+    /// echoes. Pass more than a KiB if there is more, so that a secret at the limit is recognized.
     #[must_use]
     pub fn with_response<'a>(
         mut self,
@@ -220,7 +220,7 @@ impl SinkError {
         self.inner.has_grace_period
     }
 
-    /// Sets how long the destination asks to wait.
+    /// Changes the class to `RetryAfter` with this delay.
     pub(crate) fn with_delay(mut self, delay: Duration) -> Self {
         self.inner.class = ErrorClass::RetryAfter(delay);
         self
@@ -361,10 +361,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_is_not_stored_and_not_retried() {
-        for refused in [SinkError::permanent("X", ""), SinkError::config("X", "")] {
-            assert_eq!(refused.outcome(), Outcome::NotStored);
-            assert!(!refused.class().is_retryable());
+    fn permanent_and_config_errors_are_not_stored_and_not_retryable() {
+        for error in [SinkError::permanent("X", ""), SinkError::config("X", "")] {
+            assert_eq!(error.outcome(), Outcome::NotStored);
+            assert!(!error.class().is_retryable());
         }
         for class in [
             ErrorClass::Transient,

@@ -1,4 +1,4 @@
-//! Copies that stand for a retry, at brokers that cannot delay a message.
+//! The metadata of retry copies, which a source publishes if its broker cannot delay a message.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -77,8 +77,8 @@ impl Redelivery {
         })
     }
 
-    /// The end of a deduplication id: the same for the same copy, however often it is
-    /// published, and another for another attempt or group.
+    /// Returns the suffix of the copy's deduplication id. It is the same each time that a copy is
+    /// published, and differs between attempts and between groups.
     pub(crate) fn deduplication_mark(&self) -> String {
         let group = self.group.as_deref().unwrap_or_default();
         let group = sha256_hex(group.as_bytes());
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_beside_a_copy_is_read_back_and_nothing_else_is_a_copy() {
+    fn the_attribute_round_trips_and_other_text_is_rejected() {
         let at = 1_767_225_600_123;
         for (written, text) in [
             (redelivery(2, None, None), "count=2"),

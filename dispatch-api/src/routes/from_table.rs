@@ -26,9 +26,9 @@ impl NamedSink {
     /// | `rate_limit` | `{ rate = 50, burst = 100 }`, in attempts per second |
     ///
     /// The last four are the [`DeliveryOptions`](super::DeliveryOptions), which a
-    /// [`Dispatcher`](crate::dispatch::Dispatcher) applies. All other keys are the plugin's options,
-    /// as is any of these that the plugin defines itself. With `{tenant_id}` in an option that
-    /// expands it, such as an address or a role, the result is a
+    /// [`Dispatcher`](crate::dispatch::Dispatcher) applies. All other keys are the plugin's
+    /// options, as is any of these that the plugin defines itself. With `{tenant_id}` in an option
+    /// that expands it, such as an address or a role, the result is a
     /// [template](NamedSink::per_tenant).
     ///
     /// # Errors
@@ -122,8 +122,9 @@ pub fn build_sample(
     build(tenant).or_else(|error| build("123456789012").map_err(|_| error))
 }
 
-/// Makes a template own its sample. What the instances share through the pool, such as root
-/// certificates and credentials, then stays cached when all of them have been dropped as idle.
+/// Wraps `build` so that it owns the template's sample sink. Resources that the instances share
+/// through the pool, such as root certificates and credentials, then stay cached when all instances
+/// have been dropped as idle.
 pub fn keeping_sample<F: Fn(&str) -> Result<BuiltSink, BuildError>>(
     sample: &Arc<dyn Sink>,
     build: F,
