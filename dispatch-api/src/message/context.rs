@@ -245,10 +245,12 @@ impl DeliveryContext {
     /// a message without the event type, the ordering key and the trace attributes, so that these
     /// optional attributes never cause a delivery to fail.
     ///
+    /// A sink that implements [`Sink`](crate::Sink) directly encodes its messages through this
+    /// method. A [`Publish`](crate::plugin::Publish) implementation does not need it.
+    ///
     /// # Errors
     ///
     /// Returns the error of the last call to `encode`.
-    #[doc(hidden)]
     pub fn encode_fitting<T>(
         &self,
         envelope: &Envelope,

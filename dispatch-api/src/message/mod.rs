@@ -21,11 +21,10 @@ use serde::Deserialize;
 use self::additions::Additions;
 pub use self::context::Origin;
 pub use self::decode::{DecodeError, DecodeErrorCode};
-#[doc(hidden)]
 pub use self::encode::push_json_string;
-pub use self::headers::HeaderForwarding;
+pub use self::headers::{HOPS_HEADER, HeaderForwarding, is_ever_forwarded};
 #[doc(hidden)]
-pub use self::headers::{HOPS_HEADER, is_ever_forwarded, is_header_name, is_needed_for_delivery};
+pub use self::headers::{is_header_name, is_needed_for_delivery};
 pub use self::redelivery::Redelivery;
 use crate::claim::ClaimRef;
 use crate::encoding::Fingerprint;
