@@ -49,8 +49,8 @@ impl DrainReport {
 
 const CLOSED: u64 = 1 << 63;
 
-/// How often a drain hurries what waits.
-const HURRY: Duration = Duration::from_millis(10);
+/// The interval at which [`InFlight::drain_hurrying`] calls `hurry`.
+const HURRY_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Counts deliveries in flight, so that a sink can be drained.
 ///
@@ -63,7 +63,7 @@ pub struct InFlight {
 
 #[derive(Debug, Default)]
 struct Shared {
-    /// How many run, and in the top bit whether it is closed.
+    /// The number of deliveries in flight. The top bit is [`CLOSED`].
     state: AtomicU64,
     idle: Notify,
 }
@@ -82,7 +82,7 @@ impl InFlight {
         let guard = InFlightGuard {
             shared: Arc::clone(&self.shared),
         };
-        // Dropping the guard takes the count back.
+        // If the counter is closed, dropping the guard undoes the increment.
         (before & CLOSED == 0).then_some(guard)
     }
 
@@ -125,8 +125,8 @@ impl InFlight {
         let all_left = async {
             loop {
                 let mut idle = std::pin::pin!(self.shared.idle.notified());
-                // Registered before the count is read: a guard that leaves in
-                // between still wakes this.
+                // Register before reading the count, so that a guard that is dropped in between
+                // still wakes this task.
                 idle.as_mut().enable();
                 if self.count() == 0 {
                     return;
@@ -153,7 +153,7 @@ impl InFlight {
         let hurried = async {
             loop {
                 hurry();
-                sleep(HURRY).await;
+                sleep(HURRY_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_drain_ends_at_its_deadline_and_says_who_is_missing() {
+    async fn a_drain_ends_at_its_deadline_and_counts_unfinished_deliveries() {
         let in_flight = InFlight::new();
         let _first = in_flight.enter().unwrap();
         let _second = in_flight.enter().unwrap();

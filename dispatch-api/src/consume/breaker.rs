@@ -6,8 +6,12 @@
 //!    └───────── a success ─────────┴────────────────────────────┘
 //! ```
 //!
-//! While it is open, the consumer holds failed deliveries instead of settling them, so that they use
-//! no more attempts. It keeps receiving, so that a good message is not delayed by bad ones.
+//! A row is a run of consecutive failures of first deliveries.
+//!
+//! While the breaker is open, the consumer holds failed deliveries instead of settling them, so
+//! that they use no more attempts. It keeps receiving, so that a good message is not delayed by bad
+//! ones. A probe periodically tests for a recovery: it settles held deliveries, and allows one
+//! message to be received.
 //!
 //! Results are compared in the order in which their handlers started. Failures often finish much
 //! sooner than successes, so in the order of completion a few bad messages would form a row, and a
@@ -22,7 +26,7 @@ use tokio::time::Instant;
 
 use super::delivery::Received;
 
-/// How many messages in a row must fail their first delivery.
+/// The number of consecutive messages that must fail their first delivery to open the breaker.
 const FAILURES_TO_OPEN: usize = 5;
 /// Receiving stops while this many deliveries are held.
 const MAX_HELD: usize = 100;
@@ -34,7 +38,7 @@ const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(55);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Ticket(u64);
 
-/// Recognizes the later attempts of a message.
+/// Identifies a message, so that its later attempts can be recognized.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Identity {
     id: String,
@@ -69,7 +73,7 @@ fn is_first_delivery(received: &Received) -> bool {
     received.redelivery_count().is_none_or(|count| count <= 1)
 }
 
-/// What the result of a delivery shows about the handler.
+/// The result of a delivery, as evidence of the handler's health.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Success,
@@ -78,7 +82,7 @@ pub(super) enum Verdict {
     Inconclusive,
 }
 
-/// How much the breaker allows the consumer to receive.
+/// The number of messages that the breaker allows the consumer to receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Permit {
     Unlimited,
@@ -104,12 +108,12 @@ enum State {
         /// `None` if the limit is too long to represent.
         bypass_at: Option<Instant>,
         probes: Probes,
-        /// The failures that opened it were all last attempts. Later ones probably are too, and
-        /// cannot be held.
+        /// The failures that opened the breaker were all last attempts. Later deliveries probably
+        /// are too, and cannot be held, so the consumer receives only probes.
         is_probing_only: bool,
     },
-    /// The failures may be the messages' own fault, so they must be able to reach the dead-letter
-    /// queue.
+    /// The breaker has reached its time limit. The messages themselves may be causing the failures,
+    /// so they must be able to reach the dead-letter queue.
     Bypassed {
         opened_by: Ticket,
     },
@@ -153,7 +157,7 @@ impl Breaker {
         }
     }
 
-    /// When [`advance`](Self::advance) must be called next.
+    /// Returns when [`advance`](Self::advance) must be called next.
     pub(super) fn next_timer(&self) -> Option<Instant> {
         match &self.state {
             State::Open {
@@ -266,7 +270,7 @@ impl FirstDeliveries {
                 self.latest_success = self.latest_success.max(ticket);
                 self.failed.retain(|failed, _| *failed > ticket);
             }
-            // Without delivery counts, only its id reveals a redelivery.
+            // If the source has no delivery counts, only the message's id reveals a redelivery.
             Verdict::Failure(message) if is_first && !self.has_failed(&message) => {
                 self.failed.insert(ticket, message);
             }
@@ -274,7 +278,8 @@ impl FirstDeliveries {
         }
     }
 
-    /// Whether this is the return of a released message, with an attempt left to protect.
+    /// Removes `message` from the released messages. Returns whether it was among them and has a
+    /// further attempt to protect.
     fn take_released(&mut self, message: &Identity) -> bool {
         let index = self
             .released
@@ -303,7 +308,7 @@ impl FirstDeliveries {
 struct Probes {
     interval: Duration,
     next_at: Instant,
-    /// One message may be received, however many are held.
+    /// One message may be received, regardless of the number of held deliveries.
     is_due: bool,
     /// The number of held deliveries that the last probe settled.
     size: usize,
@@ -326,8 +331,9 @@ impl Probes {
         if now < self.next_at {
             return 0;
         }
-        // If nothing has arrived since the last probe, other consumers may have taken it. This one
-        // learns of a recovery only from a delivery of its own.
+        // If nothing has arrived since the last probe, other consumers may have received its
+        // messages. The probe then grows, because this consumer can detect a recovery only from a
+        // delivery of its own.
         self.size = match self.is_due {
             true => self.size.saturating_mul(2),
             false => 1,
@@ -369,6 +375,10 @@ mod tests {
         }
 
         /// Handles one delivery per letter, and returns whether the breaker is open.
+        ///
+        /// The failures are `f` (first delivery), `r` (redelivery), `u` (no delivery count) and `=`
+        /// (no delivery count, always the same message). `s` succeeds, `-` is inconclusive, and `?`
+        /// keeps running.
         fn run(&mut self, letters: &str) -> bool {
             for letter in letters.chars() {
                 let id = self.breaker.last_ticket.0.to_string();

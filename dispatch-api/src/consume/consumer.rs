@@ -21,7 +21,8 @@ use super::settings::{ConsumerReport, ConsumerSettings};
 use super::source::{Source, Subscription, SubscriptionPlan};
 use crate::stop::Stop;
 
-/// Outlasts a long poll of SQS, and ends within the 30 seconds that Kubernetes allows by default.
+/// Longer than a long poll of SQS, and shorter than the 30 seconds that Kubernetes allows a pod to
+/// stop by default.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(25);
 /// Longer grace periods are shortened to this, because an `Instant` can overflow.
 const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);

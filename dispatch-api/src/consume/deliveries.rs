@@ -4,7 +4,10 @@
 //! receive ─► behind its group ─► ready ─► handler ─► held ─► settlement
 //! ```
 //!
-//! Most deliveries go straight from the receive to a handler, and from there to the settlement.
+//! Most deliveries go straight from the receive to a handler, and from there to the settlement. A
+//! delivery waits behind its group while an earlier delivery of the same ordered group is
+//! unsettled. A held delivery is one whose retry is postponed, by the open circuit breaker or by a
+//! shutdown. To give a delivery back is to release it unhandled.
 
 use std::collections::VecDeque;
 use std::num::NonZeroUsize;
@@ -25,7 +28,7 @@ use super::rate::TokenBucket;
 use super::settings::ConsumerSettings;
 use super::source::{Broker, Subscription};
 use super::tally::Tally;
-use super::task::{Context, Done, Event, Group, HandlerEnded, How, Retry, Task};
+use super::task::{Context, Disposition, Done, Event, Group, HandlerEnded, Retry, Task};
 
 /// The maximum number of deliveries per handler that are handled, wait behind their group or are
 /// being settled. It bounds the memory if a source ignores busy groups or settles slowly.
@@ -51,10 +54,10 @@ pub(super) struct Deliveries<H> {
     tasks: JoinSet<()>,
     /// Holds at most two events per delivery.
     events: mpsc::UnboundedReceiver<Event>,
-    /// The deliveries that are being handled or settled.
+    /// The number of deliveries that are being handled or settled.
     active: usize,
-    /// The occupied handlers. A delivery of a group keeps its handler until it is settled, because
-    /// the group's next delivery takes the handler over.
+    /// The number of occupied handlers. A delivery of a group occupies its handler until it is
+    /// settled, because the group's next delivery takes the handler over.
     handlers: usize,
     started_receives: u64,
     ended_receives: u64,
@@ -71,7 +74,8 @@ impl<H: Handler> Deliveries<H> {
     ) -> Self {
         let broker = Broker::of(subscription);
         let (sender, events) = mpsc::unbounded_channel();
-        // Brokers that lock groups count receives. Logs do neither.
+        // A broker that locks groups counts each receive as an attempt. A log-based broker does
+        // neither.
         let release_is_attempt = broker.locks_groups;
         let observer = Arc::clone(observer);
         let context = Context::new(handler, settings, observer, release_is_attempt, sender);
@@ -120,9 +124,9 @@ impl<H: Handler> Deliveries<H> {
     pub(super) fn next_receive(&mut self, now: Instant) -> Next {
         let concurrency = self.context.settings.concurrency.get();
         let unsettled = self.active + self.ready.len() + self.groups.waiting();
-        // A log must get its released messages back before it is read any further.
+        // A log-based broker must not be read any further until the pending releases have finished.
         if unsettled >= concurrency.saturating_mul(MAX_UNSETTLED_PER_HANDLER)
-            || self.groups.are_returning()
+            || self.groups.has_pending_releases()
         {
             return Next::Later;
         }
@@ -151,7 +155,7 @@ impl<H: Handler> Deliveries<H> {
     pub(super) fn receive_ended(&mut self, max: NonZeroUsize, deliveries: Vec<Box<dyn Delivery>>) {
         self.intake.receive_ended(max, deliveries.len());
         self.ended_receives += 1;
-        self.groups.received(self.ended_receives);
+        self.groups.receive_ended(self.ended_receives);
         for delivery in deliveries {
             self.tally.report.received += 1;
             self.breaker.received();
@@ -177,7 +181,7 @@ impl<H: Handler> Deliveries<H> {
                 delivery,
             }),
             Admitted::Waits => {}
-            Admitted::GoesBack(delivery) => self.give_back(Some(&name), [delivery]),
+            Admitted::MustBeReleased(delivery) => self.give_back(Some(&name), [delivery]),
         }
     }
 
@@ -225,7 +229,8 @@ impl<H: Handler> Deliveries<H> {
         self.breaker.is_open() && !self.is_stopping
     }
 
-    /// Whether a stop must keep every retry from the open receives.
+    /// Whether every retry must be held during a stop, so that no open receive gets the message
+    /// again and uses up an attempt.
     fn holds_all_retries(&self) -> bool {
         self.is_stopping
             && self.broker.needs_stop_guard
@@ -233,7 +238,8 @@ impl<H: Handler> Deliveries<H> {
             && !self.context.is_abandoned()
     }
 
-    /// Starts handlers for the ready deliveries. Fails with the time of the next token.
+    /// Starts handlers for the ready deliveries. If the rate limit prevents that, returns the time
+    /// of the next token as the error.
     fn start_ready(&mut self, now: Instant) -> Result<(), Instant> {
         while !self.ready.is_empty() && self.handlers < self.context.settings.concurrency.get() {
             if let Some(rate) = &mut self.rate {
@@ -315,7 +321,8 @@ impl<H: Handler> Deliveries<H> {
                 // The retry will be behind the rest of its group anyway.
                 self.continue_group(name);
             } else {
-                // A locked group cannot be received again meanwhile, so it need not stay in memory.
+                // The broker does not redeliver a locked group while this delivery is held, so the
+                // rest of the group can be released instead of staying in memory.
                 if self.broker.locks_groups {
                     let behind = self.groups.take_waiting_of(&name);
                     self.give_back(None, behind);
@@ -350,24 +357,25 @@ impl<H: Handler> Deliveries<H> {
     }
 
     fn settle(&mut self, retry: Retry) {
-        // The guarded receives may still be open at the broker, which a release allows for.
-        let how = match self.broker.needs_stop_guard && self.context.is_abandoned() {
-            true => How::Abandoned,
-            false => How::Handled,
+        // Receives that were dropped at the deadline may still be open at the broker. A release
+        // takes that into account, whereas a retry does not.
+        let disposition = match self.broker.needs_stop_guard && self.context.is_abandoned() {
+            true => Disposition::Abandoned,
+            false => Disposition::Handled,
         };
-        self.spawn(retry.settle(Arc::clone(&self.context), how));
+        self.spawn(retry.settle(Arc::clone(&self.context), disposition));
     }
 
     fn finish(&mut self, done: Done, now: Instant) {
         self.active -= 1;
         self.tally.record(&done, now);
-        if done.how == How::Handled {
+        if done.disposition == Disposition::Handled {
             self.streaks
                 .settled(&done.received, done.settlement, done.is_settled);
         }
         let name = match done.group {
             None => return,
-            Some(Group::Returning(name)) => return self.groups.is_back(&name),
+            Some(Group::Returning(name)) => return self.groups.release_finished(&name),
             Some(Group::Held(name)) => name,
             Some(Group::Handling(name)) => {
                 self.handlers -= 1;
@@ -376,7 +384,7 @@ impl<H: Handler> Deliveries<H> {
         };
         if !done.is_settled || done.settlement.brings_it_back() {
             let receives = self.started_receives;
-            let behind = self.groups.comes_back(&name, &done.received, receives);
+            let behind = self.groups.restart(&name, &done.received, receives);
             self.give_back(Some(&name), behind);
         }
         self.continue_group(name);

@@ -147,8 +147,8 @@ impl dyn Delivery {
     }
 }
 
-/// For how long a settlement is repeated at most.
-const REPEATED: Duration = Duration::from_secs(60);
+/// The maximum time for which a failed settlement is retried.
+const SETTLEMENT_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Calls `settle`, and retries `Transient` and `RetryAfter` errors with a growing backoff.
 ///
@@ -168,7 +168,7 @@ pub async fn repeat_settlement<F>(
 where
     F: Future<Output = Result<(), SinkError>>,
 {
-    let latest = Instant::now() + REPEATED;
+    let latest = Instant::now() + SETTLEMENT_RETRY_TIMEOUT;
     let latest = until.map_or(latest, |until| until.min(latest));
     let mut attempt = NonZeroU32::MIN;
     loop {
@@ -213,7 +213,8 @@ struct Inner {
     is_last_attempt: bool,
     sent_at: Option<SystemTime>,
     lease: Lease,
-    /// Shared by all clones, so that the consumer sees what the handler sets.
+    /// Whether the circuit breaker ignores this delivery. All clones share the flag, so that the
+    /// consumer sees the value that the handler sets.
     is_exempt: Arc<AtomicBool>,
     /// The consumer has logged the drop, so a [`LogObserver`](super::LogObserver) must not.
     is_drop_logged: bool,

@@ -24,7 +24,7 @@ use crate::stop::Stop;
 /// The longest wait of a receive with [`ConsumerSettings::until_empty`].
 const UNTIL_EMPTY_WAIT: Duration = Duration::from_secs(2);
 
-/// The end of a receive.
+/// The result of a receive, with its start time and requested size.
 struct Response {
     began: Instant,
     max: NonZeroUsize,
@@ -60,11 +60,11 @@ pub(super) struct Driver<H> {
     is_stale: bool,
     /// A receive has shown that the queue is empty, and no message has arrived since.
     is_empty: bool,
-    /// The health that the observer knows.
+    /// The health that was last reported to the observer.
     health: ConsumerHealth,
     deliveries: Deliveries<H>,
     receiving: FuturesUnordered<BoxFuture<'static, Response>>,
-    /// Holds one at most.
+    /// The attempt to reopen the source, if one is in progress. The set has at most one entry.
     opening: FuturesUnordered<Opening>,
 }
 
@@ -154,7 +154,8 @@ impl<H: Handler> Driver<H> {
             self.phase = Phase::Stopping;
         } else if self.phase != Phase::Abandoning {
             self.phase = Phase::Abandoning;
-            // Responses that have arrived are released. The source ends the other receives.
+            // Collect the responses that have already arrived, so that their deliveries are
+            // released. The source ends the other receives.
             while let Some(Some(response)) = self.receiving.next().now_or_never() {
                 self.received(response);
             }

@@ -14,7 +14,7 @@ use crate::error::{ErrorClass, Outcome, SinkError};
 /// an operator must change something.
 #[derive(Clone)]
 pub struct SourceError {
-    /// A sink's error but for the outcome, which says nothing here.
+    /// Holds the class, code, text and cause. Its outcome is unused.
     error: SinkError,
 }
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_settlement_without_an_answer_leads_to_its_cause() {
+    fn an_unknown_settlement_shows_its_cause() {
         let error = SettleError::Unknown(SourceError::transient("Timeout", "no answer in time"));
         assert_eq!(
             ErrorChain(&error).to_string(),
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_s_error_is_a_refusal_when_it_took_no_effect_and_unknown_otherwise() {
+    fn a_sink_error_converts_to_a_settle_error_by_its_outcome() {
         let refused = SinkError::transient(Outcome::NotStored, "Throttled", "later");
         let refused = SettleError::from(refused);
         assert_eq!((refused.as_str(), refused.code()), ("refused", "Throttled"));

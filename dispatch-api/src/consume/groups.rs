@@ -1,54 +1,61 @@
-//! Keeps the deliveries of a message group in order: which may start, which wait, which go
-//! back.
+//! Keeps the deliveries of each message group in order.
+//!
+//! A group is *busy* while one of its deliveries, the current one, is in flight. Its later
+//! deliveries wait in memory. If the current delivery is to be redelivered, the waiting ones are
+//! released, so that they do not overtake it.
+//!
+//! A broker that does not lock groups may still deliver later messages through receives that were
+//! already open. The group is then *returning*: those messages are released too.
+//!
+//! Receives are numbered from 1, in the order in which they end.
 
 use std::collections::{HashMap, VecDeque};
 
 use super::delivery::{Delivery, Received};
 
-/// A delivery that waits behind one of its group.
+/// A delivery that waits behind an earlier delivery of its group.
 #[derive(Debug)]
 struct Waiting {
     delivery: Box<dyn Delivery>,
-    /// The receive that brought it.
+    /// The number of the receive that returned the delivery.
     receive: u64,
 }
 
-/// A group that has a delivery under way.
+/// A group that has a delivery in flight.
 #[derive(Debug)]
 struct Busy {
-    /// The receive that brought that one.
+    /// The number of the receive that returned the current delivery.
     receive: u64,
     waiting: VecDeque<Waiting>,
 }
 
-/// The groups that have a delivery under way, what waits behind each, and the groups that are
-/// on their way back.
+/// The busy groups with their waiting deliveries, and the returning groups.
 #[derive(Debug)]
 pub(super) struct Groups {
-    /// The broker hands out nothing of a group while a delivery of it is out.
+    /// Whether the broker withholds a group's messages while one of its deliveries is in flight.
     are_locked: bool,
     busy: HashMap<String, Busy>,
     returning: HashMap<String, Returning>,
 }
 
-/// A group of which a delivery came back: what a receive brings that was under way then comes
-/// too early. The next begins when all of it is back.
+/// A group whose first message is to be redelivered. A receive that was open at that time may
+/// return later messages out of order. No new receive starts until those are released.
 #[derive(Debug)]
 struct Returning {
-    /// With what the group begins anew.
+    /// The message with which the group must restart.
     first: Received,
-    /// How many of it are not back yet.
-    under_way: usize,
-    /// The last receive that had begun.
+    /// The number of the group's deliveries whose release has not finished.
+    pending_releases: usize,
+    /// The number of the last receive that had started when the group began to return.
     until: u64,
 }
 
-/// What becomes of a delivery that arrives.
+/// The action to take for a newly received delivery.
 pub(super) enum Admitted {
     Starts(Box<dyn Delivery>),
     Waits,
-    /// Those before it are on their way back.
-    GoesBack(Box<dyn Delivery>),
+    /// The delivery would overtake earlier messages of its group that are to be redelivered.
+    MustBeReleased(Box<dyn Delivery>),
 }
 
 impl Groups {
@@ -60,8 +67,8 @@ impl Groups {
         }
     }
 
-    /// Keeps a delivery behind its group, where that is busy. `receive` is the number of the
-    /// receive that brought it.
+    /// Decides whether a delivery starts, waits behind its busy group or must be released.
+    /// `receive` is the number of the receive that returned it.
     pub(super) fn admit(
         &mut self,
         group: &str,
@@ -74,9 +81,9 @@ impl Groups {
         }
         if let Some(returning) = self.returning.get_mut(group) {
             let is_first = delivery.received().id() == returning.first.id();
-            if receive <= returning.until && (!is_first || returning.under_way > 0) {
-                returning.under_way += 1;
-                return Admitted::GoesBack(delivery);
+            if receive <= returning.until && (!is_first || returning.pending_releases > 0) {
+                returning.pending_releases += 1;
+                return Admitted::MustBeReleased(delivery);
             }
             self.returning.remove(group);
         }
@@ -86,12 +93,13 @@ impl Groups {
         Admitted::Starts(delivery)
     }
 
-    /// The delivery of a group that is under way comes back, and takes what waits with it.
-    /// `receives` have begun so far.
+    /// Records that `first`, the group's current delivery, is to be redelivered. Returns the
+    /// waiting deliveries that must be released with it. `receives` is the number of receives that
+    /// have started.
     ///
-    /// Of a locked group what a later receive brought came after it was back, and is a new
-    /// beginning. Of others that is only what begins with the same message.
-    pub(super) fn comes_back(
+    /// Waiting deliveries stay if they already belong to the redelivery. In a locked group, those
+    /// are the ones from a later receive. In any other group, they begin with the message `first`.
+    pub(super) fn restart(
         &mut self,
         group: &str,
         first: &Received,
@@ -100,16 +108,16 @@ impl Groups {
         let Some(Busy { receive, waiting }) = self.busy.get_mut(group) else {
             return Vec::new();
         };
-        let again = waiting.iter().position(|waiting| match self.are_locked {
+        let redelivery_start = waiting.iter().position(|waiting| match self.are_locked {
             true => waiting.receive > *receive,
             false => waiting.delivery.received().id() == first.id(),
         });
-        let behind = waiting.drain(..again.unwrap_or(waiting.len()));
+        let behind = waiting.drain(..redelivery_start.unwrap_or(waiting.len()));
         let behind: Vec<_> = behind.map(|waiting| waiting.delivery).collect();
-        if again.is_none() && !self.are_locked {
+        if redelivery_start.is_none() && !self.are_locked {
             let returning = Returning {
                 first: first.clone(),
-                under_way: behind.len(),
+                pending_releases: behind.len(),
                 until: receives,
             };
             self.returning.insert(group.to_owned(), returning);
@@ -117,27 +125,27 @@ impl Groups {
         behind
     }
 
-    /// A delivery of the group is back, of those that went back with the first or came too
-    /// early.
-    pub(super) fn is_back(&mut self, group: &str) {
+    /// Records that the release of one delivery of a returning group has finished.
+    pub(super) fn release_finished(&mut self, group: &str) {
         if let Some(returning) = self.returning.get_mut(group) {
-            returning.under_way = returning.under_way.saturating_sub(1);
+            returning.pending_releases = returning.pending_releases.saturating_sub(1);
         }
     }
 
-    /// Whether something is on its way back that the next receive has to begin with.
-    pub(super) fn are_returning(&self) -> bool {
+    /// Whether a returning group has an unfinished release, which the next receive must wait for.
+    pub(super) fn has_pending_releases(&self) -> bool {
         let mut returning = self.returning.values();
-        returning.any(|returning| returning.under_way > 0)
+        returning.any(|returning| returning.pending_releases > 0)
     }
 
-    /// A receive ended. Forgets groups that were back when it began.
-    pub(super) fn received(&mut self, receive: u64) {
+    /// Records the end of a receive, and forgets the groups that began to return before it started.
+    pub(super) fn receive_ended(&mut self, receive: u64) {
         self.returning
             .retain(|_, returning| returning.until >= receive);
     }
 
-    /// The next of a group whose delivery was settled.
+    /// Returns the group's next delivery, after the current one was settled. If none is waiting,
+    /// the group is no longer busy.
     pub(super) fn next(&mut self, group: &str) -> Option<Box<dyn Delivery>> {
         let busy = self.busy.get_mut(group)?;
         let Some(Waiting { delivery, receive }) = busy.waiting.pop_front() else {
@@ -148,7 +156,7 @@ impl Groups {
         Some(delivery)
     }
 
-    /// How many wait.
+    /// Returns the number of waiting deliveries in all groups.
     pub(super) fn waiting(&self) -> usize {
         self.busy.values().map(|busy| busy.waiting.len()).sum()
     }
@@ -160,7 +168,7 @@ impl Groups {
         waiting.map(|waiting| waiting.delivery).collect()
     }
 
-    /// Everything that waits, in order within each group. The groups stay busy.
+    /// Takes all waiting deliveries, in order within each group. The groups stay busy.
     pub(super) fn take_waiting(&mut self) -> Vec<Box<dyn Delivery>> {
         let busy = self.busy.values_mut();
         let waiting = busy.flat_map(|busy| std::mem::take(&mut busy.waiting));

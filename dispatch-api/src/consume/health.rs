@@ -42,7 +42,8 @@ impl ConsumerHealth {
 #[derive(Debug, Default)]
 pub(super) struct Streaks {
     unacknowledged: u64,
-    /// A message has used all its attempts within that streak. A quiet queue gives no other sign.
+    /// A message has used all its attempts within the `unacknowledged` streak. On a quiet queue,
+    /// this is the only sign of a failing handler.
     has_dead_letter: bool,
     failed_settlements: u64,
     /// Counted separately, because a broker may permit retries and deny deletions.

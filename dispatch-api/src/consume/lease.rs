@@ -46,7 +46,7 @@ impl Lease {
     pub async fn lost(&self) {
         let mut state = self.state.clone();
         if state.wait_for(|state| state.is_lost).await.is_err() {
-            // Nobody can say any more that it was lost: it was settled.
+            // The extender was dropped, as at a settlement, so the lease can no longer be lost.
             std::future::pending::<()>().await;
         }
     }
@@ -127,7 +127,7 @@ mod tests {
     use std::time::Duration;
 
     #[tokio::test(start_paused = true)]
-    async fn a_lost_hold_tells_all_who_wait_and_is_not_extended_any_more() {
+    async fn a_lost_lease_wakes_its_waiters_and_is_no_longer_extended() {
         let begun = Instant::now();
         let (keeper, lease) = LeaseExtender::new(Some(begun));
         keeper.extend_to(begun + Duration::from_secs(30));
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_settled_hold_is_never_lost() {
+    async fn a_settled_lease_is_never_lost() {
         let (keeper, lease) = LeaseExtender::new(None);
         drop(keeper);
         let lost = tokio::time::timeout(Duration::from_secs(3_600), lease.lost()).await;

@@ -10,7 +10,7 @@ use super::health::ConsumerHealth;
 use crate::error::ErrorChain;
 use crate::rate_limited_log::RateLimitedLog;
 
-/// Any producer can choose a hook's id.
+/// A logged hook id is truncated to this length, because any producer can choose the id.
 const MAX_ID_CHARS: usize = 128;
 
 /// The default observer of a [`Consumer`](super::Consumer), which logs warnings through `tracing`.

@@ -1,4 +1,5 @@
-//! Tracks failures to receive from a source or to open it: the backoff, and what observers are told.
+//! Tracks failures to receive from a source or to open it, computes the backoff, and notifies the
+//! observer.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use crate::error::ErrorClass;
 use crate::retry::exponential;
 use crate::sink::catch_recorder_panic;
 
-/// Errors that an operator has to correct are retried less often.
+/// Multiplies the first backoff after an error that an operator has to correct.
 const CONFIG_FACTOR: u32 = 5;
 
 /// Whether repeating the call on the same subscription cannot be expected to succeed.
@@ -27,7 +28,7 @@ pub(super) struct Outage {
     max_pause: Duration,
     /// Failed receives and opens since the last successful receive.
     failures: u64,
-    /// The receives among them.
+    /// The number of those failures that were receives.
     failed_receives: u64,
     failed_at: Instant,
     /// When the next receive or open may start.
@@ -54,7 +55,8 @@ impl Outage {
         if self.failed_receives == 0 {
             self.failures = 0;
         }
-        // After two failed receives, opening proves nothing: it may need other permissions.
+        // After two failed receives, a successful open does not show a recovery, because opening
+        // and receiving may need different permissions.
         self.set_consuming(self.failed_receives <= 1);
     }
 

@@ -1,4 +1,4 @@
-//! Settings of a consumer, how to stop it, and its final report.
+//! The settings of a consumer, and its final report.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::num::{NonZeroU32, NonZeroUsize};
@@ -65,8 +65,8 @@ impl ConsumerSettings {
         let attempt = received.redelivery_count().and_then(NonZeroU32::new);
         let attempt = attempt.unwrap_or(NonZeroU32::MIN);
         let pause = exponential(self.retry_pause, self.max_retry_pause, attempt);
-        // Spread by the message's id: messages that failed together return apart, and a test
-        // sees the same pause each time.
+        // The jitter is derived from the message's id, so that messages that failed together are
+        // redelivered at different times, and a test sees the same delay in every run.
         let mut hasher = DefaultHasher::new();
         (received.id(), attempt).hash(&mut hasher);
         let draw = Draw::new(hasher.finish() as f64 / u64::MAX as f64);

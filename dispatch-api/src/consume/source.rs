@@ -155,7 +155,8 @@ pub(super) struct Broker {
     pub(super) locks_groups: bool,
     pub(super) retries_as_copies: bool,
     /// The source implements `receives_singly` but not `max_receive`, so it probably lacks
-    /// `begin_shutdown` too. The consumer then keeps retries from the open receives during a stop.
+    /// `begin_shutdown` too. During a stop, the consumer then holds retries until the open receives
+    /// have ended.
     pub(super) needs_stop_guard: bool,
 }
 

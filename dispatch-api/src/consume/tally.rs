@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use super::delivery::Settlement;
 use super::settings::ConsumerReport;
-use super::task::{Done, How};
+use super::task::{Disposition, Done};
 
 /// [`until_empty`](super::ConsumerSettings::until_empty) waits for redeliveries that are due within
 /// this time.
@@ -36,14 +36,14 @@ impl Tally {
 
     pub(super) fn record(&mut self, done: &Done, now: Instant) {
         let report = &mut self.report;
-        let count = match (done.is_settled, done.how, done.settlement) {
+        let count = match (done.is_settled, done.disposition, done.settlement) {
             _ if done.is_dead_letter() => &mut report.dead_lettered,
             (false, _, _) => &mut report.unsettled,
-            (true, How::GivenBack, _) => &mut report.given_back,
-            (true, How::Abandoned, _) => &mut report.abandoned,
-            (true, How::Handled, Settlement::Ack) => &mut report.acked,
-            (true, How::Handled, Settlement::Drop) => &mut report.dropped,
-            (true, How::Handled, Settlement::Retry | Settlement::RetryAfter(_)) => {
+            (true, Disposition::GivenBack, _) => &mut report.given_back,
+            (true, Disposition::Abandoned, _) => &mut report.abandoned,
+            (true, Disposition::Handled, Settlement::Ack) => &mut report.acked,
+            (true, Disposition::Handled, Settlement::Drop) => &mut report.dropped,
+            (true, Disposition::Handled, Settlement::Retry | Settlement::RetryAfter(_)) => {
                 &mut report.retried
             }
         };

@@ -19,12 +19,12 @@ use super::settings::ConsumerSettings;
 use super::source::Broker;
 use crate::sink::catch_recorder_panic;
 
-/// How long a settlement may take after the shutdown deadline.
+/// The time that a settlement may take after the shutdown deadline.
 const LAST_SETTLEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How a settlement was chosen.
+/// The reason for a settlement: the handler's result, or a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum How {
+pub(super) enum Disposition {
     Handled,
     /// Released without starting a handler.
     GivenBack,
@@ -35,15 +35,15 @@ pub(super) enum How {
 /// The relation of a delivery to its ordered group.
 #[derive(Debug)]
 pub(super) enum Group {
-    /// It keeps the group busy, and occupies a handler until it is settled.
+    /// The delivery keeps the group busy, and occupies a handler until it is settled.
     Handling(String),
-    /// It keeps the group busy, but its handler is free again.
+    /// The delivery keeps the group busy, but its handler is free again.
     Held(String),
-    /// It is released, and the group waits for that.
+    /// The delivery is being released, and the group waits for the release to finish.
     Returning(String),
 }
 
-/// What a task reports to the consumer's loop.
+/// An event that a task reports to the consumer's loop.
 pub(super) enum Event {
     HandlerEnded(HandlerEnded),
     Done(Done),
@@ -57,7 +57,8 @@ pub(super) struct HandlerEnded {
     pub(super) settlement: Option<Settlement>,
     pub(super) ran: Duration,
     pub(super) has_group: bool,
-    /// The task ends here if the message is to be retried, because the loop may hold it.
+    /// Set if the message is to be retried. The task then ends without settling it, because the
+    /// loop may hold the delivery.
     pub(super) retry: Option<Retry>,
 }
 
@@ -65,7 +66,7 @@ pub(super) struct HandlerEnded {
 pub(super) struct Done {
     pub(super) group: Option<Group>,
     pub(super) received: Received,
-    pub(super) how: How,
+    pub(super) disposition: Disposition,
     pub(super) settlement: Settlement,
     pub(super) is_settled: bool,
 }
@@ -93,14 +94,18 @@ impl Retry {
         }
     }
 
-    pub(super) async fn settle<H: Handler>(self, context: Arc<Context<H>>, how: How) {
+    pub(super) async fn settle<H: Handler>(
+        self,
+        context: Arc<Context<H>>,
+        disposition: Disposition,
+    ) {
         let task = Task {
             context,
             delivery: self.delivery,
             received: self.received,
             group: self.group,
         };
-        task.settle(how, self.settlement, false).await;
+        task.settle(disposition, self.settlement, false).await;
     }
 }
 
@@ -232,25 +237,27 @@ impl<H: Handler> Task<H> {
             return self.context.report(Event::HandlerEnded(ended));
         }
         context.report(Event::HandlerEnded(ended));
-        let how = settlement.map_or(How::Abandoned, |_| How::Handled);
+        let disposition = settlement.map_or(Disposition::Abandoned, |_| Disposition::Handled);
         let settlement = settlement.unwrap_or(Settlement::Retry);
         // A deferred ack would delay the later messages of its group.
-        self.settle(how, settlement, !broker.is_ordered).await;
+        self.settle(disposition, settlement, !broker.is_ordered)
+            .await;
     }
 
     /// Releases the delivery unhandled.
     pub(super) async fn give_back(self) {
-        self.settle(How::GivenBack, Settlement::Retry, false).await;
+        self.settle(Disposition::GivenBack, Settlement::Retry, false)
+            .await;
     }
 
-    async fn settle(self, how: How, settlement: Settlement, defers_ack: bool) {
+    async fn settle(self, disposition: Disposition, settlement: Settlement, defers_ack: bool) {
         let Self {
             context,
             delivery,
             mut received,
             group,
         } = self;
-        if how != How::Handled && !context.release_is_attempt {
+        if disposition != Disposition::Handled && !context.release_is_attempt {
             received = received.with_last_attempt(false);
         }
         let settling = async {
@@ -259,10 +266,10 @@ impl<H: Handler> Task<H> {
                 // Boxing keeps the timer out of every task.
                 Box::pin(sleep(LAST_SETTLEMENT_TIMEOUT)).await;
             };
-            let settling = match (how, settlement) {
-                (How::Handled, Settlement::Ack) if defers_ack => delivery.ack_deferred(),
-                (How::Handled, _) => delivery.settle(settlement),
-                (How::GivenBack | How::Abandoned, _) => delivery.give_back(),
+            let settling = match (disposition, settlement) {
+                (Disposition::Handled, Settlement::Ack) if defers_ack => delivery.ack_deferred(),
+                (Disposition::Handled, _) => delivery.settle(settlement),
+                (Disposition::GivenBack | Disposition::Abandoned, _) => delivery.give_back(),
             };
             tokio::select! {
                 biased;
@@ -289,7 +296,7 @@ impl<H: Handler> Task<H> {
         context.report(Event::Done(Done {
             group,
             received,
-            how,
+            disposition,
             settlement,
             is_settled: result.is_ok(),
         }));

@@ -1,4 +1,6 @@
-//! A sink that is ready to be routed, and what identifies it.
+//! `BuiltSink`, a sink that is ready to be routed, and `SinkKey`, which identifies it.
+//!
+//! A built sink has a private recipe, which records its identity and how to build it again.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,10 +37,10 @@ struct Recipe {
     rebuild: Option<Rebuild>,
 }
 
-/// What two sinks with equal keys must also share to be interchangeable.
+/// The value that two sinks with equal keys must also share to be interchangeable.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Identity {
-    /// Nothing, because their builder vouches for the key.
+    /// The key is sufficient, as the caller of [`build_keyed`] guarantees.
     Key,
     /// The arguments of the registry.
     Registry { key: SinkKey, services: ServicesId },
@@ -182,7 +184,8 @@ impl SinkKey {
         self.kind != HAND_BUILT
     }
 
-    /// The key of a template with these options: no other sink has it.
+    /// Converts this key to that of a per-tenant template with the same options, which differs from
+    /// the key of any ordinary sink.
     pub(crate) fn per_tenant(mut self) -> Self {
         self.kind.push_str(" per tenant");
         self

@@ -1,4 +1,5 @@
-//! The options `format` and `attributes`, which queue sinks have in addition to the fields of their options struct.
+//! The options `format` and `attributes`, which queue sinks have in addition to the fields of their
+//! options struct.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -23,7 +24,7 @@ const ATTRIBUTES: &str = "attributes";
 pub struct WithFormat<T> {
     /// The plugin's own options.
     pub options: T,
-    /// What the sink sends as the message body.
+    /// The format of the message body.
     pub format: Format,
     /// The attributes that the sink adds to every message, unless the message has one of that name.
     pub attributes: Vec<(String, String)>,

@@ -227,16 +227,17 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn refuse(_: &Value, _: &HostServices) -> Result<Arc<dyn Sink>, Problems> {
+    fn build_with_problems(_: &Value, _: &HostServices) -> Result<Arc<dyn Sink>, Problems> {
         let mut problems = Problems::new();
         problems.add("region", "missing");
         problems.add("timeout_ms", "expected 1 to 60000");
         Err(problems)
     }
 
-    static SQS: SinkPlugin = SinkPlugin::new("sqs", "a queue", || json!({}), refuse);
-    static SQS_AGAIN: SinkPlugin = SinkPlugin::new("sqs", "another", || json!({}), refuse);
-    static LOG: SinkPlugin = SinkPlugin::new("log", "a log", || json!({}), refuse);
+    static SQS: SinkPlugin = SinkPlugin::new("sqs", "a queue", || json!({}), build_with_problems);
+    static SQS_AGAIN: SinkPlugin =
+        SinkPlugin::new("sqs", "another", || json!({}), build_with_problems);
+    static LOG: SinkPlugin = SinkPlugin::new("log", "a log", || json!({}), build_with_problems);
 
     #[test]
     fn plugins_are_listed_by_kind_and_two_of_one_kind_are_refused() {
@@ -254,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_built_is_answered_with_every_problem_or_the_known_kinds() {
+    fn a_failed_build_reports_every_problem_or_the_known_kinds() {
         let error = |registry: &Registry, kind: &str| {
             let built = registry.build(kind, &json!({}), &HostServices::new());
             built.unwrap_err().to_string()

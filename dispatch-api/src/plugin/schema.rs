@@ -1,4 +1,7 @@
-//! What a host learns about a plugin's options from their JSON schema.
+//! `OptionsSchema`: identifies, expands and redacts a plugin's options through their JSON schema.
+//!
+//! A leaf is one scalar value in the options. Its marks are the schema annotations that apply to
+//! it.
 
 pub(crate) mod mistakes;
 pub(crate) mod redact;

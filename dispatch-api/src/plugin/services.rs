@@ -1,5 +1,5 @@
-//! What a host gives its plugins: clock, randomness, environment, claim check, shared
-//! connections.
+//! The services that a host provides to its plugins: clock, randomness, environment, claim check
+//! and shared connections.
 
 use std::any::{Any, TypeId};
 use std::collections::{HashMap, HashSet};
@@ -17,8 +17,8 @@ use crate::envelope::{Envelope, EnvelopeId};
 use crate::plugin::restrictions::Restrictions;
 use crate::retry::Draw;
 
-/// How many deliveries a host runs at once for a sink that does not bound
-/// itself, unless configured otherwise.
+/// The default number of deliveries that a host runs at once for a sink that has no limit of its
+/// own.
 pub const DEFAULT_SINK_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(8).expect("8 is not zero");
 
 /// Each labelled destination adds up to about 8 kB to a Prometheus scrape.
@@ -31,7 +31,8 @@ const SYSTEM_ROOTS: [&str; 2] = [
 ];
 
 type Environment = dyn Fn(&str) -> Option<String> + Send + Sync;
-/// Until when deliveries are this host's alone, where several share an outbox.
+/// Returns when this host's exclusive claim on its deliveries expires, if several hosts share an
+/// outbox.
 pub(crate) type Lease = Arc<dyn Fn() -> Option<Instant> + Send + Sync>;
 
 /// The services that a host provides to every plugin it builds. It is cheap to clone.
@@ -280,7 +281,8 @@ impl HostServices {
         fn address<T: ?Sized>(part: &Arc<T>) -> usize {
             Arc::as_ptr(part).addr()
         }
-        // Exhaustive, so that a new service is not forgotten. The last two go with the pool.
+        // The pattern is exhaustive, so that a new service is not forgotten. The last two fields
+        // are always created with the pool, so its address covers them.
         let Self {
             claim_check,
             sink_concurrency,

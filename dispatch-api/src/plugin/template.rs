@@ -27,7 +27,7 @@ impl Template {
     ///
     /// Returns a description of an unmatched brace or an unknown placeholder.
     pub fn parse(text: &str) -> Result<Self, String> {
-        const LONE: &str = "unmatched brace: write `{tenant_id}` or `{source_id}`, or `{{` and `}}` for literal \
+        const UNMATCHED_BRACE: &str = "unmatched brace: write `{tenant_id}` or `{source_id}`, or `{{` and `}}` for literal \
              braces";
         let mut pieces = Vec::new();
         let mut literal = String::new();
@@ -44,7 +44,7 @@ impl Template {
                 let placeholder = match name {
                     "tenant_id" => Piece::TenantId,
                     "source_id" => Piece::SourceId,
-                    _ if name.contains('{') => return Err(LONE.to_owned()),
+                    _ if name.contains('{') => return Err(UNMATCHED_BRACE.to_owned()),
                     _ => return Err(unknown("placeholder", name, ["tenant_id", "source_id"])),
                 };
                 if !literal.is_empty() {
@@ -53,7 +53,7 @@ impl Template {
                 pieces.push(placeholder);
                 rest = after;
             } else {
-                return Err(LONE.to_owned());
+                return Err(UNMATCHED_BRACE.to_owned());
             }
         }
         literal.push_str(rest);

@@ -14,7 +14,7 @@ use super::Deliveries;
 use crate::consume::delivery::{Delivery, Received, Settlement};
 use crate::consume::error::SettleError;
 
-/// How long messages wait for the next call.
+/// The time for which buffered messages wait for the next call before they are released.
 const MAX_IDLE: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -28,7 +28,8 @@ pub(super) struct Buffer {
 
 struct Entry {
     delivery: Box<dyn Delivery>,
-    /// The earlier deliveries of its group that calls have returned. Unset while one is in flight.
+    /// The fates of the earlier deliveries of its group that calls have returned. A fate is unset
+    /// while its delivery is in flight.
     predecessors: Vec<Arc<OnceLock<Fate>>>,
 }
 

@@ -1,5 +1,5 @@
-//! Tracks the requests that are waiting at the broker, so that a shutdown can keep returned
-//! messages from them.
+//! Tracks the requests that are waiting at the broker, so that a shutdown can hide retried and
+//! released messages until those requests have ended.
 //!
 //! Such a request outlives its caller, and on SQS even its connection. If it receives a message
 //! that the consumer has just released, the message loses an attempt without being handled.
@@ -25,7 +25,7 @@ pub(super) struct LongPolls(Mutex<State>);
 struct State {
     wait: Duration,
     is_shutting_down: bool,
-    /// The latest end of each request without a response.
+    /// For each request that has no response yet, the time by which it will have ended.
     ends: Vec<Instant>,
 }
 
@@ -59,7 +59,8 @@ impl LongPolls {
         let now = Instant::now();
         let (wait, end) = {
             let mut state = self.state();
-            // Its task may start late, after a message was released without regard to it.
+            // The poll's task may start after a message was released with a delay that did not
+            // allow for this request, so the request is not made.
             if state.is_shutting_down {
                 return Ok(Polled::Empty);
             }

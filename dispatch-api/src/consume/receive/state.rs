@@ -1,4 +1,7 @@
-//! Tracks the open polls, and which call waits for each.
+//! Tracks the open polls of a `Poller`, and which call waits for each.
+//!
+//! A call is one invocation of `Poller::receive`. A poll is the task that makes the request to the
+//! broker. A poll whose call was cancelled is abandoned, until another call takes it over.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -14,7 +17,8 @@ use super::buffer::Buffer;
 use super::{Deliveries, receive_stopped};
 use crate::consume::error::SourceError;
 
-/// How long a poll's messages are reserved for its call, whose runtime may be idle.
+/// The time for which a poll's messages are reserved for its call. The call's runtime may be idle,
+/// so other calls may take the messages afterwards.
 const RESERVATION: Duration = Duration::from_secs(1);
 
 pub(super) type PollResult = Result<Deliveries, SourceError>;
@@ -41,16 +45,16 @@ pub(super) struct State {
 }
 
 enum PollState {
-    /// A call waits for it, and is notified of its end.
+    /// A call waits for the poll, and is notified of its end.
     Awaited(runtime::Id, Arc<Notify>),
-    /// The next call on this runtime takes it over.
+    /// The poll's call was cancelled. The next call on this runtime takes the poll over.
     Abandoned(runtime::Id),
-    /// Its call has not collected the result yet.
+    /// The poll has ended, and its call has not collected the result yet.
     Ended {
         result: PollResult,
         reserved_until: Instant,
     },
-    /// Its task was dropped, which concerns only its own call.
+    /// The poll's task was dropped. Only its own call gets the error.
     Stopped,
 }
 

@@ -1,3 +1,5 @@
+//! Tests of `Poller` and `receive_detached` against a scripted broker.
+
 use std::sync::Mutex;
 
 use async_trait::async_trait;

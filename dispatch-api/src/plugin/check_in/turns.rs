@@ -1,4 +1,7 @@
-//! Keeps the deliveries of one ordering key in order while their bodies are stored.
+//! Keeps the deliveries of one ordering key in order while their bodies are stored in the claim
+//! check.
+//!
+//! Each key has a line, which is a FIFO queue of waiters. A turn is one delivery's place in a line.
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;

@@ -58,7 +58,7 @@ where
     for _ in 0..MAX_ERRORS {
         let error = match serde_path_to_error::deserialize::<_, T>(&options) {
             Ok(read) if is_checked => return read,
-            // Again, without what the schema refuses.
+            // Check the schema's constraints, and deserialize again without the rejected values.
             Ok(_) => {
                 check_table(&mut options, &schema, &schema, "", problems);
                 is_checked = true;
@@ -90,7 +90,8 @@ where
     T::default()
 }
 
-/// Adds the keys that a plugin never sees to those that it suggests for an unknown one.
+/// Rewrites the problems about unknown keys, so that their suggestions include `keys`. The registry
+/// removes those keys before the plugin reads its options.
 pub(crate) fn suggest_keys(schema: &Value, keys: &[&str], problems: &mut Problems) {
     let Some(properties) = schema["properties"].as_object() else {
         return;
@@ -134,7 +135,7 @@ pub fn inline_limit(
 ) -> NonZeroUsize {
     let half = max_message_bytes.unwrap_or(u64::MAX) / 2;
     let bytes = inline_max_bytes.unwrap_or(half.min(DEFAULT_INLINE_MAX_BYTES.get() as u64));
-    // Base64 makes four bytes of three, and a message is more than its body.
+    // Base64 encodes three bytes as four, and the message needs room for its metadata too.
     if let Some(max) = max_message_bytes
         && inline_max_bytes.is_some()
         && bytes / 3 * 4 >= max
@@ -164,7 +165,7 @@ fn remove(value: &mut Value, keys: &[String]) -> bool {
         .is_some()
 }
 
-/// What was expected, from a deserializer's message, without the value it quotes.
+/// Extracts the expected type from a deserializer's message, and omits the value that it quotes.
 fn expectation(message: &str) -> String {
     let Some((_, expected)) = message.rsplit_once("expected ") else {
         return "invalid value for this key".to_owned();
@@ -179,7 +180,7 @@ fn expectation(message: &str) -> String {
         "a sequence" => "a list",
         "a map" => "a table",
         "a tuple of size 2" => "a list of two",
-        // A name that only the program knows.
+        // The name of a Rust struct means nothing to the user.
         expected if expected.starts_with("struct ") => "a table",
         other => other,
     };

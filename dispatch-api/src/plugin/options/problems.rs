@@ -16,7 +16,7 @@ pub struct Problem {
     /// A description of the problem and of the accepted values. It never contains the value itself,
     /// which may be a secret.
     pub text: String,
-    /// Whether it is about a value that cannot be read.
+    /// Whether the problem concerns a value that cannot be read.
     is_unreadable: bool,
 }
 
@@ -222,7 +222,7 @@ pub fn unknown<'a>(what: &str, word: &str, known: impl IntoIterator<Item = &'a s
     let is_a_word = word.len() <= LONGEST_SHOWN;
     let nearest = known
         .iter()
-        // A long text is nobody's misspelt key, and costly to compare.
+        // A long text is not a misspelled key, and is costly to compare.
         .filter(|_| is_a_word)
         .map(|name| (strsim::damerau_levenshtein(name, word), *name))
         .filter(|(distance, name)| *distance <= 1.max(name.chars().count() / 3))

@@ -1,3 +1,5 @@
+//! Tests of reading, converting and validating options.
+
 use super::*;
 use serde_json::json;
 
@@ -96,7 +98,7 @@ fn every_wrong_type_is_reported_in_one_run_and_the_rest_is_read() {
 }
 
 #[test]
-fn what_the_schema_refuses_is_reported_at_every_depth_and_read_as_its_default() {
+fn schema_violations_are_reported_at_every_depth_and_read_as_defaults() {
     let mut problems = Problems::new();
     let options = json!({
         "servers": [], "user": " ", "name": "four", "wait_ms": 60_001, "size": 0,
@@ -121,7 +123,7 @@ fn what_the_schema_refuses_is_reported_at_every_depth_and_read_as_its_default() 
 }
 
 #[test]
-fn what_cannot_be_read_is_not_missing_as_well() {
+fn an_unreadable_value_is_not_also_reported_as_missing() {
     let mut problems = Problems::new();
     let options = json!({"queue_url": 5, "queues": {"main": 5}});
     let _: Options = read_options(&options, &mut problems);

@@ -43,21 +43,21 @@ pub(super) fn check_table(
     let Some((members, known)) = table(value, schema, root) else {
         return;
     };
-    for (name, schema_of_it) in known {
+    for (name, member_schema) in known {
         let path = join(path, &name);
         if is_required(schema, root, &name) && members.get(&name).is_none_or(is_blank) {
-            problems.add_unreadable(path, missing(schema_of_it));
+            problems.add_unreadable(path, missing(member_schema));
             continue;
         }
         let Some(member) = members.get_mut(&name) else {
             continue;
         };
-        match bounds_problem(member, schema_of_it) {
+        match bounds_problem(member, member_schema) {
             Some(problem) => {
                 problems.add_unreadable(path, problem);
                 members.remove(&name);
             }
-            None => check_table(member, schema_of_it, root, &path, problems),
+            None => check_table(member, member_schema, root, &path, problems),
         }
     }
 }
@@ -66,7 +66,8 @@ fn is_required(schema: &Value, root: &Value, name: &str) -> bool {
     if let Some(names) = schema.get("required").and_then(Value::as_array) {
         return names.iter().any(|required| required == name);
     }
-    // An optional table is that or null; of other alternatives each requires something else.
+    // An optional table is an `anyOf` of the table and null. Other alternatives are not followed,
+    // because each may require different keys.
     let optional = match schema
         .get("anyOf")
         .and_then(Value::as_array)
@@ -95,10 +96,10 @@ fn missing(schema: &Value) -> String {
     }
 }
 
-/// What a value's schema says against its size.
+/// Describes the schema's bounds if a number, or the length of a string or list, violates them.
 fn bounds_problem(value: &Value, schema: &Value) -> Option<String> {
     let (size, [least, most], unit) = match value {
-        // What is negative and may not be has a wrong type, and is gone.
+        // A negative value of an unsigned option was already removed as a type error.
         Value::Number(number) => (number.as_f64()?, ["minimum", "maximum"], ""),
         Value::String(text) => (
             text.chars().count() as f64,
@@ -126,8 +127,9 @@ fn bounds_problem(value: &Value, schema: &Value) -> Option<String> {
 /// The keys that a table's schema knows, each with its own schema.
 type KnownKeys<'s> = Vec<(String, &'s Value)>;
 
-/// The members of a table, and its known keys: where keys are free, those that are there. `None`
-/// for what is no table, or one of any values.
+/// Returns the members of a table and its known keys. If the schema allows any key, every key that
+/// is present counts as known. Returns `None` if the value is not a table, or the schema does not
+/// describe its members.
 fn table<'v, 's>(
     value: &'v mut Value,
     schema: &'s Value,

@@ -58,7 +58,8 @@ impl OptionsSchema {
     }
 
     fn may_show(&self, name: &str, value: &Value, schema: &Value) -> bool {
-        // Such as `use_token` or `credentials_file`.
+        // A flag or a path is not a secret despite its name, as in `use_token` or
+        // `credentials_file`.
         let is_harmless = value.is_boolean() || self.marks(schema, Marks::default()).is_file;
         schema.is_object() && (is_harmless || !is_secret_name(name))
     }
@@ -81,7 +82,8 @@ pub(super) fn is_secret_name(name: &str) -> bool {
     SECRET_WORDS.iter().any(|word| name.contains(word))
 }
 
-/// Works on text, because templates, server lists and URLs with unescaped passwords do not parse.
+/// Redacts the credentials and the query of a URL. It works on the text, because templates, server
+/// lists and URLs with unescaped passwords do not parse.
 pub(super) fn without_url_secrets(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else {
         return text.to_owned();

@@ -1,3 +1,5 @@
+//! Tests of the identity, templates, redaction and warnings that an options schema provides.
+
 use schemars::{JsonSchema, schema_for};
 use serde_json::json;
 
