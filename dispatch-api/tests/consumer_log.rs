@@ -1,5 +1,7 @@
-//! What a consumer logs that nobody observes. One test in a process of its own: what is enabled is
-//! cached for a process, and subscribers that come and go beside other tests race with that.
+//! The log output of a consumer.
+//!
+//! This is a separate binary because `tracing` caches the enabled call sites per process, and
+//! subscribers that are installed and removed beside other tests race with that cache.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
 #[allow(dead_code, reason = "shared with the other tests of the consumer")]
@@ -20,7 +22,7 @@ use tracing::subscriber::DefaultGuard;
 
 use crate::support::{HealthHistory, SECOND, Scripted, Step, acks_after, settings, start};
 
-/// What is logged, as text.
+/// The captured log output.
 #[derive(Clone, Default)]
 struct Written(Arc<Mutex<Vec<u8>>>);
 

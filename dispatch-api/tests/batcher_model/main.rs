@@ -1,7 +1,8 @@
-//! The batcher under a model checker: its own source, with another lock, task and clock.
+//! Model-checks the batcher, whose source is compiled with substitutes for its lock, tasks and
+//! clock.
 //!
-//! Each scenario runs hundreds of times, and each time the checker decides at random who
-//! goes next wherever two can meet. Somebody who waits for ever fails the scenario.
+//! Each scenario runs hundreds of times, each with a random interleaving of its threads. A thread
+//! that waits forever fails the scenario.
 //!
 //! This is a separate binary because that source refers to the crate root, which is replaced here.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
@@ -89,7 +90,7 @@ fn trial(name: &str, scenario: fn()) -> Trial {
     })
 }
 
-/// What has reached the destination.
+/// The record of the requests that have reached the destination.
 #[derive(Default)]
 struct Seen {
     sent: Vec<&'static str>,
@@ -192,7 +193,8 @@ impl Model {
         }
     }
 
-    /// Ends the batcher, and finds that every answer is true of what was sent.
+    /// Drains the batcher, and checks that every caller's result agrees with the entries that were
+    /// sent.
     fn end(&self, callers: Vec<Caller>) {
         block_on(self.batcher.drain(now() + Duration::from_secs(3_600)));
         let answers: Vec<_> = callers
@@ -226,12 +228,12 @@ struct Caller {
 
 const LINGER: Duration = Duration::from_millis(20);
 
-/// A few turns, as the checker chooses.
+/// Returns a small number of scheduler turns, which the checker chooses.
 fn some() -> usize {
     thread_rng().gen_range(0..8)
 }
 
-/// Gives up after so many turns.
+/// Runs `task`, and cancels it after `turns` yields.
 async fn for_turns<T>(turns: usize, task: impl Future<Output = T>) -> Option<T> {
     let mut task = pin!(task);
     let given_up = async {
@@ -310,7 +312,7 @@ fn going_away() {
     for caller in fickle {
         caller.join().unwrap();
     }
-    // Whoever was admitted is answered without a drain.
+    // Every admitted entry gets its result without a drain.
     for _ in 0..2 {
         advance(LINGER);
         thread::yield_now();
@@ -370,7 +372,7 @@ fn drained() {
     advance(LINGER);
     let report = drain.join().unwrap();
     assert!(report.unanswered <= 3);
-    // What waited is answered: only the request in flight is left.
+    // The queued entries have their results. Only the request in flight is left.
     assert!(model.batcher.load().0 <= 1);
     model.destination.is_silent.store(false, Ordering::Relaxed);
     model.end(callers);
@@ -383,7 +385,7 @@ fn withdrawn() {
     thread::yield_now();
     model.destination.withdrawn.store(true, Ordering::Relaxed);
     model.batcher.withdraw();
-    // Time stands still: what slipped in would wait for ever.
+    // The clock does not advance, so an entry that escaped the withdrawal would wait forever.
     let answers = callers.map(|caller| caller.answer.join().unwrap());
     for answer in answers {
         assert_eq!(answer.unwrap_err().code(), "SinkClosed");

@@ -23,7 +23,7 @@ struct Caller {
     answer: JoinHandle<Result<Answer, String>>,
 }
 
-/// Notes what an entry is when its caller goes away: out of the queue if it waited.
+/// Updates the model when a caller is cancelled: an entry that was still queued is removed.
 struct Presence {
     world: Arc<World>,
     entry: Entry,
@@ -65,7 +65,7 @@ fn settings(rng: &mut Rng) -> BatchSettings {
     settings
 }
 
-/// One case under way.
+/// The state of one running case.
 struct Case {
     rng: Rng,
     world: Arc<World>,
@@ -129,7 +129,7 @@ impl Case {
         self.callers.push(Caller { entry, answer });
     }
 
-    /// Takes an answer that has come, and sends some of what failed again.
+    /// Checks one finished submission, and sometimes resubmits an entry that failed.
     async fn look(&mut self) -> Result<(), String> {
         let Some(index) = self.callers.iter().position(|c| c.answer.is_finished()) else {
             return Ok(());
@@ -172,7 +172,7 @@ impl Case {
     fn drain(&self) -> JoinHandle<DrainReport> {
         let (world, batcher) = (Arc::clone(&self.world), Arc::clone(&self.batcher));
         tokio::spawn(async move {
-            // In one poll with the closing.
+            // The model closes in the same poll as the batcher.
             world.is_closed.store(true, Ordering::Relaxed);
             let deadline = Instant::now() + Duration::from_secs(60);
             batcher.drain(deadline).await
@@ -212,7 +212,8 @@ impl Case {
     }
 }
 
-/// An answer, or what is wrong with it.
+/// Submits an entry. The task returns the batcher's result, or an error if the batcher and the
+/// model disagree about admitting the entry.
 fn submit(
     world: &Arc<World>,
     batcher: &Arc<Batcher<Destination>>,
@@ -261,7 +262,7 @@ fn submit(
     })
 }
 
-/// A caller is told what the destination said of its entry, and that alone.
+/// Checks that a caller got the destination's result for its own entry.
 fn check_answer(world: &World, entry: &Entry, answer: &Answer) -> Result<(), String> {
     let number = entry.number;
     let seen = world.seen.lock().unwrap();

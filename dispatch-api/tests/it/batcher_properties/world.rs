@@ -22,7 +22,7 @@ pub(crate) struct Entry {
     pub(crate) bytes: usize,
 }
 
-/// What the destination has seen, and what it said.
+/// The requests that the destination has received, and its responses.
 #[derive(Default)]
 pub(crate) struct Seen {
     /// Numbers in the order in which they were sent.
@@ -35,7 +35,7 @@ pub(crate) struct Seen {
     /// Numbers that went away while they waited.
     pub(crate) cancelled: HashSet<usize>,
     pub(crate) last_of_group: HashMap<usize, usize>,
-    /// What each entry's caller has to be told.
+    /// The result code that each entry's caller must get.
     pub(crate) told: HashMap<usize, String>,
     pub(crate) faults: Vec<String>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct Seen {
 /// How often each kind of event happened, over all cases.
 pub(crate) type Events = BTreeMap<&'static str, u64>;
 
-/// What is admitted and not answered, as the ceilings count it.
+/// The admitted entries that have no result yet, as the queue limits count them.
 #[derive(Default)]
 pub(crate) struct Unanswered {
     pub(crate) entries: usize,
@@ -52,11 +52,11 @@ pub(crate) struct Unanswered {
 }
 
 impl Unanswered {
-    /// Which ceiling this entry would pass, as its refusal begins.
+    /// Returns the first queue limit that this entry would exceed.
     pub(crate) fn refuses(&self, entry: &Entry, settings: &BatchSettings) -> Option<QueueFull> {
         let of_tenant = self.by_tenant.get(&entry.tenant).copied().unwrap_or(0);
         if self.entries == 0 {
-            // However large: it would never fit otherwise.
+            // An empty queue admits an entry of any size, which would otherwise never fit.
             None
         } else if self.entries + 1 > settings.queue_max_entries {
             Some(QueueFull::Entries)
@@ -98,7 +98,7 @@ pub(crate) struct World {
     pub(crate) start: Instant,
     /// When each entry was admitted.
     pub(crate) admitted: Mutex<HashMap<usize, Duration>>,
-    /// What is admitted, has not left and still has a caller.
+    /// The admitted entries that have not been sent and still have a caller.
     pub(crate) waiting: Mutex<BTreeMap<usize, Entry>>,
     /// The oldest entry of a tenant that could leave, and how many requests left without it.
     pub(crate) passed: Mutex<BTreeMap<usize, (usize, usize)>>,
@@ -199,9 +199,9 @@ impl World {
         seen.groups_in_flight.extend(groups);
     }
 
-    /// Tenants take turns: none gets more than one turn ahead of a tenant that is left
-    /// with an entry which could have gone along, and no tenant that has one is left out by as
-    /// many requests as there are tenants. `busy` are the groups that could not.
+    /// Checks that tenants are served round-robin. No tenant gets more than one turn ahead of a
+    /// tenant that still has an eligible entry, and no such tenant is omitted from as many requests
+    /// as there are tenants. The groups in `busy` were not eligible.
     pub(crate) fn check_turns(&self, entries: &[Entry], mut busy: HashSet<usize>) -> Vec<String> {
         let mut waiting = self.waiting.lock().unwrap();
         let mut faults = Vec::new();
@@ -246,7 +246,7 @@ impl World {
         faults
     }
 
-    /// What the batcher says it holds, after each change.
+    /// Compares the load that the batcher reports with the model, after each change.
     pub(crate) fn check_load(&self, entries: usize, requests: usize) {
         let unanswered = self.unanswered.lock().unwrap();
         let mut seen = self.seen.lock().unwrap();
@@ -310,7 +310,7 @@ impl BatchSender for Destination {
                 for entry in &entries {
                     tell(entry.number, "SinkPanicked");
                 }
-                // Not the panic hook's business: it would print thousands of traces.
+                // Bypass the panic hook, which would print thousands of traces.
                 std::panic::resume_unwind(Box::new("planned"));
             }
             2 => {
@@ -338,7 +338,7 @@ impl BatchSender for Destination {
 }
 
 impl Destination {
-    /// A reply that says anything about anyone, in any order.
+    /// Builds a reply in random order, with missing, contradictory and unknown entries.
     pub(crate) fn reconcile(&self, entries: &[Entry], tell: impl Fn(usize, &str)) -> Vec<Answer> {
         let world = &self.0;
         let mut reply = BatchReply::new(entries.len());

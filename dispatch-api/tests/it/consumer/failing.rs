@@ -101,12 +101,12 @@ async fn receives_that_fail_are_repeated_after_a_pause_that_grows_up_to_its_boun
             ErrorClass::Config,
             vec![1_000, 2_000, 4_000, 5_000, 5_000, 5_000, 5_000],
         ),
-        // A pause that the broker asks for counts, and beyond it one's own grows.
+        // A delay that the broker requests applies until the consumer's own backoff exceeds it.
         (
             ErrorClass::RetryAfter(Duration::from_millis(1_500)),
             vec![1_500, 1_500, 1_500, 1_600, 3_200, 5_000, 5_000],
         ),
-        // None is longer than one's own longest.
+        // No delay exceeds `max_pause`.
         (
             ErrorClass::RetryAfter(Duration::from_secs(3_600)),
             vec![5_000; 7],
@@ -157,7 +157,7 @@ async fn a_receive_that_succeeds_starts_the_pauses_anew() {
     );
 }
 
-/// Panics whatever it is told.
+/// An observer that panics at every settlement and failure.
 struct Panicking;
 
 impl Observer for Panicking {

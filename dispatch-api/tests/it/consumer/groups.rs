@@ -114,7 +114,7 @@ async fn on_a_retry_the_rest_of_the_group_goes_back_unhandled_and_other_groups_d
 async fn a_message_that_is_back_before_its_answer_is_a_new_beginning_of_its_group() {
     let subscription = Scripted::ordered([
         Step::Brings(vec![("a1", A), ("a2", A)]),
-        // The retry of the head is at the broker before its answer is here.
+        // The broker redelivers the first message before the response to its retry arrives.
         Step::Brings(vec![("a1", A), ("a2", A)]),
     ]);
     let (begun, report) = retry_a1_once(&subscription).await;
@@ -124,7 +124,7 @@ async fn a_message_that_is_back_before_its_answer_is_a_new_beginning_of_its_grou
 
 #[tokio::test(start_paused = true)]
 async fn what_a_later_receive_brings_of_a_locked_group_is_a_new_beginning() {
-    // The head was spent: its retry took it out, and the broker went on with the group.
+    // The first message had no attempt left, so the broker removed it and continued with the group.
     let subscription = Scripted::ordered([
         Step::Brings(vec![("a1", A), ("a2", A)]),
         Step::Brings(vec![("a3", A)]),
@@ -134,7 +134,7 @@ async fn what_a_later_receive_brings_of_a_locked_group_is_a_new_beginning() {
     assert_eq!((report.acked, report.retried, report.given_back), (1, 1, 1));
 }
 
-/// Retries what is called `a1` the first time.
+/// Retries the first delivery of `a1`. Returns the ids in the order handled, and the report.
 async fn retry_a1_once(subscription: &Scripted) -> (Vec<String>, ConsumerReport) {
     let log = Log::default();
     let begun = log.clone();
@@ -161,7 +161,7 @@ async fn what_later_receives_brought_of_a_group_goes_back_with_the_rest_of_it() 
     ]);
     let (begun, report) = retry_a1_once(&subscription).await;
     let of_a: Vec<&String> = begun.iter().filter(|id| *id != "b1").collect();
-    // The third receive began before they went back, and begins with the first of them.
+    // The third receive started before the release, and begins with the first released message.
     assert_eq!(of_a, ["a1", "a1", "a2", "a3"]);
     assert_eq!((report.acked, report.retried, report.given_back), (4, 1, 2));
 }
@@ -170,7 +170,7 @@ async fn what_later_receives_brought_of_a_group_goes_back_with_the_rest_of_it() 
 async fn what_comes_of_a_group_before_all_of_it_is_back_goes_back_too() {
     let subscription = Scripted::log([
         Step::Brings(vec![("a1", A), ("a2", A)]),
-        // Under way while they go back: it brings what is behind them.
+        // This receive is open during the release, and returns later messages of the group.
         Step::BringsAfter(2 * SECOND, vec![("a3", A), ("a4", A)]),
         Step::Brings(vec![("a1", A), ("a2", A)]),
         Step::Brings(vec![("a3", A), ("a4", A)]),

@@ -19,8 +19,8 @@ use crate::test_size::sized;
 
 const MESSAGES: u32 = 60;
 
-/// A small FIFO broker: a message is in order behind the others of its group, and locked
-/// behind them while they are out.
+/// A small FIFO broker. It delivers each group in order, and locks a group while any of its
+/// messages is in flight.
 struct Broker {
     random: Mutex<fastrand::Rng>,
     state: Mutex<State>,
@@ -28,9 +28,9 @@ struct Broker {
 
 #[derive(Default)]
 struct State {
-    /// What every group still holds, in order.
+    /// The remaining messages of each group, in order.
     left: Vec<Vec<u32>>,
-    /// Which of a group are out, in order.
+    /// The messages of each group that are in flight, in order.
     out: Vec<Vec<u32>>,
     /// How often each delivery was settled, by its number.
     settled: HashMap<u64, u32>,
@@ -153,7 +153,7 @@ impl Delivery for Drawn {
         *state.settled.entry(self.number).or_default() += 1;
         let message = self.message;
         state.out[self.group].retain(|out| *out != message);
-        // Without an answer it may have taken effect, and here it has not.
+        // A settlement with an unknown outcome may have taken effect. In this broker it never has.
         if !settlement.brings_it_back() && !is_unknown {
             if state.left[self.group].first() != Some(&message) {
                 let fault = format!("{message} was settled before one that stands before it");
@@ -238,7 +238,8 @@ async fn random_lives_settle_every_delivery_once_and_keep_the_order() {
             state.settled.values().all(|times| *times == 1),
             "seed {seed}"
         );
-        // A receive that was dropped at the deadline delivered what nobody got.
+        // A receive that was dropped at the deadline may have taken messages that the consumer
+        // never got.
         assert_eq!(state.settled.len() as u64, report.received, "seed {seed}");
         let told = report.acked
             + report.retried
@@ -259,7 +260,7 @@ async fn random_lives_settle_every_delivery_once_and_keep_the_order() {
     assert!(openings > 0, "no seed opened the breaker");
 }
 
-/// A handler of a group ended, however.
+/// Decrements a group's count of running handlers when a handler ends or is cancelled.
 struct Ended(Arc<Mutex<HashMap<String, u32>>>, String);
 
 impl Drop for Ended {

@@ -1,4 +1,4 @@
-//! Stopping: in order, bounded, with an account of everything.
+//! Graceful shutdown of a consumer: it meets its deadline, and reports every delivery.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ async fn a_stop_gives_back_at_once_what_was_not_started_and_lets_handlers_finish
         (2, 2, 0)
     );
     assert!(report.is_complete());
-    // The receive that was open was let finish.
+    // The open receive was allowed to finish.
     assert_eq!(asked.elapsed(), 19 * SECOND);
     assert_eq!(subscription.record().closed, 1);
 }
@@ -44,7 +44,7 @@ async fn what_an_open_receive_brings_after_the_stop_is_handled_because_a_return_
     let brought = || Step::BringsAfter(10 * SECOND, vec![("a", A), ("b", None)]);
     for (subscription, handled) in [
         (Scripted::ordered([brought()]), 2),
-        // A log has no attempts, and goes on behind what went back.
+        // A log-based broker counts no attempts, so its deliveries are released instead.
         (Scripted::log([brought()]), 0),
     ] {
         let (stop, running) = start(&subscription, settings(4), acks_after(Duration::ZERO));

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
-/// What one receive does.
+/// The scripted behavior of one receive.
 pub(crate) enum Step {
     /// Brings these messages: (id, group). An id that starts with `last` is on its last attempt.
     Brings(Vec<(&'static str, Option<&'static str>)>),
@@ -28,12 +28,12 @@ pub(crate) enum Step {
 
 #[derive(Default)]
 pub(crate) struct Record {
-    /// (id, settlement), in the order of the settlements' answers.
+    /// The (id, settlement) pairs, in the order in which the settlements completed.
     pub(crate) settled: Vec<(String, Settlement)>,
-    /// When each receive began, and how much it asked for.
+    /// The start time and requested size of each receive.
     pub(crate) receives: Vec<(Instant, usize)>,
     pub(crate) closed: usize,
-    /// What the observer was told.
+    /// The events that the observer received.
     pub(crate) told: Vec<String>,
 }
 
@@ -41,7 +41,7 @@ struct Shared {
     steps: Mutex<VecDeque<Step>>,
     arrived: Notify,
     record: Mutex<Record>,
-    /// How the settlements of these ids end; each once.
+    /// The error with which the next settlement of each id fails.
     failures: Mutex<HashMap<&'static str, SettleError>>,
     settling_takes: Mutex<Duration>,
     leases: Mutex<Vec<LeaseExtender>>,
@@ -92,12 +92,12 @@ impl Scripted {
         Self::new(Kind::Ordered, steps)
     }
 
-    /// Ordered, a delivery a receive.
+    /// Ordered, with one delivery per receive.
     pub(crate) fn single(steps: impl IntoIterator<Item = Step>) -> Self {
         Self::new(Kind::Single, steps)
     }
 
-    /// Ordered, and handed out on while a delivery of a group is out.
+    /// Ordered without group locks, like a log-based broker.
     pub(crate) fn log(steps: impl IntoIterator<Item = Step>) -> Self {
         Self::new(Kind::Log, steps)
     }
@@ -107,7 +107,7 @@ impl Scripted {
         self.0.arrived.notify_one();
     }
 
-    /// The next settlement of this message ends so.
+    /// Makes the next settlement of this message fail with `error`.
     pub(crate) fn fail_settling(&self, id: &'static str, error: SettleError) {
         self.0.failures.lock().unwrap().insert(id, error);
     }
@@ -127,7 +127,7 @@ impl Scripted {
         self.0.record.lock().unwrap()
     }
 
-    /// The ids settled so, in order.
+    /// Returns the ids that were settled with `settlement`, in order.
     pub(crate) fn settled(&self, settlement: Settlement) -> Vec<String> {
         let record = self.record();
         let settled = record.settled.iter();
@@ -181,7 +181,7 @@ impl Subscription for Scripted {
             }
             Some(Step::Fails(error)) => Err(error),
             Some(Step::Hangs) => std::future::pending().await,
-            // A long poll that something may end.
+            // Simulate a long poll, which `push` ends early.
             None => {
                 let _ = timeout(20 * SECOND, self.0.arrived.notified()).await;
                 Ok(Vec::new())
@@ -247,16 +247,16 @@ impl Delivery for ScriptedDelivery {
     }
 }
 
-/// Writes down what it is told.
-pub(crate) struct Telling(pub(crate) Scripted);
+/// An observer that records its events in the subscription's `Record`.
+pub(crate) struct RecordingObserver(pub(crate) Scripted);
 
-impl Telling {
+impl RecordingObserver {
     fn note(&self, text: String) {
         self.0.record().told.push(text);
     }
 }
 
-impl Observer for Telling {
+impl Observer for RecordingObserver {
     fn settled(&self, received: &Received, how: Settlement, result: Result<(), &SettleError>) {
         let result = match result {
             Ok(()) => "ok",
@@ -312,7 +312,8 @@ pub(crate) async fn run_until_empty(
     handler: impl Handler,
 ) -> ConsumerReport {
     settings.until_empty = true;
-    let consumer = Consumer::new(settings).with_observer(Arc::new(Telling(subscription.clone())));
+    let consumer =
+        Consumer::new(settings).with_observer(Arc::new(RecordingObserver(subscription.clone())));
     let run = consumer.run(Arc::new(subscription.clone()), handler, Stop::new());
     timeout(Duration::from_secs(100_000), run).await.unwrap()
 }
@@ -328,8 +329,8 @@ pub(crate) fn start(
     let running = tokio::spawn({
         let stop = stop.clone();
         async move {
-            let consumer =
-                Consumer::new(settings).with_observer(Arc::new(Telling(subscription.clone())));
+            let consumer = Consumer::new(settings)
+                .with_observer(Arc::new(RecordingObserver(subscription.clone())));
             consumer.run(Arc::new(subscription), handler, stop).await
         }
     });
@@ -341,7 +342,7 @@ pub(crate) fn acks_after(time: Duration) -> impl Handler {
     Log::default().acks_after(time)
 }
 
-/// What handlers do, seen from outside.
+/// The record of the handlers that have started and are running.
 #[derive(Default)]
 pub(crate) struct Handled {
     pub(crate) begun: Vec<String>,
@@ -361,7 +362,8 @@ impl Log {
         Running(self.clone())
     }
 
-    /// A handler that is in this log, takes this long, and answers so.
+    /// Returns a handler that is recorded in this log, takes `time`, and returns the result of
+    /// `answer`.
     pub(crate) fn handler<A>(&self, time: Duration, answer: A) -> impl Handler + use<A>
     where
         A: Fn(&Received) -> Settlement + Send + Sync + 'static,
@@ -389,7 +391,7 @@ impl Log {
     }
 }
 
-/// Ends with the handler, however that ends.
+/// Counts a handler as running until it is dropped.
 pub(crate) struct Running(Log);
 
 impl Drop for Running {

@@ -1,4 +1,4 @@
-//! What becomes of deliveries that fail, and of sinks that do.
+//! The dispatcher's handling of failed deliveries and failing sinks.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;

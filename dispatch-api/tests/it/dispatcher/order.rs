@@ -1,4 +1,4 @@
-//! The order at sinks that keep one.
+//! The order of deliveries to sinks that preserve order.
 
 use std::sync::Arc;
 

@@ -19,13 +19,13 @@ const THRESHOLD: usize = 5;
 
 #[derive(Default)]
 pub(super) struct Findings {
-    /// The first violation of each invariant. One is a fault.
+    /// The first violation of each invariant. Any violation fails the test.
     pub(super) violations: Vec<String>,
     /// The first hook that missed each delay bound. They are judged by their rate.
     pub(super) misses: Vec<String>,
     /// The healthy hooks whose delay was compared with the run without faults.
     pub(super) compared_hooks: usize,
-    /// Those for which only the learning time applied.
+    /// The healthy hooks to which only the learning-time bound applied.
     pub(super) excused_hooks: usize,
 }
 
@@ -209,7 +209,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// What the poison of its own tenant may add to a hook's delay.
+    /// Returns the delay that the poison hooks of the same tenant may add to a hook.
     fn delay_by_poison(&self, wait: &Wait<'_>) -> Option<Duration> {
         let timeouts = match self.scenario.poison {
             Behavior::Hanging => self.scenario.timeout * 3,

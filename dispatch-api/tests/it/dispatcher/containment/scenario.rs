@@ -1,4 +1,4 @@
-//! Everything that a seed decides.
+//! A scenario: the tenants, nodes, hooks and faults that a seed determines.
 
 use std::fmt;
 use std::ops::Range;
@@ -115,7 +115,8 @@ impl Scenario {
             (0..tenants).for_each(|tenant| scenario.add(SECOND, tenant, 1));
         }
         match rng.u32(..10) {
-            // By the seed, so that the other seeds draw what they did when they found a fault.
+            // This case depends on the seed instead of a draw, so that the regression seeds keep
+            // their scenarios.
             _ if seed % 5 == 4 => scenario.draw_two_faults(rng),
             0 => scenario.draw_outage(rng),
             1 => scenario.draw_bad_node(rng),
@@ -229,7 +230,8 @@ impl Scenario {
         self.add_healthy_traffic(rng, start..end);
         if self.tenants.len() - count > 1 && one_in(rng, 2) {
             self.add_occasional_errors(rng, start..end);
-            // A first timeout is told from a hanging tenant only by coming after theirs.
+            // A first timeout can be distinguished from a hanging tenant only if it comes after the
+            // timeouts of the hanging tenants.
             let are_all_known = start > ONSET && self.restart_at.is_none() && self.nodes.len() == 1;
             if are_all_known && common == Some(Behavior::Hanging) && one_in(rng, 2) {
                 self.occasional_error = Behavior::Hanging;
