@@ -27,8 +27,8 @@ impl Template {
     ///
     /// Returns a description of an unmatched brace or an unknown placeholder.
     pub fn parse(text: &str) -> Result<Self, String> {
-        const UNMATCHED_BRACE: &str = "unmatched brace: write `{tenant_id}` or `{source_id}`, or `{{` and `}}` for literal \
-             braces";
+        const UNMATCHED_BRACE: &str = "unmatched brace: write `{tenant_id}` or `{source_id}`, or \
+             `{{` and `}}` for literal braces";
         let mut pieces = Vec::new();
         let mut literal = String::new();
         let mut rest = text;

@@ -1,5 +1,5 @@
-//! Two versions of this crate in one program would each have a registry of their own, and half of
-//! the plugins would be in neither.
+//! Guards link-time registration. Two versions of this crate in one program would each have their
+//! own registry, and each would miss the other's plugins.
 
 use std::fs;
 use std::path::Path;

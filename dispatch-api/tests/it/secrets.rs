@@ -75,7 +75,7 @@ fn check(shown: &[&dyn Debug]) {
     for value in shown {
         let text = format!("{value:?} {value:#?}");
         assert!(!text.contains(CANARY), "{text}");
-        // A body's bytes, as a list of numbers, are no better.
+        // The bytes of a body must not appear as a list of numbers either.
         assert!(!text.contains("99, 97, 110, 97"), "{text}");
     }
 }

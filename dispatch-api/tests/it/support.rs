@@ -1,4 +1,4 @@
-//! Helpers: a sink that answers by a script and writes down its calls, and a dispatcher over it.
+//! Helpers: a scripted sink that records its calls, and a dispatcher that delivers to it.
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -29,13 +29,13 @@ pub(crate) type Answer = Result<Receipt, SinkError>;
 pub(crate) struct Call {
     pub(crate) number: u64,
     pub(crate) attempt: u32,
-    /// Since the test began.
+    /// The time since the test began.
     pub(crate) at: Duration,
 }
 
 type Script = dyn Fn(&Call) -> (Duration, Answer) + Send + Sync;
 
-/// Answers each call as its script says, after the time it says.
+/// A sink whose script chooses the latency and the result of each call.
 pub(crate) struct Scripted {
     script: Box<Script>,
     ordering: Ordering,
@@ -52,7 +52,7 @@ impl std::fmt::Debug for Scripted {
 }
 
 impl Scripted {
-    /// One that bounds nothing itself and keeps no order.
+    /// Creates a sink without a concurrency limit or an ordering guarantee.
     pub(crate) fn new(
         script: impl Fn(&Call) -> (Duration, Answer) + Send + Sync + 'static,
     ) -> Arc<Self> {
@@ -60,7 +60,7 @@ impl Scripted {
         Self::with(limit, Ordering::None, script)
     }
 
-    /// One that bounds what runs itself.
+    /// Creates a sink that limits its own concurrency.
     pub(crate) fn self_limited(
         ordering: Ordering,
         script: impl Fn(&Call) -> (Duration, Answer) + Send + Sync + 'static,
@@ -87,7 +87,7 @@ impl Scripted {
         self.calls.lock().unwrap()
     }
 
-    /// The numbers of the hooks that came, in order.
+    /// Returns the numbers of the hooks that the sink received, in order.
     pub(crate) fn numbers(&self) -> Vec<u64> {
         self.calls().iter().map(|call| call.number).collect()
     }
@@ -118,7 +118,7 @@ impl Sink for Scripted {
         self.limit
     }
 
-    /// Where there is a claim store.
+    /// The limit applies only if the host has a claim check.
     fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
         NonZeroUsize::new(100)
     }
@@ -162,7 +162,7 @@ pub(crate) fn table(sinks: impl IntoIterator<Item = NamedSink>) -> RouteTable {
     RouteTable::new().with_source("github", sinks, HeaderForwarding::Default)
 }
 
-/// Wall time that goes with the paused clock.
+/// A wall clock that follows Tokio's paused clock.
 struct PausedClock(Instant);
 
 impl Clock for PausedClock {
@@ -177,7 +177,7 @@ pub(crate) fn settings() -> DispatchSettings {
     settings
 }
 
-/// A dispatcher that runs.
+/// A running dispatcher.
 pub(crate) struct Running<O: Outbox = MemoryOutbox> {
     pub(crate) outbox: Arc<O>,
     pub(crate) routes: Arc<TenantRoutes>,
@@ -186,7 +186,7 @@ pub(crate) struct Running<O: Outbox = MemoryOutbox> {
     pub(crate) run: JoinHandle<DrainReport>,
 }
 
-/// 4 deliveries at once for a sink that bounds nothing.
+/// Allows 4 concurrent deliveries for a sink that has no limit of its own.
 pub(crate) fn services() -> HostServices {
     HostServices::new()
         .with_clock(Arc::new(PausedClock(Instant::now())))
@@ -245,7 +245,7 @@ pub(crate) fn outbox(
     outbox
 }
 
-/// An outbox that fails from one second to another, and wakes nobody.
+/// An outbox that fails during given ranges of seconds, and never wakes the dispatcher.
 pub(crate) struct Troubled {
     pub(crate) inner: MemoryOutbox,
     began: Instant,

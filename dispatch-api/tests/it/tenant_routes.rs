@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::built::built;
 
-/// Keeps what it is given, and notes what reached it after its drain.
+/// A sink that stores its deliveries, and records those that arrive after its drain.
 #[derive(Debug)]
 struct Memory {
     owner: String,
@@ -254,7 +254,7 @@ async fn a_swap_lets_nothing_linger_that_waits_in_a_batch_or_comes_with_a_lease(
     for delivery in waiting.into_iter().chain([late]) {
         delivery.await.unwrap().unwrap();
     }
-    // The late one came after 105 ms, and what waits is flushed every 10 ms.
+    // The late delivery arrived after 105 ms, and buffered deliveries are flushed every 10 ms.
     assert_eq!(began.elapsed(), Duration::from_millis(110));
 }
 

@@ -10,7 +10,7 @@ fn vectors() -> Vec<Map<String, Value>> {
     serde_json::from_str(include_str!("../vectors/wire-v1.json")).unwrap()
 }
 
-/// What a decoded message says, in the form of the vectors: absent fields left out.
+/// Converts a decoded message to the form of the vectors, which omits absent fields.
 fn shown(message: &Message<'_>) -> Value {
     let mut fields = json!({
         "v": message.version,

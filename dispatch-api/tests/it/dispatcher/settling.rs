@@ -1,4 +1,4 @@
-//! Successful deliveries share a settlement if the outbox asks for it.
+//! Successful deliveries share a settlement if the outbox requests it.
 
 use std::sync::Mutex;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! How a dispatcher stops.
+//! Graceful shutdown of a dispatcher.
 
 use dispatch_api::dispatch::{Claim, Ended, MemoryOutbox, Outbox, OutboxError};
 use dispatch_api::plugin::Ordering;

@@ -1,4 +1,4 @@
-//! Everything that a seed decides.
+//! A scenario: the sinks, hooks, faults and operations that a seed determines.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -194,7 +194,8 @@ impl Scenario {
         }
     }
 
-    /// A burst of one tenant between two hooks of another. Random traffic seldom meets a fault so.
+    /// A burst of one tenant between two hooks of another. Random traffic seldom produces this
+    /// pattern during a fault.
     fn add_contention(&mut self, tenant: usize, at: Duration) {
         let gap = self.latency * 2 + Duration::from_millis(200);
         let other = (tenant + 1) % self.tenants;

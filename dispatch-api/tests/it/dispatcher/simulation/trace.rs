@@ -1,4 +1,4 @@
-//! What the destinations and the outbox observed. Times count from the start of the run.
+//! The events that the destinations and the outbox observed. Times count from the start of the run.
 
 use std::fmt;
 use std::ops::Range;
@@ -91,7 +91,7 @@ pub(super) struct Entry {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Response {
     Stored,
-    /// Stored, but the sender is not told.
+    /// The entry was stored, but the response was lost.
     Lost,
     Failed,
     Rejected,
