@@ -24,9 +24,9 @@ use crate::support::{HealthHistory, SECOND, Scripted, Step, acks_after, settings
 
 /// The captured log output.
 #[derive(Clone, Default)]
-struct Written(Arc<Mutex<Vec<u8>>>);
+struct CapturedLog(Arc<Mutex<Vec<u8>>>);
 
-impl io::Write for Written {
+impl io::Write for CapturedLog {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -37,8 +37,8 @@ impl io::Write for Written {
     }
 }
 
-impl Written {
-    fn listen() -> (Self, DefaultGuard) {
+impl CapturedLog {
+    fn capture() -> (Self, DefaultGuard) {
         let log = Self::default();
         let written = log.clone();
         let subscriber = tracing_subscriber::fmt()
@@ -91,10 +91,10 @@ async fn what_keeps_failing_is_logged_now_and_then() {
 }
 
 async fn every_deletion_is_logged_and_dead_letters_once_a_minute() {
-    let (log, _listening) = Written::listen();
+    let (log, _guard) = CapturedLog::capture();
     let messages = ["a", "b", "lost", "last 1", "last 2"].map(|id| (id, None));
-    let subscription = Scripted::unordered([Step::Brings(messages.to_vec())]);
-    subscription.fail_settling("lost", SettleError::Lost(None));
+    let subscription = Scripted::unordered([Step::Returns(messages.to_vec())]);
+    subscription.fail_next_settlement("lost", SettleError::Lost(None));
     run(&subscription, |_| Ok(Settlement::Drop)).await;
     assert_eq!(log.count("deleted from the queue hook_id=\"hook of "), 2);
     assert_eq!(
@@ -109,8 +109,8 @@ async fn a_drop_is_logged_once_with_any_observer_and_a_handlers_log_names_its_me
         Arc::new(LogObserver::new()),
     ];
     for observer in observers {
-        let (log, _listening) = Written::listen();
-        let subscription = Scripted::unordered([Step::Brings(vec![("m1", None)])]);
+        let (log, _guard) = CapturedLog::capture();
+        let subscription = Scripted::unordered([Step::Returns(vec![("m1", None)])]);
         let mut settings = settings(1);
         settings.until_empty = true;
         let handler = |_: Received| async {
@@ -127,8 +127,8 @@ async fn a_drop_is_logged_once_with_any_observer_and_a_handlers_log_names_its_me
 }
 
 async fn a_stop_logs_once_what_it_waits_for() {
-    let (log, _listening) = Written::listen();
-    let subscription = Scripted::unordered([Step::Brings(vec![("m", None)])]);
+    let (log, _guard) = CapturedLog::capture();
+    let subscription = Scripted::unordered([Step::Returns(vec![("m", None)])]);
     let (stop, running) = start(&subscription, settings(2), acks_after(10 * SECOND));
     for seconds in [60, 30] {
         sleep(SECOND).await;
@@ -140,9 +140,9 @@ async fn a_stop_logs_once_what_it_waits_for() {
 }
 
 async fn an_open_breaker_is_logged_and_so_is_the_recovery() {
-    let (log, _listening) = Written::listen();
+    let (log, _guard) = CapturedLog::capture();
     let steps =
-        ["a", "b", "c", "d", "e", "good"].map(|id| Step::BringsAfter(SECOND, vec![(id, None)]));
+        ["a", "b", "c", "d", "e", "good"].map(|id| Step::ReturnsAfter(SECOND, vec![(id, None)]));
     run(&Scripted::unordered(steps), |received| {
         match received.id() {
             "good" => Ok(Settlement::Ack),
@@ -155,10 +155,10 @@ async fn an_open_breaker_is_logged_and_so_is_the_recovery() {
 }
 
 async fn of_a_hundred_failed_receives_seven_are_logged_and_that_they_are_over() {
-    let (log, _listening) = Written::listen();
+    let (log, _guard) = CapturedLog::capture();
     let failed = || SourceError::new(ErrorClass::Config, "AccessDenied", "allow it");
     let mut steps: Vec<Step> = (0..100).map(|_| Step::Fails(failed())).collect();
-    steps.push(Step::Brings(vec![("m", None)]));
+    steps.push(Step::Returns(vec![("m", None)]));
     run(&Scripted::unordered(steps), |_| Ok(Settlement::Ack)).await;
     assert_eq!(log.count("cannot receive; retrying"), 7);
     assert_eq!(log.count("config: AccessDenied: allow it"), 7);
@@ -167,16 +167,16 @@ async fn of_a_hundred_failed_receives_seven_are_logged_and_that_they_are_over() 
 }
 
 async fn panics_time_outs_and_failed_settlements_are_each_logged_once_a_minute() {
-    let (log, _listening) = Written::listen();
+    let (log, _guard) = CapturedLog::capture();
     const IDS: [&str; 4] = ["panics", "takes too long", "is lost", "is lost too"];
-    let brought = || IDS.map(|id| (id, None)).to_vec();
+    let messages = || IDS.map(|id| (id, None)).to_vec();
     let subscription = Scripted::unordered([
-        Step::Brings(brought()),
-        Step::BringsAfter(30 * SECOND, brought()),
-        Step::BringsAfter(Duration::from_secs(40), brought()),
+        Step::Returns(messages()),
+        Step::ReturnsAfter(30 * SECOND, messages()),
+        Step::ReturnsAfter(Duration::from_secs(40), messages()),
     ]);
-    subscription.fail_settling("is lost", SettleError::Lost(None));
-    subscription.fail_settling("is lost too", SettleError::Lost(None));
+    subscription.fail_next_settlement("is lost", SettleError::Lost(None));
+    subscription.fail_next_settlement("is lost too", SettleError::Lost(None));
     run(&subscription, |received| {
         assert!(received.id() != "panics", "a panic");
         match received.id() {
@@ -198,7 +198,7 @@ async fn panics_time_outs_and_failed_settlements_are_each_logged_once_a_minute()
 
 #[tokio::test(start_paused = true)]
 async fn a_handlers_errors_are_logged_with_the_message_id_up_to_a_limit() {
-    let (log, _listening) = Written::listen();
+    let (log, _guard) = CapturedLog::capture();
     let queue = MemoryQueue::new();
     for _ in 0..150 {
         Sender::new(queue.clone())
@@ -220,7 +220,7 @@ fn deserialized_options_warn_of_each_ignored_key() {
         sink: sink_sqs::SinkOptions,
         queue: sink_sqs::QueueOptions,
     }
-    let (log, _listening) = Written::listen();
+    let (log, _guard) = CapturedLog::capture();
     let config: Config = toml::from_str(
         "sink = { region = 'r', format = 'canary', mesage_group_id = 'g', http.proxxy = 'canary' }
          queue = { wait_ms = 5, max_attempts = 3 }",

@@ -66,13 +66,19 @@ fn main() -> ExitCode {
             deadline,
         ),
         trial("a_full_batch_needs_no_clock", full),
-        trial("a_lone_entry_needs_one_linger", lone),
-        trial("a_caller_that_goes_away_harms_nobody", going_away),
-        trial("a_drain_ends_when_the_last_one_goes_away", going_last),
+        trial("a_lone_entry_needs_one_linger", lone_entry),
+        trial("a_caller_that_goes_away_harms_nobody", cancelled_callers),
+        trial(
+            "a_drain_ends_when_the_last_one_goes_away",
+            cancelled_last_caller,
+        ),
         trial("a_key_has_one_request_in_flight_in_order", ordered),
         trial("a_drain_answers_everybody_by_its_deadline", drained),
         trial("nothing_waits_on_after_a_withdrawal", withdrawn),
-        trial("a_runtime_that_is_over_leaves_nobody_waiting", over),
+        trial(
+            "a_runtime_that_is_over_leaves_nobody_waiting",
+            runtime_shut_down,
+        ),
     ];
     libtest_mimic::run(&Arguments::from_args(), trials.into()).exit_code()
 }
@@ -104,7 +110,7 @@ struct Destination {
     seen: Arc<Mutex<Seen>>,
     /// The owner of the entries that begin with `w` has withdrawn.
     withdrawn: Arc<AtomicBool>,
-    is_silent: Arc<AtomicBool>,
+    is_stalled: Arc<AtomicBool>,
 }
 
 impl BatchSender for Destination {
@@ -129,13 +135,13 @@ impl BatchSender for Destination {
             seen.in_flight.extend(&keys);
         }
         yield_now().await;
-        while self.is_silent.load(Ordering::Relaxed) {
+        while self.is_stalled.load(Ordering::Relaxed) {
             yield_now().await;
         }
         let mut seen = self.seen.lock().unwrap();
         seen.in_flight.retain(|key| !keys.contains(key));
-        let answers = entries.iter();
-        answers
+        let results = entries.iter();
+        results
             .map(|name| Ok(Receipt::new().with_provider_id(*name)))
             .collect()
     }
@@ -189,24 +195,24 @@ impl Model {
         let this = self.clone();
         Caller {
             name,
-            answer: thread::spawn(move || block_on(this.submit(name, deadline))),
+            result: thread::spawn(move || block_on(this.submit(name, deadline))),
         }
     }
 
     /// Drains the batcher, and checks that every caller's result agrees with the entries that were
     /// sent.
-    fn end(&self, callers: Vec<Caller>) {
+    fn drain_and_check(&self, callers: Vec<Caller>) {
         block_on(self.batcher.drain(now() + Duration::from_secs(3_600)));
-        let answers: Vec<_> = callers
+        let results: Vec<_> = callers
             .into_iter()
-            .map(|caller| (caller.name, caller.answer.join().unwrap()))
+            .map(|caller| (caller.name, caller.result.join().unwrap()))
             .collect();
         assert_eq!(self.batcher.load(), (0, 0));
         let seen = self.destination.seen.lock().unwrap();
         assert!(seen.faults.is_empty(), "{:?}", seen.faults);
-        for (name, answer) in answers {
+        for (name, result) in results {
             let was_sent = seen.sent.contains(&name);
-            match answer {
+            match result {
                 Ok(receipt) => assert_eq!(receipt.provider_id.as_deref(), Some(name)),
                 Err(error) => {
                     let claims_unsent = error.outcome() == Outcome::NotStored;
@@ -223,20 +229,20 @@ impl Model {
 
 struct Caller {
     name: &'static str,
-    answer: thread::JoinHandle<Answer>,
+    result: thread::JoinHandle<Answer>,
 }
 
 const LINGER: Duration = Duration::from_millis(20);
 
 /// Returns a small number of scheduler turns, which the checker chooses.
-fn some() -> usize {
+fn random_turns() -> usize {
     thread_rng().gen_range(0..8)
 }
 
 /// Runs `task`, and cancels it after `turns` yields.
-async fn for_turns<T>(turns: usize, task: impl Future<Output = T>) -> Option<T> {
+async fn cancel_after<T>(turns: usize, task: impl Future<Output = T>) -> Option<T> {
     let mut task = pin!(task);
-    let given_up = async {
+    let cancelled = async {
         for _ in 0..turns {
             yield_now().await;
         }
@@ -244,7 +250,7 @@ async fn for_turns<T>(turns: usize, task: impl Future<Output = T>) -> Option<T> 
     tokio::select! {
         biased;
         done = &mut task => Some(done),
-        () = given_up => None,
+        () = cancelled => None,
     }
 }
 
@@ -259,7 +265,7 @@ fn deadline() {
     advance(LINGER / 2);
     thread::yield_now();
     advance(LINGER / 2);
-    model.end(callers);
+    model.drain_and_check(callers);
 }
 
 fn full() {
@@ -267,12 +273,12 @@ fn full() {
     let names = ["a", "b", "c", "d"];
     // Time stands still, and nobody flushes.
     for caller in names.map(|name| model.caller(name, None)) {
-        assert!(caller.answer.join().unwrap().is_ok());
+        assert!(caller.result.join().unwrap().is_ok());
     }
-    model.end(Vec::new());
+    model.drain_and_check(Vec::new());
 }
 
-fn lone() {
+fn lone_entry() {
     let model = Model::new(2, 1);
     for name in ["a", "b"] {
         let caller = model.caller(name, None);
@@ -280,36 +286,36 @@ fn lone() {
             thread::yield_now();
         }
         advance(LINGER);
-        assert!(caller.answer.join().unwrap().is_ok());
+        assert!(caller.result.join().unwrap().is_ok());
         // The request is over when its caller is answered, or a moment later.
         while model.batcher.load() != (0, 0) {
             thread::yield_now();
         }
     }
-    model.end(Vec::new());
+    model.drain_and_check(Vec::new());
 }
 
-fn going_last() {
+fn cancelled_last_caller() {
     let model = Model::new(1, 1);
     let first = model.caller("a", None);
-    let fickle = {
+    let cancelling = {
         let this = model.clone();
-        thread::spawn(move || block_on(for_turns(some(), this.submit("b", None))))
+        thread::spawn(move || block_on(cancel_after(random_turns(), this.submit("b", None))))
     };
-    model.end(vec![first]);
-    fickle.join().unwrap();
+    model.drain_and_check(vec![first]);
+    cancelling.join().unwrap();
 }
 
-fn going_away() {
+fn cancelled_callers() {
     let model = Model::new(2, 2);
     let callers = vec![model.caller("a", None), model.caller("b", None)];
-    let fickle = ["c", "d"].map(|name| {
+    let cancelling = ["c", "d"].map(|name| {
         let this = model.clone();
-        thread::spawn(move || block_on(for_turns(some(), this.submit(name, None))))
+        thread::spawn(move || block_on(cancel_after(random_turns(), this.submit(name, None))))
     });
     thread::yield_now();
     advance(LINGER);
-    for caller in fickle {
+    for caller in cancelling {
         caller.join().unwrap();
     }
     // Every admitted entry gets its result without a drain.
@@ -317,7 +323,7 @@ fn going_away() {
         advance(LINGER);
         thread::yield_now();
     }
-    model.end(callers);
+    model.drain_and_check(callers);
 }
 
 fn ordered() {
@@ -339,15 +345,15 @@ fn ordered() {
     let third = model.caller("k2", Some(now() + LINGER));
     advance(LINGER);
     flusher.join().unwrap();
-    model.end(vec![third]);
+    model.drain_and_check(vec![third]);
     let mut all_ok = true;
     for pair in pairs {
         all_ok &= pair.join().unwrap();
     }
     let sent = model.sent();
-    let place = |name| sent.iter().position(|sent| *sent == name);
+    let position_of = |name| sent.iter().position(|sent| *sent == name);
     for (first, second) in PAIRS {
-        match (place(first), place(second)) {
+        match (position_of(first), position_of(second)) {
             (Some(first), Some(second)) => assert!(first < second, "{sent:?}"),
             // The drain came before the second, or before both.
             (_, None) => assert!(!all_ok),
@@ -358,7 +364,7 @@ fn ordered() {
 
 fn drained() {
     let model = Model::new(1, 1);
-    model.destination.is_silent.store(true, Ordering::Relaxed);
+    model.destination.is_stalled.store(true, Ordering::Relaxed);
     let callers = vec![
         model.caller("a", None),
         model.caller("b", None),
@@ -374,8 +380,8 @@ fn drained() {
     assert!(report.unanswered <= 3);
     // The queued entries have their results. Only the request in flight is left.
     assert!(model.batcher.load().0 <= 1);
-    model.destination.is_silent.store(false, Ordering::Relaxed);
-    model.end(callers);
+    model.destination.is_stalled.store(false, Ordering::Relaxed);
+    model.drain_and_check(callers);
 }
 
 fn withdrawn() {
@@ -386,29 +392,29 @@ fn withdrawn() {
     model.destination.withdrawn.store(true, Ordering::Relaxed);
     model.batcher.withdraw();
     // The clock does not advance, so an entry that escaped the withdrawal would wait forever.
-    let answers = callers.map(|caller| caller.answer.join().unwrap());
-    for answer in answers {
-        assert_eq!(answer.unwrap_err().code(), "SinkClosed");
+    let results = callers.map(|caller| caller.result.join().unwrap());
+    for result in results {
+        assert_eq!(result.unwrap_err().code(), "SinkClosed");
     }
-    model.end(vec![other]);
+    model.drain_and_check(vec![other]);
     assert!(model.sent().iter().all(|name| *name == "a"));
 }
 
-fn over() {
+fn runtime_shut_down() {
     let model = Model::new(10, 1);
-    runtime::set_over(true);
+    runtime::set_shut_down(true);
     let callers: Vec<_> = ["a", "b"]
         .into_iter()
         .map(|name| model.caller(name, None))
         .collect();
     for caller in callers {
-        let error = caller.answer.join().unwrap().unwrap_err();
+        let error = caller.result.join().unwrap().unwrap_err();
         assert_eq!(
             (error.code(), error.outcome()),
             ("BatcherStopped", Outcome::NotStored)
         );
     }
-    runtime::set_over(false);
+    runtime::set_shut_down(false);
     let next = vec![model.caller("c", None), model.caller("d", None)];
-    model.end(next);
+    model.drain_and_check(next);
 }

@@ -15,7 +15,7 @@ struct World {
     now: Instant,
     sleepers: Vec<(Instant, Waker)>,
     /// A task that is spawned is dropped at once.
-    is_over: bool,
+    is_shut_down: bool,
     runtimes: usize,
 }
 
@@ -23,7 +23,7 @@ thread_local! {
     static WORLD: RefCell<World> = RefCell::new(World {
         now: Instant::now(),
         sleepers: Vec::new(),
-        is_over: false,
+        is_shut_down: false,
         runtimes: 1,
     });
 }
@@ -32,7 +32,7 @@ thread_local! {
 pub(crate) fn begin(runtimes: usize) {
     WORLD.with_borrow_mut(|world| {
         world.sleepers.clear();
-        world.is_over = false;
+        world.is_shut_down = false;
         world.runtimes = runtimes;
     });
 }
@@ -44,12 +44,12 @@ pub(crate) fn current_runtime() -> RuntimeId {
     usize::from(shuttle::thread::current().id()) % WORLD.with_borrow(|world| world.runtimes)
 }
 
-pub(crate) fn set_over(is_over: bool) {
-    WORLD.with_borrow_mut(|world| world.is_over = is_over);
+pub(crate) fn set_shut_down(is_shut_down: bool) {
+    WORLD.with_borrow_mut(|world| world.is_shut_down = is_shut_down);
 }
 
 pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    if WORLD.with_borrow(|world| world.is_over) {
+    if WORLD.with_borrow(|world| world.is_shut_down) {
         drop(task);
     } else {
         // A thread, so that a task which never ends fails the scenario.

@@ -36,11 +36,11 @@ fn registry() -> Registry {
     Registry::with([&PLUGIN]).unwrap()
 }
 
-fn by_name(services: &HostServices) -> BuiltSink {
+fn built_by_registry(services: &HostServices) -> BuiltSink {
     registry().build("test", &json!({}), services).unwrap()
 }
 
-fn by_hand() -> BuiltSink {
+fn built_directly() -> BuiltSink {
     BuiltSink::new(Arc::new(RecordingSink::new()))
 }
 
@@ -59,15 +59,19 @@ async fn a_running_sink_stands_in_only_for_an_equal_build() {
     let own_store = services
         .clone()
         .with_claim_check(Arc::new(MemoryClaimCheck::new()));
-    let mut overwritten = by_name(&services);
-    overwritten.sink = by_hand().sink;
+    let mut overwritten = built_by_registry(&services);
+    overwritten.sink = built_directly().sink;
     for (case, new, drained) in [
-        ("a clone of the services", by_name(&services.clone()), 0),
-        ("other services", by_name(&HostServices::new()), 1),
-        ("another claim check", by_name(&own_store), 1),
+        (
+            "a clone of the services",
+            built_by_registry(&services.clone()),
+            0,
+        ),
+        ("other services", built_by_registry(&HostServices::new()), 1),
+        ("another claim check", built_by_registry(&own_store), 1),
         ("overwritten", overwritten, 1),
     ] {
-        let report = swap(&routes_to(&by_name(&services)), &new).await;
+        let report = swap(&routes_to(&built_by_registry(&services)), &new).await;
         assert_eq!(report.drained.len(), drained, "{case}");
     }
 }
@@ -76,10 +80,10 @@ async fn a_running_sink_stands_in_only_for_an_equal_build() {
 async fn a_swap_back_is_rejected_whole_if_the_sink_cannot_be_built_again() {
     static IS_BROKEN: AtomicBool = AtomicBool::new(false);
     let environment = |_: &str| IS_BROKEN.load(Ordering::Relaxed).then(|| "1".to_owned());
-    let named = by_name(&HostServices::new().with_environment(environment));
+    let named = built_by_registry(&HostServices::new().with_environment(environment));
     IS_BROKEN.store(true, Ordering::Relaxed);
     let drained = BuildError::Drained.to_string();
-    for (old, cause) in [(by_hand(), &*drained), (named, "file: is missing")] {
+    for (old, cause) in [(built_directly(), &*drained), (named, "file: is missing")] {
         let (routes, current) = (routes_to(&old), RecordingSink::new());
         swap(&routes, &BuiltSink::new(Arc::new(current.clone()))).await;
         let report = swap(&routes, &old).await;
@@ -92,7 +96,7 @@ async fn a_swap_back_is_rejected_whole_if_the_sink_cannot_be_built_again() {
 
 #[tokio::test]
 async fn a_sink_is_drained_only_when_no_route_in_the_process_uses_it() {
-    let sink = by_hand();
+    let sink = built_directly();
     let [first, second, dropped] = [(); 3].map(|()| routes_to(&sink));
     drop(dropped);
     assert_eq!(first.drain(Instant::now()).await.drained, []);
@@ -124,7 +128,7 @@ impl Sink for Wrapper {
 
 #[tokio::test]
 async fn a_running_sink_can_be_wrapped_and_unwrapped() {
-    let (plain, other) = (by_name(&HostServices::new()), by_hand());
+    let (plain, other) = (built_by_registry(&HostServices::new()), built_directly());
     let mut wrapped = plain.clone();
     wrapped.sink = Arc::new(Wrapper(wrapped.sink));
     let routes = routes_to(&plain);
@@ -143,12 +147,12 @@ async fn a_running_sink_can_be_wrapped_and_unwrapped() {
 
 #[tokio::test]
 async fn a_swap_back_to_a_wrapper_is_rejected_once_its_inner_sink_is_drained() {
-    let plain = by_name(&HostServices::new());
+    let plain = built_by_registry(&HostServices::new());
     let mut wrapped = plain.clone();
     wrapped.sink = Arc::new(Wrapper(wrapped.sink));
     let routes = routes_to(&wrapped);
     swap(&routes, &plain).await;
-    swap(&routes, &by_hand()).await;
+    swap(&routes, &built_directly()).await;
     let report = swap(&routes, &wrapped).await;
     routes.deliver(&hook(1, "acme")).await.unwrap();
     assert_eq!(report.rejected["main"], BuildError::Drained);
@@ -157,7 +161,11 @@ async fn a_swap_back_to_a_wrapper_is_rejected_once_its_inner_sink_is_drained() {
 #[tokio::test(start_paused = true)]
 async fn a_sink_is_drained_only_with_the_last_of_its_wrappers() {
     let own_type = BuiltSink::new(Scripted::new(|_| (Duration::ZERO, stored())));
-    for inner in [own_type, by_hand(), by_name(&HostServices::new())] {
+    for inner in [
+        own_type,
+        built_directly(),
+        built_by_registry(&HostServices::new()),
+    ] {
         let sink = Arc::clone(&inner.sink);
         let wrap = move || BuiltSink::new(Arc::new(Wrapper(Arc::clone(&sink))));
         let (routes, other_routes) = (routes_to(&inner), routes_to(&wrap()));
@@ -287,10 +295,10 @@ async fn a_receipt_does_not_hide_the_failure_of_a_sink_with_the_same_name() {
 #[tokio::test]
 async fn a_sink_that_was_drained_on_its_route_does_not_stand_in() {
     let services = HostServices::new();
-    let built = by_name(&services);
+    let built = built_by_registry(&services);
     let routes = routes_to(&built);
     built.sink.drain(Instant::now()).await;
     routes.deliver(&hook(1, "acme")).await.unwrap_err();
-    swap(&routes, &by_name(&services)).await;
+    swap(&routes, &built_by_registry(&services)).await;
     routes.deliver(&hook(1, "acme")).await.unwrap();
 }

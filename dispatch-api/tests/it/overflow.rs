@@ -18,7 +18,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use self::Arrived::{Claim, Inline};
-use crate::support::{Answer, SECOND, services, settings, start_with, stored, table};
+use crate::support::{SECOND, SinkResult, services, settings, start_with, stored, table};
 
 const LIMIT: usize = 30_000;
 
@@ -46,15 +46,15 @@ enum Arrived {
 }
 
 #[derive(Debug)]
-struct Limited {
+struct SizeLimitedSink {
     behavior: Behavior,
     in_flight: InFlight,
     arrived: Mutex<Vec<Arrived>>,
 }
 
 #[async_trait]
-impl Sink for Limited {
-    async fn deliver(&self, hook: &Envelope, ctx: &DeliveryContext) -> Answer {
+impl Sink for SizeLimitedSink {
+    async fn deliver(&self, hook: &Envelope, ctx: &DeliveryContext) -> SinkResult {
         let _running = self.in_flight.enter()?;
         let message = Message::for_delivery(hook, ctx, self.behavior.inline_max_bytes);
         if message.encode().len() > LIMIT {
@@ -107,7 +107,7 @@ impl ClaimCheck for SlowStore {
 
 struct Fixture {
     services: HostServices,
-    inner: Arc<Limited>,
+    inner: Arc<SizeLimitedSink>,
     sink: Arc<dyn Sink>,
     named: NamedSink,
 }
@@ -118,7 +118,7 @@ fn fixture(behavior: Behavior) -> Fixture {
         "",
         || json!({}),
         |_, services| {
-            let sink: Arc<Limited> = services
+            let sink: Arc<SizeLimitedSink> = services
                 .pool()
                 .get_or_try_create("sink", || Err(()))
                 .unwrap();
@@ -127,7 +127,7 @@ fn fixture(behavior: Behavior) -> Fixture {
     );
     let services = services().with_claim_check(Arc::new(SlowStore));
     let create = || {
-        Ok::<_, ()>(Limited {
+        Ok::<_, ()>(SizeLimitedSink {
             behavior,
             in_flight: InFlight::new(),
             arrived: Mutex::default(),
@@ -145,7 +145,7 @@ fn fixture(behavior: Behavior) -> Fixture {
 }
 
 /// Returns a hook whose inline message has exactly `size` bytes.
-fn sized(number: u64, size: usize) -> Envelope {
+fn hook_of_size(number: u64, size: usize) -> Envelope {
     let id = EnvelopeId::v7(number, &[0; 10]);
     let hook = Envelope::new(id, "github", number.cast_signed(), vec![0; 900]);
     let fill = |bytes| {
@@ -160,10 +160,10 @@ fn sized(number: u64, size: usize) -> Envelope {
 #[tokio::test(start_paused = true)]
 async fn one_byte_over_the_limit_becomes_a_claim_and_is_not_overtaken() {
     let hooks = [
-        sized(0, LIMIT),
-        sized(1, LIMIT + 1),
-        sized(2, 2_000),
-        sized(3, 2 * LIMIT),
+        hook_of_size(0, LIMIT),
+        hook_of_size(1, LIMIT + 1),
+        hook_of_size(2, 2_000),
+        hook_of_size(3, 2 * LIMIT),
     ];
     let in_order = &[Inline(0), Claim(1), Inline(2)][..];
     let rejected = &[Inline(0), Inline(2)][..];
@@ -249,7 +249,7 @@ async fn messages_below_the_limit_stay_pipelined() {
         DeliveryContext::direct(),
         Instant::now(),
     );
-    let hooks = [2_000, LIMIT - 2_000, 2_000].map(|size| sized(0, size));
+    let hooks = [2_000, LIMIT - 2_000, 2_000].map(|size| hook_of_size(0, size));
     join_all(hooks.iter().map(|hook| sink.deliver(hook, &ctx))).await;
     assert_eq!(start.elapsed(), SECOND);
 }
@@ -258,7 +258,7 @@ async fn messages_below_the_limit_stay_pipelined() {
 async fn a_drain_waits_for_the_resent_message() {
     let (sink, hook, ctx) = (
         fixture(TYPICAL).sink,
-        sized(0, LIMIT + 1),
+        hook_of_size(0, LIMIT + 1),
         DeliveryContext::direct(),
     );
     let (result, report) = tokio::join!(
@@ -277,7 +277,7 @@ async fn a_failed_store_is_retried_and_an_existing_reference_is_reused() {
         ..
     } = fixture(TYPICAL);
     let (hook, ctx) = (
-        sized(0, LIMIT + 1).with_tenant("unlucky"),
+        hook_of_size(0, LIMIT + 1).with_tenant("unlucky"),
         DeliveryContext::direct(),
     );
     assert_eq!(sink.deliver(&hook, &ctx).await.unwrap_err().code(), "Down");

@@ -24,10 +24,10 @@ const CANARY: &str = "canary-5e1f";
 
 /// Panics for every body that says so, before and after its first await.
 #[derive(Debug, Default)]
-struct Fragile(InFlight);
+struct PanickingSink(InFlight);
 
 #[async_trait]
-impl Sink for Fragile {
+impl Sink for PanickingSink {
     async fn deliver(
         &self,
         envelope: &Envelope,
@@ -71,8 +71,8 @@ fn signed_claim() -> ClaimRef {
         .unwrap()
 }
 
-fn check(shown: &[&dyn Debug]) {
-    for value in shown {
+fn assert_no_canary(values: &[&dyn Debug]) {
+    for value in values {
         let text = format!("{value:?} {value:#?}");
         assert!(!text.contains(CANARY), "{text}");
         // The bytes of a body must not appear as a list of numbers either.
@@ -84,7 +84,7 @@ fn check(shown: &[&dyn Debug]) {
 fn neither_secrets_nor_payloads_are_shown() {
     let services = HostServices::new().with_environment(|_| Some(CANARY.to_owned()));
     let options = json!({"secret_access_key": CANARY});
-    let built = built(Arc::new(Fragile::default()), &options, CANARY);
+    let built = built(Arc::new(PanickingSink::default()), &options, CANARY);
     let key = SinkKey::new("quiet", &options, Fingerprint::of([CANARY.as_bytes()]));
     let named = NamedSink::new("main", built.clone());
     let table = RouteTable::new().with_source("github", [named.clone()], HeaderForwarding::Default);
@@ -102,7 +102,7 @@ fn neither_secrets_nor_payloads_are_shown() {
     let attributes = vec![("token".to_owned(), CANARY.into())];
     let received = Received::new("m-1", CANARY, Lease::unlimited()).with_attributes(attributes);
 
-    check(&[
+    assert_no_canary(&[
         &services,
         &built,
         &key,
@@ -128,7 +128,7 @@ fn neither_secrets_nor_payloads_are_shown() {
 
 #[tokio::test]
 async fn a_panic_before_or_after_an_await_is_a_transient_error_of_unknown_outcome() {
-    let sink = Fragile::default();
+    let sink = PanickingSink::default();
     let id = EnvelopeId::v7(0, &[0; 10]);
     for body in ["early", "late"] {
         let envelope = Envelope::new(id, "github", 0, body);

@@ -14,21 +14,23 @@ use sink_testkit::doubles::{MemoryQueue, RecordingSink};
 use tokio::time::{Instant, sleep};
 
 use crate::built::built;
-use crate::support::{Answer, SECOND, Scripted, busy, hook, named, refused, stored, table};
+use crate::support::{
+    SECOND, Scripted, SinkResult, access_denied, busy, hook, named, stored, table,
+};
 
 fn sender(sink: &Arc<Scripted>) -> Sender {
     Sender::from(Arc::<Scripted>::clone(sink) as Arc<dyn Sink>)
 }
 
-fn lost() -> Answer {
+fn lost() -> SinkResult {
     Err(SinkError::transient(Outcome::Unknown, "Lost", ""))
 }
 
-fn failing(code: &'static str) -> Answer {
+fn failing(code: &'static str) -> SinkResult {
     Err(SinkError::transient(Outcome::NotStored, code, ""))
 }
 
-fn throttled(seconds: u32) -> Answer {
+fn throttled(seconds: u32) -> SinkResult {
     let delay = SECOND * seconds;
     Err(SinkError::retry_after(
         delay,
@@ -41,13 +43,13 @@ fn throttled(seconds: u32) -> Answer {
 #[tokio::test(start_paused = true)]
 async fn only_errors_that_can_clear_in_time_are_retried() {
     use Outcome::{NotStored, Unknown};
-    for (answers, expected, least_seconds) in [
+    for (results, expected, min_seconds) in [
         (vec![busy(), lost(), stored()], Ok(()), 0),
         (vec![throttled(30), stored()], Ok(()), 30),
         (vec![throttled(300)], Err(("Slow", NotStored)), 0),
-        (vec![refused()], Err(("AccessDenied", NotStored)), 0),
+        (vec![access_denied()], Err(("AccessDenied", NotStored)), 0),
         (
-            vec![lost(), busy(), refused()],
+            vec![lost(), busy(), access_denied()],
             Err(("AccessDenied", Unknown)),
             0,
         ),
@@ -62,15 +64,15 @@ async fn only_errors_that_can_clear_in_time_are_retried() {
             0,
         ),
     ] {
-        let (count, began) = (answers.len(), Instant::now());
-        let script = move |attempt| answers[attempt as usize - 1].clone();
+        let (count, began) = (results.len(), Instant::now());
+        let script = move |attempt| results[attempt as usize - 1].clone();
         let sink = Scripted::new(move |call| (Duration::ZERO, script(call.attempt)));
         let result = sender(&sink).send(hook(1, "acme")).await;
         let result = result.as_ref().map(drop);
         assert_eq!(result.map_err(|it| (it.code(), it.outcome())), expected);
         assert_eq!(sink.calls().len(), count);
-        let least = SECOND * least_seconds;
-        assert!((least..least + 7 * SECOND).contains(&began.elapsed()));
+        let min_elapsed = SECOND * min_seconds;
+        assert!((min_elapsed..min_elapsed + 7 * SECOND).contains(&began.elapsed()));
     }
 }
 
@@ -96,7 +98,7 @@ async fn an_outage_ends_every_send_by_the_timeout_with_a_bounded_number_of_attem
     let results = join_all((0..5_000).map(|number| sender.send(hook(number, "acme")))).await;
     assert!((235 * SECOND..=240 * SECOND).contains(&began.elapsed()));
     assert_eq!(results[0].as_ref().unwrap_err().code(), "Busy");
-    let is_retryable = |it: &Answer| it.as_ref().unwrap_err().class() == ErrorClass::Transient;
+    let is_retryable = |it: &SinkResult| it.as_ref().unwrap_err().class() == ErrorClass::Transient;
     assert!(results.iter().all(is_retryable));
     let early = sink
         .calls()
@@ -122,11 +124,11 @@ async fn a_sink_gets_its_concurrency_from_all_tenants_together_and_in_order() {
         for (index, call) in sink.calls().iter().enumerate() {
             assert_eq!(call.at.as_secs(), index as u64 / expected);
         }
-        let of_acme = sink
+        let acme_numbers = sink
             .numbers()
             .into_iter()
             .filter(|it| tenant(*it) == "acme");
-        assert!(of_acme.is_sorted());
+        assert!(acme_numbers.is_sorted());
     }
 }
 
@@ -160,8 +162,8 @@ async fn a_retry_follows_a_swap_and_skips_the_sinks_that_have_the_message() {
     let routes = Arc::new(TenantRoutes::new(routes));
     let sender = Sender::for_routes(Arc::clone(&routes), "github");
 
-    let hurried = sender.clone().timeout(SECOND);
-    let error = hurried.send(Outgoing::text("a")).await.unwrap_err();
+    let short_timeout = sender.clone().timeout(SECOND);
+    let error = short_timeout.send(Outgoing::text("a")).await.unwrap_err();
     assert_eq!(
         (error.text(), error.outcome()),
         ("sink `main`: later", Outcome::Unknown)

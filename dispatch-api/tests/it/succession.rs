@@ -14,29 +14,31 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use crate::support::{Answer, NEVER, SECOND, Scripted, hook, settings, start, stored, table};
+use crate::support::{NEVER, SECOND, Scripted, SinkResult, hook, settings, start, stored, table};
 
 #[derive(Clone, Copy, Debug)]
-enum To {
+enum Destination {
     Scope(&'static str),
     Address(&'static str),
 }
 
 /// Its ordering key is the tenant, and its timeout is ten seconds.
 #[derive(Debug)]
-struct Fifo(To, Arc<Scripted>);
+struct Fifo(Destination, Arc<Scripted>);
 
 #[async_trait]
 impl Sink for Fifo {
-    async fn deliver(&self, hook: &Envelope, ctx: &DeliveryContext) -> Answer {
+    async fn deliver(&self, hook: &Envelope, ctx: &DeliveryContext) -> SinkResult {
         self.1.deliver(hook, ctx).await
     }
 
     fn guarantees(&self) -> Guarantees {
         let guarantees = self.1.guarantees().with_timeout(10 * SECOND);
         match self.0 {
-            To::Scope(scope) => guarantees.with_dedup_scope(Fingerprint::of([scope.as_bytes()])),
-            To::Address(_) => guarantees,
+            Destination::Scope(scope) => {
+                guarantees.with_dedup_scope(Fingerprint::of([scope.as_bytes()]))
+            }
+            Destination::Address(_) => guarantees,
         }
     }
 
@@ -45,7 +47,7 @@ impl Sink for Fifo {
     }
 
     fn describe(&self) -> Option<Description> {
-        let (To::Scope(address) | To::Address(address)) = self.0;
+        let (Destination::Scope(address) | Destination::Address(address)) = self.0;
         Some(Description::new("test", "", address))
     }
 
@@ -54,11 +56,11 @@ impl Sink for Fifo {
     }
 }
 
-fn taking(time: Duration) -> Arc<Scripted> {
+fn with_latency(time: Duration) -> Arc<Scripted> {
     Scripted::self_limited(Ordering::PerKey, move |_| (time, stored()))
 }
 
-fn fifo(name: &str, to: To, sink: &Arc<Scripted>) -> NamedSink {
+fn fifo(name: &str, to: Destination, sink: &Arc<Scripted>) -> NamedSink {
     NamedSink::new(name, BuiltSink::new(Arc::new(Fifo(to, Arc::clone(sink)))))
 }
 
@@ -73,7 +75,7 @@ fn arrivals(sink: &Scripted) -> Vec<(u64, u64)> {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_sink_waits_only_for_its_key_at_its_destination() {
-    use To::{Address, Scope};
+    use Destination::{Address, Scope};
     let (waits, proceeds) = ([(4, 1), (2, 5), (3, 5)], [(2, 1), (3, 1), (4, 1)]);
     for (from, to, expected) in [
         (Scope("a"), Scope("a"), waits),
@@ -82,7 +84,7 @@ async fn a_new_sink_waits_only_for_its_key_at_its_destination() {
         (Address("a"), Address("b"), proceeds),
     ] {
         for has_dispatcher in [false, true] {
-            let (old, new) = (taking(5 * SECOND), taking(SECOND));
+            let (old, new) = (with_latency(5 * SECOND), with_latency(SECOND));
             let running = start(
                 MemoryOutbox::new(),
                 settings(),
@@ -115,9 +117,9 @@ async fn a_new_sink_waits_only_for_its_key_at_its_destination() {
 
 #[tokio::test(start_paused = true)]
 async fn two_sinks_of_one_route_do_not_wait_for_each_other() {
-    let sink = taking(SECOND);
+    let sink = with_latency(SECOND);
     let routes = TenantRoutes::new(table(
-        ["a", "b"].map(|name| fifo(name, To::Scope("a"), &sink)),
+        ["a", "b"].map(|name| fifo(name, Destination::Scope("a"), &sink)),
     ));
     let hooks = [1, 2].map(|number| hook(number, "acme"));
     join_all(hooks.iter().map(|hook| routes.deliver(hook))).await;
@@ -127,12 +129,15 @@ async fn two_sinks_of_one_route_do_not_wait_for_each_other() {
 #[tokio::test(start_paused = true)]
 async fn a_stalled_delivery_blocks_for_one_timeout_and_then_cannot_succeed() {
     for time in [NEVER, SECOND] {
-        let (old, new) = (taking(time), taking(SECOND));
-        let routes = TenantRoutes::new(table([fifo("main", To::Scope("a"), &old)]));
+        let (old, new) = (with_latency(time), with_latency(SECOND));
+        let routes = TenantRoutes::new(table([fifo("main", Destination::Scope("a"), &old)]));
         let [first, second] = [1, 2].map(|number| hook(number, "acme"));
         let mut stalled = Box::pin(routes.deliver(&first));
         assert!((&mut stalled).now_or_never().is_none());
-        replace(&routes, table([fifo("main", To::Scope("a"), &new)]));
+        replace(
+            &routes,
+            table([fifo("main", Destination::Scope("a"), &new)]),
+        );
         routes.deliver(&second).await.unwrap();
         assert_eq!(arrivals(&new), [(2, 10)]);
         assert!(stalled.await.unwrap_err().is_retryable());
@@ -144,11 +149,14 @@ async fn a_long_backlog_at_the_old_sink_is_not_overtaken_or_abandoned() {
     let old = Scripted::self_limited(Ordering::PerKey, |call| {
         (8 * SECOND * call.number as u32, stored())
     });
-    let new = taking(SECOND);
-    let routes = TenantRoutes::new(table([fifo("main", To::Scope("a"), &old)]));
+    let new = with_latency(SECOND);
+    let routes = TenantRoutes::new(table([fifo("main", Destination::Scope("a"), &old)]));
     let hooks = [1, 2, 3].map(|number| hook(number, "acme"));
     let later = async {
-        replace(&routes, table([fifo("main", To::Scope("a"), &new)]));
+        replace(
+            &routes,
+            table([fifo("main", Destination::Scope("a"), &new)]),
+        );
         let hook = hook(4, "acme");
         let error = routes.deliver(&hook).await.unwrap_err();
         routes.deliver_remaining(&hook, error).await.unwrap();

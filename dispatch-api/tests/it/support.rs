@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep};
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const NEVER: Duration = Duration::from_secs(1_000_000_000);
 
-pub(crate) type Answer = Result<Receipt, SinkError>;
+pub(crate) type SinkResult = Result<Receipt, SinkError>;
 
 /// One delivery as a sink saw it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub(crate) struct Call {
     pub(crate) at: Duration,
 }
 
-type Script = dyn Fn(&Call) -> (Duration, Answer) + Send + Sync;
+type Script = dyn Fn(&Call) -> (Duration, SinkResult) + Send + Sync;
 
 /// A sink whose script chooses the latency and the result of each call.
 pub(crate) struct Scripted {
@@ -54,7 +54,7 @@ impl std::fmt::Debug for Scripted {
 impl Scripted {
     /// Creates a sink without a concurrency limit or an ordering guarantee.
     pub(crate) fn new(
-        script: impl Fn(&Call) -> (Duration, Answer) + Send + Sync + 'static,
+        script: impl Fn(&Call) -> (Duration, SinkResult) + Send + Sync + 'static,
     ) -> Arc<Self> {
         let limit = ConcurrencyLimit::HostLimited;
         Self::with(limit, Ordering::None, script)
@@ -63,7 +63,7 @@ impl Scripted {
     /// Creates a sink that limits its own concurrency.
     pub(crate) fn self_limited(
         ordering: Ordering,
-        script: impl Fn(&Call) -> (Duration, Answer) + Send + Sync + 'static,
+        script: impl Fn(&Call) -> (Duration, SinkResult) + Send + Sync + 'static,
     ) -> Arc<Self> {
         Self::with(ConcurrencyLimit::SelfLimited, ordering, script)
     }
@@ -71,7 +71,7 @@ impl Scripted {
     fn with(
         limit: ConcurrencyLimit,
         ordering: Ordering,
-        script: impl Fn(&Call) -> (Duration, Answer) + Send + Sync + 'static,
+        script: impl Fn(&Call) -> (Duration, SinkResult) + Send + Sync + 'static,
     ) -> Arc<Self> {
         Arc::new(Self {
             script: Box::new(script),
@@ -95,19 +95,19 @@ impl Scripted {
 
 #[async_trait]
 impl Sink for Scripted {
-    async fn deliver(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Answer {
+    async fn deliver(&self, envelope: &Envelope, ctx: &DeliveryContext) -> SinkResult {
         let _running = self.in_flight.enter()?;
         let call = Call {
             number: envelope.received_at().unsigned_abs(),
             attempt: ctx.attempt_number().get(),
             at: self.began.elapsed(),
         };
-        let (time, answer) = (self.script)(&call);
+        let (time, result) = (self.script)(&call);
         self.calls().push(call);
         if !time.is_zero() {
             sleep(time).await;
         }
-        answer
+        result
     }
 
     fn guarantees(&self) -> Guarantees {
@@ -128,15 +128,15 @@ impl Sink for Scripted {
     }
 }
 
-pub(crate) fn stored() -> Answer {
+pub(crate) fn stored() -> SinkResult {
     Ok(Receipt::new())
 }
 
-pub(crate) fn busy() -> Answer {
+pub(crate) fn busy() -> SinkResult {
     Err(SinkError::transient(Outcome::NotStored, "Busy", "later"))
 }
 
-pub(crate) fn refused() -> Answer {
+pub(crate) fn access_denied() -> SinkResult {
     Err(SinkError::config("AccessDenied", "allow it"))
 }
 
@@ -246,14 +246,14 @@ pub(crate) fn outbox(
 }
 
 /// An outbox that fails during given ranges of seconds, and never wakes the dispatcher.
-pub(crate) struct Troubled {
+pub(crate) struct FailingOutbox {
     pub(crate) inner: MemoryOutbox,
     began: Instant,
     claims_fail: Range<u64>,
     settlements_fail: Range<u64>,
 }
 
-impl Troubled {
+impl FailingOutbox {
     pub(crate) fn new(
         inner: MemoryOutbox,
         claims_fail: Range<u64>,
@@ -267,24 +267,24 @@ impl Troubled {
         }
     }
 
-    fn answer(&self, fails: &Range<u64>) -> Result<(), OutboxError> {
-        match fails.contains(&self.began.elapsed().as_secs()) {
+    fn fail_during(&self, seconds: &Range<u64>) -> Result<(), OutboxError> {
+        match seconds.contains(&self.began.elapsed().as_secs()) {
             true => Err("the disk is gone".into()),
             false => Ok(()),
         }
     }
 }
 
-impl Outbox for Troubled {
+impl Outbox for FailingOutbox {
     type Key = <MemoryOutbox as Outbox>::Key;
 
     async fn claim(&self, claim: &mut Claim<Self::Key>) -> Result<(), OutboxError> {
         self.inner.claim(claim).await?;
-        self.answer(&self.claims_fail)
+        self.fail_during(&self.claims_fail)
     }
 
     async fn settle(&self, ended: &[Ended<Self::Key>]) -> Result<(), OutboxError> {
-        self.answer(&self.settlements_fail)?;
+        self.fail_during(&self.settlements_fail)?;
         self.inner.settle(ended).await
     }
 
@@ -331,7 +331,7 @@ pub(crate) fn block_on_paused<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// A rule's first violation.
-pub(crate) type Checked = Result<(), String>;
+pub(crate) type CheckResult = Result<(), String>;
 
 macro_rules! ensure {
     ($holds:expr, $($text:tt)+) => {

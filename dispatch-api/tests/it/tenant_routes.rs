@@ -20,16 +20,16 @@ use crate::built::built;
 
 /// A sink that stores its deliveries, and records those that arrive after its drain.
 #[derive(Debug)]
-struct Memory {
+struct MemorySink {
     owner: String,
     in_flight: InFlight,
-    pause: Duration,
+    latency: Duration,
     stored: Mutex<Vec<EnvelopeId>>,
-    foreign: AtomicU64,
+    misrouted: AtomicU64,
 }
 
 #[async_trait]
-impl Sink for Memory {
+impl Sink for MemorySink {
     async fn deliver(
         &self,
         envelope: &Envelope,
@@ -37,9 +37,9 @@ impl Sink for Memory {
     ) -> Result<Receipt, SinkError> {
         let _guard = self.in_flight.enter()?;
         if envelope.tenant_id() != Some(&self.owner) {
-            self.foreign.fetch_add(1, Ordering::Relaxed);
+            self.misrouted.fetch_add(1, Ordering::Relaxed);
         }
-        tokio::time::sleep(self.pause).await;
+        tokio::time::sleep(self.latency).await;
         self.stored.lock().unwrap().push(envelope.id());
         Ok(Receipt::new())
     }
@@ -55,13 +55,13 @@ impl Sink for Memory {
 
 /// Lets each delivery linger for a minute, as for a batch, unless it is flushed.
 #[derive(Debug, Default)]
-struct Lingering {
+struct LingeringSink {
     flushed: Notify,
     in_flight: InFlight,
 }
 
 #[async_trait]
-impl Sink for Lingering {
+impl Sink for LingeringSink {
     async fn deliver(&self, _: &Envelope, _: &DeliveryContext) -> Result<Receipt, SinkError> {
         let _guard = self.in_flight.enter()?;
         let _ = timeout(Duration::from_secs(60), self.flushed.notified()).await;
@@ -81,19 +81,22 @@ impl Sink for Lingering {
     }
 }
 
-fn memory(owner: &str, pause: Duration) -> Arc<Memory> {
-    Arc::new(Memory {
+fn memory(owner: &str, latency: Duration) -> Arc<MemorySink> {
+    Arc::new(MemorySink {
         owner: owner.to_owned(),
         in_flight: InFlight::new(),
-        pause,
+        latency,
         stored: Mutex::default(),
-        foreign: AtomicU64::new(0),
+        misrouted: AtomicU64::new(0),
     })
 }
 
 /// A sink as a host gets it: built by name from options.
-fn named(name: &str, sink: &Arc<Memory>, options: Value, secret: &str) -> NamedSink {
-    NamedSink::new(name, built(Arc::<Memory>::clone(sink), &options, secret))
+fn named(name: &str, sink: &Arc<MemorySink>, options: Value, secret: &str) -> NamedSink {
+    NamedSink::new(
+        name,
+        built(Arc::<MemorySink>::clone(sink), &options, secret),
+    )
 }
 
 fn github(sinks: impl IntoIterator<Item = NamedSink>) -> RouteTable {
@@ -109,7 +112,7 @@ fn ctx() -> DeliveryContext {
     DeliveryContext::attempt(NonZeroU32::MIN)
 }
 
-fn soon() -> Instant {
+fn drain_deadline() -> Instant {
     Instant::now() + Duration::from_secs(30)
 }
 
@@ -117,7 +120,7 @@ fn soon() -> Instant {
 async fn two_hundred_swaps_under_four_delivering_tasks_lose_and_misplace_nothing() {
     let fallback = memory("nobody", Duration::ZERO);
     let tenants = ["acme", "globex", "initech", "umbrella"];
-    let mut every_sink: Vec<Arc<Memory>> = Vec::new();
+    let mut every_sink: Vec<Arc<MemorySink>> = Vec::new();
     let mut table = github([named("main", &fallback, json!({"queue": "main"}), "")]);
     for tenant in tenants {
         let sink = memory(tenant, Duration::ZERO);
@@ -157,7 +160,9 @@ async fn two_hundred_swaps_under_four_delivering_tasks_lose_and_misplace_nothing
         let sink = memory(tenant, Duration::ZERO);
         let new = named(tenant, &sink, json!({"queue": tenant, "swap": swap}), "");
         every_sink.push(sink);
-        let report = routes.swap_tenant(tenant, Some(vec![new]), soon()).await;
+        let report = routes
+            .swap_tenant(tenant, Some(vec![new]), drain_deadline())
+            .await;
         assert_eq!(report.drained.len(), 1, "the one sink that was replaced");
         assert_eq!(report.drained[0].0, tenant);
         drained = drained.and(report.total());
@@ -171,7 +176,7 @@ async fn two_hundred_swaps_under_four_delivering_tasks_lose_and_misplace_nothing
     }
     let mut stored = Vec::new();
     for sink in &every_sink {
-        assert_eq!(sink.foreign.load(Ordering::Relaxed), 0, "{}", sink.owner);
+        assert_eq!(sink.misrouted.load(Ordering::Relaxed), 0, "{}", sink.owner);
         stored.extend(sink.stored.lock().unwrap().iter().copied());
     }
     sent.sort_unstable();
@@ -205,7 +210,7 @@ async fn a_delivery_in_flight_finishes_on_the_old_sink_and_the_swap_waits_for_it
     let began = Instant::now();
     let replacement = named("new", &new, json!({"queue": "new"}), "");
     let report = routes
-        .swap_tenant("acme", Some(vec![replacement]), soon())
+        .swap_tenant("acme", Some(vec![replacement]), drain_deadline())
         .await;
 
     assert_eq!(report.drained, [("old".to_owned(), DrainReport::new(1, 0))]);
@@ -232,13 +237,13 @@ async fn a_swap_ends_at_its_deadline_and_counts_what_is_unanswered() {
 
 #[tokio::test(start_paused = true)]
 async fn a_swap_lets_nothing_linger_that_waits_in_a_batch_or_comes_with_a_lease() {
-    let sink = Arc::new(Lingering::default());
+    let sink = Arc::new(LingeringSink::default());
     let old = NamedSink::new("old", built(sink, &json!({"queue": "old"}), ""));
     let routes = TenantRoutes::new(github([old]));
     let lease = || routes.select("github", None).unwrap().sinks.remove(0);
-    let deliver = |lease: SinkGuard, pause_ms: u64| {
+    let deliver = |lease: SinkGuard, delay_ms: u64| {
         tokio::spawn(async move {
-            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            tokio::time::sleep(Duration::from_millis(delay_ms)).await;
             lease.deliver(&envelope(1, "acme"), &ctx()).await
         })
     };
@@ -261,31 +266,35 @@ async fn a_swap_lets_nothing_linger_that_waits_in_a_batch_or_comes_with_a_lease(
 #[tokio::test]
 async fn an_unchanged_sink_is_kept_across_a_reload_and_a_rotated_key_gives_a_new_one() {
     let first = memory("acme", Duration::ZERO);
-    let table = |sink: &Arc<Memory>, secret: &str| {
+    let table = |sink: &Arc<MemorySink>, secret: &str| {
         github([named("main", sink, json!({"queue": "main"}), secret)])
     };
     let routes = TenantRoutes::new(table(&first, "key-1"));
 
     let rebuilt = memory("acme", Duration::ZERO);
-    let report = routes.swap(table(&rebuilt, "key-1"), soon()).await;
+    let report = routes
+        .swap(table(&rebuilt, "key-1"), drain_deadline())
+        .await;
     assert_eq!(report.drained, []);
     deliver_one(&routes).await.unwrap();
     assert_eq!(first.stored.lock().unwrap().len(), 1);
     assert_eq!(rebuilt.stored.lock().unwrap().len(), 0);
 
     let rotated = memory("acme", Duration::ZERO);
-    let report = routes.swap(table(&rotated, "key-2"), soon()).await;
+    let report = routes
+        .swap(table(&rotated, "key-2"), drain_deadline())
+        .await;
     assert_eq!(
         report.drained,
         [("main".to_owned(), DrainReport::new(0, 0))]
     );
     deliver_one(&routes).await.unwrap();
     assert_eq!(rotated.stored.lock().unwrap().len(), 1);
-    let refused = first
+    let closed = first
         .deliver(&envelope(9, "acme"), &ctx())
         .await
         .unwrap_err();
-    assert_eq!(refused.code(), "SinkClosed");
+    assert_eq!(closed.code(), "SinkClosed");
 }
 
 #[tokio::test]
@@ -297,7 +306,13 @@ async fn a_sink_that_another_tenant_still_uses_is_not_drained() {
             .with_tenant("acme", [sink.clone()])
             .with_tenant("globex", [sink]),
     );
-    assert_eq!(routes.swap_tenant("globex", None, soon()).await.drained, []);
+    assert_eq!(
+        routes
+            .swap_tenant("globex", None, drain_deadline())
+            .await
+            .drained,
+        []
+    );
     let selection = routes.select("github", Some("acme")).unwrap();
     selection.sinks[0]
         .deliver(&envelope(1, "acme"), &ctx())
@@ -347,7 +362,7 @@ async fn one_sink_can_be_held_without_the_others_of_its_route() {
     assert_eq!(held.sinks.len(), 1);
     assert_eq!(held.sinks[0].name(), "b");
     let report = routes.drain(Instant::now()).await;
-    let of = |name: &str| {
+    let report_of = |name: &str| {
         report
             .drained
             .iter()
@@ -355,15 +370,15 @@ async fn one_sink_can_be_held_without_the_others_of_its_route() {
             .unwrap()
             .1
     };
-    assert_eq!(of("a"), DrainReport::new(0, 0));
-    assert_eq!(of("b"), DrainReport::new(0, 1));
+    assert_eq!(report_of("a"), DrainReport::new(0, 0));
+    assert_eq!(report_of("b"), DrainReport::new(0, 1));
     assert!(routes.select_one("github", None, "b").is_none());
 }
 
 /// Templates of these options, and the sinks that they built, by tenant.
-type Built = Arc<Mutex<Vec<Arc<Memory>>>>;
+type BuiltSinks = Arc<Mutex<Vec<Arc<MemorySink>>>>;
 
-fn template(options: &Value, sinks: &Built) -> RouteTable {
+fn template(options: &Value, sinks: &BuiltSinks) -> RouteTable {
     let key = SinkKey::new("memory", options, Fingerprint::default());
     let (options, sinks) = (options.clone(), Arc::clone(sinks));
     let template = NamedSink::per_tenant("main", key, move |tenant| {
@@ -387,26 +402,28 @@ async fn deliver_to(routes: &TenantRoutes, tenant: Option<&str>) -> Result<Recei
         .await
 }
 
-fn owners(sinks: &Built) -> Vec<String> {
+fn owners(sinks: &BuiltSinks) -> Vec<String> {
     let sinks = sinks.lock().unwrap();
     sinks.iter().map(|sink| sink.owner.clone()).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_template_builds_a_sink_at_a_tenants_first_hook_and_keeps_it_over_a_swap() {
-    let (sinks, unused) = (Built::default(), Built::default());
+    let (sinks, unused) = (BuiltSinks::default(), BuiltSinks::default());
     let routes = TenantRoutes::new(template(&json!(1), &sinks));
     assert_eq!(owners(&sinks).len(), 0);
     for tenant in [Some("acme"), Some("globex"), None, Some("acme")] {
         deliver_to(&routes, tenant).await.unwrap();
     }
-    let report = routes.swap(template(&json!(1), &unused), soon()).await;
+    let report = routes
+        .swap(template(&json!(1), &unused), drain_deadline())
+        .await;
     assert_eq!(report.drained, []);
     deliver_to(&routes, Some("acme")).await.unwrap();
     assert_eq!(owners(&sinks), ["acme", "globex", "default"]);
 
     let delivering = deliver_to(&routes, Some("acme"));
-    let swapping = routes.swap(template(&json!(2), &unused), soon());
+    let swapping = routes.swap(template(&json!(2), &unused), drain_deadline());
     let (delivered, report) = tokio::join!(delivering, swapping);
     delivered.unwrap();
     assert_eq!(
@@ -414,7 +431,7 @@ async fn a_template_builds_a_sink_at_a_tenants_first_hook_and_keeps_it_over_a_sw
         [("main".to_owned(), DrainReport::new(1, 0))]
     );
     for sink in sinks.lock().unwrap().iter() {
-        assert_eq!(sink.foreign.load(Ordering::Relaxed), 0, "{}", sink.owner);
+        assert_eq!(sink.misrouted.load(Ordering::Relaxed), 0, "{}", sink.owner);
         assert!(sink.in_flight.is_closed(), "{}", sink.owner);
     }
     deliver_to(&routes, Some("acme")).await.unwrap();
@@ -423,7 +440,7 @@ async fn a_template_builds_a_sink_at_a_tenants_first_hook_and_keeps_it_over_a_sw
 
 #[tokio::test(start_paused = true)]
 async fn a_tenants_sink_that_cannot_be_built_says_why_and_stops_nobody_else() {
-    let routes = TenantRoutes::new(template(&json!(1), &Built::default()));
+    let routes = TenantRoutes::new(template(&json!(1), &BuiltSinks::default()));
     let error = deliver_to(&routes, Some("refused")).await.unwrap_err();
     assert_eq!(
         error.to_string(),
@@ -434,7 +451,7 @@ async fn a_tenants_sink_that_cannot_be_built_says_why_and_stops_nobody_else() {
 
 #[tokio::test(start_paused = true)]
 async fn a_tenants_sink_is_drained_when_nobody_used_it_for_ten_minutes() {
-    let sinks = Built::default();
+    let sinks = BuiltSinks::default();
     let routes = TenantRoutes::new(template(&json!(1), &sinks));
     deliver_to(&routes, Some("acme")).await.unwrap();
     let minutes = |minutes: u64| tokio::time::sleep(Duration::from_secs(60 * minutes));

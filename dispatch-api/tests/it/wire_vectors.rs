@@ -11,7 +11,7 @@ fn vectors() -> Vec<Map<String, Value>> {
 }
 
 /// Converts a decoded message to the form of the vectors, which omits absent fields.
-fn shown(message: &Message<'_>) -> Value {
+fn to_vector_form(message: &Message<'_>) -> Value {
     let mut fields = json!({
         "v": message.version,
         "id": message.id,
@@ -63,7 +63,7 @@ fn every_message_vector_decodes_as_written_down() {
         };
         let expected = &vector["expect"];
         let decoded = match Message::decode(bytes.as_bytes()) {
-            Ok(message) => json!({"ok": shown(&message)}),
+            Ok(message) => json!({"ok": to_vector_form(&message)}),
             Err(error) => match error.field {
                 None => json!({"error": {"code": error.code.as_str()}}),
                 Some(field) => json!({"error": {"code": error.code.as_str(), "field": field}}),

@@ -26,9 +26,9 @@ pub(crate) struct Recorder {
 }
 
 #[derive(Clone)]
-pub(crate) struct Through(Arc<Recorder>);
+pub(crate) struct RecordingSender(Arc<Recorder>);
 
-impl BatchSender for Through {
+impl BatchSender for RecordingSender {
     type Entry = String;
 
     async fn send(&self, entries: Vec<String>, flush: Flush) -> Vec<Answer> {
@@ -48,7 +48,7 @@ impl BatchSender for Through {
 #[derive(Clone)]
 pub(crate) struct Bench {
     recorder: Arc<Recorder>,
-    pub(crate) batcher: Arc<Batcher<Through>>,
+    pub(crate) batcher: Arc<Batcher<RecordingSender>>,
 }
 
 impl Bench {
@@ -58,7 +58,7 @@ impl Bench {
             latency: Duration::from_millis(latency_ms),
             sent: Mutex::default(),
         });
-        let batcher = Batcher::new(Through(Arc::clone(&recorder)), settings);
+        let batcher = Batcher::new(RecordingSender(Arc::clone(&recorder)), settings);
         Self {
             recorder,
             batcher: Arc::new(batcher),
@@ -73,7 +73,7 @@ impl Bench {
     }
 
     /// Submits in order: the entry is admitted when this returns.
-    pub(crate) async fn submit_of(&self, tenant: &str, name: &str) -> JoinHandle<Answer> {
+    pub(crate) async fn spawn_submission(&self, tenant: &str, name: &str) -> JoinHandle<Answer> {
         let (this, tenant, name) = (self.clone(), tenant.to_owned(), name.to_owned());
         let submitted = tokio::spawn(async move { this.submission(&tenant, &name).await });
         tokio::task::yield_now().await;
@@ -93,7 +93,7 @@ pub(crate) fn settings() -> BatchSettings {
     BatchSettings::default()
 }
 
-pub(crate) fn limited(change: impl FnOnce(&mut BatchSettings)) -> BatchSettings {
+pub(crate) fn settings_with(change: impl FnOnce(&mut BatchSettings)) -> BatchSettings {
     let mut settings = BatchSettings::default();
     change(&mut settings);
     settings
@@ -107,16 +107,16 @@ pub(crate) fn names(range: std::ops::Range<usize>) -> Vec<String> {
     range.map(|number| number.to_string()).collect()
 }
 
-pub(crate) async fn answers(handles: Vec<JoinHandle<Answer>>) -> Vec<Answer> {
-    let mut answers = Vec::new();
+pub(crate) async fn results(handles: Vec<JoinHandle<Answer>>) -> Vec<Answer> {
+    let mut results = Vec::new();
     for handle in handles {
-        answers.push(handle.await.unwrap());
+        results.push(handle.await.unwrap());
     }
-    answers
+    results
 }
 
-pub(crate) fn ids(answers: &[Answer]) -> Vec<&str> {
-    let ids = answers.iter().map(|answer| match answer {
+pub(crate) fn ids(results: &[Answer]) -> Vec<&str> {
+    let ids = results.iter().map(|result| match result {
         Ok(receipt) => receipt.provider_id.as_deref().unwrap(),
         Err(error) => error.code(),
     });

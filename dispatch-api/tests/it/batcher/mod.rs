@@ -13,12 +13,12 @@ use futures_util::future::join_all;
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, sleep};
 
-use self::bench::{Bench, answers, ids, limited, ms, names, settings};
+use self::bench::{Bench, ids, ms, names, results, settings, settings_with};
 
 #[tokio::test(start_paused = true)]
 async fn a_lone_entry_leaves_exactly_after_the_linger() {
     let bench = Bench::new(0, settings());
-    let submitted = bench.submit_of("a", "0").await;
+    let submitted = bench.spawn_submission("a", "0").await;
     submitted.await.unwrap().unwrap();
     let sent = bench.sent();
     assert_eq!((sent[0].at, sent[0].reason), (ms(20), FlushReason::Linger));
@@ -27,13 +27,13 @@ async fn a_lone_entry_leaves_exactly_after_the_linger() {
 #[tokio::test(start_paused = true)]
 async fn the_linger_runs_from_the_first_arrival_and_a_full_batch_does_not_wait_for_it() {
     let bench = Bench::new(0, settings());
-    let mut handles = vec![bench.submit_of("a", "0").await];
+    let mut handles = vec![bench.spawn_submission("a", "0").await];
     sleep(ms(5)).await;
     for name in names(1..10) {
-        handles.push(bench.submit_of("a", &name).await);
+        handles.push(bench.spawn_submission("a", &name).await);
     }
-    handles.push(bench.submit_of("a", "10").await);
-    answers(handles).await;
+    handles.push(bench.spawn_submission("a", "10").await);
+    results(handles).await;
     let sent = bench.sent();
     assert_eq!((sent[0].at, sent[0].reason), (ms(5), FlushReason::Entries));
     assert_eq!(sent[0].entries, names(0..10));
@@ -47,10 +47,10 @@ async fn under_a_flood_every_batch_is_full() {
     let bench = Bench::new(30, settings());
     let mut handles = Vec::new();
     for name in names(0..400) {
-        handles.push(bench.submit_of("a", &name).await);
+        handles.push(bench.spawn_submission("a", &name).await);
     }
-    let answers = answers(handles).await;
-    assert_eq!(ids(&answers), names(0..400));
+    let results = results(handles).await;
+    assert_eq!(ids(&results), names(0..400));
     let sizes: Vec<usize> = bench.batches().iter().map(Vec::len).collect();
     assert_eq!(sizes, vec![10; 40]);
 }
@@ -61,44 +61,44 @@ async fn a_flood_of_one_tenant_is_refused_at_its_own_ceiling_and_delays_the_othe
     let bench = Bench::new(50, settings());
     let mut flood = Vec::new();
     for number in 0..50_000 {
-        flood.push(bench.submit_of("flood", &format!("f{number}")).await);
+        flood.push(bench.spawn_submission("flood", &format!("f{number}")).await);
     }
     for number in 0..20 {
         let start = Instant::now();
-        let quiet = bench.submit_of("quiet", &format!("q{number}")).await;
+        let quiet = bench.spawn_submission("quiet", &format!("q{number}")).await;
         quiet.await.unwrap().unwrap();
         let waited = start.elapsed();
         assert!(waited <= ms(20 + 2 * 50), "{number} waited {waited:?}");
     }
-    let answers = answers(flood).await;
-    let refused = answers.iter().filter(|answer| answer.is_err());
-    assert_eq!(refused.clone().count(), 50_000 - 1_024);
-    for answer in refused {
-        let error = answer.as_ref().unwrap_err();
+    let results = results(flood).await;
+    let rejected = results.iter().filter(|result| result.is_err());
+    assert_eq!(rejected.clone().count(), 50_000 - 1_024);
+    for result in rejected {
+        let error = result.as_ref().unwrap_err();
         assert!(error.text().starts_with("tenant_entries"), "{error}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_drain_sends_what_waits_at_once_and_answers_everyone() {
-    let bench = Bench::new(30, limited(|s| s.linger = Duration::from_secs(60)));
+    let bench = Bench::new(30, settings_with(|s| s.linger = Duration::from_secs(60)));
     let mut handles = Vec::new();
     for name in names(0..5) {
-        handles.push(bench.submit_of("a", &name).await);
+        handles.push(bench.spawn_submission("a", &name).await);
     }
     let report = bench
         .batcher
         .drain(Instant::now() + Duration::from_secs(5))
         .await;
     assert_eq!(report, DrainReport::new(5, 0));
-    assert_eq!(ids(&answers(handles).await), names(0..5));
+    assert_eq!(ids(&results(handles).await), names(0..5));
     assert_eq!(bench.sent().len(), 1);
     assert_eq!(
         (bench.sent()[0].at, bench.sent()[0].reason),
         (ms(0), FlushReason::Requested)
     );
     let late = bench
-        .submit_of("a", "late")
+        .spawn_submission("a", "late")
         .await
         .await
         .unwrap()
@@ -108,22 +108,22 @@ async fn a_drain_sends_what_waits_at_once_and_answers_everyone() {
 
 #[tokio::test(start_paused = true)]
 async fn a_drain_of_a_dead_destination_ends_at_its_deadline_and_everyone_is_answered() {
-    let settings = limited(|s| {
+    let settings = settings_with(|s| {
         s.max_inflight = NonZeroUsize::MIN;
         s.max_entries = NonZeroUsize::new(2).unwrap();
     });
     let bench = Bench::new(60_000, settings);
     let mut handles = Vec::new();
     for name in names(0..5) {
-        handles.push(bench.submit_of("a", &name).await);
+        handles.push(bench.spawn_submission("a", &name).await);
     }
     let start = Instant::now();
     let report = bench.batcher.drain(start + Duration::from_secs(5)).await;
     assert_eq!(report, DrainReport::new(0, 5));
     assert_eq!(start.elapsed(), Duration::from_secs(5));
-    let answers = answers(handles).await;
+    let results = results(handles).await;
     assert_eq!(
-        ids(&answers),
+        ids(&results),
         ["0", "1", "SinkClosed", "SinkClosed", "SinkClosed"]
     );
     assert_eq!(bench.sent().len(), 1);
@@ -132,11 +132,16 @@ async fn a_drain_of_a_dead_destination_ends_at_its_deadline_and_everyone_is_answ
 #[tokio::test(start_paused = true)]
 async fn a_flush_ends_the_linger_of_what_waits_and_not_of_what_comes() {
     let bench = Bench::new(0, settings());
-    let first = bench.submit_of("a", "first").await;
+    let first = bench.spawn_submission("a", "first").await;
     bench.batcher.flush();
     first.await.unwrap().unwrap();
     assert_eq!(bench.sent()[0].at, ms(0));
-    bench.submit_of("a", "second").await.await.unwrap().unwrap();
+    bench
+        .spawn_submission("a", "second")
+        .await
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(bench.sent()[1].at, ms(20));
 }
 
@@ -153,7 +158,7 @@ fn a_runtime_may_end_and_the_next_one_goes_on() {
     let first = runtime();
     let bench = first.block_on(async { Bench::new(60_000, settings()) });
     first.block_on(async {
-        bench.submit_of("a", "in flight").await;
+        bench.spawn_submission("a", "in flight").await;
         sleep(ms(30)).await;
         assert_eq!(bench.batcher.load(), (1, 1));
     });
@@ -162,7 +167,12 @@ fn a_runtime_may_end_and_the_next_one_goes_on() {
 
     let second = runtime();
     second.block_on(async {
-        bench.submit_of("a", "later").await.await.unwrap().unwrap();
+        bench
+            .spawn_submission("a", "later")
+            .await
+            .await
+            .unwrap()
+            .unwrap();
     });
 }
 
@@ -170,10 +180,10 @@ fn a_runtime_may_end_and_the_next_one_goes_on() {
 fn a_caller_that_outlives_the_runtime_of_its_batch_takes_no_later_entry_along() {
     let (first, second) = (runtime(), runtime());
     let bench = first.block_on(async { Bench::new(60_000, settings()) });
-    first.block_on(bench.submit_of("a", "of the first"));
-    let caller = second.block_on(bench.submit_of("a", "caller"));
+    first.block_on(bench.spawn_submission("a", "of the first"));
+    let caller = second.block_on(bench.spawn_submission("a", "caller"));
     drop(first);
-    let answers = second.block_on(async {
+    let results = second.block_on(async {
         // Both are admitted before the caller looks at its answer.
         let mut later = ["0", "1"].map(|name| Box::pin(bench.submission("a", name)));
         for submission in &mut later {
@@ -183,7 +193,7 @@ fn a_caller_that_outlives_the_runtime_of_its_batch_takes_no_later_entry_along() 
         let _ = caller.await;
         join_all(later).await
     });
-    assert_eq!(ids(&answers), ["0", "1"]);
+    assert_eq!(ids(&results), ["0", "1"]);
 }
 
 #[test]
@@ -192,18 +202,18 @@ fn a_runtime_that_is_over_answers_who_comes_and_hangs_nobody() {
     let bench = over.block_on(async { Bench::new(0, settings()) });
     let entered = over.handle().clone();
     drop(over);
-    let refused = {
+    let rejected = {
         let _entered = entered.enter();
         bench.submission("a", "late").now_or_never().unwrap()
     };
-    let refused = refused.unwrap_err();
+    let rejected = rejected.unwrap_err();
     assert_eq!(
-        (refused.code(), refused.outcome()),
+        (rejected.code(), rejected.outcome()),
         ("BatcherStopped", Outcome::NotStored)
     );
     let next = runtime();
-    let answer = next.block_on(bench.submission("a", "next"));
-    assert_eq!(ids(&[answer]), ["next"]);
+    let result = next.block_on(bench.submission("a", "next"));
+    assert_eq!(ids(&[result]), ["next"]);
 }
 
 #[test]
@@ -214,13 +224,13 @@ fn a_submission_without_a_runtime_panics_and_the_next_within_one_is_sent() {
     let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(without));
     assert!(panicked.is_err());
     assert_eq!(bench.batcher.load(), (0, 0));
-    let answer = runtime.block_on(bench.submission("a", "sent"));
-    assert_eq!(answer.unwrap().provider_id.as_deref(), Some("sent"));
+    let result = runtime.block_on(bench.submission("a", "sent"));
+    assert_eq!(result.unwrap().provider_id.as_deref(), Some("sent"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_direct_entry_waits_only_for_its_key() {
-    let settings = limited(|settings| {
+    let settings = settings_with(|settings| {
         settings.max_inflight = NonZeroUsize::MIN;
         settings.queue_max_entries = 1;
     });
@@ -250,7 +260,7 @@ async fn a_direct_entry_times_out_unsent_while_its_key_makes_no_progress() {
     let entry = |name: &str| BatchEntry::new("t", 1, name.to_owned()).with_ordering_key("k");
     let submit = |entry| bench.batcher.submit(entry, |full| full.into_error(ms(1)));
     let direct = submit(entry("direct").direct(ms(150)))
-        .map(|answer| (answer.unwrap_err().outcome(), began.elapsed()));
+        .map(|result| (result.unwrap_err().outcome(), began.elapsed()));
     let (_, direct) = tokio::join!(submit(entry("slow")), direct);
     assert_eq!(direct, (Outcome::NotStored, ms(150)));
     assert_eq!(bench.batches(), [["slow"]]);
@@ -264,9 +274,9 @@ fn a_request_on_an_idle_runtime_loses_its_slot_to_another_runtime() {
     });
     let bench = Bench::new(
         100,
-        limited(|settings| settings.max_inflight = NonZeroUsize::MIN),
+        settings_with(|settings| settings.max_inflight = NonZeroUsize::MIN),
     );
-    let stuck = idle.block_on(bench.submit_of("a", "stuck"));
+    let stuck = idle.block_on(bench.spawn_submission("a", "stuck"));
     idle.block_on(async { sleep(ms(50)).await });
     other.block_on(bench.submission("a", "other")).unwrap();
 

@@ -20,21 +20,21 @@ use crate::test_size::sized;
 
 struct Caller {
     entry: Entry,
-    answer: JoinHandle<Result<Answer, String>>,
+    result: JoinHandle<Result<Answer, String>>,
 }
 
 /// Updates the model when a caller is cancelled: an entry that was still queued is removed.
-struct Presence {
+struct CallerGuard {
     world: Arc<World>,
     entry: Entry,
-    is_answered: bool,
+    has_result: bool,
 }
 
-impl Drop for Presence {
+impl Drop for CallerGuard {
     fn drop(&mut self) {
         let number = self.entry.number;
         let waited = self.world.waiting.lock().unwrap().remove(&number);
-        if !self.is_answered && waited.is_some() {
+        if !self.has_result && waited.is_some() {
             self.world.count("caller goes away in time");
             self.world.unanswered.lock().unwrap().remove(&self.entry);
             self.world.seen.lock().unwrap().cancelled.insert(number);
@@ -42,8 +42,8 @@ impl Drop for Presence {
     }
 }
 
-fn code(answer: &Answer) -> &str {
-    match answer {
+fn code(result: &Answer) -> &str {
+    match result {
         Ok(_) => "ok",
         Err(error) => error.code(),
     }
@@ -89,7 +89,7 @@ impl Case {
             start: Instant::now(),
             admitted: Mutex::default(),
             waiting: Mutex::default(),
-            passed: Mutex::default(),
+            skipped: Mutex::default(),
             tenants: rng.usize(1..5),
             is_closed: AtomicBool::new(false),
         });
@@ -105,13 +105,13 @@ impl Case {
     }
 
     async fn submit_new(&mut self) {
-        let most_bytes = one_of(&mut self.rng, &[200, 200, 200, 200, 200, 1_500]);
+        let max_bytes = one_of(&mut self.rng, &[200, 200, 200, 200, 200, 1_500]);
         let entry = Entry {
             number: self.next_number,
             hook: self.next_number,
             tenant: self.rng.usize(..self.world.tenants),
             group: (self.rng.u8(0..2) < self.grouped).then(|| self.rng.usize(..self.groups)),
-            bytes: self.rng.usize(1..most_bytes),
+            bytes: self.rng.usize(1..max_bytes),
         };
         self.submit(entry).await;
     }
@@ -124,20 +124,20 @@ impl Case {
             .lock()
             .unwrap()
             .insert(entry.number, now);
-        let answer = submit(&self.world, &self.batcher, &entry);
+        let result = submit(&self.world, &self.batcher, &entry);
         tokio::task::yield_now().await;
-        self.callers.push(Caller { entry, answer });
+        self.callers.push(Caller { entry, result });
     }
 
     /// Checks one finished submission, and sometimes resubmits an entry that failed.
-    async fn look(&mut self) -> Result<(), String> {
-        let Some(index) = self.callers.iter().position(|c| c.answer.is_finished()) else {
+    async fn check_one_finished(&mut self) -> Result<(), String> {
+        let Some(index) = self.callers.iter().position(|c| c.result.is_finished()) else {
             return Ok(());
         };
-        let Caller { entry, answer } = self.callers.swap_remove(index);
-        let answer = answer.await.map_err(|error| error.to_string())??;
-        check_answer(&self.world, &entry, &answer)?;
-        if answer.is_err() && self.rng.u8(0..5) == 0 {
+        let Caller { entry, result } = self.callers.swap_remove(index);
+        let result = result.await.map_err(|error| error.to_string())??;
+        check_result(&self.world, &entry, &result)?;
+        if result.is_err() && self.rng.u8(0..5) == 0 {
             self.world.count("a failed entry is sent again");
             let number = self.next_number;
             self.submit(Entry { number, ..entry }).await;
@@ -147,16 +147,16 @@ impl Case {
 
     async fn step(&mut self) -> Result<(), String> {
         self.submit_new().await;
-        self.look().await?;
+        self.check_one_finished().await?;
         match self.rng.u8(0..10) {
             0 => sleep(Duration::from_millis(self.rng.u64(0..80))).await,
             1 if !self.callers.is_empty() => {
                 let victim = self.rng.usize(..self.callers.len());
                 let caller = self.callers.swap_remove(victim);
-                if !caller.answer.is_finished() {
+                if !caller.result.is_finished() {
                     self.world.count("caller goes away");
-                    caller.answer.abort();
-                    let _ = caller.answer.await;
+                    caller.result.abort();
+                    let _ = caller.result.await;
                 }
             }
             2 => self.batcher.flush(),
@@ -195,9 +195,9 @@ impl Case {
             }
             self.submit_new().await;
         }
-        for Caller { entry, answer } in std::mem::take(&mut self.callers) {
-            let answer = answer.await.map_err(|error| error.to_string())??;
-            check_answer(&self.world, &entry, &answer)?;
+        for Caller { entry, result } in std::mem::take(&mut self.callers) {
+            let result = result.await.map_err(|error| error.to_string())??;
+            check_result(&self.world, &entry, &result)?;
         }
         // Entries of callers that went away may still be in flight.
         let drain = self.drain();
@@ -230,7 +230,7 @@ fn submit(
             Some("closed")
         } else {
             let mut unanswered = world.unanswered.lock().unwrap();
-            let full = unanswered.refuses(&entry, &world.settings);
+            let full = unanswered.exceeded_limit(&entry, &world.settings);
             if full.is_none() {
                 unanswered.add(&entry);
                 let number = entry.number;
@@ -238,24 +238,24 @@ fn submit(
             }
             full.map(QueueFull::as_str)
         };
-        let mut presence = Presence {
+        let mut presence = CallerGuard {
             world,
             entry,
-            is_answered: false,
+            has_result: false,
         };
         let mut refused = None;
         let full = |full: QueueFull| {
             refused = Some(full.as_str());
             full.into_error(Duration::ZERO)
         };
-        let answer = batcher.submit(submission, full).await;
-        presence.is_answered = true;
-        let refused = match code(&answer) {
+        let result = batcher.submit(submission, full).await;
+        presence.has_result = true;
+        let refused = match code(&result) {
             "SinkClosed" => Some("closed"),
             _ => refused,
         };
         if refused == refusal {
-            Ok(answer)
+            Ok(result)
         } else {
             Err(format!("refused for {refused:?}, and not {refusal:?}"))
         }
@@ -263,10 +263,10 @@ fn submit(
 }
 
 /// Checks that a caller got the destination's result for its own entry.
-fn check_answer(world: &World, entry: &Entry, answer: &Answer) -> Result<(), String> {
+fn check_result(world: &World, entry: &Entry, result: &Answer) -> Result<(), String> {
     let number = entry.number;
     let seen = world.seen.lock().unwrap();
-    match (seen.told.get(&number), code(answer)) {
+    match (seen.expected_codes.get(&number), code(result)) {
         (None, "BatchQueueFull") => {
             drop(seen);
             world.count("queue is full");
@@ -280,7 +280,7 @@ fn check_answer(world: &World, entry: &Entry, answer: &Answer) -> Result<(), Str
             return Err(format!("{number} is told {said} and not {told}"));
         }
         (Some(_), "Refused") => {
-            let text = answer.as_ref().unwrap_err().text();
+            let text = result.as_ref().unwrap_err().text();
             if text != number.to_string() {
                 return Err(format!("{number} got the answer of {text}"));
             }

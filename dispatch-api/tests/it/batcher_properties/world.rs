@@ -36,7 +36,7 @@ pub(crate) struct Seen {
     pub(crate) cancelled: HashSet<usize>,
     pub(crate) last_of_group: HashMap<usize, usize>,
     /// The result code that each entry's caller must get.
-    pub(crate) told: HashMap<usize, String>,
+    pub(crate) expected_codes: HashMap<usize, String>,
     pub(crate) faults: Vec<String>,
 }
 
@@ -53,7 +53,11 @@ pub(crate) struct Unanswered {
 
 impl Unanswered {
     /// Returns the first queue limit that this entry would exceed.
-    pub(crate) fn refuses(&self, entry: &Entry, settings: &BatchSettings) -> Option<QueueFull> {
+    pub(crate) fn exceeded_limit(
+        &self,
+        entry: &Entry,
+        settings: &BatchSettings,
+    ) -> Option<QueueFull> {
         let of_tenant = self.by_tenant.get(&entry.tenant).copied().unwrap_or(0);
         if self.entries == 0 {
             // An empty queue admits an entry of any size, which would otherwise never fit.
@@ -101,7 +105,7 @@ pub(crate) struct World {
     /// The admitted entries that have not been sent and still have a caller.
     pub(crate) waiting: Mutex<BTreeMap<usize, Entry>>,
     /// The oldest entry of a tenant that could leave, and how many requests left without it.
-    pub(crate) passed: Mutex<BTreeMap<usize, (usize, usize)>>,
+    pub(crate) skipped: Mutex<BTreeMap<usize, (usize, usize)>>,
     pub(crate) tenants: usize,
     pub(crate) is_closed: AtomicBool,
 }
@@ -217,8 +221,8 @@ impl World {
             *turns.entry(turn[0].tenant).or_default() += 1;
         }
         let most = turns.values().copied().max().unwrap_or(0);
-        let mut passed = self.passed.lock().unwrap();
-        let before = std::mem::take(&mut *passed);
+        let mut skipped = self.skipped.lock().unwrap();
+        let before = std::mem::take(&mut *skipped);
         for left in waiting.values() {
             // Only the first of a group can leave.
             if left.group.is_some_and(|group| !busy.insert(group)) {
@@ -228,7 +232,7 @@ impl World {
             if most > got + 1 {
                 faults.push(format!("tenant {} got {got}, another {most}", left.tenant));
             }
-            passed.entry(left.tenant).or_insert_with(|| {
+            skipped.entry(left.tenant).or_insert_with(|| {
                 let times = match before.get(&left.tenant) {
                     Some((number, times)) if *number == left.number && got == 0 => times + 1,
                     _ => 0,
@@ -263,7 +267,7 @@ impl World {
         }
     }
 
-    pub(crate) fn check_arrival_of_answer(&self, entries: &[Entry]) {
+    pub(crate) fn record_response(&self, entries: &[Entry]) {
         let mut seen = self.seen.lock().unwrap();
         seen.in_flight -= 1;
         for entry in entries {
@@ -285,14 +289,14 @@ impl BatchSender for Destination {
         let world = &self.0;
         world.check_departure(&entries, flush);
         sleep(Duration::from_millis(u64::from(world.roll(60)))).await;
-        world.check_arrival_of_answer(&entries);
-        let tell = |number: usize, said: &str| {
+        world.record_response(&entries);
+        let expect_code = |number: usize, code: &str| {
             world
                 .seen
                 .lock()
                 .unwrap()
-                .told
-                .insert(number, said.to_owned());
+                .expected_codes
+                .insert(number, code.to_owned());
         };
         match world.roll(12) {
             0 => {
@@ -300,7 +304,7 @@ impl BatchSender for Destination {
                 entries
                     .iter()
                     .map(|entry| {
-                        tell(entry.number, "Timeout");
+                        expect_code(entry.number, "Timeout");
                         Err(SinkError::transient(Outcome::Unknown, "Timeout", ""))
                     })
                     .collect()
@@ -308,7 +312,7 @@ impl BatchSender for Destination {
             1 => {
                 world.count("sender panics");
                 for entry in &entries {
-                    tell(entry.number, "SinkPanicked");
+                    expect_code(entry.number, "SinkPanicked");
                 }
                 // Bypass the panic hook, which would print thousands of traces.
                 std::panic::resume_unwind(Box::new("planned"));
@@ -317,7 +321,7 @@ impl BatchSender for Destination {
                 world.count("reply is cut");
                 let kept = world.roll(u32::try_from(entries.len()).unwrap()) as usize;
                 for (index, entry) in entries.iter().enumerate() {
-                    tell(
+                    expect_code(
                         entry.number,
                         if index < kept {
                             "ok"
@@ -328,7 +332,7 @@ impl BatchSender for Destination {
                 }
                 (0..kept).map(|_| Ok(Receipt::new())).collect()
             }
-            _ => self.reconcile(&entries, tell),
+            _ => self.reconcile(&entries, expect_code),
         }
     }
 
@@ -339,39 +343,43 @@ impl BatchSender for Destination {
 
 impl Destination {
     /// Builds a reply in random order, with missing, contradictory and unknown entries.
-    pub(crate) fn reconcile(&self, entries: &[Entry], tell: impl Fn(usize, &str)) -> Vec<Answer> {
+    pub(crate) fn reconcile(
+        &self,
+        entries: &[Entry],
+        expect_code: impl Fn(usize, &str),
+    ) -> Vec<Answer> {
         let world = &self.0;
         let mut reply = BatchReply::new(entries.len());
         let mut order: Vec<usize> = (0..entries.len()).collect();
         world.rng.lock().unwrap().shuffle(&mut order);
         for index in order {
             let number = entries[index].number;
-            let refused = || Err(SinkError::permanent("Refused", format!("{number}")));
+            let rejected = || Err(SinkError::permanent("Refused", format!("{number}")));
             match world.roll(20) {
                 0 => {
                     world.count("entry is missing");
-                    tell(number, "BatchEntryMissing");
+                    expect_code(number, "BatchEntryMissing");
                 }
                 1 => {
                     world.count("entry is in both lists");
-                    tell(number, "BatchEntryContradicted");
+                    expect_code(number, "BatchEntryContradicted");
                     reply.note(Some(index), Ok(Receipt::new()));
-                    reply.note(Some(index), refused());
+                    reply.note(Some(index), rejected());
                 }
                 2 => {
                     world.count("entry fails");
-                    tell(number, "Refused");
-                    reply.note(Some(index), refused());
+                    expect_code(number, "Refused");
+                    reply.note(Some(index), rejected());
                 }
                 3 => {
                     world.count("reply names a stranger");
-                    tell(number, "ok");
+                    expect_code(number, "ok");
                     reply.note(Some(index), Ok(Receipt::new()));
                     reply.note(Some(entries.len() + 3), Ok(Receipt::new()));
-                    reply.note(None, refused());
+                    reply.note(None, rejected());
                 }
                 _ => {
-                    tell(number, "ok");
+                    expect_code(number, "ok");
                     reply.note(Some(index), Ok(Receipt::new()));
                 }
             }

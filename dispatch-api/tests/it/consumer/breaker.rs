@@ -190,11 +190,11 @@ impl Case {
 
 /// One measurement of every case.
 #[derive(Default)]
-struct Figures(Vec<(u64, Case)>);
+struct Measurements(Vec<(u64, Case)>);
 
-impl Figures {
+impl Measurements {
     /// Prints a summary and the cases above `limit`, and returns their number.
-    fn above(mut self, limit: u64, name: &str) -> usize {
+    fn count_above(mut self, limit: u64, name: &str) -> usize {
         self.0.sort_by_key(|(value, _)| *value);
         let cases = self.0.len();
         let (median, max) = (self.0[cases / 2].0, self.0[cases - 1].0);
@@ -226,7 +226,7 @@ async fn without_the_breaker_an_outage_dead_letters_the_whole_queue() {
 #[tokio::test(start_paused = true)]
 async fn a_ten_minute_outage_dead_letters_at_most_one_percent_and_consuming_resumes_within_a_minute()
  {
-    let (mut dead, mut resumed) = (Figures::default(), Figures::default());
+    let (mut dead, mut resumed) = (Measurements::default(), Measurements::default());
     for case in cases() {
         let (outcome, seconds) = case.outage(MESSAGES, 10 * MINUTE).await;
         assert!(outcome.acked_after.len() > MESSAGES / 2, "{case:?}");
@@ -237,15 +237,15 @@ async fn a_ten_minute_outage_dead_letters_at_most_one_percent_and_consuming_resu
         resumed.0.push((seconds, case));
     }
     let misses = [
-        dead.above(10, "outage: dead letters"),
-        resumed.above(59, "outage: seconds to resume"),
+        dead.count_above(10, "outage: dead letters"),
+        resumed.count_above(59, "outage: seconds to resume"),
     ];
     assert_eq!(misses, [0, 0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn small_queues_and_several_consumers_lose_at_most_ten_messages_each_to_an_outage() {
-    let (mut dead, mut resumed) = (Figures::default(), Figures::default());
+    let (mut dead, mut resumed) = (Measurements::default(), Measurements::default());
     for case in cases().map(Case::sometimes_shared) {
         // The breaker needs five failed first deliveries after the last success. A small queue may
         // have none left if the outage interrupts its handlers, or if retries are immediate.
@@ -262,15 +262,15 @@ async fn small_queues_and_several_consumers_lose_at_most_ten_messages_each_to_an
         }
     }
     let misses = [
-        dead.above(10, "small and shared queues: dead letters per consumer"),
-        resumed.above(59, "small and shared queues: seconds to resume"),
+        dead.count_above(10, "small and shared queues: dead letters per consumer"),
+        resumed.count_above(59, "small and shared queues: seconds to resume"),
     ];
     assert_eq!(misses, [0, 0]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_success_during_an_outage_does_not_expose_the_held_messages() {
-    let mut dead = Figures::default();
+    let mut dead = Measurements::default();
     for case in cases() {
         let case = Case {
             delays_retries: true,
@@ -283,7 +283,10 @@ async fn one_success_during_an_outage_does_not_expose_the_held_messages() {
         let outcome = case.run(&arrivals, fails).await;
         dead.0.push((outcome.dead.len() as u64, case));
     }
-    assert_eq!(dead.above(10, "a success in an outage: dead letters"), 0);
+    assert_eq!(
+        dead.count_above(10, "a success in an outage: dead letters"),
+        0
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -303,7 +306,7 @@ async fn with_a_single_attempt_an_open_breaker_receives_only_probes() {
 
 #[tokio::test(start_paused = true)]
 async fn scattered_bad_messages_of_five_percent_do_not_open_it() {
-    let mut opened = Figures::default();
+    let mut opened = Measurements::default();
     for case in cases() {
         let mut bad = case.random().choose_multiple(0..MESSAGES, 50);
         bad.sort_unstable();
@@ -312,12 +315,12 @@ async fn scattered_bad_messages_of_five_percent_do_not_open_it() {
         assert_eq!(outcome.dead, expected, "{case:?}");
         opened.0.push((outcome.has_opened.into(), case));
     }
-    assert_eq!(opened.above(0, "5% bad: opened"), 0);
+    assert_eq!(opened.count_above(0, "5% bad: opened"), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn up_to_ninety_bad_messages_in_a_row_do_not_delay_the_good_ones_behind_them() {
-    let mut delay = Figures::default();
+    let mut delay = Measurements::default();
     for case in cases().map(Case::sometimes_shared) {
         let mut random = case.random();
         let first = random.usize(..100).saturating_sub(30);
@@ -325,12 +328,15 @@ async fn up_to_ninety_bad_messages_in_a_row_do_not_delay_the_good_ones_behind_th
         let bad = Vec::from_iter(first..first + length);
         delay.0.push((case.delay(&BACKLOG[..300], bad).await, case));
     }
-    assert_eq!(delay.above(5, "a row of bad messages: seconds of delay"), 0);
+    assert_eq!(
+        delay.count_above(5, "a row of bad messages: seconds of delay"),
+        0
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn bad_messages_do_not_delay_good_ones_that_arrive_minutes_later() {
-    let mut delay = Figures::default();
+    let mut delay = Measurements::default();
     for case in cases().map(Case::sometimes_shared) {
         // The attempts that the breaker has postponed compete with good messages for handlers.
         let case = Case {
@@ -348,30 +354,30 @@ async fn bad_messages_do_not_delay_good_ones_that_arrive_minutes_later() {
         let bad = Vec::from_iter(0..length);
         delay.0.push((case.delay(&arrivals, bad).await, case));
     }
-    assert_eq!(delay.above(5, "later arrivals: seconds of delay"), 0);
+    assert_eq!(delay.count_above(5, "later arrivals: seconds of delay"), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn good_messages_are_not_delayed_if_half_of_all_are_bad() {
-    let mut delay = Figures::default();
+    let mut delay = Measurements::default();
     for case in cases().map(Case::sometimes_shared) {
         let mut bad = case.random().choose_multiple(0..300, 150);
         bad.sort_unstable();
         delay.0.push((case.delay(&BACKLOG[..300], bad).await, case));
     }
-    assert_eq!(delay.above(5, "50% bad: seconds of delay"), 0);
+    assert_eq!(delay.count_above(5, "50% bad: seconds of delay"), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_longer_row_is_dead_lettered_and_delays_good_messages_by_about_the_limit() {
-    let mut delay = Figures::default();
+    let mut delay = Measurements::default();
     for case in cases() {
         let first = case.random().usize(..100).saturating_sub(30);
         let bad = Vec::from_iter(first..first + 200);
         delay.0.push((case.delay(&BACKLOG[..400], bad).await, case));
     }
     assert_eq!(
-        delay.above(16 * 60, "200 bad messages: seconds of delay"),
+        delay.count_above(16 * 60, "200 bad messages: seconds of delay"),
         0
     );
 }

@@ -14,7 +14,7 @@ use super::support::{SECOND, Scripted, Step, acks_after, run_until_empty, settin
 #[tokio::test(start_paused = true)]
 async fn a_panic_in_the_call_or_in_its_future_is_retried_later_and_harms_nobody() {
     let ids = ["call", "future", "fine"].map(|id| (id, None)).to_vec();
-    let subscription = Scripted::unordered([Step::Brings(ids)]);
+    let subscription = Scripted::unordered([Step::Returns(ids)]);
     let report = run_until_empty(&subscription, settings(3), |received: Received| {
         assert!(received.id() != "call", "a panic in the call");
         async move {
@@ -28,7 +28,7 @@ async fn a_panic_in_the_call_or_in_its_future_is_retried_later_and_harms_nobody(
         assert_eq!(is_later, id != "fine", "{id} {settlement:?}");
     }
     assert_eq!((report.retried, report.acked), (2, 1));
-    let told = subscription.record().told.clone();
+    let told = subscription.record().events.clone();
     assert!(told.contains(&"call panicked".to_owned()), "{told:?}");
     assert!(told.contains(&"future panicked".to_owned()), "{told:?}");
 }
@@ -59,7 +59,7 @@ async fn a_handler_that_panics_when_it_is_dropped_is_retried_and_frees_its_slot(
             assert!(std::thread::panicking(), "a panic in the end of a handler");
         }
     }
-    let steps = ["fragile", "a", "b"].map(|id| Step::Brings(vec![(id, None)]));
+    let steps = ["fragile", "a", "b"].map(|id| Step::Returns(vec![(id, None)]));
     let subscription = Scripted::unordered(steps);
     let mut settings = settings(1);
     settings.handler_timeout = SECOND;
@@ -76,13 +76,13 @@ async fn a_handler_that_panics_when_it_is_dropped_is_retried_and_frees_its_slot(
 
 #[tokio::test(start_paused = true)]
 async fn a_handler_that_takes_too_long_is_dropped_and_its_delivery_is_retried_later() {
-    let subscription = Scripted::unordered([Step::Brings(vec![("slow", None)])]);
+    let subscription = Scripted::unordered([Step::Returns(vec![("slow", None)])]);
     let mut settings = settings(1);
     settings.handler_timeout = 3 * SECOND;
     let report = run_until_empty(&subscription, settings, acks_after(100 * SECOND)).await;
     assert_eq!((report.retried, report.acked), (1, 0));
     let record = subscription.record();
-    assert_eq!(record.told, ["slow timed out", "slow retry_after ok"]);
+    assert_eq!(record.events, ["slow timed out", "slow retry_after ok"]);
     assert_eq!(record.receives[1].0 - record.receives[0].0, 3 * SECOND);
 }
 
@@ -114,7 +114,7 @@ async fn receives_that_fail_are_repeated_after_a_pause_that_grows_up_to_its_boun
     ];
     for (class, pauses) in cases {
         let failures = (0..7).map(|_| Step::Fails(SourceError::new(class, "Broken", "")));
-        let subscription = Scripted::unordered(failures.chain([Step::Brings(vec![("a", None)])]));
+        let subscription = Scripted::unordered(failures.chain([Step::Returns(vec![("a", None)])]));
         let mut settings = settings(1);
         settings.max_pause = 5 * SECOND;
         let report = run_until_empty(&subscription, settings, acks_after(Duration::ZERO)).await;
@@ -127,13 +127,13 @@ async fn receives_that_fail_are_repeated_after_a_pause_that_grows_up_to_its_boun
             .map(|pair| (pair[1].0 - pair[0].0).as_millis())
             .collect();
         assert_eq!(apart, pauses, "{class:?}");
-        let mut told: Vec<String> = (1..=7)
+        let mut events: Vec<String> = (1..=7)
             .zip(pauses)
             .map(|(in_a_row, pause)| format!("Broken {in_a_row} {pause}"))
             .collect();
-        told.push("recovered after 7".to_owned());
-        told.push("a ack ok".to_owned());
-        assert_eq!(record.told, told);
+        events.push("recovered after 7".to_owned());
+        events.push("a ack ok".to_owned());
+        assert_eq!(record.events, events);
     }
 }
 
@@ -143,16 +143,16 @@ async fn a_receive_that_succeeds_starts_the_pauses_anew() {
     let subscription = Scripted::unordered([
         fails(),
         fails(),
-        Step::Brings(vec![("a", None)]),
+        Step::Returns(vec![("a", None)]),
         fails(),
-        Step::Brings(vec![("b", None)]),
+        Step::Returns(vec![("b", None)]),
     ]);
     run_until_empty(&subscription, settings(1), acks_after(Duration::ZERO)).await;
-    let told = subscription.record().told.clone();
-    assert!(told.contains(&"Broken 1 200".to_owned()));
-    assert!(told.contains(&"Broken 2 400".to_owned()));
+    let events = subscription.record().events.clone();
+    assert!(events.contains(&"Broken 1 200".to_owned()));
+    assert!(events.contains(&"Broken 2 400".to_owned()));
     assert_eq!(
-        told.iter().filter(|line| *line == "Broken 1 200").count(),
+        events.iter().filter(|line| *line == "Broken 1 200").count(),
         2
     );
 }
@@ -187,7 +187,7 @@ async fn an_observer_that_panics_changes_nothing() {
     let ids = ["fine", "panics", "slow"].map(|id| (id, None)).to_vec();
     let subscription = Scripted::unordered([
         Step::Fails(SourceError::transient("Broken", "")),
-        Step::Brings(ids),
+        Step::Returns(ids),
     ]);
     let mut settings = settings(3);
     settings.until_empty = true;

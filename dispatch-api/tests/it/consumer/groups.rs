@@ -18,9 +18,9 @@ async fn a_held_head_with_more_of_its_group_in_hand_holds_no_other_group_up() {
         "G", "H", "I", "J", "K", "L", "M", "N", "O", "P", "Q", "R", "S", "T",
     ]
     .into_iter()
-    .map(|group| Step::Brings(vec![(group, Some(group))]))
+    .map(|group| Step::Returns(vec![(group, Some(group))]))
     .collect();
-    let subscription = Scripted::ordered(std::iter::once(Step::Brings(first)).chain(later));
+    let subscription = Scripted::ordered(std::iter::once(Step::Returns(first)).chain(later));
     run_until_empty(
         &subscription,
         settings(8),
@@ -34,21 +34,21 @@ async fn a_held_head_with_more_of_its_group_in_hand_holds_no_other_group_up() {
     )
     .await;
     let settled = subscription.settled(Settlement::Ack);
-    let (groups, of_a) = settled.split_at(19);
-    assert_eq!(of_a, ["a1", "a2", "a3"]);
+    let (groups, group_a) = settled.split_at(19);
+    assert_eq!(group_a, ["a1", "a2", "a3"]);
     assert_eq!(groups.len(), 19, "all of B to T were done while A was held");
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_of_a_group_is_handled_at_a_time_and_in_order_over_receives() {
     let subscription = Scripted::ordered([
-        Step::Brings(vec![("a1", A), ("b1", B), ("a2", A)]),
-        Step::Brings(vec![("a3", A)]),
-        Step::Brings(vec![("b2", B)]),
+        Step::Returns(vec![("a1", A), ("b1", B), ("a2", A)]),
+        Step::Returns(vec![("a3", A)]),
+        Step::Returns(vec![("b2", B)]),
     ]);
     let log = Log::default();
     run_until_empty(&subscription, settings(4), log.acks_after(SECOND)).await;
-    assert_eq!(log.get().most_running, 2);
+    assert_eq!(log.get().max_running, 2);
     let begun = &log.get().begun;
     for (group, expected) in [("a", vec!["a1", "a2", "a3"]), ("b", vec!["b1", "b2"])] {
         let of_group = begun.iter().filter(|id| id.starts_with(group));
@@ -60,26 +60,26 @@ async fn one_of_a_group_is_handled_at_a_time_and_in_order_over_receives() {
 async fn the_next_of_a_group_begins_after_the_settlement_and_within_the_bound_of_handlers() {
     let first = vec![("a1", Some("a")), ("a2", Some("a"))];
     let second = vec![("b1", Some("b")), ("c1", Some("c"))];
-    let subscription = Scripted::ordered([Step::Brings(first), Step::Brings(second)]);
-    subscription.settle_in(SECOND);
+    let subscription = Scripted::ordered([Step::Returns(first), Step::Returns(second)]);
+    subscription.set_settlement_latency(SECOND);
     let log = Log::default();
     let report = run_until_empty(&subscription, settings(2), log.acks_after(3 * SECOND)).await;
-    assert_eq!((report.acked, log.get().most_running), (4, 2));
+    assert_eq!((report.acked, log.get().max_running), (4, 2));
     assert_eq!(log.get().begun, ["a1", "b1", "a2", "c1"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_subscription_that_is_not_ordered_handles_a_group_in_parallel() {
-    let subscription = Scripted::unordered([Step::Brings(vec![("a1", A), ("a2", A)])]);
+    let subscription = Scripted::unordered([Step::Returns(vec![("a1", A), ("a2", A)])]);
     let log = Log::default();
     run_until_empty(&subscription, settings(2), log.acks_after(SECOND)).await;
-    assert_eq!(log.get().most_running, 2);
+    assert_eq!(log.get().max_running, 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn on_a_retry_the_rest_of_the_group_goes_back_unhandled_and_other_groups_do_not() {
-    for answer in [Settlement::Retry, Settlement::RetryAfter(SECOND)] {
-        let subscription = Scripted::ordered([Step::Brings(vec![
+    for retry in [Settlement::Retry, Settlement::RetryAfter(SECOND)] {
+        let subscription = Scripted::ordered([Step::Returns(vec![
             ("a1", A),
             ("a2", A),
             ("b1", B),
@@ -87,17 +87,17 @@ async fn on_a_retry_the_rest_of_the_group_goes_back_unhandled_and_other_groups_d
             ("b2", B),
         ])]);
         let log = Log::default();
-        let answers = log.handler(Duration::ZERO, move |received| match received.id() {
-            "a1" => answer,
+        let handler = log.handler(Duration::ZERO, move |received| match received.id() {
+            "a1" => retry,
             _ => Settlement::Ack,
         });
-        let report = run_until_empty(&subscription, settings(5), answers).await;
+        let report = run_until_empty(&subscription, settings(5), handler).await;
         assert_eq!(log.get().begun, ["a1", "b1", "b2"]);
         let settled = subscription.record().settled.clone();
         let first = settled.iter().find(|(id, _)| id.starts_with('a'));
         assert_eq!(
             first,
-            Some(&("a1".to_owned(), answer)),
+            Some(&("a1".to_owned(), retry)),
             "the head goes first"
         );
         let back = subscription.settled(Settlement::Retry);
@@ -113,9 +113,9 @@ async fn on_a_retry_the_rest_of_the_group_goes_back_unhandled_and_other_groups_d
 #[tokio::test(start_paused = true)]
 async fn a_message_that_is_back_before_its_answer_is_a_new_beginning_of_its_group() {
     let subscription = Scripted::ordered([
-        Step::Brings(vec![("a1", A), ("a2", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
         // The broker redelivers the first message before the response to its retry arrives.
-        Step::Brings(vec![("a1", A), ("a2", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
     ]);
     let (begun, report) = retry_a1_once(&subscription).await;
     assert_eq!(begun, ["a1", "a1", "a2"]);
@@ -126,8 +126,8 @@ async fn a_message_that_is_back_before_its_answer_is_a_new_beginning_of_its_grou
 async fn what_a_later_receive_brings_of_a_locked_group_is_a_new_beginning() {
     // The first message had no attempt left, so the broker removed it and continued with the group.
     let subscription = Scripted::ordered([
-        Step::Brings(vec![("a1", A), ("a2", A)]),
-        Step::Brings(vec![("a3", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
+        Step::Returns(vec![("a3", A)]),
     ]);
     let (begun, report) = retry_a1_once(&subscription).await;
     assert_eq!(begun, ["a1", "a3"]);
@@ -155,27 +155,27 @@ async fn retry_a1_once(subscription: &Scripted) -> (Vec<String>, ConsumerReport)
 #[tokio::test(start_paused = true)]
 async fn what_later_receives_brought_of_a_group_goes_back_with_the_rest_of_it() {
     let subscription = Scripted::log([
-        Step::Brings(vec![("a1", A), ("a2", A)]),
-        Step::Brings(vec![("a3", A), ("b1", B)]),
-        Step::BringsAfter(3 * SECOND, vec![("a1", A), ("a2", A), ("a3", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
+        Step::Returns(vec![("a3", A), ("b1", B)]),
+        Step::ReturnsAfter(3 * SECOND, vec![("a1", A), ("a2", A), ("a3", A)]),
     ]);
     let (begun, report) = retry_a1_once(&subscription).await;
-    let of_a: Vec<&String> = begun.iter().filter(|id| *id != "b1").collect();
+    let group_a: Vec<&String> = begun.iter().filter(|id| *id != "b1").collect();
     // The third receive started before the release, and begins with the first released message.
-    assert_eq!(of_a, ["a1", "a1", "a2", "a3"]);
+    assert_eq!(group_a, ["a1", "a1", "a2", "a3"]);
     assert_eq!((report.acked, report.retried, report.given_back), (4, 1, 2));
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_comes_of_a_group_before_all_of_it_is_back_goes_back_too() {
     let subscription = Scripted::log([
-        Step::Brings(vec![("a1", A), ("a2", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
         // This receive is open during the release, and returns later messages of the group.
-        Step::BringsAfter(2 * SECOND, vec![("a3", A), ("a4", A)]),
-        Step::Brings(vec![("a1", A), ("a2", A)]),
-        Step::Brings(vec![("a3", A), ("a4", A)]),
+        Step::ReturnsAfter(2 * SECOND, vec![("a3", A), ("a4", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
+        Step::Returns(vec![("a3", A), ("a4", A)]),
     ]);
-    subscription.settle_in(SECOND / 4);
+    subscription.set_settlement_latency(SECOND / 4);
     let (begun, report) = retry_a1_once(&subscription).await;
     assert_eq!(begun, ["a1", "a1", "a2", "a3", "a4"]);
     assert_eq!((report.acked, report.retried, report.given_back), (4, 1, 3));
@@ -185,13 +185,13 @@ async fn what_comes_of_a_group_before_all_of_it_is_back_goes_back_too() {
 async fn a_group_that_is_back_begins_with_whatever_the_next_receive_brings() {
     // A retry can be a copy, with an id of its own.
     let subscription = Scripted::log([
-        Step::Brings(vec![("a1", A), ("a2", A)]),
-        Step::BringsAfter(2 * SECOND, vec![("b1", B)]),
-        Step::Brings(vec![("a2", A), ("a1 as a copy", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
+        Step::ReturnsAfter(2 * SECOND, vec![("b1", B)]),
+        Step::Returns(vec![("a2", A), ("a1 as a copy", A)]),
     ]);
     let (begun, report) = retry_a1_once(&subscription).await;
-    let of_a: Vec<&String> = begun.iter().filter(|id| *id != "b1").collect();
-    assert_eq!(of_a, ["a1", "a2", "a1 as a copy"]);
+    let group_a: Vec<&String> = begun.iter().filter(|id| *id != "b1").collect();
+    assert_eq!(group_a, ["a1", "a2", "a1 as a copy"]);
     assert_eq!((report.acked, report.retried, report.given_back), (3, 1, 1));
 }
 
@@ -199,8 +199,9 @@ async fn a_group_that_is_back_begins_with_whatever_the_next_receive_brings() {
 async fn a_head_whose_settlement_fails_takes_the_rest_of_its_group_back() {
     let error = || SourceError::new(ErrorClass::Transient, "Timeout", "no answer");
     for failure in [SettleError::Lost(None), SettleError::Unknown(error())] {
-        let subscription = Scripted::ordered([Step::Brings(vec![("a1", A), ("a2", A), ("b1", B)])]);
-        subscription.fail_settling("a1", failure);
+        let subscription =
+            Scripted::ordered([Step::Returns(vec![("a1", A), ("a2", A), ("b1", B)])]);
+        subscription.fail_next_settlement("a1", failure);
         let log = Log::default();
         let handler = log.acks_after(Duration::ZERO);
         let report = run_until_empty(&subscription, settings(3), handler).await;
@@ -216,7 +217,7 @@ async fn a_head_whose_settlement_fails_takes_the_rest_of_its_group_back() {
 
 #[tokio::test(start_paused = true)]
 async fn after_a_drop_the_group_goes_on() {
-    let subscription = Scripted::ordered([Step::Brings(vec![("a1", A), ("a2", A)])]);
+    let subscription = Scripted::ordered([Step::Returns(vec![("a1", A), ("a2", A)])]);
     let report = run_until_empty(
         &subscription,
         settings(2),
@@ -233,7 +234,7 @@ async fn after_a_drop_the_group_goes_on() {
 
 #[tokio::test(start_paused = true)]
 async fn a_source_that_goes_on_with_a_held_group_is_bounded() {
-    let steps = (0..200).map(|_| Step::Brings(vec![("a", A)]));
+    let steps = (0..200).map(|_| Step::Returns(vec![("a", A)]));
     let subscription = Scripted::ordered(steps);
     let (stop, running) =
         super::support::start(&subscription, settings(2), acks_after(250 * SECOND));

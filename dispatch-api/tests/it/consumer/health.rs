@@ -16,9 +16,9 @@ async fn changes(mut settings: ConsumerSettings, words: &str) -> Vec<ConsumerHea
     let subscription = Scripted::unordered([]);
     for (number, word) in words.split_whitespace().enumerate() {
         let id = &*format!("{word} {number}").leak();
-        subscription.push(Step::BringsAfter(SECOND, vec![(id, None)]));
+        subscription.push(Step::ReturnsAfter(SECOND, vec![(id, None)]));
         if word.ends_with('!') {
-            subscription.fail_settling(id, SettleError::Lost(None));
+            subscription.fail_next_settlement(id, SettleError::Lost(None));
         }
     }
     let handler = |received: Received| async move {

@@ -10,8 +10,8 @@ use super::support::{Log, SECOND, Scripted, Step, settings, start};
 const DELAY: Duration = Duration::from_secs(100);
 
 /// Opens the breaker: the first four are settled, and the fifth is held.
-fn opening() -> Step {
-    Step::Brings(["1", "2", "3", "4", "5"].map(|id| (id, None)).to_vec())
+fn opening_step() -> Step {
+    Step::Returns(["1", "2", "3", "4", "5"].map(|id| (id, None)).to_vec())
 }
 
 fn fails_unless_good(received: &Received) -> Settlement {
@@ -24,20 +24,20 @@ fn fails_unless_good(received: &Received) -> Settlement {
 }
 
 /// Returns the settlements after the first four, with their delays in seconds.
-fn later(subscription: &Scripted) -> Vec<String> {
-    let shown = |(id, settlement): &(String, Settlement)| match settlement {
+fn later_settlements(subscription: &Scripted) -> Vec<String> {
+    let describe = |(id, settlement): &(String, Settlement)| match settlement {
         Settlement::RetryAfter(delay) => format!("{id} after {}", delay.as_secs()),
         _ => id.clone(),
     };
     let settled = &subscription.record().settled;
-    settled[4..].iter().map(shown).collect()
+    settled[4..].iter().map(describe).collect()
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_success_the_limit_or_a_stop_settles_them_less_the_time_that_they_have_waited() {
     for ending in ["success", "limit", "stop"] {
         let more = ["6", "7", "last", "exempt"].map(|id| (id, None));
-        let subscription = Scripted::unordered([opening(), Step::Brings(more.to_vec())]);
+        let subscription = Scripted::unordered([opening_step(), Step::Returns(more.to_vec())]);
         let mut settings = settings(1).with_breaker();
         if ending == "limit" {
             settings.breaker_limit = 5 * SECOND;
@@ -46,11 +46,11 @@ async fn a_success_the_limit_or_a_stop_settles_them_less_the_time_that_they_have
         let (stop, _running) = start(&subscription, settings, handler);
         sleep(4 * SECOND).await;
         let mut expected = vec!["last after 100", "exempt after 100", "5 after 98"];
-        assert_eq!(later(&subscription), expected);
+        assert_eq!(later_settlements(&subscription), expected);
         sleep(SECOND).await;
         match ending {
             "success" => {
-                subscription.push(Step::Brings(vec![("good", None)]));
+                subscription.push(Step::Returns(vec![("good", None)]));
                 expected.push("good");
             }
             "stop" => stop.by(Instant::now() + 30 * SECOND),
@@ -58,20 +58,21 @@ async fn a_success_the_limit_or_a_stop_settles_them_less_the_time_that_they_have
         }
         sleep(SECOND / 2).await;
         expected.extend(["6 after 95", "7 after 95"]);
-        assert_eq!(later(&subscription), expected, "{ending}");
+        assert_eq!(later_settlements(&subscription), expected, "{ending}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn receiving_stops_at_a_hundred_and_each_probe_makes_room_for_one() {
-    let subscription = Scripted::unordered([opening(), Step::Brings(vec![("bad", None); 500])]);
+    let subscription =
+        Scripted::unordered([opening_step(), Step::Returns(vec![("bad", None); 500])]);
     let log = Log::default();
     let handler = log.handler(Duration::ZERO, fails_unless_good);
     let _running = start(&subscription, settings(1).with_breaker(), handler);
     for (seconds, probes) in [(1, 0), (2, 1), (4, 2), (8, 3)] {
         sleep(seconds * SECOND).await;
         assert_eq!(log.get().begun.len(), 4 + 100 + probes);
-        assert_eq!(later(&subscription).len(), probes);
+        assert_eq!(later_settlements(&subscription).len(), probes);
     }
 }
 
@@ -80,9 +81,9 @@ async fn a_held_delivery_blocks_its_group_but_no_handler() {
     let (a, b) = (Some("A"), Some("B"));
     let steps = || {
         [
-            opening(),
-            Step::BringsAfter(SECOND / 4, vec![("bad", a), ("behind", a)]),
-            Step::BringsAfter(SECOND / 4, vec![("other", b)]),
+            opening_step(),
+            Step::ReturnsAfter(SECOND / 4, vec![("bad", a), ("behind", a)]),
+            Step::ReturnsAfter(SECOND / 4, vec![("other", b)]),
         ]
     };
     for (subscription, released) in [(Scripted::ordered(steps()), 1), (Scripted::log(steps()), 0)] {
@@ -100,17 +101,18 @@ async fn a_held_delivery_blocks_its_group_but_no_handler() {
 
 #[tokio::test(start_paused = true)]
 async fn probes_that_go_to_other_consumers_double_until_one_returns() {
-    let subscription = Scripted::unordered([opening(), Step::Brings(vec![("bad", None); 50])]);
+    let subscription =
+        Scripted::unordered([opening_step(), Step::Returns(vec![("bad", None); 50])]);
     let handler = Log::default().handler(Duration::ZERO, fails_unless_good);
     let _running = start(&subscription, settings(1).with_breaker(), handler);
     sleep(SECOND).await;
     for (seconds, settled) in [(2, 1), (4, 3), (8, 7)] {
         sleep(seconds * SECOND).await;
-        assert_eq!(later(&subscription).len(), settled);
+        assert_eq!(later_settlements(&subscription).len(), settled);
     }
-    subscription.push(Step::Brings(vec![("bad", None)]));
+    subscription.push(Step::Returns(vec![("bad", None)]));
     sleep(16 * SECOND).await;
-    assert_eq!(later(&subscription).len(), 8);
+    assert_eq!(later_settlements(&subscription).len(), 8);
 }
 
 #[tokio::test(start_paused = true)]
@@ -118,7 +120,7 @@ async fn after_five_last_attempts_only_probes_are_received() {
     let last = [
         "last 1", "last 2", "last 3", "last 4", "last 5", "last 6", "last 7",
     ];
-    let subscription = Scripted::unordered([Step::Brings(last.map(|id| (id, None)).to_vec())]);
+    let subscription = Scripted::unordered([Step::Returns(last.map(|id| (id, None)).to_vec())]);
     let log = Log::default();
     let handler = log.handler(Duration::ZERO, fails_unless_good);
     let _running = start(&subscription, settings(1).with_breaker(), handler);
@@ -130,12 +132,16 @@ async fn after_five_last_attempts_only_probes_are_received() {
 
 #[tokio::test(start_paused = true)]
 async fn deliveries_whose_leases_are_lost_use_up_no_probe() {
-    let subscription = Scripted::unordered([opening(), Step::Brings(vec![("lost", None); 20])]);
+    let subscription =
+        Scripted::unordered([opening_step(), Step::Returns(vec![("lost", None); 20])]);
     let handler = Log::default().handler(Duration::ZERO, fails_unless_good);
     let _running = start(&subscription, settings(1).with_breaker(), handler);
     sleep(SECOND).await;
     subscription.lose_leases();
-    subscription.push(Step::Brings(vec![("redelivered", None)]));
+    subscription.push(Step::Returns(vec![("redelivered", None)]));
     sleep(2 * SECOND).await;
-    assert_eq!(later(&subscription)[21..], ["redelivered after 99"]);
+    assert_eq!(
+        later_settlements(&subscription)[21..],
+        ["redelivered after 99"]
+    );
 }

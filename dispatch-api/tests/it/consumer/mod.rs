@@ -25,10 +25,10 @@ use self::support::{Log, SECOND, Scripted, Step, acks_after, run_until_empty, se
 async fn the_bound_of_handlers_is_reached_and_never_passed() {
     let first = ["a", "b", "c"].map(|id| (id, None)).to_vec();
     let second = ["d", "e", "f"].map(|id| (id, None)).to_vec();
-    let subscription = Scripted::unordered([Step::Brings(first), Step::Brings(second)]);
+    let subscription = Scripted::unordered([Step::Returns(first), Step::Returns(second)]);
     let log = Log::default();
     let report = run_until_empty(&subscription, settings(3), log.acks_after(SECOND)).await;
-    assert_eq!(log.get().most_running, 3);
+    assert_eq!(log.get().max_running, 3);
     assert_eq!((report.received, report.acked), (6, 6));
     assert!(report.is_complete());
 }
@@ -36,22 +36,22 @@ async fn the_bound_of_handlers_is_reached_and_never_passed() {
 #[tokio::test(start_paused = true)]
 async fn no_more_is_asked_for_than_there_is_room_for() {
     let subscription = Scripted::unordered([
-        Step::Brings(vec![("a", None), ("b", None)]),
-        Step::Brings(vec![("c", None)]),
+        Step::Returns(vec![("a", None), ("b", None)]),
+        Step::Returns(vec![("c", None)]),
     ]);
     run_until_empty(&subscription, settings(4), acks_after(SECOND)).await;
-    let asked: Vec<usize> = subscription
+    let requested: Vec<usize> = subscription
         .record()
         .receives
         .iter()
         .map(|(_, n)| *n)
         .collect();
-    assert_eq!(asked[..3], [4, 2, 1]);
+    assert_eq!(requested[..3], [4, 2, 1]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_received_while_every_handler_runs() {
-    let subscription = Scripted::unordered([Step::Brings(vec![("a", None), ("b", None)])]);
+    let subscription = Scripted::unordered([Step::Returns(vec![("a", None), ("b", None)])]);
     run_until_empty(&subscription, settings(2), acks_after(100 * SECOND)).await;
     let record = subscription.record();
     let waited = record.receives[1].0 - record.receives[0].0;
@@ -60,8 +60,8 @@ async fn nothing_is_received_while_every_handler_runs() {
 
 #[tokio::test(start_paused = true)]
 async fn a_settlement_takes_no_handlers_place() {
-    let subscription = Scripted::unordered([Step::Brings(vec![("a", None), ("b", None)])]);
-    subscription.settle_in(100 * SECOND);
+    let subscription = Scripted::unordered([Step::Returns(vec![("a", None), ("b", None)])]);
+    subscription.set_settlement_latency(100 * SECOND);
     let report = run_until_empty(&subscription, settings(1), acks_after(SECOND)).await;
     assert_eq!(report.acked, 2);
     let record = subscription.record();
@@ -73,21 +73,21 @@ async fn a_settlement_takes_no_handlers_place() {
 #[tokio::test(start_paused = true)]
 async fn a_slow_source_has_ten_deliveries_to_settle_for_each_handler_and_no_more() {
     let messages: Vec<(&str, Option<&str>)> = (0..30).map(|_| ("m", None)).collect();
-    let subscription = Scripted::unordered([Step::Brings(messages)]);
-    subscription.settle_in(100 * SECOND);
+    let subscription = Scripted::unordered([Step::Returns(messages)]);
+    subscription.set_settlement_latency(100 * SECOND);
     let handler = acks_after(Duration::ZERO);
     let report = run_until_empty(&subscription, settings(2), handler).await;
     assert_eq!(report.acked, 30);
     let record = subscription.record();
     let began = record.receives[0].0;
     let first = record.receives.iter().filter(|(at, _)| *at == began);
-    assert_eq!(first.map(|(_, asked)| asked).sum::<usize>(), 20);
+    assert_eq!(first.map(|(_, requested)| requested).sum::<usize>(), 20);
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_slow_handler_holds_nobody_else_up() {
-    let steps = ["b", "c", "d", "e"].map(|id| Step::Brings(vec![(id, None)]));
-    let first = Step::Brings(vec![("slow", None)]);
+    let steps = ["b", "c", "d", "e"].map(|id| Step::Returns(vec![(id, None)]));
+    let first = Step::Returns(vec![("slow", None)]);
     let subscription = Scripted::unordered(std::iter::once(first).chain(steps));
     run_until_empty(
         &subscription,
@@ -107,7 +107,7 @@ async fn one_slow_handler_holds_nobody_else_up() {
 #[tokio::test(start_paused = true)]
 async fn every_answer_of_a_handler_becomes_that_settlement() {
     let ids = ["ack", "retry", "after", "drop"].map(|id| (id, None));
-    let subscription = Scripted::unordered([Step::Brings(ids.to_vec())]);
+    let subscription = Scripted::unordered([Step::Returns(ids.to_vec())]);
     let report = run_until_empty(
         &subscription,
         settings(4),
@@ -137,9 +137,9 @@ async fn every_answer_of_a_handler_becomes_that_settlement() {
 #[tokio::test(start_paused = true)]
 async fn until_empty_ends_after_an_empty_receive_with_nothing_in_hand() {
     let subscription = Scripted::unordered([
-        Step::Brings(vec![("a", None)]),
-        Step::Brings(Vec::new()),
-        Step::Brings(vec![("b", None)]),
+        Step::Returns(vec![("a", None)]),
+        Step::Returns(Vec::new()),
+        Step::Returns(vec![("b", None)]),
     ]);
     // The first empty receive comes while "a" is in hand.
     let report = run_until_empty(
@@ -155,10 +155,10 @@ async fn until_empty_ends_after_an_empty_receive_with_nothing_in_hand() {
 #[tokio::test(start_paused = true)]
 async fn only_a_receive_that_began_after_the_last_settlement_shows_that_nothing_is_left() {
     let subscription = Scripted::unordered([
-        Step::Brings(vec![("a", None)]),
+        Step::Returns(vec![("a", None)]),
         // Open while "a" is retried.
-        Step::BringsAfter(3 * SECOND, Vec::new()),
-        Step::Brings(vec![("a", None)]),
+        Step::ReturnsAfter(3 * SECOND, Vec::new()),
+        Step::Returns(vec![("a", None)]),
     ]);
     let report = run_until_empty(&subscription, settings(2), |_: Received| async {
         sleep(SECOND).await;
@@ -171,20 +171,20 @@ async fn only_a_receive_that_began_after_the_last_settlement_shows_that_nothing_
 #[tokio::test(start_paused = true)]
 async fn until_empty_waits_for_pauses_of_a_minute_and_names_longer_ones() {
     for (pause, received, postponed) in [(60, 2, 1), (61, 1, 1)] {
-        let subscription = Scripted::unordered([Step::Brings(vec![("a", None)])]);
+        let subscription = Scripted::unordered([Step::Returns(vec![("a", None)])]);
         let returning = tokio::spawn({
             let subscription = subscription.clone();
             async move {
                 sleep(Duration::from_secs(pause)).await;
-                subscription.push(Step::Brings(vec![("a", None)]));
+                subscription.push(Step::Returns(vec![("a", None)]));
             }
         });
-        let asked = Arc::new(Mutex::new(vec![
+        let requested = Arc::new(Mutex::new(vec![
             Duration::from_secs(3_600),
             Duration::from_secs(pause),
         ]));
         let report = run_until_empty(&subscription, settings(2), move |_: Received| {
-            let pause = asked.lock().unwrap().pop().unwrap();
+            let pause = requested.lock().unwrap().pop().unwrap();
             async move { Settlement::RetryAfter(pause) }
         })
         .await;
@@ -196,7 +196,7 @@ async fn until_empty_waits_for_pauses_of_a_minute_and_names_longer_ones() {
 #[tokio::test(start_paused = true)]
 async fn a_last_attempt_is_a_dead_letter_unless_a_log_releases_it() {
     let steps = || {
-        [Step::Brings(vec![
+        [Step::Returns(vec![
             ("last 1", Some("A")),
             ("last 2", Some("A")),
         ])]
@@ -215,9 +215,9 @@ async fn a_last_attempt_is_a_dead_letter_unless_a_log_releases_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_source_that_answers_at_once_with_nothing_is_not_asked_all_the_time() {
-    let empty = || Step::Brings(Vec::new());
+    let empty = || Step::Returns(Vec::new());
     let subscription = Scripted::unordered([
-        Step::Brings(vec![("a", None)]),
+        Step::Returns(vec![("a", None)]),
         empty(),
         empty(),
         empty(),

@@ -29,9 +29,9 @@ struct Broker {
 #[derive(Default)]
 struct State {
     /// The remaining messages of each group, in order.
-    left: Vec<Vec<u32>>,
+    remaining: Vec<Vec<u32>>,
     /// The messages of each group that are in flight, in order.
-    out: Vec<Vec<u32>>,
+    in_flight: Vec<Vec<u32>>,
     /// How often each delivery was settled, by its number.
     settled: HashMap<u64, u32>,
     delivered: u64,
@@ -50,15 +50,15 @@ impl std::fmt::Debug for Broker {
 impl Broker {
     fn new(seed: u64, groups: usize) -> Arc<Self> {
         let mut random = fastrand::Rng::with_seed(seed);
-        let mut left = vec![Vec::new(); groups];
+        let mut remaining = vec![Vec::new(); groups];
         for message in 0..MESSAGES {
-            left[random.usize(..groups)].push(message);
+            remaining[random.usize(..groups)].push(message);
         }
         Arc::new(Self {
             random: Mutex::new(random),
             state: Mutex::new(State {
-                left,
-                out: vec![Vec::new(); groups],
+                remaining,
+                in_flight: vec![Vec::new(); groups],
                 acked: vec![Vec::new(); groups],
                 ..State::default()
             }),
@@ -79,10 +79,10 @@ impl Observer for Broker {
 }
 
 #[derive(Clone, Debug)]
-struct Subscribed(Arc<Broker>, Option<NonZeroUsize>);
+struct BrokerSubscription(Arc<Broker>, Option<NonZeroUsize>);
 
 #[derive(Debug)]
-struct Drawn {
+struct BrokerDelivery {
     broker: Arc<Broker>,
     number: u64,
     message: u32,
@@ -91,7 +91,7 @@ struct Drawn {
 }
 
 #[async_trait]
-impl Subscription for Subscribed {
+impl Subscription for BrokerSubscription {
     async fn receive(&self, max: NonZeroUsize) -> Result<Vec<Box<dyn Delivery>>, SourceError> {
         sleep(Duration::from_millis(self.0.draw(300))).await;
         if self.0.draw(8) == 0 {
@@ -99,21 +99,21 @@ impl Subscription for Subscribed {
         }
         let mut state = self.0.state.lock().unwrap();
         let mut deliveries: Vec<Box<dyn Delivery>> = Vec::new();
-        let groups = state.left.len();
+        let groups = state.remaining.len();
         let first = usize::try_from(self.0.draw(groups as u64)).unwrap();
         for group in (0..groups).map(|offset| (first + offset) % groups) {
-            if !state.out[group].is_empty() {
+            if !state.in_flight[group].is_empty() {
                 continue;
             }
             let room = max.get() - deliveries.len();
-            let taken: Vec<u32> = state.left[group].iter().copied().take(room).collect();
+            let taken: Vec<u32> = state.remaining[group].iter().copied().take(room).collect();
             for message in taken {
-                state.out[group].push(message);
+                state.in_flight[group].push(message);
                 state.delivered += 1;
                 let number = state.delivered;
                 let received = Received::new(message.to_string(), "", Lease::unlimited())
                     .with_group(Some(group.to_string()));
-                deliveries.push(Box::new(Drawn {
+                deliveries.push(Box::new(BrokerDelivery {
                     broker: Arc::clone(&self.0),
                     number,
                     message,
@@ -141,7 +141,7 @@ impl Subscription for Subscribed {
 }
 
 #[async_trait]
-impl Delivery for Drawn {
+impl Delivery for BrokerDelivery {
     fn received(&self) -> &Received {
         &self.received
     }
@@ -152,14 +152,14 @@ impl Delivery for Drawn {
         let mut state = self.broker.state.lock().unwrap();
         *state.settled.entry(self.number).or_default() += 1;
         let message = self.message;
-        state.out[self.group].retain(|out| *out != message);
+        state.in_flight[self.group].retain(|in_flight| *in_flight != message);
         // A settlement with an unknown outcome may have taken effect. In this broker it never has.
         if !settlement.brings_it_back() && !is_unknown {
-            if state.left[self.group].first() != Some(&message) {
+            if state.remaining[self.group].first() != Some(&message) {
                 let fault = format!("{message} was settled before one that stands before it");
                 state.faults.push(fault);
             }
-            state.left[self.group].retain(|left| *left != message);
+            state.remaining[self.group].retain(|remaining| *remaining != message);
             state.acked[self.group].push(message);
         }
         match is_unknown {
@@ -195,7 +195,7 @@ async fn random_lives_settle_every_delivery_once_and_keep_the_order() {
                     broker.state.lock().unwrap().faults.push(fault);
                 }
                 async move {
-                    let ended = Ended(running, group);
+                    let ended = RunningGuard(running, group);
                     sleep(Duration::from_millis(broker.draw(400))).await;
                     drop(ended);
                     if broker.draw(10) == 0 {
@@ -229,7 +229,7 @@ async fn random_lives_settle_every_delivery_once_and_keep_the_order() {
             stop.by(Instant::now() + Duration::from_millis(random.u64(..1_000)));
         };
         let consumer = Consumer::new(settings).with_observer(Arc::clone(&broker) as _);
-        let subscribed = Arc::new(Subscribed(Arc::clone(&broker), max_receive));
+        let subscribed = Arc::new(BrokerSubscription(Arc::clone(&broker), max_receive));
         let run = consumer.run(subscribed, handler, stop.clone());
         let (report, ()) = tokio::join!(run, stopping);
         let state = broker.state.lock().unwrap();
@@ -241,18 +241,18 @@ async fn random_lives_settle_every_delivery_once_and_keep_the_order() {
         // A receive that was dropped at the deadline may have taken messages that the consumer
         // never got.
         assert_eq!(state.settled.len() as u64, report.received, "seed {seed}");
-        let told = report.acked
+        let reported = report.acked
             + report.retried
             + report.dropped
             + report.given_back
             + report.abandoned
             + report.unsettled;
-        assert_eq!(told, report.received, "seed {seed}: {report:?}");
+        assert_eq!(reported, report.received, "seed {seed}: {report:?}");
         for acked in &state.acked {
             assert!(acked.is_sorted(), "seed {seed}: {acked:?}");
         }
         assert!(
-            !runs_to_the_end || state.left.iter().all(Vec::is_empty),
+            !runs_to_the_end || state.remaining.iter().all(Vec::is_empty),
             "seed {seed}"
         );
         openings += state.openings;
@@ -261,9 +261,9 @@ async fn random_lives_settle_every_delivery_once_and_keep_the_order() {
 }
 
 /// Decrements a group's count of running handlers when a handler ends or is cancelled.
-struct Ended(Arc<Mutex<HashMap<String, u32>>>, String);
+struct RunningGuard(Arc<Mutex<HashMap<String, u32>>>, String);
 
-impl Drop for Ended {
+impl Drop for RunningGuard {
     fn drop(&mut self) {
         *self.0.lock().unwrap().get_mut(&self.1).unwrap() -= 1;
     }

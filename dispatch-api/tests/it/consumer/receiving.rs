@@ -18,7 +18,7 @@ fn messages(count: usize) -> Vec<(&'static str, Option<&'static str>)> {
 
 /// Responses of these sizes, each after a second.
 fn responses(sizes: impl IntoIterator<Item = usize>) -> impl Iterator<Item = Step> {
-    let response = |size| Step::BringsAfter(SECOND, messages(size));
+    let response = |size| Step::ReturnsAfter(SECOND, messages(size));
     sizes.into_iter().map(response)
 }
 
@@ -82,7 +82,7 @@ async fn a_source_that_declares_no_limit_has_one_receive() {
 #[tokio::test(start_paused = true)]
 async fn a_free_handler_waits_for_others_for_an_eighth_of_its_run() {
     let first = ["800", "850", "1600"].map(|millis| (millis, None));
-    let steps = [Step::Brings(first.to_vec()), Step::Hangs];
+    let steps = [Step::Returns(first.to_vec()), Step::Hangs];
     let subscription = Scripted::batches_of_ten(steps);
     let _running = start(
         &subscription,
@@ -118,8 +118,8 @@ fn timed(starts: &Arc<Mutex<Vec<Instant>>>, first: Duration) -> impl Handler + u
 
 #[tokio::test(start_paused = true)]
 async fn handlers_start_at_the_rate_limit_and_never_exceed_its_burst() {
-    let backlog = || [Step::Brings(messages(100))];
-    let after_a_long_poll = || [Step::BringsAfter(19 * SECOND, messages(1))].into_iter();
+    let backlog = || [Step::Returns(messages(100))];
+    let after_a_long_poll = || [Step::ReturnsAfter(19 * SECOND, messages(1))].into_iter();
     for burst in [1, 5, 30] {
         for (subscription, first) in [
             (Scripted::unordered(backlog()), 0),
@@ -130,7 +130,7 @@ async fn handlers_start_at_the_rate_limit_and_never_exceed_its_burst() {
             ),
             // The group's messages accumulate behind its slow first one.
             (
-                Scripted::log([Step::Brings(vec![("m", Some("A")); 100])]),
+                Scripted::log([Step::Returns(vec![("m", Some("A")); 100])]),
                 5,
             ),
         ] {
@@ -155,7 +155,7 @@ async fn handlers_start_at_the_rate_limit_and_never_exceed_its_burst() {
 
 #[tokio::test(start_paused = true)]
 async fn the_excess_of_a_rate_limit_is_not_received_and_the_rest_comes_in_batches() {
-    let subscription = Scripted::batches_of_ten([Step::Brings(messages(10_000))]);
+    let subscription = Scripted::batches_of_ten([Step::Returns(messages(10_000))]);
     let mut settings = settings(200);
     settings.rate_limit = RateLimit::new(100.0, NonZeroU32::new(100).unwrap());
     let log = Log::default();
@@ -169,7 +169,7 @@ async fn the_excess_of_a_rate_limit_is_not_received_and_the_rest_comes_in_batche
 
 #[tokio::test(start_paused = true)]
 async fn at_a_low_rate_a_receive_waits_for_one_token_only() {
-    let subscription = Scripted::batches_of_ten([Step::Brings(messages(100))]);
+    let subscription = Scripted::batches_of_ten([Step::Returns(messages(100))]);
     let mut settings = settings(20);
     settings.rate_limit = RateLimit::new(0.1, NonZeroU32::new(20).unwrap());
     let log = Log::default();

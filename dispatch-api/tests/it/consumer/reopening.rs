@@ -53,12 +53,12 @@ fn config(code: &'static str) -> SourceError {
     SourceError::config(code, "")
 }
 
-fn away() -> SourceError {
+fn unavailable() -> SourceError {
     SourceError::transient("Away", "")
 }
 
-fn brings(id: &'static str) -> Step {
-    Step::Brings(vec![(id, None)])
+fn returns(id: &'static str) -> Step {
+    Step::Returns(vec![(id, None)])
 }
 
 /// Consumes for ten minutes, with handlers that take one.
@@ -87,8 +87,8 @@ async fn run(
 
 #[tokio::test(start_paused = true)]
 async fn an_unavailable_broker_and_a_missing_queue_are_waited_for() {
-    let subscription = Scripted::unordered([brings("a")]);
-    let opens = [Err(away()), Err(config("Missing")), Ok(subscription)];
+    let subscription = Scripted::unordered([returns("a")]);
+    let opens = [Err(unavailable()), Err(config("Missing")), Ok(subscription)];
     let (report, events) = run(opens, false).await;
     assert_eq!(report.unwrap().acked, 1);
     assert_eq!(events, "Away 200, Missing 2000, up, down");
@@ -104,8 +104,8 @@ async fn the_first_open_fails_if_waiting_is_pointless() {
 
 #[tokio::test(start_paused = true)]
 async fn a_deleted_queue_is_opened_again_while_its_handlers_run() {
-    let first = Scripted::unordered([brings("a"), Step::Fails(config("Missing"))]);
-    let second = Scripted::unordered([brings("b")]);
+    let first = Scripted::unordered([returns("a"), Step::Fails(config("Missing"))]);
+    let second = Scripted::unordered([returns("b")]);
     let opens = [Ok(first.clone()), Err(config("Denied")), Ok(second.clone())];
     let began = Instant::now();
     let (_, events) = run(opens, false).await;
@@ -126,8 +126,8 @@ async fn a_source_that_opens_but_cannot_receive_stays_down() {
 
 #[tokio::test(start_paused = true)]
 async fn transient_failures_keep_the_subscription_and_only_the_second_is_an_outage() {
-    let fails = || Step::Fails(away());
-    let subscription = Scripted::unordered([fails(), brings("a"), fails(), fails(), brings("b")]);
+    let fails = || Step::Fails(unavailable());
+    let subscription = Scripted::unordered([fails(), returns("a"), fails(), fails(), returns("b")]);
     let (report, events) = run([Ok(subscription)], true).await;
     assert_eq!(report.unwrap().acked, 2);
     assert_eq!(events, "up, Away 200, Away 200, down, Away 400, up, down");

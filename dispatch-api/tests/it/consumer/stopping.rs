@@ -12,7 +12,7 @@ const A: Option<&str> = Some("A");
 
 #[tokio::test(start_paused = true)]
 async fn a_stop_gives_back_at_once_what_was_not_started_and_lets_handlers_finish() {
-    let subscription = Scripted::ordered([Step::Brings(vec![
+    let subscription = Scripted::ordered([Step::Returns(vec![
         ("a1", A),
         ("a2", A),
         ("a3", A),
@@ -21,12 +21,12 @@ async fn a_stop_gives_back_at_once_what_was_not_started_and_lets_handlers_finish
     let log = Log::default();
     let (stop, running) = start(&subscription, settings(4), log.acks_after(10 * SECOND));
     sleep(SECOND).await;
-    let asked = Instant::now();
-    stop.by(asked + 30 * SECOND);
+    let stopped_at = Instant::now();
+    stop.by(stopped_at + 30 * SECOND);
     sleep(SECOND).await;
-    let mut back = subscription.settled(Settlement::Retry);
-    back.sort();
-    assert_eq!(back, ["a2", "a3"], "they did not wait for anybody");
+    let mut released = subscription.settled(Settlement::Retry);
+    released.sort();
+    assert_eq!(released, ["a2", "a3"], "they did not wait for anybody");
     let report = running.await.unwrap();
     assert_eq!(log.get().begun, ["a1", "b"]);
     assert_eq!(
@@ -35,17 +35,17 @@ async fn a_stop_gives_back_at_once_what_was_not_started_and_lets_handlers_finish
     );
     assert!(report.is_complete());
     // The open receive was allowed to finish.
-    assert_eq!(asked.elapsed(), 19 * SECOND);
+    assert_eq!(stopped_at.elapsed(), 19 * SECOND);
     assert_eq!(subscription.record().closed, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn what_an_open_receive_brings_after_the_stop_is_handled_because_a_return_costs_an_attempt() {
-    let brought = || Step::BringsAfter(10 * SECOND, vec![("a", A), ("b", None)]);
+    let slow_receive = || Step::ReturnsAfter(10 * SECOND, vec![("a", A), ("b", None)]);
     for (subscription, handled) in [
-        (Scripted::ordered([brought()]), 2),
+        (Scripted::ordered([slow_receive()]), 2),
         // A log-based broker counts no attempts, so its deliveries are released instead.
-        (Scripted::log([brought()]), 0),
+        (Scripted::log([slow_receive()]), 0),
     ] {
         let (stop, running) = start(&subscription, settings(4), acks_after(Duration::ZERO));
         sleep(SECOND).await;
@@ -59,7 +59,7 @@ async fn what_an_open_receive_brings_after_the_stop_is_handled_because_a_return_
 
 #[tokio::test(start_paused = true)]
 async fn while_stopping_nothing_returns_into_the_receives_that_are_open_beside_it() {
-    let subscription = Scripted::single([Step::Brings(vec![("a", A)])]);
+    let subscription = Scripted::single([Step::Returns(vec![("a", A)])]);
     let (stop, running) = start(&subscription, settings(3), |_: Received| async {
         sleep(2 * SECOND).await;
         Settlement::Retry
@@ -74,7 +74,7 @@ async fn while_stopping_nothing_returns_into_the_receives_that_are_open_beside_i
 
 #[tokio::test(start_paused = true)]
 async fn a_retry_that_is_kept_from_open_receives_until_the_deadline_is_released() {
-    let subscription = Scripted::single([Step::Brings(vec![("a", A)])]);
+    let subscription = Scripted::single([Step::Returns(vec![("a", A)])]);
     let handler = Log::default().handler(2 * SECOND, |_| Settlement::Retry);
     let (stop, running) = start(&subscription, settings(3), handler);
     sleep(SECOND).await;
@@ -84,7 +84,7 @@ async fn a_retry_that_is_kept_from_open_receives_until_the_deadline_is_released(
 
 #[tokio::test(start_paused = true)]
 async fn a_handler_that_still_runs_at_the_deadline_is_dropped_and_its_delivery_goes_back() {
-    let subscription = Scripted::unordered([Step::Brings(vec![("fast", None), ("slow", None)])]);
+    let subscription = Scripted::unordered([Step::Returns(vec![("fast", None), ("slow", None)])]);
     let log = Log::default();
     let (stop, running) = start(&subscription, settings(2), {
         let log = log.clone();
@@ -101,10 +101,10 @@ async fn a_handler_that_still_runs_at_the_deadline_is_dropped_and_its_delivery_g
         }
     });
     sleep(SECOND).await;
-    let asked = Instant::now();
-    stop.by(asked + 5 * SECOND);
+    let stopped_at = Instant::now();
+    stop.by(stopped_at + 5 * SECOND);
     let report = running.await.unwrap();
-    assert_eq!(asked.elapsed(), 5 * SECOND);
+    assert_eq!(stopped_at.elapsed(), 5 * SECOND);
     assert_eq!(log.get().running, 0);
     assert_eq!((report.acked, report.abandoned, report.retried), (1, 1, 0));
     assert_eq!(subscription.settled(Settlement::Retry), ["slow"]);
@@ -113,8 +113,8 @@ async fn a_handler_that_still_runs_at_the_deadline_is_dropped_and_its_delivery_g
 
 #[tokio::test(start_paused = true)]
 async fn settlements_that_are_under_way_at_the_deadline_are_waited_for() {
-    let subscription = Scripted::unordered([Step::Brings(vec![("a", None)])]);
-    subscription.settle_in(4 * SECOND);
+    let subscription = Scripted::unordered([Step::Returns(vec![("a", None)])]);
+    subscription.set_settlement_latency(4 * SECOND);
     let (stop, running) = start(&subscription, settings(1), acks_after(2 * SECOND));
     sleep(SECOND).await;
     stop.by(Instant::now() + 2 * SECOND);
@@ -128,15 +128,15 @@ async fn a_receive_that_never_ends_is_dropped_at_the_deadline() {
     let subscription = Scripted::unordered([Step::Hangs]);
     let (stop, running) = start(&subscription, settings(1), acks_after(Duration::ZERO));
     sleep(SECOND).await;
-    let asked = Instant::now();
-    stop.by(asked + 5 * SECOND);
+    let stopped_at = Instant::now();
+    stop.by(stopped_at + 5 * SECOND);
     assert_eq!(running.await.unwrap(), ConsumerReport::default());
-    assert_eq!(asked.elapsed(), 5 * SECOND);
+    assert_eq!(stopped_at.elapsed(), 5 * SECOND);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_stop_before_the_start_receives_nothing_and_closes() {
-    let subscription = Scripted::unordered([Step::Brings(vec![("a", None)])]);
+    let subscription = Scripted::unordered([Step::Returns(vec![("a", None)])]);
     let stop = Stop::new();
     stop.by(Instant::now() + SECOND);
     let consumer = Consumer::new(settings(1));
@@ -151,16 +151,16 @@ async fn a_stop_before_the_start_receives_nothing_and_closes() {
 
 #[tokio::test(start_paused = true)]
 async fn an_earlier_deadline_counts_and_a_later_one_does_not() {
-    let subscription = Scripted::unordered([Step::Brings(vec![("slow", None)])]);
+    let subscription = Scripted::unordered([Step::Returns(vec![("slow", None)])]);
     let (stop, running) = start(&subscription, settings(1), acks_after(1_000 * SECOND));
     sleep(SECOND).await;
-    let asked = Instant::now();
-    stop.by(asked + 100 * SECOND);
+    let stopped_at = Instant::now();
+    stop.by(stopped_at + 100 * SECOND);
     sleep(SECOND).await;
-    stop.by(asked + 200 * SECOND);
-    stop.by(asked + 10 * SECOND);
+    stop.by(stopped_at + 200 * SECOND);
+    stop.by(stopped_at + 10 * SECOND);
     let report = running.await.unwrap();
-    assert_eq!(asked.elapsed(), 10 * SECOND);
+    assert_eq!(stopped_at.elapsed(), 10 * SECOND);
     assert_eq!(report.abandoned, 1);
 }
 
@@ -172,15 +172,15 @@ async fn a_stop_ends_the_pause_after_a_failed_receive() {
     settings.max_pause = 1_000 * SECOND;
     let (stop, running) = start(&subscription, settings, acks_after(Duration::ZERO));
     sleep(SECOND).await;
-    let asked = Instant::now();
-    stop.by(asked + 30 * SECOND);
+    let stopped_at = Instant::now();
+    stop.by(stopped_at + 30 * SECOND);
     assert_eq!(running.await.unwrap().failed_receives, 1);
-    assert_eq!(asked.elapsed(), Duration::ZERO);
+    assert_eq!(stopped_at.elapsed(), Duration::ZERO);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_consumer_may_run_again_after_its_stop() {
-    let subscription = Scripted::unordered([Step::Brings(vec![("a", None)])]);
+    let subscription = Scripted::unordered([Step::Returns(vec![("a", None)])]);
     let consumer = Consumer::new({
         let mut settings = settings(1);
         settings.until_empty = true;
@@ -188,7 +188,7 @@ async fn a_consumer_may_run_again_after_its_stop() {
     });
     for id in ["a", "b"] {
         if id == "b" {
-            subscription.push(Step::Brings(vec![("b", None)]));
+            subscription.push(Step::Returns(vec![("b", None)]));
         }
         let handler = acks_after(Duration::ZERO);
         let report = consumer

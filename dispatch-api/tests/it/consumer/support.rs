@@ -18,9 +18,9 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 /// The scripted behavior of one receive.
 pub(crate) enum Step {
     /// Brings these messages: (id, group). An id that starts with `last` is on its last attempt.
-    Brings(Vec<(&'static str, Option<&'static str>)>),
+    Returns(Vec<(&'static str, Option<&'static str>)>),
     /// Brings these messages after a time.
-    BringsAfter(Duration, Vec<(&'static str, Option<&'static str>)>),
+    ReturnsAfter(Duration, Vec<(&'static str, Option<&'static str>)>),
     Fails(SourceError),
     /// Never ends.
     Hangs,
@@ -34,7 +34,7 @@ pub(crate) struct Record {
     pub(crate) receives: Vec<(Instant, usize)>,
     pub(crate) closed: usize,
     /// The events that the observer received.
-    pub(crate) told: Vec<String>,
+    pub(crate) events: Vec<String>,
 }
 
 struct Shared {
@@ -43,7 +43,7 @@ struct Shared {
     record: Mutex<Record>,
     /// The error with which the next settlement of each id fails.
     failures: Mutex<HashMap<&'static str, SettleError>>,
-    settling_takes: Mutex<Duration>,
+    settlement_latency: Mutex<Duration>,
     leases: Mutex<Vec<LeaseExtender>>,
     kind: Kind,
 }
@@ -74,7 +74,7 @@ impl Scripted {
             record: Mutex::default(),
             failures: Mutex::default(),
             leases: Mutex::default(),
-            settling_takes: Mutex::new(Duration::ZERO),
+            settlement_latency: Mutex::new(Duration::ZERO),
             kind,
         }))
     }
@@ -108,13 +108,13 @@ impl Scripted {
     }
 
     /// Makes the next settlement of this message fail with `error`.
-    pub(crate) fn fail_settling(&self, id: &'static str, error: SettleError) {
+    pub(crate) fn fail_next_settlement(&self, id: &'static str, error: SettleError) {
         self.0.failures.lock().unwrap().insert(id, error);
     }
 
     /// Every settlement takes this long.
-    pub(crate) fn settle_in(&self, time: Duration) {
-        *self.0.settling_takes.lock().unwrap() = time;
+    pub(crate) fn set_settlement_latency(&self, time: Duration) {
+        *self.0.settlement_latency.lock().unwrap() = time;
     }
 
     /// Ends the leases of all deliveries so far.
@@ -132,7 +132,7 @@ impl Scripted {
         let record = self.record();
         let settled = record.settled.iter();
         settled
-            .filter(|(_, how)| *how == settlement)
+            .filter(|(_, settled_as)| *settled_as == settlement)
             .map(|(id, _)| id.clone())
             .collect()
     }
@@ -168,14 +168,14 @@ impl Subscription for Scripted {
         self.record().receives.push((Instant::now(), max.get()));
         let step = self.0.steps.lock().unwrap().pop_front();
         match step {
-            Some(Step::Brings(mut messages)) => {
+            Some(Step::Returns(mut messages)) => {
                 let rest = messages.split_off(messages.len().min(max.get()));
                 if !rest.is_empty() {
-                    self.0.steps.lock().unwrap().push_front(Step::Brings(rest));
+                    self.0.steps.lock().unwrap().push_front(Step::Returns(rest));
                 }
                 Ok(self.deliveries(messages))
             }
-            Some(Step::BringsAfter(time, messages)) => {
+            Some(Step::ReturnsAfter(time, messages)) => {
                 sleep(time).await;
                 Ok(self.deliveries(messages))
             }
@@ -233,8 +233,8 @@ impl Delivery for ScriptedDelivery {
     }
 
     async fn settle(self: Box<Self>, settlement: Settlement) -> Result<(), SettleError> {
-        let takes = *self.subscription.0.settling_takes.lock().unwrap();
-        sleep(takes).await;
+        let latency = *self.subscription.0.settlement_latency.lock().unwrap();
+        sleep(latency).await;
         let failure = self.subscription.0.failures.lock().unwrap().remove(self.id);
         match failure {
             Some(error) => Err(error),
@@ -252,17 +252,26 @@ pub(crate) struct RecordingObserver(pub(crate) Scripted);
 
 impl RecordingObserver {
     fn note(&self, text: String) {
-        self.0.record().told.push(text);
+        self.0.record().events.push(text);
     }
 }
 
 impl Observer for RecordingObserver {
-    fn settled(&self, received: &Received, how: Settlement, result: Result<(), &SettleError>) {
+    fn settled(
+        &self,
+        received: &Received,
+        settled_as: Settlement,
+        result: Result<(), &SettleError>,
+    ) {
         let result = match result {
             Ok(()) => "ok",
             Err(error) => error.as_str(),
         };
-        self.note(format!("{} {} {result}", received.id(), how.as_str()));
+        self.note(format!(
+            "{} {} {result}",
+            received.id(),
+            settled_as.as_str()
+        ));
     }
 
     fn handler_panicked(&self, received: &Received) {
@@ -347,7 +356,7 @@ pub(crate) fn acks_after(time: Duration) -> impl Handler {
 pub(crate) struct Handled {
     pub(crate) begun: Vec<String>,
     pub(crate) running: usize,
-    pub(crate) most_running: usize,
+    pub(crate) max_running: usize,
 }
 
 #[derive(Clone, Default)]
@@ -358,26 +367,26 @@ impl Log {
         let mut handled = self.0.lock().unwrap();
         handled.begun.push(received.id().to_owned());
         handled.running += 1;
-        handled.most_running = handled.most_running.max(handled.running);
+        handled.max_running = handled.max_running.max(handled.running);
         Running(self.clone())
     }
 
     /// Returns a handler that is recorded in this log, takes `time`, and returns the result of
     /// `answer`.
-    pub(crate) fn handler<A>(&self, time: Duration, answer: A) -> impl Handler + use<A>
+    pub(crate) fn handler<A>(&self, time: Duration, decide: A) -> impl Handler + use<A>
     where
         A: Fn(&Received) -> Settlement + Send + Sync + 'static,
     {
-        let shared = Arc::new((self.clone(), answer));
+        let shared = Arc::new((self.clone(), decide));
         move |received: Received| {
             let shared = Arc::clone(&shared);
             async move {
-                let (log, answer) = &*shared;
+                let (log, decide) = &*shared;
                 let _running = log.begin(&received);
                 if !time.is_zero() {
                     sleep(time).await;
                 }
-                answer(&received)
+                decide(&received)
             }
         }
     }

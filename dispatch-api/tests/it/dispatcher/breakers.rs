@@ -12,17 +12,17 @@ use dispatch_api::{Outcome, SinkError};
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
-    Answer, Running, SECOND, Scripted, built, busy, hook, named, outbox, refused, settings, start,
-    stored, table,
+    Running, SECOND, Scripted, SinkResult, access_denied, built, busy, hook, named, outbox,
+    settings, start, stored, table,
 };
 
 const MILLI: Duration = Duration::from_millis(1);
 
-fn throttled() -> Answer {
+fn throttled() -> SinkResult {
     throttled_for(60 * SECOND)
 }
 
-fn throttled_for(delay: Duration) -> Answer {
+fn throttled_for(delay: Duration) -> SinkResult {
     Err(SinkError::retry_after(
         delay,
         Outcome::NotStored,
@@ -124,10 +124,10 @@ async fn an_outage_gets_a_probe_each_minute_and_fewer_requests_than_hooks() {
 
 #[tokio::test(start_paused = true)]
 async fn the_instances_of_a_template_share_the_evidence_of_a_revoked_key() {
-    let with_grace = || refused().map_err(SinkError::with_grace_period);
+    let with_grace = || access_denied().map_err(SinkError::with_grace_period);
     for (first, later, dead) in [
-        (refused(), refused(), 4),
-        (busy(), refused(), 4),
+        (access_denied(), access_denied(), 4),
+        (busy(), access_denied(), 4),
         (with_grace(), with_grace(), 0),
     ] {
         let sink = Scripted::new(move |call| match (call.at.as_secs(), call.attempt) {
@@ -251,8 +251,8 @@ async fn the_retries_of_a_throttled_tenant_wait_while_other_tenants_succeed() {
 
 #[tokio::test(start_paused = true)]
 async fn without_breakers_only_the_retry_policy_applies() {
-    for answer in [busy, throttled] {
-        let sink = Scripted::new(move |_| (MILLI, answer()));
+    for result in [busy, throttled] {
+        let sink = Scripted::new(move |_| (MILLI, result()));
         let mut settings = settings();
         settings.breaker = false;
         let running = start(
@@ -306,10 +306,10 @@ async fn hooks_that_failed_before_a_restart_open_the_breaker_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_tenant_that_only_sometimes_hangs_or_exceeds_its_quota_does_not_delay_others() {
-    for trouble in [(15 * SECOND, stored()), (MILLI, throttled())] {
+    for bad_response in [(15 * SECOND, stored()), (MILLI, throttled())] {
         let sink = Scripted::new(
             move |call| match call.number < 1_000 && call.number % 20 == 19 {
-                true => trouble.clone(),
+                true => bad_response.clone(),
                 false => (MILLI, stored()),
             },
         );

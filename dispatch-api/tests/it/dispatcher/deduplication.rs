@@ -10,8 +10,8 @@ use dispatch_api::routes::{NamedSink, RouteChange};
 use dispatch_api::{DeliveryContext, Envelope, Sink};
 use tokio::time::{Instant, sleep};
 
-use super::routing_outbox::{Once, due};
-use crate::support::{Answer, SECOND, built_from, busy, hook, settings, start, stored, table};
+use super::routing_outbox::{OneShotOutbox, due};
+use crate::support::{SECOND, SinkResult, built_from, busy, hook, settings, start, stored, table};
 
 /// The digests of an identity and a destination. They must never change.
 const A_1: &str = ":sink:0e9c3156ac694b08";
@@ -30,7 +30,7 @@ struct Suffixes(Arc<Mutex<Vec<String>>>);
 
 #[async_trait]
 impl Sink for Broker {
-    async fn deliver(&self, hook: &Envelope, ctx: &DeliveryContext) -> Answer {
+    async fn deliver(&self, hook: &Envelope, ctx: &DeliveryContext) -> SinkResult {
         let id = ctx.deduplication_id(hook.id());
         let message = Message::for_delivery(hook, ctx, DEFAULT_INLINE_MAX_BYTES);
         assert_eq!(message.deduplication_id(), id);
@@ -121,7 +121,7 @@ async fn the_outbox_can_supply_the_identity_and_report_a_move() {
         (None, true, ""),
     ] {
         let seen = Suffixes::default();
-        let outbox = Once::new([due(1, "renamed").with_identity("a".into(), has_moved)]);
+        let outbox = OneShotOutbox::new([due(1, "renamed").with_identity("a".into(), has_moved)]);
         start(
             outbox,
             settings(),

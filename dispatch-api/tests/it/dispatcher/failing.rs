@@ -15,7 +15,7 @@ use dispatch_api::{Envelope, ErrorClass, Outcome, SinkError};
 use tokio::time::sleep;
 
 use crate::support::{
-    NEVER, SECOND, Scripted, busy, hook, named, outbox, refused, services, settings, start,
+    NEVER, SECOND, Scripted, access_denied, busy, hook, named, outbox, services, settings, start,
     start_with, stored, table,
 };
 
@@ -59,7 +59,7 @@ async fn the_last_attempt_comes_a_day_after_the_first() {
 #[tokio::test(start_paused = true)]
 async fn what_a_sink_refuses_for_its_configuration_dies_until_the_breaker_opens_and_then_waits() {
     let sink = Scripted::new(|call| match call.at.as_secs() {
-        0..60 => (MILLI, refused()),
+        0..60 => (MILLI, access_denied()),
         _ => (MILLI, stored()),
     });
     let outbox = outbox(0..100, "acme", "main");
@@ -91,10 +91,10 @@ async fn what_is_refused_for_good_dies_at_once_and_says_nothing_of_the_sink() {
 
 /// Panics ten times.
 #[derive(Debug, Default)]
-struct Broken(AtomicU32);
+struct PanickingClaimCheck(AtomicU32);
 
 #[async_trait]
-impl ClaimCheck for Broken {
+impl ClaimCheck for PanickingClaimCheck {
     async fn check_in(&self, _: &Envelope) -> Result<ClaimRef, SinkError> {
         let calls = self.0.fetch_add(1, atomic::Ordering::Relaxed);
         assert!(calls >= 10, "contained");
@@ -109,7 +109,7 @@ impl ClaimCheck for Broken {
 #[tokio::test(start_paused = true)]
 async fn a_claim_store_that_panics_is_not_the_sinks_fault_and_loses_nothing() {
     let sink = Scripted::new(|_| (MILLI, stored()));
-    let services = services().with_claim_check(Arc::new(Broken::default()));
+    let services = services().with_claim_check(Arc::new(PanickingClaimCheck::default()));
     let outbox = MemoryOutbox::new();
     let large = Envelope::new(EnvelopeId::v7(1, &[0; 10]), "github", 1, vec![b' '; 101]);
     outbox.push(&large, ["main"]);
@@ -129,7 +129,7 @@ async fn a_config_error_with_a_grace_period_is_retried_for_five_minutes() {
     let sink = Scripted::new(|_| {
         (
             Duration::ZERO,
-            refused().map_err(SinkError::with_grace_period),
+            access_denied().map_err(SinkError::with_grace_period),
         )
     });
     let running = start(
@@ -147,7 +147,7 @@ async fn a_config_error_with_a_grace_period_is_retried_for_five_minutes() {
 async fn the_grace_period_starts_at_the_first_error_that_has_one() {
     let sink = Scripted::new(|call| match call.at.as_secs() {
         ..600 => (MILLI, busy()),
-        _ => (MILLI, refused().map_err(SinkError::with_grace_period)),
+        _ => (MILLI, access_denied().map_err(SinkError::with_grace_period)),
     });
     let sinks = table([named("main", &sink)]);
     let running = start(outbox([1], "acme", "main"), settings(), sinks);

@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{
-    Answer, Running, SECOND, Scripted, built_from, busy, hook, named, outbox, settings, start,
+    Running, SECOND, Scripted, SinkResult, built_from, busy, hook, named, outbox, settings, start,
     stored, table,
 };
 use crate::test_size::sized;
@@ -31,7 +31,7 @@ struct Server {
     /// Whether service times are exponentially distributed.
     is_noisy: bool,
     /// The response to a request that it cannot serve at once. `None`: it queues the request.
-    rejection: Option<fn() -> Answer>,
+    rejection: Option<fn() -> SinkResult>,
     /// From second 20 on, a request takes this many times as long.
     slowdown: u32,
 }
@@ -65,7 +65,7 @@ struct Response {
 }
 
 impl Endpoint {
-    async fn request(&self) -> Answer {
+    async fn request(&self) -> SinkResult {
         let (server, started) = (self.server, Instant::now());
         let mut latency = server.latency;
         if self.began.elapsed() > 20 * SECOND {
@@ -78,7 +78,7 @@ impl Endpoint {
             let _worker = self.workers.acquire().await;
             sleep(latency).await;
         };
-        let answer = if let Some(rejection) = server.rejection
+        let result = if let Some(rejection) = server.rejection
             && self.workers.available_permits() == 0
         {
             sleep(MILLI).await;
@@ -91,9 +91,9 @@ impl Endpoint {
         self.responses.lock().unwrap().push(Response {
             at: self.began.elapsed(),
             took: started.elapsed(),
-            is_ok: answer.is_ok(),
+            is_ok: result.is_ok(),
         });
-        answer
+        result
     }
 }
 
@@ -103,7 +103,7 @@ struct Sender(Arc<Endpoint>);
 impl BatchSender for Sender {
     type Entry = ();
 
-    async fn send(&self, entries: Vec<()>, _: Flush) -> Vec<Answer> {
+    async fn send(&self, entries: Vec<()>, _: Flush) -> Vec<SinkResult> {
         vec![self.0.request().await; entries.len()]
     }
 }
@@ -116,7 +116,7 @@ struct Client {
 
 #[async_trait]
 impl Sink for Client {
-    async fn deliver(&self, _: &Envelope, ctx: &DeliveryContext) -> Answer {
+    async fn deliver(&self, _: &Envelope, ctx: &DeliveryContext) -> SinkResult {
         let Some(batcher) = &self.batcher else {
             return self.endpoint.request().await;
         };
@@ -143,7 +143,7 @@ impl Sink for Client {
 }
 
 /// Keeps a backlog for `seconds`, and returns the dispatcher and the responses.
-async fn drain(server: Server, batches: bool, seconds: u32) -> (Running, Vec<Response>) {
+async fn run_backlog(server: Server, batches: bool, seconds: u32) -> (Running, Vec<Response>) {
     let endpoint = Arc::new(Endpoint {
         server,
         began: Instant::now(),
@@ -202,7 +202,7 @@ async fn an_adaptive_limit_fills_the_destination_without_flooding_it() {
         if requests_per_second > sized(100.0, f64::INFINITY) {
             continue;
         }
-        let (running, responses) = drain(server, batches, seconds).await;
+        let (running, responses) = run_backlog(server, batches, seconds).await;
         assert!(
             responses.iter().all(|response| response.is_ok),
             "{server:?}"
@@ -225,7 +225,7 @@ async fn an_adaptive_limit_fills_the_destination_without_flooding_it() {
 
 #[tokio::test(start_paused = true)]
 async fn rejections_lower_an_adaptive_limit() {
-    fn throttled() -> Answer {
+    fn throttled() -> SinkResult {
         Err(SinkError::retry_after(
             SECOND,
             Outcome::NotStored,
@@ -233,7 +233,7 @@ async fn rejections_lower_an_adaptive_limit() {
             "",
         ))
     }
-    let cases: [(fn() -> Answer, _, _); 4] = [
+    let cases: [(fn() -> SinkResult, _, _); 4] = [
         (throttled, 4, false),
         (busy, 4, false),
         (busy, 40, false),
@@ -244,7 +244,7 @@ async fn rejections_lower_an_adaptive_limit() {
             rejection: Some(rejection),
             ..Server::new(workers, 100)
         };
-        let (_, responses) = drain(server, batches, 40).await;
+        let (_, responses) = run_backlog(server, batches, 40).await;
         let served = responses.iter().filter(|response| response.is_ok).count();
         let (capacity, rejected) = (workers * 400, responses.len() - served);
         assert!(

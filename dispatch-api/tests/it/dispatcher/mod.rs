@@ -23,7 +23,8 @@ use dispatch_api::plugin::Ordering;
 use tokio::time::sleep;
 
 use crate::support::{
-    NEVER, SECOND, Scripted, Troubled, busy, hook, named, outbox, settings, start, stored, table,
+    FailingOutbox, NEVER, SECOND, Scripted, busy, hook, named, outbox, settings, start, stored,
+    table,
 };
 
 #[tokio::test(start_paused = true)]
@@ -64,7 +65,7 @@ async fn an_outbox_that_fails_for_a_while_and_only_polls_loses_and_repeats_nothi
         (0, 1) => (SECOND, busy()),
         _ => (SECOND, stored()),
     });
-    let outbox = Troubled::new(outbox(0..100, "acme", "main"), 0..10, 5..60);
+    let outbox = FailingOutbox::new(outbox(0..100, "acme", "main"), 0..10, 5..60);
     let running = start(outbox, settings(), table([named("main", &sink)]));
     sleep(30 * SECOND).await;
     running.outbox.inner.push(&hook(100, "acme"), ["main"]);

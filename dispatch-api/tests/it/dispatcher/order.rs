@@ -13,7 +13,7 @@ use dispatch_api::{Envelope, SinkError};
 use tokio::time::sleep;
 
 use crate::support::{
-    NEVER, SECOND, Scripted, Troubled, named, outbox, services, settings, start, start_with,
+    FailingOutbox, NEVER, SECOND, Scripted, named, outbox, services, settings, start, start_with,
     stored, table,
 };
 
@@ -39,10 +39,10 @@ async fn a_source_whose_hook_hangs_holds_up_no_other_source_of_its_tenant() {
 
 /// Takes longer for earlier hooks, and a second at most.
 #[derive(Debug)]
-struct SlowBodies;
+struct SlowClaimCheck;
 
 #[async_trait]
-impl ClaimCheck for SlowBodies {
+impl ClaimCheck for SlowClaimCheck {
     async fn check_in(&self, hook: &Envelope) -> Result<ClaimRef, SinkError> {
         sleep(SECOND / (hook.received_at() as u32 + 1)).await;
         Ok(ClaimRef::new("acme", ClaimId::new(0, 0, 0)).unwrap())
@@ -64,7 +64,7 @@ async fn large_bodies_of_one_key_are_stored_concurrently_and_sent_in_order() {
             ["main"],
         );
     }
-    let services = services().with_claim_check(Arc::new(SlowBodies));
+    let services = services().with_claim_check(Arc::new(SlowClaimCheck));
     start_with(services, outbox, settings(), table([named("main", &sink)]));
     sleep(SECOND + SECOND / 10).await;
     assert_eq!(sink.numbers(), Vec::from_iter(0..20));
@@ -75,7 +75,7 @@ async fn strict_order_needs_an_outbox_that_supports_it() {
     let sink = Scripted::new(|_| (SECOND, stored()));
     let mut options = DeliveryOptions::default();
     options.ordered = true;
-    let outbox = Troubled::new(outbox([1], "acme", "main"), 0..0, 0..0);
+    let outbox = FailingOutbox::new(outbox([1], "acme", "main"), 0..0, 0..0);
     let running = start(
         outbox,
         settings(),

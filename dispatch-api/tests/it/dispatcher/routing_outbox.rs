@@ -8,18 +8,20 @@ use dispatch_api::plugin::Ordering;
 use dispatch_api::routes::{NamedSink, RouteChange, RouteSnapshot, RouteTable};
 use tokio::time::sleep;
 
-use crate::support::{SECOND, Scripted, hook, named, refused, settings, start, stored, table};
+use crate::support::{
+    SECOND, Scripted, access_denied, hook, named, settings, start, stored, table,
+};
 
 /// Hands out each delivery once, and never wakes the dispatcher.
 #[derive(Default)]
-pub(crate) struct Once {
+pub(crate) struct OneShotOutbox {
     moves_backlogs: bool,
     due: Mutex<Vec<DueDelivery<u64>>>,
     ends: Mutex<Vec<(u64, String)>>,
     routes: Mutex<Option<Arc<RouteSnapshot>>>,
 }
 
-impl Once {
+impl OneShotOutbox {
     pub(crate) fn new(due: impl IntoIterator<Item = DueDelivery<u64>>) -> Self {
         Self {
             due: Mutex::new(due.into_iter().collect()),
@@ -40,7 +42,7 @@ impl Once {
     }
 }
 
-impl Outbox for Once {
+impl Outbox for OneShotOutbox {
     type Key = u64;
 
     async fn claim(&self, claim: &mut Claim<u64>) -> Result<(), OutboxError> {
@@ -92,7 +94,7 @@ async fn a_delivery_is_sent_only_to_the_destination_that_it_was_claimed_for() {
         let destination = if number == 0 { "new" } else { "old" };
         due(number, "main").with_destination(destination.into())
     });
-    let running = start(Once::new(deliveries), settings(), routes("old"));
+    let running = start(OneShotOutbox::new(deliveries), settings(), routes("old"));
     sleep(SECOND / 2).await;
     assert_eq!(running.outbox.ends(), ["not tried"]);
 
@@ -109,7 +111,7 @@ async fn a_directed_delivery_goes_to_its_sink_on_any_route_and_is_never_moved() 
         let main = Scripted::new(|_| (SECOND, stored()));
         let other = Scripted::new(|call| match call.number {
             0 => (SECOND, stored()),
-            _ => (SECOND, refused()),
+            _ => (SECOND, access_denied()),
         });
         let sinks = [named("other", &other), NamedSink::unavailable("broken")];
         let mut routes = RouteTable::new().with_source("stripe", sinks, HeaderForwarding::Default);
@@ -117,7 +119,8 @@ async fn a_directed_delivery_goes_to_its_sink_on_any_route_and_is_never_moved() 
             routes = routes.merge(table([named("main", &main)]));
         }
         let deliveries = (0..).zip(["other", "other", "broken", "removed"]);
-        let outbox = Once::new(deliveries.map(|(number, sink)| due(number, sink).directed()));
+        let outbox =
+            OneShotOutbox::new(deliveries.map(|(number, sink)| due(number, sink).directed()));
         let running = start(outbox, settings(), routes);
         sleep(5 * SECOND).await;
         let expected = [
@@ -134,7 +137,7 @@ async fn a_directed_delivery_goes_to_its_sink_on_any_route_and_is_never_moved() 
 #[tokio::test(start_paused = true)]
 async fn a_claim_has_the_routes_that_it_was_prepared_for() {
     assert!(Claim::<u64>::new(&settings()).routes().is_none());
-    let running = start(Once::new([]), settings(), RouteTable::new());
+    let running = start(OneShotOutbox::new([]), settings(), RouteTable::new());
     for name in ["first", "second"] {
         let sink = named(name, &Scripted::new(|_| (SECOND, stored())));
         drop(running.routes.apply(&RouteChange::set(table([sink]))));
@@ -149,7 +152,11 @@ async fn an_outbox_that_moves_backlogs_gets_unroutable_deliveries_back_and_no_si
     let sink = Scripted::self_limited(Ordering::PerKey, |_| (SECOND, stored()));
     let routes = table([named("main", &sink), NamedSink::unavailable("broken")]);
     let deliveries = [due(0, "main"), due(1, "removed"), due(2, "broken")];
-    let running = start(Once::new(deliveries).moving_backlogs(), settings(), routes);
+    let running = start(
+        OneShotOutbox::new(deliveries).moving_backlogs(),
+        settings(),
+        routes,
+    );
     sleep(2 * SECOND).await;
     assert_eq!(
         running.outbox.ends(),

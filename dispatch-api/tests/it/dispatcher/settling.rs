@@ -9,26 +9,28 @@ use dispatch_api::message::EnvelopeId;
 use dispatch_api::plugin::Ordering;
 use tokio::time::{Instant, sleep};
 
-use crate::support::{SECOND, Scripted, hook, named, refused, settings, start, stored, table};
+use crate::support::{
+    SECOND, Scripted, access_denied, hook, named, settings, start, stored, table,
+};
 
 const INTERVAL: Duration = Duration::from_secs(100);
 
-struct Sharing {
+struct BatchingOutbox {
     inner: MemoryOutbox,
     began: Instant,
     /// The second and the size of each settlement.
     settlements: Mutex<Vec<(u64, usize)>>,
 }
 
-fn sharing(inner: MemoryOutbox) -> Sharing {
-    Sharing {
+fn batching(inner: MemoryOutbox) -> BatchingOutbox {
+    BatchingOutbox {
         inner,
         began: Instant::now(),
         settlements: Mutex::default(),
     }
 }
 
-impl Outbox for Sharing {
+impl Outbox for BatchingOutbox {
     type Key = <MemoryOutbox as Outbox>::Key;
 
     async fn claim(&self, claim: &mut Claim<Self::Key>) -> Result<(), OutboxError> {
@@ -50,11 +52,11 @@ impl Outbox for Sharing {
 #[tokio::test(start_paused = true)]
 async fn only_successes_wait_and_no_delivery_does() {
     let sink = Scripted::new(|call| match call.number {
-        320 => (Duration::ZERO, refused()),
+        320 => (Duration::ZERO, access_denied()),
         _ => (Duration::ZERO, stored()),
     });
     let running = start(
-        sharing(MemoryOutbox::new()),
+        batching(MemoryOutbox::new()),
         settings(),
         table([named("main", &sink)]),
     );
@@ -97,7 +99,7 @@ async fn a_backlog_never_waits_for_the_capacity_of_unsettled_deliveries() {
         let sink = Scripted::self_limited(Ordering::None, |call| {
             (Duration::from_millis(1 + call.number % 7), stored())
         });
-        let _running = start(sharing(backlog), settings, table([named("main", &sink)]));
+        let _running = start(batching(backlog), settings, table([named("main", &sink)]));
         sleep(INTERVAL / 2).await;
         assert_eq!(
             sink.calls().len(),
@@ -120,7 +122,7 @@ async fn a_lane_that_stays_full_after_a_settlement_does_not_wait_for_the_next() 
         );
     }
     let sink = Scripted::new(|call| (Duration::from_secs(call.number), stored()));
-    let _running = start(sharing(backlog), settings, table([named("main", &sink)]));
+    let _running = start(batching(backlog), settings, table([named("main", &sink)]));
     sleep(INTERVAL / 2).await;
     assert_eq!(sink.numbers(), [1, 2, 3]);
 }

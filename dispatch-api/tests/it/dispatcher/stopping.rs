@@ -5,7 +5,7 @@ use dispatch_api::plugin::Ordering;
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
-    NEVER, SECOND, Scripted, Troubled, named, outbox, settings, start, stored, table,
+    FailingOutbox, NEVER, SECOND, Scripted, named, outbox, settings, start, stored, table,
 };
 
 #[tokio::test(start_paused = true)]
@@ -53,7 +53,7 @@ async fn what_is_unanswered_at_the_deadline_goes_back_and_may_be_stored() {
 #[tokio::test(start_paused = true)]
 async fn a_stop_ends_at_its_deadline_although_the_outbox_fails() {
     let sink = Scripted::new(|_| (SECOND, stored()));
-    let outbox = Troubled::new(outbox(0..20, "acme", "main"), 0..0, 0..1_000);
+    let outbox = FailingOutbox::new(outbox(0..20, "acme", "main"), 0..0, 0..1_000);
     let running = start(outbox, settings(), table([named("main", &sink)]));
     sleep(10 * SECOND).await;
     let began = Instant::now();
@@ -66,9 +66,9 @@ async fn a_stop_ends_at_its_deadline_although_the_outbox_fails() {
 #[tokio::test(start_paused = true)]
 async fn deliveries_claimed_under_a_lapsed_lease_are_not_sent_under_the_next() {
     /// Loses its lease and its deliveries at this instant, and gets a new lease at once.
-    struct Lapsing(MemoryOutbox, Instant);
+    struct LapsingOutbox(MemoryOutbox, Instant);
 
-    impl Outbox for Lapsing {
+    impl Outbox for LapsingOutbox {
         type Key = <MemoryOutbox as Outbox>::Key;
 
         async fn claim(&self, claim: &mut Claim<Self::Key>) -> Result<(), OutboxError> {
@@ -96,7 +96,7 @@ async fn deliveries_claimed_under_a_lapsed_lease_are_not_sent_under_the_next() {
     }
 
     let sink = Scripted::new(|_| (10 * SECOND, stored()));
-    let outbox = Lapsing(outbox(0..20, "acme", "main"), Instant::now() + 5 * SECOND);
+    let outbox = LapsingOutbox(outbox(0..20, "acme", "main"), Instant::now() + 5 * SECOND);
     start(outbox, settings(), table([named("main", &sink)]));
     sleep(60 * SECOND).await;
     assert_eq!(sink.numbers(), [0, 1, 2, 3]);

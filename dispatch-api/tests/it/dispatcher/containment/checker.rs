@@ -8,14 +8,14 @@ use dispatch_api::dispatch::LaneState;
 
 use super::scenario::{Behavior, Hook, Layout, ONSET, Scenario};
 use super::world::{POLL_INTERVAL, Process, Report, Request, Trace};
-use crate::support::{Checked, SECOND, ensure};
+use crate::support::{CheckResult, SECOND, ensure};
 
 const MARGIN: Duration = Duration::from_millis(200);
 const POISON_DELAY: Duration = Duration::from_secs(30);
 /// How long a node reports a failing tenant to which it has sent nothing.
-const MEMORY: Duration = Duration::from_secs(600);
+const REPORT_RETENTION: Duration = Duration::from_secs(600);
 /// The number of failing lanes that opens the circuit breaker of a sink.
-const THRESHOLD: usize = 5;
+const BREAKER_THRESHOLD: usize = 5;
 
 #[derive(Default)]
 pub(super) struct Findings {
@@ -26,13 +26,13 @@ pub(super) struct Findings {
     /// The healthy hooks whose delay was compared with the run without faults.
     pub(super) compared_hooks: usize,
     /// The healthy hooks to which only the learning-time bound applied.
-    pub(super) excused_hooks: usize,
+    pub(super) exempt_hooks: usize,
 }
 
 pub(super) fn check(scenario: &Scenario, trace: &Trace, reference: &Trace) -> Findings {
     let checker = Checker::new(scenario, trace, reference);
     let mut findings = Findings::default();
-    let failed = |results: Vec<(&str, Checked)>| {
+    let failed = |results: Vec<(&str, CheckResult)>| {
         let results = results.into_iter();
         Vec::from_iter(results.filter_map(|(name, it)| Some(format!("{name}: {}", it.err()?))))
     };
@@ -60,7 +60,7 @@ struct Checker<'a> {
     /// The p99 delay without the faults.
     reference: Duration,
     /// The same for the tenant that has an occasional error.
-    unlucky_reference: Duration,
+    flaky_reference: Duration,
     /// When each process first saw a bad response of a tenant.
     learned_at: BTreeMap<(Process, usize), Duration>,
     /// How often each hook was sent from the first node.
@@ -107,14 +107,14 @@ impl<'a> Checker<'a> {
         let others = waits(scenario, reference)
             .filter(|wait| scenario.is_faultless(wait.hook.tenant))
             .map(|wait| wait.delay);
-        let unlucky = waits(scenario, reference)
-            .filter(|wait| scenario.unlucky == Some(wait.hook.tenant))
+        let flaky = waits(scenario, reference)
+            .filter(|wait| scenario.flaky_tenant == Some(wait.hook.tenant))
             .map(|wait| wait.delay);
         Self {
             scenario,
             trace,
             reference: p99(others),
-            unlucky_reference: p99(unlucky),
+            flaky_reference: p99(flaky),
             learned_at,
             tries_on_first_node,
         }
@@ -130,7 +130,7 @@ impl<'a> Checker<'a> {
             1 => Duration::ZERO,
             _ => self.scenario.timeout,
         };
-        self.unlucky_reference * 2 + MARGIN + slow_request
+        self.flaky_reference * 2 + MARGIN + slow_request
     }
 
     /// Each node learns for itself, and a hook that one releases waits again at the next.
@@ -150,7 +150,7 @@ impl<'a> Checker<'a> {
         request.behavior != Behavior::Healthy && departed <= self.learned_at[&lane]
     }
 
-    fn progress(&self) -> Checked {
+    fn progress(&self) -> CheckResult {
         for Wait { number, .. } in waits(self.scenario, self.trace) {
             ensure!(
                 self.trace.arrivals[number].is_some(),
@@ -161,7 +161,7 @@ impl<'a> Checker<'a> {
     }
 
     /// A hook waits for the first tries of the bad tenants at most, and for no later request.
-    fn bad_tenants(&self, findings: &mut Findings) -> Checked {
+    fn bad_tenants(&self, findings: &mut Findings) -> CheckResult {
         if self.scenario.outage.is_some() || self.scenario.has_bad_node() {
             return Ok(());
         }
@@ -192,7 +192,7 @@ impl<'a> Checker<'a> {
             if is_faultless && !is_disturbed {
                 undisturbed.push(wait);
             }
-            findings.excused_hooks += usize::from(is_faultless && is_disturbed);
+            findings.exempt_hooks += usize::from(is_faultless && is_disturbed);
         }
         findings.compared_hooks = undisturbed.len();
         let (delay, allowed) = (
@@ -218,7 +218,7 @@ impl<'a> Checker<'a> {
         (self.scenario.poisoned == Some(wait.hook.tenant)).then_some(POISON_DELAY + timeouts)
     }
 
-    fn poison(&self) -> Checked {
+    fn poison(&self) -> CheckResult {
         self.within(|wait| self.delay_by_poison(wait))
     }
 
@@ -234,7 +234,7 @@ impl<'a> Checker<'a> {
         Some((queued + took + POLL_INTERVAL * 2) * (tries + 1) + backoffs)
     }
 
-    fn bad_node(&self) -> Checked {
+    fn bad_node(&self) -> CheckResult {
         self.within(|wait| Some(self.allowed_delay() + self.delay_by_bad_node(wait)?))
     }
 
@@ -245,7 +245,7 @@ impl<'a> Checker<'a> {
     }
 
     /// The delays of two faults add up.
-    fn two_faults(&self) -> Checked {
+    fn two_faults(&self) -> CheckResult {
         self.within(|wait| {
             let other = (self.delay_by_poison(wait))
                 .or(self.delay_by_bad_node(wait))
@@ -258,7 +258,7 @@ impl<'a> Checker<'a> {
         })
     }
 
-    fn within(&self, limit: impl Fn(&Wait<'_>) -> Option<Duration>) -> Checked {
+    fn within(&self, limit: impl Fn(&Wait<'_>) -> Option<Duration>) -> CheckResult {
         for wait in waits(self.scenario, self.trace) {
             let (Wait { number, delay, .. }, accepted) = (&wait, wait.hook.at);
             if let Some(limit) = limit(&wait) {
@@ -280,11 +280,12 @@ impl<'a> Checker<'a> {
                 *failures.entry(lane).or_default() += 1;
             }
         }
-        self.scenario.tenants.len() >= THRESHOLD || failures.values().any(|n| *n >= THRESHOLD)
+        self.scenario.tenants.len() >= BREAKER_THRESHOLD
+            || failures.values().any(|n| *n >= BREAKER_THRESHOLD)
     }
 
     /// An outage under load opens a breaker, and costs few requests.
-    fn outage_costs_little(&self) -> Checked {
+    fn outage_costs_little(&self) -> CheckResult {
         let outage = self.scenario.outage.clone();
         let Some((Range { start, end }, _)) = outage.filter(|_| !self.scenario.has_two_faults())
         else {
@@ -294,7 +295,7 @@ impl<'a> Checker<'a> {
         let is_open = |report: &Report| {
             report.sinks.iter().any(|sink| {
                 let mut lanes = sink.lanes.iter();
-                match self.scenario.layout == Layout::Shared && tenants >= 2 * THRESHOLD {
+                match self.scenario.layout == Layout::Shared && tenants >= 2 * BREAKER_THRESHOLD {
                     true => sink.open_until.is_some(),
                     false => lanes.any(|lane| lane.state != LaneState::Failing),
                 }
@@ -304,7 +305,7 @@ impl<'a> Checker<'a> {
             self.trace.reports.iter().any(is_open) || !self.has_evidence_of_an_outage(end),
             "no breaker was reported open"
         );
-        if self.scenario.layout == Layout::Shared && tenants >= 2 * THRESHOLD {
+        if self.scenario.layout == Layout::Shared && tenants >= 2 * BREAKER_THRESHOLD {
             let requests = self.trace.requests.iter();
             let requests = requests.filter(|request| (start..end).contains(&request.during.start));
             // One try per tenant, and then about one probe per second.
@@ -316,7 +317,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Every tenant resumes within the length of the outage.
-    fn recovery(&self) -> Checked {
+    fn recovery(&self) -> CheckResult {
         let Some((Range { start, end }, _)) = self.scenario.outage else {
             return Ok(());
         };
@@ -333,7 +334,7 @@ impl<'a> Checker<'a> {
     }
 
     /// No bad tenant is tried many times while another that could be is not tried at all.
-    fn bad_tenants_are_tried_again(&self) -> Checked {
+    fn bad_tenants_are_tried_again(&self) -> CheckResult {
         // Each node gives extra turns to the tenant that began to hang last.
         let many = 20 * self.scenario.nodes.len();
         for behavior in [Behavior::Hanging, Behavior::Failing] {
@@ -357,7 +358,7 @@ impl<'a> Checker<'a> {
 
     /// A report lists each tenant whose last request failed, with that error, and none whose last
     /// request succeeded.
-    fn status(&self) -> Checked {
+    fn status(&self) -> CheckResult {
         let mut ended = Vec::from_iter(&self.trace.requests);
         ended.sort_by_key(|request| request.during.end);
         let mut ended = ended.into_iter().peekable();
@@ -389,7 +390,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    fn sink_is_not_down_while_it_works(&self, report: &Report) -> Checked {
+    fn sink_is_not_down_while_it_works(&self, report: &Report) -> CheckResult {
         if report.sinks.iter().all(|sink| sink.open_until.is_none()) {
             return Ok(());
         }
@@ -408,7 +409,7 @@ impl<'a> Checker<'a> {
         failed.sort_unstable();
         failed.dedup();
         ensure!(
-            failed.len() >= THRESHOLD,
+            failed.len() >= BREAKER_THRESHOLD,
             "the sink is down at {:?}, although only {failed:?} have failed since {last_success:?}",
             report.at
         );
@@ -453,7 +454,7 @@ impl<'a> Results<'a> {
             // The two requests ran at the same time, or the node may have forgotten the tenant.
             success
                 if success.is_some_and(|it| during.start <= it.end)
-                    || during.end + MEMORY <= at =>
+                    || during.end + REPORT_RETENTION <= at =>
             {
                 reported.is_none_or(|it| it == error)
             }

@@ -69,7 +69,7 @@ fn check(scenarios: &[Scenario], min_percent: usize) {
     let (mut failed, mut met, mut compared, mut excused) = (0, 0, 0, 0);
     for findings in all {
         compared += findings.compared_hooks;
-        excused += findings.excused_hooks;
+        excused += findings.exempt_hooks;
         failed += usize::from(!findings.violations.is_empty());
         met += usize::from(findings.misses.is_empty());
     }

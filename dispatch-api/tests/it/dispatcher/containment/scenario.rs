@@ -67,7 +67,7 @@ pub(super) struct Scenario {
     pub(super) poisoned: Option<usize>,
     pub(super) poison: Behavior,
     /// The healthy tenant that has an occasional error.
-    pub(super) unlucky: Option<usize>,
+    pub(super) flaky_tenant: Option<usize>,
     pub(super) occasional_error: Behavior,
     /// When every request fails or hangs.
     pub(super) outage: Option<(Range<Duration>, Behavior)>,
@@ -104,7 +104,7 @@ impl Scenario {
             nodes: vec![Behavior::Healthy; pick(rng, [1, 1, 1, 3])],
             poisoned: None,
             poison: Behavior::Failing,
-            unlucky: None,
+            flaky_tenant: None,
             occasional_error: Behavior::Failing,
             outage: None,
             restart_at: None,
@@ -243,12 +243,12 @@ impl Scenario {
     }
 
     fn add_occasional_errors(&mut self, rng: &mut Rng, during: Range<Duration>) {
-        self.unlucky = self.tenants.iter().position(|it| *it == Behavior::Healthy);
+        self.flaky_tenant = self.tenants.iter().position(|it| *it == Behavior::Healthy);
         let interval = (during.end - during.start) / OCCASIONAL_ERRORS;
         for number in 0..OCCASIONAL_ERRORS {
             self.hooks.push(Hook {
                 at: during.start + interval * number + within(rng, interval),
-                tenant: self.unlucky.unwrap(),
+                tenant: self.flaky_tenant.unwrap(),
                 is_poison: false,
                 fails_once: true,
                 is_withheld: false,
@@ -298,7 +298,7 @@ impl Scenario {
 
     /// Whether none of the tenant's own hooks fails.
     pub(super) fn is_faultless(&self, tenant: usize) -> bool {
-        ![self.poisoned, self.unlucky].contains(&Some(tenant))
+        ![self.poisoned, self.flaky_tenant].contains(&Some(tenant))
     }
 
     pub(super) fn bad_tenants(&self) -> usize {

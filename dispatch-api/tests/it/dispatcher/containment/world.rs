@@ -19,7 +19,7 @@ use fastrand::Rng;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::scenario::{Behavior, Layout, Scenario};
-use crate::support::{Answer, Running, built_from, busy, services, start_with, stored, table};
+use crate::support::{Running, SinkResult, built_from, busy, services, start_with, stored, table};
 
 const STORE_LATENCY: Duration = Duration::from_millis(2);
 /// How often a node looks for the deliveries that other nodes have left.
@@ -245,7 +245,7 @@ struct Endpoint {
 
 #[async_trait]
 impl Sink for Endpoint {
-    async fn deliver(&self, envelope: &Envelope, _: &DeliveryContext) -> Answer {
+    async fn deliver(&self, envelope: &Envelope, _: &DeliveryContext) -> SinkResult {
         let (scenario, now) = (&self.world.scenario, self.world.now());
         let number = envelope.received_at() as usize;
         let hook = &scenario.hooks[number];
@@ -254,7 +254,7 @@ impl Sink for Endpoint {
             true => scenario.occasional_error,
             false => scenario.behavior(hook, self.process.node, now),
         };
-        let (took, answer) = match behavior {
+        let (took, result) = match behavior {
             Behavior::Healthy | Behavior::Flapping(_) => (scenario.latency, stored()),
             Behavior::Slow => (scenario.timeout / 2, stored()),
             Behavior::Failing => (scenario.latency, busy()),
@@ -275,10 +275,10 @@ impl Sink for Endpoint {
             behavior,
         });
         sleep(took).await;
-        if answer.is_ok() {
+        if result.is_ok() {
             self.world.trace().arrivals[number].get_or_insert(now + took);
         }
-        answer
+        result
     }
 
     fn guarantees(&self) -> Guarantees {

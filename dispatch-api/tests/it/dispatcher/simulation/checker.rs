@@ -9,7 +9,7 @@ use dispatch_api::retry::RetryPolicy;
 
 use super::scenario::{Action, BURST, Kind, OWNER, Scenario};
 use super::trace::{Destination, Hook, Request, Response, Trace};
-use crate::support::{Checked, SECOND, ensure};
+use crate::support::{CheckResult, SECOND, ensure};
 
 /// Returns the first violation of each invariant.
 pub(super) fn check(scenario: &Scenario, trace: &Trace) -> Vec<String> {
@@ -40,7 +40,7 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
-    fn conservation(&self) -> Checked {
+    fn conservation(&self) -> CheckResult {
         let mut arrivals = vec![0; self.trace.hooks.len()];
         let mut confirmed = BTreeSet::new();
         for (request, entry) in self.trace.entries() {
@@ -57,7 +57,7 @@ impl Checker<'_> {
         let is_owner_removed = self.trace.time_of(Action::RemoveOwner).is_some();
         for (number, hook) in self.trace.hooks.iter().enumerate() {
             let end = hook.settlements.last().map(|last| &last.end);
-            let is_right = match end {
+            let is_valid = match end {
                 Some(End::Delivered(_)) => arrivals[number] > 0,
                 Some(End::Dead(error)) if error.code() == "TenantRemoved" => {
                     is_owner_removed && hook.tenant == OWNER
@@ -65,7 +65,7 @@ impl Checker<'_> {
                 Some(End::Dead(_)) => hook.is_poison,
                 _ => false,
             };
-            ensure!(is_right, "hook {number} ended as {end:?}");
+            ensure!(is_valid, "hook {number} ended as {end:?}");
         }
         Ok(())
     }
@@ -89,15 +89,15 @@ impl Checker<'_> {
 
     /// While a tenant has a due hook, one of its attempts is settled in every round of the tenants.
     ///
-    /// Only the periods of [`Checker::excuses`] are exempt. They leave out poison hooks and other
+    /// Only the periods of [`Checker::exemptions`] are exempt. They leave out poison hooks and other
     /// tenants' faults (containment) and routing and reloads (progress), and they end when an outage
     /// must be recovered from. Tenants whose own last attempt failed share every other turn, and do
     /// not get theirs in a fixed order.
-    fn no_tenant_stalls(&self) -> Checked {
+    fn no_tenant_stalls(&self) -> CheckResult {
         for tenant in 0..self.scenario.tenants {
             let round = self.round(self.scenario.latency_of(tenant));
             let waits = self.waits(tenant);
-            let mut covered = self.excuses(tenant);
+            let mut covered = self.exemptions(tenant);
             covered.extend(waits.iter().map(|wait| wait.end..wait.end));
             let hooks = self.trace.hooks.iter().filter(|hook| hook.tenant == tenant);
             let mut settlements = Vec::from_iter(hooks.flat_map(|hook| &hook.settlements));
@@ -114,7 +114,8 @@ impl Checker<'_> {
                     let until = period.start;
                     ensure!(
                         until <= since + round
-                            || until <= since + round + self.time_on_credit(since..until, round),
+                            || until
+                                <= since + round + self.time_of_extra_turns(since..until, round),
                         "tenant {tenant} stalled from {since:?} to {until:?}; a round is {round:?}"
                     );
                     since = since.max(period.end);
@@ -125,7 +126,7 @@ impl Checker<'_> {
     }
 
     /// The turns that tenants took ahead of the round in this period. Each may take four.
-    fn time_on_credit(&self, during: Range<Duration>, round: Duration) -> Duration {
+    fn time_of_extra_turns(&self, during: Range<Duration>, round: Duration) -> Duration {
         let mut turns = vec![0_u32; self.scenario.tenants];
         for hook in &self.trace.hooks {
             let settlements = hook.settlements.iter();
@@ -136,7 +137,7 @@ impl Checker<'_> {
     }
 
     /// A hook that failed is due again within the time for which it has been failing.
-    fn backoff_is_within_outage(&self) -> Checked {
+    fn backoff_is_within_outage(&self) -> CheckResult {
         let base = RetryPolicy::default().base;
         for (number, hook) in self.trace.hooks.iter().enumerate() {
             for settlement in &hook.settlements {
@@ -175,11 +176,11 @@ impl Checker<'_> {
     }
 
     /// The periods in which a tenant's deliveries may stand still.
-    fn excuses(&self, tenant: usize) -> Vec<Range<Duration>> {
-        let mut excuses = self.fault_excuses(tenant);
+    fn exemptions(&self, tenant: usize) -> Vec<Range<Duration>> {
+        let mut exemptions = self.fault_exemptions(tenant);
         for operation in &self.trace.operations {
             if !matches!(operation.action, Action::Reload | Action::RoutingFlood) {
-                excuses.push(
+                exemptions.push(
                     operation.during.start
                         ..operation.during.end + self.round(self.scenario.max_latency()),
                 );
@@ -195,7 +196,7 @@ impl Checker<'_> {
                 .iter()
                 .filter(|hook| hook.tenant == tenant && hook.accepted <= renamed)
                 .count();
-            excuses.push(
+            exemptions.push(
                 renamed
                     ..renamed
                         + self.round(self.scenario.max_latency())
@@ -215,27 +216,27 @@ impl Checker<'_> {
                     || !(last.during.end..last.during.end + 50 * SECOND)
                         .contains(&request.during.start)
             }) {
-                excuses.push(request.during.clone());
+                exemptions.push(request.during.clone());
             }
         }
         // A move to another sink that breaks strict order also changes which hook blocks the key.
         if self.scenario.is_strict
             && let Some(moved) = self.unordered_move(tenant)
         {
-            excuses.push(moved..Duration::MAX / 2);
+            exemptions.push(moved..Duration::MAX / 2);
         }
-        excuses
+        exemptions
     }
 
-    fn fault_excuses(&self, tenant: usize) -> Vec<Range<Duration>> {
+    fn fault_exemptions(&self, tenant: usize) -> Vec<Range<Duration>> {
         let Scenario { faults, .. } = self.scenario;
         let in_flight = self.scenario.max_latency() * 2;
-        let mut excuses = Vec::new();
+        let mut exemptions = Vec::new();
         for fault in faults {
             if fault.tenant.is_none_or(|affected| affected == tenant) {
                 let Range { start, end } = fault.during;
                 let recovery = (end - start).clamp(2 * SECOND, 300 * SECOND);
-                excuses.push(start..end + in_flight + recovery);
+                exemptions.push(start..end + in_flight + recovery);
             }
         }
         // Together with a fault, any first failure can be the one that opens a breaker.
@@ -261,9 +262,9 @@ impl Checker<'_> {
                 }
                 _ => continue,
             };
-            excuses.push(start..end + delay + in_flight);
+            exemptions.push(start..end + delay + in_flight);
         }
-        excuses
+        exemptions
     }
 
     /// The time in which every tenant gets a turn.
@@ -283,7 +284,7 @@ impl Checker<'_> {
         self.scenario.store_latency * 4
     }
 
-    fn waiting_is_not_failing(&self) -> Checked {
+    fn waiting_is_not_failing(&self) -> CheckResult {
         let mut sent = vec![0; self.trace.hooks.len()];
         for (_, entry) in self.trace.entries() {
             sent[entry.hook] += 1;
@@ -316,7 +317,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn order(&self) -> Checked {
+    fn order(&self) -> CheckResult {
         let Scenario {
             kind, is_strict, ..
         } = *self.scenario;
@@ -378,7 +379,7 @@ impl Checker<'_> {
         swapped.into_iter().chain(renamed).min()
     }
 
-    fn backpressure(&self) -> Checked {
+    fn backpressure(&self) -> CheckResult {
         for (throttled, entry) in self.trace.entries() {
             let tenant = self.trace.hooks[entry.hook].tenant;
             // A retry may be throttled alone.
@@ -386,7 +387,7 @@ impl Checker<'_> {
                 continue;
             };
             let since = throttled.during.end;
-            for request in self.requests_like(throttled) {
+            for request in self.requests_with_same_limits(throttled) {
                 let at = request.during.start;
                 let is_paused = request
                     .entries
@@ -402,14 +403,14 @@ impl Checker<'_> {
     }
 
     /// The requests that are subject to the same limits as this one.
-    fn requests_like(&self, one: &Request) -> impl Iterator<Item = &Request> {
+    fn requests_with_same_limits(&self, one: &Request) -> impl Iterator<Item = &Request> {
         self.trace
             .requests
             .iter()
             .filter(|other| other.destination == one.destination && other.epoch == one.epoch)
     }
 
-    fn destination(&self) -> Checked {
+    fn destination(&self) -> CheckResult {
         let swapped = self.trace.time_of(Action::SwapOwner);
         let removed = self.trace.time_of(Action::RemoveOwner);
         for (request, entry) in self.trace.entries() {
@@ -417,13 +418,13 @@ impl Checker<'_> {
             let tenant = self.trace.hooks[number].tenant;
             let is_owner = self.scenario.has_own_sink && tenant == OWNER;
             let is_shared = !is_owner || swapped.is_some_and(|swapped| swapped <= at);
-            let is_right = match request.destination {
+            let is_valid = match request.destination {
                 Destination::Own => is_owner && swapped.or(removed).is_none_or(|gone| at <= gone),
                 Destination::Instance(instance) => is_shared && instance == tenant,
                 Destination::Shared => is_shared,
             };
             ensure!(
-                is_right,
+                is_valid,
                 "hook {number} went to {:?} at {at:?}",
                 request.destination
             );
@@ -445,7 +446,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    fn limits(&self) -> Checked {
+    fn limits(&self) -> CheckResult {
         let mut in_flight: BTreeMap<_, Vec<Duration>> = BTreeMap::new();
         let mut bucket_full_at = BTreeMap::new();
         for request in &self.trace.requests {
@@ -474,7 +475,7 @@ impl Checker<'_> {
     }
 
     /// A backlog drains at 0.8 of requests in flight × batch size ÷ latency, in simulated time.
-    fn throughput(&self) -> Checked {
+    fn throughput(&self) -> CheckResult {
         let Scenario {
             kind,
             tenants,

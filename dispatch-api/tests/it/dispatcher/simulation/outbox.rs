@@ -82,7 +82,7 @@ impl SimulatedOutbox {
     }
 
     /// The way to the store, or back.
-    async fn travel(&self, is_return: bool) {
+    async fn one_way_delay(&self, is_return: bool) {
         let millis =
             (self.recorder.scenario.store_latency.as_millis() as u64 + u64::from(is_return)) / 2;
         if millis > 0 {
@@ -120,7 +120,7 @@ impl Outbox for SimulatedOutbox {
 
     async fn claim(&self, claim: &mut Claim<Key>) -> Result<(), OutboxError> {
         self.state().check_order_revision(claim);
-        self.travel(false).await;
+        self.one_way_delay(false).await;
         let is_paused = self.recorder.now() < self.state().paused_until;
         if is_paused {
             for sink in [SHARED, RENAMED, OWN] {
@@ -135,7 +135,7 @@ impl Outbox for SimulatedOutbox {
                 .map(|due| (due.key, Ended::new(due.clone(), End::NotTried)));
             self.state().claimed.extend(claimed);
         }
-        self.travel(true).await;
+        self.one_way_delay(true).await;
         if is_paused && self.recorder.now() >= self.state().paused_until {
             self.changed.notify_one();
         }
@@ -143,14 +143,14 @@ impl Outbox for SimulatedOutbox {
     }
 
     async fn settle(&self, ended: &[Ended<Key>]) -> Result<(), OutboxError> {
-        self.travel(false).await;
+        self.one_way_delay(false).await;
         self.memory.settle(ended).await?;
         for ended in ended {
             let claimed = self.state().claimed.remove(&ended.delivery.key);
             assert!(claimed.is_some(), "settled twice: {ended:?}");
             self.record(ended);
         }
-        self.travel(true).await;
+        self.one_way_delay(true).await;
         Ok(())
     }
 

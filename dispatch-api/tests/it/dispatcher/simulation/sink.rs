@@ -32,7 +32,7 @@ pub(super) struct Message {
 
 impl Connection {
     async fn request(&self, messages: &[Message]) -> Vec<Answer> {
-        let (latency, answers) = {
+        let (latency, results) = {
             let mut trace = self.recorder.trace();
             if trace.process != self.process {
                 // The batcher's task outlives a simulated crash.
@@ -46,7 +46,10 @@ impl Connection {
                     response: self.respond(message, &trace.hooks[message.hook]),
                 })
                 .collect();
-            let answers = entries.iter().map(|entry| answer(entry.response)).collect();
+            let results = entries
+                .iter()
+                .map(|entry| to_result(entry.response))
+                .collect();
             let nominal = self
                 .recorder
                 .scenario
@@ -62,10 +65,10 @@ impl Connection {
                 epoch,
                 entries,
             });
-            (latency, answers)
+            (latency, results)
         };
         sleep(latency).await;
-        answers
+        results
     }
 
     fn respond(&self, message: &Message, hook: &Hook) -> Response {
@@ -96,7 +99,7 @@ impl Connection {
     }
 }
 
-fn answer(response: Response) -> Answer {
+fn to_result(response: Response) -> Answer {
     match response {
         Response::Stored => stored(),
         Response::Failed => busy(),
