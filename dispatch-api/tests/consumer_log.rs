@@ -81,13 +81,13 @@ async fn run(
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_keeps_failing_is_logged_now_and_then() {
-    of_a_hundred_failed_receives_seven_are_logged_and_that_they_are_over().await;
+async fn consumer_events_are_logged_and_repeated_failures_are_rate_limited() {
+    seven_of_a_hundred_failed_receives_are_logged_and_so_is_the_recovery().await;
     panics_time_outs_and_failed_settlements_are_each_logged_once_a_minute().await;
     every_deletion_is_logged_and_dead_letters_once_a_minute().await;
     an_open_breaker_is_logged_and_so_is_the_recovery().await;
     a_drop_is_logged_once_with_any_observer_and_a_handlers_log_names_its_message().await;
-    a_stop_logs_once_what_it_waits_for().await;
+    a_stop_logs_its_pending_work_once().await;
 }
 
 async fn every_deletion_is_logged_and_dead_letters_once_a_minute() {
@@ -126,7 +126,7 @@ async fn a_drop_is_logged_once_with_any_observer_and_a_handlers_log_names_its_me
     }
 }
 
-async fn a_stop_logs_once_what_it_waits_for() {
+async fn a_stop_logs_its_pending_work_once() {
     let (log, _guard) = CapturedLog::capture();
     let subscription = Scripted::unordered([Step::Returns(vec![("m", None)])]);
     let (stop, running) = start(&subscription, settings(2), acks_after(10 * SECOND));
@@ -154,7 +154,7 @@ async fn an_open_breaker_is_logged_and_so_is_the_recovery() {
     assert_eq!(log.count("the consumer has recovered"), 1);
 }
 
-async fn of_a_hundred_failed_receives_seven_are_logged_and_that_they_are_over() {
+async fn seven_of_a_hundred_failed_receives_are_logged_and_so_is_the_recovery() {
     let (log, _guard) = CapturedLog::capture();
     let failed = || SourceError::new(ErrorClass::Config, "AccessDenied", "allow it");
     let mut steps: Vec<Step> = (0..100).map(|_| Step::Fails(failed())).collect();

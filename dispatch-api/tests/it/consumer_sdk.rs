@@ -111,7 +111,7 @@ fn owned(text: Option<&str>) -> Option<String> {
 }
 
 #[test]
-fn of_a_repeated_name_the_last_one_counts_as_the_sdk_has_it() {
+fn the_last_value_of_a_duplicate_header_wins_as_in_the_sdk() {
     let message = |headers: &str| {
         format!(
             r#"{{"v":1,"id":"a","source_id":"s","received_at":1,"size":0,"body_base64":"",

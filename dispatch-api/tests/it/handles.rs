@@ -54,7 +54,7 @@ async fn swap(routes: &TenantRoutes, sink: &BuiltSink) -> SwapReport {
 }
 
 #[tokio::test]
-async fn a_running_sink_stands_in_only_for_an_equal_build() {
+async fn a_running_sink_is_reused_only_for_an_equal_build() {
     let services = HostServices::new();
     let own_store = services
         .clone()
@@ -220,7 +220,7 @@ fn from_table(table: Value) -> Result<NamedSink, BuildError> {
 }
 
 #[test]
-fn a_table_sets_the_delivery_options_or_names_every_problem() {
+fn a_table_sets_the_delivery_options_or_reports_every_problem() {
     let sink = from_table(json!({"kind": "test", "ordered": true, "concurrency": 3})).unwrap();
     assert!(sink.options().ordered);
     assert_eq!(sink.options().concurrency, 3.try_into().ok());
@@ -293,7 +293,7 @@ async fn a_receipt_does_not_hide_the_failure_of_a_sink_with_the_same_name() {
 }
 
 #[tokio::test]
-async fn a_sink_that_was_drained_on_its_route_does_not_stand_in() {
+async fn a_sink_that_was_drained_on_its_route_is_not_reused() {
     let services = HostServices::new();
     let built = built_by_registry(&services);
     let routes = routes_to(&built);

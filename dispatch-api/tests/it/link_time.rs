@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn cargo_refuses_a_program_with_two_versions_of_this_crate() {
+fn cargo_rejects_a_program_with_two_versions_of_this_crate() {
     let api = env!("CARGO_MANIFEST_DIR");
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("two_versions");
     let package = |name: &str, more: &str| {

@@ -110,7 +110,7 @@ async fn an_outage_ends_every_send_by_the_timeout_with_a_bounded_number_of_attem
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sink_gets_its_concurrency_from_all_tenants_together_and_in_order() {
+async fn tenants_share_the_concurrency_limit_of_a_sink_and_are_sent_in_order() {
     for (option, expected) in [(None, 8), (NonZeroUsize::new(3), 3)] {
         let sink = Scripted::new(|_| (SECOND, stored()));
         assert_eq!(sink.concurrency_limit(), ConcurrencyLimit::HostLimited);
@@ -185,7 +185,7 @@ async fn a_retry_follows_a_swap_and_skips_the_sinks_that_have_the_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drain_waits_for_retries_and_a_cancelled_send_frees_its_place() {
+async fn a_drain_waits_for_retries_and_a_cancelled_send_frees_its_slot() {
     let sink = Scripted::new(|call| (SECOND, if call.attempt < 3 { busy() } else { stored() }));
     let sender = sender(&sink);
     let mut sends = Vec::from_iter((0..30).map(|it| Box::pin(sender.send(hook(it, "acme")))));
@@ -202,7 +202,7 @@ async fn a_drain_waits_for_retries_and_a_cancelled_send_frees_its_place() {
 }
 
 #[tokio::test]
-async fn an_addition_that_any_sink_does_not_declare_is_rejected_before_every_delivery() {
+async fn a_send_option_that_one_sink_does_not_support_is_rejected_before_any_delivery() {
     let (older, queue) = (
         Scripted::new(|_| (Duration::ZERO, stored())),
         MemoryQueue::new(),

@@ -222,7 +222,7 @@ async fn a_delivery_in_flight_finishes_on_the_old_sink_and_the_swap_waits_for_it
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_swap_ends_at_its_deadline_and_counts_what_is_unanswered() {
+async fn a_swap_ends_at_its_deadline_and_counts_unfinished_deliveries() {
     let old = memory("acme", Duration::from_secs(60));
     let routes = TenantRoutes::new(
         github([]).with_tenant("acme", [named("old", &old, json!({"queue": "old"}), "")]),
@@ -236,7 +236,7 @@ async fn a_swap_ends_at_its_deadline_and_counts_what_is_unanswered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_swap_lets_nothing_linger_that_waits_in_a_batch_or_comes_with_a_lease() {
+async fn a_swap_flushes_buffered_deliveries_and_those_that_arrive_during_the_drain() {
     let sink = Arc::new(LingeringSink::default());
     let old = NamedSink::new("old", built(sink, &json!({"queue": "old"}), ""));
     let routes = TenantRoutes::new(github([old]));
@@ -321,7 +321,7 @@ async fn a_sink_that_another_tenant_still_uses_is_not_drained() {
 }
 
 #[tokio::test]
-async fn a_tenants_sinks_replace_the_sources_and_leave_its_headers_alone() {
+async fn a_tenants_sinks_replace_those_of_the_source_but_not_its_header_forwarding() {
     let main = memory("acme", Duration::ZERO);
     let own = memory("acme", Duration::ZERO);
     let only = HeaderForwarding::Only(vec!["x-event".to_owned()]);
@@ -439,7 +439,7 @@ async fn a_template_builds_a_sink_at_a_tenants_first_hook_and_keeps_it_over_a_sw
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tenants_sink_that_cannot_be_built_says_why_and_stops_nobody_else() {
+async fn a_tenants_sink_that_cannot_be_built_reports_why_and_affects_no_other_tenant() {
     let routes = TenantRoutes::new(template(&json!(1), &BuiltSinks::default()));
     let error = deliver_to(&routes, Some("refused")).await.unwrap_err();
     assert_eq!(
@@ -450,7 +450,7 @@ async fn a_tenants_sink_that_cannot_be_built_says_why_and_stops_nobody_else() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_tenants_sink_is_drained_when_nobody_used_it_for_ten_minutes() {
+async fn a_tenants_sink_is_drained_after_ten_idle_minutes() {
     let sinks = BuiltSinks::default();
     let routes = TenantRoutes::new(template(&json!(1), &sinks));
     deliver_to(&routes, Some("acme")).await.unwrap();

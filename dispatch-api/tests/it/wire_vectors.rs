@@ -52,7 +52,7 @@ fn to_vector_form(message: &Message<'_>) -> Value {
 }
 
 #[test]
-fn every_message_vector_decodes_as_written_down() {
+fn every_message_vector_decodes_to_its_expected_result() {
     let mut checked = 0;
     for vector in vectors() {
         let name = &vector["name"];
@@ -76,7 +76,7 @@ fn every_message_vector_decodes_as_written_down() {
 }
 
 #[test]
-fn every_claim_vector_is_read_or_refused_as_written_down() {
+fn every_claim_vector_is_parsed_or_rejected_as_expected() {
     let mut checked = 0;
     for vector in vectors() {
         let Some(text) = vector.get("ref") else {
@@ -102,7 +102,7 @@ fn every_claim_vector_is_read_or_refused_as_written_down() {
 }
 
 #[test]
-fn what_decodes_encodes_to_bytes_that_decode_to_the_same() {
+fn a_decoded_message_is_unchanged_by_encoding_and_decoding_it_again() {
     for vector in vectors() {
         if vector["expect"].get("ok").is_none() {
             continue;

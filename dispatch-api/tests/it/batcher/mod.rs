@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use self::bench::{Bench, ids, ms, names, results, settings, settings_with};
 
 #[tokio::test(start_paused = true)]
-async fn a_lone_entry_leaves_exactly_after_the_linger() {
+async fn a_lone_entry_is_sent_exactly_after_the_linger() {
     let bench = Bench::new(0, settings());
     let submitted = bench.spawn_submission("a", "0").await;
     submitted.await.unwrap().unwrap();
@@ -56,8 +56,7 @@ async fn under_a_flood_every_batch_is_full() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flood_of_one_tenant_is_refused_at_its_own_ceiling_and_delays_the_other_by_two_requests()
-{
+async fn a_flooding_tenant_is_rejected_at_its_own_limit_and_delays_another_by_two_requests() {
     let bench = Bench::new(50, settings());
     let mut flood = Vec::new();
     for number in 0..50_000 {
@@ -130,7 +129,7 @@ async fn a_drain_of_a_dead_destination_ends_at_its_deadline_and_everyone_is_answ
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_flush_ends_the_linger_of_what_waits_and_not_of_what_comes() {
+async fn a_flush_ends_the_linger_of_queued_entries_but_not_of_later_ones() {
     let bench = Bench::new(0, settings());
     let first = bench.spawn_submission("a", "first").await;
     bench.batcher.flush();
@@ -177,7 +176,7 @@ fn a_runtime_may_end_and_the_next_one_goes_on() {
 }
 
 #[test]
-fn a_caller_that_outlives_the_runtime_of_its_batch_takes_no_later_entry_along() {
+fn cancelling_a_caller_that_outlived_the_runtime_of_its_batch_removes_no_later_entry() {
     let (first, second) = (runtime(), runtime());
     let bench = first.block_on(async { Bench::new(60_000, settings()) });
     first.block_on(bench.spawn_submission("a", "of the first"));
@@ -197,7 +196,7 @@ fn a_caller_that_outlives_the_runtime_of_its_batch_takes_no_later_entry_along() 
 }
 
 #[test]
-fn a_runtime_that_is_over_answers_who_comes_and_hangs_nobody() {
+fn a_submission_on_a_runtime_that_has_shut_down_fails_instead_of_hanging() {
     let over = runtime();
     let bench = over.block_on(async { Bench::new(0, settings()) });
     let entered = over.handle().clone();

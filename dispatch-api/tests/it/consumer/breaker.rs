@@ -305,7 +305,7 @@ async fn with_a_single_attempt_an_open_breaker_receives_only_probes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn scattered_bad_messages_of_five_percent_do_not_open_it() {
+async fn five_percent_of_scattered_bad_messages_do_not_open_the_breaker() {
     let mut opened = Measurements::default();
     for case in cases() {
         let mut bad = case.random().choose_multiple(0..MESSAGES, 50);
@@ -369,7 +369,7 @@ async fn good_messages_are_not_delayed_if_half_of_all_are_bad() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_longer_row_is_dead_lettered_and_delays_good_messages_by_about_the_limit() {
+async fn a_longer_run_of_bad_messages_is_dead_lettered_and_delays_good_ones_by_about_the_limit() {
     let mut delay = Measurements::default();
     for case in cases() {
         let first = case.random().usize(..100).saturating_sub(30);

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::support::{SECOND, Scripted, Step, acks_after, run_until_empty, settings};
 
 #[tokio::test(start_paused = true)]
-async fn a_panic_in_the_call_or_in_its_future_is_retried_later_and_harms_nobody() {
+async fn a_panic_in_a_handler_or_its_future_is_retried_later_and_affects_no_other_delivery() {
     let ids = ["call", "future", "fine"].map(|id| (id, None)).to_vec();
     let subscription = Scripted::unordered([Step::Returns(ids)]);
     let report = run_until_empty(&subscription, settings(3), |received: Received| {
@@ -138,7 +138,7 @@ async fn receives_that_fail_are_repeated_after_a_pause_that_grows_up_to_its_boun
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_receive_that_succeeds_starts_the_pauses_anew() {
+async fn a_successful_receive_resets_the_backoff() {
     let fails = || Step::Fails(SourceError::transient("Broken", ""));
     let subscription = Scripted::unordered([
         fails(),

@@ -10,7 +10,7 @@ const A: Option<&str> = Some("A");
 const B: Option<&str> = Some("B");
 
 #[tokio::test(start_paused = true)]
-async fn a_held_head_with_more_of_its_group_in_hand_holds_no_other_group_up() {
+async fn a_slow_message_with_more_of_its_group_buffered_delays_no_other_group() {
     let mut first = vec![("a1", A), ("a2", A), ("a3", A)];
     let others = ["B", "C", "D", "E", "F"];
     first.extend(others.map(|group| (group, Some(group))));
@@ -40,7 +40,7 @@ async fn a_held_head_with_more_of_its_group_in_hand_holds_no_other_group_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_of_a_group_is_handled_at_a_time_and_in_order_over_receives() {
+async fn a_group_is_handled_one_message_at_a_time_and_in_order_across_receives() {
     let subscription = Scripted::ordered([
         Step::Returns(vec![("a1", A), ("b1", B), ("a2", A)]),
         Step::Returns(vec![("a3", A)]),
@@ -57,7 +57,7 @@ async fn one_of_a_group_is_handled_at_a_time_and_in_order_over_receives() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_of_a_group_begins_after_the_settlement_and_within_the_bound_of_handlers() {
+async fn the_next_message_of_a_group_waits_for_the_settlement_and_for_a_free_handler() {
     let first = vec![("a1", Some("a")), ("a2", Some("a"))];
     let second = vec![("b1", Some("b")), ("c1", Some("c"))];
     let subscription = Scripted::ordered([Step::Returns(first), Step::Returns(second)]);
@@ -111,7 +111,7 @@ async fn on_a_retry_the_rest_of_the_group_goes_back_unhandled_and_other_groups_d
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_is_back_before_its_answer_is_a_new_beginning_of_its_group() {
+async fn a_message_that_is_redelivered_before_its_retry_is_confirmed_restarts_its_group() {
     let subscription = Scripted::ordered([
         Step::Returns(vec![("a1", A), ("a2", A)]),
         // The broker redelivers the first message before the response to its retry arrives.
@@ -123,7 +123,7 @@ async fn a_message_that_is_back_before_its_answer_is_a_new_beginning_of_its_grou
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_later_receive_brings_of_a_locked_group_is_a_new_beginning() {
+async fn messages_of_a_locked_group_from_a_later_receive_restart_the_group() {
     // The first message had no attempt left, so the broker removed it and continued with the group.
     let subscription = Scripted::ordered([
         Step::Returns(vec![("a1", A), ("a2", A)]),
@@ -153,7 +153,7 @@ async fn retry_a1_once(subscription: &Scripted) -> (Vec<String>, ConsumerReport)
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_later_receives_brought_of_a_group_goes_back_with_the_rest_of_it() {
+async fn messages_from_later_receives_are_released_with_the_rest_of_their_group() {
     let subscription = Scripted::log([
         Step::Returns(vec![("a1", A), ("a2", A)]),
         Step::Returns(vec![("a3", A), ("b1", B)]),
@@ -167,7 +167,7 @@ async fn what_later_receives_brought_of_a_group_goes_back_with_the_rest_of_it() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_comes_of_a_group_before_all_of_it_is_back_goes_back_too() {
+async fn messages_that_arrive_while_their_group_is_being_released_are_released_too() {
     let subscription = Scripted::log([
         Step::Returns(vec![("a1", A), ("a2", A)]),
         // This receive is open during the release, and returns later messages of the group.
@@ -182,7 +182,7 @@ async fn what_comes_of_a_group_before_all_of_it_is_back_goes_back_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_that_is_back_begins_with_whatever_the_next_receive_brings() {
+async fn a_released_group_restarts_with_the_messages_of_the_next_receive() {
     // A retry can be a copy, with an id of its own.
     let subscription = Scripted::log([
         Step::Returns(vec![("a1", A), ("a2", A)]),
@@ -196,7 +196,7 @@ async fn a_group_that_is_back_begins_with_whatever_the_next_receive_brings() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_head_whose_settlement_fails_takes_the_rest_of_its_group_back() {
+async fn a_failed_settlement_releases_the_rest_of_its_group() {
     let error = || SourceError::new(ErrorClass::Transient, "Timeout", "no answer");
     for failure in [SettleError::Lost(None), SettleError::Unknown(error())] {
         let subscription =
@@ -216,7 +216,7 @@ async fn a_head_whose_settlement_fails_takes_the_rest_of_its_group_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_drop_the_group_goes_on() {
+async fn a_group_continues_after_a_dropped_message() {
     let subscription = Scripted::ordered([Step::Returns(vec![("a1", A), ("a2", A)])]);
     let report = run_until_empty(
         &subscription,
@@ -233,7 +233,7 @@ async fn after_a_drop_the_group_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_source_that_goes_on_with_a_held_group_is_bounded() {
+async fn buffering_is_bounded_if_a_source_keeps_delivering_a_blocked_group() {
     let steps = (0..200).map(|_| Step::Returns(vec![("a", A)]));
     let subscription = Scripted::ordered(steps);
     let (stop, running) =

@@ -34,7 +34,7 @@ fn later_settlements(subscription: &Scripted) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_success_the_limit_or_a_stop_settles_them_less_the_time_that_they_have_waited() {
+async fn a_success_the_limit_or_a_stop_settles_held_deliveries_with_their_remaining_delay() {
     for ending in ["success", "limit", "stop"] {
         let more = ["6", "7", "last", "exempt"].map(|id| (id, None));
         let subscription = Scripted::unordered([opening_step(), Step::Returns(more.to_vec())]);
@@ -63,7 +63,7 @@ async fn a_success_the_limit_or_a_stop_settles_them_less_the_time_that_they_have
 }
 
 #[tokio::test(start_paused = true)]
-async fn receiving_stops_at_a_hundred_and_each_probe_makes_room_for_one() {
+async fn receiving_stops_at_a_hundred_held_deliveries_and_each_probe_makes_room_for_one() {
     let subscription =
         Scripted::unordered([opening_step(), Step::Returns(vec![("bad", None); 500])]);
     let log = Log::default();

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use self::support::{Log, SECOND, Scripted, Step, acks_after, run_until_empty, settings};
 
 #[tokio::test(start_paused = true)]
-async fn the_bound_of_handlers_is_reached_and_never_passed() {
+async fn the_concurrency_limit_is_reached_and_never_exceeded() {
     let first = ["a", "b", "c"].map(|id| (id, None)).to_vec();
     let second = ["d", "e", "f"].map(|id| (id, None)).to_vec();
     let subscription = Scripted::unordered([Step::Returns(first), Step::Returns(second)]);
@@ -34,7 +34,7 @@ async fn the_bound_of_handlers_is_reached_and_never_passed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_more_is_asked_for_than_there_is_room_for() {
+async fn a_receive_requests_no_more_messages_than_there_are_free_handlers() {
     let subscription = Scripted::unordered([
         Step::Returns(vec![("a", None), ("b", None)]),
         Step::Returns(vec![("c", None)]),
@@ -59,7 +59,7 @@ async fn nothing_is_received_while_every_handler_runs() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_settlement_takes_no_handlers_place() {
+async fn a_settlement_does_not_occupy_a_handler_slot() {
     let subscription = Scripted::unordered([Step::Returns(vec![("a", None), ("b", None)])]);
     subscription.set_settlement_latency(100 * SECOND);
     let report = run_until_empty(&subscription, settings(1), acks_after(SECOND)).await;
@@ -71,7 +71,7 @@ async fn a_settlement_takes_no_handlers_place() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_source_has_ten_deliveries_to_settle_for_each_handler_and_no_more() {
+async fn a_slow_source_has_at_most_ten_unsettled_deliveries_per_handler() {
     let messages: Vec<(&str, Option<&str>)> = (0..30).map(|_| ("m", None)).collect();
     let subscription = Scripted::unordered([Step::Returns(messages)]);
     subscription.set_settlement_latency(100 * SECOND);
@@ -105,7 +105,7 @@ async fn one_slow_handler_holds_nobody_else_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_answer_of_a_handler_becomes_that_settlement() {
+async fn each_delivery_is_settled_with_the_result_of_its_handler() {
     let ids = ["ack", "retry", "after", "drop"].map(|id| (id, None));
     let subscription = Scripted::unordered([Step::Returns(ids.to_vec())]);
     let report = run_until_empty(
@@ -135,7 +135,7 @@ async fn every_answer_of_a_handler_becomes_that_settlement() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn until_empty_ends_after_an_empty_receive_with_nothing_in_hand() {
+async fn until_empty_ends_after_an_empty_receive_with_nothing_in_flight() {
     let subscription = Scripted::unordered([
         Step::Returns(vec![("a", None)]),
         Step::Returns(Vec::new()),
@@ -169,7 +169,7 @@ async fn only_a_receive_that_began_after_the_last_settlement_shows_that_nothing_
 }
 
 #[tokio::test(start_paused = true)]
-async fn until_empty_waits_for_pauses_of_a_minute_and_names_longer_ones() {
+async fn until_empty_waits_for_retry_delays_of_a_minute_and_reports_longer_ones() {
     for (pause, received, postponed) in [(60, 2, 1), (61, 1, 1)] {
         let subscription = Scripted::unordered([Step::Returns(vec![("a", None)])]);
         let returning = tokio::spawn({
@@ -214,7 +214,7 @@ async fn a_last_attempt_is_a_dead_letter_unless_a_log_releases_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_source_that_answers_at_once_with_nothing_is_not_asked_all_the_time() {
+async fn a_source_that_returns_empty_responses_at_once_is_not_polled_in_a_busy_loop() {
     let empty = || Step::Returns(Vec::new());
     let subscription = Scripted::unordered([
         Step::Returns(vec![("a", None)]),

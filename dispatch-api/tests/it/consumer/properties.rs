@@ -170,7 +170,7 @@ impl Delivery for BrokerDelivery {
 }
 
 #[tokio::test(start_paused = true)]
-async fn random_lives_settle_every_delivery_once_and_keep_the_order() {
+async fn random_runs_settle_every_delivery_once_and_preserve_order() {
     let mut openings = 0;
     for seed in 0..sized(40, 200) {
         let mut random = fastrand::Rng::with_seed(seed);

@@ -95,7 +95,7 @@ async fn an_unavailable_broker_and_a_missing_queue_are_waited_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_first_open_fails_if_waiting_is_pointless() {
+async fn the_first_open_fails_on_a_config_error_that_the_consumer_cannot_wait_out() {
     for (code, until_empty) in [("Denied", false), ("Missing", true)] {
         let (report, events) = run([Err(config(code))], until_empty).await;
         assert_eq!((report.unwrap_err().code(), &*events), (code, ""));
@@ -134,7 +134,7 @@ async fn transient_failures_keep_the_subscription_and_only_the_second_is_an_outa
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_ends_the_first_open() {
+async fn a_stop_cancels_the_first_attempt_to_open_the_source() {
     let (report, _) = run([], false).await;
     assert_eq!(report.unwrap(), ConsumerReport::default());
 }

@@ -40,7 +40,7 @@ async fn a_stop_gives_back_at_once_what_was_not_started_and_lets_handlers_finish
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_an_open_receive_brings_after_the_stop_is_handled_because_a_return_costs_an_attempt() {
+async fn messages_received_after_a_stop_are_handled_if_a_release_would_cost_an_attempt() {
     let slow_receive = || Step::ReturnsAfter(10 * SECOND, vec![("a", A), ("b", None)]);
     for (subscription, handled) in [
         (Scripted::ordered([slow_receive()]), 2),
@@ -58,7 +58,7 @@ async fn what_an_open_receive_brings_after_the_stop_is_handled_because_a_return_
 }
 
 #[tokio::test(start_paused = true)]
-async fn while_stopping_nothing_returns_into_the_receives_that_are_open_beside_it() {
+async fn while_stopping_a_retry_is_not_settled_until_the_open_receives_end() {
     let subscription = Scripted::single([Step::Returns(vec![("a", A)])]);
     let (stop, running) = start(&subscription, settings(3), |_: Received| async {
         sleep(2 * SECOND).await;
@@ -73,7 +73,7 @@ async fn while_stopping_nothing_returns_into_the_receives_that_are_open_beside_i
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_retry_that_is_kept_from_open_receives_until_the_deadline_is_released() {
+async fn a_retry_that_still_waits_for_open_receives_at_the_deadline_is_released() {
     let subscription = Scripted::single([Step::Returns(vec![("a", A)])]);
     let handler = Log::default().handler(2 * SECOND, |_| Settlement::Retry);
     let (stop, running) = start(&subscription, settings(3), handler);
@@ -83,7 +83,7 @@ async fn a_retry_that_is_kept_from_open_receives_until_the_deadline_is_released(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_handler_that_still_runs_at_the_deadline_is_dropped_and_its_delivery_goes_back() {
+async fn a_handler_that_still_runs_at_the_deadline_is_dropped_and_its_delivery_is_released() {
     let subscription = Scripted::unordered([Step::Returns(vec![("fast", None), ("slow", None)])]);
     let log = Log::default();
     let (stop, running) = start(&subscription, settings(2), {
@@ -150,7 +150,7 @@ async fn a_stop_before_the_start_receives_nothing_and_closes() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_earlier_deadline_counts_and_a_later_one_does_not() {
+async fn the_earliest_of_several_stop_deadlines_applies() {
     let subscription = Scripted::unordered([Step::Returns(vec![("slow", None)])]);
     let (stop, running) = start(&subscription, settings(1), acks_after(1_000 * SECOND));
     sleep(SECOND).await;
@@ -165,7 +165,7 @@ async fn an_earlier_deadline_counts_and_a_later_one_does_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_ends_the_pause_after_a_failed_receive() {
+async fn a_stop_ends_the_backoff_after_a_failed_receive() {
     let subscription = Scripted::unordered([Step::Fails(SourceError::config("Broken", ""))]);
     let mut settings = settings(1);
     settings.pause = 1_000 * SECOND;

@@ -123,7 +123,7 @@ async fn an_outage_gets_a_probe_each_minute_and_fewer_requests_than_hooks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_instances_of_a_template_share_the_evidence_of_a_revoked_key() {
+async fn the_instances_of_a_template_count_the_errors_of_a_revoked_key_together() {
     let with_grace = || access_denied().map_err(SinkError::with_grace_period);
     for (first, later, dead) in [
         (access_denied(), access_denied(), 4),
@@ -194,7 +194,7 @@ async fn a_throttle_is_reported_and_ends_when_the_sink_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hook_or_tenant_that_alone_is_throttled_stops_pausing_the_sink() {
+async fn throttling_of_only_one_hook_or_tenant_soon_stops_delaying_the_others() {
     for (throttled_hooks, other_tenant) in [(1, "acme"), (100, "globex")] {
         let sink = Scripted::new(|call| {
             (
@@ -381,7 +381,7 @@ async fn a_poison_hook_that_probes_after_a_throttle_does_not_extend_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn good_hooks_among_many_poison_hooks_are_found() {
+async fn good_hooks_among_many_poison_hooks_are_delivered() {
     let sink = Scripted::new(|call| match call.number % 10 {
         9 => (5 * MILLI, stored()),
         _ => (5 * MILLI, busy()),

@@ -23,7 +23,7 @@ const MILLI: Duration = Duration::from_millis(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_delivery_comes_again_by_the_retry_policy_until_it_is_stored() {
+async fn a_failed_delivery_is_retried_by_the_retry_policy_until_it_is_stored() {
     let sink = Scripted::new(|call| match call.attempt {
         1 => panic!("contained"),
         2 | 3 => (Duration::ZERO, busy()),
@@ -57,7 +57,7 @@ async fn the_last_attempt_comes_a_day_after_the_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_sink_refuses_for_its_configuration_dies_until_the_breaker_opens_and_then_waits() {
+async fn config_errors_are_dead_lettered_until_the_breaker_opens_and_the_rest_stay_pending() {
     let sink = Scripted::new(|call| match call.at.as_secs() {
         0..60 => (MILLI, access_denied()),
         _ => (MILLI, stored()),
@@ -80,7 +80,7 @@ async fn what_a_sink_refuses_for_its_configuration_dies_until_the_breaker_opens_
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_refused_for_good_dies_at_once_and_says_nothing_of_the_sink() {
+async fn permanent_errors_are_dead_lettered_at_once_and_do_not_open_the_breaker() {
     let sink = Scripted::new(|_| (MILLI, Err(SinkError::permanent("TooLarge", ""))));
     let outbox = outbox(0..100, "acme", "main");
     let running = start(outbox, settings(), table([named("main", &sink)]));

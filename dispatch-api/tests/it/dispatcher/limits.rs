@@ -311,7 +311,7 @@ async fn an_occasional_fast_tenant_does_not_hold_an_adaptive_limit_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_of_new_tenants_does_not_keep_out_a_backlog() {
+async fn a_stream_of_new_tenants_does_not_starve_a_backlog() {
     const BACKLOG: u64 = 100;
     let sink = Scripted::new(|_| (MILLI, stored()));
     let mut options = DeliveryOptions::default();

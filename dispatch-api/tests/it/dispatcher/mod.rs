@@ -28,7 +28,7 @@ use crate::support::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_sink_that_never_answers_holds_half_at_most_and_delays_nobody_else() {
+async fn a_hanging_sink_holds_at_most_half_of_the_capacity_and_delays_no_other_sink() {
     let dead = Scripted::self_limited(Ordering::None, |_| (NEVER, stored()));
     let healthy = Scripted::new(|_| (Duration::from_millis(20), stored()));
     let outbox = outbox(0..10_000, "acme", "dead");
@@ -60,7 +60,7 @@ async fn the_bodies_of_one_tenant_fill_a_quarter_of_the_memory_at_most() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outbox_that_fails_for_a_while_and_only_polls_loses_and_repeats_nothing() {
+async fn a_polled_outbox_that_fails_for_a_while_causes_no_loss_or_duplicates() {
     let sink = Scripted::new(|call| match (call.number, call.attempt) {
         (0, 1) => (SECOND, busy()),
         _ => (SECOND, stored()),

@@ -18,7 +18,7 @@ use crate::support::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_source_whose_hook_hangs_holds_up_no_other_source_of_its_tenant() {
+async fn a_source_whose_hook_hangs_delays_no_other_source_of_its_tenant() {
     let sink = Scripted::self_limited(Ordering::PerKeyWhenAwaited, |call| match call.number {
         1 => (NEVER, stored()),
         _ => (SECOND, stored()),

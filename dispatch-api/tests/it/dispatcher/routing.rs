@@ -35,7 +35,7 @@ fn routes(text: &str) -> RouteTable {
 }
 
 #[test]
-fn a_backlog_follows_its_destination_or_else_the_sinks_that_joined_also_across_restarts() {
+fn a_backlog_moves_to_the_same_destination_or_else_to_new_sinks_even_after_restarts() {
     for (versions, expected) in [
         ("a=1 b=2, y=2 x=1", "x"),
         ("b=1 a=1, x=1 y=1", "y"),

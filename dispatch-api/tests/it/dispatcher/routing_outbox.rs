@@ -148,7 +148,7 @@ async fn a_claim_has_the_routes_that_it_was_prepared_for() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outbox_that_moves_backlogs_gets_unroutable_deliveries_back_and_no_sink_waits() {
+async fn unroutable_deliveries_are_released_to_an_outbox_that_moves_backlogs() {
     let sink = Scripted::self_limited(Ordering::PerKey, |_| (SECOND, stored()));
     let routes = table([named("main", &sink), NamedSink::unavailable("broken")]);
     let deliveries = [due(0, "main"), due(1, "removed"), due(2, "broken")];

@@ -50,7 +50,7 @@ impl Outbox for BatchingOutbox {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_successes_wait_and_no_delivery_does() {
+async fn only_the_settlement_of_successes_is_deferred_and_no_delivery_is_delayed() {
     let sink = Scripted::new(|call| match call.number {
         320 => (Duration::ZERO, access_denied()),
         _ => (Duration::ZERO, stored()),

@@ -9,7 +9,7 @@ use crate::support::{
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_waits_for_what_runs_and_gives_back_what_has_not_begun() {
+async fn a_stop_waits_for_deliveries_in_flight_and_releases_the_rest() {
     let sink = Scripted::self_limited(Ordering::PerKeyWhenAwaited, |_| (10 * SECOND, stored()));
     let outbox = outbox(0..5, "acme", "main");
     let running = start(outbox, settings(), table([named("main", &sink)]));
@@ -24,7 +24,7 @@ async fn a_stop_waits_for_what_runs_and_gives_back_what_has_not_begun() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_unanswered_at_the_deadline_goes_back_and_may_be_stored() {
+async fn deliveries_in_flight_at_the_deadline_are_retried_after_a_restart() {
     let sink = Scripted::new(|_| (NEVER, stored()));
     let mut settings = settings();
     settings.retry.max_attempts = std::num::NonZeroU32::new(1);

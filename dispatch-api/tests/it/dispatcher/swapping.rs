@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use crate::support::{SECOND, Scripted, busy, hook, named, outbox, settings, start, stored, table};
 
 #[tokio::test(start_paused = true)]
-async fn what_waits_for_a_sink_that_left_goes_to_those_that_joined_although_it_rests() {
+async fn the_backlog_of_a_removed_sink_moves_to_new_sinks_although_its_breaker_is_open() {
     let old = Scripted::new(|_| (SECOND, busy()));
     let (new, kept) = (
         Scripted::new(|_| (SECOND, stored())),
@@ -31,7 +31,7 @@ async fn what_waits_for_a_sink_that_left_goes_to_those_that_joined_although_it_r
 }
 
 #[tokio::test(start_paused = true)]
-async fn where_no_sink_took_its_place_a_delivery_dies() {
+async fn a_delivery_for_a_removed_sink_without_a_successor_is_dead_lettered() {
     let kept = Scripted::new(|_| (SECOND, stored()));
     let tables = [
         (table([named("kept", &kept)]), "RouteRemoved"),
