@@ -22,7 +22,7 @@ mod runtime;
 #[path = "../../../sink-testkit/tests/shared/size.rs"]
 mod test_size;
 
-/// The paths by which the batcher names the rest of its crate.
+/// This module and the next three provide the crate paths that the batcher's source imports.
 mod departure {
     pub(crate) use dispatch_api::__private::BatchLimit;
     pub(crate) use dispatch_api::Departure;
@@ -100,7 +100,7 @@ fn trial(name: &str, scenario: fn()) -> Trial {
 #[derive(Default)]
 struct Seen {
     sent: Vec<&'static str>,
-    /// Keys with a request in flight: the first letters of their entries.
+    /// The keys that have a request in flight. A key is the first letter of its entries' names.
     in_flight: Vec<char>,
     faults: Vec<String>,
 }
@@ -108,7 +108,7 @@ struct Seen {
 #[derive(Clone, Default)]
 struct Destination {
     seen: Arc<Mutex<Seen>>,
-    /// The owner of the entries that begin with `w` has withdrawn.
+    /// Whether the entries whose names begin with `w` have been withdrawn.
     withdrawn: Arc<AtomicBool>,
     is_stalled: Arc<AtomicBool>,
 }
@@ -151,7 +151,7 @@ impl BatchSender for Destination {
     }
 }
 
-/// The ordering key of an entry: `k` and `l` are keys.
+/// Returns an entry's ordering key, which is the first letter of its name if that is `k` or `l`.
 fn key_of(name: &str) -> Option<char> {
     name.chars().next().filter(|key| "kl".contains(*key))
 }
@@ -190,7 +190,7 @@ impl Model {
         self.batcher.submit(entry, full).await
     }
 
-    /// A thread with one submission.
+    /// Spawns a thread that submits one entry.
     fn caller(&self, name: &'static str, deadline: Option<Instant>) -> Caller {
         let this = self.clone();
         Caller {
@@ -271,7 +271,7 @@ fn deadline() {
 fn full() {
     let model = Model::new(2, 1);
     let names = ["a", "b", "c", "d"];
-    // Time stands still, and nobody flushes.
+    // The clock does not advance and nothing flushes, so only full batches are sent.
     for caller in names.map(|name| model.caller(name, None)) {
         assert!(caller.result.join().unwrap().is_ok());
     }
@@ -287,7 +287,7 @@ fn lone_entry() {
         }
         advance(LINGER);
         assert!(caller.result.join().unwrap().is_ok());
-        // The request is over when its caller is answered, or a moment later.
+        // The batcher's load may drop slightly after the caller gets its result.
         while model.batcher.load() != (0, 0) {
             thread::yield_now();
         }
@@ -332,7 +332,7 @@ fn ordered() {
     let pairs = PAIRS.map(|(first, second)| {
         let this = model.clone();
         thread::spawn(move || {
-            // In the order of the first poll.
+            // Entries are admitted in the order of their first poll.
             let both = join(this.submit(first, None), this.submit(second, None));
             let (first, second) = block_on(both);
             first.is_ok() && second.is_ok()
@@ -355,7 +355,7 @@ fn ordered() {
     for (first, second) in PAIRS {
         match (position_of(first), position_of(second)) {
             (Some(first), Some(second)) => assert!(first < second, "{sent:?}"),
-            // The drain came before the second, or before both.
+            // The drain rejected the second entry, or both entries.
             (_, None) => assert!(!all_ok),
             (None, Some(_)) => unreachable!("{sent:?}"),
         }

@@ -9,12 +9,12 @@ use std::time::Duration;
 pub(crate) use shuttle::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-/// The model checker runs all tasks of an execution on one thread, and none is interrupted
-/// in here.
+/// The simulated clock and runtimes. The model checker runs all tasks of an execution on one
+/// thread, and never switches tasks while this state is borrowed.
 struct World {
     now: Instant,
     sleepers: Vec<(Instant, Waker)>,
-    /// A task that is spawned is dropped at once.
+    /// Whether the runtime has shut down, so that a spawned task is dropped at once.
     is_shut_down: bool,
     runtimes: usize,
 }
@@ -28,7 +28,7 @@ thread_local! {
     });
 }
 
-/// A new execution begins.
+/// Resets the state for a new execution with this number of runtimes.
 pub(crate) fn begin(runtimes: usize) {
     WORLD.with_borrow_mut(|world| {
         world.sleepers.clear();
@@ -39,7 +39,7 @@ pub(crate) fn begin(runtimes: usize) {
 
 pub(crate) type RuntimeId = usize;
 
-/// The threads are spread over the runtimes.
+/// Returns the runtime of the current thread. Threads are assigned to runtimes round-robin.
 pub(crate) fn current_runtime() -> RuntimeId {
     usize::from(shuttle::thread::current().id()) % WORLD.with_borrow(|world| world.runtimes)
 }
@@ -52,7 +52,7 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
     if WORLD.with_borrow(|world| world.is_shut_down) {
         drop(task);
     } else {
-        // A thread, so that a task which never ends fails the scenario.
+        // The task runs as a thread, so that a task which never ends fails the scenario.
         shuttle::thread::spawn(|| shuttle::future::block_on(task));
     }
 }

@@ -11,7 +11,7 @@ use proptest::option;
 use proptest::prelude::*;
 use std::num::{NonZeroU32, NonZeroUsize};
 
-/// Any text, with the characters that escapes get wrong made likely.
+/// Generates arbitrary text, biased towards characters that are easy to escape incorrectly.
 fn text() -> impl Strategy<Value = String> {
     let character = prop_oneof![
         3 => any::<char>(),
@@ -181,7 +181,7 @@ proptest! {
         random in any::<u64>(),
     ) {
         let claim = ClaimRef::new("quay-7", ClaimId::new(envelope.received_at() as u64, random, 7));
-        // A tenant that differs from its claim's has no valid message.
+        // A message is valid only if its tenant matches the tenant of its claim-check reference.
         let by_claim = envelope.body().len() > INLINE_MAX.get();
         let envelope = if by_claim { envelope.with_tenant("quay-7") } else { envelope };
         let ctx = ctx.with_claim(claim.unwrap());

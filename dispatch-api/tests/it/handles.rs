@@ -1,4 +1,4 @@
-//! Which instance of a sink the routes use, and when they drain it.
+//! Tests which instance of a sink the routes use, and when they drain it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use crate::support::{SECOND, Scripted, hook, stored, table};
 
-/// It fails to build while the variable `BROKEN` is set.
+/// A plugin whose sink fails to build while the variable `BROKEN` is set.
 static PLUGIN: SinkPlugin = SinkPlugin::new(
     "test",
     "",
@@ -203,7 +203,7 @@ impl Interceptor for Tagging {
 
 #[tokio::test]
 async fn an_intercepted_sink_of_any_type_stays_open_while_it_is_routed() {
-    // Unlike the bundled sinks, this type does not declare itself.
+    // Unlike the bundled sinks, this type does not call `declare_sink`.
     let own_type: Arc<dyn Sink> = Scripted::new(|_| (Duration::ZERO, stored()));
     let intercepted = InterceptedSink::new(Arc::clone(&own_type), Tagging);
     let routes = routes_to(&BuiltSink::new(Arc::new(intercepted)));

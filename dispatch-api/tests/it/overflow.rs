@@ -1,4 +1,5 @@
-//! An inline message over its sink's limit becomes a claim, however the plugin rejects it.
+//! Tests that an inline message over its sink's size limit is resent as a claim-check reference,
+//! regardless of how the plugin rejects it.
 
 use std::num::NonZeroUsize;
 use std::sync::{Arc, Mutex};
@@ -86,7 +87,7 @@ impl Sink for SizeLimitedSink {
     }
 }
 
-/// Takes a second for each body, and fails for the tenant `unlucky`.
+/// A claim check that takes a second for each body, and fails for the tenant `unlucky`.
 #[derive(Debug)]
 struct SlowStore;
 

@@ -1,4 +1,5 @@
-//! No public type shows a secret or a payload in its `Debug`, and no panic of a sink in its error.
+//! Tests that no public type shows a secret or a payload in its `Debug` output, and that a sink's
+//! panic message does not appear in the resulting error.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::built::built;
 
 const CANARY: &str = "canary-5e1f";
 
-/// Panics for every body that says so, before and after its first await.
+/// A sink that panics before its first await for the body `early`, and after it for `late`.
 #[derive(Debug, Default)]
 struct PanickingSink(InFlight);
 

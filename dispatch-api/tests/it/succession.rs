@@ -1,4 +1,4 @@
-//! The order of a key whose sink is replaced while it has deliveries in flight.
+//! Tests that a key's order is preserved when its sink is replaced with deliveries in flight.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,13 +16,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::support::{NEVER, SECOND, Scripted, SinkResult, hook, settings, start, stored, table};
 
+/// A sink's destination, identified by a deduplication scope or only by an address.
 #[derive(Clone, Copy, Debug)]
 enum Destination {
     Scope(&'static str),
     Address(&'static str),
 }
 
-/// Its ordering key is the tenant, and its timeout is ten seconds.
+/// An ordered sink whose ordering key is the tenant, and whose timeout is ten seconds.
 #[derive(Debug)]
 struct Fifo(Destination, Arc<Scripted>);
 
@@ -68,7 +69,7 @@ fn replace(routes: &TenantRoutes, table: RouteTable) {
     drop(routes.apply(&RouteChange::replace_all(table)));
 }
 
-/// The number of each hook, with the second in which the sink received it.
+/// Returns the number of each hook, with the second in which the sink received it.
 fn arrivals(sink: &Scripted) -> Vec<(u64, u64)> {
     Vec::from_iter(sink.calls().iter().map(|it| (it.number, it.at.as_secs())))
 }

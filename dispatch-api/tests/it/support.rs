@@ -24,7 +24,7 @@ pub(crate) const NEVER: Duration = Duration::from_secs(1_000_000_000);
 
 pub(crate) type SinkResult = Result<Receipt, SinkError>;
 
-/// One delivery as a sink saw it.
+/// One recorded call to a scripted sink's `deliver`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Call {
     pub(crate) number: u64,
@@ -140,7 +140,7 @@ pub(crate) fn access_denied() -> SinkResult {
     Err(SinkError::config("AccessDenied", "allow it"))
 }
 
-/// A hook whose number is its time of receipt.
+/// Creates a hook that stores `number` in `received_at`, so that sinks can identify it.
 pub(crate) fn hook(number: u64, tenant: &str) -> Envelope {
     let id = EnvelopeId::v7(number, &[0; 10]);
     Envelope::new(id, "github", number.cast_signed(), "{}").with_tenant(tenant)
@@ -186,7 +186,8 @@ pub(crate) struct Running<O: Outbox = MemoryOutbox> {
     pub(crate) run: JoinHandle<DrainReport>,
 }
 
-/// Allows 4 concurrent deliveries for a sink that has no limit of its own.
+/// Returns host services that allow 4 concurrent deliveries for a sink that has no limit of its
+/// own.
 pub(crate) fn services() -> HostServices {
     HostServices::new()
         .with_clock(Arc::new(PausedClock(Instant::now())))
@@ -232,7 +233,7 @@ pub(crate) fn start_with<O: Outbox>(
     }
 }
 
-/// An outbox with the hooks of these numbers.
+/// Creates an outbox with one pending hook for each number.
 pub(crate) fn outbox(
     numbers: impl IntoIterator<Item = u64>,
     tenant: &str,
@@ -293,7 +294,7 @@ impl Outbox for FailingOutbox {
     }
 }
 
-/// The seeds that `SIMULATION_SEEDS` selects, as `N` or `N..M`.
+/// Returns the seeds that `SIMULATION_SEEDS` selects, as `N` or `N..M`.
 pub(crate) fn seeds(default: Range<u64>) -> Range<u64> {
     let Ok(text) = std::env::var("SIMULATION_SEEDS") else {
         return default;
@@ -330,7 +331,7 @@ pub(crate) fn block_on_paused<T>(future: impl Future<Output = T>) -> T {
     runtime.block_on(future)
 }
 
-/// A rule's first violation.
+/// The result of checking a rule. The error describes the first violation.
 pub(crate) type CheckResult = Result<(), String>;
 
 macro_rules! ensure {

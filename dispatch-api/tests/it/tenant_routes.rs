@@ -1,4 +1,4 @@
-//! Routes are swapped while deliveries run: none is lost or goes to the wrong sink.
+//! Tests that no delivery is lost or sent to the wrong sink while routes are swapped.
 
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::built::built;
 
-/// A sink that stores its deliveries, and records those that arrive after its drain.
+/// A sink that stores its deliveries, and counts those of tenants other than its owner.
 #[derive(Debug)]
 struct MemorySink {
     owner: String,
@@ -53,7 +53,7 @@ impl Sink for MemorySink {
     }
 }
 
-/// Lets each delivery linger for a minute, as for a batch, unless it is flushed.
+/// A sink that buffers each delivery for a minute, as if for a batch, unless it is flushed.
 #[derive(Debug, Default)]
 struct LingeringSink {
     flushed: Notify,
@@ -91,7 +91,7 @@ fn memory(owner: &str, latency: Duration) -> Arc<MemorySink> {
     })
 }
 
-/// A sink as a host gets it: built by name from options.
+/// Creates a named sink that is identified by its options and secret, as a host's sinks are.
 fn named(name: &str, sink: &Arc<MemorySink>, options: Value, secret: &str) -> NamedSink {
     NamedSink::new(
         name,
@@ -375,9 +375,10 @@ async fn one_sink_can_be_held_without_the_others_of_its_route() {
     assert!(routes.select_one("github", None, "b").is_none());
 }
 
-/// Templates of these options, and the sinks that they built, by tenant.
+/// The sinks that a template has built, in creation order.
 type BuiltSinks = Arc<Mutex<Vec<Arc<MemorySink>>>>;
 
+/// Creates routes with a per-tenant template, which records the sinks that it builds in `sinks`.
 fn template(options: &Value, sinks: &BuiltSinks) -> RouteTable {
     let key = SinkKey::new("memory", options, Fingerprint::default());
     let (options, sinks) = (options.clone(), Arc::clone(sinks));

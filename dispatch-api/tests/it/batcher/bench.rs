@@ -18,13 +18,14 @@ pub(crate) struct Sent {
     pub(crate) reason: FlushReason,
 }
 
-/// Takes `latency` for a request, and names each entry in its receipt.
+/// The latency of each request, and the requests that have been sent.
 pub(crate) struct Recorder {
     start: Instant,
     latency: Duration,
     sent: Mutex<Vec<Sent>>,
 }
 
+/// A sender that records each request, and returns each entry's name as its provider id.
 #[derive(Clone)]
 pub(crate) struct RecordingSender(Arc<Recorder>);
 
@@ -45,6 +46,7 @@ impl BatchSender for RecordingSender {
     }
 }
 
+/// A batcher together with the record of its requests.
 #[derive(Clone)]
 pub(crate) struct Bench {
     recorder: Arc<Recorder>,
@@ -65,14 +67,14 @@ impl Bench {
         }
     }
 
-    /// A submission that nobody has polled.
+    /// Submits an entry when the returned future is first polled.
     pub(crate) async fn submission(&self, tenant: &str, name: &str) -> Answer {
         let entry = BatchEntry::new(tenant, 100, name.to_owned());
         let full = |full: QueueFull| full.into_error(ms(7));
         self.batcher.submit(entry, full).await
     }
 
-    /// Submits in order: the entry is admitted when this returns.
+    /// Submits an entry in a new task, and yields so that entries reach the batcher in call order.
     pub(crate) async fn spawn_submission(&self, tenant: &str, name: &str) -> JoinHandle<Answer> {
         let (this, tenant, name) = (self.clone(), tenant.to_owned(), name.to_owned());
         let submitted = tokio::spawn(async move { this.submission(&tenant, &name).await });
@@ -115,6 +117,7 @@ pub(crate) async fn results(handles: Vec<JoinHandle<Answer>>) -> Vec<Answer> {
     results
 }
 
+/// Returns the provider id or the error code of each result.
 pub(crate) fn ids(results: &[Answer]) -> Vec<&str> {
     let ids = results.iter().map(|result| match result {
         Ok(receipt) => receipt.provider_id.as_deref().unwrap(),

@@ -183,7 +183,7 @@ fn cancelling_a_caller_that_outlived_the_runtime_of_its_batch_removes_no_later_e
     let caller = second.block_on(bench.spawn_submission("a", "caller"));
     drop(first);
     let results = second.block_on(async {
-        // Both are admitted before the caller looks at its answer.
+        // Both entries are admitted before `caller` polls its result.
         let mut later = ["0", "1"].map(|name| Box::pin(bench.submission("a", name)));
         for submission in &mut later {
             assert!(submission.as_mut().now_or_never().is_none());

@@ -199,7 +199,7 @@ impl Case {
             let result = result.await.map_err(|error| error.to_string())??;
             check_result(&self.world, &entry, &result)?;
         }
-        // Entries of callers that went away may still be in flight.
+        // Entries of cancelled callers may still be in flight.
         let drain = self.drain();
         drain.await.map_err(|error| error.to_string())?;
         if self.batcher.load() != (0, 0) {
@@ -225,7 +225,8 @@ fn submit(
     }
     let (world, batcher, entry) = (Arc::clone(world), Arc::clone(batcher), entry.clone());
     tokio::spawn(async move {
-        // In one poll with the admission, so that no request leaves in between.
+        // The model is updated in the same poll as the admission, so that no request is sent in
+        // between.
         let refusal = if world.is_closed.load(Ordering::Relaxed) {
             Some("closed")
         } else {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) number: usize,
-    /// Its first submission's number: a retry is another entry of the same hook.
+    /// The number of the hook's first submission. A retry is a new entry for the same hook.
     pub(crate) hook: usize,
     pub(crate) tenant: usize,
     pub(crate) group: Option<usize>,
@@ -25,14 +25,15 @@ pub(crate) struct Entry {
 /// The requests that the destination has received, and its responses.
 #[derive(Default)]
 pub(crate) struct Seen {
-    /// Numbers in the order in which they were sent.
+    /// The entry numbers, in the order in which they were sent.
     pub(crate) sent: Vec<usize>,
     pub(crate) in_flight: usize,
     pub(crate) groups_in_flight: HashSet<usize>,
     pub(crate) hooks_in_flight: HashSet<usize>,
-    /// The groups in flight when each request was formed that has not begun yet.
+    /// For each request that is formed but not yet started, the groups that were in flight when it
+    /// was formed.
     pub(crate) formed: VecDeque<HashSet<usize>>,
-    /// Numbers that went away while they waited.
+    /// The numbers of the entries that were cancelled while they were queued.
     pub(crate) cancelled: HashSet<usize>,
     pub(crate) last_of_group: HashMap<usize, usize>,
     /// The result code that each entry's caller must get.
@@ -40,7 +41,7 @@ pub(crate) struct Seen {
     pub(crate) faults: Vec<String>,
 }
 
-/// How often each kind of event happened, over all cases.
+/// The number of times that each kind of event happened, over all cases.
 pub(crate) type Events = BTreeMap<&'static str, u64>;
 
 /// The admitted entries that have no result yet, as the queue limits count them.
@@ -100,11 +101,11 @@ pub(crate) struct World {
     pub(crate) rng: Mutex<Rng>,
     pub(crate) events: Mutex<Events>,
     pub(crate) start: Instant,
-    /// When each entry was admitted.
+    /// The time at which each entry was admitted.
     pub(crate) admitted: Mutex<HashMap<usize, Duration>>,
     /// The admitted entries that have not been sent and still have a caller.
     pub(crate) waiting: Mutex<BTreeMap<usize, Entry>>,
-    /// The oldest entry of a tenant that could leave, and how many requests left without it.
+    /// For each tenant, its oldest eligible entry and the number of requests that omitted it.
     pub(crate) skipped: Mutex<BTreeMap<usize, (usize, usize)>>,
     pub(crate) tenants: usize,
     pub(crate) is_closed: AtomicBool,
@@ -123,7 +124,7 @@ impl World {
         self.rng.lock().unwrap().u32(0..sides)
     }
 
-    /// Everything that has to hold when a request leaves.
+    /// Checks the invariants that must hold when a request is sent.
     pub(crate) fn check_departure(&self, entries: &[Entry], flush: Flush) {
         let settings = &self.settings;
         let bytes: usize = entries.iter().map(|entry| entry.bytes).sum();
@@ -196,7 +197,7 @@ impl World {
                 }
             }
         }
-        // Requests formed since this one was found its groups busy.
+        // This request's groups were also busy for the requests that were formed after it.
         for busy in &mut seen.formed {
             busy.extend(&groups);
         }
@@ -224,7 +225,7 @@ impl World {
         let mut skipped = self.skipped.lock().unwrap();
         let before = std::mem::take(&mut *skipped);
         for left in waiting.values() {
-            // Only the first of a group can leave.
+            // Only the first entry of a group is eligible.
             if left.group.is_some_and(|group| !busy.insert(group)) {
                 continue;
             }

@@ -1,6 +1,6 @@
 //! The circuit breaker under outages and bad messages, on simulated queues.
 //!
-//! `BREAKER_SEEDS=100..200` selects other seeds, and `--nocapture` shows the figures.
+//! `BREAKER_SEEDS=100..200` selects other seeds, and `--nocapture` shows the measurements.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,7 +60,8 @@ fn cases() -> impl Iterator<Item = Case> {
     seeds.map(|seed: usize| {
         let mut random = fastrand::Rng::with_seed(seed as u64);
         let kind = KINDS[seed % KINDS.len()];
-        // Each failure of a log releases its whole group, which would make the simulation slow.
+        // On a log-based queue, each failure releases its whole group, which would make the
+        // simulation slow.
         let many = if kind == (Kind::Log { groups: 1 }) {
             16
         } else {
@@ -161,13 +162,13 @@ impl Case {
         let acked = outcome.acked_after.values();
         let mut later: Vec<_> = acked.filter_map(|at| at.checked_sub(end)).collect();
         later.sort_unstable();
-        // The first is the probe. A small queue may have no other.
+        // The first acknowledgement is the probe. A small queue may have no second one.
         let resumed = later.get(1).or(later.last()).map_or(0, Duration::as_secs);
         (outcome, resumed)
     }
 
-    /// Returns the most seconds by which the breaker delays a good message. In a FIFO queue, a
-    /// message behind a bad one of its group is exempt.
+    /// Returns the maximum number of seconds by which the breaker delays a good message. In a FIFO
+    /// queue, a message behind a bad one of its group is exempt.
     async fn delay(self, arrivals: &[Duration], bad: Vec<usize>) -> u64 {
         let is_bad = |bad: Vec<usize>| move |number| bad.binary_search(&number).is_ok();
         let with = self.run(arrivals, is_bad(bad.clone())).await;
@@ -230,7 +231,7 @@ async fn a_ten_minute_outage_dead_letters_at_most_one_percent_and_consuming_resu
     for case in cases() {
         let (outcome, seconds) = case.outage(MESSAGES, 10 * MINUTE).await;
         assert!(outcome.acked_after.len() > MESSAGES / 2, "{case:?}");
-        // The held ones, ten per handler, and one more receive.
+        // The limit covers the held deliveries, ten deliveries per handler, and one more receive.
         let limit = 100 + 11 * case.concurrency;
         assert!(outcome.max_in_flight <= limit, "{case:?}");
         dead.0.push((outcome.dead.len() as u64, case));
@@ -297,7 +298,8 @@ async fn with_a_single_attempt_an_open_breaker_receives_only_probes() {
             ..case
         };
         let (outcome, resumed) = case.outage(MESSAGES, 10 * MINUTE).await;
-        // Five open it, while two receives may be in progress. There are up to 16 probes.
+        // Five failures open the breaker, while two receives may be in progress. There are up to 16
+        // probes.
         let limit = 5 + 2 * case.concurrency + 16;
         assert!(outcome.dead.len() <= limit, "{case:?}: {:?}", outcome.dead);
         assert!(resumed < 60, "{case:?}");

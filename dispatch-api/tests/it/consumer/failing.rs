@@ -1,4 +1,4 @@
-//! Handlers that fail, receives that fail, observers that panic.
+//! Tests how a consumer handles failing handlers, failing receives and panicking observers.
 
 use std::sync::Arc;
 use std::time::Duration;

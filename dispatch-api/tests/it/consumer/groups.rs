@@ -1,4 +1,5 @@
-//! Message groups: one message of a group at a time and in order, groups side by side.
+//! Tests that each message group is handled serially and in order, and that groups run
+//! concurrently.
 
 use dispatch_api::ErrorClass;
 use dispatch_api::consume::{ConsumerReport, Received, SettleError, Settlement, SourceError};

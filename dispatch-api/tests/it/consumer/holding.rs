@@ -9,7 +9,8 @@ use super::support::{Log, SECOND, Scripted, Step, settings, start};
 
 const DELAY: Duration = Duration::from_secs(100);
 
-/// Opens the breaker: the first four are settled, and the fifth is held.
+/// Returns a step whose five failing messages open the breaker. The first four are settled, and the
+/// fifth is held.
 fn opening_step() -> Step {
     Step::Returns(["1", "2", "3", "4", "5"].map(|id| (id, None)).to_vec())
 }

@@ -141,7 +141,7 @@ async fn until_empty_ends_after_an_empty_receive_with_nothing_in_flight() {
         Step::Returns(Vec::new()),
         Step::Returns(vec![("b", None)]),
     ]);
-    // The first empty receive comes while "a" is in hand.
+    // The first empty receive returns while "a" is in flight.
     let report = run_until_empty(
         &subscription,
         settings(2),
@@ -156,7 +156,7 @@ async fn until_empty_ends_after_an_empty_receive_with_nothing_in_flight() {
 async fn only_a_receive_that_began_after_the_last_settlement_shows_that_nothing_is_left() {
     let subscription = Scripted::unordered([
         Step::Returns(vec![("a", None)]),
-        // Open while "a" is retried.
+        // This receive is open while "a" is retried.
         Step::ReturnsAfter(3 * SECOND, Vec::new()),
         Step::Returns(vec![("a", None)]),
     ]);

@@ -32,7 +32,7 @@ struct State {
     remaining: Vec<Vec<u32>>,
     /// The messages of each group that are in flight, in order.
     in_flight: Vec<Vec<u32>>,
-    /// How often each delivery was settled, by its number.
+    /// The number of times that each delivery was settled, by delivery number.
     settled: HashMap<u64, u32>,
     delivered: u64,
     /// The messages that handlers acknowledged, in order, by group.

@@ -1,4 +1,4 @@
-//! How many receives are open, how large they are, and the rate limit.
+//! Tests the number and size of a consumer's concurrent receives, and its rate limit.
 
 use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
@@ -16,7 +16,7 @@ fn messages(count: usize) -> Vec<(&'static str, Option<&'static str>)> {
     vec![("m", None); count]
 }
 
-/// Responses of these sizes, each after a second.
+/// Returns steps that each respond after a second, with these numbers of messages.
 fn responses(sizes: impl IntoIterator<Item = usize>) -> impl Iterator<Item = Step> {
     let response = |size| Step::ReturnsAfter(SECOND, messages(size));
     sizes.into_iter().map(response)

@@ -16,7 +16,8 @@ const LONG_POLL: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Unordered. A retried message keeps its place, so that it is redelivered first, as on NATS.
+    /// Unordered. A retried message keeps its position, so that it is redelivered first, as on
+    /// NATS.
     OldestFirst,
     /// Unordered. A retried message goes to the end of the queue.
     RetriesLast,

@@ -1,4 +1,4 @@
-//! A consumer that opens its source, and opens it again.
+//! Tests how a consumer opens its source, and reopens it after failures.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -15,7 +15,7 @@ use super::support::{SECOND, Scripted, Step, acks_after, settings};
 
 type Opened = Result<Scripted, SourceError>;
 
-/// Opens as scripted, and hangs once the script has ended.
+/// A source whose `open` returns scripted results, and hangs once the script has ended.
 #[derive(Debug)]
 struct ScriptedSource(Mutex<VecDeque<Opened>>);
 
@@ -61,7 +61,7 @@ fn returns(id: &'static str) -> Step {
     Step::Returns(vec![(id, None)])
 }
 
-/// Consumes for ten minutes, with handlers that take one.
+/// Consumes for ten minutes, with handlers that take one minute each.
 async fn run(
     opens: impl IntoIterator<Item = Opened>,
     until_empty: bool,

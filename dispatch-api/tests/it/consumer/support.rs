@@ -1,4 +1,4 @@
-//! Helpers: a subscription that follows a script and records what is done to it.
+//! Helpers: a subscription that follows a script and records its receives and settlements.
 
 use std::collections::{HashMap, VecDeque};
 use std::num::NonZeroUsize;
@@ -17,12 +17,12 @@ pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
 /// The scripted behavior of one receive.
 pub(crate) enum Step {
-    /// Brings these messages: (id, group). An id that starts with `last` is on its last attempt.
+    /// Returns these (id, group) messages. An id that starts with `last` is on its last attempt.
     Returns(Vec<(&'static str, Option<&'static str>)>),
-    /// Brings these messages after a time.
+    /// Returns these messages after a delay.
     ReturnsAfter(Duration, Vec<(&'static str, Option<&'static str>)>),
     Fails(SourceError),
-    /// Never ends.
+    /// Never returns.
     Hangs,
 }
 
@@ -112,7 +112,7 @@ impl Scripted {
         self.0.failures.lock().unwrap().insert(id, error);
     }
 
-    /// Every settlement takes this long.
+    /// Makes every settlement take `time`.
     pub(crate) fn set_settlement_latency(&self, time: Duration) {
         *self.0.settlement_latency.lock().unwrap() = time;
     }
@@ -314,7 +314,7 @@ pub(crate) fn settings(concurrency: usize) -> ConsumerSettings {
     settings
 }
 
-/// Runs until nothing is left.
+/// Runs a consumer until the subscription is empty.
 pub(crate) async fn run_until_empty(
     subscription: &Scripted,
     mut settings: ConsumerSettings,
@@ -327,7 +327,7 @@ pub(crate) async fn run_until_empty(
     timeout(Duration::from_secs(100_000), run).await.unwrap()
 }
 
-/// A consumer that runs in a task of its own.
+/// Starts a consumer in its own task.
 pub(crate) fn start(
     subscription: &Scripted,
     settings: ConsumerSettings,
@@ -372,7 +372,7 @@ impl Log {
     }
 
     /// Returns a handler that is recorded in this log, takes `time`, and returns the result of
-    /// `answer`.
+    /// `decide`.
     pub(crate) fn handler<A>(&self, time: Duration, decide: A) -> impl Handler + use<A>
     where
         A: Fn(&Received) -> Settlement + Send + Sync + 'static,

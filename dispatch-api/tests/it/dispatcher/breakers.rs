@@ -1,4 +1,4 @@
-//! Circuit breakers as a host sees and sets them.
+//! Tests when the dispatcher's circuit breakers open and close, and how a host controls them.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ async fn an_outage_gets_a_probe_each_minute_and_fewer_requests_than_hooks() {
         (Ordering::None, 95, 60),
         (Ordering::PerKey, 5, 60),
     ];
-    // Of every two responses, this many are throttles that name no delay.
+    // `throttles` out of every two responses are throttles without a delay.
     for throttles in 0..=2 {
         for (ordering, hooks, minutes) in loads {
             let responses = AtomicU32::new(0);
@@ -349,7 +349,7 @@ async fn one_error_does_not_make_a_tenant_wait_for_the_timeouts_of_another() {
         );
         sleep(SECOND).await;
         running.outbox.push(&hook(2, "globex"), ["main"]);
-        // These bring its latency down again.
+        // These quick deliveries bring the measured latency of `acme` down again.
         for number in 3..30 {
             running.outbox.push(&hook(number, "acme"), ["main"]);
         }

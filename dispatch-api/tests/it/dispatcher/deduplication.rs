@@ -1,4 +1,4 @@
-//! The deduplication ids of the copies of one hook.
+//! Tests the deduplication ids of a hook that is delivered to several sinks.
 
 use std::sync::{Arc, Mutex};
 
@@ -13,12 +13,12 @@ use tokio::time::{Instant, sleep};
 use super::routing_outbox::{OneShotOutbox, due};
 use crate::support::{SECOND, SinkResult, built_from, busy, hook, settings, start, stored, table};
 
-/// The digests of an identity and a destination. They must never change.
+/// The suffixes for a sink identity and a destination, such as `a` and `1`. They must never change.
 const A_1: &str = ":sink:0e9c3156ac694b08";
 const B_2: &str = ":sink:ce37b5cd602ac27c";
 const C_2: &str = ":sink:d564132771a4ef8b";
 
-/// Fails each first attempt, and records what follows the hook's id in every attempt.
+/// A sink that fails each first attempt, and records the suffix of every deduplication id.
 #[derive(Debug)]
 struct Broker {
     scope: Option<String>,
@@ -69,6 +69,7 @@ impl Suffixes {
         NamedSink::new(name, self.built(name, scope)).with_destination(destination)
     }
 
+    /// Waits for the deliveries to finish, then takes the recorded suffixes in sorted order.
     async fn sorted(&self) -> Vec<String> {
         sleep(60 * SECOND).await;
         let mut suffixes = std::mem::take(&mut *self.0.lock().unwrap());
@@ -77,6 +78,7 @@ impl Suffixes {
     }
 }
 
+/// Returns each suffix twice, once per attempt, in sorted order.
 fn twice<const N: usize>(suffixes: [&str; N]) -> Vec<&str> {
     let mut all = suffixes.repeat(2);
     all.sort_unstable();

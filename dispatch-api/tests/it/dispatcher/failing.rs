@@ -89,7 +89,7 @@ async fn permanent_errors_are_dead_lettered_at_once_and_do_not_open_the_breaker(
     assert_eq!(sink.calls().len(), 100);
 }
 
-/// Panics ten times.
+/// A claim check whose first ten check-ins panic.
 #[derive(Debug, Default)]
 struct PanickingClaimCheck(AtomicU32);
 
@@ -187,7 +187,7 @@ async fn a_tenant_with_quick_errors_does_not_wait_for_the_claims_of_slow_tenants
             outbox.push(&envelope.with_tenant(tenant), ["main"]);
         }
         let running = start(outbox, settings(), table([named("main", &sink)]));
-        // They are slow only beside a faster tenant.
+        // The dispatcher classes tenants as slow only in comparison with a faster tenant.
         for number in 1..=60 {
             running.outbox.push(&hook(number, "globex"), ["main"]);
             sleep(11 * SECOND).await;

@@ -23,14 +23,15 @@ use crate::test_size::sized;
 const MILLI: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The parameters of a simulated destination.
 #[derive(Clone, Copy, Debug)]
 struct Server {
-    /// How many requests it serves at once.
+    /// The number of requests that the server handles concurrently.
     workers: usize,
     latency: Duration,
     /// Whether service times are exponentially distributed.
     is_noisy: bool,
-    /// The response to a request that it cannot serve at once. `None`: it queues the request.
+    /// The response when every worker is busy. With `None`, the server queues the request.
     rejection: Option<fn() -> SinkResult>,
     /// From second 20 on, a request takes this many times as long.
     slowdown: u32,
@@ -48,6 +49,7 @@ impl Server {
     }
 }
 
+/// A running `Server` that records its responses.
 #[derive(Debug)]
 struct Endpoint {
     server: Server,
@@ -108,6 +110,7 @@ impl BatchSender for Sender {
     }
 }
 
+/// A sink that sends to an `Endpoint`, either directly or in batches.
 #[derive(Debug)]
 struct Client {
     endpoint: Arc<Endpoint>,
@@ -142,7 +145,8 @@ impl Sink for Client {
     }
 }
 
-/// Keeps a backlog for `seconds`, and returns the dispatcher and the responses.
+/// Delivers a constantly refilled backlog for `seconds`, and returns the dispatcher and the
+/// responses.
 async fn run_backlog(server: Server, batches: bool, seconds: u32) -> (Running, Vec<Response>) {
     let endpoint = Arc::new(Endpoint {
         server,
@@ -184,7 +188,7 @@ async fn an_adaptive_limit_fills_the_destination_without_flooding_it() {
         slowdown: 10,
         ..server
     };
-    // The rate counts from `settled` seconds on.
+    // Throughput is measured after the first `settled` seconds.
     for (server, batches, settled, seconds) in [
         (Server::new(4, 2), false, 1, 12),
         (Server::new(32, 20), false, 1, 12),
@@ -256,7 +260,7 @@ async fn rejections_lower_an_adaptive_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn random_errors_do_not_hold_an_adaptive_limit_down() {
-    // The default limit needs 75 seconds.
+    // At the default concurrency limit, this backlog would take 75 seconds.
     for (percent, seconds) in [(4, 10), (12, 100), (20, 100), (35, 130)] {
         let rng = Mutex::new(Rng::with_seed(1));
         let sink = Scripted::new(move |call| {

@@ -37,7 +37,7 @@ async fn a_source_whose_hook_hangs_delays_no_other_source_of_its_tenant() {
     assert_eq!(sink.numbers(), [1, 3, 4]);
 }
 
-/// Takes longer for earlier hooks, and a second at most.
+/// A claim check that takes longer for earlier hooks, up to one second.
 #[derive(Debug)]
 struct SlowClaimCheck;
 

@@ -1,4 +1,4 @@
-//! Filters, successors and placeholders.
+//! Tests how filters, replaced sinks and unavailable routes affect the routing of deliveries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,8 +19,9 @@ use crate::support::{
     SECOND, Scripted, built, busy, hook, named, outbox, settings, start, stored, table,
 };
 
-/// `a=1 b=2 | c=3`: the source has the sinks `a` and `b`, with the destinations 1 and 2. The tenant
-/// `acme` has `c` instead. With nothing after the bar, it uses the source's sinks.
+/// Parses a route table. In `a=1 b=2 | c=3`, the source has the sinks `a` and `b`, with the
+/// destinations 1 and 2, and the tenant `acme` has the sink `c` instead. If nothing follows the
+/// bar, `acme` uses the source's sinks.
 fn routes(text: &str) -> RouteTable {
     let sink = |text: &str| {
         let (name, destination) = text.split_once('=').unwrap();
@@ -110,7 +111,8 @@ fn a_stored_history_is_loaded_and_written_unchanged() {
     );
 }
 
-/// Release 0.1.2 wrote the first file for the same sinks. Both it and the destinations are frozen.
+/// Release 0.1.2 wrote `route-history-defaults-2b231882.json` for the same sinks. That file and the
+/// expected destinations are frozen.
 #[test]
 fn default_destinations_are_stable_and_those_of_an_earlier_release_are_recognized() {
     let keyed =

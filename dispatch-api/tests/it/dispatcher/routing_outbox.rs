@@ -1,4 +1,4 @@
-//! An outbox that routes deliveries itself.
+//! Tests the dispatcher with an outbox that routes deliveries itself.
 
 use std::sync::{Arc, Mutex};
 
@@ -12,7 +12,7 @@ use crate::support::{
     SECOND, Scripted, access_denied, hook, named, settings, start, stored, table,
 };
 
-/// Hands out each delivery once, and never wakes the dispatcher.
+/// An outbox that hands out each delivery once, and never wakes the dispatcher.
 #[derive(Default)]
 pub(crate) struct OneShotOutbox {
     moves_backlogs: bool,
@@ -34,7 +34,7 @@ impl OneShotOutbox {
         self
     }
 
-    /// In the order of the hooks' numbers.
+    /// Returns how each delivery ended, ordered by hook number.
     fn ends(&self) -> Vec<String> {
         let mut ends = self.ends.lock().unwrap().clone();
         ends.sort();
@@ -98,7 +98,7 @@ async fn a_delivery_is_sent_only_to_the_destination_that_it_was_claimed_for() {
     sleep(SECOND / 2).await;
     assert_eq!(running.outbox.ends(), ["not tried"]);
 
-    // The last one is waiting for a request slot.
+    // The last delivery is still waiting for a request slot.
     drop(running.routes.apply(&RouteChange::set(routes("new"))));
     sleep(5 * SECOND).await;
     assert_eq!(sink.numbers(), [1, 2, 3, 4]);

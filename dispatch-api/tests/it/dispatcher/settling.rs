@@ -15,10 +15,11 @@ use crate::support::{
 
 const INTERVAL: Duration = Duration::from_secs(100);
 
+/// An outbox that requests one settlement per `INTERVAL`, and records each settlement.
 struct BatchingOutbox {
     inner: MemoryOutbox,
     began: Instant,
-    /// The second and the size of each settlement.
+    /// The time in seconds and the number of deliveries of each settlement.
     settlements: Mutex<Vec<(u64, usize)>>,
 }
 
@@ -74,7 +75,8 @@ async fn only_the_settlement_of_successes_is_deferred_and_no_delivery_is_delayed
             .iter()
             .all(|call| call.at.as_secs() == call.number)
     );
-    // The end of the interval, a success after a quiet time, a failure, and the stop.
+    // The settlements are triggered by the end of the interval, a success after an idle period, a
+    // failure, and the stop.
     let expected = [(100, 3), (300, 1), (320, 2), (340, 1)];
     assert_eq!(*outbox.settlements.lock().unwrap(), expected);
 }

@@ -65,7 +65,8 @@ async fn a_stop_ends_at_its_deadline_although_the_outbox_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn deliveries_claimed_under_a_lapsed_lease_are_not_sent_under_the_next() {
-    /// Loses its lease and its deliveries at this instant, and gets a new lease at once.
+    /// An outbox that loses its lease and its deliveries at the given instant, and gets a new lease
+    /// at once.
     struct LapsingOutbox(MemoryOutbox, Instant);
 
     impl Outbox for LapsingOutbox {

@@ -1,4 +1,4 @@
-//! Routes that change while deliveries wait.
+//! Tests route changes while deliveries are pending.
 
 use dispatch_api::dispatch::{End, MemoryOutbox, UNROUTED};
 use dispatch_api::routes::{RouteTable, TenantSink};
@@ -80,7 +80,7 @@ async fn after_a_restart_only_the_backlog_of_a_removed_tenant_is_dead_lettered()
     outbox.push(&hook(1, "removed"), ["own"]);
     outbox.push(&hook(2, "swapped"), ["own"]);
     outbox.push(&hook(3, "undeclared"), ["renamed"]);
-    // Accepted after the removal, by a source that serves any tenant.
+    // This hook was accepted after the removal, by a source that serves any tenant.
     outbox.push(&hook(4, "removed"), ["renamed"]);
     for (number, tenant) in [(5, "removed"), (6, "swapped"), (7, "other")] {
         outbox.push(&hook(number, tenant), [UNROUTED]);

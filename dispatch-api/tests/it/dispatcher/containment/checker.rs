@@ -12,7 +12,7 @@ use crate::support::{CheckResult, SECOND, ensure};
 
 const MARGIN: Duration = Duration::from_millis(200);
 const POISON_DELAY: Duration = Duration::from_secs(30);
-/// How long a node reports a failing tenant to which it has sent nothing.
+/// The time for which a node still reports a failing tenant after its last request.
 const REPORT_RETENTION: Duration = Duration::from_secs(600);
 /// The number of failing lanes that opens the circuit breaker of a sink.
 const BREAKER_THRESHOLD: usize = 5;
@@ -21,11 +21,12 @@ const BREAKER_THRESHOLD: usize = 5;
 pub(super) struct Findings {
     /// The first violation of each invariant. Any violation fails the test.
     pub(super) violations: Vec<String>,
-    /// The first hook that missed each delay bound. They are judged by their rate.
+    /// The first hook that missed each delay bound. Misses fail the test only if too many seeds
+    /// have one.
     pub(super) misses: Vec<String>,
-    /// The healthy hooks whose delay was compared with the run without faults.
+    /// The number of healthy hooks whose delay was compared with the run without faults.
     pub(super) compared_hooks: usize,
-    /// The healthy hooks to which only the learning-time bound applied.
+    /// The number of healthy hooks to which only the learning-time bound applied.
     pub(super) exempt_hooks: usize,
 }
 
@@ -59,22 +60,22 @@ struct Checker<'a> {
     trace: &'a Trace,
     /// The p99 delay without the faults.
     reference: Duration,
-    /// The same for the tenant that has an occasional error.
+    /// The p99 delay without the faults for the tenant that has an occasional error.
     flaky_reference: Duration,
-    /// When each process first saw a bad response of a tenant.
+    /// The time at which each process first got a bad response for each tenant.
     learned_at: BTreeMap<(Process, usize), Duration>,
-    /// How often each hook was sent from the first node.
+    /// The number of times that each hook was sent from the first node.
     tries_on_first_node: Vec<u32>,
 }
 
-/// A healthy hook, from its acceptance to its arrival.
+/// The delay of a healthy hook between its acceptance and its arrival.
 struct Wait<'a> {
     number: usize,
     hook: &'a Hook,
     delay: Duration,
 }
 
-/// The hooks that were accepted once the faults had begun.
+/// Returns the delays of the healthy hooks that were accepted after the faults began.
 fn waits<'a>(scenario: &'a Scenario, trace: &'a Trace) -> impl Iterator<Item = Wait<'a>> {
     let hooks = scenario.hooks.iter().enumerate();
     hooks
@@ -133,12 +134,14 @@ impl<'a> Checker<'a> {
         self.flaky_reference * 2 + MARGIN + slow_request
     }
 
-    /// Each node learns for itself, and a hook that one releases waits again at the next.
+    /// Returns the time that all nodes may need to detect the bad tenants. Each node detects them
+    /// separately, and a hook that one node releases waits again at the next.
     fn learning_time(&self) -> Duration {
         self.scenario.learning_time() * self.scenario.nodes.len() as u32
     }
 
-    /// A request of a bad tenant that left before its process knew that the tenant is bad.
+    /// Returns whether this is a bad tenant's request that was sent before its process had detected
+    /// that the tenant is bad.
     fn is_first_try(&self, request: &Request) -> bool {
         let (departed, lane) = (request.during.start, (request.process, request.tenant));
         // Until it fails, the backlog of a flapping tenant is load like any other.
@@ -160,7 +163,8 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// A hook waits for the first tries of the bad tenants at most, and for no later request.
+    /// Checks that a healthy hook waits at most for the first tries of the bad tenants, and never
+    /// for their later requests.
     fn bad_tenants(&self, findings: &mut Findings) -> CheckResult {
         if self.scenario.outage.is_some() || self.scenario.has_bad_node() {
             return Ok(());
@@ -222,7 +226,8 @@ impl<'a> Checker<'a> {
         self.within(|wait| self.delay_by_poison(wait))
     }
 
-    /// A bad node delays only the hooks that it has claimed, and only by a few timeouts.
+    /// Returns the delay that a bad node may add to a hook. The node delays only the hooks that it
+    /// has claimed, and only by a few timeouts.
     fn delay_by_bad_node(&self, wait: &Wait<'_>) -> Option<Duration> {
         let (took, queued) = match self.scenario.nodes[0] {
             Behavior::Healthy => return None,
@@ -238,13 +243,14 @@ impl<'a> Checker<'a> {
         self.within(|wait| Some(self.allowed_delay() + self.delay_by_bad_node(wait)?))
     }
 
-    /// The rest of an outage, and as long again as it has lasted.
+    /// Returns the delay that an outage may add to a hook: the time until the outage ends, plus its
+    /// length for the recovery.
     fn delay_by_outage(&self, wait: &Wait<'_>) -> Option<Duration> {
         let (Range { start, end }, _) = self.scenario.outage.clone()?;
         Some((end + (end - start)).saturating_sub(wait.hook.at))
     }
 
-    /// The delays of two faults add up.
+    /// Checks that two faults delay a hook by at most the sum of their separate bounds.
     fn two_faults(&self) -> CheckResult {
         self.within(|wait| {
             let other = (self.delay_by_poison(wait))
@@ -258,6 +264,7 @@ impl<'a> Checker<'a> {
         })
     }
 
+    /// Checks the delay of each healthy hook for which `limit` returns a bound.
     fn within(&self, limit: impl Fn(&Wait<'_>) -> Option<Duration>) -> CheckResult {
         for wait in waits(self.scenario, self.trace) {
             let (Wait { number, delay, .. }, accepted) = (&wait, wait.hook.at);
@@ -271,7 +278,8 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// An outage of a few timeouts can end before any breaker has seen enough failures.
+    /// Returns whether enough requests failed before `end` to open a breaker. An outage of a few
+    /// timeouts can end before any breaker has seen enough failures.
     fn has_evidence_of_an_outage(&self, end: Duration) -> bool {
         let mut failures = BTreeMap::<_, usize>::new();
         for request in &self.trace.requests {
@@ -284,7 +292,7 @@ impl<'a> Checker<'a> {
             || failures.values().any(|n| *n >= BREAKER_THRESHOLD)
     }
 
-    /// An outage under load opens a breaker, and costs few requests.
+    /// Checks that an outage under load opens a breaker, and costs few requests.
     fn outage_costs_little(&self) -> CheckResult {
         let outage = self.scenario.outage.clone();
         let Some((Range { start, end }, _)) = outage.filter(|_| !self.scenario.has_two_faults())
@@ -316,7 +324,8 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Every tenant resumes within the length of the outage.
+    /// Checks that every tenant resumes after an outage, within a time equal to the outage's
+    /// length.
     fn recovery(&self) -> CheckResult {
         let Some((Range { start, end }, _)) = self.scenario.outage else {
             return Ok(());
@@ -333,7 +342,8 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// No bad tenant is tried many times while another that could be is not tried at all.
+    /// Checks that no bad tenant is retried many times while another with the same fault is never
+    /// retried.
     fn bad_tenants_are_tried_again(&self) -> CheckResult {
         // Each node gives extra turns to the tenant that began to hang last.
         let many = 20 * self.scenario.nodes.len();
@@ -356,8 +366,8 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// A report lists each tenant whose last request failed, with that error, and none whose last
-    /// request succeeded.
+    /// Checks that a report lists each tenant whose last request failed, with that error, and none
+    /// whose last request succeeded.
     fn status(&self) -> CheckResult {
         let mut ended = Vec::from_iter(&self.trace.requests);
         ended.sort_by_key(|request| request.during.end);
@@ -417,7 +427,7 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// The requests of one process and tenant that have ended.
+/// The last failed and the last successful request of one process and tenant.
 #[derive(Clone, Copy, Debug, Default)]
 struct Results<'a> {
     last_failure: Option<&'a Request>,
@@ -432,7 +442,8 @@ impl<'a> Results<'a> {
         }
     }
 
-    /// Whether a report at this time may have this error code, as a throttle or not.
+    /// Returns whether a report at `at` may contain `reported`, which is an error code and whether
+    /// the tenant is throttled.
     fn allow(self, reported: Option<(&str, bool)>, at: Duration) -> bool {
         let Some(Request {
             during, behavior, ..

@@ -1,11 +1,12 @@
-//! A differential oracle for containment, on a paused clock.
+//! Tests that faults do not delay healthy hooks, by comparing simulated runs on a paused clock.
 //!
-//! A seed draws a [`Scenario`], which runs twice on the real dispatcher: with its bad tenants, hooks
-//! and nodes, and without them. `checker` compares the delays of the healthy hooks, and the
-//! dispatchers' reports with the faults. `SIMULATION_SEEDS` selects the seeds: `17` or `0..50000`.
+//! Each seed generates a [`Scenario`], which runs twice on the real dispatcher: with its bad
+//! tenants, hooks and nodes, and without them. `checker` compares the delays of the healthy hooks,
+//! and the dispatchers' reports with the faults. `SIMULATION_SEEDS` selects the seeds: `17` or
+//! `0..50000`.
 //!
-//! An invariant must hold on every seed. The delay bounds must hold on [`MIN_PERCENT`] of the seeds.
-//! No rule or allowance is added for one seed.
+//! Each invariant must hold on every seed. The delay bounds must hold on [`MIN_PERCENT`] of the
+//! seeds. No rule or allowance is added for one seed.
 
 mod checker;
 mod scenario;
@@ -43,7 +44,7 @@ fn seeds_that_once_found_a_fault_pass() {
     check(&REGRESSIONS.map(Scenario::draw), 100);
 }
 
-/// Whether it takes as long as a hundred ordinary scenarios.
+/// Returns whether the scenario takes as long to run as a hundred ordinary scenarios.
 fn is_expensive(scenario: &Scenario) -> bool {
     // An outage has no bad tenants, but each tenant that has its own destination probes it.
     let has_many_probes = scenario.layout != Layout::Shared && scenario.tenants.len() >= 300;

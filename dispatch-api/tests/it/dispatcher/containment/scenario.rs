@@ -8,16 +8,17 @@ use fastrand::Rng;
 
 use crate::support::SECOND;
 
-/// When the faults begin.
+/// The time at which the faults begin.
 pub(super) const ONSET: Duration = Duration::from_secs(30);
 /// The limit with which an adaptive sink starts.
 const INITIAL_LIMIT: usize = 8;
-/// How much one sink can claim.
+/// The limits on the bytes and the deliveries that one sink can claim.
 const CLAIMED_BYTES: usize = 64_000_000;
 const CLAIMED_DELIVERIES: usize = 512;
 const HEALTHY_ARRIVALS: usize = 100;
 const OCCASIONAL_ERRORS: u32 = 4;
 
+/// The way in which tenants are assigned to sinks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Layout {
     Shared,
@@ -35,7 +36,7 @@ pub(super) enum Behavior {
     Throttled(Duration),
     /// Requests succeed after half the timeout.
     Slow,
-    /// It hangs and works in turn, for this long each.
+    /// Requests alternately hang and succeed, in periods of this length.
     Flapping(Duration),
 }
 
@@ -44,8 +45,9 @@ pub(super) struct Hook {
     pub(super) at: Duration,
     pub(super) tenant: usize,
     pub(super) is_poison: bool,
-    /// Its first attempt fails, also without the faults.
+    /// Whether the hook's first attempt fails, even in the run without faults.
     pub(super) fails_once: bool,
+    /// Whether the hook is never accepted. The run without faults withholds the unhealthy hooks.
     pub(super) is_withheld: bool,
 }
 
@@ -54,14 +56,14 @@ pub(super) struct Scenario {
     pub(super) seed: u64,
     pub(super) layout: Layout,
     pub(super) is_ordered: bool,
-    /// `None`: adaptive.
+    /// The sink's concurrency limit, or `None` for an adaptive limit.
     pub(super) concurrency: Option<usize>,
     pub(super) latency: Duration,
     pub(super) timeout: Duration,
     pub(super) body_bytes: usize,
-    /// How the destination treats each tenant from [`ONSET`] on.
+    /// The destination's behavior towards each tenant from [`ONSET`] on.
     pub(super) tenants: Vec<Behavior>,
-    /// Likewise each node.
+    /// The destination's behavior towards each node from [`ONSET`] on.
     pub(super) nodes: Vec<Behavior>,
     /// The tenant with a run of poison hooks.
     pub(super) poisoned: Option<usize>,
@@ -69,10 +71,10 @@ pub(super) struct Scenario {
     /// The healthy tenant that has an occasional error.
     pub(super) flaky_tenant: Option<usize>,
     pub(super) occasional_error: Behavior,
-    /// When every request fails or hangs.
+    /// The period in which every request fails or hangs, and the kind of failure.
     pub(super) outage: Option<(Range<Duration>, Behavior)>,
     pub(super) restart_at: Option<Duration>,
-    /// In acceptance order.
+    /// The hooks, in acceptance order.
     pub(super) hooks: Vec<Hook>,
 }
 
@@ -127,7 +129,7 @@ impl Scenario {
         scenario
     }
 
-    /// Bad tenants, and one of the other faults.
+    /// Adds bad tenants and one of the other faults.
     fn draw_two_faults(&mut self, rng: &mut Rng) {
         self.draw_bad_tenants(rng);
         let kind = pick(rng, [Behavior::Failing, Behavior::Hanging]);
@@ -281,7 +283,7 @@ impl Scenario {
         self.hooks.extend(std::iter::repeat_n(hook, count));
     }
 
-    /// The same traffic of the healthy tenants, on the healthy nodes.
+    /// Returns the reference scenario, which has only the healthy hooks and nodes, and no outage.
     pub(super) fn without_faults(&self) -> Self {
         let mut reference = self.clone();
         for hook in &mut reference.hooks {
@@ -320,7 +322,8 @@ impl Scenario {
         self.concurrency.unwrap_or(INITIAL_LIMIT)
     }
 
-    /// How long a node may need to try every bad tenant: (bad tenants ÷ concurrency + 2) timeouts.
+    /// Returns the time that a node may need to try every bad tenant: (bad tenants ÷ concurrency +
+    /// 2) timeouts.
     pub(super) fn learning_time(&self) -> Duration {
         let slots = match self.layout {
             Layout::Shared => self.initial_slots(),
@@ -333,7 +336,7 @@ impl Scenario {
             .mul_f64(self.bad_tenants() as f64 / slots as f64 + 2.0)
     }
 
-    /// How the destination treats a request that departs now.
+    /// Returns the destination's behavior for a request that is sent at `now`.
     pub(super) fn behavior(&self, hook: &Hook, node: usize, now: Duration) -> Behavior {
         if let Some((during, behavior)) = &self.outage
             && during.contains(&now)

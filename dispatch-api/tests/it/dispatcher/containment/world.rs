@@ -22,21 +22,22 @@ use super::scenario::{Behavior, Layout, Scenario};
 use crate::support::{Running, SinkResult, built_from, busy, services, start_with, stored, table};
 
 const STORE_LATENCY: Duration = Duration::from_millis(2);
-/// How often a node looks for the deliveries that other nodes have left.
+/// The interval at which a node polls for deliveries that other nodes have released.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(750);
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the run waits for healthy hooks after the last acceptance, besides a round of the bad
-/// tenants and hooks on one slot. A hook that takes longer has stalled.
+/// The time for which the run waits for healthy hooks after the last acceptance, in addition to the
+/// time needed to try every bad tenant and poison hook on one slot. A hook that takes longer has
+/// stalled.
 const MAX_WAIT: Duration = Duration::from_secs(1_200);
 /// The rate at which the guarantees let a run of poison hooks be tried.
 const PROBES_PER_MINUTE: u32 = 32;
 
-/// Times count from the start of the run.
+/// The events of one run. Times count from the start of the run.
 #[derive(Debug, Default)]
 pub(super) struct Trace {
-    /// When each hook of the scenario was stored at its destination.
+    /// The time at which each hook of the scenario was stored at its destination.
     pub(super) arrivals: Vec<Option<Duration>>,
-    /// In departure order.
+    /// The requests, in the order in which they were sent.
     pub(super) requests: Vec<Request>,
     pub(super) reports: Vec<Report>,
 }
@@ -214,7 +215,7 @@ impl Outbox for Connection {
     type Key = <MemoryOutbox as Outbox>::Key;
 
     async fn claim(&self, claim: &mut Claim<Self::Key>) -> Result<(), OutboxError> {
-        // No node wins every race for a delivery.
+        // The jitter prevents one node from winning every race for a delivery.
         let jitter = self.0.rng.lock().unwrap().u64(..3);
         sleep(STORE_LATENCY + Duration::from_millis(jitter)).await;
         if self.0.scenario.nodes.len() > 1 {
@@ -236,7 +237,7 @@ impl Outbox for Connection {
     }
 }
 
-/// The destination, as one process reaches it.
+/// The sink through which one process reaches the simulated destination.
 #[derive(Debug)]
 struct Endpoint {
     world: Arc<World>,

@@ -40,6 +40,8 @@ struct Checker<'a> {
 }
 
 impl Checker<'_> {
+    /// Checks that every hook is delivered, or dead-lettered for a valid reason, and that no hook
+    /// is sent again after its confirmation.
     fn conservation(&self) -> CheckResult {
         let mut arrivals = vec![0; self.trace.hooks.len()];
         let mut confirmed = BTreeSet::new();
@@ -87,12 +89,12 @@ impl Checker<'_> {
             })
     }
 
-    /// While a tenant has a due hook, one of its attempts is settled in every round of the tenants.
+    /// Checks that, while a tenant has a due hook, one of its attempts is settled in every round of
+    /// the tenants.
     ///
-    /// Only the periods of [`Checker::exemptions`] are exempt. They leave out poison hooks and other
-    /// tenants' faults (containment) and routing and reloads (progress), and they end when an outage
-    /// must be recovered from. Tenants whose own last attempt failed share every other turn, and do
-    /// not get theirs in a fixed order.
+    /// Only the periods of [`Checker::exemptions`] are exempt. Poison hooks, other tenants' faults,
+    /// routing and reloads are not exempt, and an exemption ends when recovery from the outage is
+    /// due. Tenants whose own last attempt failed share every second turn, in no fixed order.
     fn no_tenant_stalls(&self) -> CheckResult {
         for tenant in 0..self.scenario.tenants {
             let round = self.round(self.scenario.latency_of(tenant));
@@ -125,7 +127,8 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// The turns that tenants took ahead of the round in this period. Each may take four.
+    /// Returns the time of the extra turns that tenants took in this period. Each tenant may take
+    /// up to four turns ahead of the round.
     fn time_of_extra_turns(&self, during: Range<Duration>, round: Duration) -> Duration {
         let mut turns = vec![0_u32; self.scenario.tenants];
         for hook in &self.trace.hooks {
@@ -136,7 +139,7 @@ impl Checker<'_> {
         round / (self.scenario.tenants as u32 + 2) * ahead.sum::<u32>()
     }
 
-    /// A hook that failed is due again within the time for which it has been failing.
+    /// Checks that a hook's backoff does not exceed the time for which the hook has been failing.
     fn backoff_is_within_outage(&self) -> CheckResult {
         let base = RetryPolicy::default().base;
         for (number, hook) in self.trace.hooks.iter().enumerate() {
@@ -155,7 +158,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// The periods from a hook becoming due to the settlement of its next attempt.
+    /// Returns the periods from a hook becoming due to the settlement of its next attempt.
     fn waits(&self, tenant: usize) -> Vec<Range<Duration>> {
         let mut waits = Vec::new();
         let mut key_free_at = vec![Duration::ZERO; self.scenario.keys];
@@ -175,7 +178,7 @@ impl Checker<'_> {
         waits
     }
 
-    /// The periods in which a tenant's deliveries may stand still.
+    /// Returns the periods in which a tenant's deliveries are allowed to make no progress.
     fn exemptions(&self, tenant: usize) -> Vec<Range<Duration>> {
         let mut exemptions = self.fault_exemptions(tenant);
         for operation in &self.trace.operations {
@@ -267,7 +270,7 @@ impl Checker<'_> {
         exemptions
     }
 
-    /// The time in which every tenant gets a turn.
+    /// Returns the time in which every tenant gets a turn.
     fn round(&self, latency: Duration) -> Duration {
         let Scenario {
             tenants,
@@ -279,11 +282,12 @@ impl Checker<'_> {
             + self.store_delay() * 2
     }
 
-    /// The time until a change has passed through a settlement and a claim.
+    /// Returns the time until a change has passed through a settlement and a claim.
     fn store_delay(&self) -> Duration {
         self.scenario.store_latency * 4
     }
 
+    /// Checks that waiting for capacity uses no attempt, causes no timeout and opens no breaker.
     fn waiting_is_not_failing(&self) -> CheckResult {
         let mut sent = vec![0; self.trace.hooks.len()];
         for (_, entry) in self.trace.entries() {
@@ -347,7 +351,7 @@ impl Checker<'_> {
                     "hook {number} was sent while its key had a request in flight"
                 );
             }
-            // A pipeline has sent the successors by the time it learns of a throttle.
+            // A pipelined sink has already sent the following hooks when a throttle arrives.
             let keeps_position = is_strict
                 || (matches!(entry.response, Response::Throttled(_)) && kind != Kind::Pipelined);
             if entry.response.is_stored() && exempt.insert(number) {
@@ -360,8 +364,8 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// When the tenant's backlog moved in a way that is not promised to keep its order: to another
-    /// destination, or to a new name while some of it could not be claimed.
+    /// Returns the time at which the tenant's backlog moved without an ordering guarantee: to
+    /// another destination, or to a new name while some of it could not be claimed.
     fn unordered_move(&self, tenant: usize) -> Option<Duration> {
         let swapped = self
             .trace
@@ -402,7 +406,7 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// The requests that are subject to the same limits as this one.
+    /// Returns the requests that are subject to the same limits as this one.
     fn requests_with_same_limits(&self, one: &Request) -> impl Iterator<Item = &Request> {
         self.trace
             .requests
@@ -474,7 +478,8 @@ impl Checker<'_> {
         Ok(())
     }
 
-    /// A backlog drains at 0.8 of requests in flight × batch size ÷ latency, in simulated time.
+    /// Checks that a backlog drains at 80% or more of requests in flight × batch size ÷ latency, in
+    /// simulated time.
     fn throughput(&self) -> CheckResult {
         let Scenario {
             kind,

@@ -1,7 +1,8 @@
 //! A deterministic simulation of the real dispatcher and batcher on a paused clock.
 //!
-//! A seed draws a [`Scenario`], `world` runs it and records a trace, and `checker` holds the trace
-//! to the delivery invariants. `SIMULATION_SEEDS` selects the seeds: `17` or `0..50000`.
+//! Each seed generates a [`Scenario`], `world` runs it and records a trace, and `checker` checks
+//! the trace against the delivery invariants. `SIMULATION_SEEDS` selects the seeds: `17` or
+//! `0..50000`.
 
 mod checker;
 mod outbox;

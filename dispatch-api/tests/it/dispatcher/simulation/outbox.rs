@@ -69,7 +69,7 @@ impl SimulatedOutbox {
         self.changed.notify_one();
     }
 
-    /// Releases what a crashed dispatcher had claimed.
+    /// Releases the deliveries that a crashed dispatcher had claimed.
     pub(super) async fn recover(&self) {
         let claimed: Vec<_> = std::mem::take(&mut self.state().claimed)
             .into_values()
@@ -81,7 +81,7 @@ impl SimulatedOutbox {
         self.state.lock().unwrap()
     }
 
-    /// The way to the store, or back.
+    /// Sleeps for the latency of a request to the store, or of its response.
     async fn one_way_delay(&self, is_return: bool) {
         let millis =
             (self.recorder.scenario.store_latency.as_millis() as u64 + u64::from(is_return)) / 2;

@@ -10,16 +10,18 @@ pub(super) const BURST: u32 = 3;
 /// The tenant that may have a sink of its own.
 pub(super) const OWNER: usize = 0;
 
+/// The ordering and batching behavior of the simulated sink.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Like HTTP.
+    /// Unordered and unbatched, like HTTP.
     Plain,
-    /// Like a FIFO queue without batching.
+    /// Ordered with one request per key at a time, like a FIFO queue without batching.
     Serial,
-    /// Like NATS.
+    /// Ordered with several requests per key in flight, like NATS.
     Pipelined,
-    /// Like a standard queue.
+    /// Unordered and batched, like a standard queue.
     Batched,
+    /// Ordered and batched, like a FIFO queue.
     Fifo,
 }
 
@@ -41,7 +43,8 @@ pub(super) struct Scenario {
     pub(super) is_strict: bool,
     pub(super) has_own_sink: bool,
     pub(super) has_small_queue: bool,
-    /// An even backlog and nothing else, so that its drain time can be predicted.
+    /// Whether the scenario has only an evenly spread backlog, so that its drain time can be
+    /// predicted.
     pub(super) is_drain: bool,
     pub(super) tenants: usize,
     pub(super) keys: usize,
@@ -58,7 +61,7 @@ pub(super) struct Scenario {
 #[derive(Clone, Debug)]
 pub(super) struct Fault {
     pub(super) during: Range<Duration>,
-    /// `None`: all tenants.
+    /// The affected tenant, or `None` for all tenants.
     pub(super) tenant: Option<usize>,
     pub(super) kind: FaultKind,
 }
@@ -194,7 +197,7 @@ impl Scenario {
         }
     }
 
-    /// A burst of one tenant between two hooks of another. Random traffic seldom produces this
+    /// Adds a burst of one tenant between two hooks of another. Random traffic seldom produces this
     /// pattern during a fault.
     fn add_contention(&mut self, tenant: usize, at: Duration) {
         let gap = self.latency * 2 + Duration::from_millis(200);
@@ -222,7 +225,7 @@ impl Scenario {
                 count: pick(rng, [1, 1, 1, 1, 2, 3, 8, 40]),
             });
         }
-        // Fewer than open a breaker.
+        // There are too few poison hooks to open a breaker.
         for _ in 0..pick(rng, [0, 0, 1, 4]) {
             actions.push(Action::AcceptPoison {
                 tenant: rng.usize(..self.tenants),

@@ -1,4 +1,4 @@
-//! A sink over the real batcher, and a destination that responds as the scenario says.
+//! A sink over the real batcher, and a destination that responds according to the scenario.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::scenario::{FaultKind, Kind};
 use super::trace::{Destination, Entry, Hook, Recorder, Request, Response};
 use crate::support::{SECOND, busy, stored};
 
-/// A poison hook fails until this attempt, which is rejected for good.
+/// A poison hook fails until this attempt, which is rejected permanently.
 const POISON_ATTEMPTS: u32 = 11;
 
 #[derive(Clone, Debug)]

@@ -37,9 +37,9 @@ impl Recorder {
 
 #[derive(Debug, Default)]
 pub(super) struct Trace {
-    /// In acceptance order. A hook's index is its number.
+    /// The hooks, in acceptance order. A hook's index is its number.
     pub(super) hooks: Vec<Hook>,
-    /// In departure order.
+    /// The requests, in the order in which they were sent.
     pub(super) requests: Vec<Request>,
     pub(super) operations: Vec<Operation>,
     /// The number of the dispatcher process that is alive.
@@ -53,7 +53,7 @@ pub(super) struct Hook {
     pub(super) key: usize,
     pub(super) is_poison: bool,
     pub(super) accepted: Duration,
-    /// Without releases and moves.
+    /// The hook's settlements, excluding releases and moves.
     pub(super) settlements: Vec<Settlement>,
 }
 
@@ -76,7 +76,7 @@ pub(super) enum Destination {
 pub(super) struct Request {
     pub(super) during: Range<Duration>,
     pub(super) destination: Destination,
-    /// Changes when a restart, a rename or a rebuild resets what the dispatcher knows of the sink.
+    /// Changes when a restart, a rename or a rebuild resets the dispatcher's state for the sink.
     pub(super) epoch: usize,
     pub(super) entries: Vec<Entry>,
 }
@@ -111,7 +111,7 @@ pub(super) struct Operation {
 }
 
 impl Trace {
-    /// Every entry with its request, in the order in which the destinations saw them.
+    /// Returns every entry with its request, in the order in which the destinations saw them.
     pub(super) fn entries(&self) -> impl Iterator<Item = (&Request, &Entry)> {
         self.requests
             .iter()

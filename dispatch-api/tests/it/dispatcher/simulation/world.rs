@@ -180,7 +180,7 @@ impl Process {
     }
 }
 
-/// The configuration after the operations so far.
+/// Returns the routes that result from the operations so far.
 fn route_table(recorder: &Arc<Recorder>) -> RouteTable {
     let scenario = &recorder.scenario;
     let has_happened = |action| recorder.trace().time_of(action).is_some();
