@@ -227,6 +227,30 @@ def a_bare_queue_name_will_do(bench):
     assert bodies(bench.take(name)) == ["a"]
 
 
+# Tags.
+
+
+@case
+def tags_are_set_at_creation_changed_listed_and_removed(bench):
+    url = bench.sqs.create_queue(QueueName="tagged", tags={"team": "a", "Team": ""})["QueueUrl"]
+    assert bench.sqs.list_queue_tags(QueueUrl=url)["Tags"] == {"team": "a", "Team": ""}
+    bench.sqs.tag_queue(QueueUrl=url, Tags={"team": "b", "stage": "dev"})
+    bench.sqs.untag_queue(QueueUrl=url, TagKeys=["Team", "absent"])
+    assert bench.sqs.list_queue_tags(QueueUrl=url)["Tags"] == {"team": "b", "stage": "dev"}
+    refused("QueueAlreadyExists", 400, bench.sqs.create_queue, QueueName="tagged", tags={"team": "a"})
+    bench.sqs.untag_queue(QueueUrl=url, TagKeys=["team", "stage"])
+    assert "Tags" not in bench.sqs.list_queue_tags(QueueUrl=url)
+
+
+@case
+def invalid_tags_are_rejected(bench):
+    url = bench.queue()
+    for tags in [{"aws:k": "v"}, {"k" * 129: "v"}, {"k": "a,b"}, {f"k{n}": "v" for n in range(51)}]:
+        refused("InvalidParameterValue", 400, bench.sqs.tag_queue, QueueUrl=url, Tags=tags)
+    refused("MissingParameter", 400, bench.sqs.tag_queue, QueueUrl=url, Tags={})
+    refused("InvalidParameterValue", 400, bench.sqs.untag_queue, QueueUrl=url, TagKeys=[])
+
+
 # Sending.
 
 

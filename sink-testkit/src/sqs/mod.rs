@@ -18,6 +18,7 @@ mod service;
 mod shared;
 mod signature;
 mod state;
+mod tags;
 
 pub use answer::{Answer, ErrorCode, ServiceError};
 pub use clock::Clock;

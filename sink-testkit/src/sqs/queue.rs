@@ -11,6 +11,7 @@ use super::clock::Timestamp;
 use super::limits::{DEDUPLICATION_WINDOW, VISIBILITY};
 use super::message::{Receipt, StoredMessage, Visibility};
 use super::queue_attributes::QueueAttributes;
+use super::tags::Tags;
 
 #[derive(Debug)]
 pub(crate) struct Queue {
@@ -18,6 +19,7 @@ pub(crate) struct Queue {
     pub(crate) uid: u64,
     pub(crate) arn: String,
     pub(crate) attributes: QueueAttributes,
+    pub(crate) tags: Tags,
     pub(crate) is_fifo: bool,
     /// Whether a deduplication id counts for its message group only. This is settled when the queue is made.
     pub(crate) deduplicates_by_group: bool,
@@ -105,13 +107,20 @@ impl SentIds {
 }
 
 impl Queue {
-    pub(crate) fn new(uid: u64, arn: String, attributes: QueueAttributes, now: Timestamp) -> Self {
+    pub(crate) fn new(
+        uid: u64,
+        arn: String,
+        attributes: QueueAttributes,
+        tags: Tags,
+        now: Timestamp,
+    ) -> Self {
         Self {
             uid,
             arn,
             is_fifo: attributes.is_fifo(),
             deduplicates_by_group: attributes.is("DeduplicationScope", "messageGroup"),
             attributes,
+            tags,
             created_at: now,
             modified_at: now,
             purged_at: None,

@@ -9,12 +9,12 @@ use http::HeaderMap;
 use serde_json::Value;
 
 macro_rules! operations {
-    ($($name:ident)*) => {
+    ($($name:ident = $discriminant:literal,)*) => {
         /// An SQS operation, as the `x-amz-target` header names it.
         #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
         #[non_exhaustive]
         pub enum Operation {
-            $(#[doc = concat!("`", stringify!($name), "`.")] $name,)*
+            $(#[doc = concat!("`", stringify!($name), "`.")] $name = $discriminant,)*
         }
 
         impl Operation {
@@ -32,21 +32,25 @@ macro_rules! operations {
     };
 }
 
+// The rows are sorted by name. Discriminants are public, so a new row takes the next unused number.
 operations! {
-    ChangeMessageVisibility
-    ChangeMessageVisibilityBatch
-    CreateQueue
-    DeleteMessage
-    DeleteMessageBatch
-    DeleteQueue
-    GetQueueAttributes
-    GetQueueUrl
-    ListQueues
-    PurgeQueue
-    ReceiveMessage
-    SendMessage
-    SendMessageBatch
-    SetQueueAttributes
+    ChangeMessageVisibility = 0,
+    ChangeMessageVisibilityBatch = 1,
+    CreateQueue = 2,
+    DeleteMessage = 3,
+    DeleteMessageBatch = 4,
+    DeleteQueue = 5,
+    GetQueueAttributes = 6,
+    GetQueueUrl = 7,
+    ListQueueTags = 14,
+    ListQueues = 8,
+    PurgeQueue = 9,
+    ReceiveMessage = 10,
+    SendMessage = 11,
+    SendMessageBatch = 12,
+    SetQueueAttributes = 13,
+    TagQueue = 15,
+    UntagQueue = 16,
 }
 
 impl Operation {

@@ -25,6 +25,7 @@ use super::record::{Operation, RecordBook, RecordLimit, RecordedRequest};
 use super::shared::{DateHeader, Shared, lock};
 use super::signature::Credentials;
 use super::state::State;
+use super::tags::Tags;
 
 /// An in-process SQS server on its own port.
 ///
@@ -95,7 +96,13 @@ impl SqsServer {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
         let now = self.shared.now();
-        operations::create_queue(&mut self.shared.state(), name, &attributes, now)
+        operations::create_queue(
+            &mut self.shared.state(),
+            name,
+            &attributes,
+            Tags::default(),
+            now,
+        )
     }
 
     /// Executes an operation directly, without HTTP, signature verification, faults or recording.

@@ -10,6 +10,7 @@ use super::message::StoredMessage;
 use super::queue::{Queue, ReceiptHandle, bad_handle};
 use super::queue_attributes::QueueAttributes;
 use super::queue_url::Site;
+use super::tags::Tags;
 
 #[derive(Debug)]
 pub(crate) struct State {
@@ -44,9 +45,15 @@ impl State {
         Ok(queue)
     }
 
-    pub(crate) fn insert_queue(&mut self, name: &str, attributes: QueueAttributes, now: Timestamp) {
+    pub(crate) fn insert_queue(
+        &mut self,
+        name: &str,
+        attributes: QueueAttributes,
+        tags: Tags,
+        now: Timestamp,
+    ) {
         let arn = self.site.queue_arn(name);
-        let queue = Queue::new(self.next_number(), arn, attributes, now);
+        let queue = Queue::new(self.next_number(), arn, attributes, tags, now);
         self.queues.insert(name.to_owned(), queue);
     }
 

@@ -14,3 +14,4 @@ mod messages;
 mod queues;
 mod redrive;
 mod support;
+mod tags;

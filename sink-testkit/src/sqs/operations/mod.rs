@@ -6,7 +6,9 @@ mod handles;
 mod queues;
 mod receive;
 mod send;
+mod tags;
 
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
@@ -20,6 +22,10 @@ pub(crate) use queues::create_queue;
 
 /// The members of a request.
 pub(crate) type Request = Map<String, Value>;
+
+/// The input of an operation that takes only a queue URL.
+#[derive(Deserialize)]
+struct NoMembers {}
 
 /// What an operation answers, or refuses.
 type Output = Result<Value, ServiceError>;
@@ -57,12 +63,15 @@ pub(crate) async fn run(
             Operation::DeleteQueue => queues::delete(state, call, request),
             Operation::GetQueueAttributes => queues::get_attributes(state, call, request),
             Operation::GetQueueUrl => queues::get_url(state, request),
+            Operation::ListQueueTags => tags::list(state, call, request),
             Operation::ListQueues => queues::list(state, request),
             Operation::PurgeQueue => queues::purge(state, call, request),
             Operation::ReceiveMessage => Ok(Value::Null),
             Operation::SendMessage => send::send(state, call, request),
             Operation::SendMessageBatch => send::send_batch(state, call, request),
             Operation::SetQueueAttributes => queues::set_attributes(state, call, request),
+            Operation::TagQueue => tags::tag(state, call, request),
+            Operation::UntagQueue => tags::untag(state, call, request),
         }
     };
     shared.changes.send_replace(());

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Call, Output, Request, parse};
+use super::{Call, NoMembers, Output, Request, parse};
 use crate::sqs::answer::{
     ErrorCode, ServiceError, invalid_parameter, missing_parameter, queue_does_not_exist,
 };
@@ -17,12 +17,16 @@ use crate::sqs::limits::{COOL_DOWN, FIFO_ENDING, in_range, is_queue_name};
 use crate::sqs::message::Visibility;
 use crate::sqs::queue_attributes::{QueueAttributes, bad_name, is_known};
 use crate::sqs::state::State;
+use crate::sqs::tags::{Tags, WireTags};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Create {
     queue_name: Option<String>,
     attributes: Option<BTreeMap<String, String>>,
+    /// This is the only member that SQS spells in lower case.
+    #[serde(rename = "tags")]
+    tags: Option<WireTags>,
 }
 
 #[derive(Deserialize)]
@@ -42,9 +46,6 @@ struct List {
 }
 
 #[derive(Deserialize)]
-struct Nothing {}
-
-#[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct GetAttributes {
     attribute_names: Option<Vec<String>>,
@@ -60,15 +61,17 @@ pub(super) fn create(state: &mut State, call: Call<'_>, request: Request) -> Out
     let input: Create = parse(request.into())?;
     let name = input.queue_name.unwrap_or_default();
     let attributes = input.attributes.unwrap_or_default();
-    let url = create_queue(state, &name, &attributes, call.now)?;
+    let tags = Tags::default().with(input.tags.unwrap_or_default())?;
+    let url = create_queue(state, &name, &attributes, tags, call.now)?;
     Ok(json!({ "QueueUrl": url }))
 }
 
-/// Makes a queue, or finds the one that is there already with these attributes.
+/// Creates a queue, unless it already exists with these attributes and tags.
 pub(crate) fn create_queue(
     state: &mut State,
     name: &str,
     attributes: &BTreeMap<String, String>,
+    tags: Tags,
     now: Timestamp,
 ) -> Result<String, ServiceError> {
     if !is_queue_name(name) {
@@ -93,6 +96,12 @@ pub(crate) fn create_queue(
                 format!("a queue named {name} exists with other attributes"),
             ));
         }
+        if !tags.is_empty() && tags != queue.tags {
+            return Err(ServiceError::new(
+                ErrorCode::QueueNameExists,
+                format!("a queue named {name} exists with other tags"),
+            ));
+        }
         return Ok(state.site.queue_url(name));
     }
     if state.was_deleted_recently(name, now) {
@@ -102,7 +111,7 @@ pub(crate) fn create_queue(
         ));
     }
     state.check_redrive(name, &wanted)?;
-    state.insert_queue(name, wanted, now);
+    state.insert_queue(name, wanted, tags, now);
     Ok(state.site.queue_url(name))
 }
 
@@ -154,7 +163,7 @@ fn read_token(token: &str) -> Result<String, ServiceError> {
 }
 
 pub(super) fn purge(state: &mut State, call: Call<'_>, request: Request) -> Output {
-    let (name, Nothing {}) = call.read(state, request)?;
+    let (name, NoMembers {}) = call.read(state, request)?;
     let queue = state.queue(&name, call.now)?;
     let purged_at = queue.purged_at;
     if purged_at.is_some_and(|at| call.now.since(at) < COOL_DOWN) {
@@ -168,7 +177,7 @@ pub(super) fn purge(state: &mut State, call: Call<'_>, request: Request) -> Outp
 }
 
 pub(super) fn delete(state: &mut State, call: Call<'_>, request: Request) -> Output {
-    let (name, Nothing {}) = call.read(state, request)?;
+    let (name, NoMembers {}) = call.read(state, request)?;
     state.remove_queue(&name, call.now);
     Ok(Value::Null)
 }
