@@ -9,6 +9,7 @@ mod limits;
 mod message;
 mod message_attributes;
 mod operations;
+mod query_protocol;
 mod queue;
 mod queue_attributes;
 mod queue_url;

@@ -18,6 +18,7 @@ use super::answer::{Answer, ErrorCode, ServiceError};
 use super::fault::{Delivery, EntryFault, Fault};
 use super::limits::MAX_REQUEST_BYTES;
 use super::operations::{self, Call};
+use super::query_protocol;
 use super::record::{Operation, RecordedRequest};
 use super::shared::{Shared, lock};
 use super::signature;
@@ -336,6 +337,11 @@ fn next_fault(
 
 /// Reads what a request is for: the operation, and the queue whose path it was posted to, when not to `/`.
 fn asked(shared: &Shared, head: &Parts) -> Result<(Operation, Option<String>), Box<Answer>> {
+    let content_type = text(&head.headers, CONTENT_TYPE.as_str()).unwrap_or_default();
+    let media_type = content_type.split(';').next().unwrap_or_default().trim();
+    if query_protocol::is_used_by(head, media_type) {
+        return Err(query_protocol::rejection().into());
+    }
     let path = head.uri.path();
     let own_path = path.strip_prefix(&format!("/{}/", shared.site.account));
     let path_queue = own_path.filter(|name| shared.state().queues.contains_key(*name));
@@ -345,9 +351,6 @@ fn asked(shared: &Shared, head: &Parts) -> Result<(Operation, Option<String>), B
         answer.has_request_id = true;
         return Err(answer.into());
     }
-    // Other content types belong to other protocols of the service.
-    let content_type = text(&head.headers, CONTENT_TYPE.as_str()).unwrap_or_default();
-    let media_type = content_type.split(';').next().unwrap_or_default().trim();
     text(&head.headers, "x-amz-target")
         .and_then(Operation::from_target)
         .filter(|_| media_type.eq_ignore_ascii_case("application/x-amz-json-1.0"))

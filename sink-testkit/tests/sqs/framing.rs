@@ -118,6 +118,40 @@ async fn a_request_may_be_posted_to_the_root_or_to_the_queues_own_path_and_nowhe
 }
 
 #[tokio::test]
+async fn a_query_protocol_request_is_rejected_in_xml_with_the_cause() {
+    const FORM: &str = "Version=2012-11-05&Action=SendMessage&MessageBody=a";
+    let (server, _) = standard().await;
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let post = |url: String| {
+        let content_type = "application/x-www-form-urlencoded; charset=utf-8";
+        let request = http.post(url).header("content-type", content_type);
+        request.body(FORM)
+    };
+    for request in [
+        post(server.endpoint()),
+        post(server.queue_url("q")),
+        post(server.queue_url("none")),
+        http.get(format!("{}?{FORM}", server.queue_url("q"))),
+    ] {
+        let response = request.send().await.unwrap();
+        assert_eq!(response.status(), 400);
+        assert_eq!(response.headers()["content-type"], "text/xml");
+        let id = response.headers()["x-amzn-requestid"].clone();
+        let expected = format!(
+            "<?xml version=\"1.0\"?>\
+             <ErrorResponse xmlns=\"http://queue.amazonaws.com/doc/2012-11-05/\">\
+             <Error><Type>Sender</Type><Code>InvalidAction</Code>\
+             <Message>this server supports only the JSON protocol of SQS, not the Query protocol; \
+             use an AWS SDK or CLI version that sends JSON</Message><Detail/></Error>\
+             <RequestId>{}</RequestId></ErrorResponse>",
+            id.to_str().unwrap()
+        );
+        assert_eq!(response.text().await.unwrap(), expected);
+    }
+    assert_eq!(stored(&server, "q"), [] as [&str; 0]);
+}
+
+#[tokio::test]
 async fn a_request_of_more_than_16_mib_is_too_large() {
     let (_server, client) = standard().await;
     let body = json!({ "QueueUrl": "q", "MessageBody": "a".repeat(16 * 1_048_576) });
