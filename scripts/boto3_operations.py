@@ -43,7 +43,7 @@ class Server:
     def client(self, key="test", secret="test", **options):
         return boto3.client(
             "sqs",
-            endpoint_url=self.endpoint,
+            endpoint_url=options.pop("endpoint", self.endpoint),
             region_name=options.pop("region", REGION),
             aws_access_key_id=key,
             aws_secret_access_key=secret,
@@ -210,12 +210,22 @@ def a_purge_empties_a_queue_once_a_minute(bench):
 
 
 @case
-def a_queue_url_of_another_host_is_an_invalid_address(bench):
+def a_queue_url_has_the_callers_host_and_works_for_other_callers(bench):
+    endpoint = bench.server.endpoint.replace("127.0.0.1", "localhost")
+    url = bench.server.client(endpoint=endpoint).create_queue(QueueName="q")["QueueUrl"]
+    assert url == f"{endpoint}/{ACCOUNT}/q"
+    bench.sqs.send_message(QueueUrl=url, MessageBody="a")
+    bench.sqs.send_message(QueueUrl=f"http://sqs.test:4566/{ACCOUNT}/q", MessageBody="b")
+    assert bodies(bench.take(url)) == ["a", "b"]
+
+
+@case
+def a_malformed_queue_url_is_an_invalid_address(bench):
     refused(
         "InvalidAddress",
         404,
         bench.sqs.send_message,
-        QueueUrl=f"https://sqs.eu-west-1.amazonaws.com/{ACCOUNT}/q",
+        QueueUrl=f"{bench.server.endpoint}/q",
         MessageBody="a",
     )
 
@@ -615,9 +625,19 @@ def the_default_key_is_accepted_with_a_session_token(bench: Bench) -> None:
 
 @case
 def a_caller_nobody_knows_is_refused(bench):
-    refused("InvalidClientTokenId", 403, bench.server.client(key="nobody").list_queues)
-    refused("SignatureDoesNotMatch", 403, bench.server.client(secret="wrong").list_queues)
-    refused("SignatureDoesNotMatch", 403, bench.server.client(region="eu-west-1").list_queues)
+    for error in [
+        refused("InvalidClientTokenId", 403, bench.server.client(key="nobody").list_queues),
+        refused("SignatureDoesNotMatch", 403, bench.server.client(secret="wrong").list_queues),
+    ]:
+        assert "accepts the access key `test` with the secret `test`" in str(error)
+
+
+@case
+def a_caller_in_another_region_gets_arns_of_that_region(bench):
+    url = bench.queue()
+    bench.sqs = bench.server.client(region="eu-west-1")
+    assert bench.arn(url).startswith(f"arn:aws:sqs:eu-west-1:{ACCOUNT}:")
+    bench.queue(RedrivePolicy=json.dumps({"deadLetterTargetArn": bench.arn(url), "maxReceiveCount": 1}))
 
 
 @case
@@ -634,9 +654,9 @@ def an_unsigned_call_is_refused(bench):
 
 
 @case
-def a_clock_that_is_off_is_a_bad_signature(bench):
+def a_signature_is_accepted_although_the_clocks_differ(bench):
     bench.server.advance(901)
-    refused("SignatureDoesNotMatch", 403, bench.sqs.list_queues)
+    bench.sqs.list_queues()
 
 
 def main(path):

@@ -1,4 +1,4 @@
-//! The in-process SQS server on a port, for clients in other processes.
+//! The in-process SQS server on a port, in development mode, for clients in other processes.
 //!
 //! Prints its endpoint on one line, and then the URL of a new queue for each argument. It stops when
 //! its standard input ends. A line `advance SECONDS` moves the server's clock and is answered with
@@ -11,7 +11,7 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let server = SqsServer::start().await?;
+    let server = SqsServer::builder().development_mode(true).start().await?;
     println!("{}", server.endpoint());
     for name in std::env::args().skip(1) {
         let fifo = name.ends_with(".fifo").then_some(("FifoQueue", "true"));

@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use super::clock::Timestamp;
 use super::message_attributes::{AttributeValue, Attributes};
+use super::queue_url::{Caller, Site};
 
 /// The name of the one system attribute that a sender may set.
 pub(crate) const TRACE_HEADER: &str = "AWSTraceHeader";
@@ -24,7 +25,8 @@ pub(crate) struct StoredMessage {
     pub(crate) visible_at: Timestamp,
     pub(crate) receive_count: u32,
     pub(crate) first_received_at: Option<Timestamp>,
-    pub(crate) source_arn: Option<String>,
+    /// The name of the queue from which the message was dead-lettered.
+    pub(crate) source_queue: Option<String>,
     /// The last receive from the queue it is in.
     pub(crate) receipt: Option<Receipt>,
 }
@@ -57,10 +59,16 @@ impl StoredMessage {
     }
 
     /// The system attributes that a receive can ask for, all of them.
-    pub(crate) fn system_attributes(&self, sender_id: &str) -> BTreeMap<String, String> {
+    pub(crate) fn system_attributes(
+        &self,
+        site: &Site,
+        caller: Caller<'_>,
+    ) -> BTreeMap<String, String> {
         let first_received_at = self.first_received_at.map(|at| at.millis().to_string());
+        let source_queue = self.source_queue.as_deref();
+        let source_arn = source_queue.map(|name| site.queue_arn(name, caller));
         let all = [
-            ("SenderId", Some(sender_id.to_owned())),
+            ("SenderId", Some(site.account.clone())),
             ("SentTimestamp", Some(self.sent_at.millis().to_string())),
             (
                 "ApproximateReceiveCount",
@@ -71,19 +79,19 @@ impl StoredMessage {
             ("MessageDeduplicationId", self.deduplication_id.clone()),
             ("MessageGroupId", self.group_id.clone()),
             (TRACE_HEADER, self.trace_header.clone()),
-            ("DeadLetterQueueSourceArn", self.source_arn.clone()),
+            ("DeadLetterQueueSourceArn", source_arn),
         ];
         all.into_iter()
             .filter_map(|(name, value)| Some((name.to_owned(), value?)))
             .collect()
     }
 
-    pub(crate) fn peek(&self, now: Timestamp, sender_id: &str) -> PeekedMessage {
+    pub(crate) fn peek(&self, now: Timestamp, site: &Site) -> PeekedMessage {
         PeekedMessage {
             message_id: self.id.clone(),
             body: self.body.clone(),
             attributes: self.attributes.clone(),
-            system_attributes: self.system_attributes(sender_id),
+            system_attributes: self.system_attributes(site, Caller::default()),
             group_id: self.group_id.clone(),
             deduplication_id: self.deduplication_id.clone(),
             sequence_number: self.sequence_number.clone(),

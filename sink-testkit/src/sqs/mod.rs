@@ -8,6 +8,7 @@ mod fault;
 mod limits;
 mod message;
 mod message_attributes;
+mod mode;
 mod operations;
 mod query_protocol;
 mod queue;

@@ -17,7 +17,6 @@ use super::tags::Tags;
 pub(crate) struct Queue {
     /// Tells the queue apart from others of the same name before and after.
     pub(crate) uid: u64,
-    pub(crate) arn: String,
     pub(crate) attributes: QueueAttributes,
     pub(crate) tags: Tags,
     pub(crate) is_fifo: bool,
@@ -107,16 +106,9 @@ impl SentIds {
 }
 
 impl Queue {
-    pub(crate) fn new(
-        uid: u64,
-        arn: String,
-        attributes: QueueAttributes,
-        tags: Tags,
-        now: Timestamp,
-    ) -> Self {
+    pub(crate) fn new(uid: u64, attributes: QueueAttributes, tags: Tags, now: Timestamp) -> Self {
         Self {
             uid,
-            arn,
             is_fifo: attributes.is_fifo(),
             deduplicates_by_group: attributes.is("DeduplicationScope", "messageGroup"),
             attributes,
@@ -195,7 +187,7 @@ impl Queue {
         self.next_expiry = Timestamp::default();
         if self.is_fifo && delay_changed {
             self.show_where(|message| {
-                let waits = message.receipt.is_none() && message.source_arn.is_none();
+                let waits = message.receipt.is_none() && message.source_queue.is_none();
                 waits.then(|| message.sent_at.plus(delay))
             });
         }

@@ -182,11 +182,12 @@ impl QueueAttributes {
         RedrivePolicy::parse(self.0.get("RedrivePolicy")?).ok()
     }
 
-    /// Whether the queue takes the dead letters of another.
-    pub(crate) fn allows_source(&self, arn: &str) -> bool {
+    /// Returns whether the queue accepts dead letters from a source queue. `is_source` identifies
+    /// the ARNs of that queue.
+    pub(crate) fn allows_source(&self, is_source: impl Fn(&str) -> bool) -> bool {
         let sources = self.0.get("RedriveAllowPolicy");
         let sources = sources.and_then(|policy| allowed_sources(policy).ok()?);
-        sources.is_none_or(|sources| sources.iter().any(|source| source == arn))
+        sources.is_none_or(|sources| sources.iter().any(|arn| is_source(arn)))
     }
 }
 

@@ -2,17 +2,30 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use http::uri::Authority;
+
 use super::answer::{ErrorCode, ServiceError, queue_does_not_exist};
+use super::mode::Mode;
 
 /// The domains of regional endpoints, from which clients derive the URL of an ARN.
 const AWS_DOMAINS: [&str; 3] = ["amazonaws.com", "amazonaws.com.cn", "amazonaws.eu"];
 
-/// Where a server can be reached, and in whose name.
+/// The host and region by which a client addresses the server. A direct call has neither.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Caller<'a> {
+    /// The request's `Host` header.
+    pub(crate) host: Option<&'a str>,
+    /// The region in the request's signature.
+    pub(crate) region: Option<&'a str>,
+}
+
+/// The server's identity, from which it builds and resolves queue URLs and ARNs.
 #[derive(Clone, Debug)]
 pub(crate) struct Site {
     pub(crate) address: SocketAddr,
     pub(crate) account: String,
     pub(crate) region: String,
+    pub(crate) mode: Mode,
 }
 
 impl Site {
@@ -28,17 +41,45 @@ impl Site {
         format!("http://{address}")
     }
 
-    pub(crate) fn queue_url(&self, name: &str) -> String {
-        format!("{}/{}/{name}", self.endpoint(), self.account)
+    /// Returns the region in which the server serves this caller.
+    pub(crate) fn region_for<'a>(&'a self, caller: Caller<'a>) -> &'a str {
+        match (self.mode, caller.region) {
+            (Mode::Development, Some(region)) => region,
+            _ => &self.region,
+        }
     }
 
-    pub(crate) fn queue_arn(&self, name: &str) -> String {
-        format!("arn:aws:sqs:{}:{}:{name}", self.region, self.account)
+    pub(crate) fn queue_url(&self, name: &str, caller: Caller<'_>) -> String {
+        let endpoint = match (self.mode, caller.host) {
+            (Mode::Development, Some(host)) if host.parse::<Authority>().is_ok() => {
+                format!("http://{host}")
+            }
+            _ => self.endpoint(),
+        };
+        format!("{endpoint}/{}/{name}", self.account)
     }
 
-    /// The name of the queue in an ARN of this region and account.
+    pub(crate) fn queue_arn(&self, name: &str, caller: Caller<'_>) -> String {
+        let region = self.region_for(caller);
+        let partition = match self.mode {
+            Mode::Strict => "aws",
+            Mode::Development => partition_of(region),
+        };
+        format!("arn:{partition}:sqs:{region}:{}:{name}", self.account)
+    }
+
+    /// Returns the queue name in an ARN, or `None` if the ARN does not belong to this server.
     pub(crate) fn name_in_arn<'a>(&self, arn: &'a str) -> Option<&'a str> {
-        arn.strip_prefix(self.queue_arn("").as_str())
+        match arn.splitn(6, ':').collect::<Vec<_>>()[..] {
+            ["arn", partition, "sqs", region, account, name] if account == self.account => {
+                let is_served = match self.mode {
+                    Mode::Strict => partition == "aws" && region == self.region,
+                    Mode::Development => true,
+                };
+                is_served.then_some(name)
+            }
+            _ => None,
+        }
     }
 
     /// The name of the queue that a request means. `host` is the request's own `Host`.
@@ -54,6 +95,8 @@ impl Site {
             return Ok(url);
         }
         let is_served = |scheme, authority| match scheme {
+            // Clients pass URLs to each other, and may know the server under different names.
+            "http:" | "https:" if self.mode == Mode::Development => true,
             "http:" => self.is_ours(authority, host),
             "https:" => self.is_regional_endpoint(authority),
             _ => false,
@@ -99,6 +142,15 @@ impl Site {
     }
 }
 
+fn partition_of(region: &str) -> &'static str {
+    match region {
+        _ if region.starts_with("cn-") => "aws-cn",
+        _ if region.starts_with("eusc-") => "aws-eusc",
+        _ if region.starts_with("us-gov-") => "aws-us-gov",
+        _ => "aws",
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -109,6 +161,7 @@ mod tests {
             address: address.parse().unwrap(),
             account: "000000000000".into(),
             region: "us-east-1".into(),
+            mode: Mode::Strict,
         };
         let (no_queue, elsewhere) = (
             Err(ErrorCode::QueueDoesNotExist),

@@ -19,8 +19,9 @@ use super::connection;
 use super::fault::{Fault, FaultBook, Hold};
 use super::limits::{IN_FLIGHT, MAX_MESSAGE_BYTES};
 use super::message::PeekedMessage;
+use super::mode::Mode;
 use super::operations::{self, Call};
-use super::queue_url::Site;
+use super::queue_url::{Caller, Site};
 use super::record::{Operation, RecordBook, RecordLimit, RecordedRequest};
 use super::shared::{DateHeader, Shared, lock};
 use super::signature::Credentials;
@@ -65,13 +66,13 @@ impl SqsServer {
     /// Returns the URL of the queue with this name, whether or not it exists.
     #[must_use]
     pub fn queue_url(&self, name: &str) -> String {
-        self.shared.site.queue_url(name)
+        self.shared.site.queue_url(name, Caller::default())
     }
 
     /// Returns the ARN of the queue with this name, whether or not it exists.
     #[must_use]
     pub fn queue_arn(&self, name: &str) -> String {
-        self.shared.site.queue_arn(name)
+        self.shared.site.queue_arn(name, Caller::default())
     }
 
     /// Returns the server's clock.
@@ -96,13 +97,9 @@ impl SqsServer {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
         let now = self.shared.now();
-        operations::create_queue(
-            &mut self.shared.state(),
-            name,
-            &attributes,
-            Tags::default(),
-            now,
-        )
+        let tags = Tags::default();
+        operations::create_queue(&mut self.shared.state(), name, &attributes, tags, now)?;
+        Ok(self.queue_url(name))
     }
 
     /// Executes an operation directly, without HTTP, signature verification, faults or recording.
@@ -124,7 +121,7 @@ impl SqsServer {
         };
         let call = Call {
             now: self.shared.now(),
-            host: None,
+            caller: Caller::default(),
             trace_id: None,
             path_queue: None,
         };
@@ -141,9 +138,10 @@ impl SqsServer {
         let now = self.shared.now();
         let state = &mut *self.shared.state();
         let name = state.site.name_in_url(queue, None)?.to_owned();
-        let sender = state.site.account.clone();
         let messages = state.queue(&name, now)?.messages();
-        Ok(messages.map(|message| message.peek(now, &sender)).collect())
+        Ok(messages
+            .map(|message| message.peek(now, &self.shared.site))
+            .collect())
     }
 
     /// Expires the visibility timeout of every in-flight message in a queue. `queue` is the queue's
@@ -313,6 +311,7 @@ pub struct SqsServerBuilder {
     region: String,
     account: String,
     verify_signatures: bool,
+    mode: Mode,
     clock: Option<Clock>,
     in_flight_limit: usize,
     batch_limit: usize,
@@ -327,6 +326,7 @@ impl SqsServerBuilder {
             region: "us-east-1".into(),
             account: "000000000000".into(),
             verify_signatures: true,
+            mode: Mode::Strict,
             clock: None,
             in_flight_limit: IN_FLIGHT,
             batch_limit: MAX_MESSAGE_BYTES,
@@ -371,6 +371,27 @@ impl SqsServerBuilder {
         self
     }
 
+    /// Sets whether the server adapts to its clients, as a local replacement for SQS should. The
+    /// default is `false`, so that a test notices a client with the wrong region or address.
+    ///
+    /// In development mode:
+    ///
+    /// - A request may be signed for any region, and an ARN may name any region. All regions share
+    ///   the same queues. The ARNs that the server generates have the region of the request.
+    /// - A queue URL may have any host. Returned URLs have the host of the request, so they work
+    ///   behind a forwarded port or a service name.
+    /// - A signature may have any date, because the server's clock can fall behind while the
+    ///   machine is suspended.
+    /// - An authentication error names the accepted access keys. It includes no secret other than
+    ///   the default, `test`.
+    pub const fn development_mode(mut self, enabled: bool) -> Self {
+        self.mode = match enabled {
+            true => Mode::Development,
+            false => Mode::Strict,
+        };
+        self
+    }
+
     /// Sets the server's clock. The default is a new clock that starts at the system time.
     pub fn clock(mut self, clock: Clock) -> Self {
         self.clock = Some(clock);
@@ -407,6 +428,7 @@ impl SqsServerBuilder {
             address: listener.local_addr()?,
             account: self.account,
             region: self.region,
+            mode: self.mode,
         };
         let state = State::new(site.clone(), self.in_flight_limit, self.batch_limit);
         let shared = Arc::new(Shared {

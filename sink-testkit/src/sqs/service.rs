@@ -19,9 +19,10 @@ use super::fault::{Delivery, EntryFault, Fault};
 use super::limits::MAX_REQUEST_BYTES;
 use super::operations::{self, Call};
 use super::query_protocol;
+use super::queue_url::Caller;
 use super::record::{Operation, RecordedRequest};
 use super::shared::{Shared, lock};
-use super::signature;
+use super::signature::{self, Verifier};
 use super::state::random_id;
 
 /// How a connection ends in place of an answer. It travels as the error of the HTTP service.
@@ -249,15 +250,23 @@ impl Exchange {
     ) -> Result<Value, ServiceError> {
         let shared = &self.shared;
         let body = self.body.as_ref().map_err(ServiceError::clone)?;
+        let caller = Caller {
+            host: text(&self.head.headers, "host"),
+            region: signature::region(&self.head),
+        };
         if shared.verify_signatures {
-            let known = lock(&shared.credentials);
-            signature::verify(&self.head, body, &known, &shared.site.region, shared.now())?;
+            let verifier = Verifier {
+                known: &lock(&shared.credentials),
+                region: shared.site.region_for(caller),
+                mode: shared.site.mode,
+            };
+            verifier.verify(&self.head, body, shared.now())?;
         }
         let mut request = operations::parse_body(body)?;
         let entry_faults = self.withhold(&mut request);
         let call = Call {
             now: shared.now(),
-            host: text(&self.head.headers, "host"),
+            caller,
             trace_id: text(&self.head.headers, "x-amzn-trace-id"),
             path_queue,
         };

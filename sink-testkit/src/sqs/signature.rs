@@ -16,6 +16,7 @@ use time::macros::format_description;
 use super::answer::{ErrorCode, ServiceError};
 use super::clock::Timestamp;
 use super::limits::CLOCK_SKEW;
+use super::mode::Mode;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
@@ -63,6 +64,18 @@ impl Credentials {
         self.expires_at = Some(time);
         self
     }
+
+    /// Describes the key for an error message. Only the default key's secret is public.
+    fn describe(&self) -> String {
+        let detail = if *self == Self::default_key() {
+            " with the secret `test`"
+        } else if self.session_token.is_some() {
+            " with its session token"
+        } else {
+            ""
+        };
+        format!("the access key `{}`{detail}", self.access_key)
+    }
 }
 
 impl fmt::Debug for Credentials {
@@ -80,83 +93,111 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Accepts a request that one of `known` signed for `region` at about `now`.
-pub(crate) fn verify(
-    request: &Parts,
-    body: &[u8],
-    known: &[Credentials],
-    region: &str,
-    now: Timestamp,
-) -> Result<(), ServiceError> {
-    let headers = &request.headers;
-    let header = headers
-        .get(AUTHORIZATION)
-        .ok_or_else(|| ServiceError::new(ErrorCode::AccessDenied, "the request is not signed"))?;
-    let authorization = header
-        .to_str()
-        .ok()
-        .and_then(Authorization::parse)
-        .ok_or_else(|| incomplete("the authorization header cannot be read"))?;
-    let date = headers
-        .get("x-amz-date")
-        .and_then(|date| date.to_str().ok())
-        .ok_or_else(|| incomplete("the header x-amz-date is missing"))?;
-    let signed_at = parse_date(date).ok_or_else(|| incomplete("x-amz-date cannot be read"))?;
-    let token = headers.get("x-amz-security-token");
-    let credentials = known
-        .iter()
-        .filter(|known| known.access_key == authorization.access_key)
-        .find(|known| {
-            known.accepts_any_token
-                || known.session_token.as_deref().map(str::as_bytes)
-                    == token.map(|token| token.as_bytes())
-        })
-        .ok_or_else(|| {
-            ServiceError::new(
-                ErrorCode::UnrecognizedClient,
-                "the security token included in the request is invalid",
-            )
+/// Returns the region that a request claims to be signed for, if it can appear in an ARN.
+pub(crate) fn region(request: &Parts) -> Option<&str> {
+    let header = request.headers.get(AUTHORIZATION)?.to_str().ok()?;
+    let region = Authorization::parse(header)?.scope.split('/').nth(1)?;
+    (!region.is_empty() && !region.contains(':')).then_some(region)
+}
+
+/// The requirements for a request's signature.
+pub(crate) struct Verifier<'a> {
+    pub(crate) known: &'a [Credentials],
+    pub(crate) region: &'a str,
+    pub(crate) mode: Mode,
+}
+
+impl Verifier<'_> {
+    /// Accepts a request that was signed for the region with one of the known keys.
+    pub(crate) fn verify(
+        &self,
+        request: &Parts,
+        body: &[u8],
+        now: Timestamp,
+    ) -> Result<(), ServiceError> {
+        let headers = &request.headers;
+        let header = headers.get(AUTHORIZATION).ok_or_else(|| {
+            self.wrong_credentials(ErrorCode::AccessDenied, "the request is not signed")
         })?;
-    if let Some(end) = credentials.expires_at
-        && Timestamp::from_system(end) <= now
-    {
-        return Err(ServiceError::new(
-            ErrorCode::ExpiredToken,
-            "the security token included in the request is expired",
-        ));
+        let authorization = header
+            .to_str()
+            .ok()
+            .and_then(Authorization::parse)
+            .ok_or_else(|| incomplete("the authorization header cannot be read"))?;
+        let date = headers
+            .get("x-amz-date")
+            .and_then(|date| date.to_str().ok())
+            .ok_or_else(|| incomplete("the header x-amz-date is missing"))?;
+        let signed_at = parse_date(date).ok_or_else(|| incomplete("x-amz-date cannot be read"))?;
+        let token = headers.get("x-amz-security-token");
+        let credentials = self
+            .known
+            .iter()
+            .filter(|known| known.access_key == authorization.access_key)
+            .find(|known| {
+                known.accepts_any_token
+                    || known.session_token.as_deref().map(str::as_bytes)
+                        == token.map(|token| token.as_bytes())
+            })
+            .ok_or_else(|| {
+                self.wrong_credentials(
+                    ErrorCode::UnrecognizedClient,
+                    "the security token included in the request is invalid",
+                )
+            })?;
+        if let Some(end) = credentials.expires_at
+            && Timestamp::from_system(end) <= now
+        {
+            return Err(ServiceError::new(
+                ErrorCode::ExpiredToken,
+                "the security token included in the request is expired",
+            ));
+        }
+        let day = date.get(..8).unwrap_or_default();
+        let scope = format!("{day}/{}/sqs/aws4_request", self.region);
+        if authorization.scope != scope {
+            return Err(mismatch(format!("credential should be scoped to {scope}")));
+        }
+        // `host` and every `x-amz-*` header must be under the signature.
+        let names = headers.keys().map(http::HeaderName::as_str);
+        let service = names.filter(|name| name.starts_with("x-amz-"));
+        let mut required = service.chain(["host"]);
+        if let Some(name) = required.find(|name| !authorization.signed_headers.contains(name)) {
+            return Err(mismatch(format!("the header {name} must be signed")));
+        }
+        if self.mode == Mode::Strict && now.since(signed_at).max(signed_at.since(now)) > CLOCK_SKEW
+        {
+            return Err(mismatch(
+                "Signature expired or not yet current: it is more than 15 minutes off",
+            ));
+        }
+        let payload_hash = hex::encode(Sha256::digest(body));
+        let claimed_hash = headers.get("x-amz-content-sha256");
+        if claimed_hash.is_some_and(|claimed| claimed.as_bytes() != payload_hash.as_bytes()) {
+            return Err(mismatch(
+                "the body is not the one that x-amz-content-sha256 describes",
+            ));
+        }
+        let canonical = canonical_request(request, &authorization.signed_headers, &payload_hash)
+            .ok_or_else(|| mismatch("a signed header is missing from the request"))?;
+        if sign(&credentials.secret, &scope, date, &canonical) == authorization.signature {
+            Ok(())
+        } else {
+            Err(self.wrong_credentials(
+                ErrorCode::InvalidSignature,
+                "the request signature we calculated does not match the signature you provided",
+            ))
+        }
     }
-    let day = date.get(..8).unwrap_or_default();
-    let scope = format!("{day}/{region}/sqs/aws4_request");
-    if authorization.scope != scope {
-        return Err(mismatch(format!("credential should be scoped to {scope}")));
-    }
-    // `host` and every `x-amz-*` header must be under the signature.
-    let names = headers.keys().map(http::HeaderName::as_str);
-    let service = names.filter(|name| name.starts_with("x-amz-"));
-    let mut required = service.chain(["host"]);
-    if let Some(name) = required.find(|name| !authorization.signed_headers.contains(name)) {
-        return Err(mismatch(format!("the header {name} must be signed")));
-    }
-    if now.since(signed_at).max(signed_at.since(now)) > CLOCK_SKEW {
-        return Err(mismatch(
-            "Signature expired or not yet current: it is more than 15 minutes off",
-        ));
-    }
-    let payload_hash = hex::encode(Sha256::digest(body));
-    let claimed_hash = headers.get("x-amz-content-sha256");
-    if claimed_hash.is_some_and(|claimed| claimed.as_bytes() != payload_hash.as_bytes()) {
-        return Err(mismatch(
-            "the body is not the one that x-amz-content-sha256 describes",
-        ));
-    }
-    let canonical = canonical_request(request, &authorization.signed_headers, &payload_hash)
-        .ok_or_else(|| mismatch("a signed header is missing from the request"))?;
-    if sign(&credentials.secret, &scope, date, &canonical) == authorization.signature {
-        Ok(())
-    } else {
-        Err(mismatch(
-            "the request signature we calculated does not match the signature you provided",
-        ))
+
+    /// Creates an error that, in development mode, also names the accepted keys.
+    fn wrong_credentials(&self, code: ErrorCode, problem: &str) -> ServiceError {
+        if self.mode == Mode::Strict || self.known.is_empty() {
+            return ServiceError::new(code, problem);
+        }
+        let keys: Vec<String> = self.known.iter().map(Credentials::describe).collect();
+        let keys = keys.join(" or ");
+        ServiceError::new(code, format!("{problem}; this server accepts {keys}"))
     }
 }
 
@@ -313,10 +354,18 @@ mod tests {
         request
     }
 
+    fn strict(known: &[Credentials]) -> Verifier<'_> {
+        Verifier {
+            known,
+            region: "eu-west-1",
+            mode: Mode::Strict,
+        }
+    }
+
     fn check(request: &Parts, known: Credentials, seconds_late: i64) -> Option<ErrorCode> {
         let noon = parse_date(DATE).unwrap().seconds();
         let now = Timestamp::from_seconds(noon.saturating_add_signed(seconds_late));
-        let checked = verify(request, BODY.as_bytes(), &[known], "eu-west-1", now);
+        let checked = strict(&[known]).verify(request, BODY.as_bytes(), now);
         checked.err().map(|error| error.code())
     }
 
@@ -475,7 +524,7 @@ mod tests {
         let now = parse_date(DATE).unwrap();
         for credentials in &known {
             let request = signed_elsewhere(credentials, &[], "/", b"{}", now);
-            assert_eq!(verify(&request, b"{}", &known, "eu-west-1", now), Ok(()));
+            assert_eq!(strict(&known).verify(&request, b"{}", now), Ok(()));
         }
     }
 
@@ -500,7 +549,7 @@ mod tests {
             let request = signed_elsewhere(&known, &extra, &path, &body, at);
             let known = [known];
             let now = at.plus(Duration::from_secs(1));
-            let check = |body: &[u8]| verify(&request, body, &known, "eu-west-1", now);
+            let check = |body: &[u8]| strict(&known).verify(&request, body, now);
             prop_assert_eq!(check(&body), Ok(()));
             let mut tampered = body;
             let place = place.index(tampered.len());

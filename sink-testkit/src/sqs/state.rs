@@ -52,8 +52,7 @@ impl State {
         tags: Tags,
         now: Timestamp,
     ) {
-        let arn = self.site.queue_arn(name);
-        let queue = Queue::new(self.next_number(), arn, attributes, tags, now);
+        let queue = Queue::new(self.next_number(), attributes, tags, now);
         self.queues.insert(name.to_owned(), queue);
     }
 
@@ -110,10 +109,11 @@ impl State {
         if target.ends_with(FIFO_ENDING) != name.ends_with(FIFO_ENDING) {
             return refused("the target must be of the same type as the queue");
         }
+        let is_source = |arn: &str| self.site.name_in_arn(arn) == Some(name);
         match self.queues.get(target) {
             _ if target == name => Ok(()),
             None => refused("the target does not exist"),
-            Some(target) if target.attributes.allows_source(&self.site.queue_arn(name)) => Ok(()),
+            Some(target) if target.attributes.allows_source(is_source) => Ok(()),
             Some(_) => refused("the target does not allow this queue"),
         }
     }
@@ -167,11 +167,11 @@ impl State {
             Some((handle.encode(key), message))
         });
         let messages = messages.collect();
-        let (is_fifo, source_arn) = (queue.is_fifo, queue.arn.clone());
+        let is_fifo = queue.is_fifo;
         for mut message in exhausted {
             message.visible_at = now;
             message.receipt = None;
-            message.source_arn = Some(source_arn.clone());
+            message.source_queue = Some(name.to_owned());
             // A standard queue keeps the time of the original, which its retention goes on counting from.
             if is_fifo {
                 message.sequence_number = Some(self.next_sequence_number());

@@ -6,6 +6,7 @@
 )]
 
 mod batches;
+mod development;
 mod faults;
 mod fifo;
 mod fifo_order;

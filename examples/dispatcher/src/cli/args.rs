@@ -82,7 +82,7 @@ pub enum Command {
         #[arg(long)]
         json: bool,
     },
-    /// Run the embedded SQS server until Ctrl-C (access key `test`, secret `test`, region us-east-1)
+    /// Run the embedded SQS server until Ctrl-C (access key `test`, secret `test`, any region)
     #[cfg(feature = "dev-tools")]
     Sqs {
         /// The address to listen on

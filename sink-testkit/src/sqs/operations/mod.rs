@@ -14,6 +14,7 @@ use serde_json::{Map, Value};
 
 use super::answer::{ErrorCode, ServiceError, queue_does_not_exist};
 use super::clock::Timestamp;
+use super::queue_url::Caller;
 use super::record::Operation;
 use super::shared::Shared;
 use super::state::State;
@@ -34,8 +35,7 @@ type Output = Result<Value, ServiceError>;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call<'a> {
     pub(crate) now: Timestamp,
-    /// The request's `Host`.
-    pub(crate) host: Option<&'a str>,
+    pub(crate) caller: Caller<'a>,
     /// The request's `X-Amzn-Trace-Id`.
     pub(crate) trace_id: Option<&'a str>,
     /// The queue that the request was posted to, when not to `/`.
@@ -62,9 +62,9 @@ pub(crate) async fn run(
             Operation::DeleteMessageBatch => handles::delete_batch(state, call, request),
             Operation::DeleteQueue => queues::delete(state, call, request),
             Operation::GetQueueAttributes => queues::get_attributes(state, call, request),
-            Operation::GetQueueUrl => queues::get_url(state, request),
+            Operation::GetQueueUrl => queues::get_url(state, call, request),
             Operation::ListQueueTags => tags::list(state, call, request),
-            Operation::ListQueues => queues::list(state, request),
+            Operation::ListQueues => queues::list(state, call, request),
             Operation::PurgeQueue => queues::purge(state, call, request),
             Operation::ReceiveMessage => Ok(Value::Null),
             Operation::SendMessage => send::send(state, call, request),
@@ -88,7 +88,7 @@ impl Call<'_> {
         let url = request.remove("QueueUrl").unwrap_or_default();
         let url = parse::<Option<String>>(url)?.unwrap_or_default();
         let input = parse(Value::Object(request))?;
-        let name = state.site.name_in_url(&url, self.host)?;
+        let name = state.site.name_in_url(&url, self.caller.host)?;
         let posted_elsewhere = self.path_queue.is_some_and(|posted_to| posted_to != name);
         if posted_elsewhere || !state.queues.contains_key(name) {
             return Err(queue_does_not_exist());

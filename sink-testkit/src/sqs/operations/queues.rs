@@ -62,8 +62,8 @@ pub(super) fn create(state: &mut State, call: Call<'_>, request: Request) -> Out
     let name = input.queue_name.unwrap_or_default();
     let attributes = input.attributes.unwrap_or_default();
     let tags = Tags::default().with(input.tags.unwrap_or_default())?;
-    let url = create_queue(state, &name, &attributes, tags, call.now)?;
-    Ok(json!({ "QueueUrl": url }))
+    create_queue(state, &name, &attributes, tags, call.now)?;
+    Ok(json!({ "QueueUrl": state.site.queue_url(&name, call.caller) }))
 }
 
 /// Creates a queue, unless it already exists with these attributes and tags.
@@ -73,7 +73,7 @@ pub(crate) fn create_queue(
     attributes: &BTreeMap<String, String>,
     tags: Tags,
     now: Timestamp,
-) -> Result<String, ServiceError> {
+) -> Result<(), ServiceError> {
     if !is_queue_name(name) {
         return Err(invalid_parameter(
             "a queue's name is 1 to 80 letters, digits, hyphens and underscores, with .fifo behind \
@@ -102,7 +102,7 @@ pub(crate) fn create_queue(
                 format!("a queue named {name} exists with other tags"),
             ));
         }
-        return Ok(state.site.queue_url(name));
+        return Ok(());
     }
     if state.was_deleted_recently(name, now) {
         return Err(ServiceError::new(
@@ -112,10 +112,10 @@ pub(crate) fn create_queue(
     }
     state.check_redrive(name, &wanted)?;
     state.insert_queue(name, wanted, tags, now);
-    Ok(state.site.queue_url(name))
+    Ok(())
 }
 
-pub(super) fn get_url(state: &mut State, request: Request) -> Output {
+pub(super) fn get_url(state: &mut State, call: Call<'_>, request: Request) -> Output {
     let input: GetUrl = parse(request.into())?;
     let name = input.queue_name.filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| invalid_parameter("QueueName must be given"))?;
@@ -123,10 +123,10 @@ pub(super) fn get_url(state: &mut State, request: Request) -> Output {
     if !is_ours || !state.queues.contains_key(&name) {
         return Err(queue_does_not_exist());
     }
-    Ok(json!({ "QueueUrl": state.site.queue_url(&name) }))
+    Ok(json!({ "QueueUrl": state.site.queue_url(&name, call.caller) }))
 }
 
-pub(super) fn list(state: &mut State, request: Request) -> Output {
+pub(super) fn list(state: &mut State, call: Call<'_>, request: Request) -> Output {
     let input: List = parse(request.into())?;
     let maximum = in_range("MaxResults", input.max_results, 1..=1_000)?;
     let page = usize::try_from(maximum.unwrap_or(1_000)).unwrap_or_default();
@@ -150,7 +150,9 @@ pub(super) fn list(state: &mut State, request: Request) -> Output {
         answer["NextToken"] = STANDARD.encode(last).into();
     }
     if !shown.is_empty() {
-        let urls = shown.into_iter().map(|name| state.site.queue_url(name));
+        let urls = shown
+            .into_iter()
+            .map(|name| state.site.queue_url(name, call.caller));
         answer["QueueUrls"] = urls.collect();
     }
     Ok(answer)
@@ -188,6 +190,7 @@ pub(super) fn get_attributes(state: &mut State, call: Call<'_>, request: Request
     if let Some(unknown) = wanted.iter().find(|name| !is_known(name)) {
         return Err(bad_name(unknown));
     }
+    let arn = state.site.queue_arn(&name, call.caller);
     let queue = state.queue(&name, call.now)?;
     let count = |visibility| {
         let messages = queue.messages();
@@ -209,7 +212,7 @@ pub(super) fn get_attributes(state: &mut State, call: Call<'_>, request: Request
             "LastModifiedTimestamp",
             queue.modified_at.seconds().to_string(),
         ),
-        ("QueueArn", queue.arn.clone()),
+        ("QueueArn", arn),
     ];
     let mut shown = queue.attributes.shown();
     shown.extend(computed.map(|(name, value)| (name.to_owned(), value)));

@@ -11,6 +11,7 @@ use crate::sqs::limits::{RECEIVE_COUNT, VISIBILITY, WAIT, check_id, in_range};
 use crate::sqs::message::StoredMessage;
 use crate::sqs::message_attributes;
 use crate::sqs::queue_attributes;
+use crate::sqs::queue_url::{Caller, Site};
 use crate::sqs::shared::Shared;
 
 #[derive(Deserialize)]
@@ -57,7 +58,7 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
     loop {
         changes.mark_unchanged();
         let now = shared.now();
-        let (received, next_visible, sender) = {
+        let (received, next_visible) = {
             let state = &mut *shared.state();
             let default = state
                 .queue(&name, now)?
@@ -71,7 +72,7 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
                 now,
             );
             let next_visible = state.queue(&name, now)?.next_visible(now);
-            (received, next_visible, state.site.account.clone())
+            (received, next_visible)
         };
         let messages = match received {
             // Only a short poll of a standard queue is told so ("ReceiveMessage").
@@ -84,7 +85,9 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
             shared.changes.send_replace(());
             let messages = messages.into_iter();
             let messages: Value = messages
-                .map(|(handle, message)| input.to_json(&handle, &message, &sender))
+                .map(|(handle, message)| {
+                    input.to_json(&handle, &message, &shared.site, call.caller)
+                })
                 .collect();
             return Ok(json!({ "Messages": messages }));
         }
@@ -118,7 +121,13 @@ impl Input {
         check_id("ReceiveRequestAttemptId", attempt)
     }
 
-    fn to_json(&self, handle: &str, message: &StoredMessage, sender: &str) -> Value {
+    fn to_json(
+        &self,
+        handle: &str,
+        message: &StoredMessage,
+        site: &Site,
+        caller: Caller<'_>,
+    ) -> Value {
         let mut json = json!({
             "MessageId": message.id,
             "ReceiptHandle": handle,
@@ -127,7 +136,7 @@ impl Input {
         });
         let wanted = self.message_system_attribute_names.iter();
         let wanted: Vec<&String> = wanted.chain(&self.attribute_names).flatten().collect();
-        let mut system = message.system_attributes(sender);
+        let mut system = message.system_attributes(site, caller);
         system.retain(|name, _| {
             wanted
                 .iter()

@@ -168,7 +168,7 @@ impl Message {
                     visible_at: call.now.plus(delay),
                     receive_count: 0,
                     first_received_at: None,
-                    source_arn: None,
+                    source_queue: None,
                     receipt: None,
                 };
                 let answer = (message.id.clone(), message.sequence_number.clone());

@@ -13,6 +13,7 @@ pub(crate) async fn serve(address: SocketAddr, queues: &[String]) -> Exit {
     };
     let server = SqsServer::builder()
         .address(address)
+        .development_mode(true)
         // Nobody reads the record of a server that runs for days.
         .record_limit(RecordLimit::new(0, 0))
         .start()
@@ -22,7 +23,7 @@ pub(crate) async fn serve(address: SocketAddr, queues: &[String]) -> Exit {
         Err(error) => return could_not_start(&format!("cannot listen on {address}: {error}")),
     };
     let mut lines = format!(
-        "SQS at {} (access key test, secret test, region us-east-1)\n",
+        "SQS at {} (access key test, secret test, any region)\n",
         server.endpoint()
     );
     for queue in queues {

@@ -160,10 +160,9 @@ async fn sqs_serves_the_named_queues_until_it_is_stopped() {
         .spawn()
         .unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    has(
-        &lines.next_line().await.unwrap().unwrap(),
-        "SQS at http://127.0.0.1:",
-    );
+    let banner = lines.next_line().await.unwrap().unwrap();
+    has(&banner, "SQS at http://127.0.0.1:");
+    has(&banner, "(access key test, secret test, any region)");
     let queue = lines.next_line().await.unwrap().unwrap();
     has(&queue, "/000000000000/hooks.fifo");
 
