@@ -1,4 +1,4 @@
-//! What the server answers: errors by their table, and answers that a test scripts.
+//! The server's responses: service errors, and responses that a test scripts.
 
 use std::fmt;
 
@@ -7,8 +7,8 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use serde_json::{Map, Value, json};
 
-/// Makes [`ErrorCode`] of rows: the code, its HTTP status, `__type`, and the older code that
-/// `x-amzn-query-error` carries.
+/// Generates [`ErrorCode`] from a table. Each row has the variant, its HTTP status, its `__type`,
+/// and the legacy code for the `x-amzn-query-error` header.
 macro_rules! error_codes {
     ($($(#[$doc:meta])* $code:ident $status:literal $type_name:literal $older:literal)*) => {
         /// An SQS error code. The description of each variant ends with its HTTP status.
@@ -156,7 +156,7 @@ impl ServiceError {
         &self.message
     }
 
-    /// The name behind the `#` of `__type`, such as `InvalidParameterValueException`.
+    /// Returns the part of `__type` after the `#`, such as `InvalidParameterValueException`.
     fn name(&self) -> &'static str {
         let (_, type_name, _) = self.code.row();
         type_name
@@ -164,7 +164,8 @@ impl ServiceError {
             .map_or(type_name, |(_, name)| name)
     }
 
-    /// The error as a `Failed` entry of a batch shows it: without namespace and without `Exception`.
+    /// Converts the error to a `Failed` entry of a batch, whose code has neither the namespace nor
+    /// the suffix `Exception`.
     pub(crate) fn to_entry(&self) -> Map<String, Value> {
         let name = self.name();
         let code = name.strip_suffix("Exception").unwrap_or(name);
@@ -198,7 +199,7 @@ pub(crate) fn queue_does_not_exist() -> ServiceError {
     )
 }
 
-/// What `Failed` says of an entry, but for its `Id`.
+/// Builds a `Failed` entry of a batch response, without its `Id`.
 pub(crate) fn failed_entry(code: &str, sender_fault: bool, message: &str) -> Map<String, Value> {
     Map::from_iter([
         ("Code".to_owned(), code.into()),
@@ -213,11 +214,11 @@ pub struct Answer {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
-    /// Whether it comes from the service, and so has a request id.
+    /// Whether the response comes from the service, and therefore gets a request id.
     pub(crate) has_request_id: bool,
 }
 
-/// What scripted errors say.
+/// The message of every scripted error.
 pub(crate) const SCRIPTED: &str = "scripted by a test";
 
 impl Answer {
@@ -295,7 +296,7 @@ impl From<&ServiceError> for Answer {
     fn from(error: &ServiceError) -> Self {
         let (status, type_name, older) = error.code.row();
         let status = StatusCode::from_u16(status).expect("the table holds statuses of HTTP");
-        // Throttles say `Sender` like every other modelled error.
+        // Throttling errors have the type `Sender`, like every other modelled error.
         let side = if status.is_server_error() {
             "Receiver"
         } else {

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 #[derive(Clone)]
 pub struct Clock(watch::Sender<Anchor>);
 
-/// The wall time that belongs to one instant; all others follow from it.
+/// The wall time at one instant, from which the clock computes the current time.
 #[derive(Clone, Copy)]
 struct Anchor {
     wall: Timestamp,
@@ -74,7 +74,7 @@ impl Clock {
         self.0.borrow().now()
     }
 
-    /// Returns once the clock shows `wake` or later, however it got there.
+    /// Waits until the clock reaches `wake`, whether it runs or is moved there.
     pub(crate) async fn sleep_until(&self, wake: Timestamp) {
         let mut anchor = self.0.subscribe();
         loop {
@@ -119,7 +119,7 @@ impl Timestamp {
         Self(self.0.saturating_add(duration))
     }
 
-    /// The time from `earlier` to here; zero when `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is in the future.
     pub(crate) fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }

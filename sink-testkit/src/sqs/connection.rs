@@ -1,4 +1,4 @@
-//! Serves one HTTP connection, and ends it as faults say.
+//! Serves one HTTP connection, and closes it as an injected fault requires.
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: TcpStream) {
     let mut stream = connection.into_parts().io.into_inner();
     let closed = match ending {
         Some(ending) => ending.carry_out(stream).await,
-        // Dropping it would not close it while a child process that is starting shares the socket.
+        // Dropping the stream would not close the socket while a starting child process shares it.
         None => stream.shutdown().await,
     };
     if let Err(error) = closed {
@@ -51,7 +51,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: TcpStream) {
     }
 }
 
-/// Returns once the connection has been without a request for as long as the server lets it be.
+/// Waits until the connection has been idle for the server's idle limit.
 async fn idle_too_long(shared: &Shared, idle_since: &watch::Sender<Option<Instant>>) {
     let mut limit = shared.idle_limit.subscribe();
     let mut since = idle_since.subscribe();
@@ -71,7 +71,7 @@ async fn idle_too_long(shared: &Shared, idle_since: &watch::Sender<Option<Instan
     }
 }
 
-/// Counts a connection as open while it lives.
+/// A guard that counts a connection as open until it is dropped.
 struct Open<'a>(&'a watch::Sender<usize>);
 
 impl<'a> Open<'a> {

@@ -1,4 +1,4 @@
-//! Faults that a test scripts: what goes wrong, and at which request.
+//! Scripted faults, and the selection of the requests that they affect.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,9 +25,9 @@ pub struct Fault {
     pub(crate) after: Option<Pause>,
     pub(crate) delivery: Delivery,
     pub(super) condition: Option<Condition>,
-    /// Requests that still pass untouched.
+    /// The number of matching requests to let pass before the fault applies.
     passing: u64,
-    /// Requests that it is still for; nothing means all.
+    /// The number of requests that the fault still applies to, or `None` for all.
     left: Option<u64>,
 }
 
@@ -35,19 +35,19 @@ type Entries = Arc<dyn Fn(usize, &str) -> Option<EntryFault> + Send + Sync>;
 type Change = Arc<dyn Fn(&mut Map<String, Value>) + Send + Sync>;
 type Condition = Arc<dyn Fn(&Value) -> bool + Send + Sync>;
 
-/// What a request waits for.
+/// A delay or a gate that suspends a request.
 #[derive(Clone)]
 pub(crate) enum Pause {
     For(Duration),
     Until(Arc<Gate>),
 }
 
-/// How the answer gets to the client.
+/// The way in which the response is sent to the client.
 #[derive(Clone)]
 pub(crate) enum Delivery {
-    /// Whole, and then the connection is closed without notice.
+    /// The whole response is sent, and then the connection is closed without notice.
     CloseAfter,
-    /// Half of it.
+    /// Only half of the response body is sent.
     Cut,
     Normal,
     Replaced(Answer),
@@ -209,7 +209,7 @@ impl Fault {
         self
     }
 
-    /// Nothing goes wrong.
+    /// Creates a fault that has no effect.
     pub(crate) const fn normal() -> Self {
         Self::new(Delivery::Normal, true)
     }
@@ -233,7 +233,7 @@ impl Fault {
             && (self.entries.is_none() || self.entry_faults(bodies).iter().any(Option::is_some))
     }
 
-    /// What becomes of each entry, by the bodies of their messages.
+    /// Returns the fault for each entry of a batch, given the entries' message bodies.
     pub(crate) fn entry_faults(&self, bodies: &[String]) -> Vec<Option<EntryFault>> {
         let Some(fault_of) = &self.entries else {
             return Vec::new();
@@ -242,7 +242,7 @@ impl Fault {
         bodies.map(|(index, body)| fault_of(index, body)).collect()
     }
 
-    /// Changes the good answer of an operation.
+    /// Applies the fault's modification to a successful response.
     pub(crate) fn change(&self, answer: &mut Map<String, Value>) {
         if let Some(change) = &self.change {
             change(answer);
@@ -266,12 +266,12 @@ impl EntryFault {
         Self::Failed(code.into(), sender_fault)
     }
 
-    /// Whether the entry is carried out.
+    /// Returns whether the entry is executed.
     pub(crate) const fn stores(&self) -> bool {
         !matches!(self, Self::Failed(..) | Self::Missing)
     }
 
-    /// Changes what the answer says of the entry with this id.
+    /// Modifies the result of the entry with this id in a batch response.
     pub(crate) fn change(&self, id: &str, answer: &mut Map<String, Value>) {
         let mut fail = |code: &str, sender_fault| {
             let mut entry = failed_entry(code, sender_fault, SCRIPTED);
@@ -296,12 +296,12 @@ impl EntryFault {
                 results.extend(again);
             }
         }
-        // The service leaves a list out that would be empty.
+        // SQS omits empty lists.
         answer.retain(|_, list| *list != json!([]));
     }
 }
 
-/// A digest that nothing has.
+/// A digest that matches no message.
 const NO_DIGEST: &str = "00000000000000000000000000000000";
 
 /// Replaces a result's body digest with a wrong one. Use it with [`Fault::results`] or
@@ -330,7 +330,7 @@ fn results_in<'a>(
         .filter_map(Value::as_object_mut)
 }
 
-/// A list of an answer, which is left out when it is empty.
+/// Returns a list in a response, and creates the list if it was omitted because it was empty.
 fn list_of<'a>(answer: &'a mut Map<String, Value>, name: &str) -> &'a mut Vec<Value> {
     let list = answer.entry(name).or_insert_with(|| json!([]));
     list.as_array_mut().expect("the lists of answers are lists")
@@ -366,7 +366,7 @@ impl Hold {
     /// Waits until `count` requests have arrived at the gate.
     pub async fn arrivals(&self, count: usize) {
         let mut arrivals = self.gate.arrivals.subscribe();
-        // The sender lives in the gate that is borrowed here, so the wait cannot fail.
+        // The borrowed gate owns the sender, so the wait cannot fail.
         let _ = arrivals.wait_for(|arrived| *arrived >= count).await;
     }
 
@@ -393,7 +393,7 @@ impl Gate {
     pub async fn pass(&self) {
         self.arrivals.send_modify(|count| *count += 1);
         let mut is_open = self.is_open.subscribe();
-        // The sender lives in the gate that is borrowed here, so the wait cannot fail.
+        // The borrowed gate owns the sender, so the wait cannot fail.
         let _ = is_open.wait_for(|is_open| *is_open).await;
     }
 }
@@ -407,7 +407,7 @@ impl Pause {
     }
 }
 
-/// The faults of a server, in the order in which they were given.
+/// The faults of a server, in the order in which they were added.
 #[derive(Debug, Default)]
 pub(crate) struct FaultBook(Vec<(Option<Operation>, Fault)>);
 
@@ -424,7 +424,7 @@ impl FaultBook {
         self.0.is_empty()
     }
 
-    /// Faults that are still to be played, those that play always aside.
+    /// Returns the number of pending faults, excluding those that apply to every request.
     pub(crate) fn pending(&self) -> usize {
         self.0
             .iter()
@@ -432,8 +432,8 @@ impl FaultBook {
             .count()
     }
 
-    /// The first fault that is for a request and does not let it pass. `bodies` are those of the messages
-    /// that the entries of the request are about.
+    /// Returns the first fault that matches a request and has no more requests to let pass.
+    /// `bodies` are the bodies of the messages that the request's entries refer to.
     pub(crate) fn next(
         &mut self,
         operation: Operation,

@@ -1,41 +1,41 @@
-//! Figures and character sets of the service ("Amazon SQS message quotas", "SendMessage").
+//! The limits and character sets of SQS ("Amazon SQS message quotas", "SendMessage").
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use super::answer::{ServiceError, invalid_parameter};
 
-/// Bytes of one message, and of all messages of a batch together.
+/// The maximum size of one message, and of all messages in a batch together.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 1_048_576;
-/// Entries of a batch.
 pub(crate) const MAX_BATCH_ENTRIES: usize = 10;
-/// Attributes of a message.
+/// The maximum number of attributes of a message.
 pub(crate) const MAX_ATTRIBUTES: usize = 10;
-/// Characters of an attribute's name, and of its type.
+/// The maximum length of an attribute's name, and of its type, in characters.
 pub(crate) const MAX_ATTRIBUTE_NAME: usize = 256;
-/// Seconds of a visibility timeout, and of all extensions from the receive on.
+/// The range of a visibility timeout in seconds. The maximum also limits the total of all
+/// extensions, counted from the receive.
 pub(crate) const VISIBILITY: RangeInclusive<u64> = 0..=43_200;
-/// Seconds of a delay.
+/// The range of a delay in seconds.
 pub(crate) const DELAY: RangeInclusive<u64> = 0..=900;
-/// Seconds of a long poll.
+/// The range of a long poll's wait time in seconds.
 pub(crate) const WAIT: RangeInclusive<u64> = 0..=20;
-/// Messages of one receive.
+/// The range of `MaxNumberOfMessages` in a receive.
 pub(crate) const RECEIVE_COUNT: RangeInclusive<u64> = 1..=10;
-/// How long a deduplication id and a receive attempt are remembered.
+/// The time for which a deduplication id and a receive attempt are remembered.
 pub(crate) const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(300);
-/// Messages in flight in one queue.
+/// The maximum number of in-flight messages per queue.
 pub(crate) const IN_FLIGHT: usize = 120_000;
-/// How long a name is not to be had after a deletion, and a queue not to be purged after a purge.
+/// The time until a deleted queue's name can be reused, and the minimum time between two purges.
 pub(crate) const COOL_DOWN: Duration = Duration::from_secs(60);
-/// How far the date of a signature may be off.
+/// The maximum difference between a signature's date and the server's clock.
 pub(crate) const CLOCK_SKEW: Duration = Duration::from_secs(900);
-/// Bytes of a request body that are read. A batch at its limit can need six bytes of JSON for one of text.
+/// The maximum size of a request body. JSON escaping can turn one byte of a full batch into six.
 pub(crate) const MAX_REQUEST_BYTES: usize = 16 * 1_048_576;
 
-/// What the name of a FIFO queue ends in.
+/// The suffix of a FIFO queue's name.
 pub(crate) const FIFO_ENDING: &str = ".fifo";
 
-/// Returns a number that a request gives, if it is in its range.
+/// Checks that an optional numeric parameter is in its range, and returns it.
 pub(crate) fn in_range(
     name: &str,
     value: Option<i64>,
@@ -54,7 +54,7 @@ pub(crate) fn in_range(
     }
 }
 
-/// Whether a body or the text of an attribute may hold this character.
+/// Returns whether a message body or a text attribute may contain this character.
 pub(crate) const fn is_message_char(c: char) -> bool {
     matches!(c,
         '\u{9}' | '\u{a}' | '\u{d}'
@@ -63,7 +63,7 @@ pub(crate) const fn is_message_char(c: char) -> bool {
         | '\u{10000}'..='\u{10ffff}')
 }
 
-/// Checks the id of a message group, a message's deduplication id or that of a receive attempt.
+/// Checks a message group id, a deduplication id or a receive attempt id.
 pub(crate) fn check_id(name: &str, id: Option<&str>) -> Result<(), ServiceError> {
     let is_good =
         |id: &str| (1..=128).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_graphic());
@@ -75,12 +75,11 @@ pub(crate) fn check_id(name: &str, id: Option<&str>) -> Result<(), ServiceError>
     )))
 }
 
-/// Whether `id` can name an entry of a batch.
 pub(crate) fn is_batch_entry_id(id: &str) -> bool {
     (1..=80).contains(&id.len()) && id.bytes().all(is_name_byte)
 }
 
-/// Whether `name` can name a queue. The ending of a FIFO queue counts towards the length.
+/// Returns whether `name` is a valid queue name. The FIFO suffix counts towards the length.
 pub(crate) fn is_queue_name(name: &str) -> bool {
     let stem = name.strip_suffix(FIFO_ENDING).unwrap_or(name);
     (1..=80).contains(&name.len()) && !stem.is_empty() && stem.bytes().all(is_name_byte)

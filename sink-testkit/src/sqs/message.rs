@@ -20,14 +20,14 @@ pub(crate) struct StoredMessage {
     pub(crate) deduplication_id: Option<String>,
     pub(crate) sequence_number: Option<String>,
     pub(crate) sent_at: Timestamp,
-    /// When it began to age.
+    /// The start of the message's retention period.
     pub(crate) retained_from: Timestamp,
     pub(crate) visible_at: Timestamp,
     pub(crate) receive_count: u32,
     pub(crate) first_received_at: Option<Timestamp>,
     /// The name of the queue from which the message was dead-lettered.
     pub(crate) source_queue: Option<String>,
-    /// The last receive from the queue it is in.
+    /// The latest receive from the message's current queue.
     pub(crate) receipt: Option<Receipt>,
 }
 
@@ -38,12 +38,13 @@ pub(crate) struct Receipt {
     /// The message's new position in the order of delivery.
     pub(crate) position: u64,
     pub(crate) received_at: Timestamp,
-    /// Whether its visibility was changed since.
+    /// Whether the visibility timeout was changed after this receive.
     pub(crate) changed: bool,
 }
 
 impl StoredMessage {
-    /// The position in the order of delivery: that of its arrival, until it is received.
+    /// Returns the message's position in the delivery order, which is its arrival number until it
+    /// is first received.
     pub(crate) fn position(&self, arrival: u64) -> u64 {
         self.receipt.map_or(arrival, |receipt| receipt.position)
     }
@@ -58,7 +59,7 @@ impl StoredMessage {
         }
     }
 
-    /// The system attributes that a receive can ask for, all of them.
+    /// Returns all system attributes that a receive can request.
     pub(crate) fn system_attributes(
         &self,
         site: &Site,

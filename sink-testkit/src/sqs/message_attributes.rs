@@ -1,5 +1,5 @@
-//! What a message carries beside its body, the rules for it ("Amazon SQS message metadata"), and the digests
-//! that answers carry. MD5 is what the service uses to detect damage; it secures nothing.
+//! Message attributes, their rules ("Amazon SQS message metadata"), and the digests in responses.
+//! SQS uses MD5 to detect corruption, not for security.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ impl AttributeValue {
         &self.bytes
     }
 
-    /// The value as a receive shows it.
+    /// Returns the value in the format of a receive response.
     fn to_json(&self) -> Value {
         match self.as_str() {
             Some(text) => json!({ "DataType": self.data_type, "StringValue": text }),
@@ -55,10 +55,11 @@ impl AttributeValue {
 /// The attributes of a message by their names.
 pub(crate) type Attributes = BTreeMap<String, AttributeValue>;
 
-/// Attributes as a request spells them.
+/// Attributes as they appear in a request, before validation.
 pub(crate) type WireAttributes = BTreeMap<String, Object<WireAttribute>>;
 
-/// A JSON object. A plain derived struct would also read a list of its members' values.
+/// A value that must be a JSON object. A derived `Deserialize` would also accept an array of the
+/// members' values.
 pub(crate) struct Object<T>(pub(crate) T);
 
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Object<T> {
@@ -86,7 +87,8 @@ fn base64_bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec
         .transpose()
 }
 
-/// Bytes of attributes that count towards the size of their message: names, types and decoded values.
+/// Returns the number of bytes that attributes add to a message's size: their names, types and
+/// decoded values.
 pub(crate) fn size(attributes: &WireAttributes) -> usize {
     let sizes = attributes.iter().map(|(name, Object(value))| {
         name.len()
@@ -177,7 +179,7 @@ fn is_text(text: &str) -> bool {
     !text.is_empty() && text.chars().all(is_message_char)
 }
 
-/// Whether a text is a decimal number of up to 38 digits between 10^-128 and 10^126.
+/// Returns whether `text` is a decimal number of up to 38 digits between 10^-128 and 10^126.
 fn is_number(text: &str) -> bool {
     let is_spelled = |c: char| c.is_ascii_digit() || "+-.eE".contains(c);
     let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
@@ -190,7 +192,7 @@ fn is_number(text: &str) -> bool {
         && (value == 0.0 || (1e-128..=1e126).contains(&value.abs()))
 }
 
-/// The attributes as a queue keeps them: a number loses the zeros that say nothing.
+/// Converts attributes to their stored form, in which numbers have no leading or trailing zeros.
 pub(crate) fn stored(mut attributes: Attributes) -> Attributes {
     for value in attributes.values_mut() {
         if value.data_type.starts_with("Number")
@@ -216,8 +218,8 @@ fn trimmed(number: &str) -> String {
     format!("{sign}{whole}{dot}{fraction}{exponent}")
 }
 
-/// Returns the attributes that a receive asked for. `All`, `.*` and `*` mean every one, `prefix.*` those that
-/// begin so.
+/// Returns the attributes that a receive requested. `All`, `.*` and `*` select every attribute, and
+/// `prefix.*` selects those whose names start with the prefix.
 pub(crate) fn select(attributes: &Attributes, wanted: &[String]) -> Attributes {
     let is_wanted = |name: &str| {
         wanted
@@ -239,12 +241,13 @@ pub(crate) fn to_json(attributes: &Attributes) -> Value {
         .collect()
 }
 
-/// `MD5OfMessageBody`, `MD5OfBody`.
+/// Computes `MD5OfMessageBody` or `MD5OfBody`.
 pub(crate) fn body_md5(body: &str) -> String {
     hex::encode(Md5::digest(body.as_bytes()))
 }
 
-/// `MD5OfMessageAttributes` and `MD5OfMessageSystemAttributes`; nothing without attributes.
+/// Computes `MD5OfMessageAttributes` or `MD5OfMessageSystemAttributes`. Returns `None` if there are
+/// no attributes.
 pub(crate) fn md5(attributes: &Attributes) -> Option<String> {
     let mut hash = Md5::new();
     let part = |hash: &mut Md5, bytes: &[u8]| {

@@ -1,4 +1,4 @@
-//! One SQS queue: its messages, receipt handles, and what a FIFO queue remembers.
+//! One SQS queue: its messages, receipt handles, and FIFO deduplication state.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -15,40 +15,42 @@ use super::tags::Tags;
 
 #[derive(Debug)]
 pub(crate) struct Queue {
-    /// Tells the queue apart from others of the same name before and after.
+    /// Distinguishes the queue from earlier and later queues with the same name.
     pub(crate) uid: u64,
     pub(crate) attributes: QueueAttributes,
     pub(crate) tags: Tags,
     pub(crate) is_fifo: bool,
-    /// Whether a deduplication id counts for its message group only. This is settled when the queue is made.
+    /// Whether deduplication ids are scoped to a message group. This is fixed when the queue is
+    /// created.
     pub(crate) deduplicates_by_group: bool,
     pub(crate) created_at: Timestamp,
     pub(crate) modified_at: Timestamp,
     pub(crate) purged_at: Option<Timestamp>,
     pub(crate) sent: SentIds,
     attempts: HashMap<String, Attempt>,
-    /// In the order in which they came.
+    /// The messages, by arrival number.
     messages: BTreeMap<u64, StoredMessage>,
-    /// Arrivals by position. A send and a receive both put a message last, so a returned message
-    /// neither starves the backlog nor is starved by later sends.
+    /// Arrival numbers by delivery position. A send and a receive both move a message to the end,
+    /// so a returned message neither starves the backlog nor is starved by later sends.
     delivery_order: BTreeMap<u64, u64>,
     next_position: u64,
-    /// Arrivals by the time at which they become visible.
+    /// Arrival numbers, ordered by the time at which their messages become visible.
     schedule: BTreeSet<(Timestamp, u64)>,
-    /// Arrivals by message group; FIFO queues only.
+    /// Arrival numbers by message group. Only FIFO queues use this.
     groups: BTreeMap<String, BTreeSet<u64>>,
-    /// No message can be past its retention before this.
+    /// The earliest time at which a message can exceed the retention period.
     next_expiry: Timestamp,
 }
 
-/// What a receive with an attempt id delivered.
+/// The result of a receive that had an attempt id.
 #[derive(Debug)]
 struct Attempt {
     at: Timestamp,
     handles: Vec<ReceiptHandle>,
 }
 
-/// What a receipt handle says: the queue, the message's place in it, and the receive.
+/// The content of a receipt handle: the queue's uid, the message's arrival number and the number of
+/// the receive.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) struct ReceiptHandle {
     pub(crate) queue: u64,
@@ -57,14 +59,15 @@ pub(crate) struct ReceiptHandle {
 }
 
 impl ReceiptHandle {
-    /// The digest keeps a handle that was cut, altered or made up from being taken for a real one.
+    /// Encodes the handle with a digest, so that a truncated, altered or invented handle is
+    /// rejected.
     pub(crate) fn encode(self, key: u64) -> String {
         let content = format!("{}-{}-{}", self.queue, self.arrival, self.receive);
         let seal = Sha256::digest(format!("{key}-{content}"));
         format!("{content}-{}", hex::encode(seal))
     }
 
-    /// Reads a handle; nothing when this server never made it.
+    /// Decodes a handle. Returns `None` if this server did not issue it.
     pub(crate) fn decode(text: &str, key: u64) -> Option<Self> {
         let mut numbers = text.split('-').map(|number| number.parse().ok());
         let handle = Self {
@@ -76,8 +79,8 @@ impl ReceiptHandle {
     }
 }
 
-/// The deduplication ids of the last five minutes, with the answer that the first send of each got. Receives
-/// and deletes do not touch them.
+/// The deduplication ids of the last five minutes, each with the response to its first send.
+/// Receives and deletes do not affect them.
 #[derive(Debug, Default)]
 pub(crate) struct SentIds {
     answers: HashMap<String, (String, Option<String>)>,
@@ -85,10 +88,11 @@ pub(crate) struct SentIds {
 }
 
 impl SentIds {
-    /// The message id and sequence number of the send that makes one with this key a duplicate now.
+    /// Returns the message id and sequence number of an earlier send with this key, if it is within
+    /// the deduplication window.
     pub(crate) fn find(&mut self, key: &str, now: Timestamp) -> Option<(String, Option<String>)> {
         while let Some((at, oldest)) = self.by_age.front() {
-            // The window counts from the accepted send; a clock set back keeps ids longer.
+            // The window starts at the accepted send. Setting the clock back extends it.
             if now.since(*at) < DEDUPLICATION_WINDOW {
                 break;
             }
@@ -166,7 +170,7 @@ impl Queue {
         Some(message)
     }
 
-    /// Empties the queue, and its memory of what was sent.
+    /// Removes all messages, deduplication ids and receive attempts.
     pub(crate) fn purge(&mut self, now: Timestamp) {
         self.messages.clear();
         self.delivery_order.clear();
@@ -178,7 +182,8 @@ impl Queue {
         self.purged_at = Some(now);
     }
 
-    /// Takes over new settings. A changed delay reaches back on FIFO queues only ("CreateQueue").
+    /// Replaces the attributes. A changed delay affects existing messages only on a FIFO queue
+    /// ("CreateQueue").
     pub(crate) fn set_attributes(&mut self, attributes: QueueAttributes, now: Timestamp) {
         let delay = attributes.seconds("DelaySeconds");
         let delay_changed = self.attributes.seconds("DelaySeconds") != delay;
@@ -197,7 +202,7 @@ impl Queue {
         self.attributes.seconds("MessageRetentionPeriod")
     }
 
-    /// Drops what is older than the retention period.
+    /// Removes the messages that are older than the retention period.
     pub(crate) fn expire(&mut self, now: Timestamp) {
         if now < self.next_expiry {
             return;
@@ -217,7 +222,7 @@ impl Queue {
         self.schedule.range((Excluded((now, u64::MAX)), Unbounded))
     }
 
-    /// When the next hidden message becomes visible.
+    /// Returns the time at which the next hidden message becomes visible.
     pub(crate) fn next_visible(&self, now: Timestamp) -> Timestamp {
         let next = self.hidden(now).next();
         next.map_or(Timestamp::MAX, |(at, _)| *at)
@@ -231,10 +236,10 @@ impl Queue {
             .count()
     }
 
-    /// The messages that may be delivered, in their order.
+    /// Returns the arrival numbers of the deliverable messages, in delivery order.
     ///
-    /// On a FIFO queue these are those of the group whose oldest message is next, up to the first that is
-    /// hidden, and then those of other groups.
+    /// A FIFO queue orders its groups by the position of their oldest messages, and delivers each
+    /// group up to its first hidden message.
     fn deliverable(&self, now: Timestamp) -> Box<dyn Iterator<Item = u64> + '_> {
         let is_visible = move |arrival: &u64| {
             let message = self.messages.get(arrival);
@@ -252,8 +257,8 @@ impl Queue {
         Box::new(groups.flat_map(move |members| members.iter().copied().take_while(is_visible)))
     }
 
-    /// Receives up to `maximum` messages and hides them. Those that were received `max_receives` times already
-    /// are removed and returned apart.
+    /// Receives up to `maximum` messages and hides them. Messages that were already received
+    /// `max_receives` times are removed and returned separately.
     pub(crate) fn receive(
         &mut self,
         receive: u64,
@@ -303,7 +308,7 @@ impl Queue {
         (received.collect(), exhausted)
     }
 
-    /// Keeps what a receive with an attempt id delivered.
+    /// Stores the result of a receive that had an attempt id.
     pub(crate) fn remember_attempt(
         &mut self,
         id: &str,
@@ -314,7 +319,7 @@ impl Queue {
         self.attempts.insert(id.to_owned(), attempt);
     }
 
-    /// Repeats a receive: the same messages with the same handles, hidden afresh.
+    /// Repeats a receive: returns the same handles, and restarts the messages' visibility timeouts.
     pub(crate) fn repeat_attempt(
         &mut self,
         id: &str,
@@ -341,10 +346,11 @@ impl Queue {
         Ok(Some(handles))
     }
 
-    /// Removes the message of a handle ("DeleteMessage").
+    /// Removes the message that a handle refers to ("DeleteMessage").
     ///
-    /// On a standard queue a handle works on after its time, until a later receive made a newer one: then
-    /// the answer is good but the message stays. A FIFO queue refuses both.
+    /// On a standard queue, a handle remains valid after its visibility timeout. Once the message
+    /// has been received again, a delete with the old handle succeeds but leaves the message. A
+    /// FIFO queue rejects the handle in both cases.
     pub(crate) fn delete(
         &mut self,
         handle: ReceiptHandle,
@@ -357,9 +363,9 @@ impl Queue {
         Ok(())
     }
 
-    /// Hides the message of a handle for another time from now on ("ChangeMessageVisibility").
+    /// Restarts a message's visibility timeout with a new duration ("ChangeMessageVisibility").
     ///
-    /// On a standard queue the handle of an earlier receive works too.
+    /// A standard queue also accepts the handle of an earlier receive.
     pub(crate) fn change_visibility(
         &mut self,
         handle: ReceiptHandle,
@@ -386,7 +392,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Whether a handle is from the last receive of its message.
+    /// Returns whether a handle is from the latest receive of its message.
     fn is_newest(&self, handle: ReceiptHandle) -> bool {
         let receipt = self.message(handle).and_then(|message| message.receipt);
         receipt.is_some_and(|receipt| receipt.number == handle.receive)
@@ -408,7 +414,7 @@ impl Queue {
         self.show_where(|message| (message.visibility(now) == Visibility::InFlight).then_some(now));
     }
 
-    /// Changes when messages become visible.
+    /// Reschedules each message for which `visible_at` returns a time.
     fn show_where(&mut self, visible_at: impl Fn(&StoredMessage) -> Option<Timestamp>) {
         let changes = self.messages.iter();
         let changes: Vec<_> = changes

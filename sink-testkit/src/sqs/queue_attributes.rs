@@ -1,5 +1,5 @@
-//! The attributes of a queue: names, ranges, defaults ("CreateQueue", "SetQueueAttributes"), and the two
-//! policies of dead-letter queues.
+//! The names, ranges and defaults of queue attributes ("CreateQueue", "SetQueueAttributes"), and
+//! the two redrive policies.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use super::answer::{ErrorCode, ServiceError, invalid_parameter};
 use super::limits::{DELAY, VISIBILITY, WAIT};
 
-/// Attributes that are numbers, with their range and default.
+/// The numeric attributes, each with its range and default.
 const NUMBERS: [(&str, RangeInclusive<u64>, u64); 6] = [
     ("DelaySeconds", DELAY, 0),
     (KMS_REUSE, 60..=86_400, 300),
@@ -20,10 +20,10 @@ const NUMBERS: [(&str, RangeInclusive<u64>, u64); 6] = [
     ("VisibilityTimeout", VISIBILITY, 30),
 ];
 
-/// Attributes with a choice of words, the default first.
+/// The attributes with a fixed set of values. The first value is the default.
 const WORDS: [(&str, &[&str]); 1] = [(MANAGED_SSE, &["true", "false"])];
 
-/// Likewise, of FIFO queues only.
+/// The attributes with a fixed set of values that only FIFO queues have.
 const FIFO_WORDS: [(&str, &[&str]); 4] = [
     ("ContentBasedDeduplication", &["false", "true"]),
     ("DeduplicationScope", &["queue", "messageGroup"]),
@@ -31,10 +31,9 @@ const FIFO_WORDS: [(&str, &[&str]); 4] = [
     ("FifoThroughputLimit", &["perQueue", "perMessageGroupId"]),
 ];
 
-/// Attributes that are texts. An empty one clears the attribute.
+/// The free-text attributes. An empty value clears the attribute.
 const TEXTS: [&str; 4] = [KMS_KEY, "Policy", "RedriveAllowPolicy", "RedrivePolicy"];
 
-/// Attributes that can be read and not set.
 const READ_ONLY: [&str; 6] = [
     "ApproximateNumberOfMessages",
     "ApproximateNumberOfMessagesDelayed",
@@ -48,14 +47,14 @@ const MANAGED_SSE: &str = "SqsManagedSseEnabled";
 const KMS_KEY: &str = "KmsMasterKeyId";
 const KMS_REUSE: &str = "KmsDataKeyReusePeriodSeconds";
 
-/// Whether a request may name this attribute.
+/// Returns whether `name` is a valid attribute name in a request.
 pub(crate) fn is_known(name: &str) -> bool {
     let words = WORDS.iter().chain(&FIFO_WORDS).map(|(known, _)| *known);
     let mut known = NUMBERS.iter().map(|(known, ..)| *known).chain(words);
     name == "All" || READ_ONLY.contains(&name) || TEXTS.contains(&name) || known.any(|k| k == name)
 }
 
-/// The attributes of a queue that can be set, as they are shown.
+/// The writable attributes of a queue, in the form in which they are returned.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct QueueAttributes(BTreeMap<String, String>);
 
@@ -69,7 +68,7 @@ impl QueueAttributes {
         Self(numbers.chain(words).collect())
     }
 
-    /// The attributes with `changes` made, or the first thing that is wrong with them.
+    /// Returns a copy with `changes` applied, or the first validation error.
     pub(crate) fn with(&self, changes: &BTreeMap<String, String>) -> Result<Self, ServiceError> {
         let mut changed = self.clone();
         for (name, value) in changes {
@@ -123,7 +122,7 @@ impl QueueAttributes {
                 _ => {}
             }
         } else if let Some((_, range, _)) = NUMBERS.iter().find(|(known, ..)| *known == name) {
-            // A sign parses as a number but is none in the service's eyes.
+            // Rust parses a leading plus sign, but SQS rejects it.
             let number = value.parse().ok().filter(|_| !value.starts_with('+'));
             if !number.is_some_and(|number| range.contains(&number)) {
                 let (start, end) = (range.start(), range.end());
@@ -133,7 +132,7 @@ impl QueueAttributes {
                 ));
             }
         } else {
-            // Those of FIFO queues are unknown to other queues.
+            // FIFO attributes are unknown names on a standard queue.
             let mut words = WORDS.iter().chain(&FIFO_WORDS);
             let words = words.find(|(known, _)| *known == name && self.0.contains_key(name));
             let (_, words) = words.ok_or_else(|| bad_name(name))?;
@@ -152,7 +151,7 @@ impl QueueAttributes {
         Ok(())
     }
 
-    /// What GetQueueAttributes shows of them.
+    /// Returns the attributes that GetQueueAttributes includes.
     pub(crate) fn shown(&self) -> BTreeMap<String, String> {
         let mut shown = self.0.clone();
         if !shown.contains_key(KMS_KEY) {
@@ -219,7 +218,8 @@ impl RedrivePolicy {
     }
 }
 
-/// Reads the attribute `RedriveAllowPolicy`: the queues that it allows, or nothing when it allows all.
+/// Parses a `RedriveAllowPolicy`. Returns the ARNs of the allowed queues, or `None` if all queues
+/// are allowed.
 fn allowed_sources(text: &str) -> Result<Option<Vec<String>>, ServiceError> {
     let policy: Map<String, Value> = serde_json::from_str(text).unwrap_or_default();
     let permission = policy.get("redrivePermission").and_then(Value::as_str);

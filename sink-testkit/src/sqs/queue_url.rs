@@ -32,7 +32,8 @@ impl Site {
     pub(crate) fn endpoint(&self) -> String {
         let mut address = self.address;
         if address.ip().is_unspecified() {
-            // Nobody can connect to "any address"; the loopback is one of them.
+            // A client cannot connect to the unspecified address, but the listener also covers
+            // loopback.
             address.set_ip(match address {
                 SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
                 SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
@@ -82,7 +83,8 @@ impl Site {
         }
     }
 
-    /// The name of the queue that a request means. `host` is the request's own `Host`.
+    /// Returns the queue name in a URL, which may also be a bare name. `host` is the request's
+    /// `Host` header.
     pub(crate) fn name_in_url<'a>(
         &self,
         url: &'a str,
@@ -120,7 +122,7 @@ impl Site {
         }
     }
 
-    /// Whether `host` is a name of Amazon's endpoint in the server's region.
+    /// Returns whether `host` is a name of Amazon's endpoint in the server's region.
     fn is_regional_endpoint(&self, host: &str) -> bool {
         match host.splitn(3, '.').collect::<Vec<_>>()[..] {
             ["queue", "amazonaws", "com"] => self.region == "us-east-1",

@@ -1,4 +1,4 @@
-//! The operations, and the record of the requests that asked for them.
+//! The supported operations, and the log of received requests.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -143,7 +143,7 @@ impl RecordLimit {
 }
 
 impl Default for RecordLimit {
-    /// Enough for any test: 100,000 requests and 512 MiB.
+    /// Returns a limit of 100,000 requests and 512 MiB, which is enough for any test.
     fn default() -> Self {
         Self::new(100_000, 512 * 1_048_576)
     }
@@ -155,7 +155,7 @@ pub(crate) struct RecordBook {
     limit: RecordLimit,
     bytes: usize,
     requests: VecDeque<RecordedRequest>,
-    /// The number of the oldest one kept.
+    /// The number of the oldest stored request.
     first: usize,
 }
 
@@ -169,7 +169,7 @@ impl RecordBook {
         }
     }
 
-    /// Keeps a request and returns its number.
+    /// Stores a request and returns its number.
     pub(crate) fn push(&mut self, request: RecordedRequest) -> usize {
         let number = self.first + self.requests.len();
         self.bytes += request.body.len();
@@ -184,7 +184,7 @@ impl RecordBook {
         number
     }
 
-    /// The request of this number, while it is kept.
+    /// Returns the request with this number, unless it has been evicted.
     pub(crate) fn get_mut(&mut self, number: usize) -> Option<&mut RecordedRequest> {
         self.requests.get_mut(number.checked_sub(self.first)?)
     }

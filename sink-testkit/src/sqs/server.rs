@@ -1,4 +1,4 @@
-//! `SqsServer`: the server as a test uses it, and its settings.
+//! The public interface of the server, and its builder.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -227,7 +227,7 @@ impl SqsServer {
     /// Waits until no connection is open.
     pub async fn all_connections_closed(&self) {
         let mut open = self.shared.open_connections.subscribe();
-        // The sender lives in what is borrowed here, so the wait cannot fail.
+        // `self` owns the sender, so the wait cannot fail.
         let _ = open.wait_for(|count| *count == 0).await;
     }
 
@@ -258,7 +258,7 @@ impl SqsServer {
     /// Stops listening, closes all connections, and waits until they are closed.
     pub async fn shutdown(mut self) {
         self.shared.stop.send_replace(true);
-        // The task ends by itself; that it was aborted or panicked changes nothing about its end.
+        // The task exits on the stop signal. An abort or a panic also means that it has ended.
         let _ = (&mut self.accepting).await;
     }
 }
@@ -284,13 +284,14 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
-                    // Small answers would wait for an acknowledgement otherwise.
+                    // Without this, Nagle's algorithm would delay small responses.
                     let _ = stream.set_nodelay(true);
                     connections.spawn(connection::serve(Arc::clone(&shared), stream));
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a connection could not be accepted");
-                    // Out of file handles, most likely: some time must pass before it gets better.
+                    // The process has probably run out of file descriptors, so an immediate retry
+                    // would fail.
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             },

@@ -25,23 +25,24 @@ use super::shared::{Shared, lock};
 use super::signature::{self, Verifier};
 use super::state::random_id;
 
-/// How a connection ends in place of an answer. It travels as the error of the HTTP service.
+/// A way to end a connection instead of responding normally. It is returned as the HTTP service's
+/// error.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Ending {
-    /// Closed in the middle of things.
+    /// The connection is reset.
     #[error("the connection is reset")]
     Reset,
-    /// Not at all.
+    /// The connection stays open, and no response is sent.
     #[error("no answer is given")]
     Silence,
-    /// These bytes, then closed in order.
+    /// These bytes are written, and then the connection is closed gracefully.
     #[error("the connection is closed")]
     Write(Bytes),
 }
 
 impl Ending {
-    /// An answer that promises a body of this length, and this body, without notice that the connection will
-    /// be closed.
+    /// Writes a response with this `Content-Length` and this body, and then closes the connection
+    /// without a `Connection: close` header.
     pub(crate) fn after(answer: &Answer, length: usize, body: &[u8]) -> Self {
         let mut head = format!(
             "HTTP/1.1 {}\r\n{CONTENT_LENGTH}: {length}\r\n",
@@ -52,7 +53,7 @@ impl Ending {
         headers.remove(CONTENT_LENGTH);
         for (name, value) in &headers {
             let value = String::from_utf8_lossy(value.as_bytes());
-            // Writing to a text cannot fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(head, "{name}: {value}\r\n");
         }
         Self::Write([head.as_bytes(), b"\r\n", body].concat().into())
@@ -60,7 +61,7 @@ impl Ending {
 
     pub(crate) async fn carry_out(self, mut stream: TcpStream) -> io::Result<()> {
         match self {
-            // Without time to linger, closing sends a reset.
+            // With a linger time of zero, closing the socket sends a reset.
             Self::Reset | Self::Silence => stream.set_zero_linger(),
             Self::Write(bytes) => {
                 stream.write_all(&bytes).await?;
@@ -70,7 +71,7 @@ impl Ending {
     }
 }
 
-/// Answers a request, or says how its connection ends instead.
+/// Returns the response to a request, or the way to end its connection instead.
 pub(crate) async fn respond(
     shared: &Arc<Shared>,
     connection: u64,
@@ -80,10 +81,11 @@ pub(crate) async fn respond(
     let body = read(body).await?;
     let exchange = Exchange::new(Arc::clone(shared), connection, head, body);
     let delivered = if exchange.operation() == Some(Operation::ReceiveMessage) {
-        // A receive whose client is gone must not take what another could have.
+        // A receive is cancelled with its connection, so that it takes no messages from other
+        // clients.
         exchange.run().await
     } else {
-        // What has reached the service is done, whether its client waits for the answer or not.
+        // Any other request is executed even if its client disconnects.
         let stopping = Arc::clone(shared);
         let task = tokio::spawn(async move {
             tokio::select! {
@@ -94,18 +96,19 @@ pub(crate) async fn respond(
         task.await.unwrap_or(Err(Ending::Reset))
     };
     match delivered {
-        // Not even the connection ends.
+        // The connection stays open too.
         Err(Ending::Silence) => std::future::pending().await,
         delivered => delivered,
     }
 }
 
-/// Reads a body whole. What is too much is read too, within reason, so that the client gets to see the answer.
+/// Reads a whole request body. An oversized body is drained, up to twice the limit, so that the
+/// client can read the error response.
 async fn read(mut body: Incoming) -> Result<Result<Bytes, ServiceError>, Ending> {
     let mut bytes = BytesMut::new();
     let mut too_much = 0;
     while let Some(frame) = body.frame().await {
-        // The client went away in the middle of its request.
+        // The client disconnected in the middle of its request.
         let frame = frame.map_err(|_| Ending::Reset)?;
         let data = frame.into_data().unwrap_or_default();
         if bytes.len() + data.len() <= MAX_REQUEST_BYTES {
@@ -126,19 +129,19 @@ async fn read(mut body: Incoming) -> Result<Result<Bytes, ServiceError>, Ending>
     )))
 }
 
-/// A request that has come in whole, with the fault to play at it.
+/// A completely received request, and the fault to inject into it.
 struct Exchange {
     shared: Arc<Shared>,
     connection: u64,
     head: Parts,
     body: Result<Bytes, ServiceError>,
-    /// The operation, and the queue whose path the request was posted to, or the answer that needs neither.
+    /// The operation and the queue in the path, or the response that rejects the request.
     asked: Result<(Operation, Option<String>), Box<Answer>>,
     fault: Fault,
     faulted: bool,
-    /// What becomes of each entry of a batch.
+    /// The fault for each entry of a batch.
     entry_faults: Vec<Option<EntryFault>>,
-    /// Its number in the record.
+    /// The request's number in the request log.
     number: usize,
 }
 
@@ -189,7 +192,7 @@ impl Exchange {
         }
         let result = match self.fault.stores {
             true => self.carry_out().await,
-            // Never shown: such a fault puts something else in its place.
+            // The client never sees this response, because the fault replaces or suppresses it.
             false => Err(Answer::new(StatusCode::NOT_FOUND)),
         };
         self.record(|request| request.carried_out = result.is_ok());
@@ -205,7 +208,7 @@ impl Exchange {
         let delivered = match self.fault.delivery {
             Delivery::Reset => Err(Ending::Reset),
             Delivery::Silence => Err(Ending::Silence),
-            // An answer without a body promises one.
+            // The declared length has a minimum, so that an empty body is also truncated.
             Delivery::Cut => Err(Ending::after(&answer, length.max(64), &answer.body[..half])),
             Delivery::CloseAfter => Err(Ending::after(&answer, length, &answer.body)),
             Delivery::Normal | Delivery::Replaced(_) => {
@@ -234,7 +237,7 @@ impl Exchange {
         }
     }
 
-    /// Returns the answer, as an error when the operation was not carried out.
+    /// Executes the operation. Returns the response as `Err` if the operation was not executed.
     async fn carry_out(&self) -> Result<Answer, Answer> {
         let (operation, path_queue) = self.asked.as_ref().map_err(|answer| (**answer).clone())?;
         let output = self.call(*operation, path_queue.as_deref()).await;
@@ -287,8 +290,8 @@ impl Exchange {
         Ok(output)
     }
 
-    /// Takes the entries out of a batch that a fault keeps from being carried out, and returns the faults of
-    /// all entries by their ids.
+    /// Removes the batch entries that a fault prevents from being executed. Returns every entry
+    /// fault with the id of its entry.
     fn withhold(&self, request: &mut Map<String, Value>) -> Vec<(String, EntryFault)> {
         let mut met = Vec::new();
         let mut faults = self.entry_faults.iter();
@@ -305,7 +308,7 @@ impl Exchange {
         met
     }
 
-    /// Adds the headers that every answer has, where a test did not set its own.
+    /// Adds the standard response headers, unless the test has set them.
     fn complete(&self, answer: &mut Answer) {
         let id = answer.has_request_id.then(random_id);
         for (name, value) in [
@@ -319,7 +322,7 @@ impl Exchange {
     }
 }
 
-/// The next fault for a request, and what becomes of each entry of its batch.
+/// Returns the next fault for a request, and the fault for each entry of its batch.
 fn next_fault(
     shared: &Shared,
     operation: Operation,
@@ -344,7 +347,7 @@ fn next_fault(
     Some((fault, entry_faults))
 }
 
-/// Reads what a request is for: the operation, and the queue whose path it was posted to, when not to `/`.
+/// Returns a request's operation and, unless it was posted to `/`, the queue that its path names.
 fn asked(shared: &Shared, head: &Parts) -> Result<(Operation, Option<String>), Box<Answer>> {
     let content_type = text(&head.headers, CONTENT_TYPE.as_str()).unwrap_or_default();
     let media_type = content_type.split(';').next().unwrap_or_default().trim();

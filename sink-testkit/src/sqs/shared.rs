@@ -18,17 +18,17 @@ pub(crate) struct Shared {
     pub(crate) clock: Clock,
     pub(crate) verify_signatures: bool,
     pub(crate) state: Mutex<State>,
-    /// Tells receives that wait to look again.
+    /// Wakes waiting receives, so that they check their queues again.
     pub(crate) changes: watch::Sender<()>,
     pub(crate) credentials: Mutex<Vec<Credentials>>,
     pub(crate) faults: Mutex<FaultBook>,
     pub(crate) records: Mutex<RecordBook>,
     pub(crate) date_header: Mutex<DateHeader>,
-    /// How many connections were opened since the start.
+    /// The number of connections opened since the server started.
     pub(crate) connections: AtomicU64,
     pub(crate) open_connections: watch::Sender<usize>,
     pub(crate) idle_limit: watch::Sender<Option<Duration>>,
-    /// Tells connections to close.
+    /// Signals all open connections to close.
     pub(crate) cuts: watch::Sender<()>,
     pub(crate) stop: watch::Sender<bool>,
 }
@@ -47,7 +47,7 @@ pub enum DateHeader {
 }
 
 impl Shared {
-    /// All queues.
+    /// Locks the state of all queues.
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
     }
@@ -62,20 +62,20 @@ impl Shared {
             DateHeader::Fixed(time) => Timestamp::from_system(time).to_system(),
             DateHeader::FollowsClock => self.clock.now(),
         };
-        // Years of five digits have no HTTP date, and formatting one would panic.
+        // An HTTP date cannot have a five-digit year, and formatting one would panic.
         let last = Timestamp::from_seconds(253_402_300_799).to_system();
         Some(httpdate::fmt_http_date(time.min(last)))
     }
 
-    /// Returns once the server is to stop.
+    /// Waits for the stop signal.
     pub(crate) async fn stopped(&self) {
         let mut stop = self.stop.subscribe();
-        // The sender lives in what is borrowed here, so the wait cannot fail.
+        // `self` owns the sender, so the wait cannot fail.
         let _ = stop.wait_for(|stop| *stop).await;
     }
 }
 
-/// Locks a mutex. What a panic left behind is no worse here than what a lost request leaves.
+/// Locks a mutex, ignoring poisoning. A panic leaves the state no worse than a lost request does.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,6 @@
 //! Verifies Signature Version 4 ("Create a signed AWS API request").
 //!
-//! This is written apart from the signers that it judges, and shares no code with them.
+//! This implementation shares no code with the signers that it tests.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -158,7 +158,7 @@ impl Verifier<'_> {
         if authorization.scope != scope {
             return Err(mismatch(format!("credential should be scoped to {scope}")));
         }
-        // `host` and every `x-amz-*` header must be under the signature.
+        // `host` and every `x-amz-*` header must be signed.
         let names = headers.keys().map(http::HeaderName::as_str);
         let service = names.filter(|name| name.starts_with("x-amz-"));
         let mut required = service.chain(["host"]);
@@ -203,7 +203,7 @@ impl Verifier<'_> {
 
 struct Authorization<'a> {
     access_key: &'a str,
-    /// Date, region, service and terminator, as one text.
+    /// The date, region, service and terminator, separated by slashes.
     scope: &'a str,
     signed_headers: Vec<&'a str>,
     signature: &'a str,
@@ -230,7 +230,7 @@ impl<'a> Authorization<'a> {
     }
 }
 
-/// Nothing when a header that should be signed is not there.
+/// Builds the canonical request. Returns `None` if a signed header is missing.
 fn canonical_request(
     request: &Parts,
     signed_headers: &[&str],
@@ -238,7 +238,7 @@ fn canonical_request(
 ) -> Option<Vec<u8>> {
     let mut names = signed_headers.to_vec();
     names.sort_unstable();
-    // Queries are refused before.
+    // The query line is empty, because a request with a query string has already been rejected.
     let path = encode_path(request.uri.path());
     let mut canonical = format!("{}\n{path}\n\n", request.method).into_bytes();
     for name in &names {
@@ -253,7 +253,7 @@ fn canonical_request(
     Some(canonical)
 }
 
-/// The value without space around it, and with one space where there are several.
+/// Trims a header value, and collapses each run of whitespace to one space.
 fn trimmed(value: &[u8]) -> Vec<u8> {
     value
         .split(u8::is_ascii_whitespace)
@@ -262,7 +262,7 @@ fn trimmed(value: &[u8]) -> Vec<u8> {
         .join(&b' ')
 }
 
-/// Encodes a path that is encoded once already once more, as every service but one wants it.
+/// Percent-encodes an already encoded path again, as every AWS service except S3 requires.
 fn encode_path(path: &str) -> String {
     let mut encoded = String::with_capacity(path.len());
     for byte in path.bytes() {
@@ -328,7 +328,8 @@ mod tests {
     const SIGNATURE: &str = "0bc69fb44ffa528b895bd6ddf5618232aeb16965c95298d7487d66a07182e745";
     const SIGNED: &str = "content-type;host;x-amz-date;x-amz-target;x-amzn-query-mode";
 
-    /// A request with this authorization, and these headers changed; an empty value removes one.
+    /// Builds a request with this signature and these header changes. An empty value removes a
+    /// header.
     fn request(signed: &str, signature: &str, changes: &[(&'static str, &str)]) -> Parts {
         let authorization = format!(
             "AWS4-HMAC-SHA256 Credential={KEY}/20261130/eu-west-1/sqs/aws4_request, \
@@ -476,7 +477,7 @@ mod tests {
         }
     }
 
-    /// A request as aws-sigv4 signs it.
+    /// Builds a request that is signed by the `aws-sigv4` crate.
     fn signed_elsewhere(
         credentials: &Credentials,
         extra: &[(String, String)],

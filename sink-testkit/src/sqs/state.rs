@@ -16,9 +16,9 @@ use super::tags::Tags;
 pub(crate) struct State {
     pub(crate) site: Site,
     pub(crate) queues: BTreeMap<String, Queue>,
-    /// Messages in flight in one queue.
+    /// The maximum number of in-flight messages per queue.
     pub(crate) in_flight_limit: usize,
-    /// Bytes of the messages of a batch together.
+    /// The maximum total size of the messages in a batch, in bytes.
     pub(crate) batch_limit: usize,
     deleted: HashMap<String, Timestamp>,
     handle_key: u64,
@@ -38,7 +38,7 @@ impl State {
         }
     }
 
-    /// A queue that exists, with what is too old removed from it.
+    /// Returns an existing queue, after removing its expired messages.
     pub(crate) fn queue(&mut self, name: &str, now: Timestamp) -> Result<&mut Queue, ServiceError> {
         let queue = self.queues.get_mut(name).ok_or_else(queue_does_not_exist)?;
         queue.expire(now);
@@ -67,7 +67,7 @@ impl State {
         deleted_at.is_some_and(|at| now.since(*at) < COOL_DOWN)
     }
 
-    /// A number that grows from call to call.
+    /// Returns a number that increases with every call.
     fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -78,7 +78,7 @@ impl State {
         (10_000_000_000_000_000_000 + 256 * self.next_number()).to_string()
     }
 
-    /// Reads a receipt handle of a queue.
+    /// Decodes a receipt handle, and checks that this queue issued it.
     pub(crate) fn handle(&self, queue: &str, text: &str) -> Result<ReceiptHandle, ServiceError> {
         let queue = self.queues.get(queue).ok_or_else(queue_does_not_exist)?;
         ReceiptHandle::decode(text, self.handle_key)
@@ -86,7 +86,7 @@ impl State {
             .ok_or_else(bad_handle)
     }
 
-    /// The body of the message that a queue gave a handle of, while it is there.
+    /// Returns the body of the message that a handle refers to, if the message is still stored.
     pub(crate) fn message_of(&self, queue: &str, handle: &str) -> Option<String> {
         let handle = self.handle(queue, handle).ok()?;
         let message = self.queues.get(queue)?.message(handle)?;
@@ -118,8 +118,8 @@ impl State {
         }
     }
 
-    /// Receives messages, each with its handle, and moves those that were received too often to the queue's
-    /// dead-letter queue. Fails with `OverLimit` when too many messages are in flight.
+    /// Receives messages with their handles, and moves those that were received too often to the
+    /// dead-letter queue. Fails with `OverLimit` if too many messages are in flight.
     pub(crate) fn receive(
         &mut self,
         name: &str,
@@ -130,7 +130,7 @@ impl State {
     ) -> Result<Vec<(String, StoredMessage)>, ServiceError> {
         let number = self.next_number();
         let (key, limit) = (self.handle_key, self.in_flight_limit);
-        // A target that is gone takes nothing.
+        // If the dead-letter queue was deleted, messages stay in this queue.
         let policy = self.queue(name, now)?.attributes.redrive();
         let policy = policy.and_then(|policy| {
             let target = self.site.name_in_arn(&policy.target_arn)?;
@@ -172,7 +172,7 @@ impl State {
             message.visible_at = now;
             message.receipt = None;
             message.source_queue = Some(name.to_owned());
-            // A standard queue keeps the time of the original, which its retention goes on counting from.
+            // On a standard queue, the retention period still counts from the original send.
             if is_fifo {
                 message.sequence_number = Some(self.next_sequence_number());
                 message.sent_at = now;

@@ -1,4 +1,4 @@
-//! The batch operations: what fails them whole, and faults of their entries.
+//! Batch operations: errors that fail a whole batch, and faults in individual entries.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ async fn ids_fail_any_batch_as_a_whole_unless_they_are_one_to_ten_distinct_words
         "ChangeMessageVisibilityBatch",
     ] {
         for (ids, name) in refused {
-            // Good for any of the operations but for its id.
+            // Apart from its id, the entry is valid for every batch operation.
             let entry = json!({ "MessageBody": "a", "ReceiptHandle": "x", "VisibilityTimeout": 0 });
             let entries = ids.iter().map(|id| {
                 let mut entry = entry.clone();
@@ -78,7 +78,8 @@ async fn a_fault_meets_an_entry_by_its_place_or_body_and_leaves_the_others() {
     let (a, b, nothing): (&[&str], &[&str], &[&str]) = (&["0"], &["1"], &[]);
     let twice: &[&str] = &["0", "1", "1"];
     let without_id = |result: &mut Map<String, Value>| drop(result.remove("MessageId"));
-    // What the lists say, and whether the second of two messages is stored.
+    // Each row has the fault, the expected ids in both lists, and whether the second of two
+    // messages is stored.
     for (fault, successful, failed, is_stored) in [
         (EntryFault::failed("InternalError", false), a, b, false),
         (EntryFault::Missing, a, nothing, false),

@@ -113,7 +113,7 @@ async fn a_connection_is_reset_or_closed_before_during_or_after_the_answer() {
     }
 }
 
-/// The kind of the I/O error at the bottom of a failed request.
+/// Returns the kind of the I/O error that caused a request to fail.
 fn io_kind(error: &reqwest::Error) -> Option<ErrorKind> {
     let mut sources = std::iter::successors(error.source(), |&source| source.source());
     sources.find_map(|source| Some(source.downcast_ref::<std::io::Error>()?.kind()))

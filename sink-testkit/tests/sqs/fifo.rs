@@ -26,7 +26,7 @@ async fn the_scope_of_an_id_is_the_queue_unless_the_queue_was_made_otherwise() {
     send(&client, "g1", "d", "a").await;
     send(&client, "g2", "d", "b").await;
     assert_eq!(stored(&server, "q.fifo"), ["a"]);
-    // Purging a queue clears its memory.
+    // Purging a queue clears its deduplication ids.
     client.on("q.fifo", "PurgeQueue", json!({})).await.ok();
     send(&client, "g2", "d", "b").await;
     assert_eq!(stored(&server, "q.fifo"), ["b"]);
@@ -93,7 +93,7 @@ async fn a_group_is_delivered_as_the_prefix_of_its_visible_messages() {
     client.hide("q.fifo", &taken[0], 0).await.ok();
     let again = client.take("q.fifo").await;
     assert_eq!(bodies(&again), ["1", "2"]);
-    // An extension hides its message and all behind it.
+    // Extending a message's timeout also blocks the later messages of its group.
     client.hide("q.fifo", &again[1], 600).await.ok();
     server.clock().advance(30 * SECOND);
     assert_eq!(bodies(&client.take("q.fifo").await), ["1"]);

@@ -1,4 +1,4 @@
-//! FIFO queues: order under everything at once.
+//! FIFO queues: message order under random sequences of operations.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,8 +31,8 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// A message is never delivered while one before it in its group is stored and was not delivered in the
-    /// same answer before it.
+    /// A message is delivered only if every earlier stored message of its group precedes it in the
+    /// same response.
     #[test]
     fn no_message_overtakes_another_of_its_group(steps in proptest::collection::vec(step(), 1..60)) {
         let runtime = tokio::runtime::Builder::new_current_thread()

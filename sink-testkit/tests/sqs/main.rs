@@ -1,4 +1,5 @@
-//! Tests of the in-process SQS server over HTTP: what `scripts/boto3.sh` does not prove with a real client.
+//! HTTP tests of the in-process SQS server. They cover behavior that `scripts/boto3.sh` does not
+//! test with a real client.
 
 #![expect(
     clippy::unwrap_used,

@@ -204,7 +204,8 @@ async fn a_handle_that_was_cut_or_is_of_another_queue_is_invalid_and_none_is_mis
     reply.assert_error(400, "MissingRequiredParameterException");
 }
 
-/// Receives from `q`, and returns once the server has the request. What it does with it takes no waiting.
+/// Starts a receive from `q`, and returns once the server has the request. The server starts the
+/// poll without yielding.
 async fn polling(server: &SqsServer, client: &Client, request: Value) -> JoinHandle<Reply> {
     let count = || server.requests_of(Operation::ReceiveMessage).len();
     let before = count();
@@ -240,7 +241,7 @@ async fn a_long_poll_wakes_when_a_message_becomes_visible_and_ends_with_its_queu
 #[tokio::test]
 async fn a_long_poll_whose_client_went_away_takes_no_message() {
     let (server, client) = standard().await;
-    // The queue says how long to poll when the request does not.
+    // The queue's wait time applies if the request has none.
     let wait = client.set("q", "ReceiveMessageWaitTimeSeconds", "20").await;
     wait.ok();
     let polling = polling(&server, &client, json!({})).await;

@@ -13,7 +13,8 @@ fn policy(server: &SqsServer, target: &str) -> String {
     json!({ "deadLetterTargetArn": server.queue_arn(target), "maxReceiveCount": 1 }).to_string()
 }
 
-/// A standard queue `q` that gives up after one receive, and its dead-letter queue `dead`.
+/// Creates a standard queue `q` that dead-letters a message after one receive, and its dead-letter
+/// queue `dead`.
 async fn standard_with_dead() -> (SqsServer, Client) {
     let (server, client) = standard().await;
     server.create_queue("dead", []).await.unwrap();

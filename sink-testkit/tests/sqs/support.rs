@@ -1,5 +1,5 @@
-//! Helpers: a client that speaks the JSON protocol. It does not sign: `src/sqs/signature.rs` and real clients
-//! test that.
+//! Test helpers, including a client for the JSON protocol. The client does not sign requests.
+//! Signatures are tested in `src/sqs/signature.rs`, in `development.rs` and with real clients.
 
 use reqwest::header::HeaderMap;
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ impl Client {
         }
     }
 
-    /// Posts any text to any path.
+    /// Posts an arbitrary body to an arbitrary path.
     pub(crate) async fn post(
         &self,
         path: &str,
@@ -52,19 +52,19 @@ impl Client {
         self.post("/", operation, body.to_string()).await.unwrap()
     }
 
-    /// Calls about one queue, by its bare name.
+    /// Calls an operation on a queue, which is identified by its bare name.
     pub(crate) async fn on(&self, queue: &str, operation: &str, mut body: Value) -> Reply {
         body["QueueUrl"] = queue.into();
         self.call(operation, body).await
     }
 
-    /// Sends a text to a standard queue.
+    /// Sends a message to a standard queue.
     pub(crate) async fn put(&self, queue: &str, body: &str) {
         let request = json!({ "MessageBody": body });
         self.on(queue, "SendMessage", request).await.ok();
     }
 
-    /// Sends a text to a FIFO queue, with itself as its deduplication id.
+    /// Sends a message to a FIFO queue, with the body as its deduplication id.
     pub(crate) async fn put_fifo(&self, queue: &str, group: &str, body: &str) {
         let request = json!({
             "MessageBody": body,
@@ -116,7 +116,7 @@ pub(crate) struct Reply {
 }
 
 impl Reply {
-    /// The body of an answer that must be a good one; null for zero bytes.
+    /// Asserts that the response is successful, and returns its body. An empty body becomes null.
     #[track_caller]
     pub(crate) fn ok(&self) -> Value {
         assert_eq!(self.status, 200, "{}", String::from_utf8_lossy(&self.body));
@@ -128,7 +128,7 @@ impl Reply {
         value.map_or("", |value| value.to_str().unwrap())
     }
 
-    /// The name behind the `#` of an error's type, with its status.
+    /// Returns the status, and the part of the error's `__type` after the `#`.
     pub(crate) fn error(&self) -> (u16, String) {
         let body: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         let name = body["__type"].as_str().unwrap_or_default();
@@ -147,7 +147,7 @@ impl Reply {
     }
 }
 
-/// A server that asks for no signature.
+/// Returns a builder for a server that does not verify signatures.
 pub(crate) fn server() -> SqsServerBuilder {
     SqsServer::builder().verify_signatures(false)
 }
@@ -176,7 +176,7 @@ pub(crate) fn bodies(messages: &[Value]) -> Vec<&str> {
         .collect()
 }
 
-/// The bodies of all that a queue holds.
+/// Returns the bodies of all messages in a queue.
 pub(crate) fn stored(server: &SqsServer, queue: &str) -> Vec<String> {
     let messages = server.messages(queue).unwrap();
     messages.into_iter().map(|message| message.body).collect()

@@ -1,4 +1,4 @@
-//! What the batch operations have in common.
+//! Validation and response building for all batch operations.
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -22,7 +22,8 @@ struct Entry<T> {
 }
 
 impl<T> Batch<T> {
-    /// Checks what fails a batch as a whole: the number of entries and their ids. Returns each with its id.
+    /// Checks the number of entries and their ids, which can fail the whole batch. Returns each
+    /// entry with its id.
     pub(super) fn check(self) -> Result<Vec<(String, T)>, ServiceError> {
         let entries = self.entries.unwrap_or_default();
         let refused = |code, message: &str| Err(ServiceError::new(code, message));
@@ -56,7 +57,7 @@ impl<T> Batch<T> {
     }
 }
 
-/// Carries out each entry, and lists what became of it.
+/// Executes each entry, and lists its result as successful or failed.
 pub(super) fn answer_each<T>(
     entries: Vec<(String, T)>,
     mut work: impl FnMut(T) -> Result<Map<String, Value>, ServiceError>,
@@ -68,7 +69,7 @@ pub(super) fn answer_each<T>(
             Err(error) => ("Failed", error.to_entry()),
         };
         result.insert("Id".to_owned(), id.into());
-        // A list that would be empty is left out.
+        // SQS omits empty lists.
         match &mut answer[list] {
             Value::Array(results) => results.push(result.into()),
             list => *list = json!([result]),

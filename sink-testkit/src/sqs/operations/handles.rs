@@ -18,7 +18,7 @@ struct Handle {
     visibility_timeout: Option<i64>,
 }
 
-/// What is done with the message of a handle.
+/// An action on the message that a receipt handle refers to.
 type Work = fn(&mut State, Call<'_>, &str, &Handle) -> Result<(), ServiceError>;
 
 pub(super) fn delete(state: &mut State, call: Call<'_>, request: Request) -> Output {

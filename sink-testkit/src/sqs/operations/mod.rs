@@ -1,5 +1,5 @@
-//! Carries out SQS operations. Each reads its request's JSON and returns that of its answer; null is an answer
-//! of zero bytes.
+//! Executes SQS operations. Each takes the JSON of a request and returns the JSON of the response.
+//! Null stands for an empty response body.
 
 mod batch;
 mod handles;
@@ -28,21 +28,20 @@ pub(crate) type Request = Map<String, Value>;
 #[derive(Deserialize)]
 struct NoMembers {}
 
-/// What an operation answers, or refuses.
+/// The response body of an operation, or its error.
 type Output = Result<Value, ServiceError>;
 
-/// What is known of a call beside its body.
+/// The context of a request, apart from its body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call<'a> {
     pub(crate) now: Timestamp,
     pub(crate) caller: Caller<'a>,
     /// The request's `X-Amzn-Trace-Id`.
     pub(crate) trace_id: Option<&'a str>,
-    /// The queue that the request was posted to, when not to `/`.
+    /// The queue that the request's path names, or `None` if the path is `/`.
     pub(crate) path_queue: Option<&'a str>,
 }
 
-/// Carries an operation out.
 pub(crate) async fn run(
     shared: &Shared,
     operation: Operation,
@@ -79,7 +78,7 @@ pub(crate) async fn run(
 }
 
 impl Call<'_> {
-    /// Reads a request about a queue, which exists: its name, and the members that an operation knows.
+    /// Parses a request for an existing queue. Returns the queue's name and the operation's input.
     fn read<T: DeserializeOwned>(
         self,
         state: &State,
@@ -102,7 +101,7 @@ pub(crate) fn parse_body(body: &[u8]) -> Result<Request, ServiceError> {
     serde_json::from_slice(body).map_err(malformed)
 }
 
-/// Reads what an operation knows of a request; other members are ignored.
+/// Parses an operation's input. Unknown members are ignored.
 fn parse<T: DeserializeOwned>(value: Value) -> Result<T, ServiceError> {
     T::deserialize(value).map_err(malformed)
 }

@@ -142,7 +142,7 @@ pub(super) fn list(state: &mut State, call: Call<'_>, request: Request) -> Outpu
     let mut names = names.filter(|name| name.starts_with(&prefix));
     let shown: Vec<&String> = names.by_ref().take(page).collect();
     let mut answer = json!({});
-    // Without MaxResults there is no second page to ask for.
+    // SQS returns a token for the next page only if the request has MaxResults.
     if maximum.is_some()
         && names.next().is_some()
         && let Some(last) = shown.last()

@@ -26,7 +26,7 @@ struct Input {
     receive_request_attempt_id: Option<String>,
 }
 
-/// Names that a receive may ask for.
+/// The system attribute names that a receive may request.
 const SYSTEM_ATTRIBUTES: [&str; 10] = [
     "All",
     "SenderId",
@@ -75,7 +75,7 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
             (received, next_visible)
         };
         let messages = match received {
-            // Only a short poll of a standard queue is told so ("ReceiveMessage").
+            // Only a short poll of a standard queue reports this error ("ReceiveMessage").
             Err(error) if error.code() == ErrorCode::OverLimit && (is_fifo || !wait.is_zero()) => {
                 Vec::new()
             }
@@ -106,7 +106,7 @@ impl Input {
         let is_known = |name: &&String| SYSTEM_ATTRIBUTES.contains(&name.as_str());
         let system = self.message_system_attribute_names.iter().flatten();
         let mut system = system.filter(|name| !is_known(name));
-        // The older list shares its names with those of queue attributes, which mean nothing here.
+        // The legacy `AttributeNames` also accepts the names of queue attributes, and ignores them.
         let older = self.attribute_names.iter().flatten();
         let mut older = older.filter(|name| !is_known(name) && !queue_attributes::is_known(name));
         if let Some(name) = system.next().or_else(|| older.next()) {
@@ -146,7 +146,7 @@ impl Input {
             json["Attributes"] = json!(system);
         }
         let wanted = self.message_attribute_names.as_deref().unwrap_or_default();
-        // The digest is of what is shown, not of what is stored.
+        // The digest covers only the returned attributes, not all stored ones.
         let shown = message_attributes::select(&message.attributes, wanted);
         if let Some(md5) = message_attributes::md5(&shown) {
             json["MessageAttributes"] = message_attributes::to_json(&shown);

@@ -74,13 +74,15 @@ impl Message {
         Ok(())
     }
 
-    /// Bytes that count towards limits: the body and the message attributes ("Amazon SQS message quotas").
+    /// Returns the size that counts towards the limits: the bytes of the body and of the message
+    /// attributes ("Amazon SQS message quotas").
     fn size(&self) -> usize {
         let attributes = self.message_attributes.as_ref();
         self.body().len() + attributes.map_or(0, message_attributes::size)
     }
 
-    /// The id that was given, or what a queue with content-based deduplication makes of the body.
+    /// Returns the explicit deduplication id, or the body's digest if the queue has content-based
+    /// deduplication.
     fn deduplication_id(&self, queue: &Queue) -> Result<Option<String>, ServiceError> {
         match &self.message_deduplication_id {
             Some(_) if !queue.is_fifo => Err(invalid_parameter(
@@ -108,7 +110,8 @@ impl Message {
         }
     }
 
-    /// Checks the message, stores it unless it is a duplicate, and returns the answer to its sender.
+    /// Validates the message, stores it unless it is a duplicate, and returns the result of the
+    /// send.
     fn send(
         self,
         state: &mut State,
@@ -137,7 +140,7 @@ impl Message {
         let key = deduplication_id
             .as_ref()
             .map(|id| match &self.message_group_id {
-                // No id holds a space.
+                // The key is unambiguous, because ids cannot contain spaces.
                 Some(group) if queue.deduplicates_by_group => format!("{group} {id}"),
                 _ => id.clone(),
             });
@@ -194,7 +197,8 @@ impl Message {
     }
 }
 
-/// Reads the one system attribute that can be sent. Its name is reserved, so the check of names is not for it.
+/// Parses the only system attribute that can be sent. Its name is reserved, so the usual name check
+/// does not apply.
 fn trace_header(attributes: WireAttributes) -> Result<Attributes, ServiceError> {
     attributes
         .into_iter()
