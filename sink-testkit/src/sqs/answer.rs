@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 /// Generates [`ErrorCode`] from a table. Each row has the variant, its HTTP status, its `__type`,
 /// and the legacy code for the `x-amzn-query-error` header.
 macro_rules! error_codes {
-    ($($(#[$doc:meta])* $code:ident $status:literal $type_name:literal $older:literal)*) => {
+    ($($(#[$doc:meta])* $code:ident $status:literal $type_name:literal $legacy:literal)*) => {
         /// An SQS error code. The description of each variant ends with its HTTP status.
         #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
         #[non_exhaustive]
@@ -21,7 +21,7 @@ macro_rules! error_codes {
         impl ErrorCode {
             const fn row(self) -> (u16, &'static str, &'static str) {
                 match self {
-                    $(Self::$code => ($status, $type_name, $older),)*
+                    $(Self::$code => ($status, $type_name, $legacy),)*
                 }
             }
         }
@@ -219,7 +219,7 @@ pub struct Answer {
 }
 
 /// The message of every scripted error.
-pub(crate) const SCRIPTED: &str = "scripted by a test";
+pub(crate) const SCRIPTED_MESSAGE: &str = "scripted by a test";
 
 impl Answer {
     /// Creates a response without a body.
@@ -236,20 +236,23 @@ impl Answer {
     /// Creates a service response with a JSON body and a request id.
     #[must_use]
     pub fn json(status: StatusCode, body: &Value) -> Self {
-        Self::of_service(status).with_body(body.to_string())
+        Self::from_service(status).with_body(body.to_string())
     }
 
     /// Creates an error response in the format of SQS.
     #[must_use]
     pub fn error(code: ErrorCode) -> Self {
-        Self::from(&ServiceError::new(code, SCRIPTED))
+        Self::from(&ServiceError::new(code, SCRIPTED_MESSAGE))
     }
 
     /// Creates an error response with any text in `__type`. Use it for codes that [`ErrorCode`]
     /// does not list, and for the spellings that emulators use.
     #[must_use]
     pub fn error_named(name: &str, status: StatusCode) -> Self {
-        Self::json(status, &json!({ "__type": name, "message": SCRIPTED }))
+        Self::json(
+            status,
+            &json!({ "__type": name, "message": SCRIPTED_MESSAGE }),
+        )
     }
 
     /// Creates an HTML error page, such as a proxy sends.
@@ -274,7 +277,7 @@ impl Answer {
         self
     }
 
-    fn of_service(status: StatusCode) -> Self {
+    fn from_service(status: StatusCode) -> Self {
         let json = HeaderValue::from_static("application/x-amz-json-1.0");
         let mut answer = Self::new(status).with_header(CONTENT_TYPE, json);
         answer.has_request_id = true;
@@ -286,7 +289,7 @@ impl Answer {
 impl From<&Value> for Answer {
     fn from(output: &Value) -> Self {
         match output {
-            Value::Null => Self::of_service(StatusCode::OK),
+            Value::Null => Self::from_service(StatusCode::OK),
             output => Self::json(StatusCode::OK, output),
         }
     }
@@ -294,7 +297,7 @@ impl From<&Value> for Answer {
 
 impl From<&ServiceError> for Answer {
     fn from(error: &ServiceError) -> Self {
-        let (status, type_name, older) = error.code.row();
+        let (status, type_name, legacy) = error.code.row();
         let status = StatusCode::from_u16(status).expect("the table holds statuses of HTTP");
         // Throttling errors have the type `Sender`, like every other modelled error.
         let side = if status.is_server_error() {
@@ -302,11 +305,11 @@ impl From<&ServiceError> for Answer {
         } else {
             "Sender"
         };
-        let older = HeaderValue::from_str(&format!("{older};{side}"));
+        let legacy = HeaderValue::from_str(&format!("{legacy};{side}"));
         let body = json!({ "__type": type_name, "message": error.message });
         Self::json(status, &body).with_header(
             HeaderName::from_static("x-amzn-query-error"),
-            older.expect("the table holds ASCII"),
+            legacy.expect("the table holds ASCII"),
         )
     }
 }

@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_clock_runs_on_with_tokios_time_and_wakes_sleepers_when_it_is_moved() {
+    async fn the_clock_follows_tokios_time_and_wakes_sleepers_when_it_is_moved() {
         let clock = Clock::starting_at(UNIX_EPOCH - Duration::from_secs(1));
         tokio::time::advance(Duration::from_secs(5)).await;
         assert_eq!(clock.now(), UNIX_EPOCH + Duration::from_secs(5));

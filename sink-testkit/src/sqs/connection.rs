@@ -42,7 +42,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, stream: TcpStream) {
     let ending = error.and_then(|error| error.source()?.downcast_ref::<Ending>().cloned());
     let mut stream = connection.into_parts().io.into_inner();
     let closed = match ending {
-        Some(ending) => ending.carry_out(stream).await,
+        Some(ending) => ending.execute(stream).await,
         // Dropping the stream would not close the socket while a starting child process shares it.
         None => stream.shutdown().await,
     };

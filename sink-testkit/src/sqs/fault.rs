@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
 
-use super::answer::{Answer, SCRIPTED, failed_entry};
+use super::answer::{Answer, SCRIPTED_MESSAGE, failed_entry};
 use super::record::Operation;
 
 /// A fault that the server injects into a request, by default only into the next one.
@@ -162,7 +162,7 @@ impl Fault {
             list_of(answer, "Successful").push(json!({
                 "Id": id,
                 "MessageId": "00000000-0000-4000-8000-000000000000",
-                "MD5OfMessageBody": NO_DIGEST,
+                "MD5OfMessageBody": WRONG_DIGEST,
             }));
         })
     }
@@ -228,7 +228,7 @@ impl Fault {
         }
     }
 
-    fn is_for(&self, request: &Value, bodies: &[String]) -> bool {
+    fn applies_to(&self, request: &Value, bodies: &[String]) -> bool {
         self.condition.as_ref().is_none_or(|is_met| is_met(request))
             && (self.entries.is_none() || self.entry_faults(bodies).iter().any(Option::is_some))
     }
@@ -274,7 +274,7 @@ impl EntryFault {
     /// Modifies the result of the entry with this id in a batch response.
     pub(crate) fn change(&self, id: &str, answer: &mut Map<String, Value>) {
         let mut fail = |code: &str, sender_fault| {
-            let mut entry = failed_entry(code, sender_fault, SCRIPTED);
+            let mut entry = failed_entry(code, sender_fault, SCRIPTED_MESSAGE);
             entry.insert("Id".to_owned(), id.into());
             list_of(answer, "Failed").push(entry.into());
         };
@@ -302,21 +302,21 @@ impl EntryFault {
 }
 
 /// A digest that matches no message.
-const NO_DIGEST: &str = "00000000000000000000000000000000";
+const WRONG_DIGEST: &str = "00000000000000000000000000000000";
 
 /// Replaces a result's body digest with a wrong one. Use it with [`Fault::results`] or
 /// [`EntryFault::Changed`].
 pub fn wrong_body_digest(result: &mut Map<String, Value>) {
     for name in ["MD5OfMessageBody", "MD5OfBody"] {
         if let Some(digest) = result.get_mut(name) {
-            *digest = NO_DIGEST.into();
+            *digest = WRONG_DIGEST.into();
         }
     }
 }
 
 /// Sets a wrong digest of the message attributes in a result, even if it had none.
 pub fn wrong_attributes_digest(result: &mut Map<String, Value>) {
-    result.insert("MD5OfMessageAttributes".to_owned(), NO_DIGEST.into());
+    result.insert("MD5OfMessageAttributes".to_owned(), WRONG_DIGEST.into());
 }
 
 fn results_in<'a>(
@@ -409,9 +409,9 @@ impl Pause {
 
 /// The faults of a server, in the order in which they were added.
 #[derive(Debug, Default)]
-pub(crate) struct FaultBook(Vec<(Option<Operation>, Fault)>);
+pub(crate) struct FaultList(Vec<(Option<Operation>, Fault)>);
 
-impl FaultBook {
+impl FaultList {
     pub(crate) fn push(&mut self, operation: Option<Operation>, fault: Fault) {
         self.0.push((operation, fault));
     }
@@ -441,20 +441,20 @@ impl FaultBook {
         bodies: &[String],
     ) -> Option<Fault> {
         let index = self.0.iter_mut().position(|(wanted, fault)| {
-            let is_for = wanted.is_none_or(|wanted| wanted == operation)
+            let applies_to = wanted.is_none_or(|wanted| wanted == operation)
                 && fault.left != Some(0)
-                && fault.is_for(request, bodies);
-            let passes = is_for && fault.passing > 0;
+                && fault.applies_to(request, bodies);
+            let passes = applies_to && fault.passing > 0;
             fault.passing -= u64::from(passes);
-            is_for && !passes
+            applies_to && !passes
         })?;
         let (_, fault) = self.0.get_mut(index)?;
         fault.left = fault.left.map(|left| left - 1);
-        let played = fault.clone();
-        if played.left == Some(0) {
+        let selected = fault.clone();
+        if selected.left == Some(0) {
             drop(self.0.remove(index));
         }
-        Some(played)
+        Some(selected)
     }
 }
 
@@ -463,21 +463,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_fault_that_is_for_a_request_is_played_until_it_is_used_up() {
-        let mut book = FaultBook::default();
+    fn the_first_matching_fault_is_injected_until_its_count_is_exhausted() {
+        let mut faults = FaultList::default();
         let is_a = |request: &Value| request["QueueUrl"] == "a";
         let (first, second) = (Fault::reset().after(1).times(2), Fault::truncated());
-        book.push(Some(Operation::SendMessage), first.when(is_a));
-        book.push(None, second.always());
-        assert_eq!(book.pending(), 1);
+        faults.push(Some(Operation::SendMessage), first.when(is_a));
+        faults.push(None, second.always());
+        assert_eq!(faults.pending(), 1);
         let mut stores = |operation, queue: &str| {
-            let fault = book.next(operation, &json!({ "QueueUrl": queue }), &[]);
+            let fault = faults.next(operation, &json!({ "QueueUrl": queue }), &[]);
             fault.unwrap().stores
         };
         assert!(stores(Operation::ReceiveMessage, "a"));
         assert!(stores(Operation::SendMessage, "b"));
-        let played = [(); 4].map(|()| stores(Operation::SendMessage, "a"));
-        assert_eq!(played, [true, false, false, true]);
-        assert_eq!(book.pending(), 0);
+        let selected = [(); 4].map(|()| stores(Operation::SendMessage, "a"));
+        assert_eq!(selected, [true, false, false, true]);
+        assert_eq!(faults.pending(), 0);
     }
 }

@@ -24,16 +24,16 @@ pub(crate) const RECEIVE_COUNT: RangeInclusive<u64> = 1..=10;
 /// The time for which a deduplication id and a receive attempt are remembered.
 pub(crate) const DEDUPLICATION_WINDOW: Duration = Duration::from_secs(300);
 /// The maximum number of in-flight messages per queue.
-pub(crate) const IN_FLIGHT: usize = 120_000;
+pub(crate) const MAX_IN_FLIGHT: usize = 120_000;
 /// The time until a deleted queue's name can be reused, and the minimum time between two purges.
 pub(crate) const COOL_DOWN: Duration = Duration::from_secs(60);
 /// The maximum difference between a signature's date and the server's clock.
-pub(crate) const CLOCK_SKEW: Duration = Duration::from_secs(900);
+pub(crate) const MAX_CLOCK_SKEW: Duration = Duration::from_secs(900);
 /// The maximum size of a request body. JSON escaping can turn one byte of a full batch into six.
 pub(crate) const MAX_REQUEST_BYTES: usize = 16 * 1_048_576;
 
 /// The suffix of a FIFO queue's name.
-pub(crate) const FIFO_ENDING: &str = ".fifo";
+pub(crate) const FIFO_SUFFIX: &str = ".fifo";
 
 /// Checks that an optional numeric parameter is in its range, and returns it.
 pub(crate) fn in_range(
@@ -81,7 +81,7 @@ pub(crate) fn is_batch_entry_id(id: &str) -> bool {
 
 /// Returns whether `name` is a valid queue name. The FIFO suffix counts towards the length.
 pub(crate) fn is_queue_name(name: &str) -> bool {
-    let stem = name.strip_suffix(FIFO_ENDING).unwrap_or(name);
+    let stem = name.strip_suffix(FIFO_SUFFIX).unwrap_or(name);
     (1..=80).contains(&name.len()) && !stem.is_empty() && stem.bytes().all(is_name_byte)
 }
 

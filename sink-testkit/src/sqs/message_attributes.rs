@@ -181,13 +181,13 @@ fn is_text(text: &str) -> bool {
 
 /// Returns whether `text` is a decimal number of up to 38 digits between 10^-128 and 10^126.
 fn is_number(text: &str) -> bool {
-    let is_spelled = |c: char| c.is_ascii_digit() || "+-.eE".contains(c);
+    let is_number_char = |c: char| c.is_ascii_digit() || "+-.eE".contains(c);
     let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
     let digits = mantissa.replace(['+', '-', '.'], "");
     let Ok(value) = text.parse::<f64>() else {
         return false;
     };
-    text.chars().all(is_spelled)
+    text.chars().all(is_number_char)
         && digits.trim_matches('0').len() <= 38
         && (value == 0.0 || (1e-128..=1e126).contains(&value.abs()))
 }
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_and_digests_agree_with_the_known_answers_and_those_of_the_service() {
+    fn sizes_and_digests_match_the_test_vectors_and_sqs() {
         let binary =
             |data_type: &str, value: &str| json!({ "DataType": data_type, "BinaryValue": value });
         for (attributes, bytes, digest) in [
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_have_up_to_38_digits_and_are_kept_without_idle_zeros() {
+    fn numbers_have_up_to_38_digits_and_are_stored_without_redundant_zeros() {
         let (digits, zeros) = ("9".repeat(38), "0".repeat(126));
         for (number, expected) in [
             ("+7", "+7"),

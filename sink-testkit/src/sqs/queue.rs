@@ -26,7 +26,7 @@ pub(crate) struct Queue {
     pub(crate) created_at: Timestamp,
     pub(crate) modified_at: Timestamp,
     pub(crate) purged_at: Option<Timestamp>,
-    pub(crate) sent: SentIds,
+    pub(crate) sent: DeduplicationCache,
     attempts: HashMap<String, Attempt>,
     /// The messages, by arrival number.
     messages: BTreeMap<u64, StoredMessage>,
@@ -63,8 +63,8 @@ impl ReceiptHandle {
     /// rejected.
     pub(crate) fn encode(self, key: u64) -> String {
         let content = format!("{}-{}-{}", self.queue, self.arrival, self.receive);
-        let seal = Sha256::digest(format!("{key}-{content}"));
-        format!("{content}-{}", hex::encode(seal))
+        let digest = Sha256::digest(format!("{key}-{content}"));
+        format!("{content}-{}", hex::encode(digest))
     }
 
     /// Decodes a handle. Returns `None` if this server did not issue it.
@@ -82,12 +82,12 @@ impl ReceiptHandle {
 /// The deduplication ids of the last five minutes, each with the response to its first send.
 /// Receives and deletes do not affect them.
 #[derive(Debug, Default)]
-pub(crate) struct SentIds {
+pub(crate) struct DeduplicationCache {
     answers: HashMap<String, (String, Option<String>)>,
     by_age: VecDeque<(Timestamp, String)>,
 }
 
-impl SentIds {
+impl DeduplicationCache {
     /// Returns the message id and sequence number of an earlier send with this key, if it is within
     /// the deduplication window.
     pub(crate) fn find(&mut self, key: &str, now: Timestamp) -> Option<(String, Option<String>)> {
@@ -120,7 +120,7 @@ impl Queue {
             created_at: now,
             modified_at: now,
             purged_at: None,
-            sent: SentIds::default(),
+            sent: DeduplicationCache::default(),
             attempts: HashMap::new(),
             messages: BTreeMap::new(),
             delivery_order: BTreeMap::new(),
@@ -177,7 +177,7 @@ impl Queue {
         self.schedule.clear();
         self.groups.clear();
         self.attempts.clear();
-        self.sent = SentIds::default();
+        self.sent = DeduplicationCache::default();
         self.next_expiry = Timestamp::MAX;
         self.purged_at = Some(now);
     }
@@ -191,7 +191,7 @@ impl Queue {
         self.modified_at = now;
         self.next_expiry = Timestamp::default();
         if self.is_fifo && delay_changed {
-            self.show_where(|message| {
+            self.reschedule(|message| {
                 let waits = message.receipt.is_none() && message.source_queue.is_none();
                 waits.then(|| message.sent_at.plus(delay))
             });
@@ -298,7 +298,7 @@ impl Queue {
                     changed: false,
                 });
             }
-            self.show_at(arrival, now.plus(visibility));
+            self.set_visible_at(arrival, now.plus(visibility));
             ReceiptHandle {
                 queue: self.uid,
                 arrival,
@@ -341,7 +341,7 @@ impl Queue {
             ));
         }
         for handle in &handles {
-            self.show_at(handle.arrival, now.plus(visibility));
+            self.set_visible_at(handle.arrival, now.plus(visibility));
         }
         Ok(Some(handles))
     }
@@ -388,7 +388,7 @@ impl Queue {
             )));
         }
         receipt.changed = true;
-        self.show_at(handle.arrival, now.plus(visibility));
+        self.set_visible_at(handle.arrival, now.plus(visibility));
         Ok(())
     }
 
@@ -411,21 +411,21 @@ impl Queue {
 
     /// Ends the visibility timeout of every message that is in flight.
     pub(crate) fn end_holds(&mut self, now: Timestamp) {
-        self.show_where(|message| (message.visibility(now) == Visibility::InFlight).then_some(now));
+        self.reschedule(|message| (message.visibility(now) == Visibility::InFlight).then_some(now));
     }
 
     /// Reschedules each message for which `visible_at` returns a time.
-    fn show_where(&mut self, visible_at: impl Fn(&StoredMessage) -> Option<Timestamp>) {
+    fn reschedule(&mut self, visible_at: impl Fn(&StoredMessage) -> Option<Timestamp>) {
         let changes = self.messages.iter();
         let changes: Vec<_> = changes
             .filter_map(|(arrival, message)| Some((*arrival, visible_at(message)?)))
             .collect();
         for (arrival, visible_at) in changes {
-            self.show_at(arrival, visible_at);
+            self.set_visible_at(arrival, visible_at);
         }
     }
 
-    fn show_at(&mut self, arrival: u64, visible_at: Timestamp) {
+    fn set_visible_at(&mut self, arrival: u64, visible_at: Timestamp) {
         if let Some(message) = self.messages.get_mut(&arrival) {
             self.schedule.remove(&(message.visible_at, arrival));
             message.visible_at = visible_at;

@@ -21,10 +21,10 @@ const NUMBERS: [(&str, RangeInclusive<u64>, u64); 6] = [
 ];
 
 /// The attributes with a fixed set of values. The first value is the default.
-const WORDS: [(&str, &[&str]); 1] = [(MANAGED_SSE, &["true", "false"])];
+const CHOICES: [(&str, &[&str]); 1] = [(MANAGED_SSE, &["true", "false"])];
 
 /// The attributes with a fixed set of values that only FIFO queues have.
-const FIFO_WORDS: [(&str, &[&str]); 4] = [
+const FIFO_CHOICES: [(&str, &[&str]); 4] = [
     ("ContentBasedDeduplication", &["false", "true"]),
     ("DeduplicationScope", &["queue", "messageGroup"]),
     ("FifoQueue", &["true"]),
@@ -49,7 +49,7 @@ const KMS_REUSE: &str = "KmsDataKeyReusePeriodSeconds";
 
 /// Returns whether `name` is a valid attribute name in a request.
 pub(crate) fn is_known(name: &str) -> bool {
-    let words = WORDS.iter().chain(&FIFO_WORDS).map(|(known, _)| *known);
+    let words = CHOICES.iter().chain(&FIFO_CHOICES).map(|(known, _)| *known);
     let mut known = NUMBERS.iter().map(|(known, ..)| *known).chain(words);
     name == "All" || READ_ONLY.contains(&name) || TEXTS.contains(&name) || known.any(|k| k == name)
 }
@@ -60,8 +60,8 @@ pub(crate) struct QueueAttributes(BTreeMap<String, String>);
 
 impl QueueAttributes {
     pub(crate) fn new(is_fifo: bool) -> Self {
-        let fifo = FIFO_WORDS.iter().filter(|_| is_fifo);
-        let words = WORDS.iter().chain(fifo);
+        let fifo = FIFO_CHOICES.iter().filter(|_| is_fifo);
+        let words = CHOICES.iter().chain(fifo);
         let words = words.map(|(name, words)| ((*name).to_owned(), words[0].to_owned()));
         let numbers = NUMBERS.iter();
         let numbers = numbers.map(|(name, _, number)| ((*name).to_owned(), number.to_string()));
@@ -133,7 +133,7 @@ impl QueueAttributes {
             }
         } else {
             // FIFO attributes are unknown names on a standard queue.
-            let mut words = WORDS.iter().chain(&FIFO_WORDS);
+            let mut words = CHOICES.iter().chain(&FIFO_CHOICES);
             let words = words.find(|(known, _)| *known == name && self.0.contains_key(name));
             let (_, words) = words.ok_or_else(|| bad_name(name))?;
             let mut booleans = ["true", "false"].into_iter();
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_taken_at_both_ends_of_their_range_and_not_beyond() {
+    fn numbers_are_accepted_at_both_ends_of_their_range_and_not_beyond() {
         let queue = QueueAttributes::new(false);
         for (name, low, high) in [
             ("VisibilityTimeout", 0, 43_200),
@@ -277,14 +277,14 @@ mod tests {
             }
             let (low, high) = ((low - 1).to_string(), (high + 1).to_string());
             for bad in [&*low, &*high, "x", "", "+60"] {
-                let refused = Err(ErrorCode::InvalidAttributeValue);
-                assert_eq!(set(&queue, &[(name, bad)]), refused, "{name} {bad}");
+                let rejected = Err(ErrorCode::InvalidAttributeValue);
+                assert_eq!(set(&queue, &[(name, bad)]), rejected, "{name} {bad}");
             }
         }
     }
 
     #[test]
-    fn names_are_known_by_the_kind_of_the_queue_and_words_by_the_name() {
+    fn valid_names_depend_on_the_queue_type_and_valid_values_on_the_name() {
         let (queue, fifo) = (QueueAttributes::new(false), QueueAttributes::new(true));
         let (bad_name, bad_value) = (
             Err(ErrorCode::InvalidAttributeName),
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_of_dead_letter_queues_have_their_members_or_are_refused() {
+    fn redrive_policies_with_missing_or_invalid_members_are_rejected() {
         let queue = QueueAttributes::new(false);
         let is_good = |name: &str, policy: String| set(&queue, &[(name, &policy)]).is_ok();
         for (count, good) in [

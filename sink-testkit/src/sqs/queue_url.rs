@@ -99,7 +99,7 @@ impl Site {
         let is_served = |scheme, authority| match scheme {
             // Clients pass URLs to each other, and may know the server under different names.
             "http:" | "https:" if self.mode == Mode::Development => true,
-            "http:" => self.is_ours(authority, host),
+            "http:" => self.is_own_authority(authority, host),
             "https:" => self.is_regional_endpoint(authority),
             _ => false,
         };
@@ -133,7 +133,7 @@ impl Site {
         }
     }
 
-    fn is_ours(&self, authority: &str, host: Option<&str>) -> bool {
+    fn is_own_authority(&self, authority: &str, host: Option<&str>) -> bool {
         let ip = self.address.ip();
         let port = self.address.port();
         let loopback = ["127.0.0.1", "localhost", "[::1]"];
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_queue_is_meant_by_its_url_on_any_name_of_the_server_or_by_its_bare_name() {
+    fn a_queue_is_identified_by_its_bare_name_or_a_url_with_any_name_of_the_server() {
         let site = |address: &str| Site {
             address: address.parse().unwrap(),
             account: "000000000000".into(),

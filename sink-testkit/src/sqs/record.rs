@@ -151,7 +151,7 @@ impl Default for RecordLimit {
 
 /// The latest requests, up to the limit.
 #[derive(Debug)]
-pub(crate) struct RecordBook {
+pub(crate) struct RequestLog {
     limit: RecordLimit,
     bytes: usize,
     requests: VecDeque<RecordedRequest>,
@@ -159,7 +159,7 @@ pub(crate) struct RecordBook {
     first: usize,
 }
 
-impl RecordBook {
+impl RequestLog {
     pub(crate) const fn new(limit: RecordLimit) -> Self {
         Self {
             limit,
@@ -207,10 +207,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_are_dropped_beyond_either_limit_and_the_others_keep_their_numbers() {
-        let mut book = RecordBook::new(RecordLimit::new(2, 10));
+    fn the_oldest_requests_are_evicted_at_either_limit_and_the_others_keep_their_numbers() {
+        let mut log = RequestLog::new(RecordLimit::new(2, 10));
         let mut push = |body: &'static str| {
-            book.push(RecordedRequest {
+            log.push(RecordedRequest {
                 operation: None,
                 line: String::new(),
                 headers: HeaderMap::new(),
@@ -224,7 +224,7 @@ mod tests {
         };
         let numbers = ["aaaa", "bbbb", "cccc", "dddddddd"].map(&mut push);
         assert_eq!(numbers, [0, 1, 2, 3]);
-        let mut body = |number| book.get_mut(number).map(|request| request.body.clone());
+        let mut body = |number| log.get_mut(number).map(|request| request.body.clone());
         assert_eq!(body(2), None);
         assert_eq!(body(3).as_deref(), Some("dddddddd".as_bytes()));
     }

@@ -16,13 +16,13 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::answer::{ErrorCode, ServiceError};
 use super::clock::Clock;
 use super::connection;
-use super::fault::{Fault, FaultBook, Hold};
-use super::limits::{IN_FLIGHT, MAX_MESSAGE_BYTES};
+use super::fault::{Fault, FaultList, Hold};
+use super::limits::{MAX_IN_FLIGHT, MAX_MESSAGE_BYTES};
 use super::message::PeekedMessage;
 use super::mode::Mode;
 use super::operations::{self, Call};
 use super::queue_url::{Caller, Site};
-use super::record::{Operation, RecordBook, RecordLimit, RecordedRequest};
+use super::record::{Operation, RecordLimit, RecordedRequest, RequestLog};
 use super::shared::{DateHeader, Shared, lock};
 use super::signature::Credentials;
 use super::state::State;
@@ -329,7 +329,7 @@ impl SqsServerBuilder {
             verify_signatures: true,
             mode: Mode::Strict,
             clock: None,
-            in_flight_limit: IN_FLIGHT,
+            in_flight_limit: MAX_IN_FLIGHT,
             batch_limit: MAX_MESSAGE_BYTES,
             record_limit: RecordLimit::default(),
         }
@@ -439,8 +439,8 @@ impl SqsServerBuilder {
             state: Mutex::new(state),
             changes: watch::Sender::new(()),
             credentials: Mutex::new(self.credentials),
-            faults: Mutex::new(FaultBook::default()),
-            records: Mutex::new(RecordBook::new(self.record_limit)),
+            faults: Mutex::new(FaultList::default()),
+            records: Mutex::new(RequestLog::new(self.record_limit)),
             date_header: Mutex::new(DateHeader::default()),
             connections: AtomicU64::new(0),
             open_connections: watch::Sender::new(0),

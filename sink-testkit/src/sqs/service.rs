@@ -59,7 +59,7 @@ impl Ending {
         Self::Write([head.as_bytes(), b"\r\n", body].concat().into())
     }
 
-    pub(crate) async fn carry_out(self, mut stream: TcpStream) -> io::Result<()> {
+    pub(crate) async fn execute(self, mut stream: TcpStream) -> io::Result<()> {
         match self {
             // With a linger time of zero, closing the socket sends a reset.
             Self::Reset | Self::Silence => stream.set_zero_linger(),
@@ -106,7 +106,7 @@ pub(crate) async fn respond(
 /// client can read the error response.
 async fn read(mut body: Incoming) -> Result<Result<Bytes, ServiceError>, Ending> {
     let mut bytes = BytesMut::new();
-    let mut too_much = 0;
+    let mut excess_bytes = 0;
     while let Some(frame) = body.frame().await {
         // The client disconnected in the middle of its request.
         let frame = frame.map_err(|_| Ending::Reset)?;
@@ -114,13 +114,13 @@ async fn read(mut body: Incoming) -> Result<Result<Bytes, ServiceError>, Ending>
         if bytes.len() + data.len() <= MAX_REQUEST_BYTES {
             bytes.extend_from_slice(&data);
         } else {
-            too_much += data.len();
+            excess_bytes += data.len();
         }
-        if too_much > MAX_REQUEST_BYTES {
+        if excess_bytes > MAX_REQUEST_BYTES {
             break;
         }
     }
-    if too_much == 0 {
+    if excess_bytes == 0 {
         return Ok(Ok(bytes.freeze()));
     }
     Ok(Err(ServiceError::new(
@@ -136,7 +136,7 @@ struct Exchange {
     head: Parts,
     body: Result<Bytes, ServiceError>,
     /// The operation and the queue in the path, or the response that rejects the request.
-    asked: Result<(Operation, Option<String>), Box<Answer>>,
+    route: Result<(Operation, Option<String>), Box<Answer>>,
     fault: Fault,
     faulted: bool,
     /// The fault for each entry of a batch.
@@ -152,12 +152,12 @@ impl Exchange {
         head: Parts,
         body: Result<Bytes, ServiceError>,
     ) -> Self {
-        let asked = asked(&shared, &head);
-        let operation = asked.as_ref().ok().map(|(operation, _)| *operation);
+        let route = route(&shared, &head);
+        let operation = route.as_ref().ok().map(|(operation, _)| *operation);
         let bytes = body.clone().unwrap_or_default();
-        let played = operation.and_then(|operation| next_fault(&shared, operation, &bytes));
-        let faulted = played.is_some();
-        let (fault, entry_faults) = played.unwrap_or((Fault::normal(), Vec::new()));
+        let selected = operation.and_then(|operation| next_fault(&shared, operation, &bytes));
+        let faulted = selected.is_some();
+        let (fault, entry_faults) = selected.unwrap_or((Fault::normal(), Vec::new()));
         let number = lock(&shared.records).push(RecordedRequest {
             operation,
             line: format!("{} {}", head.method, head.uri),
@@ -174,7 +174,7 @@ impl Exchange {
             connection,
             head,
             body,
-            asked,
+            route,
             fault,
             faulted,
             entry_faults,
@@ -183,7 +183,7 @@ impl Exchange {
     }
 
     fn operation(&self) -> Option<Operation> {
-        self.asked.as_ref().ok().map(|(operation, _)| *operation)
+        self.route.as_ref().ok().map(|(operation, _)| *operation)
     }
 
     async fn run(self) -> Result<Response<Full<Bytes>>, Ending> {
@@ -191,7 +191,7 @@ impl Exchange {
             pause.pass().await;
         }
         let result = match self.fault.stores {
-            true => self.carry_out().await,
+            true => self.execute().await,
             // The client never sees this response, because the fault replaces or suppresses it.
             false => Err(Answer::new(StatusCode::NOT_FOUND)),
         };
@@ -203,7 +203,7 @@ impl Exchange {
         if let Delivery::Replaced(replacement) = &self.fault.delivery {
             answer = replacement.clone();
         }
-        self.complete(&mut answer);
+        self.add_standard_headers(&mut answer);
         let (length, half) = (answer.body.len(), answer.body.len() / 2);
         let delivered = match self.fault.delivery {
             Delivery::Reset => Err(Ending::Reset),
@@ -238,8 +238,8 @@ impl Exchange {
     }
 
     /// Executes the operation. Returns the response as `Err` if the operation was not executed.
-    async fn carry_out(&self) -> Result<Answer, Answer> {
-        let (operation, path_queue) = self.asked.as_ref().map_err(|answer| (**answer).clone())?;
+    async fn execute(&self) -> Result<Answer, Answer> {
+        let (operation, path_queue) = self.route.as_ref().map_err(|answer| (**answer).clone())?;
         let output = self.call(*operation, path_queue.as_deref()).await;
         output
             .map(|output| Answer::from(&output))
@@ -266,7 +266,7 @@ impl Exchange {
             verifier.verify(&self.head, body, shared.now())?;
         }
         let mut request = operations::parse_body(body)?;
-        let entry_faults = self.withhold(&mut request);
+        let entry_faults = self.remove_faulted_entries(&mut request);
         let call = Call {
             now: shared.now(),
             caller,
@@ -292,8 +292,11 @@ impl Exchange {
 
     /// Removes the batch entries that a fault prevents from being executed. Returns every entry
     /// fault with the id of its entry.
-    fn withhold(&self, request: &mut Map<String, Value>) -> Vec<(String, EntryFault)> {
-        let mut met = Vec::new();
+    fn remove_faulted_entries(
+        &self,
+        request: &mut Map<String, Value>,
+    ) -> Vec<(String, EntryFault)> {
+        let mut faults_by_id = Vec::new();
         let mut faults = self.entry_faults.iter();
         if let Some(Value::Array(entries)) = request.get_mut("Entries") {
             entries.retain(|entry| {
@@ -301,15 +304,15 @@ impl Exchange {
                     return true;
                 };
                 let id = entry["Id"].as_str().unwrap_or_default();
-                met.push((id.to_owned(), fault.clone()));
+                faults_by_id.push((id.to_owned(), fault.clone()));
                 fault.stores()
             });
         }
-        met
+        faults_by_id
     }
 
     /// Adds the standard response headers, unless the test has set them.
-    fn complete(&self, answer: &mut Answer) {
+    fn add_standard_headers(&self, answer: &mut Answer) {
         let id = answer.has_request_id.then(random_id);
         for (name, value) in [
             (DATE, self.shared.date()),
@@ -337,7 +340,7 @@ fn next_fault(
     let entries = request["Entries"].as_array().into_iter().flatten();
     let bodies: Vec<String> = entries
         .map(|entry| match entry["ReceiptHandle"].as_str() {
-            Some(handle) => shared.state().message_of(queue, handle),
+            Some(handle) => shared.state().message_body(queue, handle),
             None => entry["MessageBody"].as_str().map(str::to_owned),
         })
         .map(Option::unwrap_or_default)
@@ -348,7 +351,7 @@ fn next_fault(
 }
 
 /// Returns a request's operation and, unless it was posted to `/`, the queue that its path names.
-fn asked(shared: &Shared, head: &Parts) -> Result<(Operation, Option<String>), Box<Answer>> {
+fn route(shared: &Shared, head: &Parts) -> Result<(Operation, Option<String>), Box<Answer>> {
     let content_type = text(&head.headers, CONTENT_TYPE.as_str()).unwrap_or_default();
     let media_type = content_type.split(';').next().unwrap_or_default().trim();
     if query_protocol::is_used_by(head, media_type) {

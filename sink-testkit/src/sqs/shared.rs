@@ -7,9 +7,9 @@ use std::time::{Duration, SystemTime};
 use tokio::sync::watch;
 
 use super::clock::{Clock, Timestamp};
-use super::fault::FaultBook;
+use super::fault::FaultList;
 use super::queue_url::Site;
-use super::record::RecordBook;
+use super::record::RequestLog;
 use super::signature::Credentials;
 use super::state::State;
 
@@ -21,8 +21,8 @@ pub(crate) struct Shared {
     /// Wakes waiting receives, so that they check their queues again.
     pub(crate) changes: watch::Sender<()>,
     pub(crate) credentials: Mutex<Vec<Credentials>>,
-    pub(crate) faults: Mutex<FaultBook>,
-    pub(crate) records: Mutex<RecordBook>,
+    pub(crate) faults: Mutex<FaultList>,
+    pub(crate) records: Mutex<RequestLog>,
     pub(crate) date_header: Mutex<DateHeader>,
     /// The number of connections opened since the server started.
     pub(crate) connections: AtomicU64,

@@ -15,7 +15,7 @@ use time::macros::format_description;
 
 use super::answer::{ErrorCode, ServiceError};
 use super::clock::Timestamp;
-use super::limits::CLOCK_SKEW;
+use super::limits::MAX_CLOCK_SKEW;
 use super::mode::Mode;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
@@ -165,7 +165,8 @@ impl Verifier<'_> {
         if let Some(name) = required.find(|name| !authorization.signed_headers.contains(name)) {
             return Err(mismatch(format!("the header {name} must be signed")));
         }
-        if self.mode == Mode::Strict && now.since(signed_at).max(signed_at.since(now)) > CLOCK_SKEW
+        if self.mode == Mode::Strict
+            && now.since(signed_at).max(signed_at.since(now)) > MAX_CLOCK_SKEW
         {
             return Err(mismatch(
                 "Signature expired or not yet current: it is more than 15 minutes off",
@@ -371,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn the_known_answers_are_accepted_up_to_15_minutes_off() {
+    fn known_signatures_are_accepted_with_up_to_15_minutes_of_clock_skew() {
         let known = || Credentials::new(KEY, SECRET);
         let good = request(SIGNED, SIGNATURE, &[]);
         for seconds in [-900, 0, 900] {
@@ -391,10 +392,10 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_must_hold_the_secret_and_the_token_of_a_key_that_has_not_ended() {
+    fn a_caller_needs_the_secret_and_token_of_an_unexpired_key() {
         let noon = parse_date(DATE).unwrap().to_system();
         let known = || Credentials::new(KEY, SECRET);
-        for (token, known, refusal) in [
+        for (token, known, expected) in [
             (
                 "",
                 Credentials::new("other", SECRET),
@@ -419,7 +420,7 @@ mod tests {
             ),
         ] {
             let request = request(SIGNED, SIGNATURE, &[("x-amz-security-token", token)]);
-            assert_eq!(check(&request, known, 0), Some(refusal), "{token}");
+            assert_eq!(check(&request, known, 0), Some(expected), "{token}");
         }
     }
 
@@ -427,7 +428,7 @@ mod tests {
     fn host_every_x_amz_header_and_a_hash_of_the_body_must_be_signed_and_right() {
         let mismatch = Some(ErrorCode::InvalidSignature);
         let right = "b76fab3ea1cb289821c57237540b14940256feeaffa07fb5286f4a2cc5e29a8b";
-        for (signed, hash, refused) in [
+        for (signed, hash, rejected) in [
             ("host;x-amz-date;x-amz-target", "", None),
             ("x-amz-date;x-amz-target", "", mismatch),
             ("host;x-amz-target", "", mismatch),
@@ -450,12 +451,12 @@ mod tests {
             let signature = sign(SECRET, scope, DATE, &canonical.unwrap());
             let request = request(signed, &signature, &changes);
             let known = Credentials::new(KEY, SECRET);
-            assert_eq!(check(&request, known, 0), refused, "{signed} {hash}");
+            assert_eq!(check(&request, known, 0), rejected, "{signed} {hash}");
         }
     }
 
     #[test]
-    fn what_cannot_be_read_is_incomplete() {
+    fn a_malformed_authorization_or_date_is_an_incomplete_signature() {
         for (name, value) in [
             ("authorization", "Basic dGVzdDp0ZXN0"),
             ("authorization", "AWS4-HMAC-SHA256"),
@@ -472,13 +473,13 @@ mod tests {
             ("x-amz-date", ""),
         ] {
             let request = request(SIGNED, SIGNATURE, &[(name, value)]);
-            let refused = check(&request, Credentials::new(KEY, SECRET), 0);
-            assert_eq!(refused, Some(ErrorCode::IncompleteSignature), "{value}");
+            let rejected = check(&request, Credentials::new(KEY, SECRET), 0);
+            assert_eq!(rejected, Some(ErrorCode::IncompleteSignature), "{value}");
         }
     }
 
     /// Builds a request that is signed by the `aws-sigv4` crate.
-    fn signed_elsewhere(
+    fn signed_by_aws_sigv4(
         credentials: &Credentials,
         extra: &[(String, String)],
         path: &str,
@@ -524,14 +525,14 @@ mod tests {
             ["old", "new"].map(|token| Credentials::new(KEY, SECRET).with_session_token(token));
         let now = parse_date(DATE).unwrap();
         for credentials in &known {
-            let request = signed_elsewhere(credentials, &[], "/", b"{}", now);
+            let request = signed_by_aws_sigv4(credentials, &[], "/", b"{}", now);
             assert_eq!(strict(&known).verify(&request, b"{}", now), Ok(()));
         }
     }
 
     proptest! {
         #[test]
-        fn what_aws_sigv4_signs_is_accepted_and_a_change_of_any_byte_of_the_body_is_not(
+        fn a_request_signed_by_aws_sigv4_is_accepted_unless_its_body_is_changed(
             secret in "[ -~]{1,40}",
             token in proptest::option::of("[!-~]{1,40}"),
             // Inner spaces are folded by both sides.
@@ -547,7 +548,7 @@ mod tests {
             prop_assume!(!path.split('/').any(|segment| segment == "." || segment == ".."));
             let at = Timestamp::from_seconds(seconds);
             let extra: Vec<_> = extra.into_iter().collect();
-            let request = signed_elsewhere(&known, &extra, &path, &body, at);
+            let request = signed_by_aws_sigv4(&known, &extra, &path, &body, at);
             let known = [known];
             let now = at.plus(Duration::from_secs(1));
             let check = |body: &[u8]| strict(&known).verify(&request, body, now);

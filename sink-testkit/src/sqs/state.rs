@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::answer::{ErrorCode, ServiceError, invalid_parameter, queue_does_not_exist};
 use super::clock::Timestamp;
-use super::limits::{COOL_DOWN, FIFO_ENDING};
+use super::limits::{COOL_DOWN, FIFO_SUFFIX};
 use super::message::StoredMessage;
 use super::queue::{Queue, ReceiptHandle, bad_handle};
 use super::queue_attributes::QueueAttributes;
@@ -87,7 +87,7 @@ impl State {
     }
 
     /// Returns the body of the message that a handle refers to, if the message is still stored.
-    pub(crate) fn message_of(&self, queue: &str, handle: &str) -> Option<String> {
+    pub(crate) fn message_body(&self, queue: &str, handle: &str) -> Option<String> {
         let handle = self.handle(queue, handle).ok()?;
         let message = self.queues.get(queue)?.message(handle)?;
         Some(message.body.clone())
@@ -102,19 +102,19 @@ impl State {
         let Some(policy) = attributes.redrive() else {
             return Ok(());
         };
-        let refused = |problem| Err(invalid_parameter(format!("RedrivePolicy: {problem}")));
+        let rejected = |problem| Err(invalid_parameter(format!("RedrivePolicy: {problem}")));
         let Some(target) = self.site.name_in_arn(&policy.target_arn) else {
-            return refused("the target is no queue of this region and account");
+            return rejected("the target is no queue of this region and account");
         };
-        if target.ends_with(FIFO_ENDING) != name.ends_with(FIFO_ENDING) {
-            return refused("the target must be of the same type as the queue");
+        if target.ends_with(FIFO_SUFFIX) != name.ends_with(FIFO_SUFFIX) {
+            return rejected("the target must be of the same type as the queue");
         }
         let is_source = |arn: &str| self.site.name_in_arn(arn) == Some(name);
         match self.queues.get(target) {
             _ if target == name => Ok(()),
-            None => refused("the target does not exist"),
+            None => rejected("the target does not exist"),
             Some(target) if target.attributes.allows_source(is_source) => Ok(()),
-            Some(_) => refused("the target does not allow this queue"),
+            Some(_) => rejected("the target does not allow this queue"),
         }
     }
 

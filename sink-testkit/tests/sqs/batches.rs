@@ -14,7 +14,7 @@ fn ids(answer: &Value, list: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn ids_fail_any_batch_as_a_whole_unless_they_are_one_to_ten_distinct_words() {
+async fn a_batch_fails_unless_it_has_one_to_ten_distinct_valid_ids() {
     let (server, client) = standard().await;
     let refused: [(&[&str], &str); 5] = [
         (&[], "EmptyBatchRequest"),
@@ -45,7 +45,7 @@ async fn ids_fail_any_batch_as_a_whole_unless_they_are_one_to_ten_distinct_words
 }
 
 #[tokio::test]
-async fn a_message_without_a_body_fails_a_batch_whole() {
+async fn a_message_without_a_body_fails_the_whole_batch() {
     let (server, client) = standard().await;
     for text in [Value::Null, json!("")] {
         let entries =
@@ -73,7 +73,7 @@ async fn an_expired_fifo_handle_fails_its_entry() {
 }
 
 #[tokio::test]
-async fn a_fault_meets_an_entry_by_its_place_or_body_and_leaves_the_others() {
+async fn a_fault_selects_an_entry_by_position_or_body_and_leaves_the_others() {
     let (server, client) = standard().await;
     let (a, b, nothing): (&[&str], &[&str], &[&str]) = (&["0"], &["1"], &[]);
     let twice: &[&str] = &["0", "1", "1"];
@@ -112,7 +112,7 @@ async fn a_fault_meets_an_entry_by_its_place_or_body_and_leaves_the_others() {
 }
 
 #[tokio::test]
-async fn a_fault_knows_the_message_of_a_receipt_handle_and_may_meet_every_entry() {
+async fn a_fault_sees_the_message_of_a_receipt_handle_and_may_affect_every_entry() {
     let (server, client) = standard().await;
     client.put("q", "a").await;
     let handle = client.take("q").await.remove(0)["ReceiptHandle"].take();

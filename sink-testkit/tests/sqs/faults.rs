@@ -30,7 +30,7 @@ fn sending(client: &Client) -> JoinHandle<Result<Reply, reqwest::Error>> {
 }
 
 #[tokio::test]
-async fn an_answer_is_replaced_once_before_or_after_storing() {
+async fn a_response_is_replaced_once_before_or_after_storing() {
     let (server, client) = standard().await;
     let throttled = || Fault::answer(Answer::error(ErrorCode::RequestThrottled));
     for (fault, is_stored) in [(throttled(), false), (throttled().after_storing(), true)] {
@@ -49,7 +49,7 @@ async fn an_answer_is_replaced_once_before_or_after_storing() {
 }
 
 #[tokio::test]
-async fn answers_need_not_be_the_services() {
+async fn a_scripted_response_need_not_have_the_format_of_sqs() {
     let (server, client) = standard().await;
     let elsewhere = HeaderValue::from_static("http://192.0.2.1/");
     let redirect = Answer::new(StatusCode::TEMPORARY_REDIRECT).with_header(LOCATION, elsewhere);
@@ -80,7 +80,7 @@ async fn answers_need_not_be_the_services() {
 }
 
 #[tokio::test]
-async fn a_connection_is_reset_or_closed_before_during_or_after_the_answer() {
+async fn a_connection_is_reset_or_closed_before_during_or_after_the_response() {
     let (server, client) = standard().await;
     for (fault, error, status, is_stored) in [
         (
@@ -120,7 +120,7 @@ fn io_kind(error: &reqwest::Error) -> Option<ErrorKind> {
 }
 
 #[tokio::test]
-async fn silence_lasts_until_the_client_goes_away() {
+async fn silence_lasts_until_the_client_disconnects() {
     let (server, client) = standard().await;
     server.fault(SEND, Fault::silence().after_storing());
     let asking = sending(&client);
@@ -147,7 +147,7 @@ async fn a_hold_stops_a_request_before_or_after_storing_until_it_is_released() {
 }
 
 #[tokio::test]
-async fn what_has_reached_the_service_is_done_though_its_client_went_away() {
+async fn a_received_request_is_executed_even_if_its_client_disconnects() {
     let (server, client) = standard().await;
     let hold = server.hold(SEND);
     let asking = sending(&client);
@@ -163,7 +163,7 @@ async fn what_has_reached_the_service_is_done_though_its_client_went_away() {
 }
 
 #[tokio::test]
-async fn the_json_of_a_good_answer_can_be_changed() {
+async fn the_json_of_a_successful_response_can_be_changed() {
     let (server, client) = standard().await;
     let none = "0".repeat(32);
     let no_id = Fault::results(|result| drop(result.remove("MessageId")));

@@ -18,7 +18,7 @@ async fn send(client: &Client, group: &str, id: &str, body: &str) {
 }
 
 #[tokio::test]
-async fn the_scope_of_an_id_is_the_queue_unless_the_queue_was_made_otherwise() {
+async fn the_deduplication_scope_defaults_to_the_queue_and_is_fixed_at_creation() {
     let (server, client) = fifo().await;
     let by_group = ("DeduplicationScope", "messageGroup");
     // A later change has no effect.
@@ -59,7 +59,7 @@ async fn the_later_of_two_duplicates_in_one_batch_is_listed_as_successful() {
 }
 
 #[tokio::test]
-async fn a_receive_takes_all_it_can_of_one_group_and_then_of_others() {
+async fn a_receive_exhausts_one_group_before_it_takes_from_others() {
     let (_server, client) = fifo().await;
     for body in ["x1", "y1", "x2", "y2", "x3"] {
         client.put_fifo("q.fifo", &body[..1], body).await;
@@ -100,7 +100,7 @@ async fn a_group_is_delivered_as_the_prefix_of_its_visible_messages() {
 }
 
 #[tokio::test]
-async fn a_handle_expires_with_its_visibility_timeout_and_lives_on_when_that_is_extended() {
+async fn a_handle_expires_with_its_visibility_timeout_unless_the_timeout_is_extended() {
     let (server, client) = fifo().await;
     client.put_fifo("q.fifo", "g", "a").await;
     let message = client.take("q.fifo").await.remove(0);
@@ -120,7 +120,7 @@ async fn a_handle_expires_with_its_visibility_timeout_and_lives_on_when_that_is_
 }
 
 #[tokio::test]
-async fn at_the_in_flight_limit_a_fifo_queue_delivers_nothing_and_says_nothing() {
+async fn at_the_in_flight_limit_a_fifo_queue_returns_no_messages_and_no_error() {
     let server = server().in_flight_limit(1).start().await.unwrap();
     let fifo = [("FifoQueue", "true")];
     server.create_queue("q.fifo", fifo).await.unwrap();
@@ -138,7 +138,7 @@ async fn attempt(client: &Client, id: &str) -> Reply {
 }
 
 #[tokio::test]
-async fn a_repeated_attempt_hides_its_messages_afresh_until_one_is_changed_or_deleted() {
+async fn a_repeated_attempt_hides_its_messages_again_until_one_is_changed_or_deleted() {
     let (server, client) = fifo().await;
     client.put_fifo("q.fifo", "x", "a").await;
     client.put_fifo("q.fifo", "y", "b").await;

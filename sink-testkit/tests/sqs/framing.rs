@@ -6,7 +6,7 @@ use sink_testkit::sqs::Operation;
 use crate::support::{Client, server, standard, stored};
 
 #[tokio::test]
-async fn good_answers_and_errors_have_a_content_type_a_request_id_and_a_date() {
+async fn every_response_has_a_content_type_a_request_id_and_a_date() {
     let (_server, client) = standard().await;
     for (queue, status) in [("q", 200), ("none", 400)] {
         let request = json!({ "MessageBody": "hello" });
@@ -19,7 +19,7 @@ async fn good_answers_and_errors_have_a_content_type_a_request_id_and_a_date() {
 }
 
 #[tokio::test]
-async fn an_error_has_its_type_with_a_namespace_a_message_and_the_older_code() {
+async fn an_error_has_a_namespaced_type_a_message_and_the_legacy_code() {
     let (_server, client) = standard().await;
     for (operation, request, type_name, older) in [
         (
@@ -50,7 +50,7 @@ async fn an_error_has_its_type_with_a_namespace_a_message_and_the_older_code() {
 }
 
 #[tokio::test]
-async fn void_operations_answer_200_with_zero_bytes() {
+async fn void_operations_return_200_with_an_empty_body() {
     let (_server, client) = standard().await;
     client.put("q", "a").await;
     let message = client.take("q").await.remove(0);
@@ -159,7 +159,7 @@ async fn a_request_of_more_than_16_mib_is_too_large() {
 }
 
 #[tokio::test]
-async fn nothing_that_comes_in_makes_the_server_panic() {
+async fn no_input_makes_the_server_panic() {
     let (_server, client) = standard().await;
     let strange = [
         json!({ "QueueUrl": "http:///", "MessageBody": "a" }),

@@ -48,7 +48,7 @@ async fn the_trace_header_is_the_only_system_attribute_and_is_a_string() {
 }
 
 #[tokio::test]
-async fn system_attributes_are_strings_and_may_be_asked_for_in_either_list() {
+async fn system_attributes_are_strings_and_may_be_requested_in_either_list() {
     let (server, client) = standard().await;
     let request = json!({ "MessageBody": "a", "MessageGroupId": "tenant" });
     client.on("q", "SendMessage", request).await.ok();
@@ -81,7 +81,7 @@ async fn system_attributes_are_strings_and_may_be_asked_for_in_either_list() {
 }
 
 #[tokio::test]
-async fn a_receive_takes_one_message_unless_told_otherwise_and_ten_at_most() {
+async fn a_receive_returns_one_message_by_default_and_at_most_ten() {
     let (_server, client) = standard().await;
     for n in 0..12 {
         client.put("q", &n.to_string()).await;
@@ -110,7 +110,7 @@ async fn a_receive_out_of_range_or_for_unknown_attributes_is_invalid() {
 }
 
 #[tokio::test]
-async fn a_messages_own_delay_beats_the_queues_whose_change_reaches_back_on_a_fifo_queue_alone() {
+async fn a_message_delay_overrides_the_queue_delay_and_only_a_fifo_delay_change_is_retroactive() {
     let (server, client) = standard().await;
     let slow = ("DelaySeconds", "60");
     server.create_queue("slow", [slow]).await.unwrap();
@@ -176,7 +176,7 @@ async fn visibility_can_be_changed_late_and_after_it_was_set_to_0() {
 }
 
 #[tokio::test]
-async fn a_handle_that_was_cut_or_is_of_another_queue_is_invalid_and_none_is_missing() {
+async fn a_truncated_or_foreign_handle_is_invalid_and_an_absent_one_is_a_missing_parameter() {
     let (server, client) = standard().await;
     server.create_queue("other", []).await.unwrap();
     client.put("q", "a").await;
@@ -239,7 +239,7 @@ async fn a_long_poll_wakes_when_a_message_becomes_visible_and_ends_with_its_queu
 }
 
 #[tokio::test]
-async fn a_long_poll_whose_client_went_away_takes_no_message() {
+async fn a_long_poll_whose_client_disconnected_takes_no_message() {
     let (server, client) = standard().await;
     // The queue's wait time applies if the request has none.
     let wait = client.set("q", "ReceiveMessageWaitTimeSeconds", "20").await;

@@ -83,7 +83,7 @@ async fn messages_are_counted_as_visible_in_flight_or_delayed() {
 }
 
 #[tokio::test]
-async fn attributes_are_set_all_or_none() {
+async fn attributes_are_set_atomically() {
     let (server, client) = standard().await;
     server.clock().advance(Duration::from_secs(100));
     client.set("q", "VisibilityTimeout", "60").await.ok();

@@ -54,7 +54,7 @@ async fn retention_in_the_target_counts_from_the_first_send_on_a_standard_queue(
 }
 
 #[tokio::test]
-async fn on_a_fifo_queue_a_move_unlocks_the_group_and_retention_starts_afresh() {
+async fn on_a_fifo_queue_a_move_unlocks_the_group_and_restarts_retention() {
     let (server, client) = fifo().await;
     let attributes = [("FifoQueue", "true"), ("MessageRetentionPeriod", "60")];
     server.create_queue("dead.fifo", attributes).await.unwrap();

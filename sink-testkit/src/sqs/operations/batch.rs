@@ -26,15 +26,15 @@ impl<T> Batch<T> {
     /// entry with its id.
     pub(super) fn check(self) -> Result<Vec<(String, T)>, ServiceError> {
         let entries = self.entries.unwrap_or_default();
-        let refused = |code, message: &str| Err(ServiceError::new(code, message));
+        let rejected = |code, message: &str| Err(ServiceError::new(code, message));
         if entries.is_empty() {
-            return refused(
+            return rejected(
                 ErrorCode::EmptyBatchRequest,
                 "a batch has at least one entry",
             );
         }
         if entries.len() > MAX_BATCH_ENTRIES {
-            return refused(
+            return rejected(
                 ErrorCode::TooManyEntriesInBatchRequest,
                 "a batch has at most 10 entries",
             );
@@ -43,13 +43,13 @@ impl<T> Batch<T> {
         for Entry { id, content } in entries {
             let id = id.unwrap_or_default();
             if !is_batch_entry_id(&id) {
-                return refused(
+                return rejected(
                     ErrorCode::InvalidBatchEntryId,
                     "the id of a batch entry is 1 to 80 letters, digits, hyphens and underscores",
                 );
             }
             if checked.iter().any(|(other, _)| *other == id) {
-                return refused(ErrorCode::BatchEntryIdsNotDistinct, "an id is repeated");
+                return rejected(ErrorCode::BatchEntryIdsNotDistinct, "an id is repeated");
             }
             checked.push((id, content));
         }
@@ -58,7 +58,7 @@ impl<T> Batch<T> {
 }
 
 /// Executes each entry, and lists its result as successful or failed.
-pub(super) fn answer_each<T>(
+pub(super) fn execute_entries<T>(
     entries: Vec<(String, T)>,
     mut work: impl FnMut(T) -> Result<Map<String, Value>, ServiceError>,
 ) -> Output {

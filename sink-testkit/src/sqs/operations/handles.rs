@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::batch::{Batch, answer_each};
+use super::batch::{Batch, execute_entries};
 use super::{Call, Output, Request};
 use crate::sqs::answer::{ServiceError, missing_parameter};
 use crate::sqs::limits::{VISIBILITY, in_range};
@@ -29,12 +29,16 @@ pub(super) fn delete_batch(state: &mut State, call: Call<'_>, request: Request) 
     batch(state, call, request, delete_message)
 }
 
-pub(super) fn hide(state: &mut State, call: Call<'_>, request: Request) -> Output {
-    one(state, call, request, change_visibility)
+pub(super) fn change_visibility(state: &mut State, call: Call<'_>, request: Request) -> Output {
+    one(state, call, request, change_message_visibility)
 }
 
-pub(super) fn hide_batch(state: &mut State, call: Call<'_>, request: Request) -> Output {
-    batch(state, call, request, change_visibility)
+pub(super) fn change_visibility_batch(
+    state: &mut State,
+    call: Call<'_>,
+    request: Request,
+) -> Output {
+    batch(state, call, request, change_message_visibility)
 }
 
 fn one(state: &mut State, call: Call<'_>, request: Request, work: Work) -> Output {
@@ -50,7 +54,7 @@ fn batch(state: &mut State, call: Call<'_>, request: Request, work: Work) -> Out
     for (_, handle) in &entries {
         handle.text()?;
     }
-    answer_each(entries, |handle| {
+    execute_entries(entries, |handle| {
         work(state, call, &queue, &handle)?;
         Ok(Map::new())
     })
@@ -74,7 +78,7 @@ fn delete_message(
     state.queue(queue, call.now)?.delete(handle, call.now)
 }
 
-fn change_visibility(
+fn change_message_visibility(
     state: &mut State,
     call: Call<'_>,
     queue: &str,

@@ -54,8 +54,10 @@ pub(crate) async fn run(
     let output = {
         let state = &mut *shared.state();
         match operation {
-            Operation::ChangeMessageVisibility => handles::hide(state, call, request),
-            Operation::ChangeMessageVisibilityBatch => handles::hide_batch(state, call, request),
+            Operation::ChangeMessageVisibility => handles::change_visibility(state, call, request),
+            Operation::ChangeMessageVisibilityBatch => {
+                handles::change_visibility_batch(state, call, request)
+            }
             Operation::CreateQueue => queues::create(state, call, request),
             Operation::DeleteMessage => handles::delete(state, call, request),
             Operation::DeleteMessageBatch => handles::delete_batch(state, call, request),

@@ -13,7 +13,7 @@ use crate::sqs::answer::{
     ErrorCode, ServiceError, invalid_parameter, missing_parameter, queue_does_not_exist,
 };
 use crate::sqs::clock::Timestamp;
-use crate::sqs::limits::{COOL_DOWN, FIFO_ENDING, in_range, is_queue_name};
+use crate::sqs::limits::{COOL_DOWN, FIFO_SUFFIX, in_range, is_queue_name};
 use crate::sqs::message::Visibility;
 use crate::sqs::queue_attributes::{QueueAttributes, bad_name, is_known};
 use crate::sqs::state::State;
@@ -83,7 +83,7 @@ pub(crate) fn create_queue(
     let is_fifo = attributes
         .get("FifoQueue")
         .is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    if is_fifo != name.ends_with(FIFO_ENDING) {
+    if is_fifo != name.ends_with(FIFO_SUFFIX) {
         return Err(invalid_parameter(
             "a FIFO queue has a name that ends in .fifo and the attribute FifoQueue, other queues have neither",
         ));

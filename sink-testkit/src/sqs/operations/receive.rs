@@ -107,9 +107,9 @@ impl Input {
         let system = self.message_system_attribute_names.iter().flatten();
         let mut system = system.filter(|name| !is_known(name));
         // The legacy `AttributeNames` also accepts the names of queue attributes, and ignores them.
-        let older = self.attribute_names.iter().flatten();
-        let mut older = older.filter(|name| !is_known(name) && !queue_attributes::is_known(name));
-        if let Some(name) = system.next().or_else(|| older.next()) {
+        let legacy = self.attribute_names.iter().flatten();
+        let mut legacy = legacy.filter(|name| !is_known(name) && !queue_attributes::is_known(name));
+        if let Some(name) = system.next().or_else(|| legacy.next()) {
             return Err(invalid_parameter(format!("unknown attribute {name}")));
         }
         if self.receive_request_attempt_id.is_some() && !is_fifo {

@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
-use super::batch::{Batch, answer_each};
+use super::batch::{Batch, execute_entries};
 use super::{Call, Output, Request};
 use crate::sqs::answer::{ErrorCode, ServiceError, invalid_parameter, missing_parameter};
 use crate::sqs::limits::{DELAY, check_id, in_range, is_message_char};
@@ -59,7 +59,7 @@ pub(super) fn send_batch(state: &mut State, call: Call<'_>, request: Request) ->
         }
         message.deduplication_id(queue)?;
     }
-    answer_each(entries, |message| message.send(state, call, &name))
+    execute_entries(entries, |message| message.send(state, call, &name))
 }
 
 impl Message {
