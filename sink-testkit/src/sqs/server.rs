@@ -1,4 +1,4 @@
-//! `SqsServer`: the server as a test uses it, and its settings.
+//! The public interface of the server, and its builder.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,15 +16,17 @@ use tokio::task::{JoinHandle, JoinSet};
 use super::answer::{ErrorCode, ServiceError};
 use super::clock::Clock;
 use super::connection;
-use super::fault::{Fault, FaultBook, Hold};
-use super::limits::{IN_FLIGHT, MAX_MESSAGE_BYTES};
+use super::fault::{Fault, FaultList, Hold};
+use super::limits::{MAX_IN_FLIGHT, MAX_MESSAGE_BYTES};
 use super::message::PeekedMessage;
+use super::mode::Mode;
 use super::operations::{self, Call};
-use super::queue_url::Site;
-use super::record::{Operation, RecordBook, RecordLimit, RecordedRequest};
+use super::queue_url::{Caller, Site};
+use super::record::{Operation, RecordLimit, RecordedRequest, RequestLog};
 use super::shared::{DateHeader, Shared, lock};
 use super::signature::Credentials;
 use super::state::State;
+use super::tags::Tags;
 
 /// An in-process SQS server on its own port.
 ///
@@ -64,13 +66,13 @@ impl SqsServer {
     /// Returns the URL of the queue with this name, whether or not it exists.
     #[must_use]
     pub fn queue_url(&self, name: &str) -> String {
-        self.shared.site.queue_url(name)
+        self.shared.site.queue_url(name, Caller::default())
     }
 
     /// Returns the ARN of the queue with this name, whether or not it exists.
     #[must_use]
     pub fn queue_arn(&self, name: &str) -> String {
-        self.shared.site.queue_arn(name)
+        self.shared.site.queue_arn(name, Caller::default())
     }
 
     /// Returns the server's clock.
@@ -95,7 +97,9 @@ impl SqsServer {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
         let now = self.shared.now();
-        operations::create_queue(&mut self.shared.state(), name, &attributes, now)
+        let tags = Tags::default();
+        operations::create_queue(&mut self.shared.state(), name, &attributes, tags, now)?;
+        Ok(self.queue_url(name))
     }
 
     /// Executes an operation directly, without HTTP, signature verification, faults or recording.
@@ -117,7 +121,7 @@ impl SqsServer {
         };
         let call = Call {
             now: self.shared.now(),
-            host: None,
+            caller: Caller::default(),
             trace_id: None,
             path_queue: None,
         };
@@ -134,9 +138,10 @@ impl SqsServer {
         let now = self.shared.now();
         let state = &mut *self.shared.state();
         let name = state.site.name_in_url(queue, None)?.to_owned();
-        let sender = state.site.account.clone();
         let messages = state.queue(&name, now)?.messages();
-        Ok(messages.map(|message| message.peek(now, &sender)).collect())
+        Ok(messages
+            .map(|message| message.peek(now, &self.shared.site))
+            .collect())
     }
 
     /// Expires the visibility timeout of every in-flight message in a queue. `queue` is the queue's
@@ -222,7 +227,7 @@ impl SqsServer {
     /// Waits until no connection is open.
     pub async fn all_connections_closed(&self) {
         let mut open = self.shared.open_connections.subscribe();
-        // The sender lives in what is borrowed here, so the wait cannot fail.
+        // `self` owns the sender, so the wait cannot fail.
         let _ = open.wait_for(|count| *count == 0).await;
     }
 
@@ -253,7 +258,7 @@ impl SqsServer {
     /// Stops listening, closes all connections, and waits until they are closed.
     pub async fn shutdown(mut self) {
         self.shared.stop.send_replace(true);
-        // The task ends by itself; that it was aborted or panicked changes nothing about its end.
+        // The task exits on the stop signal. An abort or a panic also means that it has ended.
         let _ = (&mut self.accepting).await;
     }
 }
@@ -279,13 +284,14 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) => {
-                    // Small answers would wait for an acknowledgement otherwise.
+                    // Without this, Nagle's algorithm would delay small responses.
                     let _ = stream.set_nodelay(true);
                     connections.spawn(connection::serve(Arc::clone(&shared), stream));
                 }
                 Err(error) => {
                     tracing::debug!(%error, "a connection could not be accepted");
-                    // Out of file handles, most likely: some time must pass before it gets better.
+                    // The process has probably run out of file descriptors, so an immediate retry
+                    // would fail.
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             },
@@ -306,6 +312,7 @@ pub struct SqsServerBuilder {
     region: String,
     account: String,
     verify_signatures: bool,
+    mode: Mode,
     clock: Option<Clock>,
     in_flight_limit: usize,
     batch_limit: usize,
@@ -320,8 +327,9 @@ impl SqsServerBuilder {
             region: "us-east-1".into(),
             account: "000000000000".into(),
             verify_signatures: true,
+            mode: Mode::Strict,
             clock: None,
-            in_flight_limit: IN_FLIGHT,
+            in_flight_limit: MAX_IN_FLIGHT,
             batch_limit: MAX_MESSAGE_BYTES,
             record_limit: RecordLimit::default(),
         }
@@ -364,6 +372,27 @@ impl SqsServerBuilder {
         self
     }
 
+    /// Sets whether the server adapts to its clients, as a local replacement for SQS should. The
+    /// default is `false`, so that a test notices a client with the wrong region or address.
+    ///
+    /// In development mode:
+    ///
+    /// - A request may be signed for any region, and an ARN may name any region. All regions share
+    ///   the same queues. The ARNs that the server generates have the region of the request.
+    /// - A queue URL may have any host. Returned URLs have the host of the request, so they work
+    ///   behind a forwarded port or a service name.
+    /// - A signature may have any date, because the server's clock can fall behind while the
+    ///   machine is suspended.
+    /// - An authentication error names the accepted access keys. It includes no secret other than
+    ///   the default, `test`.
+    pub const fn development_mode(mut self, enabled: bool) -> Self {
+        self.mode = match enabled {
+            true => Mode::Development,
+            false => Mode::Strict,
+        };
+        self
+    }
+
     /// Sets the server's clock. The default is a new clock that starts at the system time.
     pub fn clock(mut self, clock: Clock) -> Self {
         self.clock = Some(clock);
@@ -400,6 +429,7 @@ impl SqsServerBuilder {
             address: listener.local_addr()?,
             account: self.account,
             region: self.region,
+            mode: self.mode,
         };
         let state = State::new(site.clone(), self.in_flight_limit, self.batch_limit);
         let shared = Arc::new(Shared {
@@ -409,8 +439,8 @@ impl SqsServerBuilder {
             state: Mutex::new(state),
             changes: watch::Sender::new(()),
             credentials: Mutex::new(self.credentials),
-            faults: Mutex::new(FaultBook::default()),
-            records: Mutex::new(RecordBook::new(self.record_limit)),
+            faults: Mutex::new(FaultList::default()),
+            records: Mutex::new(RequestLog::new(self.record_limit)),
             date_header: Mutex::new(DateHeader::default()),
             connections: AtomicU64::new(0),
             open_connections: watch::Sender::new(0),

@@ -18,28 +18,31 @@ use super::answer::{Answer, ErrorCode, ServiceError};
 use super::fault::{Delivery, EntryFault, Fault};
 use super::limits::MAX_REQUEST_BYTES;
 use super::operations::{self, Call};
+use super::query_protocol;
+use super::queue_url::Caller;
 use super::record::{Operation, RecordedRequest};
 use super::shared::{Shared, lock};
-use super::signature;
+use super::signature::{self, Verifier};
 use super::state::random_id;
 
-/// How a connection ends in place of an answer. It travels as the error of the HTTP service.
+/// A way to end a connection instead of responding normally. It is returned as the HTTP service's
+/// error.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum Ending {
-    /// Closed in the middle of things.
+    /// The connection is reset.
     #[error("the connection is reset")]
     Reset,
-    /// Not at all.
+    /// The connection stays open, and no response is sent.
     #[error("no answer is given")]
     Silence,
-    /// These bytes, then closed in order.
+    /// These bytes are written, and then the connection is closed gracefully.
     #[error("the connection is closed")]
     Write(Bytes),
 }
 
 impl Ending {
-    /// An answer that promises a body of this length, and this body, without notice that the connection will
-    /// be closed.
+    /// Writes a response with this `Content-Length` and this body, and then closes the connection
+    /// without a `Connection: close` header.
     pub(crate) fn after(answer: &Answer, length: usize, body: &[u8]) -> Self {
         let mut head = format!(
             "HTTP/1.1 {}\r\n{CONTENT_LENGTH}: {length}\r\n",
@@ -50,15 +53,15 @@ impl Ending {
         headers.remove(CONTENT_LENGTH);
         for (name, value) in &headers {
             let value = String::from_utf8_lossy(value.as_bytes());
-            // Writing to a text cannot fail.
+            // Writing to a `String` cannot fail.
             let _ = write!(head, "{name}: {value}\r\n");
         }
         Self::Write([head.as_bytes(), b"\r\n", body].concat().into())
     }
 
-    pub(crate) async fn carry_out(self, mut stream: TcpStream) -> io::Result<()> {
+    pub(crate) async fn execute(self, mut stream: TcpStream) -> io::Result<()> {
         match self {
-            // Without time to linger, closing sends a reset.
+            // With a linger time of zero, closing the socket sends a reset.
             Self::Reset | Self::Silence => stream.set_zero_linger(),
             Self::Write(bytes) => {
                 stream.write_all(&bytes).await?;
@@ -68,7 +71,7 @@ impl Ending {
     }
 }
 
-/// Answers a request, or says how its connection ends instead.
+/// Returns the response to a request, or the way to end its connection instead.
 pub(crate) async fn respond(
     shared: &Arc<Shared>,
     connection: u64,
@@ -78,10 +81,11 @@ pub(crate) async fn respond(
     let body = read(body).await?;
     let exchange = Exchange::new(Arc::clone(shared), connection, head, body);
     let delivered = if exchange.operation() == Some(Operation::ReceiveMessage) {
-        // A receive whose client is gone must not take what another could have.
+        // A receive is cancelled with its connection, so that it takes no messages from other
+        // clients.
         exchange.run().await
     } else {
-        // What has reached the service is done, whether its client waits for the answer or not.
+        // Any other request is executed even if its client disconnects.
         let stopping = Arc::clone(shared);
         let task = tokio::spawn(async move {
             tokio::select! {
@@ -92,30 +96,31 @@ pub(crate) async fn respond(
         task.await.unwrap_or(Err(Ending::Reset))
     };
     match delivered {
-        // Not even the connection ends.
+        // The connection stays open too.
         Err(Ending::Silence) => std::future::pending().await,
         delivered => delivered,
     }
 }
 
-/// Reads a body whole. What is too much is read too, within reason, so that the client gets to see the answer.
+/// Reads a whole request body. An oversized body is drained, up to twice the limit, so that the
+/// client can read the error response.
 async fn read(mut body: Incoming) -> Result<Result<Bytes, ServiceError>, Ending> {
     let mut bytes = BytesMut::new();
-    let mut too_much = 0;
+    let mut excess_bytes = 0;
     while let Some(frame) = body.frame().await {
-        // The client went away in the middle of its request.
+        // The client disconnected in the middle of its request.
         let frame = frame.map_err(|_| Ending::Reset)?;
         let data = frame.into_data().unwrap_or_default();
         if bytes.len() + data.len() <= MAX_REQUEST_BYTES {
             bytes.extend_from_slice(&data);
         } else {
-            too_much += data.len();
+            excess_bytes += data.len();
         }
-        if too_much > MAX_REQUEST_BYTES {
+        if excess_bytes > MAX_REQUEST_BYTES {
             break;
         }
     }
-    if too_much == 0 {
+    if excess_bytes == 0 {
         return Ok(Ok(bytes.freeze()));
     }
     Ok(Err(ServiceError::new(
@@ -124,19 +129,19 @@ async fn read(mut body: Incoming) -> Result<Result<Bytes, ServiceError>, Ending>
     )))
 }
 
-/// A request that has come in whole, with the fault to play at it.
+/// A completely received request, and the fault to inject into it.
 struct Exchange {
     shared: Arc<Shared>,
     connection: u64,
     head: Parts,
     body: Result<Bytes, ServiceError>,
-    /// The operation, and the queue whose path the request was posted to, or the answer that needs neither.
-    asked: Result<(Operation, Option<String>), Box<Answer>>,
+    /// The operation and the queue in the path, or the response that rejects the request.
+    route: Result<(Operation, Option<String>), Box<Answer>>,
     fault: Fault,
     faulted: bool,
-    /// What becomes of each entry of a batch.
+    /// The fault for each entry of a batch.
     entry_faults: Vec<Option<EntryFault>>,
-    /// Its number in the record.
+    /// The request's number in the request log.
     number: usize,
 }
 
@@ -147,12 +152,12 @@ impl Exchange {
         head: Parts,
         body: Result<Bytes, ServiceError>,
     ) -> Self {
-        let asked = asked(&shared, &head);
-        let operation = asked.as_ref().ok().map(|(operation, _)| *operation);
+        let route = route(&shared, &head);
+        let operation = route.as_ref().ok().map(|(operation, _)| *operation);
         let bytes = body.clone().unwrap_or_default();
-        let played = operation.and_then(|operation| next_fault(&shared, operation, &bytes));
-        let faulted = played.is_some();
-        let (fault, entry_faults) = played.unwrap_or((Fault::normal(), Vec::new()));
+        let selected = operation.and_then(|operation| next_fault(&shared, operation, &bytes));
+        let faulted = selected.is_some();
+        let (fault, entry_faults) = selected.unwrap_or((Fault::normal(), Vec::new()));
         let number = lock(&shared.records).push(RecordedRequest {
             operation,
             line: format!("{} {}", head.method, head.uri),
@@ -169,7 +174,7 @@ impl Exchange {
             connection,
             head,
             body,
-            asked,
+            route,
             fault,
             faulted,
             entry_faults,
@@ -178,7 +183,7 @@ impl Exchange {
     }
 
     fn operation(&self) -> Option<Operation> {
-        self.asked.as_ref().ok().map(|(operation, _)| *operation)
+        self.route.as_ref().ok().map(|(operation, _)| *operation)
     }
 
     async fn run(self) -> Result<Response<Full<Bytes>>, Ending> {
@@ -186,8 +191,8 @@ impl Exchange {
             pause.pass().await;
         }
         let result = match self.fault.stores {
-            true => self.carry_out().await,
-            // Never shown: such a fault puts something else in its place.
+            true => self.execute().await,
+            // The client never sees this response, because the fault replaces or suppresses it.
             false => Err(Answer::new(StatusCode::NOT_FOUND)),
         };
         self.record(|request| request.carried_out = result.is_ok());
@@ -198,12 +203,12 @@ impl Exchange {
         if let Delivery::Replaced(replacement) = &self.fault.delivery {
             answer = replacement.clone();
         }
-        self.complete(&mut answer);
+        self.add_standard_headers(&mut answer);
         let (length, half) = (answer.body.len(), answer.body.len() / 2);
         let delivered = match self.fault.delivery {
             Delivery::Reset => Err(Ending::Reset),
             Delivery::Silence => Err(Ending::Silence),
-            // An answer without a body promises one.
+            // The declared length has a minimum, so that an empty body is also truncated.
             Delivery::Cut => Err(Ending::after(&answer, length.max(64), &answer.body[..half])),
             Delivery::CloseAfter => Err(Ending::after(&answer, length, &answer.body)),
             Delivery::Normal | Delivery::Replaced(_) => {
@@ -232,9 +237,9 @@ impl Exchange {
         }
     }
 
-    /// Returns the answer, as an error when the operation was not carried out.
-    async fn carry_out(&self) -> Result<Answer, Answer> {
-        let (operation, path_queue) = self.asked.as_ref().map_err(|answer| (**answer).clone())?;
+    /// Executes the operation. Returns the response as `Err` if the operation was not executed.
+    async fn execute(&self) -> Result<Answer, Answer> {
+        let (operation, path_queue) = self.route.as_ref().map_err(|answer| (**answer).clone())?;
         let output = self.call(*operation, path_queue.as_deref()).await;
         output
             .map(|output| Answer::from(&output))
@@ -248,15 +253,23 @@ impl Exchange {
     ) -> Result<Value, ServiceError> {
         let shared = &self.shared;
         let body = self.body.as_ref().map_err(ServiceError::clone)?;
+        let caller = Caller {
+            host: text(&self.head.headers, "host"),
+            region: signature::region(&self.head),
+        };
         if shared.verify_signatures {
-            let known = lock(&shared.credentials);
-            signature::verify(&self.head, body, &known, &shared.site.region, shared.now())?;
+            let verifier = Verifier {
+                known: &lock(&shared.credentials),
+                region: shared.site.region_for(caller),
+                mode: shared.site.mode,
+            };
+            verifier.verify(&self.head, body, shared.now())?;
         }
         let mut request = operations::parse_body(body)?;
-        let entry_faults = self.withhold(&mut request);
+        let entry_faults = self.remove_faulted_entries(&mut request);
         let call = Call {
             now: shared.now(),
-            host: text(&self.head.headers, "host"),
+            caller,
             trace_id: text(&self.head.headers, "x-amzn-trace-id"),
             path_queue,
         };
@@ -277,10 +290,13 @@ impl Exchange {
         Ok(output)
     }
 
-    /// Takes the entries out of a batch that a fault keeps from being carried out, and returns the faults of
-    /// all entries by their ids.
-    fn withhold(&self, request: &mut Map<String, Value>) -> Vec<(String, EntryFault)> {
-        let mut met = Vec::new();
+    /// Removes the batch entries that a fault prevents from being executed. Returns every entry
+    /// fault with the id of its entry.
+    fn remove_faulted_entries(
+        &self,
+        request: &mut Map<String, Value>,
+    ) -> Vec<(String, EntryFault)> {
+        let mut faults_by_id = Vec::new();
         let mut faults = self.entry_faults.iter();
         if let Some(Value::Array(entries)) = request.get_mut("Entries") {
             entries.retain(|entry| {
@@ -288,15 +304,15 @@ impl Exchange {
                     return true;
                 };
                 let id = entry["Id"].as_str().unwrap_or_default();
-                met.push((id.to_owned(), fault.clone()));
+                faults_by_id.push((id.to_owned(), fault.clone()));
                 fault.stores()
             });
         }
-        met
+        faults_by_id
     }
 
-    /// Adds the headers that every answer has, where a test did not set its own.
-    fn complete(&self, answer: &mut Answer) {
+    /// Adds the standard response headers, unless the test has set them.
+    fn add_standard_headers(&self, answer: &mut Answer) {
         let id = answer.has_request_id.then(random_id);
         for (name, value) in [
             (DATE, self.shared.date()),
@@ -309,7 +325,7 @@ impl Exchange {
     }
 }
 
-/// The next fault for a request, and what becomes of each entry of its batch.
+/// Returns the next fault for a request, and the fault for each entry of its batch.
 fn next_fault(
     shared: &Shared,
     operation: Operation,
@@ -324,7 +340,7 @@ fn next_fault(
     let entries = request["Entries"].as_array().into_iter().flatten();
     let bodies: Vec<String> = entries
         .map(|entry| match entry["ReceiptHandle"].as_str() {
-            Some(handle) => shared.state().message_of(queue, handle),
+            Some(handle) => shared.state().message_body(queue, handle),
             None => entry["MessageBody"].as_str().map(str::to_owned),
         })
         .map(Option::unwrap_or_default)
@@ -334,8 +350,13 @@ fn next_fault(
     Some((fault, entry_faults))
 }
 
-/// Reads what a request is for: the operation, and the queue whose path it was posted to, when not to `/`.
-fn asked(shared: &Shared, head: &Parts) -> Result<(Operation, Option<String>), Box<Answer>> {
+/// Returns a request's operation and, unless it was posted to `/`, the queue that its path names.
+fn route(shared: &Shared, head: &Parts) -> Result<(Operation, Option<String>), Box<Answer>> {
+    let content_type = text(&head.headers, CONTENT_TYPE.as_str()).unwrap_or_default();
+    let media_type = content_type.split(';').next().unwrap_or_default().trim();
+    if query_protocol::is_used_by(head, media_type) {
+        return Err(query_protocol::rejection().into());
+    }
     let path = head.uri.path();
     let own_path = path.strip_prefix(&format!("/{}/", shared.site.account));
     let path_queue = own_path.filter(|name| shared.state().queues.contains_key(*name));
@@ -345,9 +366,6 @@ fn asked(shared: &Shared, head: &Parts) -> Result<(Operation, Option<String>), B
         answer.has_request_id = true;
         return Err(answer.into());
     }
-    // Other content types belong to other protocols of the service.
-    let content_type = text(&head.headers, CONTENT_TYPE.as_str()).unwrap_or_default();
-    let media_type = content_type.split(';').next().unwrap_or_default().trim();
     text(&head.headers, "x-amz-target")
         .and_then(Operation::from_target)
         .filter(|_| media_type.eq_ignore_ascii_case("application/x-amz-json-1.0"))

@@ -6,7 +6,7 @@ use sink_testkit::sqs::Operation;
 use crate::support::{Client, server, standard, stored};
 
 #[tokio::test]
-async fn good_answers_and_errors_have_a_content_type_a_request_id_and_a_date() {
+async fn every_response_has_a_content_type_a_request_id_and_a_date() {
     let (_server, client) = standard().await;
     for (queue, status) in [("q", 200), ("none", 400)] {
         let request = json!({ "MessageBody": "hello" });
@@ -19,7 +19,7 @@ async fn good_answers_and_errors_have_a_content_type_a_request_id_and_a_date() {
 }
 
 #[tokio::test]
-async fn an_error_has_its_type_with_a_namespace_a_message_and_the_older_code() {
+async fn an_error_has_a_namespaced_type_a_message_and_the_legacy_code() {
     let (_server, client) = standard().await;
     for (operation, request, type_name, older) in [
         (
@@ -50,7 +50,7 @@ async fn an_error_has_its_type_with_a_namespace_a_message_and_the_older_code() {
 }
 
 #[tokio::test]
-async fn void_operations_answer_200_with_zero_bytes() {
+async fn void_operations_return_200_with_an_empty_body() {
     let (_server, client) = standard().await;
     client.put("q", "a").await;
     let message = client.take("q").await.remove(0);
@@ -118,6 +118,40 @@ async fn a_request_may_be_posted_to_the_root_or_to_the_queues_own_path_and_nowhe
 }
 
 #[tokio::test]
+async fn a_query_protocol_request_is_rejected_in_xml_with_the_cause() {
+    const FORM: &str = "Version=2012-11-05&Action=SendMessage&MessageBody=a";
+    let (server, _) = standard().await;
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let post = |url: String| {
+        let content_type = "application/x-www-form-urlencoded; charset=utf-8";
+        let request = http.post(url).header("content-type", content_type);
+        request.body(FORM)
+    };
+    for request in [
+        post(server.endpoint()),
+        post(server.queue_url("q")),
+        post(server.queue_url("none")),
+        http.get(format!("{}?{FORM}", server.queue_url("q"))),
+    ] {
+        let response = request.send().await.unwrap();
+        assert_eq!(response.status(), 400);
+        assert_eq!(response.headers()["content-type"], "text/xml");
+        let id = response.headers()["x-amzn-requestid"].clone();
+        let expected = format!(
+            "<?xml version=\"1.0\"?>\
+             <ErrorResponse xmlns=\"http://queue.amazonaws.com/doc/2012-11-05/\">\
+             <Error><Type>Sender</Type><Code>InvalidAction</Code>\
+             <Message>this server supports only the JSON protocol of SQS, not the Query protocol; \
+             use an AWS SDK or CLI version that sends JSON</Message><Detail/></Error>\
+             <RequestId>{}</RequestId></ErrorResponse>",
+            id.to_str().unwrap()
+        );
+        assert_eq!(response.text().await.unwrap(), expected);
+    }
+    assert_eq!(stored(&server, "q"), [] as [&str; 0]);
+}
+
+#[tokio::test]
 async fn a_request_of_more_than_16_mib_is_too_large() {
     let (_server, client) = standard().await;
     let body = json!({ "QueueUrl": "q", "MessageBody": "a".repeat(16 * 1_048_576) });
@@ -125,7 +159,7 @@ async fn a_request_of_more_than_16_mib_is_too_large() {
 }
 
 #[tokio::test]
-async fn nothing_that_comes_in_makes_the_server_panic() {
+async fn no_input_makes_the_server_panic() {
     let (_server, client) = standard().await;
     let strange = [
         json!({ "QueueUrl": "http:///", "MessageBody": "a" }),

@@ -11,6 +11,7 @@ use crate::sqs::limits::{RECEIVE_COUNT, VISIBILITY, WAIT, check_id, in_range};
 use crate::sqs::message::StoredMessage;
 use crate::sqs::message_attributes;
 use crate::sqs::queue_attributes;
+use crate::sqs::queue_url::{Caller, Site};
 use crate::sqs::shared::Shared;
 
 #[derive(Deserialize)]
@@ -25,7 +26,7 @@ struct Input {
     receive_request_attempt_id: Option<String>,
 }
 
-/// Names that a receive may ask for.
+/// The system attribute names that a receive may request.
 const SYSTEM_ATTRIBUTES: [&str; 10] = [
     "All",
     "SenderId",
@@ -57,7 +58,7 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
     loop {
         changes.mark_unchanged();
         let now = shared.now();
-        let (received, next_visible, sender) = {
+        let (received, next_visible) = {
             let state = &mut *shared.state();
             let default = state
                 .queue(&name, now)?
@@ -71,10 +72,10 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
                 now,
             );
             let next_visible = state.queue(&name, now)?.next_visible(now);
-            (received, next_visible, state.site.account.clone())
+            (received, next_visible)
         };
         let messages = match received {
-            // Only a short poll of a standard queue is told so ("ReceiveMessage").
+            // Only a short poll of a standard queue reports this error ("ReceiveMessage").
             Err(error) if error.code() == ErrorCode::OverLimit && (is_fifo || !wait.is_zero()) => {
                 Vec::new()
             }
@@ -84,7 +85,9 @@ pub(super) async fn receive(shared: &Shared, call: Call<'_>, request: Request) -
             shared.changes.send_replace(());
             let messages = messages.into_iter();
             let messages: Value = messages
-                .map(|(handle, message)| input.to_json(&handle, &message, &sender))
+                .map(|(handle, message)| {
+                    input.to_json(&handle, &message, &shared.site, call.caller)
+                })
                 .collect();
             return Ok(json!({ "Messages": messages }));
         }
@@ -103,10 +106,10 @@ impl Input {
         let is_known = |name: &&String| SYSTEM_ATTRIBUTES.contains(&name.as_str());
         let system = self.message_system_attribute_names.iter().flatten();
         let mut system = system.filter(|name| !is_known(name));
-        // The older list shares its names with those of queue attributes, which mean nothing here.
-        let older = self.attribute_names.iter().flatten();
-        let mut older = older.filter(|name| !is_known(name) && !queue_attributes::is_known(name));
-        if let Some(name) = system.next().or_else(|| older.next()) {
+        // The legacy `AttributeNames` also accepts the names of queue attributes, and ignores them.
+        let legacy = self.attribute_names.iter().flatten();
+        let mut legacy = legacy.filter(|name| !is_known(name) && !queue_attributes::is_known(name));
+        if let Some(name) = system.next().or_else(|| legacy.next()) {
             return Err(invalid_parameter(format!("unknown attribute {name}")));
         }
         if self.receive_request_attempt_id.is_some() && !is_fifo {
@@ -118,7 +121,13 @@ impl Input {
         check_id("ReceiveRequestAttemptId", attempt)
     }
 
-    fn to_json(&self, handle: &str, message: &StoredMessage, sender: &str) -> Value {
+    fn to_json(
+        &self,
+        handle: &str,
+        message: &StoredMessage,
+        site: &Site,
+        caller: Caller<'_>,
+    ) -> Value {
         let mut json = json!({
             "MessageId": message.id,
             "ReceiptHandle": handle,
@@ -127,7 +136,7 @@ impl Input {
         });
         let wanted = self.message_system_attribute_names.iter();
         let wanted: Vec<&String> = wanted.chain(&self.attribute_names).flatten().collect();
-        let mut system = message.system_attributes(sender);
+        let mut system = message.system_attributes(site, caller);
         system.retain(|name, _| {
             wanted
                 .iter()
@@ -137,7 +146,7 @@ impl Input {
             json["Attributes"] = json!(system);
         }
         let wanted = self.message_attribute_names.as_deref().unwrap_or_default();
-        // The digest is of what is shown, not of what is stored.
+        // The digest covers only the returned attributes, not all stored ones.
         let shown = message_attributes::select(&message.attributes, wanted);
         if let Some(md5) = message_attributes::md5(&shown) {
             json["MessageAttributes"] = message_attributes::to_json(&shown);
