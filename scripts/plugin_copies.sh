@@ -37,6 +37,8 @@ cd "$work"
 # shellcheck disable=SC2016 # Perl expands the variable.
 find dispatch-api/src -name '*.rs' -exec perl -0pi -e '
     s/#\[doc\(hidden\)\]\s*((?:#\[[^\]]*\]\s*)*)pub (?=use |(?:const |async )?fn |mod (?!__private))/$1pub(crate) /g' {} +
+# The former names at the crate root are all hidden, and some are aliases of other hidden items.
+sed -i 's/^pub use /pub(crate) use /' dispatch-api/src/compat.rs
 # A trait method cannot be private.
 ! grep -rnw admission "${plugins[@]/%//src}" || fail "Sink::admission is hidden"
 cargo check --workspace --lib 2>check.log ||

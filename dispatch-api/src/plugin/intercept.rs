@@ -17,12 +17,19 @@ use crate::sink::diagnosis::Diagnosis;
 use crate::sink::{ConcurrencyLimit, Description, Guarantees, Receipt, Sink};
 
 /// The behavior that an [`InterceptedSink`] adds to its inner sink.
+///
+/// An interceptor delivers only to `inner`. Routes do not know of any other sink that it holds, and
+/// may drain that sink while it is in use. To combine sinks, see
+/// [`BuiltSink::new`](super::BuiltSink::new).
 #[async_trait]
 pub trait Interceptor: Send + Sync + 'static {
     /// Handles one delivery, usually by passing it to `inner`.
     ///
     /// A sink orders deliveries by their first poll. To preserve its order, await nothing before
     /// `inner.deliver`.
+    ///
+    /// An envelope's id also identifies its body in the claim check and in deduplication, so an
+    /// envelope with another body needs a new id.
     ///
     /// # Errors
     ///
@@ -34,7 +41,14 @@ pub trait Interceptor: Send + Sync + 'static {
         ctx: &DeliveryContext,
     ) -> Result<Receipt, SinkError>;
 
-    /// Drains `inner`. Override this method if a delivery can wait in the interceptor.
+    /// Flushes `inner`. If deliveries can wait in the interceptor, also release them here: a swap
+    /// or a shutdown calls this method repeatedly until they have finished.
+    fn flush(&self, inner: &dyn Sink) {
+        inner.flush();
+    }
+
+    /// Drains `inner`. Routes do not call this method if `inner` is still routed elsewhere, so free
+    /// the interceptor's own resources in `Drop`.
     async fn drain(&self, inner: &dyn Sink, deadline: Instant) -> DrainReport {
         inner.drain(deadline).await
     }
@@ -140,7 +154,7 @@ impl<I: Interceptor> Sink for InterceptedSink<I> {
     }
 
     fn flush(&self) {
-        self.inner.flush();
+        self.interceptor.flush(&*self.inner);
     }
 
     fn drain<'s: 'f, 'f>(&'s self, deadline: Instant) -> BoxFuture<'f, DrainReport> {

@@ -106,7 +106,9 @@ impl SinkCore {
         guarantees
     }
 
-    /// Returns the count of deliveries in flight, which implements [`Sink::drain`].
+    /// Returns the count of deliveries in flight, which implements [`Sink::drain`]. A sink with a
+    /// [`Batcher`](crate::batch::Batcher) must send its partial batches meanwhile:
+    /// `in_flight().drain_hurrying(deadline, || batcher.flush())`.
     #[must_use]
     pub fn in_flight(&self) -> &InFlight {
         &self.in_flight

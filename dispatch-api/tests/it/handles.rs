@@ -215,6 +215,35 @@ async fn an_intercepted_sink_of_any_type_stays_open_while_it_is_routed() {
     assert_ne!(receipts["main"].provider_id.as_deref(), Some("tagged"));
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_drain_releases_the_deliveries_that_wait_in_an_interceptor() {
+    struct Buffering(tokio::sync::Notify);
+
+    #[async_trait::async_trait]
+    impl Interceptor for Buffering {
+        async fn deliver(
+            &self,
+            inner: &dyn Sink,
+            hook: &Envelope,
+            ctx: &DeliveryContext,
+        ) -> Result<Receipt, SinkError> {
+            self.0.notified().await;
+            inner.deliver(hook, ctx).await
+        }
+
+        fn flush(&self, _: &dyn Sink) {
+            self.0.notify_waiters();
+        }
+    }
+
+    let sink = InterceptedSink::new(by_hand().sink, Buffering(tokio::sync::Notify::new()));
+    let (routes, hook) = (routes_to(&BuiltSink::new(Arc::new(sink))), hook(1, "acme"));
+    let deadline = Instant::now() + SECOND;
+    let (delivered, _) = tokio::join!(biased; routes.deliver(&hook), routes.drain(deadline));
+    delivered.unwrap();
+    assert!(Instant::now() < deadline);
+}
+
 fn from_table(table: Value) -> Result<NamedSink, BuildError> {
     NamedSink::from_table("main", &table, &registry(), &HostServices::new())
 }

@@ -371,7 +371,8 @@ fn route(shared: &Shared, head: &Parts) -> Result<(Operation, Option<String>), B
         .filter(|_| media_type.eq_ignore_ascii_case("application/x-amz-json-1.0"))
         .map(|operation| (operation, path_queue.map(str::to_owned)))
         .ok_or_else(|| {
-            let problem = "the request names no operation of this protocol";
+            let problem = "x-amz-target names no operation that this test server implements, or \
+                           the content type is not application/x-amz-json-1.0";
             let error = ServiceError::new(ErrorCode::UnknownOperation, problem);
             Box::new(Answer::from(&error))
         })
