@@ -12,25 +12,26 @@ trap 'rm -rf "$work"' EXIT
 export CARGO_BUILD_BUILD_DIR CARGO_TARGET_DIR=$work/target
 
 cargo package --workspace --exclude small-host --no-verify --exclude-lockfile --allow-dirty --quiet
+# Cargo identifies artifacts by a package's relative path, so the copies must not have the originals'.
 for name in dispatch-api sink-testkit "${plugins[@]}"; do
-    mkdir "$work/$name"
+    mkdir -p "$work/copies/$name"
     # With the package's old file times, Cargo would take an earlier run's artifacts.
-    tar --extract --touch --strip-components 1 --file "$work/target/package/$name"-*.crate -C "$work/$name"
+    tar --extract --touch --strip-components 1 --file "$work/target/package/$name"-*.crate -C "$work/copies/$name"
 done
 cp Cargo.lock "$work"
 cat >"$work/Cargo.toml" <<MANIFEST
 [workspace]
 resolver = "3"
-members = [$(printf '"%s", ' "${plugins[@]}")]
-exclude = ["dispatch-api", "sink-testkit"]
+members = [$(printf '"copies/%s", ' "${plugins[@]}")]
+exclude = ["copies/dispatch-api", "copies/sink-testkit"]
 
 [patch.crates-io]
-dispatch-api.path = "dispatch-api"
-sink-testkit.path = "sink-testkit"
+dispatch-api.path = "copies/dispatch-api"
+sink-testkit.path = "copies/sink-testkit"
 
 $(dev_profile)
 MANIFEST
-cd "$work"
+cd "$work/copies"
 
 # The registration macros expand to `__private` and the `LINKED_*` lists, so those stay public.
 # imports.sh rejects `__private` in a plugin's own code.
