@@ -14,7 +14,11 @@ from typing import Any
 
 import boto3
 
-LOGIN = {"AWS_REGION": "us-east-1", "AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
+LOGIN = {
+    "AWS_REGION": "us-east-1",
+    "AWS_ACCESS_KEY_ID": "test",
+    "AWS_SECRET_ACCESS_KEY": "test",
+}
 DELAY_SECONDS = 3
 TIMEOUT_SECONDS = 60
 
@@ -31,29 +35,56 @@ def check_send(sqs: Any, program: Path) -> None:
     deadline = time.monotonic() + TIMEOUT_SECONDS
     while len(seen) < 21 and time.monotonic() < deadline:
         response = sqs.receive_message(
-            QueueUrl=url, MaxNumberOfMessages=10, WaitTimeSeconds=1, VisibilityTimeout=600,
-            MessageAttributeNames=["All"], AttributeNames=["All"],
+            QueueUrl=url,
+            MaxNumberOfMessages=10,
+            WaitTimeSeconds=1,
+            VisibilityTimeout=600,
+            MessageAttributeNames=["All"],
+            AttributeNames=["All"],
         )
         for message in response.get("Messages", []):
             kind = message["MessageAttributes"]["kind"]["StringValue"]
             seen.append((kind, json.loads(message["Body"])["id"]))
             hidden = time.time() - int(message["Attributes"]["SentTimestamp"]) / 1000
             if kind == "reminder":
-                expect(f"a delay of {hidden:.1f} s is long enough", True, hidden >= DELAY_SECONDS - 0.1)
-    expect("the messages", [*(("order", number) for number in range(1, 21)), ("reminder", 1)], sorted(seen))
+                expect(
+                    f"a delay of {hidden:.1f} s is long enough",
+                    True,
+                    hidden >= DELAY_SECONDS - 0.1,
+                )
+    expect(
+        "the messages",
+        [*(("order", number) for number in range(1, 21)), ("reminder", 1)],
+        sorted(seen),
+    )
 
 
 def check_consume(sqs: Any, program: Path) -> None:
     url = sqs.create_queue(QueueName="example-consumed")["QueueUrl"]
     attributes = {"kind": {"DataType": "String", "StringValue": "refund"}}
-    sqs.send_message(QueueUrl=url, MessageBody='{"id": 7}', MessageAttributes=attributes)
-    with subprocess.Popen(["timeout", str(TIMEOUT_SECONDS), program, url], stdout=subprocess.PIPE, text=True) as running:
+    sqs.send_message(
+        QueueUrl=url, MessageBody='{"id": 7}', MessageAttributes=attributes
+    )
+    with subprocess.Popen(
+        ["timeout", str(TIMEOUT_SECONDS), program, url],
+        stdout=subprocess.PIPE,
+        text=True,
+    ) as running:
         first = running.stdout.readline() if running.stdout else ""
         running.send_signal(signal.SIGINT)
-        expect("the output", "refund 7\nhandled 1 messages\n", first + running.communicate()[0])
+        expect(
+            "the output",
+            "refund 7\nhandled 1 messages\n",
+            first + running.communicate()[0],
+        )
     expect("the exit status", 0, running.returncode)
-    counts = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])["Attributes"]
-    for name in ["ApproximateNumberOfMessages", "ApproximateNumberOfMessagesNotVisible"]:
+    counts = sqs.get_queue_attributes(QueueUrl=url, AttributeNames=["All"])[
+        "Attributes"
+    ]
+    for name in [
+        "ApproximateNumberOfMessages",
+        "ApproximateNumberOfMessagesNotVisible",
+    ]:
         expect(name, "0", counts[name])
 
 
@@ -63,7 +94,9 @@ def main() -> None:
     sqs = boto3.client("sqs", endpoint_url=endpoint, region_name=LOGIN["AWS_REGION"])
     check_send(sqs, examples / "send")
     check_consume(sqs, examples / "consume")
-    print("boto3 read the attributes and observed the delay, and the consumer read its message")
+    print(
+        "boto3 read the attributes and observed the delay, and the consumer read its message"
+    )
 
 
 if __name__ == "__main__":
