@@ -3,6 +3,9 @@
 //!
 //! Without `TEST_SIZE=full` or a filter, one mutant in eight runs and the others are ignored.
 //! The cases of transport faults need sockets, so their mutants are those of [`pool`].
+//!
+//! `LAZY_POOL=1` instead runs the suite, with its summary, against the correct pool that notices a
+//! closed connection only on use.
 
 mod pool;
 #[path = "shared/size.rs"]
@@ -13,10 +16,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
-use sink_testkit::conformance::{Adapter, Case, Checked, FailureKind, Profile, cases_of, run_case};
+use sink_testkit::conformance::{
+    Adapter, Capability, Case, Checked, FailureKind, Profile, cases_of, run_case,
+};
 use sink_testkit::reference::{Mutant, ReferenceAdapter, mutants};
 
-use self::pool::{MUTANTS, PoolAdapter};
+use self::pool::{Detection, MUTANTS, PoolAdapter};
 use self::test_size::sized;
 
 /// One seed for all, so that a failure can be had again.
@@ -26,6 +31,10 @@ const SEED: u64 = 1;
 type Rule = (&'static str, bool);
 
 fn main() -> ExitCode {
+    if std::env::var_os("LAZY_POOL").is_some() {
+        let (detection, bug) = (Detection::OnUse, None);
+        return sink_testkit::conformance::main(PoolAdapter { detection, bug }, 0);
+    }
     let mut arguments = Arguments::from_args();
     // The cases of the pool wait more than they work.
     arguments.test_threads.get_or_insert(12);
@@ -72,29 +81,45 @@ fn main() -> ExitCode {
 
 /// Runs the suite against the correct pool, and the cases of transport faults against its mutants.
 fn pool_trials(runs_all: bool) -> Vec<Trial> {
-    let run = |bug, case: &Case| {
-        let adapter: Arc<dyn Adapter> = Arc::new(PoolAdapter(bug));
+    let run = |detection, bug, case: &Case| {
+        let adapter: Arc<dyn Adapter> = Arc::new(PoolAdapter { detection, bug });
         run_case(&adapter, &adapter.profiles()[0], case, SEED)
     };
-    let cases = cases_of(&PoolAdapter(None).profiles()[0]);
+    let (detection, bug) = (Detection::OnCheckout, None);
+    let cases = cases_of(&PoolAdapter { detection, bug }.profiles()[0]);
     let mut trials = Vec::new();
     for case in cases {
         let name = format!("{}: a correct pool passes", case.id);
         trials.push(Trial::ignorable_test(name, move || {
-            match run(None, &case) {
+            match run(detection, bug, &case) {
                 Err(failure) if failure.kind() == FailureKind::NotApplicable => Ok(
                     Completion::ignored_with("not applicable: the pool has a minimal fixture"),
                 ),
                 result => Ok(result.map(|()| Completion::Completed)?),
             }
         }));
-        for mutant in MUTANTS.iter().filter(|it| it.case == case.id) {
-            let name = format!("{}: a pool with {:?}", case.id, mutant.bug);
+        if case.capabilities.contains(&Capability::Proxy) {
+            let name = format!("{}: a correct lazy pool passes", case.id);
             trials.push(Trial::ignorable_test(name, move || {
                 if !runs_all {
                     return Ok(Completion::ignored_with("needs TEST_SIZE=full"));
                 }
-                is_noticed(case.id, mutant.says, run(Some(mutant.bug), &case))?;
+                run(Detection::OnUse, bug, &case)?;
+                Ok(Completion::Completed)
+            }));
+        }
+        for mutant in MUTANTS.iter().filter(|it| it.case == case.id) {
+            let pool = match mutant.detection {
+                Detection::OnCheckout => "pool",
+                Detection::OnUse => "lazy pool",
+            };
+            let name = format!("{}: a {pool} with {:?}", case.id, mutant.bug);
+            trials.push(Trial::ignorable_test(name, move || {
+                if !runs_all {
+                    return Ok(Completion::ignored_with("needs TEST_SIZE=full"));
+                }
+                let result = run(mutant.detection, Some(mutant.bug), &case);
+                is_noticed(case.id, mutant.says, result)?;
                 Ok(Completion::Completed)
             }));
         }

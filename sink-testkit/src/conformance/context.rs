@@ -17,7 +17,7 @@ use super::fault::{FaultScript, Rule};
 use super::fixture::{Fixture, FixtureError};
 use super::history::History;
 use super::profile::{Capability, ErrorRow, Profile};
-use super::progress::{Progress, Rounds};
+use super::progress::{Progress, Reach, Rounds};
 use super::stored::{Destination, StoredMessage};
 use crate::sqs::Hold;
 
@@ -28,6 +28,7 @@ const RECEIVED_AT: i64 = 1_767_225_600_123;
 pub(super) struct Context<'f> {
     pub(super) fixture: &'f dyn Fixture,
     pub(super) profile: &'f Profile,
+    /// The services of the case's sinks, which share one pool as in a host.
     pub(super) shared_services: OnceCell<HostServices>,
     random: RefCell<fastrand::Rng>,
     pub(super) history: RefCell<History>,
@@ -79,6 +80,16 @@ impl<'f> Context<'f> {
     pub(super) fn count_rounds(&self, run: usize, planned: usize) {
         let skipped = planned - run;
         self.progress.count_rounds(Rounds { planned, skipped });
+    }
+
+    /// Counts a transport fault, for the summary.
+    pub(super) fn count_fault(&self, reach: Reach) {
+        self.progress.count_fault(reach);
+    }
+
+    /// Records a check that did not run, so that the summary does not count the rule as proved.
+    pub(super) fn unchecked(&self, check: impl Into<String>) {
+        self.progress.unchecked(check.into());
     }
 
     // Destinations.

@@ -3,6 +3,9 @@
 use std::error::Error;
 use std::fmt;
 
+use dispatch_api::SinkError;
+use dispatch_api::plugin::ErrorChain;
+
 /// The result of a case, or of one of its steps.
 pub type Checked<T = ()> = Result<T, Failure>;
 
@@ -94,6 +97,11 @@ impl Failure {
     pub(super) fn with_note(mut self, note: &str) -> Self {
         self.observed = format!("{}\n{note}", self.observed);
         self
+    }
+
+    /// Adds the error that the sink returned.
+    pub(super) fn with_error(self, error: &SinkError) -> Self {
+        self.with_note(&format!("the sink's error: {}", ErrorChain(error)))
     }
 
     /// Returns the origin of the failure.

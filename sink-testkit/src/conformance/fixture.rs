@@ -60,7 +60,7 @@ pub struct Divergence {
 ///
 /// A fixture for a sink must also implement [`Fixture::options`]. One for a source must also
 /// implement [`Fixture::source`], [`Fixture::put`] and [`Fixture::unsettled`]. Each other method is
-/// needed only for the capability that its description names.
+/// optional, or needed only for the capability that its description names.
 #[async_trait]
 pub trait Fixture: Send + Sync {
     /// Creates a destination for the exclusive use of this case.
@@ -114,6 +114,9 @@ pub trait Fixture: Send + Sync {
     }
 
     /// Returns the host services with which sinks are built.
+    ///
+    /// The sinks of a case share the result of one call, as they do in a host. The suite calls it
+    /// again for a sink that must open its own connections, so return a new pool if you can.
     fn services(&self) -> HostServices {
         HostServices::new()
     }
@@ -123,6 +126,29 @@ pub trait Fixture: Send + Sync {
     /// [`Capability::OtherServer`](super::Capability::OtherServer).
     async fn other_server(&self, _profile: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
         Err(FixtureError::new("this fixture has only one server"))
+    }
+
+    /// Makes the broker itself reject every write to this destination, or accept writes again.
+    /// Returns `false`, the default, if the fixture cannot do so.
+    ///
+    /// Use a real state that does not depend on the message, such as a full or read-only broker,
+    /// and keep the stored messages. The state may affect the whole server. Unlike an injected
+    /// error, it shows whether the sink recognizes the broker's own form of a rejection.
+    async fn set_writable(
+        &self,
+        _destination: &Destination,
+        _is_writable: bool,
+    ) -> Result<bool, FixtureError> {
+        Ok(false)
+    }
+
+    /// Moves this destination and its messages to a new primary or leader, and returns when that
+    /// accepts writes. Returns `false`, the default, if the fixture cannot do so.
+    ///
+    /// The sink's options must stay valid. If the real broker keeps connections to the demoted
+    /// server open, the fixture should too.
+    async fn fail_over(&self, _destination: &Destination) -> Result<bool, FixtureError> {
+        Ok(false)
     }
 
     /// Returns the options of a sink whose credentials are not allowed to deliver to this

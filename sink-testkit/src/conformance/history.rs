@@ -17,6 +17,8 @@ use super::stored::StoredMessage;
 #[derive(Debug, Default)]
 pub(super) struct History {
     deliveries: BTreeMap<String, Fate>,
+    /// The last error of each envelope that claimed that it was not stored.
+    rejections: BTreeMap<String, SinkError>,
 }
 
 /// How many deliveries of one envelope are in each state.
@@ -64,6 +66,12 @@ impl History {
             Err(Outcome::NotStored) => fate.refused += 1,
             Err(_) => fate.unknown += 1,
         }
+        if let Err(error) = answer
+            && error.outcome() == Outcome::NotStored
+        {
+            self.rejections
+                .insert(envelope_id.to_owned(), error.clone());
+        }
     }
 
     /// The destination was deleted, so that acknowledged messages need not be there any more.
@@ -109,13 +117,16 @@ impl History {
                 .filter(|id| !self.deliveries.contains_key(*id))
                 .collect(),
         )?;
+        let leaked = self.ids(|id, fate| {
+            counts.contains_key(id) && fate.refused > 0 && fate.may_be_stored() == 0
+        });
+        let error = leaked.first().and_then(|id| self.rejections.get(*id));
         none(
             "leaked rejection",
             "no message arrives whose every attempt was rejected",
-            self.ids(|id, fate| {
-                counts.contains_key(id) && fate.refused > 0 && fate.may_be_stored() == 0
-            }),
-        )?;
+            leaked,
+        )
+        .map_err(|failure| error.into_iter().fold(failure, Failure::with_error))?;
         none(
             "duplicate",
             match duplicates {

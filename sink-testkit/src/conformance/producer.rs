@@ -60,12 +60,6 @@ impl Context<'_> {
         plugin.expect("sink cases run in modes with a plugin")
     }
 
-    /// Makes all sinks built from now on share one pool, as in a host. By default a fixture
-    /// returns new services, and thus an empty pool, for each sink.
-    pub(super) fn share_pool(&self) {
-        self.shared_services.get_or_init(|| self.fixture.services());
-    }
-
     /// Builds a sink with its key through a registry, as a host does, or returns every problem of
     /// the options.
     pub(super) fn build(&self, options: &Value) -> Result<BuiltSink, Problems> {
@@ -73,8 +67,8 @@ impl Context<'_> {
     }
 
     fn sink_services(&self) -> HostServices {
-        let services = self.shared_services.get().cloned();
-        services.unwrap_or_else(|| self.fixture.services())
+        let services = self.shared_services.get_or_init(|| self.fixture.services());
+        services.clone()
     }
 
     fn build_with(&self, options: &Value, services: &HostServices) -> Result<BuiltSink, Problems> {
@@ -89,6 +83,12 @@ impl Context<'_> {
     /// As [`Context::build`], from options that are right.
     pub(super) fn built(&self, options: &Value) -> Checked<BuiltSink> {
         self.build(options).map_err(|problems| not_built(&problems))
+    }
+
+    /// Builds a sink as another host would, so that it shares no connection with the case's sinks.
+    pub(super) fn isolated_sink(&self, options: &Value) -> Checked<Arc<dyn Sink>> {
+        let built = self.build_with(options, &self.fixture.services());
+        Ok(built.map_err(|problems| not_built(&problems))?.sink)
     }
 
     /// A sink that delivers to a fresh destination.
@@ -142,6 +142,18 @@ impl<'c> Producer<'c> {
     /// Another sink of the same options.
     pub(super) fn another(&self) -> Checked<Self> {
         self.context.producer_to(self.destination.clone())
+    }
+
+    /// Like [`Producer::another`], but with an [isolated](Context::isolated_sink) sink.
+    pub(super) fn isolated(&self) -> Checked<Self> {
+        let options = self.options();
+        Ok(Producer {
+            context: self.context,
+            destination: self.destination.clone(),
+            sink: self.context.isolated_sink(&options)?,
+            built_from: options,
+            call: CallContext::BATCHED,
+        })
     }
 
     /// The least options.
@@ -403,7 +415,7 @@ impl<'c> Producer<'c> {
         let before = self.stored().await?;
         let sentinel = self.context.envelope();
         let id = sentinel.id().to_string();
-        let sink = self.another()?.sink;
+        let sink = self.isolated()?.sink;
         let sent = sink.deliver(&sentinel, &DeliveryContext::direct()).await;
         succeeded("sentinel", sent)?;
         let mut after = self.wait_for(before.len() + 1).await?;

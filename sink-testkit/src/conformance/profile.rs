@@ -27,6 +27,8 @@ pub struct Profile {
     pub capabilities: BTreeSet<Capability>,
     /// The faults that the fixture can inject.
     pub faults: BTreeSet<(Operation, FaultKind)>,
+    /// The faults that the protocol does not have.
+    pub(super) inapplicable_faults: BTreeSet<FaultKind>,
     /// The broker's errors, and how the plugin must classify each. They apply to a sink's sends and
     /// to a source's receives; for a source, the outcome is ignored.
     pub error_table: Vec<ErrorRow>,
@@ -46,9 +48,15 @@ pub struct Profile {
     pub key: KeyParts,
     /// How long deliveries may keep failing with retryable errors after a connection failed or
     /// stopped responding. Default zero: the next delivery must succeed.
+    ///
+    /// Above zero, the rules about the first delivery after a broken connection are reported as
+    /// not proved.
     pub recovery: Duration,
     /// A shorter `timeout_ms` for the cases that break a connection. Set it if the client retries
     /// until its timeout, so that [`Profile::timeout`] can be generous. Default none.
+    ///
+    /// Together with [`Profile::recovery`], it declares a client that resends. Histories then allow
+    /// any number of copies, and report their rules as not proved.
     pub fault_timeout: Option<Duration>,
     /// Whether an attribute with an empty value is sent (`true`) or omitted. Default `true`.
     pub carries_empty_attributes: bool,
@@ -115,6 +123,7 @@ impl Profile {
             guarantees: Guarantees::new(true),
             capabilities: BTreeSet::new(),
             faults: BTreeSet::new(),
+            inapplicable_faults: BTreeSet::new(),
             error_table: Vec::new(),
             timeout: Duration::from_secs(5),
             clock: Clock::Real,
@@ -155,6 +164,19 @@ impl Profile {
         let these = these.into_iter().map(|kind| (operation, kind));
         self.faults.extend(these);
         self
+    }
+
+    /// Declares faults that the protocol does not have, such as [`FaultKind::Redirect`]. The summary
+    /// then lists their rules as not claimed, and does not advise adding them.
+    #[must_use]
+    pub fn with_inapplicable_faults(mut self, these: impl IntoIterator<Item = FaultKind>) -> Self {
+        self.inapplicable_faults.extend(these);
+        self
+    }
+
+    /// Whether the profile declares a client that resends a message until its timeout.
+    pub(super) fn resends(&self) -> bool {
+        self.fault_timeout.is_some() && !self.recovery.is_zero()
     }
 
     /// Whether the profile declares this capability.
@@ -228,7 +250,8 @@ pub enum Capability {
     Durable,
     /// Deliveries with the same key arrive in the order in which they were first polled.
     PipelinedOrder,
-    /// A request that gets no response does not block the sink's other requests.
+    /// A request that gets no response does not block other requests, of this sink or of another
+    /// that shares its connections.
     ParallelRequests,
     /// The destination deduplicates deliveries within a window.
     Dedup,

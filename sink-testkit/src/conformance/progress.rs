@@ -1,5 +1,6 @@
 //! Where a conformance case is, and what it has skipped, for the reports.
 
+use std::collections::BTreeSet;
 use std::ops::AddAssign;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -13,7 +14,44 @@ pub(super) struct Progress(Arc<Mutex<Now>>);
 struct Now {
     step: String,
     fixture_calls: usize,
-    rounds: Rounds,
+    coverage: Coverage,
+}
+
+/// How much of its plan a case has carried out.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Coverage {
+    pub(super) rounds: Rounds,
+    pub(super) faults: Faults,
+    /// The checks that did not run. With any, the rule is not proved.
+    pub(super) unchecked: BTreeSet<String>,
+}
+
+/// Whether an injected transport fault reached the sink.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Reach {
+    /// The proxy counted a hit.
+    Observed,
+    /// The proxy cannot see a failed attempt to connect, but the sink's results show one.
+    Inferred,
+    Missed,
+    /// The sink has no connection to which the fault applies, such as a second one.
+    Immune,
+}
+
+/// The number of transport faults, by their [`Reach`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Faults {
+    pub(super) observed: usize,
+    pub(super) inferred: usize,
+    pub(super) missed: usize,
+}
+
+impl AddAssign for Faults {
+    fn add_assign(&mut self, other: Self) {
+        self.observed += other.observed;
+        self.inferred += other.inferred;
+        self.missed += other.missed;
+    }
 }
 
 /// The rounds of faults, or steps of random histories, that a time limit can cut short.
@@ -35,7 +73,7 @@ impl Progress {
         Self(Arc::new(Mutex::new(Now {
             step: "begin".to_owned(),
             fixture_calls: 0,
-            rounds: Rounds::default(),
+            coverage: Coverage::default(),
         })))
     }
 
@@ -48,11 +86,25 @@ impl Progress {
     }
 
     pub(super) fn count_rounds(&self, rounds: Rounds) {
-        self.now().rounds += rounds;
+        self.now().coverage.rounds += rounds;
     }
 
-    pub(super) fn rounds(&self) -> Rounds {
-        self.now().rounds
+    pub(super) fn count_fault(&self, reach: Reach) {
+        let faults = &mut self.now().coverage.faults;
+        match reach {
+            Reach::Observed => faults.observed += 1,
+            Reach::Inferred => faults.inferred += 1,
+            Reach::Missed => faults.missed += 1,
+            Reach::Immune => {}
+        }
+    }
+
+    pub(super) fn unchecked(&self, check: String) {
+        self.now().coverage.unchecked.insert(check);
+    }
+
+    pub(super) fn coverage(&self) -> Coverage {
+        self.now().coverage.clone()
     }
 
     /// The fixture is at work until this is dropped.

@@ -41,14 +41,9 @@ type Run = dyn Fn(u64, &Progress) -> Checked + Send;
 
 impl Play {
     /// Runs the case once, or a divergence until it fails.
-    fn result(&self, seed: u64, report: &Mutex<Report>) -> Checked {
+    fn result(&self, seed: u64, progress: &Progress) -> Checked {
         let runs = self.divergence.map_or(1, |_| DIVERGENCE_RUNS);
-        (0..runs).try_for_each(|_| {
-            let progress = Progress::new();
-            let result = (self.run)(seed, &progress);
-            lock(report).rounds += progress.rounds();
-            result
-        })
+        (0..runs).try_for_each(|_| (self.run)(seed, progress))
     }
 }
 
@@ -190,8 +185,9 @@ pub(super) fn play_all(
         let report = Arc::clone(&report);
         Trial::ignorable_test(play.name.clone(), move || {
             let seed = seed.unwrap_or_else(|| fastrand::u64(..));
-            let result = play.result(seed, &report);
-            lock(&report).record(&play.name, &play.gaps, &result);
+            let progress = Progress::new();
+            let result = play.result(seed, &progress);
+            lock(&report).record(&play.name, &play.gaps, &result, progress.coverage());
             judged(result, play.divergence).map_err(|text| {
                 let Play { name, rule, .. } = &play;
                 let text = format!("{name}\nrule: {rule}\n{text}\nseed: CONFORMANCE_SEED={seed}");

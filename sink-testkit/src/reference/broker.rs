@@ -121,6 +121,7 @@ struct Queue {
     kind: QueueKind,
     alphabet: Alphabet,
     max_bytes: usize,
+    is_full: bool,
     /// After how many deliveries a message goes to which queue.
     redrive: Option<(u32, String)>,
     messages: Vec<Message>,
@@ -198,6 +199,7 @@ impl Broker {
             kind,
             alphabet,
             max_bytes,
+            is_full: false,
             redrive: None,
             messages: Vec::new(),
             repeats: HashMap::new(),
@@ -208,6 +210,13 @@ impl Broker {
     /// Deletes a queue with its messages.
     pub(super) fn delete(&self, name: &str) {
         self.state().queues.remove(name);
+    }
+
+    /// Makes a queue reject every message, or accept messages again.
+    pub(super) fn set_full(&self, name: &str, is_full: bool) {
+        if let Some(queue) = self.state().queues.get_mut(name) {
+            queue.is_full = is_full;
+        }
     }
 
     /// The names of all queues.
@@ -642,7 +651,9 @@ impl Queue {
     fn refusal(&self, message: &StoredMessage) -> Option<&'static str> {
         let is_ordered = self.kind == QueueKind::Ordered;
         let mut values = message.attributes.iter().map(|(_, value)| value);
-        if size_of(message) > self.max_bytes {
+        if self.is_full {
+            Some("QueueFull")
+        } else if size_of(message) > self.max_bytes {
             Some("MessageTooLarge")
         } else if message.attributes.len() > MAX_ATTRIBUTES {
             Some("TooManyAttributes")

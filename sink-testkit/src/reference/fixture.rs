@@ -140,6 +140,21 @@ impl Fixture for ReferenceFixture {
         }))
     }
 
+    async fn set_writable(
+        &self,
+        destination: &Destination,
+        is_writable: bool,
+    ) -> Result<bool, FixtureError> {
+        self.broker().set_full(destination.name(), !is_writable);
+        Ok(true)
+    }
+
+    /// The old primary of this broker closes its connections, as in a restart.
+    async fn fail_over(&self, _: &Destination) -> Result<bool, FixtureError> {
+        self.broker().restart();
+        Ok(true)
+    }
+
     fn forbidden(&self, destination: &Destination) -> Option<Value> {
         Some(self.options_of(destination, STRANGER))
     }

@@ -141,6 +141,7 @@ impl Refusal {
             "ExpiredKey" | "Internal" => {
                 SinkError::transient(not_stored, self.code, at("it failed"))
             }
+            "QueueFull" => SinkError::transient(not_stored, self.code, at("the queue is full")),
             "NotSent" => SinkError::transient(not_stored, "ConnectionLost", at("no connection")),
             "ConnectionLost" | "Timeout" => {
                 SinkError::transient(Outcome::Unknown, self.code, at("no reply"))

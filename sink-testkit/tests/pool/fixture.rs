@@ -1,11 +1,13 @@
-//! The smallest fixture with transport faults, and its server.
+//! A small fixture with transport faults, and its server.
 //!
 //! The server greets a client with a line. It responds to each line
-//! `<queue> <message>\t<attributes>` with `+<id>`, or with `-` if there is no such queue.
+//! `<queue> <message>\t<attributes>` with `+<id>`, or with `-` if there is no such queue. After a
+//! failover, older connections stay open and get only `!`.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
 use dispatch_api::plugin::Guarantees;
@@ -15,18 +17,37 @@ use sink_testkit::conformance::{
 };
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Mutex;
 
-use super::sink::{Bug, PLUGIN};
+use super::sink::{Bug, Detection, PLUGIN};
 
-pub(crate) struct PoolAdapter(pub(crate) Option<Bug>);
+#[derive(Clone, Copy)]
+pub(crate) struct PoolAdapter {
+    pub(crate) detection: Detection,
+    pub(crate) bug: Option<Bug>,
+}
 
-type Queues = Arc<Mutex<BTreeMap<String, Vec<StoredMessage>>>>;
+#[derive(Default)]
+struct State {
+    queues: Mutex<BTreeMap<String, Vec<StoredMessage>>>,
+    failovers: AtomicUsize,
+}
 
 struct Server {
     proxy: FaultProxy,
-    queues: Queues,
-    bug: Option<Bug>,
+    state: Arc<State>,
+    adapter: PoolAdapter,
+    /// Like a real server, this one keeps running if the sink blocks the case's runtime.
+    runtime: Option<Runtime>,
+}
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
 }
 
 #[async_trait]
@@ -46,23 +67,33 @@ impl Adapter for PoolAdapter {
     }
 
     async fn fixture(&self, _: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let server = Server {
-            proxy: FaultProxy::tcp(listener.local_addr()?.to_string())?,
-            queues: Queues::default(),
-            bug: self.0,
-        };
-        let queues = Arc::clone(&server.queues);
-        tokio::spawn(async move {
-            while let Ok((client, _)) = listener.accept().await {
-                tokio::spawn(serve(client, Arc::clone(&queues)));
-            }
-        });
-        Ok(Box::new(server))
+        let listener = TcpListener::bind("127.0.0.1:0").await?.into_std()?;
+        let proxy = FaultProxy::tcp(listener.local_addr()?.to_string())?;
+        let state = Arc::default();
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .enable_all()
+            .build()?;
+        runtime.spawn(accept(listener, Arc::clone(&state)));
+        Ok(Box::new(Server {
+            proxy,
+            state,
+            adapter: *self,
+            runtime: Some(runtime),
+        }))
     }
 }
 
-async fn serve(client: TcpStream, queues: Queues) -> io::Result<()> {
+async fn accept(listener: std::net::TcpListener, state: Arc<State>) -> io::Result<()> {
+    let listener = TcpListener::from_std(listener)?;
+    loop {
+        let (client, _) = listener.accept().await?;
+        tokio::spawn(serve(client, Arc::clone(&state)));
+    }
+}
+
+async fn serve(client: TcpStream, state: Arc<State>) -> io::Result<()> {
+    let failovers = state.failovers.load(Ordering::SeqCst);
     let mut client = BufReader::new(client);
     client.write_all(b"ready\n").await?;
     loop {
@@ -71,7 +102,8 @@ async fn serve(client: TcpStream, queues: Queues) -> io::Result<()> {
         let Some((queue, body)) = line.strip_suffix('\n').and_then(|it| it.split_once(' ')) else {
             return Ok(());
         };
-        let response = match queues.lock().await.get_mut(queue) {
+        let response = match state.queues.lock().await.get_mut(queue) {
+            _ if state.failovers.load(Ordering::SeqCst) > failovers => "!\n".to_owned(),
             Some(queue) => {
                 let id = format!("{:08}", queue.len());
                 let (body, attributes) = body.rsplit_once('\t').unwrap_or((body, "[]"));
@@ -92,7 +124,11 @@ async fn serve(client: TcpStream, queues: Queues) -> io::Result<()> {
 #[async_trait]
 impl Fixture for Server {
     async fn create(&self, name: &str) -> Result<Destination, FixtureError> {
-        self.queues.lock().await.insert(name.to_owned(), Vec::new());
+        self.state
+            .queues
+            .lock()
+            .await
+            .insert(name.to_owned(), Vec::new());
         Ok(Destination::new(name))
     }
 
@@ -101,16 +137,26 @@ impl Fixture for Server {
     }
 
     async fn stored(&self, queue: &Destination) -> Result<Vec<StoredMessage>, FixtureError> {
-        let queues = self.queues.lock().await;
+        let queues = self.state.queues.lock().await;
         Ok(queues.get(queue.name()).cloned().unwrap_or_default())
     }
 
     async fn destinations(&self) -> Result<Vec<String>, FixtureError> {
-        Ok(self.queues.lock().await.keys().cloned().collect())
+        Ok(self.state.queues.lock().await.keys().cloned().collect())
     }
 
     fn options(&self, queue: &Destination) -> Value {
-        json!({ "server": self.proxy.address(), "queue": queue.name(), "bug": self.bug })
+        json!({
+            "server": self.proxy.address(),
+            "queue": queue.name(),
+            "detection": self.adapter.detection,
+            "bug": self.adapter.bug,
+        })
+    }
+
+    async fn fail_over(&self, _: &Destination) -> Result<bool, FixtureError> {
+        self.state.failovers.fetch_add(1, Ordering::SeqCst);
+        Ok(true)
     }
 
     fn proxy(&self) -> Option<&FaultProxy> {

@@ -5,16 +5,31 @@ mod sink;
 
 pub(crate) use self::fixture::PoolAdapter;
 use self::sink::Bug;
+pub(crate) use self::sink::Detection;
 
 pub(crate) struct PoolMutant {
     pub(crate) bug: Bug,
+    pub(crate) detection: Detection,
     pub(crate) case: &'static str,
     /// A part of the expected report.
     pub(crate) says: &'static str,
 }
 
 const fn mutant(bug: Bug, case: &'static str, says: &'static str) -> PoolMutant {
-    PoolMutant { bug, case, says }
+    PoolMutant {
+        bug,
+        detection: Detection::OnCheckout,
+        case,
+        says,
+    }
+}
+
+/// A mutant whose bug a fault exposes only after a delivery has found the closed connection.
+const fn lazy(bug: Bug, case: &'static str, says: &'static str) -> PoolMutant {
+    PoolMutant {
+        detection: Detection::OnUse,
+        ..mutant(bug, case, says)
+    }
 }
 
 const SILENT: &str = "a_silent_connection_is_replaced";
@@ -46,10 +61,15 @@ pub(crate) const MUTANTS: &[PoolMutant] = &[
     mutant(Bug::ReusesClosed, RESPONSE, "after an idle close"),
     mutant(Bug::ReusesHalfWritten, CANCEL, "stored messages"),
     // Timing decides whether a wrong receipt or an early success is found first.
-    mutant(Bug::ReusesUnanswered, CANCEL, "Cancelled"),
+    mutant(Bug::ReusesUnanswered, CANCEL, "until the deliveries are cancelled"),
     mutant(Bug::ReadsOnce, SLOW, "a slow network"),
     mutant(Bug::WritesOnce, SLOW, "without waiting for the timeout"),
     mutant(Bug::TaskOwnsPool, RETIRED, "connections of dropped sinks"),
     mutant(Bug::ErrorLeaksTask, RETIRED, "tasks of dropped sinks"),
     mutant(Bug::RejectionLeaksPool, "a_rejection_leaks_no_connection", "rejected sinks"),
+    mutant(Bug::BlocksInHandshake, SLOW, "a blocked runtime"),
+    mutant(Bug::KeepsDemotedConnection, "a_failover_needs_no_rebuild", "no longer the primary"),
+    lazy(Bug::HandshakeWithoutTimeout, SILENT, "a result by the timeout"),
+    lazy(Bug::RefusalIsConfig, STALLED, "a retryable class"),
+    lazy(Bug::ReconnectsWithoutBackoff, CONNECT, "a reconnect storm"),
 ];

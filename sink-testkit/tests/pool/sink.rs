@@ -28,6 +28,7 @@ const SLOTS: usize = 8;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub(crate) enum Bug {
     AcceptsTruncatedResponse,
+    BlocksInHandshake,
     EofIsSuccess,
     ErrorLeaksTask,
     ErrorStartsBusyLoop,
@@ -35,6 +36,7 @@ pub(crate) enum Bug {
     HandshakeWithoutTimeout,
     IgnoresEof,
     KeepsBrokenConnection,
+    KeepsDemotedConnection,
     ReadsOnce,
     ReconnectsWithoutBackoff,
     RefusalIsConfig,
@@ -48,6 +50,14 @@ pub(crate) enum Bug {
     TimeoutPerRead,
     WriteWithoutTimeout,
     WritesOnce,
+}
+
+/// When the pool notices that an idle connection was closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub(crate) enum Detection {
+    OnCheckout,
+    /// A delivery fails on it, and the pool then discards its other idle connections.
+    OnUse,
 }
 
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -68,6 +78,8 @@ struct Options {
     timeout_ms: Option<u64>,
     /// The planted bug. Default: none.
     bug: Option<Bug>,
+    /// When a closed connection is noticed. Default: on checkout.
+    detection: Option<Detection>,
 }
 
 type Idle = Arc<Mutex<Vec<TcpStream>>>;
@@ -158,6 +170,14 @@ impl Pool {
         self.idle.get_or_create(Idle::default)
     }
 
+    fn discard_idle(&self) {
+        self.idle().lock().expect("no panic").clear();
+    }
+
+    fn is_lazy(&self) -> bool {
+        self.options.detection == Some(Detection::OnUse)
+    }
+
     fn has(&self, bug: Bug) -> bool {
         self.options.bug == Some(bug)
     }
@@ -204,11 +224,20 @@ impl Pool {
                     format!("create the queue {}", self.options.queue),
                 ));
             }
+            Ok(response) if response == "!" => {
+                if !self.has(Bug::KeepsDemotedConnection) {
+                    self.discard_idle();
+                }
+                return Err(not_sent("the server is no longer the primary"));
+            }
             Ok(response) => {
                 return Ok(Receipt::new().with_provider_id(response.trim_start_matches('+')));
             }
             Err(error) => error,
         };
+        if self.is_lazy() {
+            self.discard_idle();
+        }
         match (self.options.bug, error.kind()) {
             (Some(Bug::EofIsSuccess), ErrorKind::UnexpectedEof) => return Ok(Receipt::new()),
             (Some(Bug::IgnoresEof), ErrorKind::UnexpectedEof) => sleep_until(deadline).await,
@@ -223,11 +252,14 @@ impl Pool {
     async fn check_out(&self, deadline: Instant) -> io::Result<TcpStream> {
         while let Some(stream) = self.idle().lock().expect("no panic").pop() {
             let read = stream.try_read(&mut [0]).map_err(|error| error.kind());
-            if read == Err(ErrorKind::WouldBlock) || self.has(Bug::ReusesClosed) {
+            if read == Err(ErrorKind::WouldBlock) || self.is_lazy() || self.has(Bug::ReusesClosed) {
                 return Ok(stream);
             }
         }
         let mut stream = timeout_at(deadline, TcpStream::connect(&self.options.server)).await??;
+        if self.has(Bug::BlocksInHandshake) {
+            stream = block_until_readable(stream, deadline)?;
+        }
         let deadline = self.deadline_unless(Bug::HandshakeWithoutTimeout, deadline);
         self.read_line(&mut stream, deadline).await?;
         Ok(stream)
@@ -275,6 +307,15 @@ impl Pool {
         }
         Ok(String::from_utf8_lossy(&line).trim_end().to_owned())
     }
+}
+
+fn block_until_readable(stream: TcpStream, deadline: Instant) -> io::Result<TcpStream> {
+    let stream = stream.into_std()?;
+    stream.set_nonblocking(false)?;
+    stream.set_read_timeout(Some(deadline - Instant::now()))?;
+    stream.peek(&mut [0])?;
+    stream.set_nonblocking(true)?;
+    TcpStream::from_std(stream)
 }
 
 /// Moves a value into a task that never ends.

@@ -1,5 +1,6 @@
 //! The transport faults, and the state that a proxy's connections share.
 
+use std::fmt;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -49,6 +50,59 @@ pub(in crate::conformance) enum Break {
     BlackHole,
 }
 
+impl TransportFault {
+    /// Whether the proxy can count the fault's hits. The kernel handles a failed attempt to connect.
+    pub(in crate::conformance) fn is_observable(self) -> bool {
+        !matches!(self, Self::Refuse | Self::DropSyn)
+    }
+
+    /// Returns the byte offset of a fault that has one.
+    pub(in crate::conformance) fn offset(self) -> Option<usize> {
+        match self {
+            Self::Stall(_, offset) | Self::Cut(_, offset, _) => Some(offset),
+            _ => None,
+        }
+    }
+}
+
+/// Describes the fault without its offset.
+impl fmt::Display for TransportFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Refuse => f.write_str("connections are refused"),
+            Self::DropSyn => f.write_str("attempts to connect get no response"),
+            Self::OnAccept(how) => write!(f, "new connections are {how}"),
+            Self::Limit(limit) => write!(f, "connections above a limit of {limit} are reset"),
+            Self::Split => f.write_str("responses arrive in pieces"),
+            Self::Latency(delay) => write!(f, "responses are delayed by {delay:?}"),
+            Self::SlowRead => f.write_str("the server reads slowly"),
+            Self::Drip(interval) => write!(f, "responses arrive at one byte per {interval:?}"),
+            Self::Stall(direction, _) => write!(f, "a {direction} stalls"),
+            Self::Cut(direction, _, how) => write!(f, "a connection is {how} in a {direction}"),
+        }
+    }
+}
+
+impl fmt::Display for Direction {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Request => "request",
+            Self::Response => "response",
+        })
+    }
+}
+
+impl fmt::Display for Break {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Close => "closed",
+            Self::Reset => "reset",
+            Self::HalfClose => "half-closed",
+            Self::BlackHole => "silenced",
+        })
+    }
+}
+
 /// The counters of a proxy.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::conformance) struct Traffic {
@@ -56,7 +110,7 @@ pub(in crate::conformance) struct Traffic {
     pub(in crate::conformance) open: usize,
     /// The open connections that are broken and have lost data.
     pub(in crate::conformance) dead: usize,
-    /// How often a fault has stalled or broken a connection.
+    /// How often a fault has slowed, stalled or broken a connection.
     pub(in crate::conformance) hits: usize,
     pub(super) bytes: [usize; 2],
 }

@@ -136,6 +136,11 @@ impl Connection {
                 passed = if fault.has_changed() { 0 } else { passed };
                 *fault
             };
+            if let (Some(Split | Latency(_) | Drip(_)), Response) | (Some(SlowRead), Request) =
+                (fault, way)
+            {
+                self.network.traffic().hits += 1;
+            }
             let left = end - start;
             let count = match (fault, way) {
                 (Some(Split), Response) => {

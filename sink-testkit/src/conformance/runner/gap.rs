@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::conformance::case::Case;
+use crate::conformance::fault::FaultKind;
 use crate::conformance::profile::{Capability, Clock, Profile};
-use crate::conformance::sinks::histories::not_offered;
+use crate::conformance::sinks::histories::{Need, not_offered};
 
 /// The capabilities that describe the fixture, with the method that provides each. All others are
 /// claims about the plugin or its broker.
@@ -25,8 +26,6 @@ const FIXTURE_METHODS: [(Capability, &str); 15] = [
     (Capability::ServerAddress, "with_userinfo"),
     (Capability::Unreachable, "unreachable"),
 ];
-
-const FAULTS: &str = "faults";
 
 /// One obstacle to the proof of a rule.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,10 +53,7 @@ impl Gap {
             .faults
             .iter()
             .filter(|kind| !profile.plays(case.operation, **kind))
-            .map(|kind| Self::Method {
-                name: FAULTS,
-                declaration: format!("FaultKind::{kind:?}"),
-            });
+            .map(|kind| Self::of_fault(*kind, profile));
         capabilities.chain(faults).collect()
     }
 
@@ -68,17 +64,22 @@ impl Gap {
         let Some(profile) = sinks.find(|profile| profile.has(Capability::Durable)) else {
             return Vec::new();
         };
-        let gaps = not_offered(profiles).into_iter().map(|declaration| {
-            let mut capabilities = FIXTURE_METHODS.iter().map(|(capability, _)| *capability);
-            match capabilities.find(|capability| declaration_of(*capability) == declaration) {
-                Some(capability) => Self::of_capability(capability, profile),
-                None => Self::Method {
-                    name: FAULTS,
-                    declaration,
-                },
-            }
+        let gaps = not_offered(profiles).into_iter().map(|need| match need {
+            Need::Fault(kind) => Self::of_fault(kind, profile),
+            Need::Capability(capability) => Self::of_capability(capability, profile),
         });
         gaps.filter(|gap| !gap.is_unclaimed()).collect()
+    }
+
+    fn of_fault(kind: FaultKind, profile: &Profile) -> Self {
+        let declaration = format!("FaultKind::{kind:?}");
+        match profile.inapplicable_faults.contains(&kind) {
+            true => Self::Unclaimed(declaration),
+            false => Self::Method {
+                name: "faults",
+                declaration,
+            },
+        }
     }
 
     fn of_capability(capability: Capability, profile: &Profile) -> Self {
@@ -94,7 +95,7 @@ impl Gap {
         };
         Self::Method {
             name,
-            declaration: declaration_of(capability),
+            declaration: format!("Capability::{capability:?}"),
         }
     }
 
@@ -116,8 +117,4 @@ impl Gap {
             Self::Limitation(text) | Self::Unclaimed(text) => text.clone(),
         }
     }
-}
-
-fn declaration_of(capability: Capability) -> String {
-    format!("Capability::{capability:?}")
 }

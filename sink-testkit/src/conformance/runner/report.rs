@@ -6,15 +6,26 @@ use std::fmt;
 
 use super::gap::Gap;
 use crate::conformance::failure::{Checked, FailureKind};
-use crate::conformance::progress::Rounds;
+use crate::conformance::progress::{Coverage, Faults, Rounds};
 
 /// The result of a rule in one mode. The lowest of all modes is reported.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     Diverges,
     Proved,
-    NotShown { count: usize, gaps: BTreeSet<Gap> },
-    Unclaimed { count: usize, gaps: BTreeSet<Gap> },
+    /// The case passed without some of its checks.
+    Partial {
+        count: usize,
+        gaps: BTreeSet<Gap>,
+    },
+    NotShown {
+        count: usize,
+        gaps: BTreeSet<Gap>,
+    },
+    Unclaimed {
+        count: usize,
+        gaps: BTreeSet<Gap>,
+    },
 }
 
 impl Verdict {
@@ -39,7 +50,8 @@ impl Verdict {
 #[derive(Default)]
 pub(in crate::conformance) struct Report {
     pub(super) cases_run: usize,
-    pub(super) rounds: Rounds,
+    rounds: Rounds,
+    faults: Faults,
     rules: BTreeMap<String, Verdict>,
     history_gaps: Vec<Gap>,
 }
@@ -61,9 +73,25 @@ impl Report {
     }
 
     /// Records the result of the test `mode::case`, whose profile has these gaps.
-    pub(super) fn record(&mut self, test: &str, gaps: &BTreeSet<Gap>, result: &Checked) {
+    pub(super) fn record(
+        &mut self,
+        test: &str,
+        gaps: &BTreeSet<Gap>,
+        result: &Checked,
+        coverage: Coverage,
+    ) {
+        self.rounds += coverage.rounds;
+        self.faults += coverage.faults;
         let verdict = match result {
-            Ok(()) => Verdict::Proved,
+            Ok(()) if coverage.unchecked.is_empty() => Verdict::Proved,
+            Ok(()) => Verdict::Partial {
+                count: coverage.unchecked.len(),
+                gaps: coverage
+                    .unchecked
+                    .into_iter()
+                    .map(Gap::Limitation)
+                    .collect(),
+            },
             Err(failure) if failure.kind() != FailureKind::NotApplicable => Verdict::Diverges,
             Err(_) if !gaps.is_empty() => Verdict::of_gaps(gaps.clone()),
             Err(failure) => Verdict::of_gaps(BTreeSet::from([match failure.unclaimed_feature() {
@@ -71,7 +99,11 @@ impl Report {
                 None => Gap::Limitation(failure.to_string()),
             }])),
         };
-        self.cases_run += usize::from(verdict <= Verdict::Proved);
+        let was_skipped = matches!(
+            verdict,
+            Verdict::NotShown { .. } | Verdict::Unclaimed { .. }
+        );
+        self.cases_run += usize::from(!was_skipped);
         let case = test.rsplit("::").next().unwrap_or(test);
         if self.rules.get(case).is_none_or(|other| verdict < *other) {
             self.rules.insert(case.to_owned(), verdict);
@@ -122,11 +154,12 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut proved = 0;
+        let (mut proved, mut partial) = (0, Vec::new());
         let (mut diverging, mut not_shown, mut unclaimed) = (Vec::new(), Vec::new(), Vec::new());
         for (case, verdict) in &self.rules {
             match verdict {
                 Verdict::Proved => proved += 1,
+                Verdict::Partial { gaps, .. } => partial.push(gaps),
                 Verdict::Diverges => diverging.push(case.as_str()),
                 Verdict::NotShown { gaps, .. } => not_shown.push(gaps),
                 Verdict::Unclaimed { gaps, .. } => unclaimed.push(gaps),
@@ -134,9 +167,24 @@ impl fmt::Display for Report {
         }
         let (cases, total) = (self.cases_run, rules(self.rules.len()));
         writeln!(f, "{cases} cases ran and proved {proved} of {total}.")?;
+        let Faults {
+            observed,
+            inferred,
+            missed,
+        } = self.faults;
+        let reached = observed + inferred;
+        if reached + missed > 0 {
+            writeln!(
+                f,
+                "{reached} of {} transport faults reached the sink ({inferred} inferred from its \
+                 results).",
+                reached + missed
+            )?;
+        }
         for (heading, gaps) in [
             ("Not claimed by the plugin", &unclaimed),
             ("Not proved by this fixture", &not_shown),
+            ("Not proved, because a check did not run", &partial),
         ] {
             if !gaps.is_empty() {
                 let labels = labels(gaps.iter().copied().flatten());
@@ -191,7 +239,9 @@ fn rules(count: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::conformance::{Adapter as _, Capability, Case, Clock, Failure, Profile, cases_of};
+    use crate::conformance::{
+        Adapter as _, Capability, Case, Clock, Failure, FaultKind, Profile, cases_of,
+    };
     use crate::reference::ReferenceAdapter;
 
     /// The report of the reference with changed profiles, if every case that applies passes.
@@ -202,7 +252,12 @@ mod tests {
         for profile in &profiles {
             for case in cases_of(profile) {
                 let result = case.played_by(profile).map(drop);
-                report.record(case.id, &Gap::of_case(&case, profile), &result);
+                report.record(
+                    case.id,
+                    &Gap::of_case(&case, profile),
+                    &result,
+                    Coverage::default(),
+                );
             }
         }
         report.to_string()
@@ -227,6 +282,38 @@ mod tests {
         }
         let line = "Skipped for lack of time: 33 of 60 rounds in histories.\n";
         assert!(report.to_string().ends_with(line), "{report}");
+    }
+
+    #[test]
+    fn a_rule_with_a_check_that_did_not_run_is_not_proved() {
+        let mut coverage = Coverage::default();
+        coverage.unchecked.insert("a reset".to_owned());
+        coverage.faults = Faults {
+            observed: 5,
+            inferred: 2,
+            missed: 1,
+        };
+        let mut report = Report::default();
+        report.record("one::cut", &BTreeSet::new(), &Ok(()), coverage);
+        assert_eq!(
+            report.to_string(),
+            "1 cases ran and proved 0 of 1 rule.\n\
+             7 of 8 transport faults reached the sink (2 inferred from its results).\n\
+             Not proved, because a check did not run (1 rule): a reset.\n"
+        );
+    }
+
+    #[test]
+    fn a_fault_that_the_protocol_lacks_is_not_advised() {
+        let lacking = [FaultKind::Redirect, FaultKind::Throttle];
+        let report = report_with(|profile| {
+            profile.faults.retain(|(_, kind)| !lacking.contains(kind));
+            *profile = profile.clone().with_inapplicable_faults(lacking);
+        });
+        assert!(
+            report.contains("FaultKind::Redirect") && !report.contains("Fixture"),
+            "{report}"
+        );
     }
 
     #[test]
@@ -266,7 +353,12 @@ mod tests {
             profile.clock = clock;
             let mut report = Report::default();
             let result = case.played_by(&profile).map(drop);
-            report.record(case.id, &Gap::of_case(&case, &profile), &result);
+            report.record(
+                case.id,
+                &Gap::of_case(&case, &profile),
+                &result,
+                Coverage::default(),
+            );
             assert!(report.to_string().contains(expected), "{report}");
         }
     }
@@ -299,7 +391,7 @@ mod tests {
         for _ in 0..2 {
             let mut report = Report::default();
             for (test, result) in &results {
-                report.record(test, &BTreeSet::new(), result);
+                report.record(test, &BTreeSet::new(), result, Coverage::default());
             }
             assert_eq!(
                 report.to_string(),

@@ -242,8 +242,9 @@ fn check_recoverable(step: &str, error: &SinkError) -> Checked {
     let class = error.class();
     let expected = "config or a retryable class";
     let holds = class != ErrorClass::Permanent;
-    check(holds, step, expected, class.as_str())?;
-    check_eq(step, &Outcome::NotStored, &error.outcome())
+    check(holds, step, expected, class.as_str())
+        .and_then(|()| check_eq(step, &Outcome::NotStored, &error.outcome()))
+        .map_err(|failure| failure.with_error(error))
 }
 
 async fn missing_credentials_lose_no_message(context: &Context<'_>) -> Checked {

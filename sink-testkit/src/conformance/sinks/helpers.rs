@@ -33,8 +33,9 @@ pub(super) fn check_error(
     outcome: Outcome,
     error: &SinkError,
 ) -> Checked {
-    check_eq(step, &class.as_str(), &error.class().as_str())?;
-    check_eq(step, &outcome, &error.outcome())
+    check_eq(step, &class.as_str(), &error.class().as_str())
+        .and_then(|()| check_eq(step, &outcome, &error.outcome()))
+        .map_err(|failure| failure.with_error(error))
 }
 
 /// The message is refused for good.
@@ -52,6 +53,7 @@ pub(super) fn check_retried(step: &str, error: &SinkError) -> Checked {
     let class = error.class();
     let expected = "a retryable class";
     check(class.is_retryable(), step, expected, class.as_str())
+        .map_err(|failure| failure.with_error(error))
 }
 
 /// All answers are Ok.

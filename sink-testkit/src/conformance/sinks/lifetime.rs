@@ -145,7 +145,8 @@ async fn tasks_do_not_pile_up(context: &Context<'_>) -> Checked {
     warm.deliver_ok(&context.envelope()).await?;
     let before = tasks();
     for _ in 0..20 {
-        let sink = warm.another()?;
+        // A shared client would hide a task that leaks with each client.
+        let sink = warm.isolated()?;
         sink.deliver_ok(&context.envelope()).await?;
         sink.drain().await?;
     }

@@ -92,7 +92,6 @@ async fn deliver_by_route(context: &Context<'_>, routes: &TenantRoutes, tenant: 
 }
 
 async fn routes_keep_a_sink_of_equal_options(context: &Context<'_>) -> Checked {
-    context.share_pool();
     let sink = context.producer().await?;
     let options = sink.options();
     let routes = TenantRoutes::new(table(context, &options)?);

@@ -192,7 +192,6 @@ async fn credentials_in_an_address_are_told_nowhere(context: &Context<'_>) -> Ch
 }
 
 async fn credentials_are_never_mixed(context: &Context<'_>) -> Checked {
-    context.share_pool();
     let own = context.producer().await?;
     let others = context.fixture.other_credentials(&own.destination);
     let (options, name) =

@@ -19,8 +19,8 @@ const QUEUE: &[Capability] = &[Capability::Batching, Capability::Ceilings];
 pub(super) const CASES: &[Case] = &[
     case!(
         a_held_delivery_holds_up_nothing_unrelated,
-        "a stalled request blocks no other destination, and no other tenant if requests run in \
-         parallel"
+        "a stalled request blocks no sink with its own connections, and no other destination or \
+         tenant if requests run in parallel"
     )
     .plays(Operation::Send, &[FaultKind::HoldRequest]),
     case!(
@@ -54,30 +54,33 @@ async fn a_held_delivery_holds_up_nothing_unrelated(context: &Context<'_>) -> Ch
     let sink = context.producer().await?;
     let elsewhere = context.named_destination("hooks-other").await?;
     let to_other = context.producer_to(elsewhere)?;
+    let isolated = to_other.isolated()?;
     let hold = sink.hold_one()?;
     let envelope = context.envelope();
     let mut held = pin!(sink.deliver(&envelope));
     context.arrivals(&hold, 1, &mut held).await?;
-    for _ in 0..3 {
-        to_other
-            .control("a delivery beside a slow destination")
-            .await?;
-    }
+    let other_step = "a delivery beside a slow destination";
+    isolated.control(other_step).await?;
     let others = unrelated(context, "quay-8", 3);
     let mut beside = Box::pin(sink.deliver_all(&others));
     let step = "deliveries beside one that is held";
     if context.profile.has(Capability::ParallelRequests) {
+        for _ in 0..3 {
+            to_other.control(other_step).await?;
+        }
         all_succeeded(step, context.ended(step, beside).await?)?;
         beside = Box::pin(sink.deliver_all(&[]));
     } else {
-        // Where requests take turns, what waits behind a held one is delivered after it.
+        // Requests on a shared connection wait behind the held one, whatever their destination.
+        context.unchecked("progress beside a stalled request (no Capability::ParallelRequests)");
         context.stays_open(step, &mut beside.as_mut()).await?;
     }
-    hold.release();
-    let both = async { tokio::join!(held, beside) };
-    let (answer, answers) = context.ended("the held one", both).await?;
+    let release = async { hold.release() };
+    let all = async { tokio::join!(biased; held, beside, to_other.control(other_step), release) };
+    let (answer, answers, other, ()) = context.ended("the held one", all).await?;
     succeeded("the held one", answer)?;
     all_succeeded(step, answers)?;
+    other?;
     let stored = sink.quiet().await?;
     check_eq("stored messages", &4, &stored.len())
 }

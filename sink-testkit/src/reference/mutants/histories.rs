@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dispatch_api::batch::Answer;
 use dispatch_api::{Outcome, Receipt, Sink as _, SinkError};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::changes::is_code;
 use super::link::{Later, lock};
@@ -15,6 +15,7 @@ use super::{Mutant, Seam};
 use crate::reference::mode::Mode;
 
 const HISTORY: &str = "no_history_loses_a_message_or_breaks_a_sink";
+const OWN_RESULTS: &str = "concurrent_deliveries_get_their_own_results";
 const LOST: &str = "lost: expected every acknowledged message";
 const STUCK: &str = "a delivery without a fault: expected Ok";
 const MISSING: &str = "DestinationMissing";
@@ -171,7 +172,48 @@ pub(super) const MUTANTS: &[Mutant] = &[
             })
         }),
     ),
+    // confluentinc/librdkafka#488
+    Mutant::new(
+        "fails every delivery in flight when one is throttled",
+        OWN_RESULTS,
+        "leaked rejection",
+        Seam::Deliver(|call| shares_errors(call, "Throttled")),
+    )
+    .in_mode(Mode::PlainSingle),
+    Mutant::new(
+        "fails every delivery in flight when one has no destination",
+        OWN_RESULTS,
+        "the sink's error: config: DestinationMissing",
+        Seam::Deliver(|call| shares_errors(call, MISSING)),
+    )
+    .in_mode(Mode::Bare),
+    // redis/node-redis#689
+    Mutant::new(
+        "overlooks a rejection that only the real broker produces",
+        "a_write_that_the_broker_rejects_is_not_acknowledged",
+        LOST,
+        Seam::Answer(|_, result| match is_code(&result, "QueueFull") {
+            true => Ok(Receipt::new()),
+            false => result,
+        }),
+    ),
 ];
+
+/// Returns an error with this code to all deliveries of the host that end at the same time.
+fn shares_errors(call: Call, code: &'static str) -> Later<Answer> {
+    Box::pin(async move {
+        let result = call.deliver().await;
+        let shared = &call.parts.host.spoiled;
+        if is_code(&result, code) {
+            *lock(shared) = result.clone().err();
+        }
+        sleep(Duration::from_millis(1)).await;
+        let error = lock(shared).clone();
+        sleep(Duration::from_millis(1)).await;
+        *lock(shared) = None;
+        error.map_or(result, Err)
+    })
+}
 
 fn timed_out() -> SinkError {
     SinkError::transient(Outcome::Unknown, "Timeout", "no response")

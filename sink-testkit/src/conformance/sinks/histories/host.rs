@@ -1,7 +1,6 @@
 //! Runs the steps of a history, and checks the results against what the destinations store.
 
 use std::cell::Cell;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,20 +8,14 @@ use dispatch_api::batch::Answer;
 use dispatch_api::plugin::ErrorChain;
 use dispatch_api::{Envelope, ErrorClass, Sink};
 use futures_util::future::try_join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::super::helpers::{check_unknown, ends_by, poll_at_most};
-use super::ledger::Ledger;
-use super::step::{End, Held, Step, Target};
+use super::super::helpers::{check_retried, poll_at_most};
+use super::ledger::{Ledger, max_copies};
+use super::step::{Step, Target};
 use crate::conformance::context::Context;
 use crate::conformance::producer::failed;
-use crate::conformance::{
-    Capability, Checked, Destination, Failure, Fault, FaultKind, FaultScript, Fixture, Hold,
-    Operation, Profile, Rule, check,
-};
-
-/// The number of deliveries that an outage fails.
-const OUTAGE_DELIVERIES: usize = 5;
+use crate::conformance::{Capability, Checked, Destination, Fixture, Profile, check};
 
 /// The time limits of a history.
 #[derive(Clone, Copy)]
@@ -30,8 +23,9 @@ pub(in crate::conformance::sinks) struct Limits {
     /// How long a delivery may keep failing. With zero, its first attempt must succeed.
     pub(super) recovery: Duration,
     /// Replaces the fixture's `timeout_ms`.
-    timeout: Option<Duration>,
-    pub(super) is_random: bool,
+    pub(super) timeout: Option<Duration>,
+    /// Whether a step may meet the requests and broken connections of an earlier one.
+    pub(super) steps_overlap: bool,
 }
 
 impl Limits {
@@ -39,7 +33,15 @@ impl Limits {
         Self {
             recovery,
             timeout: None,
-            is_random: false,
+            steps_overlap: false,
+        }
+    }
+
+    /// For a history that mixes any steps.
+    pub(super) fn overlapping(profile: &Profile) -> Self {
+        Self {
+            steps_overlap: true,
+            ..Self::recovering_in(profile.patience()).with_short_timeout(profile)
         }
     }
 
@@ -53,12 +55,13 @@ impl Limits {
 }
 
 /// A destination, and everything that was sent to it.
-struct Place {
-    name: String,
-    destination: Destination,
+pub(super) struct Place {
+    pub(super) name: String,
+    pub(super) destination: Destination,
     is_remote: bool,
-    ledger: Ledger,
-    was_deleted: Cell<bool>,
+    pub(super) ledger: Ledger,
+    /// Whether the destination has been missing or unwritable, which a sink may report as `Config`.
+    pub(super) allows_config_errors: Cell<bool>,
 }
 
 struct Member {
@@ -69,8 +72,8 @@ struct Member {
 
 /// One sink for each [`Target`], all built with the same services.
 pub(super) struct Host<'c> {
-    context: &'c Context<'c>,
-    limits: Limits,
+    pub(super) context: &'c Context<'c>,
+    pub(super) limits: Limits,
     remote: Option<Box<dyn Fixture>>,
     places: Vec<Place>,
     members: Vec<Member>,
@@ -82,7 +85,6 @@ impl<'c> Host<'c> {
         limits: Limits,
         steps: &[Step],
     ) -> Checked<Self> {
-        context.share_pool();
         // An earlier history may have failed in the middle of a fault.
         if let Some(faults) = context.fixture.faults() {
             faults.clear();
@@ -95,7 +97,11 @@ impl<'c> Host<'c> {
             members: Vec::new(),
         };
         let is_main_only = !steps.iter().any(|step| match *step {
-            Step::Burst | Step::Recreate(_) => true,
+            Step::Burst
+            | Step::Recreate(_)
+            | Step::Misroute
+            | Step::RejectWrites(_)
+            | Step::FailOver(_) => true,
             Step::Deliver(at)
             | Step::Attempt(at)
             | Step::Cancel(at, _)
@@ -123,7 +129,7 @@ impl<'c> Host<'c> {
                 destination,
                 is_remote,
                 ledger: Ledger::default(),
-                was_deleted: Cell::new(false),
+                allows_config_errors: Cell::new(false),
             });
         }
         for place in [0, 0, 1, 2] {
@@ -138,11 +144,11 @@ impl<'c> Host<'c> {
         remote.unwrap_or(self.context.fixture)
     }
 
-    fn place(&self, at: Target) -> &Place {
+    pub(super) fn place(&self, at: Target) -> &Place {
         &self.places[self.members[at as usize].place]
     }
 
-    fn fixture(&self, at: Target) -> &dyn Fixture {
+    pub(super) fn fixture(&self, at: Target) -> &dyn Fixture {
         self.server(self.place(at).is_remote)
     }
 
@@ -152,15 +158,35 @@ impl<'c> Host<'c> {
             is_remote,
             ..
         } = &self.places[place];
-        let mut options = self.server(*is_remote).options(destination);
-        if let Some(timeout) = self.limits.timeout {
-            options["timeout_ms"] = (timeout.as_millis() as u64).into();
-        }
         Ok(Member {
-            sink: self.context.built(&options)?.sink,
+            sink: self.sink_to(self.server(*is_remote), destination)?,
             place,
             is_used: Cell::new(false),
         })
+    }
+
+    pub(super) fn sink_to(&self, server: &dyn Fixture, to: &Destination) -> Checked<Arc<dyn Sink>> {
+        let mut options = server.options(to);
+        if let Some(timeout) = self.limits.timeout {
+            options["timeout_ms"] = (timeout.as_millis() as u64).into();
+        }
+        Ok(self.context.built(&options)?.sink)
+    }
+
+    /// Returns the sinks whose destination is not that of `at`.
+    pub(super) fn others(&self, at: Target) -> impl Iterator<Item = Target> {
+        let place = |it: Target| self.members[it as usize].place;
+        Target::ALL
+            .into_iter()
+            .filter(move |it| place(*it) != place(at))
+    }
+
+    /// Prepares for an event that can make every destination on the server of `at` unavailable.
+    pub(super) fn allow_config_errors(&self, at: Target) {
+        let is_remote = self.place(at).is_remote;
+        for place in self.places.iter().filter(|it| it.is_remote == is_remote) {
+            place.allows_config_errors.set(true);
+        }
     }
 
     pub(super) async fn run(&mut self, step: Step) -> Checked {
@@ -175,16 +201,13 @@ impl<'c> Host<'c> {
                 result.transpose().map(drop)
             }
             Step::Abandon(at, held, end) => self.abandon(at, held, end).await,
-            Step::Outage(at, outage) => {
-                let faults =
-                    self.inject(at, Rule::new(Operation::Send, outage.fault()).always())?;
-                let envelopes = [(); OUTAGE_DELIVERIES].map(|()| context.envelope());
-                let results = try_join_all(envelopes.iter().map(|it| self.attempt(at, it))).await?;
-                faults.clear();
-                let failed = envelopes.iter().zip(results).filter(|(_, it)| it.is_err());
-                try_join_all(failed.map(|(it, _)| self.retry(at, || it.clone())))
+            Step::Outage(at, outage) => self.outage(at, outage).await,
+            Step::Misroute => self.misroute().await,
+            Step::RejectWrites(at) => self.reject_writes(at).await,
+            Step::FailOver(at) => {
+                let failover = self.fixture(at).fail_over(&self.place(at).destination);
+                self.during(at, context.of_fixture("fail over", failover))
                     .await
-                    .map(drop)
             }
             Step::Recreate(at) => self.recreate(at).await,
             Step::Rebuild(at) => {
@@ -195,9 +218,11 @@ impl<'c> Host<'c> {
                 context.ended("drain", draining).await.map(drop)
             }
             Step::Restart(at) => {
-                context
-                    .of_fixture("restart", self.fixture(at).restart())
-                    .await
+                let restart = context.of_fixture("restart", self.fixture(at).restart());
+                match self.limits.steps_overlap {
+                    true => self.during(at, restart).await,
+                    false => restart.await,
+                }
             }
             Step::CloseIdle(at) => {
                 context
@@ -222,7 +247,7 @@ impl<'c> Host<'c> {
     }
 
     /// Makes one attempt and records it. Fails if it hangs, panics or gives the message up.
-    async fn attempt(&self, at: Target, envelope: &Envelope) -> Checked<Answer> {
+    pub(super) async fn attempt(&self, at: Target, envelope: &Envelope) -> Checked<Answer> {
         let (member, place) = (&self.members[at as usize], self.place(at));
         let ctx = self.context.first_attempt();
         member.is_used.set(true);
@@ -230,15 +255,15 @@ impl<'c> Host<'c> {
         let result = self.context.ended("an attempt", delivery).await?;
         if result.is_err() {
             let error = failed("an attempt", result.clone())?;
-            let is_missing = error.class() == ErrorClass::Config && place.was_deleted.get();
-            let holds = error.class().is_retryable() || is_missing;
-            check(holds, "an attempt", "a retryable class", error.to_string())?;
+            if error.class() != ErrorClass::Config || !place.allows_config_errors.get() {
+                check_retried("an attempt", &error)?;
+            }
         }
         Ok(result)
     }
 
     /// Attempts until one succeeds, as a dispatcher does.
-    async fn retry(&self, at: Target, envelope: impl Fn() -> Envelope) -> Checked {
+    pub(super) async fn retry(&self, at: Target, envelope: impl Fn() -> Envelope) -> Checked {
         let (profile, first) = (self.context.profile, Instant::now());
         let mut backoff = Duration::from_millis(20);
         loop {
@@ -263,7 +288,7 @@ impl<'c> Host<'c> {
         }
     }
 
-    async fn deliver_all(&self, targets: impl IntoIterator<Item = Target>) -> Checked {
+    pub(super) async fn deliver_all(&self, targets: impl IntoIterator<Item = Target>) -> Checked {
         let deliveries = targets.into_iter().map(|at| {
             let envelope = self.context.envelope();
             self.retry(at, move || envelope.clone())
@@ -271,110 +296,11 @@ impl<'c> Host<'c> {
         try_join_all(deliveries).await.map(drop)
     }
 
-    fn inject(&self, at: Target, rule: Rule) -> Checked<&dyn FaultScript> {
-        let text = "the profile declares faults and the fixture has none";
-        let faults = self
-            .fixture(at)
-            .faults()
-            .ok_or_else(|| Failure::of_kit("faults", text))?;
-        faults.add(&self.place(at).destination, rule);
-        Ok(faults)
-    }
-
-    async fn abandon(&self, at: Target, held: Held, end: End) -> Checked {
-        let (context, profile) = (self.context, self.context.profile);
-        let (first, second) = (Hold::new(), Hold::new());
-        let fault = match held {
-            Held::Request => Fault::HoldRequest(first.gate()),
-            Held::Response => Fault::HoldReply(first.gate()),
+    pub(super) async fn verify(&self, place: &Place) -> Checked {
+        let copies = match self.limits.steps_overlap {
+            true => max_copies(self.context),
+            false => 1,
         };
-        let faults = self.inject(at, Rule::new(Operation::Send, fault))?;
-        self.abandon_at(&first, at, end).await?;
-
-        // With the next request held, only the first response can produce an `Ok`.
-        if profile.plays(Operation::Send, FaultKind::HoldRequest) {
-            self.inject(
-                at,
-                Rule::new(Operation::Send, Fault::HoldRequest(second.gate())),
-            )?;
-        }
-        let envelope = context.envelope();
-        let mut next = pin!(self.retry(at, || envelope.clone()));
-        let mut result = timeout(profile.margin() / 3, &mut next).await;
-        first.release();
-        if result.is_err() {
-            result = timeout(profile.margin() / 3, &mut next).await;
-        }
-        if matches!(result, Ok(Ok(()))) {
-            self.verify(self.place(at)).await?;
-        }
-        faults.clear();
-        second.release();
-        match result {
-            Ok(result) => result,
-            Err(_) => next.await,
-        }
-    }
-
-    /// Starts deliveries until one reaches the hold, and ends that one without releasing it.
-    async fn abandon_at(&self, hold: &Hold, at: Target, end: End) -> Checked {
-        let (context, began) = (self.context, Instant::now());
-        let mut may_hold_another = self.limits.is_random;
-        while began.elapsed() < context.profile.patience() {
-            let envelope = context.envelope();
-            let mut attempt = pin!(self.attempt(at, &envelope));
-            tokio::select! {
-                biased;
-                () = hold.arrived() => {}
-                result = &mut attempt => {
-                    // The sink may still be recovering from an earlier step.
-                    if result?.is_ok() {
-                        self.verify(self.place(at)).await?;
-                    }
-                    sleep(context.profile.margin()).await;
-                    may_hold_another = true;
-                    continue;
-                }
-            }
-            if let (End::TimedOut, Some(limit)) = (end, self.limits.timeout) {
-                let result = ends_by(context, "the time limit", limit, attempt).await??;
-                // The hold may have caught an earlier request that was cancelled or timed out.
-                if !may_hold_another {
-                    check_unknown("the time limit", &failed("the time limit", result)?)?;
-                }
-            }
-            return Ok(());
-        }
-        Err(Failure::new(
-            "a delivery without a fault",
-            "a request",
-            "none",
-        ))
-    }
-
-    async fn recreate(&self, at: Target) -> Checked {
-        let (context, place, fixture) = (self.context, self.place(at), self.fixture(at));
-        self.verify(place).await?;
-        context
-            .of_fixture("delete a destination", fixture.delete(&place.destination))
-            .await?;
-        place.was_deleted.set(true);
-        place.ledger.forget_acknowledgements();
-        let envelope = context.envelope();
-        failed("a deleted destination", self.attempt(at, &envelope).await?)?;
-        let others = Target::ALL.into_iter();
-        self.deliver_all(others.filter(|it| !std::ptr::eq(self.place(*it), place)))
-            .await?;
-        context
-            .of_fixture("create a destination again", fixture.create(&place.name))
-            .await?;
-        self.retry(at, || envelope.clone()).await
-    }
-
-    async fn verify(&self, place: &Place) -> Checked {
-        // During a long outage, a client that retries by itself can store any number of copies.
-        let may_resend = self.limits.is_random && !self.context.profile.recovery.is_zero();
-        let copies = if may_resend { usize::MAX } else { 1 };
         let (ledger, server) = (&place.ledger, self.server(place.is_remote));
         let stored = ledger.verify(self.context, server, &place.destination, copies);
         stored.await.map(drop)

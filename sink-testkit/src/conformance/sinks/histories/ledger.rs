@@ -29,6 +29,16 @@ struct Named {
     provider_id: String,
 }
 
+/// Returns how many copies one attempt may store while its connections fail.
+pub(super) fn max_copies(context: &Context<'_>) -> usize {
+    let profile = context.profile;
+    if profile.resends() && !profile.has(Capability::Dedup) {
+        context.unchecked("the number of copies (Profile::recovery with fault_timeout)");
+        return usize::MAX;
+    }
+    profile.requests_per_delivery
+}
+
 impl Ledger {
     pub(super) async fn deliver(
         &self,

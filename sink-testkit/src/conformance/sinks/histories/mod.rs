@@ -1,5 +1,6 @@
 //! Histories: sequences of deliveries and faults, on several sinks of one host.
 
+mod disruptions;
 mod host;
 mod ledger;
 pub(super) mod network;
@@ -11,17 +12,82 @@ use tokio::time::{Instant, timeout_at};
 
 use self::host::Host;
 pub(super) use self::host::Limits;
-pub(in crate::conformance) use self::step::not_offered;
+use self::step::Outage;
 pub(super) use self::step::{End, Held, Step, Target};
+pub(in crate::conformance) use self::step::{Need, not_offered};
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
-use crate::conformance::{Case, Checked, Clock, Failure, FailureKind};
+use crate::conformance::{
+    Capability, Case, Checked, Clock, Failure, FailureKind, FaultKind, Operation,
+};
 
-pub(super) const CASES: &[Case] = &[case!(
-    no_history_loses_a_message_or_breaks_a_sink,
-    "in a random sequence of deliveries and faults, Ok means that this message is at this sink's \
-     destination, and every sink works again once a fault has ended"
-)];
+pub(super) const CASES: &[Case] = &[
+    case!(
+        no_history_loses_a_message_or_breaks_a_sink,
+        "in a random sequence of deliveries and faults, Ok means that this message is at this \
+         sink's destination, and every sink works again once a fault has ended"
+    ),
+    // On a real clock, the random history may end before it reaches these steps.
+    case!(
+        concurrent_deliveries_get_their_own_results,
+        "when some deliveries fail while others succeed, each result is true of its own message"
+    )
+    .needs(&[Capability::Durable]),
+    case!(
+        a_write_that_the_broker_rejects_is_not_acknowledged,
+        "while the broker itself rejects writes, Ok still means stored and no error is permanent, \
+         and the same sink delivers again afterwards"
+    )
+    .needs(&[Capability::Durable]),
+    case!(
+        a_failover_needs_no_rebuild,
+        "a failover loses no acknowledged message, and the same sink delivers again afterwards"
+    )
+    .needs(&[Capability::Durable]),
+];
+
+async fn concurrent_deliveries_get_their_own_results(context: &Context<'_>) -> Checked {
+    let profile = context.profile;
+    let mut steps = vec![Step::Burst, Step::Misroute];
+    if profile.plays(Operation::Send, FaultKind::Throttle) {
+        steps.push(Step::Outage(Target::Main, Outage::Throttling));
+    }
+    if profile.has(Capability::Restart) {
+        steps.push(Step::Restart(Target::Main));
+    }
+    run_described(context, &steps).await
+}
+
+async fn a_write_that_the_broker_rejects_is_not_acknowledged(context: &Context<'_>) -> Checked {
+    let destination = context.destination().await?;
+    let probe = context.fixture.set_writable(&destination, true);
+    if !context.of_fixture("accept writes", probe).await? {
+        return Err(Failure::not_applicable("no Fixture::set_writable"));
+    }
+    // The first rejection meets a new sink, and the second a connected one.
+    run_described(context, &[Step::RejectWrites(Target::Main); 2]).await
+}
+
+async fn a_failover_needs_no_rebuild(context: &Context<'_>) -> Checked {
+    let destination = context.destination().await?;
+    let probe = context.fixture.fail_over(&destination);
+    if !context.of_fixture("fail over", probe).await? {
+        return Err(Failure::not_applicable("no Fixture::fail_over"));
+    }
+    let steps = [Step::Burst, Step::FailOver(Target::Main)];
+    run_described(context, &[steps; 2].concat()).await
+}
+
+/// Runs a fixed history under the rules of a random one, and lists its steps in a failure.
+async fn run_described(context: &Context<'_>, steps: &[Step]) -> Checked {
+    let result = run(context, Limits::overlapping(context.profile), steps).await;
+    result.map_err(|failure| failure.with_note(&describe("history", steps)))
+}
+
+fn describe(label: &str, steps: &[Step]) -> String {
+    let lines = steps.iter().map(|step| format!("\n  {step}"));
+    format!("{label}:{}", lines.collect::<String>())
+}
 
 /// Runs a fixed history, for the cases that name one.
 pub(super) async fn run(context: &Context<'_>, limits: Limits, steps: &[Step]) -> Checked {
@@ -44,8 +110,7 @@ async fn no_history_loses_a_message_or_breaks_a_sink(context: &Context<'_>) -> C
         Clock::Real => (1, Duration::from_secs(8), Duration::from_secs(55)),
     };
     let began = Instant::now();
-    let mut limits = Limits::recovering_in(profile.patience()).with_short_timeout(profile);
-    limits.is_random = true;
+    let limits = Limits::overlapping(profile);
     for _ in 0..histories {
         let steps = step::generate(context);
         let mut host = Host::start(context, limits, &steps).await?;
@@ -101,5 +166,5 @@ async fn shrink(
         Ok(()) => "shortest failing history",
         Err(_) => "shortest failing history found in time",
     };
-    failure.with_note(&format!("{label}: {steps:?}"))
+    failure.with_note(&describe(label, &steps))
 }

@@ -1,5 +1,7 @@
 //! The steps of a history, and their random sequences.
 
+use std::fmt;
+
 use crate::conformance::context::Context;
 use crate::conformance::{Capability, Fault, FaultKind, Operation, Profile};
 
@@ -40,6 +42,53 @@ pub(in crate::conformance::sinks) enum Step {
     Rebuild(Target),
     Restart(Target),
     CloseIdle(Target),
+    /// Delivers to a missing destination through another sink.
+    Misroute,
+    /// Makes the broker itself reject writes for a while, if the fixture can.
+    RejectWrites(Target),
+    /// Moves the destination to another server, if the fixture can.
+    FailOver(Target),
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Main => "the main sink",
+            Self::Twin => "the main sink's twin",
+            Self::Neighbour => "the sink of another destination",
+            Self::Remote => "the sink of another server",
+        })
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Deliver(at) => write!(f, "deliver through {at}"),
+            Self::Attempt(at) => write!(f, "make one attempt through {at}"),
+            Self::Burst => f.write_str("deliver through all sinks at once"),
+            Self::Cancel(at, polls) => write!(f, "cancel a delivery of {at} after {polls} polls"),
+            Self::Abandon(at, held, end) => {
+                let held = match held {
+                    Held::Request => "request",
+                    Held::Response => "response",
+                };
+                let end = match end {
+                    End::Cancelled => "is cancelled",
+                    End::TimedOut => "times out",
+                };
+                write!(f, "hold a {held} of {at} until its delivery {end}")
+            }
+            Self::Outage(at, outage) => write!(f, "{} of {at}", outage.description()),
+            Self::Recreate(at) => write!(f, "delete and recreate the destination of {at}"),
+            Self::Rebuild(at) => write!(f, "drain and rebuild {at}"),
+            Self::Restart(at) => write!(f, "restart the server of {at}"),
+            Self::CloseIdle(at) => write!(f, "close the idle connections of {at}"),
+            Self::Misroute => f.write_str("deliver to a missing destination beside the others"),
+            Self::RejectWrites(at) => write!(f, "make the broker reject the writes of {at}"),
+            Self::FailOver(at) => write!(f, "fail over the destination of {at}"),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +112,15 @@ pub(in crate::conformance::sinks) enum Outage {
 }
 
 impl Outage {
+    pub(super) fn description(self) -> &'static str {
+        match self {
+            Self::LostRequests => "lose the requests",
+            Self::LostResponses => "lose the responses",
+            Self::Silence => "ignore the requests",
+            Self::Throttling => "throttle the requests",
+        }
+    }
+
     pub(super) fn fault(self) -> Fault {
         match self {
             Self::LostRequests => Fault::LoseRequest,
@@ -74,8 +132,8 @@ impl Outage {
 }
 
 /// What a step needs of the fixture.
-#[derive(Clone, Copy)]
-enum Need {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::conformance) enum Need {
     Fault(FaultKind),
     Capability(Capability),
 }
@@ -95,7 +153,7 @@ impl Need {
 type StepAt = fn(Target) -> Step;
 
 #[rustfmt::skip]
-const DISRUPTIONS: [(Need, StepAt); 12] = [
+const DISRUPTIONS: [(Need, StepAt); 15] = [
     (Need::Fault(FaultKind::HoldRequest), |at| Step::Abandon(at, Held::Request, End::Cancelled)),
     (Need::Fault(FaultKind::HoldRequest), |at| Step::Abandon(at, Held::Request, End::TimedOut)),
     (Need::Fault(FaultKind::HoldReply), |at| Step::Abandon(at, Held::Response, End::Cancelled)),
@@ -108,6 +166,9 @@ const DISRUPTIONS: [(Need, StepAt); 12] = [
     (Need::Capability(Capability::IdleClose), Step::CloseIdle),
     (Need::Capability(Capability::Deletion), Step::Recreate),
     (Need::Capability(Capability::OtherServer), |_| Step::Burst),
+    (Need::Capability(Capability::Durable), |_| Step::Misroute),
+    (Need::Capability(Capability::Durable), Step::RejectWrites),
+    (Need::Capability(Capability::Durable), Step::FailOver),
 ];
 
 /// Every disruption that the fixture offers, once at a new sink and once at a used one, in random
@@ -132,16 +193,10 @@ pub(super) fn generate(context: &Context<'_>) -> Vec<Step> {
 }
 
 /// The faults and capabilities that no sink mode offers, and that histories therefore lack.
-pub(in crate::conformance) fn not_offered(profiles: &[Profile]) -> Vec<String> {
+pub(in crate::conformance) fn not_offered(profiles: &[Profile]) -> Vec<Need> {
     let of_sinks = || profiles.iter().filter(|profile| profile.plugin.is_some());
-    let mut missing: Vec<String> = DISRUPTIONS
-        .iter()
-        .filter(|(need, _)| of_sinks().count() > 0 && !of_sinks().any(|it| need.is_met_by(it)))
-        .map(|(need, _)| match need {
-            Need::Fault(kind) => format!("FaultKind::{kind:?}"),
-            Need::Capability(capability) => format!("Capability::{capability:?}"),
-        })
-        .collect();
+    let mut missing = DISRUPTIONS.map(|(need, _)| need).to_vec();
+    missing.retain(|need| of_sinks().count() > 0 && !of_sinks().any(|it| need.is_met_by(it)));
     missing.dedup();
     missing
 }

@@ -11,11 +11,11 @@ use dispatch_api::{DeliveryContext, Envelope, Sink};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::super::ledger::Ledger;
+use super::super::ledger::{Ledger, max_copies};
 use crate::conformance::context::Context;
 use crate::conformance::producer::failed;
 use crate::conformance::proxy::{Direction, Traffic, TransportFault};
-use crate::conformance::sinks::helpers::all_succeeded;
+use crate::conformance::sinks::helpers::{all_succeeded, check_retried};
 use crate::conformance::{
     Capability, Checked, Clock, Destination, Failure, FaultProxy, Profile, check,
 };
@@ -100,10 +100,15 @@ impl<'c> Client<'c> {
         self.proxy.set_fault(None).await.map_err(of_proxy)
     }
 
-    /// Whether the profile declares a client that resends until its timeout.
-    pub(super) fn retries_by_itself(&self) -> bool {
-        let profile = self.context.profile;
-        profile.fault_timeout.is_some() && !profile.recovery.is_zero()
+    /// Whether the first delivery after a broken connection must succeed. If not, the rule is
+    /// recorded as not proved.
+    pub(super) fn must_recover_at_once(&self) -> bool {
+        let backs_off = !self.context.profile.recovery.is_zero();
+        if backs_off {
+            let check = "the first delivery after a broken connection (Profile::recovery)";
+            self.context.unchecked(check);
+        }
+        !backs_off
     }
 
     pub(super) fn envelopes(&self, count: usize, bytes: usize) -> Vec<Envelope> {
@@ -137,21 +142,25 @@ impl<'c> Client<'c> {
         let all = envelopes
             .iter()
             .map(|it| self.ledger.deliver(&*self.sink, it, ctx));
+        let began = Instant::now();
         let results = self.in_time("a delivery", join_all(all)).await?;
+        // `in_time` ends long before this timeout, unless its timer cannot run.
+        if self.timeout == Timeout::Long
+            && began.elapsed() >= self.timeout.of(self.context.profile)
+            && let Some(Err(error)) = results.iter().find(|it| it.is_err())
+        {
+            let observed = "a blocked runtime until the sink's timeout";
+            let failure = Failure::new("a delivery", "other tasks to keep running", observed);
+            return Err(failure.with_error(error));
+        }
         let mut by_key: HashMap<&str, Vec<String>> = HashMap::new();
         for (envelope, result) in envelopes.iter().zip(&results) {
             if result.is_ok() {
                 let sequence = by_key.entry(envelope.source_id()).or_default();
                 sequence.push(envelope.id().to_string());
             } else {
-                let error = failed("a network fault", result.clone())?;
-                let holds = error.class().is_retryable();
-                check(
-                    holds,
-                    "a network fault",
-                    "a retryable class",
-                    error.to_string(),
-                )?;
+                let step = "a network fault";
+                check_retried(step, &failed(step, result.clone())?)?;
             }
         }
         self.sequences.borrow_mut().extend(by_key.into_values());
@@ -227,10 +236,7 @@ impl<'c> Client<'c> {
 
     pub(super) async fn verify(&self) -> Checked {
         let (context, profile) = (self.context, self.context.profile);
-        let copies = match self.retries_by_itself() {
-            true => usize::MAX,
-            false => profile.requests_per_delivery,
-        };
+        let copies = max_copies(context);
         let stored = self
             .ledger
             .verify(context, context.fixture, &self.destination, copies)
@@ -255,7 +261,8 @@ impl<'c> Client<'c> {
 fn build(context: &Context<'_>, to: &Destination, timeout: Timeout) -> Checked<Arc<dyn Sink>> {
     let mut options = context.fixture.options(to);
     options["timeout_ms"] = (timeout.of(context.profile).as_millis() as u64).into();
-    Ok(context.built(&options)?.sink)
+    // A new sink must connect, and a dropped one must close its connections.
+    context.isolated_sink(&options)
 }
 
 fn of_proxy(problem: impl ToString) -> Failure {

@@ -3,17 +3,20 @@
 //! Each case runs all its steps, in random order and at random byte offsets. They are separate
 //! cases so that they wait concurrently, and count only their own connections and tasks.
 
+mod burst;
 mod client;
+mod exposure;
 mod resources;
 mod step;
 
 use std::time::Duration;
 
+use self::burst::Burst;
+use self::burst::Start::{Disconnected, NewSink};
+use self::burst::Until::{Cancelled, Deadline, Finished, Hit, Paused};
 use self::client::{Client, Timeout};
 use self::resources::{Baseline, Retirement, a_rejection_leaks_no_connection};
-use self::step::Start::{Disconnected, NewSink};
-use self::step::Until::{Cancelled, Deadline, Finished, Hit, Paused};
-use self::step::{Burst, Step};
+use self::step::Step;
 use crate::conformance::case::case;
 use crate::conformance::context::Context;
 use crate::conformance::proxy::Break::{BlackHole, Close, HalfClose, Reset};
@@ -60,7 +63,8 @@ pub(in crate::conformance::sinks) const CASES: &[Case] = &[
     .needs(NEEDS),
     case!(
         a_slow_network_causes_no_error,
-        "deliveries succeed when bytes are split, coalesced, delayed or read slowly"
+        "deliveries succeed, and do not block their runtime, when bytes are split, coalesced, \
+         paused or read slowly, including those of a handshake"
     )
     .needs(NEEDS),
     case!(
@@ -158,6 +162,8 @@ async fn a_slow_network_causes_no_error(context: &Context<'_>) -> Checked {
         Burst::of(SlowRead, Finished).large().times(1),
         Burst::of(Stall(Request, 0), Paused).large().times(1),
         Burst::of(Stall(Response, 0), Paused).times(3),
+        Burst::of(Stall(Request, 0), Paused).on(NewSink).times(1),
+        Burst::of(Stall(Response, 0), Paused).on(NewSink).times(4),
     ];
     run(context, Timeout::Long, steps).await
 }
@@ -176,7 +182,7 @@ async fn run(context: &Context<'_>, timeout: Timeout, mut steps: Vec<Step>) -> C
     let history = async {
         while !steps.is_empty() {
             let step = steps.swap_remove(context.random(steps.len()));
-            done += &format!("\n  {step:?}");
+            done += &format!("\n  {step}");
             step.run(&client).await?;
         }
         baseline.check(&client).await?;

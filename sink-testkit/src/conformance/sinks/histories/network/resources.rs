@@ -157,9 +157,21 @@ impl Retirement {
                 )
             };
             let result = client.eventually(probe).await;
-            result.map_err(|failure| failure.with_note(&format!("retirement: {way:?}")))?;
+            result.map_err(|failure| {
+                failure.with_note(&format!("the sinks were dropped {}", way.description()))
+            })?;
         }
         check_idle(client).await
+    }
+
+    fn description(self) -> &'static str {
+        match self {
+            Self::Drained => "after a drain",
+            Self::NotDrained => "without a drain",
+            Self::DuringStall => "while a response stalled",
+            Self::DuringConnect => "while they connected",
+            Self::DuringOutage => "during an outage",
+        }
     }
 
     async fn retire(self, client: &Client<'_>) -> Checked {
@@ -178,7 +190,9 @@ impl Retirement {
         }
         let retirements = sinks.into_iter().map(async |it| {
             if self != Self::Drained {
-                timeout(TICK * 3, it.send(1)).await.ok().transpose()?;
+                // The first deliveries may fail on closed connections without opening another.
+                let deliveries = async { it.send(2).await.and(it.send(1).await) };
+                timeout(TICK * 3, deliveries).await.ok().transpose()?;
             }
             let drain = it.sink.drain(Instant::now() + TICK * 3);
             it.in_time("a drain", drain).await
@@ -197,7 +211,7 @@ pub(super) async fn a_rejection_leaks_no_connection(context: &Context<'_>) -> Ch
     // One delivery for each sink, so that a client with a single connection leaks as many.
     let sinks = rejected.iter().cycle().take(rejected.len() * GENERATION);
     let deliveries = sinks.map(async |(step, options)| {
-        let sink = context.built(options)?.sink;
+        let sink = context.isolated_sink(options)?;
         let (envelope, ctx) = (context.envelope(), context.first_attempt());
         failed(
             step,

@@ -1,0 +1,104 @@
+//! Decides whether a transport fault has reached the sink.
+//!
+//! A delivery can end without meeting the fault: it may fail on a connection that was already
+//! closed, or be rejected while its client backs off. A round therefore sends waves of deliveries
+//! until the fault has hit.
+
+use std::cell::Cell;
+
+use dispatch_api::Outcome;
+use dispatch_api::batch::Answer;
+use tokio::time::sleep;
+
+use super::client::{Client, TICK};
+use crate::conformance::FaultProxy;
+use crate::conformance::progress::Reach;
+use crate::conformance::proxy::TransportFault;
+
+/// How often a round looks for a hit before it gives up. A count, unlike a deadline, allows for a
+/// busy machine.
+const MAX_POLLS: u32 = 300;
+/// How long a delivery must stay pending to count as an attempt to connect, in polls.
+const CONNECT_POLLS: u32 = 10;
+/// The most waves of a round. Each may last as long as the sink's timeout.
+const MAX_WAVES: u32 = 18;
+
+/// One injection of a fault.
+pub(super) struct Exposure<'c> {
+    proxy: &'c FaultProxy,
+    fault: TransportFault,
+    hits_before: usize,
+    polls: Cell<u32>,
+    waves: Cell<u32>,
+}
+
+impl<'c> Exposure<'c> {
+    /// Must be called before the fault is injected.
+    pub(super) fn new(client: &Client<'c>, fault: TransportFault) -> Self {
+        Self {
+            proxy: client.proxy,
+            fault,
+            hits_before: client.proxy.traffic().hits,
+            polls: Cell::new(0),
+            waves: Cell::new(0),
+        }
+    }
+
+    fn has_hit(&self) -> bool {
+        self.proxy.traffic().hits > self.hits_before
+    }
+
+    /// Waits for a hit, for at most this number of polls.
+    async fn poll(&self, polls: u32) {
+        for _ in 0..polls {
+            if self.has_hit() || self.polls.get() >= MAX_POLLS {
+                break;
+            }
+            self.polls.set(self.polls.get() + 1);
+            sleep(TICK / 4).await;
+        }
+    }
+
+    /// Waits for a hit while a wave is in flight.
+    pub(super) async fn wait(&self) -> Reach {
+        let is_observable = self.fault.is_observable();
+        self.poll(if is_observable {
+            MAX_POLLS
+        } else {
+            CONNECT_POLLS
+        })
+        .await;
+        match self.has_hit() {
+            true => Reach::Observed,
+            false if is_observable => Reach::Missed,
+            // The sink has no connection, so a pending delivery waits for a new one.
+            false => Reach::Inferred,
+        }
+    }
+
+    /// Judges a wave that has ended. Returns `None`, after a backoff, if another one is needed.
+    pub(super) async fn after_wave(&self, results: &[Answer]) -> Option<Reach> {
+        let earlier_waves = self.waves.replace(self.waves.get() + 1);
+        if self.fault.is_observable() {
+            self.poll(1 + earlier_waves * 2).await;
+        }
+        // The first wave finds the closed connections. Once none is left, nothing can be sent.
+        let is_unsent = |it: &Answer| {
+            it.as_ref()
+                .is_err_and(|it| it.outcome() == Outcome::NotStored)
+        };
+        match self.fault {
+            _ if self.has_hit() => Some(Reach::Observed),
+            TransportFault::Limit(_) if results.iter().all(Result::is_ok) => Some(Reach::Immune),
+            fault
+                if !fault.is_observable() && earlier_waves > 0 && results.iter().all(is_unsent) =>
+            {
+                Some(Reach::Inferred)
+            }
+            _ if self.waves.get() >= MAX_WAVES || self.polls.get() >= MAX_POLLS => {
+                Some(Reach::Missed)
+            }
+            _ => None,
+        }
+    }
+}
