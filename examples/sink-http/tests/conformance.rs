@@ -49,7 +49,8 @@ impl PostingSink for Http {
                 Capability::OtherServer,
                 Capability::Proxy,
             ])
-            .with_faults(Operation::Send, faults);
+            .with_faults(Operation::Send, faults)
+            .with_inapplicable_faults(none);
         profile.carries_own_bodies = true;
         for (statuses, class, outcome) in [
             (&[400, 413, 422, 451][..], Permanent, NotStored),

@@ -74,7 +74,12 @@ fn of_sink(mode: &str) -> Profile {
                 FaultKind::UnknownError,
                 FaultKind::Throttle,
             ],
-        );
+        )
+        .with_inapplicable_faults([
+            FaultKind::Digest,
+            FaultKind::Redirect,
+            FaultKind::ThrottleHint,
+        ]);
     if mode == SINGLE {
         // Both modes manage connections in the same way.
         profile = profile.with_capabilities([Capability::Proxy]);

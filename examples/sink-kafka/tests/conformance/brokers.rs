@@ -10,7 +10,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _};
 use rdkafka::message::{Header, Headers as _, Message as _, OwnedHeaders, OwnedMessage};
 use rdkafka::mocking::MockCluster;
 use rdkafka::producer::{BaseProducer, BaseRecord, DefaultProducerContext, Producer as _};
-use rdkafka::types::RDKafkaRespErr;
+use rdkafka::types::{RDKafkaApiKey, RDKafkaRespErr};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use sink_testkit::conformance::{FixtureError, StoredMessage};
 use tokio::sync::oneshot;
@@ -159,6 +159,39 @@ impl Brokers {
             };
             mock.broker_down(-1)?;
             Ok(mock.broker_up(-1)?)
+        })
+        .await?
+    }
+
+    /// Makes the mock cluster reject every record for lack of replicas, or accept records again.
+    /// Returns `false` for real brokers.
+    pub(crate) async fn set_writable(&self, is_writable: bool) -> Result<bool, FixtureError> {
+        self.ask(move |state| {
+            let Kind::Mock(mock) = &state.kind else {
+                return false;
+            };
+            mock.clear_request_errors(RDKafkaApiKey::Produce);
+            if !is_writable {
+                let error = RDKafkaRespErr::RD_KAFKA_RESP_ERR_NOT_ENOUGH_REPLICAS;
+                mock.request_errors(RDKafkaApiKey::Produce, &[error; 10_000]);
+            }
+            true
+        })
+        .await
+    }
+
+    /// Leaves the topic's first partition without a leader for a moment, as an election does.
+    /// Returns `false` for real brokers.
+    pub(crate) async fn elect_leader(&self, topic: &str) -> Result<bool, FixtureError> {
+        let topic = topic.to_owned();
+        self.ask(move |state| {
+            let Kind::Mock(mock) = &state.kind else {
+                return Ok(false);
+            };
+            mock.partition_leader(&topic, 0, None)?;
+            std::thread::sleep(Duration::from_millis(100));
+            mock.partition_leader(&topic, 0, Some(1))?;
+            Ok(true)
         })
         .await?
     }

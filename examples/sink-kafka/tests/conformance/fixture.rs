@@ -200,6 +200,14 @@ impl Fixture for TopicFixture {
         self.brokers.restart().await
     }
 
+    async fn set_writable(&self, _: &Destination, is_writable: bool) -> Result<bool, FixtureError> {
+        self.brokers.set_writable(is_writable).await
+    }
+
+    async fn fail_over(&self, destination: &Destination) -> Result<bool, FixtureError> {
+        self.brokers.elect_leader(destination.name()).await
+    }
+
     fn proxy(&self) -> Option<&FaultProxy> {
         self.proxy.as_ref()
     }

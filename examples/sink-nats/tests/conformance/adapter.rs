@@ -105,7 +105,13 @@ fn of_sink(mode: &str) -> Profile {
                 FaultKind::ForeignError,
                 FaultKind::Requests,
             ],
-        );
+        )
+        .with_inapplicable_faults([
+            FaultKind::Digest,
+            FaultKind::Entries,
+            FaultKind::Redirect,
+            FaultKind::ThrottleHint,
+        ]);
     profile.error_table = error_table();
     profile.wire_logs = &["async_nats"];
     if mode == TEMPLATE {

@@ -29,7 +29,6 @@ const OTHER_SECRET: &str = "depot-s3cret-9d07ac15e3b862";
 pub(crate) struct StreamFixture {
     server: Borrowed,
     proxy: FaultProxy,
-    services: HostServices,
     profile: Profile,
     has_template: bool,
     /// What was read already, by stream.
@@ -50,7 +49,6 @@ impl StreamFixture {
         Ok(Self {
             proxy,
             server,
-            services: HostServices::new(),
             has_template: profile.mode == TEMPLATE,
             profile: profile.clone(),
             read: Mutex::default(),
@@ -153,10 +151,6 @@ fn unescaped(token: &str) -> String {
 
 #[async_trait]
 impl Fixture for StreamFixture {
-    fn services(&self) -> HostServices {
-        self.services.clone()
-    }
-
     async fn create(&self, name: &str) -> Result<Destination, FixtureError> {
         self.create_with(name, json!({})).await
     }
@@ -170,6 +164,16 @@ impl Fixture for StreamFixture {
         let mut client = Client::connect(&self.server.address).await?;
         self.read.lock().await.remove(destination.name());
         client.delete(destination.name()).await
+    }
+
+    async fn set_writable(
+        &self,
+        destination: &Destination,
+        is_writable: bool,
+    ) -> Result<bool, FixtureError> {
+        let mut client = Client::connect(&self.server.address).await?;
+        client.set_full(destination.name(), !is_writable).await?;
+        Ok(true)
     }
 
     async fn other_server(&self, profile: &Profile) -> Result<Box<dyn Fixture>, FixtureError> {

@@ -116,6 +116,34 @@ impl Client {
         self.call(&api, config).await.map(drop)
     }
 
+    /// Limits a stream to its current messages, so that it rejects new ones, or lifts the limit.
+    pub(crate) async fn set_full(
+        &mut self,
+        stream: &str,
+        is_full: bool,
+    ) -> Result<(), FixtureError> {
+        let info = self
+            .call(&format!("STREAM.INFO.{stream}"), &json!({}))
+            .await?;
+        let update = format!("STREAM.UPDATE.{stream}");
+        let mut config = info["config"].clone();
+        config["discard"] = "new".into();
+        config["max_msgs"] = (-1).into();
+        config["max_bytes"] = (-1).into();
+        if is_full {
+            // A message that arrived after the count would make the server trim the stream.
+            let mut detached = config.clone();
+            detached["subjects"] = json!([format!("{stream}-detached")]);
+            self.call(&update, &detached).await?;
+            match self.count(stream).await? {
+                // A limit of zero means no limit.
+                0 => config["max_bytes"] = 1.into(),
+                count => config["max_msgs"] = count.into(),
+            }
+        }
+        self.call(&update, &config).await.map(drop)
+    }
+
     /// Deletes a stream with its consumers.
     pub(crate) async fn delete(&mut self, stream: &str) -> Result<(), FixtureError> {
         let api = format!("STREAM.DELETE.{stream}");
