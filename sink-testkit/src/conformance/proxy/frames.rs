@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+use super::outstanding::Outstanding;
 use super::{connect, lock};
 use crate::conformance::script::{Play, ProxyRequest, Script};
 use crate::conformance::{Fault, Gate};
@@ -73,6 +74,10 @@ pub enum FrameOrder {
     Requests,
     /// Requests wait behind a held request, and responses behind a held response. A silence blocks
     /// all later requests.
+    ///
+    /// The proxy's own responses wait for those to earlier frames, as a protocol that matches
+    /// responses by position requires. For a frame without a [`ProxyRequest::key`], which may have
+    /// no response, they wait at most one second.
     Both,
 }
 
@@ -84,6 +89,8 @@ struct Connection<W: Wire> {
     to_client: UnboundedSender<Bytes>,
     /// What to do with replies, by [`ProxyRequest::key`].
     at_reply: Mutex<HashMap<String, AtReply>>,
+    /// Empty unless the order is [`FrameOrder::Both`].
+    outstanding: Outstanding,
 }
 
 enum AtReply {
@@ -116,6 +123,7 @@ pub(super) async fn serve<W: Wire>(
         to_server,
         to_client,
         at_reply: Mutex::default(),
+        outstanding: Outstanding::default(),
     };
     let to_server = async {
         // A server that takes nothing any more may still have said why.
@@ -153,12 +161,13 @@ impl<W: Wire> Connection<W> {
         while let Some(frame) = W::read(&mut from).await? {
             let request = lock(&self.wire).request(&frame);
             let key = request.as_ref().map(|request| request.key.clone());
+            let key = key.unwrap_or_default();
             let met = request.and_then(|request| self.script.fault_at(request));
-            let (Some(key), Some(fault)) = (key, met) else {
+            let Some(fault) = met else {
                 let own = lock(&self.wire).own_answer(&frame);
                 match own {
-                    Some(answer) => send(&self.to_client, answer),
-                    None => send(&self.to_server, frame),
+                    Some(answer) => self.respond(answer).await,
+                    None => self.forward(key, frame),
                 }
                 continue;
             };
@@ -171,7 +180,7 @@ impl<W: Wire> Connection<W> {
                 Play::Swallow => continue,
                 Play::Answer => {
                     let answer = lock(&self.wire).answer(&fault, &frame, None);
-                    send(&self.to_client, answer);
+                    self.respond(answer).await;
                     continue;
                 }
                 Play::HoldRequest(gate) if W::ORDER == FrameOrder::Free => {
@@ -184,17 +193,31 @@ impl<W: Wire> Connection<W> {
                 }
                 Play::HoldRequest(gate) => {
                     gate.pass().await;
-                    send(&self.to_server, frame);
+                    self.forward(key, frame);
                     continue;
                 }
                 Play::HoldReply(gate) => AtReply::Hold(gate),
                 Play::LoseReply => AtReply::Lose,
                 Play::Replace => AtReply::Replace(fault, frame.clone()),
             };
-            lock(&self.at_reply).insert(key, at_reply);
-            send(&self.to_server, frame);
+            lock(&self.at_reply).insert(key.clone(), at_reply);
+            self.forward(key, frame);
         }
         Ok(())
+    }
+
+    fn forward(&self, key: String, frame: Bytes) {
+        if W::ORDER == FrameOrder::Both {
+            self.outstanding.push(key);
+        }
+        send(&self.to_server, frame);
+    }
+
+    /// Responds in the server's place. Later requests wait meanwhile, so that their responses
+    /// cannot overtake this one.
+    async fn respond(&self, frame: Bytes) {
+        self.outstanding.drained().await;
+        send(&self.to_client, frame);
     }
 
     /// The key of a frame of the server, and the frame or an error in the place of what it brings.
@@ -219,7 +242,7 @@ impl<W: Wire> Connection<W> {
             match due {
                 None => send(&self.to_client, frame),
                 Some(AtReply::Hold(gate)) if W::ORDER == FrameOrder::Both => {
-                    gate.pass().await;
+                    self.outstanding.hold(&gate).await;
                     send(&self.to_client, frame);
                 }
                 Some(AtReply::Lose) => return,
@@ -230,7 +253,7 @@ impl<W: Wire> Connection<W> {
                 Some(AtReply::Hold(gate)) => {
                     let (queue, mut queued) = unbounded_channel();
                     send(&queue, frame);
-                    lock(&self.at_reply).insert(key, AtReply::Queue(queue));
+                    lock(&self.at_reply).insert(key.clone(), AtReply::Queue(queue));
                     let to_client = self.to_client.clone();
                     tokio::spawn(async move {
                         gate.pass().await;
@@ -241,9 +264,10 @@ impl<W: Wire> Connection<W> {
                 }
                 Some(AtReply::Queue(queue)) => {
                     send(&queue, frame);
-                    lock(&self.at_reply).insert(key, AtReply::Queue(queue));
+                    lock(&self.at_reply).insert(key.clone(), AtReply::Queue(queue));
                 }
             }
+            self.outstanding.settle(&key);
         }
         send(&self.to_client, Bytes::new());
         std::future::pending::<()>().await;

@@ -5,8 +5,11 @@
 
 mod frames;
 mod network;
+mod outstanding;
 mod port;
 mod relay;
+#[cfg(test)]
+mod tests;
 
 use std::fmt;
 use std::io;
