@@ -56,7 +56,8 @@ pub(crate) enum Bug {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub(crate) enum Detection {
     OnCheckout,
-    /// A delivery fails on it, and the pool then discards its other idle connections.
+    /// A delivery fails on it. As in a client with one shared connection, the deliveries that are
+    /// already waiting fail too, and only a later one reconnects.
     OnUse,
 }
 
@@ -91,6 +92,8 @@ struct Pool {
     inline_max_bytes: NonZeroUsize,
     idle: Arc<PerRuntime<Idle>>,
     lost_slots: AtomicUsize,
+    /// How often a connection was found broken, with [`Detection::OnUse`].
+    breaks: AtomicUsize,
 }
 
 /// Returns its connection to the pool when it is dropped, if that is reusable.
@@ -129,6 +132,7 @@ impl Publish for Pool {
             slots: Semaphore::new(SLOTS),
             idle,
             lost_slots: AtomicUsize::new(0),
+            breaks: AtomicUsize::new(0),
         })
     }
 
@@ -188,9 +192,17 @@ impl Pool {
 
     async fn attempt(&self, line: &str, deadline: Instant) -> Result<Receipt, SinkError> {
         let not_sent = |text| SinkError::transient(Outcome::NotStored, "NotSent", text);
+        let breaks = self.breaks.load(Ordering::Relaxed);
+        if self.is_lazy() {
+            // Lets concurrent deliveries start before the first of them fails.
+            tokio::task::yield_now().await;
+        }
         let Ok(Ok(slot)) = timeout_at(deadline, self.slots.acquire()).await else {
             return Err(not_sent("the pool is busy"));
         };
+        if self.breaks.load(Ordering::Relaxed) > breaks {
+            return Err(not_sent("the connection broke"));
+        }
         let stream = loop {
             match self.check_out(deadline).await {
                 Ok(stream) => break stream,
@@ -236,6 +248,7 @@ impl Pool {
             Err(error) => error,
         };
         if self.is_lazy() {
+            self.breaks.fetch_add(1, Ordering::Relaxed);
             self.discard_idle();
         }
         match (self.options.bug, error.kind()) {
