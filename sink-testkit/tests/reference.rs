@@ -6,5 +6,5 @@ use sink_testkit::conformance;
 use sink_testkit::reference::ReferenceAdapter;
 
 fn main() -> ExitCode {
-    conformance::main(ReferenceAdapter::honest(), 594)
+    conformance::main(ReferenceAdapter::honest(), 615)
 }

@@ -96,5 +96,5 @@ impl PostingSink for Http {
 }
 
 fn main() -> std::process::ExitCode {
-    conformance::main(Http, 53)
+    conformance::main(Http, 54)
 }

@@ -18,5 +18,5 @@ use std::process::ExitCode;
 use sink_testkit::conformance;
 
 fn main() -> ExitCode {
-    conformance::main(adapter::InProcess, 526)
+    conformance::main(adapter::InProcess, 531)
 }

@@ -21,5 +21,5 @@ use std::process::ExitCode;
 use sink_testkit::conformance;
 
 fn main() -> ExitCode {
-    conformance::main(adapter::Mocked, 155)
+    conformance::main(adapter::Mocked, 161)
 }

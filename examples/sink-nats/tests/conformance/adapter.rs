@@ -162,7 +162,8 @@ fn of_source(mode: &str) -> Profile {
             Capability::Forbidden,
             Capability::Confirmed,
         ])
-        .with_faults(Operation::Receive, [FaultKind::Row]);
+        .with_faults(Operation::Receive, [FaultKind::Row])
+        .with_inapplicable_faults([FaultKind::Gone]);
     for operation in Operation::OF_SOURCES {
         profile = profile.with_faults(
             operation,
