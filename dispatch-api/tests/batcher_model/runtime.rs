@@ -9,13 +9,13 @@ use std::time::Duration;
 pub(crate) use shuttle::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
-/// The model checker runs all tasks of an execution on one thread, and none is interrupted
-/// in here.
+/// The simulated clock and runtimes. The model checker runs all tasks of an execution on one
+/// thread, and never switches tasks while this state is borrowed.
 struct World {
     now: Instant,
     sleepers: Vec<(Instant, Waker)>,
-    /// A task that is spawned is dropped at once.
-    is_over: bool,
+    /// Whether the runtime has shut down, so that a spawned task is dropped at once.
+    is_shut_down: bool,
     runtimes: usize,
 }
 
@@ -23,36 +23,36 @@ thread_local! {
     static WORLD: RefCell<World> = RefCell::new(World {
         now: Instant::now(),
         sleepers: Vec::new(),
-        is_over: false,
+        is_shut_down: false,
         runtimes: 1,
     });
 }
 
-/// A new execution begins.
+/// Resets the state for a new execution with this number of runtimes.
 pub(crate) fn begin(runtimes: usize) {
     WORLD.with_borrow_mut(|world| {
         world.sleepers.clear();
-        world.is_over = false;
+        world.is_shut_down = false;
         world.runtimes = runtimes;
     });
 }
 
 pub(crate) type RuntimeId = usize;
 
-/// The threads are spread over the runtimes.
+/// Returns the runtime of the current thread. Threads are assigned to runtimes round-robin.
 pub(crate) fn current_runtime() -> RuntimeId {
     usize::from(shuttle::thread::current().id()) % WORLD.with_borrow(|world| world.runtimes)
 }
 
-pub(crate) fn set_over(is_over: bool) {
-    WORLD.with_borrow_mut(|world| world.is_over = is_over);
+pub(crate) fn set_shut_down(is_shut_down: bool) {
+    WORLD.with_borrow_mut(|world| world.is_shut_down = is_shut_down);
 }
 
 pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
-    if WORLD.with_borrow(|world| world.is_over) {
+    if WORLD.with_borrow(|world| world.is_shut_down) {
         drop(task);
     } else {
-        // A thread, so that a task which never ends fails the scenario.
+        // The task runs as a thread, so that a task which never ends fails the scenario.
         shuttle::thread::spawn(|| shuttle::future::block_on(task));
     }
 }

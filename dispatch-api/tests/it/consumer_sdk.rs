@@ -11,7 +11,7 @@ use proptest::option;
 use proptest::prelude::*;
 use std::num::{NonZeroU32, NonZeroUsize};
 
-/// Any text, with the characters that escapes get wrong made likely.
+/// Generates arbitrary text, biased towards characters that are easy to escape incorrectly.
 fn text() -> impl Strategy<Value = String> {
     let character = prop_oneof![
         3 => any::<char>(),
@@ -111,7 +111,7 @@ fn owned(text: Option<&str>) -> Option<String> {
 }
 
 #[test]
-fn of_a_repeated_name_the_last_one_counts_as_the_sdk_has_it() {
+fn the_last_value_of_a_duplicate_header_wins_as_in_the_sdk() {
     let message = |headers: &str| {
         format!(
             r#"{{"v":1,"id":"a","source_id":"s","received_at":1,"size":0,"body_base64":"",
@@ -181,7 +181,7 @@ proptest! {
         random in any::<u64>(),
     ) {
         let claim = ClaimRef::new("quay-7", ClaimId::new(envelope.received_at() as u64, random, 7));
-        // A tenant that differs from its claim's has no valid message.
+        // A message is valid only if its tenant matches the tenant of its claim-check reference.
         let by_claim = envelope.body().len() > INLINE_MAX.get();
         let envelope = if by_claim { envelope.with_tenant("quay-7") } else { envelope };
         let ctx = ctx.with_claim(claim.unwrap());

@@ -1,12 +1,12 @@
-//! Two versions of this crate in one program would each have a registry of their own, and half of
-//! the plugins would be in neither.
+//! Guards link-time registration. Two versions of this crate in one program would each have their
+//! own registry, and each would miss the other's plugins.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 #[test]
-fn cargo_refuses_a_program_with_two_versions_of_this_crate() {
+fn cargo_rejects_a_program_with_two_versions_of_this_crate() {
     let api = env!("CARGO_MANIFEST_DIR");
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join("two_versions");
     let package = |name: &str, more: &str| {

@@ -1,4 +1,4 @@
-//! Helpers: a sink that answers by a script and writes down its calls, and a dispatcher over it.
+//! Helpers: a scripted sink that records its calls, and a dispatcher that delivers to it.
 
 use std::num::NonZeroUsize;
 use std::ops::Range;
@@ -22,20 +22,20 @@ use tokio::time::{Instant, sleep};
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const NEVER: Duration = Duration::from_secs(1_000_000_000);
 
-pub(crate) type Answer = Result<Receipt, SinkError>;
+pub(crate) type SinkResult = Result<Receipt, SinkError>;
 
-/// One delivery as a sink saw it.
+/// One recorded call to a scripted sink's `deliver`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Call {
     pub(crate) number: u64,
     pub(crate) attempt: u32,
-    /// Since the test began.
+    /// The time since the test began.
     pub(crate) at: Duration,
 }
 
-type Script = dyn Fn(&Call) -> (Duration, Answer) + Send + Sync;
+type Script = dyn Fn(&Call) -> (Duration, SinkResult) + Send + Sync;
 
-/// Answers each call as its script says, after the time it says.
+/// A sink whose script chooses the latency and the result of each call.
 pub(crate) struct Scripted {
     script: Box<Script>,
     ordering: Ordering,
@@ -52,18 +52,18 @@ impl std::fmt::Debug for Scripted {
 }
 
 impl Scripted {
-    /// One that bounds nothing itself and keeps no order.
+    /// Creates a sink without a concurrency limit or an ordering guarantee.
     pub(crate) fn new(
-        script: impl Fn(&Call) -> (Duration, Answer) + Send + Sync + 'static,
+        script: impl Fn(&Call) -> (Duration, SinkResult) + Send + Sync + 'static,
     ) -> Arc<Self> {
         let limit = ConcurrencyLimit::HostLimited;
         Self::with(limit, Ordering::None, script)
     }
 
-    /// One that bounds what runs itself.
+    /// Creates a sink that limits its own concurrency.
     pub(crate) fn self_limited(
         ordering: Ordering,
-        script: impl Fn(&Call) -> (Duration, Answer) + Send + Sync + 'static,
+        script: impl Fn(&Call) -> (Duration, SinkResult) + Send + Sync + 'static,
     ) -> Arc<Self> {
         Self::with(ConcurrencyLimit::SelfLimited, ordering, script)
     }
@@ -71,7 +71,7 @@ impl Scripted {
     fn with(
         limit: ConcurrencyLimit,
         ordering: Ordering,
-        script: impl Fn(&Call) -> (Duration, Answer) + Send + Sync + 'static,
+        script: impl Fn(&Call) -> (Duration, SinkResult) + Send + Sync + 'static,
     ) -> Arc<Self> {
         Arc::new(Self {
             script: Box::new(script),
@@ -87,7 +87,7 @@ impl Scripted {
         self.calls.lock().unwrap()
     }
 
-    /// The numbers of the hooks that came, in order.
+    /// Returns the numbers of the hooks that the sink received, in order.
     pub(crate) fn numbers(&self) -> Vec<u64> {
         self.calls().iter().map(|call| call.number).collect()
     }
@@ -95,19 +95,19 @@ impl Scripted {
 
 #[async_trait]
 impl Sink for Scripted {
-    async fn deliver(&self, envelope: &Envelope, ctx: &DeliveryContext) -> Answer {
+    async fn deliver(&self, envelope: &Envelope, ctx: &DeliveryContext) -> SinkResult {
         let _running = self.in_flight.enter()?;
         let call = Call {
             number: envelope.received_at().unsigned_abs(),
             attempt: ctx.attempt_number().get(),
             at: self.began.elapsed(),
         };
-        let (time, answer) = (self.script)(&call);
+        let (time, result) = (self.script)(&call);
         self.calls().push(call);
         if !time.is_zero() {
             sleep(time).await;
         }
-        answer
+        result
     }
 
     fn guarantees(&self) -> Guarantees {
@@ -118,7 +118,7 @@ impl Sink for Scripted {
         self.limit
     }
 
-    /// Where there is a claim store.
+    /// The limit applies only if the host has a claim check.
     fn inline_max_bytes(&self) -> Option<NonZeroUsize> {
         NonZeroUsize::new(100)
     }
@@ -128,19 +128,19 @@ impl Sink for Scripted {
     }
 }
 
-pub(crate) fn stored() -> Answer {
+pub(crate) fn stored() -> SinkResult {
     Ok(Receipt::new())
 }
 
-pub(crate) fn busy() -> Answer {
+pub(crate) fn busy() -> SinkResult {
     Err(SinkError::transient(Outcome::NotStored, "Busy", "later"))
 }
 
-pub(crate) fn refused() -> Answer {
+pub(crate) fn access_denied() -> SinkResult {
     Err(SinkError::config("AccessDenied", "allow it"))
 }
 
-/// A hook whose number is its time of receipt.
+/// Creates a hook that stores `number` in `received_at`, so that sinks can identify it.
 pub(crate) fn hook(number: u64, tenant: &str) -> Envelope {
     let id = EnvelopeId::v7(number, &[0; 10]);
     Envelope::new(id, "github", number.cast_signed(), "{}").with_tenant(tenant)
@@ -162,7 +162,7 @@ pub(crate) fn table(sinks: impl IntoIterator<Item = NamedSink>) -> RouteTable {
     RouteTable::new().with_source("github", sinks, HeaderForwarding::Default)
 }
 
-/// Wall time that goes with the paused clock.
+/// A wall clock that follows Tokio's paused clock.
 struct PausedClock(Instant);
 
 impl Clock for PausedClock {
@@ -177,7 +177,7 @@ pub(crate) fn settings() -> DispatchSettings {
     settings
 }
 
-/// A dispatcher that runs.
+/// A running dispatcher.
 pub(crate) struct Running<O: Outbox = MemoryOutbox> {
     pub(crate) outbox: Arc<O>,
     pub(crate) routes: Arc<TenantRoutes>,
@@ -186,7 +186,8 @@ pub(crate) struct Running<O: Outbox = MemoryOutbox> {
     pub(crate) run: JoinHandle<DrainReport>,
 }
 
-/// 4 deliveries at once for a sink that bounds nothing.
+/// Returns host services that allow 4 concurrent deliveries for a sink that has no limit of its
+/// own.
 pub(crate) fn services() -> HostServices {
     HostServices::new()
         .with_clock(Arc::new(PausedClock(Instant::now())))
@@ -232,7 +233,7 @@ pub(crate) fn start_with<O: Outbox>(
     }
 }
 
-/// An outbox with the hooks of these numbers.
+/// Creates an outbox with one pending hook for each number.
 pub(crate) fn outbox(
     numbers: impl IntoIterator<Item = u64>,
     tenant: &str,
@@ -245,15 +246,15 @@ pub(crate) fn outbox(
     outbox
 }
 
-/// An outbox that fails from one second to another, and wakes nobody.
-pub(crate) struct Troubled {
+/// An outbox that fails during given ranges of seconds, and never wakes the dispatcher.
+pub(crate) struct FailingOutbox {
     pub(crate) inner: MemoryOutbox,
     began: Instant,
     claims_fail: Range<u64>,
     settlements_fail: Range<u64>,
 }
 
-impl Troubled {
+impl FailingOutbox {
     pub(crate) fn new(
         inner: MemoryOutbox,
         claims_fail: Range<u64>,
@@ -267,24 +268,24 @@ impl Troubled {
         }
     }
 
-    fn answer(&self, fails: &Range<u64>) -> Result<(), OutboxError> {
-        match fails.contains(&self.began.elapsed().as_secs()) {
+    fn fail_during(&self, seconds: &Range<u64>) -> Result<(), OutboxError> {
+        match seconds.contains(&self.began.elapsed().as_secs()) {
             true => Err("the disk is gone".into()),
             false => Ok(()),
         }
     }
 }
 
-impl Outbox for Troubled {
+impl Outbox for FailingOutbox {
     type Key = <MemoryOutbox as Outbox>::Key;
 
     async fn claim(&self, claim: &mut Claim<Self::Key>) -> Result<(), OutboxError> {
         self.inner.claim(claim).await?;
-        self.answer(&self.claims_fail)
+        self.fail_during(&self.claims_fail)
     }
 
     async fn settle(&self, ended: &[Ended<Self::Key>]) -> Result<(), OutboxError> {
-        self.answer(&self.settlements_fail)?;
+        self.fail_during(&self.settlements_fail)?;
         self.inner.settle(ended).await
     }
 
@@ -293,7 +294,7 @@ impl Outbox for Troubled {
     }
 }
 
-/// The seeds that `SIMULATION_SEEDS` selects, as `N` or `N..M`.
+/// Returns the seeds that `SIMULATION_SEEDS` selects, as `N` or `N..M`.
 pub(crate) fn seeds(default: Range<u64>) -> Range<u64> {
     let Ok(text) = std::env::var("SIMULATION_SEEDS") else {
         return default;
@@ -330,8 +331,8 @@ pub(crate) fn block_on_paused<T>(future: impl Future<Output = T>) -> T {
     runtime.block_on(future)
 }
 
-/// A rule's first violation.
-pub(crate) type Checked = Result<(), String>;
+/// The result of checking a rule. The error describes the first violation.
+pub(crate) type CheckResult = Result<(), String>;
 
 macro_rules! ensure {
     ($holds:expr, $($text:tt)+) => {

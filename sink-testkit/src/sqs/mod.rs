@@ -8,7 +8,9 @@ mod fault;
 mod limits;
 mod message;
 mod message_attributes;
+mod mode;
 mod operations;
+mod query_protocol;
 mod queue;
 mod queue_attributes;
 mod queue_url;
@@ -18,6 +20,7 @@ mod service;
 mod shared;
 mod signature;
 mod state;
+mod tags;
 
 pub use answer::{Answer, ErrorCode, ServiceError};
 pub use clock::Clock;

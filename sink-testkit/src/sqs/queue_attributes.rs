@@ -1,5 +1,5 @@
-//! The attributes of a queue: names, ranges, defaults ("CreateQueue", "SetQueueAttributes"), and the two
-//! policies of dead-letter queues.
+//! The names, ranges and defaults of queue attributes ("CreateQueue", "SetQueueAttributes"), and
+//! the two redrive policies.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use super::answer::{ErrorCode, ServiceError, invalid_parameter};
 use super::limits::{DELAY, VISIBILITY, WAIT};
 
-/// Attributes that are numbers, with their range and default.
+/// The numeric attributes, each with its range and default.
 const NUMBERS: [(&str, RangeInclusive<u64>, u64); 6] = [
     ("DelaySeconds", DELAY, 0),
     (KMS_REUSE, 60..=86_400, 300),
@@ -20,21 +20,20 @@ const NUMBERS: [(&str, RangeInclusive<u64>, u64); 6] = [
     ("VisibilityTimeout", VISIBILITY, 30),
 ];
 
-/// Attributes with a choice of words, the default first.
-const WORDS: [(&str, &[&str]); 1] = [(MANAGED_SSE, &["true", "false"])];
+/// The attributes with a fixed set of values. The first value is the default.
+const CHOICES: [(&str, &[&str]); 1] = [(MANAGED_SSE, &["true", "false"])];
 
-/// Likewise, of FIFO queues only.
-const FIFO_WORDS: [(&str, &[&str]); 4] = [
+/// The attributes with a fixed set of values that only FIFO queues have.
+const FIFO_CHOICES: [(&str, &[&str]); 4] = [
     ("ContentBasedDeduplication", &["false", "true"]),
     ("DeduplicationScope", &["queue", "messageGroup"]),
     ("FifoQueue", &["true"]),
     ("FifoThroughputLimit", &["perQueue", "perMessageGroupId"]),
 ];
 
-/// Attributes that are texts. An empty one clears the attribute.
+/// The free-text attributes. An empty value clears the attribute.
 const TEXTS: [&str; 4] = [KMS_KEY, "Policy", "RedriveAllowPolicy", "RedrivePolicy"];
 
-/// Attributes that can be read and not set.
 const READ_ONLY: [&str; 6] = [
     "ApproximateNumberOfMessages",
     "ApproximateNumberOfMessagesDelayed",
@@ -48,28 +47,28 @@ const MANAGED_SSE: &str = "SqsManagedSseEnabled";
 const KMS_KEY: &str = "KmsMasterKeyId";
 const KMS_REUSE: &str = "KmsDataKeyReusePeriodSeconds";
 
-/// Whether a request may name this attribute.
+/// Returns whether `name` is a valid attribute name in a request.
 pub(crate) fn is_known(name: &str) -> bool {
-    let words = WORDS.iter().chain(&FIFO_WORDS).map(|(known, _)| *known);
+    let words = CHOICES.iter().chain(&FIFO_CHOICES).map(|(known, _)| *known);
     let mut known = NUMBERS.iter().map(|(known, ..)| *known).chain(words);
     name == "All" || READ_ONLY.contains(&name) || TEXTS.contains(&name) || known.any(|k| k == name)
 }
 
-/// The attributes of a queue that can be set, as they are shown.
+/// The writable attributes of a queue, in the form in which they are returned.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct QueueAttributes(BTreeMap<String, String>);
 
 impl QueueAttributes {
     pub(crate) fn new(is_fifo: bool) -> Self {
-        let fifo = FIFO_WORDS.iter().filter(|_| is_fifo);
-        let words = WORDS.iter().chain(fifo);
+        let fifo = FIFO_CHOICES.iter().filter(|_| is_fifo);
+        let words = CHOICES.iter().chain(fifo);
         let words = words.map(|(name, words)| ((*name).to_owned(), words[0].to_owned()));
         let numbers = NUMBERS.iter();
         let numbers = numbers.map(|(name, _, number)| ((*name).to_owned(), number.to_string()));
         Self(numbers.chain(words).collect())
     }
 
-    /// The attributes with `changes` made, or the first thing that is wrong with them.
+    /// Returns a copy with `changes` applied, or the first validation error.
     pub(crate) fn with(&self, changes: &BTreeMap<String, String>) -> Result<Self, ServiceError> {
         let mut changed = self.clone();
         for (name, value) in changes {
@@ -123,7 +122,7 @@ impl QueueAttributes {
                 _ => {}
             }
         } else if let Some((_, range, _)) = NUMBERS.iter().find(|(known, ..)| *known == name) {
-            // A sign parses as a number but is none in the service's eyes.
+            // Rust parses a leading plus sign, but SQS rejects it.
             let number = value.parse().ok().filter(|_| !value.starts_with('+'));
             if !number.is_some_and(|number| range.contains(&number)) {
                 let (start, end) = (range.start(), range.end());
@@ -133,8 +132,8 @@ impl QueueAttributes {
                 ));
             }
         } else {
-            // Those of FIFO queues are unknown to other queues.
-            let mut words = WORDS.iter().chain(&FIFO_WORDS);
+            // FIFO attributes are unknown names on a standard queue.
+            let mut words = CHOICES.iter().chain(&FIFO_CHOICES);
             let words = words.find(|(known, _)| *known == name && self.0.contains_key(name));
             let (_, words) = words.ok_or_else(|| bad_name(name))?;
             let mut booleans = ["true", "false"].into_iter();
@@ -152,7 +151,7 @@ impl QueueAttributes {
         Ok(())
     }
 
-    /// What GetQueueAttributes shows of them.
+    /// Returns the attributes that GetQueueAttributes includes.
     pub(crate) fn shown(&self) -> BTreeMap<String, String> {
         let mut shown = self.0.clone();
         if !shown.contains_key(KMS_KEY) {
@@ -182,11 +181,12 @@ impl QueueAttributes {
         RedrivePolicy::parse(self.0.get("RedrivePolicy")?).ok()
     }
 
-    /// Whether the queue takes the dead letters of another.
-    pub(crate) fn allows_source(&self, arn: &str) -> bool {
+    /// Returns whether the queue accepts dead letters from a source queue. `is_source` identifies
+    /// the ARNs of that queue.
+    pub(crate) fn allows_source(&self, is_source: impl Fn(&str) -> bool) -> bool {
         let sources = self.0.get("RedriveAllowPolicy");
         let sources = sources.and_then(|policy| allowed_sources(policy).ok()?);
-        sources.is_none_or(|sources| sources.iter().any(|source| source == arn))
+        sources.is_none_or(|sources| sources.iter().any(|arn| is_source(arn)))
     }
 }
 
@@ -218,7 +218,8 @@ impl RedrivePolicy {
     }
 }
 
-/// Reads the attribute `RedriveAllowPolicy`: the queues that it allows, or nothing when it allows all.
+/// Parses a `RedriveAllowPolicy`. Returns the ARNs of the allowed queues, or `None` if all queues
+/// are allowed.
 fn allowed_sources(text: &str) -> Result<Option<Vec<String>>, ServiceError> {
     let policy: Map<String, Value> = serde_json::from_str(text).unwrap_or_default();
     let permission = policy.get("redrivePermission").and_then(Value::as_str);
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_taken_at_both_ends_of_their_range_and_not_beyond() {
+    fn numbers_are_accepted_at_both_ends_of_their_range_and_not_beyond() {
         let queue = QueueAttributes::new(false);
         for (name, low, high) in [
             ("VisibilityTimeout", 0, 43_200),
@@ -276,14 +277,14 @@ mod tests {
             }
             let (low, high) = ((low - 1).to_string(), (high + 1).to_string());
             for bad in [&*low, &*high, "x", "", "+60"] {
-                let refused = Err(ErrorCode::InvalidAttributeValue);
-                assert_eq!(set(&queue, &[(name, bad)]), refused, "{name} {bad}");
+                let rejected = Err(ErrorCode::InvalidAttributeValue);
+                assert_eq!(set(&queue, &[(name, bad)]), rejected, "{name} {bad}");
             }
         }
     }
 
     #[test]
-    fn names_are_known_by_the_kind_of_the_queue_and_words_by_the_name() {
+    fn valid_names_depend_on_the_queue_type_and_valid_values_on_the_name() {
         let (queue, fifo) = (QueueAttributes::new(false), QueueAttributes::new(true));
         let (bad_name, bad_value) = (
             Err(ErrorCode::InvalidAttributeName),
@@ -317,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_of_dead_letter_queues_have_their_members_or_are_refused() {
+    fn redrive_policies_with_missing_or_invalid_members_are_rejected() {
         let queue = QueueAttributes::new(false);
         let is_good = |name: &str, policy: String| set(&queue, &[(name, &policy)]).is_ok();
         for (count, good) in [

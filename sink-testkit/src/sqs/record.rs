@@ -1,4 +1,4 @@
-//! The operations, and the record of the requests that asked for them.
+//! The supported operations, and the log of received requests.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -9,12 +9,12 @@ use http::HeaderMap;
 use serde_json::Value;
 
 macro_rules! operations {
-    ($($name:ident)*) => {
+    ($($name:ident = $discriminant:literal,)*) => {
         /// An SQS operation, as the `x-amz-target` header names it.
         #[derive(Clone, Copy, Debug, Eq, Hash, PartialEq)]
         #[non_exhaustive]
         pub enum Operation {
-            $(#[doc = concat!("`", stringify!($name), "`.")] $name,)*
+            $(#[doc = concat!("`", stringify!($name), "`.")] $name = $discriminant,)*
         }
 
         impl Operation {
@@ -32,21 +32,25 @@ macro_rules! operations {
     };
 }
 
+// The rows are sorted by name. Discriminants are public, so a new row takes the next unused number.
 operations! {
-    ChangeMessageVisibility
-    ChangeMessageVisibilityBatch
-    CreateQueue
-    DeleteMessage
-    DeleteMessageBatch
-    DeleteQueue
-    GetQueueAttributes
-    GetQueueUrl
-    ListQueues
-    PurgeQueue
-    ReceiveMessage
-    SendMessage
-    SendMessageBatch
-    SetQueueAttributes
+    ChangeMessageVisibility = 0,
+    ChangeMessageVisibilityBatch = 1,
+    CreateQueue = 2,
+    DeleteMessage = 3,
+    DeleteMessageBatch = 4,
+    DeleteQueue = 5,
+    GetQueueAttributes = 6,
+    GetQueueUrl = 7,
+    ListQueueTags = 14,
+    ListQueues = 8,
+    PurgeQueue = 9,
+    ReceiveMessage = 10,
+    SendMessage = 11,
+    SendMessageBatch = 12,
+    SetQueueAttributes = 13,
+    TagQueue = 15,
+    UntagQueue = 16,
 }
 
 impl Operation {
@@ -139,7 +143,7 @@ impl RecordLimit {
 }
 
 impl Default for RecordLimit {
-    /// Enough for any test: 100,000 requests and 512 MiB.
+    /// Returns a limit of 100,000 requests and 512 MiB, which is enough for any test.
     fn default() -> Self {
         Self::new(100_000, 512 * 1_048_576)
     }
@@ -147,15 +151,15 @@ impl Default for RecordLimit {
 
 /// The latest requests, up to the limit.
 #[derive(Debug)]
-pub(crate) struct RecordBook {
+pub(crate) struct RequestLog {
     limit: RecordLimit,
     bytes: usize,
     requests: VecDeque<RecordedRequest>,
-    /// The number of the oldest one kept.
+    /// The number of the oldest stored request.
     first: usize,
 }
 
-impl RecordBook {
+impl RequestLog {
     pub(crate) const fn new(limit: RecordLimit) -> Self {
         Self {
             limit,
@@ -165,7 +169,7 @@ impl RecordBook {
         }
     }
 
-    /// Keeps a request and returns its number.
+    /// Stores a request and returns its number.
     pub(crate) fn push(&mut self, request: RecordedRequest) -> usize {
         let number = self.first + self.requests.len();
         self.bytes += request.body.len();
@@ -180,7 +184,7 @@ impl RecordBook {
         number
     }
 
-    /// The request of this number, while it is kept.
+    /// Returns the request with this number, unless it has been evicted.
     pub(crate) fn get_mut(&mut self, number: usize) -> Option<&mut RecordedRequest> {
         self.requests.get_mut(number.checked_sub(self.first)?)
     }
@@ -203,10 +207,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_are_dropped_beyond_either_limit_and_the_others_keep_their_numbers() {
-        let mut book = RecordBook::new(RecordLimit::new(2, 10));
+    fn the_oldest_requests_are_evicted_at_either_limit_and_the_others_keep_their_numbers() {
+        let mut log = RequestLog::new(RecordLimit::new(2, 10));
         let mut push = |body: &'static str| {
-            book.push(RecordedRequest {
+            log.push(RecordedRequest {
                 operation: None,
                 line: String::new(),
                 headers: HeaderMap::new(),
@@ -220,7 +224,7 @@ mod tests {
         };
         let numbers = ["aaaa", "bbbb", "cccc", "dddddddd"].map(&mut push);
         assert_eq!(numbers, [0, 1, 2, 3]);
-        let mut body = |number| book.get_mut(number).map(|request| request.body.clone());
+        let mut body = |number| log.get_mut(number).map(|request| request.body.clone());
         assert_eq!(body(2), None);
         assert_eq!(body(3).as_deref(), Some("dddddddd".as_bytes()));
     }

@@ -1,6 +1,6 @@
 //! Verifies Signature Version 4 ("Create a signed AWS API request").
 //!
-//! This is written apart from the signers that it judges, and shares no code with them.
+//! This implementation shares no code with the signers that it tests.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -15,7 +15,8 @@ use time::macros::format_description;
 
 use super::answer::{ErrorCode, ServiceError};
 use super::clock::Timestamp;
-use super::limits::CLOCK_SKEW;
+use super::limits::MAX_CLOCK_SKEW;
+use super::mode::Mode;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
@@ -63,6 +64,18 @@ impl Credentials {
         self.expires_at = Some(time);
         self
     }
+
+    /// Describes the key for an error message. Only the default key's secret is public.
+    fn describe(&self) -> String {
+        let detail = if *self == Self::default_key() {
+            " with the secret `test`"
+        } else if self.session_token.is_some() {
+            " with its session token"
+        } else {
+            ""
+        };
+        format!("the access key `{}`{detail}", self.access_key)
+    }
 }
 
 impl fmt::Debug for Credentials {
@@ -80,89 +93,118 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Accepts a request that one of `known` signed for `region` at about `now`.
-pub(crate) fn verify(
-    request: &Parts,
-    body: &[u8],
-    known: &[Credentials],
-    region: &str,
-    now: Timestamp,
-) -> Result<(), ServiceError> {
-    let headers = &request.headers;
-    let header = headers
-        .get(AUTHORIZATION)
-        .ok_or_else(|| ServiceError::new(ErrorCode::AccessDenied, "the request is not signed"))?;
-    let authorization = header
-        .to_str()
-        .ok()
-        .and_then(Authorization::parse)
-        .ok_or_else(|| incomplete("the authorization header cannot be read"))?;
-    let date = headers
-        .get("x-amz-date")
-        .and_then(|date| date.to_str().ok())
-        .ok_or_else(|| incomplete("the header x-amz-date is missing"))?;
-    let signed_at = parse_date(date).ok_or_else(|| incomplete("x-amz-date cannot be read"))?;
-    let token = headers.get("x-amz-security-token");
-    let credentials = known
-        .iter()
-        .filter(|known| known.access_key == authorization.access_key)
-        .find(|known| {
-            known.accepts_any_token
-                || known.session_token.as_deref().map(str::as_bytes)
-                    == token.map(|token| token.as_bytes())
-        })
-        .ok_or_else(|| {
-            ServiceError::new(
-                ErrorCode::UnrecognizedClient,
-                "the security token included in the request is invalid",
-            )
+/// Returns the region that a request claims to be signed for, if it can appear in an ARN.
+pub(crate) fn region(request: &Parts) -> Option<&str> {
+    let header = request.headers.get(AUTHORIZATION)?.to_str().ok()?;
+    let region = Authorization::parse(header)?.scope.split('/').nth(1)?;
+    (!region.is_empty() && !region.contains(':')).then_some(region)
+}
+
+/// The requirements for a request's signature.
+pub(crate) struct Verifier<'a> {
+    pub(crate) known: &'a [Credentials],
+    pub(crate) region: &'a str,
+    pub(crate) mode: Mode,
+}
+
+impl Verifier<'_> {
+    /// Accepts a request that was signed for the region with one of the known keys.
+    pub(crate) fn verify(
+        &self,
+        request: &Parts,
+        body: &[u8],
+        now: Timestamp,
+    ) -> Result<(), ServiceError> {
+        let headers = &request.headers;
+        let header = headers.get(AUTHORIZATION).ok_or_else(|| {
+            self.wrong_credentials(ErrorCode::AccessDenied, "the request is not signed")
         })?;
-    if let Some(end) = credentials.expires_at
-        && Timestamp::from_system(end) <= now
-    {
-        return Err(ServiceError::new(
-            ErrorCode::ExpiredToken,
-            "the security token included in the request is expired",
-        ));
+        let authorization = header
+            .to_str()
+            .ok()
+            .and_then(Authorization::parse)
+            .ok_or_else(|| incomplete("the authorization header cannot be read"))?;
+        let date = headers
+            .get("x-amz-date")
+            .and_then(|date| date.to_str().ok())
+            .ok_or_else(|| incomplete("the header x-amz-date is missing"))?;
+        let signed_at = parse_date(date).ok_or_else(|| incomplete("x-amz-date cannot be read"))?;
+        let token = headers.get("x-amz-security-token");
+        let credentials = self
+            .known
+            .iter()
+            .filter(|known| known.access_key == authorization.access_key)
+            .find(|known| {
+                known.accepts_any_token
+                    || known.session_token.as_deref().map(str::as_bytes)
+                        == token.map(|token| token.as_bytes())
+            })
+            .ok_or_else(|| {
+                self.wrong_credentials(
+                    ErrorCode::UnrecognizedClient,
+                    "the security token included in the request is invalid",
+                )
+            })?;
+        if let Some(end) = credentials.expires_at
+            && Timestamp::from_system(end) <= now
+        {
+            return Err(ServiceError::new(
+                ErrorCode::ExpiredToken,
+                "the security token included in the request is expired",
+            ));
+        }
+        let day = date.get(..8).unwrap_or_default();
+        let scope = format!("{day}/{}/sqs/aws4_request", self.region);
+        if authorization.scope != scope {
+            return Err(mismatch(format!("credential should be scoped to {scope}")));
+        }
+        // `host` and every `x-amz-*` header must be signed.
+        let names = headers.keys().map(http::HeaderName::as_str);
+        let service = names.filter(|name| name.starts_with("x-amz-"));
+        let mut required = service.chain(["host"]);
+        if let Some(name) = required.find(|name| !authorization.signed_headers.contains(name)) {
+            return Err(mismatch(format!("the header {name} must be signed")));
+        }
+        if self.mode == Mode::Strict
+            && now.since(signed_at).max(signed_at.since(now)) > MAX_CLOCK_SKEW
+        {
+            return Err(mismatch(
+                "Signature expired or not yet current: it is more than 15 minutes off",
+            ));
+        }
+        let payload_hash = hex::encode(Sha256::digest(body));
+        let claimed_hash = headers.get("x-amz-content-sha256");
+        if claimed_hash.is_some_and(|claimed| claimed.as_bytes() != payload_hash.as_bytes()) {
+            return Err(mismatch(
+                "the body is not the one that x-amz-content-sha256 describes",
+            ));
+        }
+        let canonical = canonical_request(request, &authorization.signed_headers, &payload_hash)
+            .ok_or_else(|| mismatch("a signed header is missing from the request"))?;
+        if sign(&credentials.secret, &scope, date, &canonical) == authorization.signature {
+            Ok(())
+        } else {
+            Err(self.wrong_credentials(
+                ErrorCode::InvalidSignature,
+                "the request signature we calculated does not match the signature you provided",
+            ))
+        }
     }
-    let day = date.get(..8).unwrap_or_default();
-    let scope = format!("{day}/{region}/sqs/aws4_request");
-    if authorization.scope != scope {
-        return Err(mismatch(format!("credential should be scoped to {scope}")));
-    }
-    // `host` and every `x-amz-*` header must be under the signature.
-    let names = headers.keys().map(http::HeaderName::as_str);
-    let service = names.filter(|name| name.starts_with("x-amz-"));
-    let mut required = service.chain(["host"]);
-    if let Some(name) = required.find(|name| !authorization.signed_headers.contains(name)) {
-        return Err(mismatch(format!("the header {name} must be signed")));
-    }
-    if now.since(signed_at).max(signed_at.since(now)) > CLOCK_SKEW {
-        return Err(mismatch(
-            "Signature expired or not yet current: it is more than 15 minutes off",
-        ));
-    }
-    let payload_hash = hex::encode(Sha256::digest(body));
-    let claimed_hash = headers.get("x-amz-content-sha256");
-    if claimed_hash.is_some_and(|claimed| claimed.as_bytes() != payload_hash.as_bytes()) {
-        return Err(mismatch(
-            "the body is not the one that x-amz-content-sha256 describes",
-        ));
-    }
-    let canonical = canonical_request(request, &authorization.signed_headers, &payload_hash)
-        .ok_or_else(|| mismatch("a signed header is missing from the request"))?;
-    if sign(&credentials.secret, &scope, date, &canonical) == authorization.signature {
-        Ok(())
-    } else {
-        Err(mismatch(
-            "the request signature we calculated does not match the signature you provided",
-        ))
+
+    /// Creates an error that, in development mode, also names the accepted keys.
+    fn wrong_credentials(&self, code: ErrorCode, problem: &str) -> ServiceError {
+        if self.mode == Mode::Strict || self.known.is_empty() {
+            return ServiceError::new(code, problem);
+        }
+        let keys: Vec<String> = self.known.iter().map(Credentials::describe).collect();
+        let keys = keys.join(" or ");
+        ServiceError::new(code, format!("{problem}; this server accepts {keys}"))
     }
 }
 
 struct Authorization<'a> {
     access_key: &'a str,
-    /// Date, region, service and terminator, as one text.
+    /// The date, region, service and terminator, separated by slashes.
     scope: &'a str,
     signed_headers: Vec<&'a str>,
     signature: &'a str,
@@ -189,7 +231,7 @@ impl<'a> Authorization<'a> {
     }
 }
 
-/// Nothing when a header that should be signed is not there.
+/// Builds the canonical request. Returns `None` if a signed header is missing.
 fn canonical_request(
     request: &Parts,
     signed_headers: &[&str],
@@ -197,7 +239,7 @@ fn canonical_request(
 ) -> Option<Vec<u8>> {
     let mut names = signed_headers.to_vec();
     names.sort_unstable();
-    // Queries are refused before.
+    // The query line is empty, because a request with a query string has already been rejected.
     let path = encode_path(request.uri.path());
     let mut canonical = format!("{}\n{path}\n\n", request.method).into_bytes();
     for name in &names {
@@ -212,7 +254,7 @@ fn canonical_request(
     Some(canonical)
 }
 
-/// The value without space around it, and with one space where there are several.
+/// Trims a header value, and collapses each run of whitespace to one space.
 fn trimmed(value: &[u8]) -> Vec<u8> {
     value
         .split(u8::is_ascii_whitespace)
@@ -221,7 +263,7 @@ fn trimmed(value: &[u8]) -> Vec<u8> {
         .join(&b' ')
 }
 
-/// Encodes a path that is encoded once already once more, as every service but one wants it.
+/// Percent-encodes an already encoded path again, as every AWS service except S3 requires.
 fn encode_path(path: &str) -> String {
     let mut encoded = String::with_capacity(path.len());
     for byte in path.bytes() {
@@ -287,7 +329,8 @@ mod tests {
     const SIGNATURE: &str = "0bc69fb44ffa528b895bd6ddf5618232aeb16965c95298d7487d66a07182e745";
     const SIGNED: &str = "content-type;host;x-amz-date;x-amz-target;x-amzn-query-mode";
 
-    /// A request with this authorization, and these headers changed; an empty value removes one.
+    /// Builds a request with this signature and these header changes. An empty value removes a
+    /// header.
     fn request(signed: &str, signature: &str, changes: &[(&'static str, &str)]) -> Parts {
         let authorization = format!(
             "AWS4-HMAC-SHA256 Credential={KEY}/20261130/eu-west-1/sqs/aws4_request, \
@@ -313,15 +356,23 @@ mod tests {
         request
     }
 
+    fn strict(known: &[Credentials]) -> Verifier<'_> {
+        Verifier {
+            known,
+            region: "eu-west-1",
+            mode: Mode::Strict,
+        }
+    }
+
     fn check(request: &Parts, known: Credentials, seconds_late: i64) -> Option<ErrorCode> {
         let noon = parse_date(DATE).unwrap().seconds();
         let now = Timestamp::from_seconds(noon.saturating_add_signed(seconds_late));
-        let checked = verify(request, BODY.as_bytes(), &[known], "eu-west-1", now);
+        let checked = strict(&[known]).verify(request, BODY.as_bytes(), now);
         checked.err().map(|error| error.code())
     }
 
     #[test]
-    fn the_known_answers_are_accepted_up_to_15_minutes_off() {
+    fn known_signatures_are_accepted_with_up_to_15_minutes_of_clock_skew() {
         let known = || Credentials::new(KEY, SECRET);
         let good = request(SIGNED, SIGNATURE, &[]);
         for seconds in [-900, 0, 900] {
@@ -341,10 +392,10 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_must_hold_the_secret_and_the_token_of_a_key_that_has_not_ended() {
+    fn a_caller_needs_the_secret_and_token_of_an_unexpired_key() {
         let noon = parse_date(DATE).unwrap().to_system();
         let known = || Credentials::new(KEY, SECRET);
-        for (token, known, refusal) in [
+        for (token, known, expected) in [
             (
                 "",
                 Credentials::new("other", SECRET),
@@ -369,7 +420,7 @@ mod tests {
             ),
         ] {
             let request = request(SIGNED, SIGNATURE, &[("x-amz-security-token", token)]);
-            assert_eq!(check(&request, known, 0), Some(refusal), "{token}");
+            assert_eq!(check(&request, known, 0), Some(expected), "{token}");
         }
     }
 
@@ -377,7 +428,7 @@ mod tests {
     fn host_every_x_amz_header_and_a_hash_of_the_body_must_be_signed_and_right() {
         let mismatch = Some(ErrorCode::InvalidSignature);
         let right = "b76fab3ea1cb289821c57237540b14940256feeaffa07fb5286f4a2cc5e29a8b";
-        for (signed, hash, refused) in [
+        for (signed, hash, rejected) in [
             ("host;x-amz-date;x-amz-target", "", None),
             ("x-amz-date;x-amz-target", "", mismatch),
             ("host;x-amz-target", "", mismatch),
@@ -400,12 +451,12 @@ mod tests {
             let signature = sign(SECRET, scope, DATE, &canonical.unwrap());
             let request = request(signed, &signature, &changes);
             let known = Credentials::new(KEY, SECRET);
-            assert_eq!(check(&request, known, 0), refused, "{signed} {hash}");
+            assert_eq!(check(&request, known, 0), rejected, "{signed} {hash}");
         }
     }
 
     #[test]
-    fn what_cannot_be_read_is_incomplete() {
+    fn a_malformed_authorization_or_date_is_an_incomplete_signature() {
         for (name, value) in [
             ("authorization", "Basic dGVzdDp0ZXN0"),
             ("authorization", "AWS4-HMAC-SHA256"),
@@ -422,13 +473,13 @@ mod tests {
             ("x-amz-date", ""),
         ] {
             let request = request(SIGNED, SIGNATURE, &[(name, value)]);
-            let refused = check(&request, Credentials::new(KEY, SECRET), 0);
-            assert_eq!(refused, Some(ErrorCode::IncompleteSignature), "{value}");
+            let rejected = check(&request, Credentials::new(KEY, SECRET), 0);
+            assert_eq!(rejected, Some(ErrorCode::IncompleteSignature), "{value}");
         }
     }
 
-    /// A request as aws-sigv4 signs it.
-    fn signed_elsewhere(
+    /// Builds a request that is signed by the `aws-sigv4` crate.
+    fn signed_by_aws_sigv4(
         credentials: &Credentials,
         extra: &[(String, String)],
         path: &str,
@@ -474,14 +525,14 @@ mod tests {
             ["old", "new"].map(|token| Credentials::new(KEY, SECRET).with_session_token(token));
         let now = parse_date(DATE).unwrap();
         for credentials in &known {
-            let request = signed_elsewhere(credentials, &[], "/", b"{}", now);
-            assert_eq!(verify(&request, b"{}", &known, "eu-west-1", now), Ok(()));
+            let request = signed_by_aws_sigv4(credentials, &[], "/", b"{}", now);
+            assert_eq!(strict(&known).verify(&request, b"{}", now), Ok(()));
         }
     }
 
     proptest! {
         #[test]
-        fn what_aws_sigv4_signs_is_accepted_and_a_change_of_any_byte_of_the_body_is_not(
+        fn a_request_signed_by_aws_sigv4_is_accepted_unless_its_body_is_changed(
             secret in "[ -~]{1,40}",
             token in proptest::option::of("[!-~]{1,40}"),
             // Inner spaces are folded by both sides.
@@ -497,10 +548,10 @@ mod tests {
             prop_assume!(!path.split('/').any(|segment| segment == "." || segment == ".."));
             let at = Timestamp::from_seconds(seconds);
             let extra: Vec<_> = extra.into_iter().collect();
-            let request = signed_elsewhere(&known, &extra, &path, &body, at);
+            let request = signed_by_aws_sigv4(&known, &extra, &path, &body, at);
             let known = [known];
             let now = at.plus(Duration::from_secs(1));
-            let check = |body: &[u8]| verify(&request, body, &known, "eu-west-1", now);
+            let check = |body: &[u8]| strict(&known).verify(&request, body, now);
             prop_assert_eq!(check(&body), Ok(()));
             let mut tampered = body;
             let place = place.index(tampered.len());

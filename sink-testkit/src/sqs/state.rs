@@ -5,19 +5,20 @@ use std::time::Duration;
 
 use super::answer::{ErrorCode, ServiceError, invalid_parameter, queue_does_not_exist};
 use super::clock::Timestamp;
-use super::limits::{COOL_DOWN, FIFO_ENDING};
+use super::limits::{COOL_DOWN, FIFO_SUFFIX};
 use super::message::StoredMessage;
 use super::queue::{Queue, ReceiptHandle, bad_handle};
 use super::queue_attributes::QueueAttributes;
 use super::queue_url::Site;
+use super::tags::Tags;
 
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) site: Site,
     pub(crate) queues: BTreeMap<String, Queue>,
-    /// Messages in flight in one queue.
+    /// The maximum number of in-flight messages per queue.
     pub(crate) in_flight_limit: usize,
-    /// Bytes of the messages of a batch together.
+    /// The maximum total size of the messages in a batch, in bytes.
     pub(crate) batch_limit: usize,
     deleted: HashMap<String, Timestamp>,
     handle_key: u64,
@@ -37,16 +38,21 @@ impl State {
         }
     }
 
-    /// A queue that exists, with what is too old removed from it.
+    /// Returns an existing queue, after removing its expired messages.
     pub(crate) fn queue(&mut self, name: &str, now: Timestamp) -> Result<&mut Queue, ServiceError> {
         let queue = self.queues.get_mut(name).ok_or_else(queue_does_not_exist)?;
         queue.expire(now);
         Ok(queue)
     }
 
-    pub(crate) fn insert_queue(&mut self, name: &str, attributes: QueueAttributes, now: Timestamp) {
-        let arn = self.site.queue_arn(name);
-        let queue = Queue::new(self.next_number(), arn, attributes, now);
+    pub(crate) fn insert_queue(
+        &mut self,
+        name: &str,
+        attributes: QueueAttributes,
+        tags: Tags,
+        now: Timestamp,
+    ) {
+        let queue = Queue::new(self.next_number(), attributes, tags, now);
         self.queues.insert(name.to_owned(), queue);
     }
 
@@ -61,7 +67,7 @@ impl State {
         deleted_at.is_some_and(|at| now.since(*at) < COOL_DOWN)
     }
 
-    /// A number that grows from call to call.
+    /// Returns a number that increases with every call.
     fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
@@ -72,7 +78,7 @@ impl State {
         (10_000_000_000_000_000_000 + 256 * self.next_number()).to_string()
     }
 
-    /// Reads a receipt handle of a queue.
+    /// Decodes a receipt handle, and checks that this queue issued it.
     pub(crate) fn handle(&self, queue: &str, text: &str) -> Result<ReceiptHandle, ServiceError> {
         let queue = self.queues.get(queue).ok_or_else(queue_does_not_exist)?;
         ReceiptHandle::decode(text, self.handle_key)
@@ -80,8 +86,8 @@ impl State {
             .ok_or_else(bad_handle)
     }
 
-    /// The body of the message that a queue gave a handle of, while it is there.
-    pub(crate) fn message_of(&self, queue: &str, handle: &str) -> Option<String> {
+    /// Returns the body of the message that a handle refers to, if the message is still stored.
+    pub(crate) fn message_body(&self, queue: &str, handle: &str) -> Option<String> {
         let handle = self.handle(queue, handle).ok()?;
         let message = self.queues.get(queue)?.message(handle)?;
         Some(message.body.clone())
@@ -96,23 +102,24 @@ impl State {
         let Some(policy) = attributes.redrive() else {
             return Ok(());
         };
-        let refused = |problem| Err(invalid_parameter(format!("RedrivePolicy: {problem}")));
+        let rejected = |problem| Err(invalid_parameter(format!("RedrivePolicy: {problem}")));
         let Some(target) = self.site.name_in_arn(&policy.target_arn) else {
-            return refused("the target is no queue of this region and account");
+            return rejected("the target is no queue of this region and account");
         };
-        if target.ends_with(FIFO_ENDING) != name.ends_with(FIFO_ENDING) {
-            return refused("the target must be of the same type as the queue");
+        if target.ends_with(FIFO_SUFFIX) != name.ends_with(FIFO_SUFFIX) {
+            return rejected("the target must be of the same type as the queue");
         }
+        let is_source = |arn: &str| self.site.name_in_arn(arn) == Some(name);
         match self.queues.get(target) {
             _ if target == name => Ok(()),
-            None => refused("the target does not exist"),
-            Some(target) if target.attributes.allows_source(&self.site.queue_arn(name)) => Ok(()),
-            Some(_) => refused("the target does not allow this queue"),
+            None => rejected("the target does not exist"),
+            Some(target) if target.attributes.allows_source(is_source) => Ok(()),
+            Some(_) => rejected("the target does not allow this queue"),
         }
     }
 
-    /// Receives messages, each with its handle, and moves those that were received too often to the queue's
-    /// dead-letter queue. Fails with `OverLimit` when too many messages are in flight.
+    /// Receives messages with their handles, and moves those that were received too often to the
+    /// dead-letter queue. Fails with `OverLimit` if too many messages are in flight.
     pub(crate) fn receive(
         &mut self,
         name: &str,
@@ -123,7 +130,7 @@ impl State {
     ) -> Result<Vec<(String, StoredMessage)>, ServiceError> {
         let number = self.next_number();
         let (key, limit) = (self.handle_key, self.in_flight_limit);
-        // A target that is gone takes nothing.
+        // If the dead-letter queue was deleted, messages stay in this queue.
         let policy = self.queue(name, now)?.attributes.redrive();
         let policy = policy.and_then(|policy| {
             let target = self.site.name_in_arn(&policy.target_arn)?;
@@ -160,12 +167,12 @@ impl State {
             Some((handle.encode(key), message))
         });
         let messages = messages.collect();
-        let (is_fifo, source_arn) = (queue.is_fifo, queue.arn.clone());
+        let is_fifo = queue.is_fifo;
         for mut message in exhausted {
             message.visible_at = now;
             message.receipt = None;
-            message.source_arn = Some(source_arn.clone());
-            // A standard queue keeps the time of the original, which its retention goes on counting from.
+            message.source_queue = Some(name.to_owned());
+            // On a standard queue, the retention period still counts from the original send.
             if is_fifo {
                 message.sequence_number = Some(self.next_sequence_number());
                 message.sent_at = now;

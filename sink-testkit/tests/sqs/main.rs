@@ -1,4 +1,5 @@
-//! Tests of the in-process SQS server over HTTP: what `scripts/boto3.sh` does not prove with a real client.
+//! HTTP tests of the in-process SQS server. They cover behavior that `scripts/boto3.sh` does not
+//! test with a real client.
 
 #![expect(
     clippy::unwrap_used,
@@ -6,6 +7,7 @@
 )]
 
 mod batches;
+mod development;
 mod faults;
 mod fifo;
 mod fifo_order;
@@ -14,3 +16,4 @@ mod messages;
 mod queues;
 mod redrive;
 mod support;
+mod tags;

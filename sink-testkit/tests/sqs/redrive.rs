@@ -13,7 +13,8 @@ fn policy(server: &SqsServer, target: &str) -> String {
     json!({ "deadLetterTargetArn": server.queue_arn(target), "maxReceiveCount": 1 }).to_string()
 }
 
-/// A standard queue `q` that gives up after one receive, and its dead-letter queue `dead`.
+/// Creates a standard queue `q` that dead-letters a message after one receive, and its dead-letter
+/// queue `dead`.
 async fn standard_with_dead() -> (SqsServer, Client) {
     let (server, client) = standard().await;
     server.create_queue("dead", []).await.unwrap();
@@ -53,7 +54,7 @@ async fn retention_in_the_target_counts_from_the_first_send_on_a_standard_queue(
 }
 
 #[tokio::test]
-async fn on_a_fifo_queue_a_move_unlocks_the_group_and_retention_starts_afresh() {
+async fn on_a_fifo_queue_a_move_unlocks_the_group_and_restarts_retention() {
     let (server, client) = fifo().await;
     let attributes = [("FifoQueue", "true"), ("MessageRetentionPeriod", "60")];
     server.create_queue("dead.fifo", attributes).await.unwrap();

@@ -18,17 +18,18 @@ pub(crate) struct Sent {
     pub(crate) reason: FlushReason,
 }
 
-/// Takes `latency` for a request, and names each entry in its receipt.
+/// The latency of each request, and the requests that have been sent.
 pub(crate) struct Recorder {
     start: Instant,
     latency: Duration,
     sent: Mutex<Vec<Sent>>,
 }
 
+/// A sender that records each request, and returns each entry's name as its provider id.
 #[derive(Clone)]
-pub(crate) struct Through(Arc<Recorder>);
+pub(crate) struct RecordingSender(Arc<Recorder>);
 
-impl BatchSender for Through {
+impl BatchSender for RecordingSender {
     type Entry = String;
 
     async fn send(&self, entries: Vec<String>, flush: Flush) -> Vec<Answer> {
@@ -45,10 +46,11 @@ impl BatchSender for Through {
     }
 }
 
+/// A batcher together with the record of its requests.
 #[derive(Clone)]
 pub(crate) struct Bench {
     recorder: Arc<Recorder>,
-    pub(crate) batcher: Arc<Batcher<Through>>,
+    pub(crate) batcher: Arc<Batcher<RecordingSender>>,
 }
 
 impl Bench {
@@ -58,22 +60,22 @@ impl Bench {
             latency: Duration::from_millis(latency_ms),
             sent: Mutex::default(),
         });
-        let batcher = Batcher::new(Through(Arc::clone(&recorder)), settings);
+        let batcher = Batcher::new(RecordingSender(Arc::clone(&recorder)), settings);
         Self {
             recorder,
             batcher: Arc::new(batcher),
         }
     }
 
-    /// A submission that nobody has polled.
+    /// Submits an entry when the returned future is first polled.
     pub(crate) async fn submission(&self, tenant: &str, name: &str) -> Answer {
         let entry = BatchEntry::new(tenant, 100, name.to_owned());
         let full = |full: QueueFull| full.into_error(ms(7));
         self.batcher.submit(entry, full).await
     }
 
-    /// Submits in order: the entry is admitted when this returns.
-    pub(crate) async fn submit_of(&self, tenant: &str, name: &str) -> JoinHandle<Answer> {
+    /// Submits an entry in a new task, and yields so that entries reach the batcher in call order.
+    pub(crate) async fn spawn_submission(&self, tenant: &str, name: &str) -> JoinHandle<Answer> {
         let (this, tenant, name) = (self.clone(), tenant.to_owned(), name.to_owned());
         let submitted = tokio::spawn(async move { this.submission(&tenant, &name).await });
         tokio::task::yield_now().await;
@@ -93,7 +95,7 @@ pub(crate) fn settings() -> BatchSettings {
     BatchSettings::default()
 }
 
-pub(crate) fn limited(change: impl FnOnce(&mut BatchSettings)) -> BatchSettings {
+pub(crate) fn settings_with(change: impl FnOnce(&mut BatchSettings)) -> BatchSettings {
     let mut settings = BatchSettings::default();
     change(&mut settings);
     settings
@@ -107,16 +109,17 @@ pub(crate) fn names(range: std::ops::Range<usize>) -> Vec<String> {
     range.map(|number| number.to_string()).collect()
 }
 
-pub(crate) async fn answers(handles: Vec<JoinHandle<Answer>>) -> Vec<Answer> {
-    let mut answers = Vec::new();
+pub(crate) async fn results(handles: Vec<JoinHandle<Answer>>) -> Vec<Answer> {
+    let mut results = Vec::new();
     for handle in handles {
-        answers.push(handle.await.unwrap());
+        results.push(handle.await.unwrap());
     }
-    answers
+    results
 }
 
-pub(crate) fn ids(answers: &[Answer]) -> Vec<&str> {
-    let ids = answers.iter().map(|answer| match answer {
+/// Returns the provider id or the error code of each result.
+pub(crate) fn ids(results: &[Answer]) -> Vec<&str> {
+    let ids = results.iter().map(|result| match result {
         Ok(receipt) => receipt.provider_id.as_deref().unwrap(),
         Err(error) => error.code(),
     });

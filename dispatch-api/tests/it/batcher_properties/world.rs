@@ -15,35 +15,36 @@ use tokio::time::{Instant, sleep};
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) number: usize,
-    /// Its first submission's number: a retry is another entry of the same hook.
+    /// The number of the hook's first submission. A retry is a new entry for the same hook.
     pub(crate) hook: usize,
     pub(crate) tenant: usize,
     pub(crate) group: Option<usize>,
     pub(crate) bytes: usize,
 }
 
-/// What the destination has seen, and what it said.
+/// The requests that the destination has received, and its responses.
 #[derive(Default)]
 pub(crate) struct Seen {
-    /// Numbers in the order in which they were sent.
+    /// The entry numbers, in the order in which they were sent.
     pub(crate) sent: Vec<usize>,
     pub(crate) in_flight: usize,
     pub(crate) groups_in_flight: HashSet<usize>,
     pub(crate) hooks_in_flight: HashSet<usize>,
-    /// The groups in flight when each request was formed that has not begun yet.
+    /// For each request that is formed but not yet started, the groups that were in flight when it
+    /// was formed.
     pub(crate) formed: VecDeque<HashSet<usize>>,
-    /// Numbers that went away while they waited.
+    /// The numbers of the entries that were cancelled while they were queued.
     pub(crate) cancelled: HashSet<usize>,
     pub(crate) last_of_group: HashMap<usize, usize>,
-    /// What each entry's caller has to be told.
-    pub(crate) told: HashMap<usize, String>,
+    /// The result code that each entry's caller must get.
+    pub(crate) expected_codes: HashMap<usize, String>,
     pub(crate) faults: Vec<String>,
 }
 
-/// How often each kind of event happened, over all cases.
+/// The number of times that each kind of event happened, over all cases.
 pub(crate) type Events = BTreeMap<&'static str, u64>;
 
-/// What is admitted and not answered, as the ceilings count it.
+/// The admitted entries that have no result yet, as the queue limits count them.
 #[derive(Default)]
 pub(crate) struct Unanswered {
     pub(crate) entries: usize,
@@ -52,11 +53,15 @@ pub(crate) struct Unanswered {
 }
 
 impl Unanswered {
-    /// Which ceiling this entry would pass, as its refusal begins.
-    pub(crate) fn refuses(&self, entry: &Entry, settings: &BatchSettings) -> Option<QueueFull> {
+    /// Returns the first queue limit that this entry would exceed.
+    pub(crate) fn exceeded_limit(
+        &self,
+        entry: &Entry,
+        settings: &BatchSettings,
+    ) -> Option<QueueFull> {
         let of_tenant = self.by_tenant.get(&entry.tenant).copied().unwrap_or(0);
         if self.entries == 0 {
-            // However large: it would never fit otherwise.
+            // An empty queue admits an entry of any size, which would otherwise never fit.
             None
         } else if self.entries + 1 > settings.queue_max_entries {
             Some(QueueFull::Entries)
@@ -96,12 +101,12 @@ pub(crate) struct World {
     pub(crate) rng: Mutex<Rng>,
     pub(crate) events: Mutex<Events>,
     pub(crate) start: Instant,
-    /// When each entry was admitted.
+    /// The time at which each entry was admitted.
     pub(crate) admitted: Mutex<HashMap<usize, Duration>>,
-    /// What is admitted, has not left and still has a caller.
+    /// The admitted entries that have not been sent and still have a caller.
     pub(crate) waiting: Mutex<BTreeMap<usize, Entry>>,
-    /// The oldest entry of a tenant that could leave, and how many requests left without it.
-    pub(crate) passed: Mutex<BTreeMap<usize, (usize, usize)>>,
+    /// For each tenant, its oldest eligible entry and the number of requests that omitted it.
+    pub(crate) skipped: Mutex<BTreeMap<usize, (usize, usize)>>,
     pub(crate) tenants: usize,
     pub(crate) is_closed: AtomicBool,
 }
@@ -119,7 +124,7 @@ impl World {
         self.rng.lock().unwrap().u32(0..sides)
     }
 
-    /// Everything that has to hold when a request leaves.
+    /// Checks the invariants that must hold when a request is sent.
     pub(crate) fn check_departure(&self, entries: &[Entry], flush: Flush) {
         let settings = &self.settings;
         let bytes: usize = entries.iter().map(|entry| entry.bytes).sum();
@@ -192,16 +197,16 @@ impl World {
                 }
             }
         }
-        // Requests formed since this one was found its groups busy.
+        // This request's groups were also busy for the requests that were formed after it.
         for busy in &mut seen.formed {
             busy.extend(&groups);
         }
         seen.groups_in_flight.extend(groups);
     }
 
-    /// Tenants take turns: none gets more than one turn ahead of a tenant that is left
-    /// with an entry which could have gone along, and no tenant that has one is left out by as
-    /// many requests as there are tenants. `busy` are the groups that could not.
+    /// Checks that tenants are served round-robin. No tenant gets more than one turn ahead of a
+    /// tenant that still has an eligible entry, and no such tenant is omitted from as many requests
+    /// as there are tenants. The groups in `busy` were not eligible.
     pub(crate) fn check_turns(&self, entries: &[Entry], mut busy: HashSet<usize>) -> Vec<String> {
         let mut waiting = self.waiting.lock().unwrap();
         let mut faults = Vec::new();
@@ -217,10 +222,10 @@ impl World {
             *turns.entry(turn[0].tenant).or_default() += 1;
         }
         let most = turns.values().copied().max().unwrap_or(0);
-        let mut passed = self.passed.lock().unwrap();
-        let before = std::mem::take(&mut *passed);
+        let mut skipped = self.skipped.lock().unwrap();
+        let before = std::mem::take(&mut *skipped);
         for left in waiting.values() {
-            // Only the first of a group can leave.
+            // Only the first entry of a group is eligible.
             if left.group.is_some_and(|group| !busy.insert(group)) {
                 continue;
             }
@@ -228,7 +233,7 @@ impl World {
             if most > got + 1 {
                 faults.push(format!("tenant {} got {got}, another {most}", left.tenant));
             }
-            passed.entry(left.tenant).or_insert_with(|| {
+            skipped.entry(left.tenant).or_insert_with(|| {
                 let times = match before.get(&left.tenant) {
                     Some((number, times)) if *number == left.number && got == 0 => times + 1,
                     _ => 0,
@@ -246,7 +251,7 @@ impl World {
         faults
     }
 
-    /// What the batcher says it holds, after each change.
+    /// Compares the load that the batcher reports with the model, after each change.
     pub(crate) fn check_load(&self, entries: usize, requests: usize) {
         let unanswered = self.unanswered.lock().unwrap();
         let mut seen = self.seen.lock().unwrap();
@@ -263,7 +268,7 @@ impl World {
         }
     }
 
-    pub(crate) fn check_arrival_of_answer(&self, entries: &[Entry]) {
+    pub(crate) fn record_response(&self, entries: &[Entry]) {
         let mut seen = self.seen.lock().unwrap();
         seen.in_flight -= 1;
         for entry in entries {
@@ -285,14 +290,14 @@ impl BatchSender for Destination {
         let world = &self.0;
         world.check_departure(&entries, flush);
         sleep(Duration::from_millis(u64::from(world.roll(60)))).await;
-        world.check_arrival_of_answer(&entries);
-        let tell = |number: usize, said: &str| {
+        world.record_response(&entries);
+        let expect_code = |number: usize, code: &str| {
             world
                 .seen
                 .lock()
                 .unwrap()
-                .told
-                .insert(number, said.to_owned());
+                .expected_codes
+                .insert(number, code.to_owned());
         };
         match world.roll(12) {
             0 => {
@@ -300,7 +305,7 @@ impl BatchSender for Destination {
                 entries
                     .iter()
                     .map(|entry| {
-                        tell(entry.number, "Timeout");
+                        expect_code(entry.number, "Timeout");
                         Err(SinkError::transient(Outcome::Unknown, "Timeout", ""))
                     })
                     .collect()
@@ -308,16 +313,16 @@ impl BatchSender for Destination {
             1 => {
                 world.count("sender panics");
                 for entry in &entries {
-                    tell(entry.number, "SinkPanicked");
+                    expect_code(entry.number, "SinkPanicked");
                 }
-                // Not the panic hook's business: it would print thousands of traces.
+                // Bypass the panic hook, which would print thousands of traces.
                 std::panic::resume_unwind(Box::new("planned"));
             }
             2 => {
                 world.count("reply is cut");
                 let kept = world.roll(u32::try_from(entries.len()).unwrap()) as usize;
                 for (index, entry) in entries.iter().enumerate() {
-                    tell(
+                    expect_code(
                         entry.number,
                         if index < kept {
                             "ok"
@@ -328,7 +333,7 @@ impl BatchSender for Destination {
                 }
                 (0..kept).map(|_| Ok(Receipt::new())).collect()
             }
-            _ => self.reconcile(&entries, tell),
+            _ => self.reconcile(&entries, expect_code),
         }
     }
 
@@ -338,40 +343,44 @@ impl BatchSender for Destination {
 }
 
 impl Destination {
-    /// A reply that says anything about anyone, in any order.
-    pub(crate) fn reconcile(&self, entries: &[Entry], tell: impl Fn(usize, &str)) -> Vec<Answer> {
+    /// Builds a reply in random order, with missing, contradictory and unknown entries.
+    pub(crate) fn reconcile(
+        &self,
+        entries: &[Entry],
+        expect_code: impl Fn(usize, &str),
+    ) -> Vec<Answer> {
         let world = &self.0;
         let mut reply = BatchReply::new(entries.len());
         let mut order: Vec<usize> = (0..entries.len()).collect();
         world.rng.lock().unwrap().shuffle(&mut order);
         for index in order {
             let number = entries[index].number;
-            let refused = || Err(SinkError::permanent("Refused", format!("{number}")));
+            let rejected = || Err(SinkError::permanent("Refused", format!("{number}")));
             match world.roll(20) {
                 0 => {
                     world.count("entry is missing");
-                    tell(number, "BatchEntryMissing");
+                    expect_code(number, "BatchEntryMissing");
                 }
                 1 => {
                     world.count("entry is in both lists");
-                    tell(number, "BatchEntryContradicted");
+                    expect_code(number, "BatchEntryContradicted");
                     reply.note(Some(index), Ok(Receipt::new()));
-                    reply.note(Some(index), refused());
+                    reply.note(Some(index), rejected());
                 }
                 2 => {
                     world.count("entry fails");
-                    tell(number, "Refused");
-                    reply.note(Some(index), refused());
+                    expect_code(number, "Refused");
+                    reply.note(Some(index), rejected());
                 }
                 3 => {
                     world.count("reply names a stranger");
-                    tell(number, "ok");
+                    expect_code(number, "ok");
                     reply.note(Some(index), Ok(Receipt::new()));
                     reply.note(Some(entries.len() + 3), Ok(Receipt::new()));
-                    reply.note(None, refused());
+                    reply.note(None, rejected());
                 }
                 _ => {
-                    tell(number, "ok");
+                    expect_code(number, "ok");
                     reply.note(Some(index), Ok(Receipt::new()));
                 }
             }

@@ -1,4 +1,5 @@
-//! Message groups: one message of a group at a time and in order, groups side by side.
+//! Tests that each message group is handled serially and in order, and that groups run
+//! concurrently.
 
 use dispatch_api::ErrorClass;
 use dispatch_api::consume::{ConsumerReport, Received, SettleError, Settlement, SourceError};
@@ -10,7 +11,7 @@ const A: Option<&str> = Some("A");
 const B: Option<&str> = Some("B");
 
 #[tokio::test(start_paused = true)]
-async fn a_held_head_with_more_of_its_group_in_hand_holds_no_other_group_up() {
+async fn a_slow_message_with_more_of_its_group_buffered_delays_no_other_group() {
     let mut first = vec![("a1", A), ("a2", A), ("a3", A)];
     let others = ["B", "C", "D", "E", "F"];
     first.extend(others.map(|group| (group, Some(group))));
@@ -18,9 +19,9 @@ async fn a_held_head_with_more_of_its_group_in_hand_holds_no_other_group_up() {
         "G", "H", "I", "J", "K", "L", "M", "N", "O", "P", "Q", "R", "S", "T",
     ]
     .into_iter()
-    .map(|group| Step::Brings(vec![(group, Some(group))]))
+    .map(|group| Step::Returns(vec![(group, Some(group))]))
     .collect();
-    let subscription = Scripted::ordered(std::iter::once(Step::Brings(first)).chain(later));
+    let subscription = Scripted::ordered(std::iter::once(Step::Returns(first)).chain(later));
     run_until_empty(
         &subscription,
         settings(8),
@@ -34,21 +35,21 @@ async fn a_held_head_with_more_of_its_group_in_hand_holds_no_other_group_up() {
     )
     .await;
     let settled = subscription.settled(Settlement::Ack);
-    let (groups, of_a) = settled.split_at(19);
-    assert_eq!(of_a, ["a1", "a2", "a3"]);
+    let (groups, group_a) = settled.split_at(19);
+    assert_eq!(group_a, ["a1", "a2", "a3"]);
     assert_eq!(groups.len(), 19, "all of B to T were done while A was held");
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_of_a_group_is_handled_at_a_time_and_in_order_over_receives() {
+async fn a_group_is_handled_one_message_at_a_time_and_in_order_across_receives() {
     let subscription = Scripted::ordered([
-        Step::Brings(vec![("a1", A), ("b1", B), ("a2", A)]),
-        Step::Brings(vec![("a3", A)]),
-        Step::Brings(vec![("b2", B)]),
+        Step::Returns(vec![("a1", A), ("b1", B), ("a2", A)]),
+        Step::Returns(vec![("a3", A)]),
+        Step::Returns(vec![("b2", B)]),
     ]);
     let log = Log::default();
     run_until_empty(&subscription, settings(4), log.acks_after(SECOND)).await;
-    assert_eq!(log.get().most_running, 2);
+    assert_eq!(log.get().max_running, 2);
     let begun = &log.get().begun;
     for (group, expected) in [("a", vec!["a1", "a2", "a3"]), ("b", vec!["b1", "b2"])] {
         let of_group = begun.iter().filter(|id| id.starts_with(group));
@@ -57,29 +58,29 @@ async fn one_of_a_group_is_handled_at_a_time_and_in_order_over_receives() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_next_of_a_group_begins_after_the_settlement_and_within_the_bound_of_handlers() {
+async fn the_next_message_of_a_group_waits_for_the_settlement_and_for_a_free_handler() {
     let first = vec![("a1", Some("a")), ("a2", Some("a"))];
     let second = vec![("b1", Some("b")), ("c1", Some("c"))];
-    let subscription = Scripted::ordered([Step::Brings(first), Step::Brings(second)]);
-    subscription.settle_in(SECOND);
+    let subscription = Scripted::ordered([Step::Returns(first), Step::Returns(second)]);
+    subscription.set_settlement_latency(SECOND);
     let log = Log::default();
     let report = run_until_empty(&subscription, settings(2), log.acks_after(3 * SECOND)).await;
-    assert_eq!((report.acked, log.get().most_running), (4, 2));
+    assert_eq!((report.acked, log.get().max_running), (4, 2));
     assert_eq!(log.get().begun, ["a1", "b1", "a2", "c1"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_subscription_that_is_not_ordered_handles_a_group_in_parallel() {
-    let subscription = Scripted::unordered([Step::Brings(vec![("a1", A), ("a2", A)])]);
+    let subscription = Scripted::unordered([Step::Returns(vec![("a1", A), ("a2", A)])]);
     let log = Log::default();
     run_until_empty(&subscription, settings(2), log.acks_after(SECOND)).await;
-    assert_eq!(log.get().most_running, 2);
+    assert_eq!(log.get().max_running, 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn on_a_retry_the_rest_of_the_group_goes_back_unhandled_and_other_groups_do_not() {
-    for answer in [Settlement::Retry, Settlement::RetryAfter(SECOND)] {
-        let subscription = Scripted::ordered([Step::Brings(vec![
+    for retry in [Settlement::Retry, Settlement::RetryAfter(SECOND)] {
+        let subscription = Scripted::ordered([Step::Returns(vec![
             ("a1", A),
             ("a2", A),
             ("b1", B),
@@ -87,17 +88,17 @@ async fn on_a_retry_the_rest_of_the_group_goes_back_unhandled_and_other_groups_d
             ("b2", B),
         ])]);
         let log = Log::default();
-        let answers = log.handler(Duration::ZERO, move |received| match received.id() {
-            "a1" => answer,
+        let handler = log.handler(Duration::ZERO, move |received| match received.id() {
+            "a1" => retry,
             _ => Settlement::Ack,
         });
-        let report = run_until_empty(&subscription, settings(5), answers).await;
+        let report = run_until_empty(&subscription, settings(5), handler).await;
         assert_eq!(log.get().begun, ["a1", "b1", "b2"]);
         let settled = subscription.record().settled.clone();
         let first = settled.iter().find(|(id, _)| id.starts_with('a'));
         assert_eq!(
             first,
-            Some(&("a1".to_owned(), answer)),
+            Some(&("a1".to_owned(), retry)),
             "the head goes first"
         );
         let back = subscription.settled(Settlement::Retry);
@@ -111,11 +112,11 @@ async fn on_a_retry_the_rest_of_the_group_goes_back_unhandled_and_other_groups_d
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_message_that_is_back_before_its_answer_is_a_new_beginning_of_its_group() {
+async fn a_message_that_is_redelivered_before_its_retry_is_confirmed_restarts_its_group() {
     let subscription = Scripted::ordered([
-        Step::Brings(vec![("a1", A), ("a2", A)]),
-        // The retry of the head is at the broker before its answer is here.
-        Step::Brings(vec![("a1", A), ("a2", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
+        // The broker redelivers the first message before the response to its retry arrives.
+        Step::Returns(vec![("a1", A), ("a2", A)]),
     ]);
     let (begun, report) = retry_a1_once(&subscription).await;
     assert_eq!(begun, ["a1", "a1", "a2"]);
@@ -123,18 +124,18 @@ async fn a_message_that_is_back_before_its_answer_is_a_new_beginning_of_its_grou
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_later_receive_brings_of_a_locked_group_is_a_new_beginning() {
-    // The head was spent: its retry took it out, and the broker went on with the group.
+async fn messages_of_a_locked_group_from_a_later_receive_restart_the_group() {
+    // The first message had no attempt left, so the broker removed it and continued with the group.
     let subscription = Scripted::ordered([
-        Step::Brings(vec![("a1", A), ("a2", A)]),
-        Step::Brings(vec![("a3", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
+        Step::Returns(vec![("a3", A)]),
     ]);
     let (begun, report) = retry_a1_once(&subscription).await;
     assert_eq!(begun, ["a1", "a3"]);
     assert_eq!((report.acked, report.retried, report.given_back), (1, 1, 1));
 }
 
-/// Retries what is called `a1` the first time.
+/// Retries the first delivery of `a1`. Returns the ids in the order handled, and the report.
 async fn retry_a1_once(subscription: &Scripted) -> (Vec<String>, ConsumerReport) {
     let log = Log::default();
     let begun = log.clone();
@@ -153,54 +154,55 @@ async fn retry_a1_once(subscription: &Scripted) -> (Vec<String>, ConsumerReport)
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_later_receives_brought_of_a_group_goes_back_with_the_rest_of_it() {
+async fn messages_from_later_receives_are_released_with_the_rest_of_their_group() {
     let subscription = Scripted::log([
-        Step::Brings(vec![("a1", A), ("a2", A)]),
-        Step::Brings(vec![("a3", A), ("b1", B)]),
-        Step::BringsAfter(3 * SECOND, vec![("a1", A), ("a2", A), ("a3", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
+        Step::Returns(vec![("a3", A), ("b1", B)]),
+        Step::ReturnsAfter(3 * SECOND, vec![("a1", A), ("a2", A), ("a3", A)]),
     ]);
     let (begun, report) = retry_a1_once(&subscription).await;
-    let of_a: Vec<&String> = begun.iter().filter(|id| *id != "b1").collect();
-    // The third receive began before they went back, and begins with the first of them.
-    assert_eq!(of_a, ["a1", "a1", "a2", "a3"]);
+    let group_a: Vec<&String> = begun.iter().filter(|id| *id != "b1").collect();
+    // The third receive started before the release, and begins with the first released message.
+    assert_eq!(group_a, ["a1", "a1", "a2", "a3"]);
     assert_eq!((report.acked, report.retried, report.given_back), (4, 1, 2));
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_comes_of_a_group_before_all_of_it_is_back_goes_back_too() {
+async fn messages_that_arrive_while_their_group_is_being_released_are_released_too() {
     let subscription = Scripted::log([
-        Step::Brings(vec![("a1", A), ("a2", A)]),
-        // Under way while they go back: it brings what is behind them.
-        Step::BringsAfter(2 * SECOND, vec![("a3", A), ("a4", A)]),
-        Step::Brings(vec![("a1", A), ("a2", A)]),
-        Step::Brings(vec![("a3", A), ("a4", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
+        // This receive is open during the release, and returns later messages of the group.
+        Step::ReturnsAfter(2 * SECOND, vec![("a3", A), ("a4", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
+        Step::Returns(vec![("a3", A), ("a4", A)]),
     ]);
-    subscription.settle_in(SECOND / 4);
+    subscription.set_settlement_latency(SECOND / 4);
     let (begun, report) = retry_a1_once(&subscription).await;
     assert_eq!(begun, ["a1", "a1", "a2", "a3", "a4"]);
     assert_eq!((report.acked, report.retried, report.given_back), (4, 1, 3));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_group_that_is_back_begins_with_whatever_the_next_receive_brings() {
+async fn a_released_group_restarts_with_the_messages_of_the_next_receive() {
     // A retry can be a copy, with an id of its own.
     let subscription = Scripted::log([
-        Step::Brings(vec![("a1", A), ("a2", A)]),
-        Step::BringsAfter(2 * SECOND, vec![("b1", B)]),
-        Step::Brings(vec![("a2", A), ("a1 as a copy", A)]),
+        Step::Returns(vec![("a1", A), ("a2", A)]),
+        Step::ReturnsAfter(2 * SECOND, vec![("b1", B)]),
+        Step::Returns(vec![("a2", A), ("a1 as a copy", A)]),
     ]);
     let (begun, report) = retry_a1_once(&subscription).await;
-    let of_a: Vec<&String> = begun.iter().filter(|id| *id != "b1").collect();
-    assert_eq!(of_a, ["a1", "a2", "a1 as a copy"]);
+    let group_a: Vec<&String> = begun.iter().filter(|id| *id != "b1").collect();
+    assert_eq!(group_a, ["a1", "a2", "a1 as a copy"]);
     assert_eq!((report.acked, report.retried, report.given_back), (3, 1, 1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_head_whose_settlement_fails_takes_the_rest_of_its_group_back() {
+async fn a_failed_settlement_releases_the_rest_of_its_group() {
     let error = || SourceError::new(ErrorClass::Transient, "Timeout", "no answer");
     for failure in [SettleError::Lost(None), SettleError::Unknown(error())] {
-        let subscription = Scripted::ordered([Step::Brings(vec![("a1", A), ("a2", A), ("b1", B)])]);
-        subscription.fail_settling("a1", failure);
+        let subscription =
+            Scripted::ordered([Step::Returns(vec![("a1", A), ("a2", A), ("b1", B)])]);
+        subscription.fail_next_settlement("a1", failure);
         let log = Log::default();
         let handler = log.acks_after(Duration::ZERO);
         let report = run_until_empty(&subscription, settings(3), handler).await;
@@ -215,8 +217,8 @@ async fn a_head_whose_settlement_fails_takes_the_rest_of_its_group_back() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn after_a_drop_the_group_goes_on() {
-    let subscription = Scripted::ordered([Step::Brings(vec![("a1", A), ("a2", A)])]);
+async fn a_group_continues_after_a_dropped_message() {
+    let subscription = Scripted::ordered([Step::Returns(vec![("a1", A), ("a2", A)])]);
     let report = run_until_empty(
         &subscription,
         settings(2),
@@ -232,8 +234,8 @@ async fn after_a_drop_the_group_goes_on() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_source_that_goes_on_with_a_held_group_is_bounded() {
-    let steps = (0..200).map(|_| Step::Brings(vec![("a", A)]));
+async fn buffering_is_bounded_if_a_source_keeps_delivering_a_blocked_group() {
+    let steps = (0..200).map(|_| Step::Returns(vec![("a", A)]));
     let subscription = Scripted::ordered(steps);
     let (stop, running) =
         super::support::start(&subscription, settings(2), acks_after(250 * SECOND));

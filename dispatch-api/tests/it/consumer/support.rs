@@ -1,4 +1,4 @@
-//! Helpers: a subscription that follows a script and records what is done to it.
+//! Helpers: a subscription that follows a script and records its receives and settlements.
 
 use std::collections::{HashMap, VecDeque};
 use std::num::NonZeroUsize;
@@ -15,35 +15,35 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 
-/// What one receive does.
+/// The scripted behavior of one receive.
 pub(crate) enum Step {
-    /// Brings these messages: (id, group). An id that starts with `last` is on its last attempt.
-    Brings(Vec<(&'static str, Option<&'static str>)>),
-    /// Brings these messages after a time.
-    BringsAfter(Duration, Vec<(&'static str, Option<&'static str>)>),
+    /// Returns these (id, group) messages. An id that starts with `last` is on its last attempt.
+    Returns(Vec<(&'static str, Option<&'static str>)>),
+    /// Returns these messages after a delay.
+    ReturnsAfter(Duration, Vec<(&'static str, Option<&'static str>)>),
     Fails(SourceError),
-    /// Never ends.
+    /// Never returns.
     Hangs,
 }
 
 #[derive(Default)]
 pub(crate) struct Record {
-    /// (id, settlement), in the order of the settlements' answers.
+    /// The (id, settlement) pairs, in the order in which the settlements completed.
     pub(crate) settled: Vec<(String, Settlement)>,
-    /// When each receive began, and how much it asked for.
+    /// The start time and requested size of each receive.
     pub(crate) receives: Vec<(Instant, usize)>,
     pub(crate) closed: usize,
-    /// What the observer was told.
-    pub(crate) told: Vec<String>,
+    /// The events that the observer received.
+    pub(crate) events: Vec<String>,
 }
 
 struct Shared {
     steps: Mutex<VecDeque<Step>>,
     arrived: Notify,
     record: Mutex<Record>,
-    /// How the settlements of these ids end; each once.
+    /// The error with which the next settlement of each id fails.
     failures: Mutex<HashMap<&'static str, SettleError>>,
-    settling_takes: Mutex<Duration>,
+    settlement_latency: Mutex<Duration>,
     leases: Mutex<Vec<LeaseExtender>>,
     kind: Kind,
 }
@@ -74,7 +74,7 @@ impl Scripted {
             record: Mutex::default(),
             failures: Mutex::default(),
             leases: Mutex::default(),
-            settling_takes: Mutex::new(Duration::ZERO),
+            settlement_latency: Mutex::new(Duration::ZERO),
             kind,
         }))
     }
@@ -92,12 +92,12 @@ impl Scripted {
         Self::new(Kind::Ordered, steps)
     }
 
-    /// Ordered, a delivery a receive.
+    /// Ordered, with one delivery per receive.
     pub(crate) fn single(steps: impl IntoIterator<Item = Step>) -> Self {
         Self::new(Kind::Single, steps)
     }
 
-    /// Ordered, and handed out on while a delivery of a group is out.
+    /// Ordered without group locks, like a log-based broker.
     pub(crate) fn log(steps: impl IntoIterator<Item = Step>) -> Self {
         Self::new(Kind::Log, steps)
     }
@@ -107,14 +107,14 @@ impl Scripted {
         self.0.arrived.notify_one();
     }
 
-    /// The next settlement of this message ends so.
-    pub(crate) fn fail_settling(&self, id: &'static str, error: SettleError) {
+    /// Makes the next settlement of this message fail with `error`.
+    pub(crate) fn fail_next_settlement(&self, id: &'static str, error: SettleError) {
         self.0.failures.lock().unwrap().insert(id, error);
     }
 
-    /// Every settlement takes this long.
-    pub(crate) fn settle_in(&self, time: Duration) {
-        *self.0.settling_takes.lock().unwrap() = time;
+    /// Makes every settlement take `time`.
+    pub(crate) fn set_settlement_latency(&self, time: Duration) {
+        *self.0.settlement_latency.lock().unwrap() = time;
     }
 
     /// Ends the leases of all deliveries so far.
@@ -127,12 +127,12 @@ impl Scripted {
         self.0.record.lock().unwrap()
     }
 
-    /// The ids settled so, in order.
+    /// Returns the ids that were settled with `settlement`, in order.
     pub(crate) fn settled(&self, settlement: Settlement) -> Vec<String> {
         let record = self.record();
         let settled = record.settled.iter();
         settled
-            .filter(|(_, how)| *how == settlement)
+            .filter(|(_, settled_as)| *settled_as == settlement)
             .map(|(id, _)| id.clone())
             .collect()
     }
@@ -168,20 +168,20 @@ impl Subscription for Scripted {
         self.record().receives.push((Instant::now(), max.get()));
         let step = self.0.steps.lock().unwrap().pop_front();
         match step {
-            Some(Step::Brings(mut messages)) => {
+            Some(Step::Returns(mut messages)) => {
                 let rest = messages.split_off(messages.len().min(max.get()));
                 if !rest.is_empty() {
-                    self.0.steps.lock().unwrap().push_front(Step::Brings(rest));
+                    self.0.steps.lock().unwrap().push_front(Step::Returns(rest));
                 }
                 Ok(self.deliveries(messages))
             }
-            Some(Step::BringsAfter(time, messages)) => {
+            Some(Step::ReturnsAfter(time, messages)) => {
                 sleep(time).await;
                 Ok(self.deliveries(messages))
             }
             Some(Step::Fails(error)) => Err(error),
             Some(Step::Hangs) => std::future::pending().await,
-            // A long poll that something may end.
+            // Simulate a long poll, which `push` ends early.
             None => {
                 let _ = timeout(20 * SECOND, self.0.arrived.notified()).await;
                 Ok(Vec::new())
@@ -233,8 +233,8 @@ impl Delivery for ScriptedDelivery {
     }
 
     async fn settle(self: Box<Self>, settlement: Settlement) -> Result<(), SettleError> {
-        let takes = *self.subscription.0.settling_takes.lock().unwrap();
-        sleep(takes).await;
+        let latency = *self.subscription.0.settlement_latency.lock().unwrap();
+        sleep(latency).await;
         let failure = self.subscription.0.failures.lock().unwrap().remove(self.id);
         match failure {
             Some(error) => Err(error),
@@ -247,22 +247,31 @@ impl Delivery for ScriptedDelivery {
     }
 }
 
-/// Writes down what it is told.
-pub(crate) struct Telling(pub(crate) Scripted);
+/// An observer that records its events in the subscription's `Record`.
+pub(crate) struct RecordingObserver(pub(crate) Scripted);
 
-impl Telling {
+impl RecordingObserver {
     fn note(&self, text: String) {
-        self.0.record().told.push(text);
+        self.0.record().events.push(text);
     }
 }
 
-impl Observer for Telling {
-    fn settled(&self, received: &Received, how: Settlement, result: Result<(), &SettleError>) {
+impl Observer for RecordingObserver {
+    fn settled(
+        &self,
+        received: &Received,
+        settled_as: Settlement,
+        result: Result<(), &SettleError>,
+    ) {
         let result = match result {
             Ok(()) => "ok",
             Err(error) => error.as_str(),
         };
-        self.note(format!("{} {} {result}", received.id(), how.as_str()));
+        self.note(format!(
+            "{} {} {result}",
+            received.id(),
+            settled_as.as_str()
+        ));
     }
 
     fn handler_panicked(&self, received: &Received) {
@@ -305,19 +314,20 @@ pub(crate) fn settings(concurrency: usize) -> ConsumerSettings {
     settings
 }
 
-/// Runs until nothing is left.
+/// Runs a consumer until the subscription is empty.
 pub(crate) async fn run_until_empty(
     subscription: &Scripted,
     mut settings: ConsumerSettings,
     handler: impl Handler,
 ) -> ConsumerReport {
     settings.until_empty = true;
-    let consumer = Consumer::new(settings).with_observer(Arc::new(Telling(subscription.clone())));
+    let consumer =
+        Consumer::new(settings).with_observer(Arc::new(RecordingObserver(subscription.clone())));
     let run = consumer.run(Arc::new(subscription.clone()), handler, Stop::new());
     timeout(Duration::from_secs(100_000), run).await.unwrap()
 }
 
-/// A consumer that runs in a task of its own.
+/// Starts a consumer in its own task.
 pub(crate) fn start(
     subscription: &Scripted,
     settings: ConsumerSettings,
@@ -328,8 +338,8 @@ pub(crate) fn start(
     let running = tokio::spawn({
         let stop = stop.clone();
         async move {
-            let consumer =
-                Consumer::new(settings).with_observer(Arc::new(Telling(subscription.clone())));
+            let consumer = Consumer::new(settings)
+                .with_observer(Arc::new(RecordingObserver(subscription.clone())));
             consumer.run(Arc::new(subscription), handler, stop).await
         }
     });
@@ -341,12 +351,12 @@ pub(crate) fn acks_after(time: Duration) -> impl Handler {
     Log::default().acks_after(time)
 }
 
-/// What handlers do, seen from outside.
+/// The record of the handlers that have started and are running.
 #[derive(Default)]
 pub(crate) struct Handled {
     pub(crate) begun: Vec<String>,
     pub(crate) running: usize,
-    pub(crate) most_running: usize,
+    pub(crate) max_running: usize,
 }
 
 #[derive(Clone, Default)]
@@ -357,25 +367,26 @@ impl Log {
         let mut handled = self.0.lock().unwrap();
         handled.begun.push(received.id().to_owned());
         handled.running += 1;
-        handled.most_running = handled.most_running.max(handled.running);
+        handled.max_running = handled.max_running.max(handled.running);
         Running(self.clone())
     }
 
-    /// A handler that is in this log, takes this long, and answers so.
-    pub(crate) fn handler<A>(&self, time: Duration, answer: A) -> impl Handler + use<A>
+    /// Returns a handler that is recorded in this log, takes `time`, and returns the result of
+    /// `decide`.
+    pub(crate) fn handler<A>(&self, time: Duration, decide: A) -> impl Handler + use<A>
     where
         A: Fn(&Received) -> Settlement + Send + Sync + 'static,
     {
-        let shared = Arc::new((self.clone(), answer));
+        let shared = Arc::new((self.clone(), decide));
         move |received: Received| {
             let shared = Arc::clone(&shared);
             async move {
-                let (log, answer) = &*shared;
+                let (log, decide) = &*shared;
                 let _running = log.begin(&received);
                 if !time.is_zero() {
                     sleep(time).await;
                 }
-                answer(&received)
+                decide(&received)
             }
         }
     }
@@ -389,7 +400,7 @@ impl Log {
     }
 }
 
-/// Ends with the handler, however that ends.
+/// Counts a handler as running until it is dropped.
 pub(crate) struct Running(Log);
 
 impl Drop for Running {

@@ -1,4 +1,4 @@
-//! Circuit breakers as a host sees and sets them.
+//! Tests when the dispatcher's circuit breakers open and close, and how a host controls them.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -12,17 +12,17 @@ use dispatch_api::{Outcome, SinkError};
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
-    Answer, Running, SECOND, Scripted, built, busy, hook, named, outbox, refused, settings, start,
-    stored, table,
+    Running, SECOND, Scripted, SinkResult, access_denied, built, busy, hook, named, outbox,
+    settings, start, stored, table,
 };
 
 const MILLI: Duration = Duration::from_millis(1);
 
-fn throttled() -> Answer {
+fn throttled() -> SinkResult {
     throttled_for(60 * SECOND)
 }
 
-fn throttled_for(delay: Duration) -> Answer {
+fn throttled_for(delay: Duration) -> SinkResult {
     Err(SinkError::retry_after(
         delay,
         Outcome::NotStored,
@@ -93,7 +93,7 @@ async fn an_outage_gets_a_probe_each_minute_and_fewer_requests_than_hooks() {
         (Ordering::None, 95, 60),
         (Ordering::PerKey, 5, 60),
     ];
-    // Of every two responses, this many are throttles that name no delay.
+    // `throttles` out of every two responses are throttles without a delay.
     for throttles in 0..=2 {
         for (ordering, hooks, minutes) in loads {
             let responses = AtomicU32::new(0);
@@ -123,11 +123,11 @@ async fn an_outage_gets_a_probe_each_minute_and_fewer_requests_than_hooks() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_instances_of_a_template_share_the_evidence_of_a_revoked_key() {
-    let with_grace = || refused().map_err(SinkError::with_grace_period);
+async fn the_instances_of_a_template_count_the_errors_of_a_revoked_key_together() {
+    let with_grace = || access_denied().map_err(SinkError::with_grace_period);
     for (first, later, dead) in [
-        (refused(), refused(), 4),
-        (busy(), refused(), 4),
+        (access_denied(), access_denied(), 4),
+        (busy(), access_denied(), 4),
         (with_grace(), with_grace(), 0),
     ] {
         let sink = Scripted::new(move |call| match (call.at.as_secs(), call.attempt) {
@@ -194,7 +194,7 @@ async fn a_throttle_is_reported_and_ends_when_the_sink_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hook_or_tenant_that_alone_is_throttled_stops_pausing_the_sink() {
+async fn throttling_of_only_one_hook_or_tenant_soon_stops_delaying_the_others() {
     for (throttled_hooks, other_tenant) in [(1, "acme"), (100, "globex")] {
         let sink = Scripted::new(|call| {
             (
@@ -251,8 +251,8 @@ async fn the_retries_of_a_throttled_tenant_wait_while_other_tenants_succeed() {
 
 #[tokio::test(start_paused = true)]
 async fn without_breakers_only_the_retry_policy_applies() {
-    for answer in [busy, throttled] {
-        let sink = Scripted::new(move |_| (MILLI, answer()));
+    for result in [busy, throttled] {
+        let sink = Scripted::new(move |_| (MILLI, result()));
         let mut settings = settings();
         settings.breaker = false;
         let running = start(
@@ -306,10 +306,10 @@ async fn hooks_that_failed_before_a_restart_open_the_breaker_again() {
 
 #[tokio::test(start_paused = true)]
 async fn a_tenant_that_only_sometimes_hangs_or_exceeds_its_quota_does_not_delay_others() {
-    for trouble in [(15 * SECOND, stored()), (MILLI, throttled())] {
+    for bad_response in [(15 * SECOND, stored()), (MILLI, throttled())] {
         let sink = Scripted::new(
             move |call| match call.number < 1_000 && call.number % 20 == 19 {
-                true => trouble.clone(),
+                true => bad_response.clone(),
                 false => (MILLI, stored()),
             },
         );
@@ -349,7 +349,7 @@ async fn one_error_does_not_make_a_tenant_wait_for_the_timeouts_of_another() {
         );
         sleep(SECOND).await;
         running.outbox.push(&hook(2, "globex"), ["main"]);
-        // These bring its latency down again.
+        // These quick deliveries bring the measured latency of `acme` down again.
         for number in 3..30 {
             running.outbox.push(&hook(number, "acme"), ["main"]);
         }
@@ -381,7 +381,7 @@ async fn a_poison_hook_that_probes_after_a_throttle_does_not_extend_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn good_hooks_among_many_poison_hooks_are_found() {
+async fn good_hooks_among_many_poison_hooks_are_delivered() {
     let sink = Scripted::new(|call| match call.number % 10 {
         9 => (5 * MILLI, stored()),
         _ => (5 * MILLI, busy()),

@@ -1,4 +1,4 @@
-//! What becomes of deliveries that fail, and of sinks that do.
+//! The dispatcher's handling of failed deliveries and failing sinks.
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use dispatch_api::{Envelope, ErrorClass, Outcome, SinkError};
 use tokio::time::sleep;
 
 use crate::support::{
-    NEVER, SECOND, Scripted, busy, hook, named, outbox, refused, services, settings, start,
+    NEVER, SECOND, Scripted, access_denied, busy, hook, named, outbox, services, settings, start,
     start_with, stored, table,
 };
 
@@ -23,7 +23,7 @@ const MILLI: Duration = Duration::from_millis(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_delivery_comes_again_by_the_retry_policy_until_it_is_stored() {
+async fn a_failed_delivery_is_retried_by_the_retry_policy_until_it_is_stored() {
     let sink = Scripted::new(|call| match call.attempt {
         1 => panic!("contained"),
         2 | 3 => (Duration::ZERO, busy()),
@@ -57,9 +57,9 @@ async fn the_last_attempt_comes_a_day_after_the_first() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_a_sink_refuses_for_its_configuration_dies_until_the_breaker_opens_and_then_waits() {
+async fn config_errors_are_dead_lettered_until_the_breaker_opens_and_the_rest_stay_pending() {
     let sink = Scripted::new(|call| match call.at.as_secs() {
-        0..60 => (MILLI, refused()),
+        0..60 => (MILLI, access_denied()),
         _ => (MILLI, stored()),
     });
     let outbox = outbox(0..100, "acme", "main");
@@ -80,7 +80,7 @@ async fn what_a_sink_refuses_for_its_configuration_dies_until_the_breaker_opens_
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_refused_for_good_dies_at_once_and_says_nothing_of_the_sink() {
+async fn permanent_errors_are_dead_lettered_at_once_and_do_not_open_the_breaker() {
     let sink = Scripted::new(|_| (MILLI, Err(SinkError::permanent("TooLarge", ""))));
     let outbox = outbox(0..100, "acme", "main");
     let running = start(outbox, settings(), table([named("main", &sink)]));
@@ -89,12 +89,12 @@ async fn what_is_refused_for_good_dies_at_once_and_says_nothing_of_the_sink() {
     assert_eq!(sink.calls().len(), 100);
 }
 
-/// Panics ten times.
+/// A claim check whose first ten check-ins panic.
 #[derive(Debug, Default)]
-struct Broken(AtomicU32);
+struct PanickingClaimCheck(AtomicU32);
 
 #[async_trait]
-impl ClaimCheck for Broken {
+impl ClaimCheck for PanickingClaimCheck {
     async fn check_in(&self, _: &Envelope) -> Result<ClaimRef, SinkError> {
         let calls = self.0.fetch_add(1, atomic::Ordering::Relaxed);
         assert!(calls >= 10, "contained");
@@ -109,7 +109,7 @@ impl ClaimCheck for Broken {
 #[tokio::test(start_paused = true)]
 async fn a_claim_store_that_panics_is_not_the_sinks_fault_and_loses_nothing() {
     let sink = Scripted::new(|_| (MILLI, stored()));
-    let services = services().with_claim_check(Arc::new(Broken::default()));
+    let services = services().with_claim_check(Arc::new(PanickingClaimCheck::default()));
     let outbox = MemoryOutbox::new();
     let large = Envelope::new(EnvelopeId::v7(1, &[0; 10]), "github", 1, vec![b' '; 101]);
     outbox.push(&large, ["main"]);
@@ -129,7 +129,7 @@ async fn a_config_error_with_a_grace_period_is_retried_for_five_minutes() {
     let sink = Scripted::new(|_| {
         (
             Duration::ZERO,
-            refused().map_err(SinkError::with_grace_period),
+            access_denied().map_err(SinkError::with_grace_period),
         )
     });
     let running = start(
@@ -147,7 +147,7 @@ async fn a_config_error_with_a_grace_period_is_retried_for_five_minutes() {
 async fn the_grace_period_starts_at_the_first_error_that_has_one() {
     let sink = Scripted::new(|call| match call.at.as_secs() {
         ..600 => (MILLI, busy()),
-        _ => (MILLI, refused().map_err(SinkError::with_grace_period)),
+        _ => (MILLI, access_denied().map_err(SinkError::with_grace_period)),
     });
     let sinks = table([named("main", &sink)]);
     let running = start(outbox([1], "acme", "main"), settings(), sinks);
@@ -187,7 +187,7 @@ async fn a_tenant_with_quick_errors_does_not_wait_for_the_claims_of_slow_tenants
             outbox.push(&envelope.with_tenant(tenant), ["main"]);
         }
         let running = start(outbox, settings(), table([named("main", &sink)]));
-        // They are slow only beside a faster tenant.
+        // The dispatcher classes tenants as slow only in comparison with a faster tenant.
         for number in 1..=60 {
             running.outbox.push(&hook(number, "globex"), ["main"]);
             sleep(11 * SECOND).await;

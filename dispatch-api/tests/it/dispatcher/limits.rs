@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::support::{
-    Answer, Running, SECOND, Scripted, built_from, busy, hook, named, outbox, settings, start,
+    Running, SECOND, Scripted, SinkResult, built_from, busy, hook, named, outbox, settings, start,
     stored, table,
 };
 use crate::test_size::sized;
@@ -23,15 +23,16 @@ use crate::test_size::sized;
 const MILLI: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(15);
 
+/// The parameters of a simulated destination.
 #[derive(Clone, Copy, Debug)]
 struct Server {
-    /// How many requests it serves at once.
+    /// The number of requests that the server handles concurrently.
     workers: usize,
     latency: Duration,
     /// Whether service times are exponentially distributed.
     is_noisy: bool,
-    /// The response to a request that it cannot serve at once. `None`: it queues the request.
-    rejection: Option<fn() -> Answer>,
+    /// The response when every worker is busy. With `None`, the server queues the request.
+    rejection: Option<fn() -> SinkResult>,
     /// From second 20 on, a request takes this many times as long.
     slowdown: u32,
 }
@@ -48,6 +49,7 @@ impl Server {
     }
 }
 
+/// A running `Server` that records its responses.
 #[derive(Debug)]
 struct Endpoint {
     server: Server,
@@ -65,7 +67,7 @@ struct Response {
 }
 
 impl Endpoint {
-    async fn request(&self) -> Answer {
+    async fn request(&self) -> SinkResult {
         let (server, started) = (self.server, Instant::now());
         let mut latency = server.latency;
         if self.began.elapsed() > 20 * SECOND {
@@ -78,7 +80,7 @@ impl Endpoint {
             let _worker = self.workers.acquire().await;
             sleep(latency).await;
         };
-        let answer = if let Some(rejection) = server.rejection
+        let result = if let Some(rejection) = server.rejection
             && self.workers.available_permits() == 0
         {
             sleep(MILLI).await;
@@ -91,9 +93,9 @@ impl Endpoint {
         self.responses.lock().unwrap().push(Response {
             at: self.began.elapsed(),
             took: started.elapsed(),
-            is_ok: answer.is_ok(),
+            is_ok: result.is_ok(),
         });
-        answer
+        result
     }
 }
 
@@ -103,11 +105,12 @@ struct Sender(Arc<Endpoint>);
 impl BatchSender for Sender {
     type Entry = ();
 
-    async fn send(&self, entries: Vec<()>, _: Flush) -> Vec<Answer> {
+    async fn send(&self, entries: Vec<()>, _: Flush) -> Vec<SinkResult> {
         vec![self.0.request().await; entries.len()]
     }
 }
 
+/// A sink that sends to an `Endpoint`, either directly or in batches.
 #[derive(Debug)]
 struct Client {
     endpoint: Arc<Endpoint>,
@@ -116,7 +119,7 @@ struct Client {
 
 #[async_trait]
 impl Sink for Client {
-    async fn deliver(&self, _: &Envelope, ctx: &DeliveryContext) -> Answer {
+    async fn deliver(&self, _: &Envelope, ctx: &DeliveryContext) -> SinkResult {
         let Some(batcher) = &self.batcher else {
             return self.endpoint.request().await;
         };
@@ -142,8 +145,9 @@ impl Sink for Client {
     }
 }
 
-/// Keeps a backlog for `seconds`, and returns the dispatcher and the responses.
-async fn drain(server: Server, batches: bool, seconds: u32) -> (Running, Vec<Response>) {
+/// Delivers a constantly refilled backlog for `seconds`, and returns the dispatcher and the
+/// responses.
+async fn run_backlog(server: Server, batches: bool, seconds: u32) -> (Running, Vec<Response>) {
     let endpoint = Arc::new(Endpoint {
         server,
         began: Instant::now(),
@@ -184,7 +188,7 @@ async fn an_adaptive_limit_fills_the_destination_without_flooding_it() {
         slowdown: 10,
         ..server
     };
-    // The rate counts from `settled` seconds on.
+    // Throughput is measured after the first `settled` seconds.
     for (server, batches, settled, seconds) in [
         (Server::new(4, 2), false, 1, 12),
         (Server::new(32, 20), false, 1, 12),
@@ -202,7 +206,7 @@ async fn an_adaptive_limit_fills_the_destination_without_flooding_it() {
         if requests_per_second > sized(100.0, f64::INFINITY) {
             continue;
         }
-        let (running, responses) = drain(server, batches, seconds).await;
+        let (running, responses) = run_backlog(server, batches, seconds).await;
         assert!(
             responses.iter().all(|response| response.is_ok),
             "{server:?}"
@@ -225,7 +229,7 @@ async fn an_adaptive_limit_fills_the_destination_without_flooding_it() {
 
 #[tokio::test(start_paused = true)]
 async fn rejections_lower_an_adaptive_limit() {
-    fn throttled() -> Answer {
+    fn throttled() -> SinkResult {
         Err(SinkError::retry_after(
             SECOND,
             Outcome::NotStored,
@@ -233,7 +237,7 @@ async fn rejections_lower_an_adaptive_limit() {
             "",
         ))
     }
-    let cases: [(fn() -> Answer, _, _); 4] = [
+    let cases: [(fn() -> SinkResult, _, _); 4] = [
         (throttled, 4, false),
         (busy, 4, false),
         (busy, 40, false),
@@ -244,7 +248,7 @@ async fn rejections_lower_an_adaptive_limit() {
             rejection: Some(rejection),
             ..Server::new(workers, 100)
         };
-        let (_, responses) = drain(server, batches, 40).await;
+        let (_, responses) = run_backlog(server, batches, 40).await;
         let served = responses.iter().filter(|response| response.is_ok).count();
         let (capacity, rejected) = (workers * 400, responses.len() - served);
         assert!(
@@ -256,7 +260,7 @@ async fn rejections_lower_an_adaptive_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn random_errors_do_not_hold_an_adaptive_limit_down() {
-    // The default limit needs 75 seconds.
+    // At the default concurrency limit, this backlog would take 75 seconds.
     for (percent, seconds) in [(4, 10), (12, 100), (20, 100), (35, 130)] {
         let rng = Mutex::new(Rng::with_seed(1));
         let sink = Scripted::new(move |call| {
@@ -311,7 +315,7 @@ async fn an_occasional_fast_tenant_does_not_hold_an_adaptive_limit_down() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_of_new_tenants_does_not_keep_out_a_backlog() {
+async fn a_stream_of_new_tenants_does_not_starve_a_backlog() {
     const BACKLOG: u64 = 100;
     let sink = Scripted::new(|_| (MILLI, stored()));
     let mut options = DeliveryOptions::default();

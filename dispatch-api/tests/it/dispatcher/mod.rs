@@ -23,11 +23,12 @@ use dispatch_api::plugin::Ordering;
 use tokio::time::sleep;
 
 use crate::support::{
-    NEVER, SECOND, Scripted, Troubled, busy, hook, named, outbox, settings, start, stored, table,
+    FailingOutbox, NEVER, SECOND, Scripted, busy, hook, named, outbox, settings, start, stored,
+    table,
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_sink_that_never_answers_holds_half_at_most_and_delays_nobody_else() {
+async fn a_hanging_sink_holds_at_most_half_of_the_capacity_and_delays_no_other_sink() {
     let dead = Scripted::self_limited(Ordering::None, |_| (NEVER, stored()));
     let healthy = Scripted::new(|_| (Duration::from_millis(20), stored()));
     let outbox = outbox(0..10_000, "acme", "dead");
@@ -59,12 +60,12 @@ async fn the_bodies_of_one_tenant_fill_a_quarter_of_the_memory_at_most() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_outbox_that_fails_for_a_while_and_only_polls_loses_and_repeats_nothing() {
+async fn a_polled_outbox_that_fails_for_a_while_causes_no_loss_or_duplicates() {
     let sink = Scripted::new(|call| match (call.number, call.attempt) {
         (0, 1) => (SECOND, busy()),
         _ => (SECOND, stored()),
     });
-    let outbox = Troubled::new(outbox(0..100, "acme", "main"), 0..10, 5..60);
+    let outbox = FailingOutbox::new(outbox(0..100, "acme", "main"), 0..10, 5..60);
     let running = start(outbox, settings(), table([named("main", &sink)]));
     sleep(30 * SECOND).await;
     running.outbox.inner.push(&hook(100, "acme"), ["main"]);

@@ -1,4 +1,4 @@
-//! Successful deliveries share a settlement if the outbox asks for it.
+//! Successful deliveries share a settlement if the outbox requests it.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -9,26 +9,29 @@ use dispatch_api::message::EnvelopeId;
 use dispatch_api::plugin::Ordering;
 use tokio::time::{Instant, sleep};
 
-use crate::support::{SECOND, Scripted, hook, named, refused, settings, start, stored, table};
+use crate::support::{
+    SECOND, Scripted, access_denied, hook, named, settings, start, stored, table,
+};
 
 const INTERVAL: Duration = Duration::from_secs(100);
 
-struct Sharing {
+/// An outbox that requests one settlement per `INTERVAL`, and records each settlement.
+struct BatchingOutbox {
     inner: MemoryOutbox,
     began: Instant,
-    /// The second and the size of each settlement.
+    /// The time in seconds and the number of deliveries of each settlement.
     settlements: Mutex<Vec<(u64, usize)>>,
 }
 
-fn sharing(inner: MemoryOutbox) -> Sharing {
-    Sharing {
+fn batching(inner: MemoryOutbox) -> BatchingOutbox {
+    BatchingOutbox {
         inner,
         began: Instant::now(),
         settlements: Mutex::default(),
     }
 }
 
-impl Outbox for Sharing {
+impl Outbox for BatchingOutbox {
     type Key = <MemoryOutbox as Outbox>::Key;
 
     async fn claim(&self, claim: &mut Claim<Self::Key>) -> Result<(), OutboxError> {
@@ -48,13 +51,13 @@ impl Outbox for Sharing {
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_successes_wait_and_no_delivery_does() {
+async fn only_the_settlement_of_successes_is_deferred_and_no_delivery_is_delayed() {
     let sink = Scripted::new(|call| match call.number {
-        320 => (Duration::ZERO, refused()),
+        320 => (Duration::ZERO, access_denied()),
         _ => (Duration::ZERO, stored()),
     });
     let running = start(
-        sharing(MemoryOutbox::new()),
+        batching(MemoryOutbox::new()),
         settings(),
         table([named("main", &sink)]),
     );
@@ -72,7 +75,8 @@ async fn only_successes_wait_and_no_delivery_does() {
             .iter()
             .all(|call| call.at.as_secs() == call.number)
     );
-    // The end of the interval, a success after a quiet time, a failure, and the stop.
+    // The settlements are triggered by the end of the interval, a success after an idle period, a
+    // failure, and the stop.
     let expected = [(100, 3), (300, 1), (320, 2), (340, 1)];
     assert_eq!(*outbox.settlements.lock().unwrap(), expected);
 }
@@ -97,7 +101,7 @@ async fn a_backlog_never_waits_for_the_capacity_of_unsettled_deliveries() {
         let sink = Scripted::self_limited(Ordering::None, |call| {
             (Duration::from_millis(1 + call.number % 7), stored())
         });
-        let _running = start(sharing(backlog), settings, table([named("main", &sink)]));
+        let _running = start(batching(backlog), settings, table([named("main", &sink)]));
         sleep(INTERVAL / 2).await;
         assert_eq!(
             sink.calls().len(),
@@ -120,7 +124,7 @@ async fn a_lane_that_stays_full_after_a_settlement_does_not_wait_for_the_next() 
         );
     }
     let sink = Scripted::new(|call| (Duration::from_secs(call.number), stored()));
-    let _running = start(sharing(backlog), settings, table([named("main", &sink)]));
+    let _running = start(batching(backlog), settings, table([named("main", &sink)]));
     sleep(INTERVAL / 2).await;
     assert_eq!(sink.numbers(), [1, 2, 3]);
 }

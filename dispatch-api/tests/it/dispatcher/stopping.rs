@@ -1,15 +1,15 @@
-//! How a dispatcher stops.
+//! Graceful shutdown of a dispatcher.
 
 use dispatch_api::dispatch::{Claim, Ended, MemoryOutbox, Outbox, OutboxError};
 use dispatch_api::plugin::Ordering;
 use tokio::time::{Instant, sleep};
 
 use crate::support::{
-    NEVER, SECOND, Scripted, Troubled, named, outbox, settings, start, stored, table,
+    FailingOutbox, NEVER, SECOND, Scripted, named, outbox, settings, start, stored, table,
 };
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_waits_for_what_runs_and_gives_back_what_has_not_begun() {
+async fn a_stop_waits_for_deliveries_in_flight_and_releases_the_rest() {
     let sink = Scripted::self_limited(Ordering::PerKeyWhenAwaited, |_| (10 * SECOND, stored()));
     let outbox = outbox(0..5, "acme", "main");
     let running = start(outbox, settings(), table([named("main", &sink)]));
@@ -24,7 +24,7 @@ async fn a_stop_waits_for_what_runs_and_gives_back_what_has_not_begun() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_unanswered_at_the_deadline_goes_back_and_may_be_stored() {
+async fn deliveries_in_flight_at_the_deadline_are_retried_after_a_restart() {
     let sink = Scripted::new(|_| (NEVER, stored()));
     let mut settings = settings();
     settings.retry.max_attempts = std::num::NonZeroU32::new(1);
@@ -53,7 +53,7 @@ async fn what_is_unanswered_at_the_deadline_goes_back_and_may_be_stored() {
 #[tokio::test(start_paused = true)]
 async fn a_stop_ends_at_its_deadline_although_the_outbox_fails() {
     let sink = Scripted::new(|_| (SECOND, stored()));
-    let outbox = Troubled::new(outbox(0..20, "acme", "main"), 0..0, 0..1_000);
+    let outbox = FailingOutbox::new(outbox(0..20, "acme", "main"), 0..0, 0..1_000);
     let running = start(outbox, settings(), table([named("main", &sink)]));
     sleep(10 * SECOND).await;
     let began = Instant::now();
@@ -65,10 +65,11 @@ async fn a_stop_ends_at_its_deadline_although_the_outbox_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn deliveries_claimed_under_a_lapsed_lease_are_not_sent_under_the_next() {
-    /// Loses its lease and its deliveries at this instant, and gets a new lease at once.
-    struct Lapsing(MemoryOutbox, Instant);
+    /// An outbox that loses its lease and its deliveries at the given instant, and gets a new lease
+    /// at once.
+    struct LapsingOutbox(MemoryOutbox, Instant);
 
-    impl Outbox for Lapsing {
+    impl Outbox for LapsingOutbox {
         type Key = <MemoryOutbox as Outbox>::Key;
 
         async fn claim(&self, claim: &mut Claim<Self::Key>) -> Result<(), OutboxError> {
@@ -96,7 +97,7 @@ async fn deliveries_claimed_under_a_lapsed_lease_are_not_sent_under_the_next() {
     }
 
     let sink = Scripted::new(|_| (10 * SECOND, stored()));
-    let outbox = Lapsing(outbox(0..20, "acme", "main"), Instant::now() + 5 * SECOND);
+    let outbox = LapsingOutbox(outbox(0..20, "acme", "main"), Instant::now() + 5 * SECOND);
     start(outbox, settings(), table([named("main", &sink)]));
     sleep(60 * SECOND).await;
     assert_eq!(sink.numbers(), [0, 1, 2, 3]);

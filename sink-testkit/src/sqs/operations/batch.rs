@@ -1,4 +1,4 @@
-//! What the batch operations have in common.
+//! Validation and response building for all batch operations.
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -22,18 +22,19 @@ struct Entry<T> {
 }
 
 impl<T> Batch<T> {
-    /// Checks what fails a batch as a whole: the number of entries and their ids. Returns each with its id.
+    /// Checks the number of entries and their ids, which can fail the whole batch. Returns each
+    /// entry with its id.
     pub(super) fn check(self) -> Result<Vec<(String, T)>, ServiceError> {
         let entries = self.entries.unwrap_or_default();
-        let refused = |code, message: &str| Err(ServiceError::new(code, message));
+        let rejected = |code, message: &str| Err(ServiceError::new(code, message));
         if entries.is_empty() {
-            return refused(
+            return rejected(
                 ErrorCode::EmptyBatchRequest,
                 "a batch has at least one entry",
             );
         }
         if entries.len() > MAX_BATCH_ENTRIES {
-            return refused(
+            return rejected(
                 ErrorCode::TooManyEntriesInBatchRequest,
                 "a batch has at most 10 entries",
             );
@@ -42,13 +43,13 @@ impl<T> Batch<T> {
         for Entry { id, content } in entries {
             let id = id.unwrap_or_default();
             if !is_batch_entry_id(&id) {
-                return refused(
+                return rejected(
                     ErrorCode::InvalidBatchEntryId,
                     "the id of a batch entry is 1 to 80 letters, digits, hyphens and underscores",
                 );
             }
             if checked.iter().any(|(other, _)| *other == id) {
-                return refused(ErrorCode::BatchEntryIdsNotDistinct, "an id is repeated");
+                return rejected(ErrorCode::BatchEntryIdsNotDistinct, "an id is repeated");
             }
             checked.push((id, content));
         }
@@ -56,8 +57,8 @@ impl<T> Batch<T> {
     }
 }
 
-/// Carries out each entry, and lists what became of it.
-pub(super) fn answer_each<T>(
+/// Executes each entry, and lists its result as successful or failed.
+pub(super) fn execute_entries<T>(
     entries: Vec<(String, T)>,
     mut work: impl FnMut(T) -> Result<Map<String, Value>, ServiceError>,
 ) -> Output {
@@ -68,7 +69,7 @@ pub(super) fn answer_each<T>(
             Err(error) => ("Failed", error.to_entry()),
         };
         result.insert("Id".to_owned(), id.into());
-        // A list that would be empty is left out.
+        // SQS omits empty lists.
         match &mut answer[list] {
             Value::Array(results) => results.push(result.into()),
             list => *list = json!([result]),

@@ -1,17 +1,20 @@
-//! Carries out SQS operations. Each reads its request's JSON and returns that of its answer; null is an answer
-//! of zero bytes.
+//! Executes SQS operations. Each takes the JSON of a request and returns the JSON of the response.
+//! Null stands for an empty response body.
 
 mod batch;
 mod handles;
 mod queues;
 mod receive;
 mod send;
+mod tags;
 
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::answer::{ErrorCode, ServiceError, queue_does_not_exist};
 use super::clock::Timestamp;
+use super::queue_url::Caller;
 use super::record::Operation;
 use super::shared::Shared;
 use super::state::State;
@@ -21,22 +24,24 @@ pub(crate) use queues::create_queue;
 /// The members of a request.
 pub(crate) type Request = Map<String, Value>;
 
-/// What an operation answers, or refuses.
+/// The input of an operation that takes only a queue URL.
+#[derive(Deserialize)]
+struct NoMembers {}
+
+/// The response body of an operation, or its error.
 type Output = Result<Value, ServiceError>;
 
-/// What is known of a call beside its body.
+/// The context of a request, apart from its body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call<'a> {
     pub(crate) now: Timestamp,
-    /// The request's `Host`.
-    pub(crate) host: Option<&'a str>,
+    pub(crate) caller: Caller<'a>,
     /// The request's `X-Amzn-Trace-Id`.
     pub(crate) trace_id: Option<&'a str>,
-    /// The queue that the request was posted to, when not to `/`.
+    /// The queue that the request's path names, or `None` if the path is `/`.
     pub(crate) path_queue: Option<&'a str>,
 }
 
-/// Carries an operation out.
 pub(crate) async fn run(
     shared: &Shared,
     operation: Operation,
@@ -49,20 +54,25 @@ pub(crate) async fn run(
     let output = {
         let state = &mut *shared.state();
         match operation {
-            Operation::ChangeMessageVisibility => handles::hide(state, call, request),
-            Operation::ChangeMessageVisibilityBatch => handles::hide_batch(state, call, request),
+            Operation::ChangeMessageVisibility => handles::change_visibility(state, call, request),
+            Operation::ChangeMessageVisibilityBatch => {
+                handles::change_visibility_batch(state, call, request)
+            }
             Operation::CreateQueue => queues::create(state, call, request),
             Operation::DeleteMessage => handles::delete(state, call, request),
             Operation::DeleteMessageBatch => handles::delete_batch(state, call, request),
             Operation::DeleteQueue => queues::delete(state, call, request),
             Operation::GetQueueAttributes => queues::get_attributes(state, call, request),
-            Operation::GetQueueUrl => queues::get_url(state, request),
-            Operation::ListQueues => queues::list(state, request),
+            Operation::GetQueueUrl => queues::get_url(state, call, request),
+            Operation::ListQueueTags => tags::list(state, call, request),
+            Operation::ListQueues => queues::list(state, call, request),
             Operation::PurgeQueue => queues::purge(state, call, request),
             Operation::ReceiveMessage => Ok(Value::Null),
             Operation::SendMessage => send::send(state, call, request),
             Operation::SendMessageBatch => send::send_batch(state, call, request),
             Operation::SetQueueAttributes => queues::set_attributes(state, call, request),
+            Operation::TagQueue => tags::tag(state, call, request),
+            Operation::UntagQueue => tags::untag(state, call, request),
         }
     };
     shared.changes.send_replace(());
@@ -70,7 +80,7 @@ pub(crate) async fn run(
 }
 
 impl Call<'_> {
-    /// Reads a request about a queue, which exists: its name, and the members that an operation knows.
+    /// Parses a request for an existing queue. Returns the queue's name and the operation's input.
     fn read<T: DeserializeOwned>(
         self,
         state: &State,
@@ -79,7 +89,7 @@ impl Call<'_> {
         let url = request.remove("QueueUrl").unwrap_or_default();
         let url = parse::<Option<String>>(url)?.unwrap_or_default();
         let input = parse(Value::Object(request))?;
-        let name = state.site.name_in_url(&url, self.host)?;
+        let name = state.site.name_in_url(&url, self.caller.host)?;
         let posted_elsewhere = self.path_queue.is_some_and(|posted_to| posted_to != name);
         if posted_elsewhere || !state.queues.contains_key(name) {
             return Err(queue_does_not_exist());
@@ -93,7 +103,7 @@ pub(crate) fn parse_body(body: &[u8]) -> Result<Request, ServiceError> {
     serde_json::from_slice(body).map_err(malformed)
 }
 
-/// Reads what an operation knows of a request; other members are ignored.
+/// Parses an operation's input. Unknown members are ignored.
 fn parse<T: DeserializeOwned>(value: Value) -> Result<T, ServiceError> {
     T::deserialize(value).map_err(malformed)
 }

@@ -8,21 +8,25 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{Call, Output, Request, parse};
+use super::{Call, NoMembers, Output, Request, parse};
 use crate::sqs::answer::{
     ErrorCode, ServiceError, invalid_parameter, missing_parameter, queue_does_not_exist,
 };
 use crate::sqs::clock::Timestamp;
-use crate::sqs::limits::{COOL_DOWN, FIFO_ENDING, in_range, is_queue_name};
+use crate::sqs::limits::{COOL_DOWN, FIFO_SUFFIX, in_range, is_queue_name};
 use crate::sqs::message::Visibility;
 use crate::sqs::queue_attributes::{QueueAttributes, bad_name, is_known};
 use crate::sqs::state::State;
+use crate::sqs::tags::{Tags, WireTags};
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Create {
     queue_name: Option<String>,
     attributes: Option<BTreeMap<String, String>>,
+    /// This is the only member that SQS spells in lower case.
+    #[serde(rename = "tags")]
+    tags: Option<WireTags>,
 }
 
 #[derive(Deserialize)]
@@ -42,9 +46,6 @@ struct List {
 }
 
 #[derive(Deserialize)]
-struct Nothing {}
-
-#[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct GetAttributes {
     attribute_names: Option<Vec<String>>,
@@ -60,17 +61,19 @@ pub(super) fn create(state: &mut State, call: Call<'_>, request: Request) -> Out
     let input: Create = parse(request.into())?;
     let name = input.queue_name.unwrap_or_default();
     let attributes = input.attributes.unwrap_or_default();
-    let url = create_queue(state, &name, &attributes, call.now)?;
-    Ok(json!({ "QueueUrl": url }))
+    let tags = Tags::default().with(input.tags.unwrap_or_default())?;
+    create_queue(state, &name, &attributes, tags, call.now)?;
+    Ok(json!({ "QueueUrl": state.site.queue_url(&name, call.caller) }))
 }
 
-/// Makes a queue, or finds the one that is there already with these attributes.
+/// Creates a queue, unless it already exists with these attributes and tags.
 pub(crate) fn create_queue(
     state: &mut State,
     name: &str,
     attributes: &BTreeMap<String, String>,
+    tags: Tags,
     now: Timestamp,
-) -> Result<String, ServiceError> {
+) -> Result<(), ServiceError> {
     if !is_queue_name(name) {
         return Err(invalid_parameter(
             "a queue's name is 1 to 80 letters, digits, hyphens and underscores, with .fifo behind \
@@ -80,7 +83,7 @@ pub(crate) fn create_queue(
     let is_fifo = attributes
         .get("FifoQueue")
         .is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    if is_fifo != name.ends_with(FIFO_ENDING) {
+    if is_fifo != name.ends_with(FIFO_SUFFIX) {
         return Err(invalid_parameter(
             "a FIFO queue has a name that ends in .fifo and the attribute FifoQueue, other queues have neither",
         ));
@@ -93,7 +96,13 @@ pub(crate) fn create_queue(
                 format!("a queue named {name} exists with other attributes"),
             ));
         }
-        return Ok(state.site.queue_url(name));
+        if !tags.is_empty() && tags != queue.tags {
+            return Err(ServiceError::new(
+                ErrorCode::QueueNameExists,
+                format!("a queue named {name} exists with other tags"),
+            ));
+        }
+        return Ok(());
     }
     if state.was_deleted_recently(name, now) {
         return Err(ServiceError::new(
@@ -102,11 +111,11 @@ pub(crate) fn create_queue(
         ));
     }
     state.check_redrive(name, &wanted)?;
-    state.insert_queue(name, wanted, now);
-    Ok(state.site.queue_url(name))
+    state.insert_queue(name, wanted, tags, now);
+    Ok(())
 }
 
-pub(super) fn get_url(state: &mut State, request: Request) -> Output {
+pub(super) fn get_url(state: &mut State, call: Call<'_>, request: Request) -> Output {
     let input: GetUrl = parse(request.into())?;
     let name = input.queue_name.filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| invalid_parameter("QueueName must be given"))?;
@@ -114,10 +123,10 @@ pub(super) fn get_url(state: &mut State, request: Request) -> Output {
     if !is_ours || !state.queues.contains_key(&name) {
         return Err(queue_does_not_exist());
     }
-    Ok(json!({ "QueueUrl": state.site.queue_url(&name) }))
+    Ok(json!({ "QueueUrl": state.site.queue_url(&name, call.caller) }))
 }
 
-pub(super) fn list(state: &mut State, request: Request) -> Output {
+pub(super) fn list(state: &mut State, call: Call<'_>, request: Request) -> Output {
     let input: List = parse(request.into())?;
     let maximum = in_range("MaxResults", input.max_results, 1..=1_000)?;
     let page = usize::try_from(maximum.unwrap_or(1_000)).unwrap_or_default();
@@ -133,7 +142,7 @@ pub(super) fn list(state: &mut State, request: Request) -> Output {
     let mut names = names.filter(|name| name.starts_with(&prefix));
     let shown: Vec<&String> = names.by_ref().take(page).collect();
     let mut answer = json!({});
-    // Without MaxResults there is no second page to ask for.
+    // SQS returns a token for the next page only if the request has MaxResults.
     if maximum.is_some()
         && names.next().is_some()
         && let Some(last) = shown.last()
@@ -141,7 +150,9 @@ pub(super) fn list(state: &mut State, request: Request) -> Output {
         answer["NextToken"] = STANDARD.encode(last).into();
     }
     if !shown.is_empty() {
-        let urls = shown.into_iter().map(|name| state.site.queue_url(name));
+        let urls = shown
+            .into_iter()
+            .map(|name| state.site.queue_url(name, call.caller));
         answer["QueueUrls"] = urls.collect();
     }
     Ok(answer)
@@ -154,7 +165,7 @@ fn read_token(token: &str) -> Result<String, ServiceError> {
 }
 
 pub(super) fn purge(state: &mut State, call: Call<'_>, request: Request) -> Output {
-    let (name, Nothing {}) = call.read(state, request)?;
+    let (name, NoMembers {}) = call.read(state, request)?;
     let queue = state.queue(&name, call.now)?;
     let purged_at = queue.purged_at;
     if purged_at.is_some_and(|at| call.now.since(at) < COOL_DOWN) {
@@ -168,7 +179,7 @@ pub(super) fn purge(state: &mut State, call: Call<'_>, request: Request) -> Outp
 }
 
 pub(super) fn delete(state: &mut State, call: Call<'_>, request: Request) -> Output {
-    let (name, Nothing {}) = call.read(state, request)?;
+    let (name, NoMembers {}) = call.read(state, request)?;
     state.remove_queue(&name, call.now);
     Ok(Value::Null)
 }
@@ -179,6 +190,7 @@ pub(super) fn get_attributes(state: &mut State, call: Call<'_>, request: Request
     if let Some(unknown) = wanted.iter().find(|name| !is_known(name)) {
         return Err(bad_name(unknown));
     }
+    let arn = state.site.queue_arn(&name, call.caller);
     let queue = state.queue(&name, call.now)?;
     let count = |visibility| {
         let messages = queue.messages();
@@ -200,7 +212,7 @@ pub(super) fn get_attributes(state: &mut State, call: Call<'_>, request: Request
             "LastModifiedTimestamp",
             queue.modified_at.seconds().to_string(),
         ),
-        ("QueueArn", queue.arn.clone()),
+        ("QueueArn", arn),
     ];
     let mut shown = queue.attributes.shown();
     shown.extend(computed.map(|(name, value)| (name.to_owned(), value)));

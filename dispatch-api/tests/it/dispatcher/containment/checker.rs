@@ -8,31 +8,32 @@ use dispatch_api::dispatch::LaneState;
 
 use super::scenario::{Behavior, Hook, Layout, ONSET, Scenario};
 use super::world::{POLL_INTERVAL, Process, Report, Request, Trace};
-use crate::support::{Checked, SECOND, ensure};
+use crate::support::{CheckResult, SECOND, ensure};
 
 const MARGIN: Duration = Duration::from_millis(200);
 const POISON_DELAY: Duration = Duration::from_secs(30);
-/// How long a node reports a failing tenant to which it has sent nothing.
-const MEMORY: Duration = Duration::from_secs(600);
+/// The time for which a node still reports a failing tenant after its last request.
+const REPORT_RETENTION: Duration = Duration::from_secs(600);
 /// The number of failing lanes that opens the circuit breaker of a sink.
-const THRESHOLD: usize = 5;
+const BREAKER_THRESHOLD: usize = 5;
 
 #[derive(Default)]
 pub(super) struct Findings {
-    /// The first violation of each invariant. One is a fault.
+    /// The first violation of each invariant. Any violation fails the test.
     pub(super) violations: Vec<String>,
-    /// The first hook that missed each delay bound. They are judged by their rate.
+    /// The first hook that missed each delay bound. Misses fail the test only if too many seeds
+    /// have one.
     pub(super) misses: Vec<String>,
-    /// The healthy hooks whose delay was compared with the run without faults.
+    /// The number of healthy hooks whose delay was compared with the run without faults.
     pub(super) compared_hooks: usize,
-    /// Those for which only the learning time applied.
-    pub(super) excused_hooks: usize,
+    /// The number of healthy hooks to which only the learning-time bound applied.
+    pub(super) exempt_hooks: usize,
 }
 
 pub(super) fn check(scenario: &Scenario, trace: &Trace, reference: &Trace) -> Findings {
     let checker = Checker::new(scenario, trace, reference);
     let mut findings = Findings::default();
-    let failed = |results: Vec<(&str, Checked)>| {
+    let failed = |results: Vec<(&str, CheckResult)>| {
         let results = results.into_iter();
         Vec::from_iter(results.filter_map(|(name, it)| Some(format!("{name}: {}", it.err()?))))
     };
@@ -59,22 +60,22 @@ struct Checker<'a> {
     trace: &'a Trace,
     /// The p99 delay without the faults.
     reference: Duration,
-    /// The same for the tenant that has an occasional error.
-    unlucky_reference: Duration,
-    /// When each process first saw a bad response of a tenant.
+    /// The p99 delay without the faults for the tenant that has an occasional error.
+    flaky_reference: Duration,
+    /// The time at which each process first got a bad response for each tenant.
     learned_at: BTreeMap<(Process, usize), Duration>,
-    /// How often each hook was sent from the first node.
+    /// The number of times that each hook was sent from the first node.
     tries_on_first_node: Vec<u32>,
 }
 
-/// A healthy hook, from its acceptance to its arrival.
+/// The delay of a healthy hook between its acceptance and its arrival.
 struct Wait<'a> {
     number: usize,
     hook: &'a Hook,
     delay: Duration,
 }
 
-/// The hooks that were accepted once the faults had begun.
+/// Returns the delays of the healthy hooks that were accepted after the faults began.
 fn waits<'a>(scenario: &'a Scenario, trace: &'a Trace) -> impl Iterator<Item = Wait<'a>> {
     let hooks = scenario.hooks.iter().enumerate();
     hooks
@@ -107,14 +108,14 @@ impl<'a> Checker<'a> {
         let others = waits(scenario, reference)
             .filter(|wait| scenario.is_faultless(wait.hook.tenant))
             .map(|wait| wait.delay);
-        let unlucky = waits(scenario, reference)
-            .filter(|wait| scenario.unlucky == Some(wait.hook.tenant))
+        let flaky = waits(scenario, reference)
+            .filter(|wait| scenario.flaky_tenant == Some(wait.hook.tenant))
             .map(|wait| wait.delay);
         Self {
             scenario,
             trace,
             reference: p99(others),
-            unlucky_reference: p99(unlucky),
+            flaky_reference: p99(flaky),
             learned_at,
             tries_on_first_node,
         }
@@ -130,15 +131,17 @@ impl<'a> Checker<'a> {
             1 => Duration::ZERO,
             _ => self.scenario.timeout,
         };
-        self.unlucky_reference * 2 + MARGIN + slow_request
+        self.flaky_reference * 2 + MARGIN + slow_request
     }
 
-    /// Each node learns for itself, and a hook that one releases waits again at the next.
+    /// Returns the time that all nodes may need to detect the bad tenants. Each node detects them
+    /// separately, and a hook that one node releases waits again at the next.
     fn learning_time(&self) -> Duration {
         self.scenario.learning_time() * self.scenario.nodes.len() as u32
     }
 
-    /// A request of a bad tenant that left before its process knew that the tenant is bad.
+    /// Returns whether this is a bad tenant's request that was sent before its process had detected
+    /// that the tenant is bad.
     fn is_first_try(&self, request: &Request) -> bool {
         let (departed, lane) = (request.during.start, (request.process, request.tenant));
         // Until it fails, the backlog of a flapping tenant is load like any other.
@@ -150,7 +153,7 @@ impl<'a> Checker<'a> {
         request.behavior != Behavior::Healthy && departed <= self.learned_at[&lane]
     }
 
-    fn progress(&self) -> Checked {
+    fn progress(&self) -> CheckResult {
         for Wait { number, .. } in waits(self.scenario, self.trace) {
             ensure!(
                 self.trace.arrivals[number].is_some(),
@@ -160,8 +163,9 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// A hook waits for the first tries of the bad tenants at most, and for no later request.
-    fn bad_tenants(&self, findings: &mut Findings) -> Checked {
+    /// Checks that a healthy hook waits at most for the first tries of the bad tenants, and never
+    /// for their later requests.
+    fn bad_tenants(&self, findings: &mut Findings) -> CheckResult {
         if self.scenario.outage.is_some() || self.scenario.has_bad_node() {
             return Ok(());
         }
@@ -192,7 +196,7 @@ impl<'a> Checker<'a> {
             if is_faultless && !is_disturbed {
                 undisturbed.push(wait);
             }
-            findings.excused_hooks += usize::from(is_faultless && is_disturbed);
+            findings.exempt_hooks += usize::from(is_faultless && is_disturbed);
         }
         findings.compared_hooks = undisturbed.len();
         let (delay, allowed) = (
@@ -209,7 +213,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// What the poison of its own tenant may add to a hook's delay.
+    /// Returns the delay that the poison hooks of the same tenant may add to a hook.
     fn delay_by_poison(&self, wait: &Wait<'_>) -> Option<Duration> {
         let timeouts = match self.scenario.poison {
             Behavior::Hanging => self.scenario.timeout * 3,
@@ -218,11 +222,12 @@ impl<'a> Checker<'a> {
         (self.scenario.poisoned == Some(wait.hook.tenant)).then_some(POISON_DELAY + timeouts)
     }
 
-    fn poison(&self) -> Checked {
+    fn poison(&self) -> CheckResult {
         self.within(|wait| self.delay_by_poison(wait))
     }
 
-    /// A bad node delays only the hooks that it has claimed, and only by a few timeouts.
+    /// Returns the delay that a bad node may add to a hook. The node delays only the hooks that it
+    /// has claimed, and only by a few timeouts.
     fn delay_by_bad_node(&self, wait: &Wait<'_>) -> Option<Duration> {
         let (took, queued) = match self.scenario.nodes[0] {
             Behavior::Healthy => return None,
@@ -234,18 +239,19 @@ impl<'a> Checker<'a> {
         Some((queued + took + POLL_INTERVAL * 2) * (tries + 1) + backoffs)
     }
 
-    fn bad_node(&self) -> Checked {
+    fn bad_node(&self) -> CheckResult {
         self.within(|wait| Some(self.allowed_delay() + self.delay_by_bad_node(wait)?))
     }
 
-    /// The rest of an outage, and as long again as it has lasted.
+    /// Returns the delay that an outage may add to a hook: the time until the outage ends, plus its
+    /// length for the recovery.
     fn delay_by_outage(&self, wait: &Wait<'_>) -> Option<Duration> {
         let (Range { start, end }, _) = self.scenario.outage.clone()?;
         Some((end + (end - start)).saturating_sub(wait.hook.at))
     }
 
-    /// The delays of two faults add up.
-    fn two_faults(&self) -> Checked {
+    /// Checks that two faults delay a hook by at most the sum of their separate bounds.
+    fn two_faults(&self) -> CheckResult {
         self.within(|wait| {
             let other = (self.delay_by_poison(wait))
                 .or(self.delay_by_bad_node(wait))
@@ -258,7 +264,8 @@ impl<'a> Checker<'a> {
         })
     }
 
-    fn within(&self, limit: impl Fn(&Wait<'_>) -> Option<Duration>) -> Checked {
+    /// Checks the delay of each healthy hook for which `limit` returns a bound.
+    fn within(&self, limit: impl Fn(&Wait<'_>) -> Option<Duration>) -> CheckResult {
         for wait in waits(self.scenario, self.trace) {
             let (Wait { number, delay, .. }, accepted) = (&wait, wait.hook.at);
             if let Some(limit) = limit(&wait) {
@@ -271,7 +278,8 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// An outage of a few timeouts can end before any breaker has seen enough failures.
+    /// Returns whether enough requests failed before `end` to open a breaker. An outage of a few
+    /// timeouts can end before any breaker has seen enough failures.
     fn has_evidence_of_an_outage(&self, end: Duration) -> bool {
         let mut failures = BTreeMap::<_, usize>::new();
         for request in &self.trace.requests {
@@ -280,11 +288,12 @@ impl<'a> Checker<'a> {
                 *failures.entry(lane).or_default() += 1;
             }
         }
-        self.scenario.tenants.len() >= THRESHOLD || failures.values().any(|n| *n >= THRESHOLD)
+        self.scenario.tenants.len() >= BREAKER_THRESHOLD
+            || failures.values().any(|n| *n >= BREAKER_THRESHOLD)
     }
 
-    /// An outage under load opens a breaker, and costs few requests.
-    fn outage_costs_little(&self) -> Checked {
+    /// Checks that an outage under load opens a breaker, and costs few requests.
+    fn outage_costs_little(&self) -> CheckResult {
         let outage = self.scenario.outage.clone();
         let Some((Range { start, end }, _)) = outage.filter(|_| !self.scenario.has_two_faults())
         else {
@@ -294,7 +303,7 @@ impl<'a> Checker<'a> {
         let is_open = |report: &Report| {
             report.sinks.iter().any(|sink| {
                 let mut lanes = sink.lanes.iter();
-                match self.scenario.layout == Layout::Shared && tenants >= 2 * THRESHOLD {
+                match self.scenario.layout == Layout::Shared && tenants >= 2 * BREAKER_THRESHOLD {
                     true => sink.open_until.is_some(),
                     false => lanes.any(|lane| lane.state != LaneState::Failing),
                 }
@@ -304,7 +313,7 @@ impl<'a> Checker<'a> {
             self.trace.reports.iter().any(is_open) || !self.has_evidence_of_an_outage(end),
             "no breaker was reported open"
         );
-        if self.scenario.layout == Layout::Shared && tenants >= 2 * THRESHOLD {
+        if self.scenario.layout == Layout::Shared && tenants >= 2 * BREAKER_THRESHOLD {
             let requests = self.trace.requests.iter();
             let requests = requests.filter(|request| (start..end).contains(&request.during.start));
             // One try per tenant, and then about one probe per second.
@@ -315,8 +324,9 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// Every tenant resumes within the length of the outage.
-    fn recovery(&self) -> Checked {
+    /// Checks that every tenant resumes after an outage, within a time equal to the outage's
+    /// length.
+    fn recovery(&self) -> CheckResult {
         let Some((Range { start, end }, _)) = self.scenario.outage else {
             return Ok(());
         };
@@ -332,8 +342,9 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// No bad tenant is tried many times while another that could be is not tried at all.
-    fn bad_tenants_are_tried_again(&self) -> Checked {
+    /// Checks that no bad tenant is retried many times while another with the same fault is never
+    /// retried.
+    fn bad_tenants_are_tried_again(&self) -> CheckResult {
         // Each node gives extra turns to the tenant that began to hang last.
         let many = 20 * self.scenario.nodes.len();
         for behavior in [Behavior::Hanging, Behavior::Failing] {
@@ -355,9 +366,9 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    /// A report lists each tenant whose last request failed, with that error, and none whose last
-    /// request succeeded.
-    fn status(&self) -> Checked {
+    /// Checks that a report lists each tenant whose last request failed, with that error, and none
+    /// whose last request succeeded.
+    fn status(&self) -> CheckResult {
         let mut ended = Vec::from_iter(&self.trace.requests);
         ended.sort_by_key(|request| request.during.end);
         let mut ended = ended.into_iter().peekable();
@@ -389,7 +400,7 @@ impl<'a> Checker<'a> {
         Ok(())
     }
 
-    fn sink_is_not_down_while_it_works(&self, report: &Report) -> Checked {
+    fn sink_is_not_down_while_it_works(&self, report: &Report) -> CheckResult {
         if report.sinks.iter().all(|sink| sink.open_until.is_none()) {
             return Ok(());
         }
@@ -408,7 +419,7 @@ impl<'a> Checker<'a> {
         failed.sort_unstable();
         failed.dedup();
         ensure!(
-            failed.len() >= THRESHOLD,
+            failed.len() >= BREAKER_THRESHOLD,
             "the sink is down at {:?}, although only {failed:?} have failed since {last_success:?}",
             report.at
         );
@@ -416,7 +427,7 @@ impl<'a> Checker<'a> {
     }
 }
 
-/// The requests of one process and tenant that have ended.
+/// The last failed and the last successful request of one process and tenant.
 #[derive(Clone, Copy, Debug, Default)]
 struct Results<'a> {
     last_failure: Option<&'a Request>,
@@ -431,7 +442,8 @@ impl<'a> Results<'a> {
         }
     }
 
-    /// Whether a report at this time may have this error code, as a throttle or not.
+    /// Returns whether a report at `at` may contain `reported`, which is an error code and whether
+    /// the tenant is throttled.
     fn allow(self, reported: Option<(&str, bool)>, at: Duration) -> bool {
         let Some(Request {
             during, behavior, ..
@@ -453,7 +465,7 @@ impl<'a> Results<'a> {
             // The two requests ran at the same time, or the node may have forgotten the tenant.
             success
                 if success.is_some_and(|it| during.start <= it.end)
-                    || during.end + MEMORY <= at =>
+                    || during.end + REPORT_RETENTION <= at =>
             {
                 reported.is_none_or(|it| it == error)
             }
