@@ -183,14 +183,20 @@ impl Brokers {
     /// Leaves the topic's first partition without a leader for a moment, as an election does.
     /// Returns `false` for real brokers.
     pub(crate) async fn elect_leader(&self, topic: &str) -> Result<bool, FixtureError> {
+        if !self.set_leader(topic, None).await? {
+            return Ok(false);
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        self.set_leader(topic, Some(1)).await
+    }
+
+    async fn set_leader(&self, topic: &str, broker: Option<i32>) -> Result<bool, FixtureError> {
         let topic = topic.to_owned();
         self.ask(move |state| {
             let Kind::Mock(mock) = &state.kind else {
                 return Ok(false);
             };
-            mock.partition_leader(&topic, 0, None)?;
-            std::thread::sleep(Duration::from_millis(100));
-            mock.partition_leader(&topic, 0, Some(1))?;
+            mock.partition_leader(&topic, 0, broker)?;
             Ok(true)
         })
         .await?
