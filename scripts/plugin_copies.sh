@@ -12,31 +12,34 @@ trap 'rm -rf "$work"' EXIT
 export CARGO_BUILD_BUILD_DIR CARGO_TARGET_DIR=$work/target
 
 cargo package --workspace --exclude small-host --no-verify --exclude-lockfile --allow-dirty --quiet
+# Cargo identifies artifacts by a package's relative path, so the copies must not have the originals'.
 for name in dispatch-api sink-testkit "${plugins[@]}"; do
-    mkdir "$work/$name"
+    mkdir -p "$work/copies/$name"
     # With the package's old file times, Cargo would take an earlier run's artifacts.
-    tar --extract --touch --strip-components 1 --file "$work/target/package/$name"-*.crate -C "$work/$name"
+    tar --extract --touch --strip-components 1 --file "$work/target/package/$name"-*.crate -C "$work/copies/$name"
 done
 cp Cargo.lock "$work"
 cat >"$work/Cargo.toml" <<MANIFEST
 [workspace]
 resolver = "3"
-members = [$(printf '"%s", ' "${plugins[@]}")]
-exclude = ["dispatch-api", "sink-testkit"]
+members = [$(printf '"copies/%s", ' "${plugins[@]}")]
+exclude = ["copies/dispatch-api", "copies/sink-testkit"]
 
 [patch.crates-io]
-dispatch-api.path = "dispatch-api"
-sink-testkit.path = "sink-testkit"
+dispatch-api.path = "copies/dispatch-api"
+sink-testkit.path = "copies/sink-testkit"
 
 $(dev_profile)
 MANIFEST
-cd "$work"
+cd "$work/copies"
 
 # The registration macros expand to `__private` and the `LINKED_*` lists, so those stay public.
 # imports.sh rejects `__private` in a plugin's own code.
 # shellcheck disable=SC2016 # Perl expands the variable.
 find dispatch-api/src -name '*.rs' -exec perl -0pi -e '
     s/#\[doc\(hidden\)\]\s*((?:#\[[^\]]*\]\s*)*)pub (?=use |(?:const |async )?fn |mod (?!__private))/$1pub(crate) /g' {} +
+# The former names at the crate root are all hidden, and some are aliases of other hidden items.
+sed -i 's/^pub use /pub(crate) use /' dispatch-api/src/compat.rs
 # A trait method cannot be private.
 ! grep -rnw admission "${plugins[@]/%//src}" || fail "Sink::admission is hidden"
 cargo check --workspace --lib 2>check.log ||
