@@ -105,7 +105,13 @@ fn of_sink(mode: &str) -> Profile {
                 FaultKind::ForeignError,
                 FaultKind::Requests,
             ],
-        );
+        )
+        .with_inapplicable_faults([
+            FaultKind::Digest,
+            FaultKind::Entries,
+            FaultKind::Redirect,
+            FaultKind::ThrottleHint,
+        ]);
     profile.error_table = error_table();
     profile.wire_logs = &["async_nats"];
     if mode == TEMPLATE {
@@ -156,7 +162,8 @@ fn of_source(mode: &str) -> Profile {
             Capability::Forbidden,
             Capability::Confirmed,
         ])
-        .with_faults(Operation::Receive, [FaultKind::Row]);
+        .with_faults(Operation::Receive, [FaultKind::Row])
+        .with_inapplicable_faults([FaultKind::Gone]);
     for operation in Operation::OF_SOURCES {
         profile = profile.with_faults(
             operation,
