@@ -81,26 +81,26 @@ pub enum FrameOrder {
     Both,
 }
 
-/// What one connection's two directions share.
+/// The state that the two directions of a connection share.
 struct Connection<W: Wire> {
     wire: Mutex<W>,
     script: Arc<Script>,
     to_server: UnboundedSender<Bytes>,
     to_client: UnboundedSender<Bytes>,
-    /// What to do with replies, by [`ProxyRequest::key`].
+    /// The action to take on each expected response, by [`ProxyRequest::key`].
     at_reply: Mutex<HashMap<String, AtReply>>,
     /// Empty unless the order is [`FrameOrder::Both`].
     outstanding: Outstanding,
 }
 
 enum AtReply {
-    /// Holds it.
+    /// Holds the response at the gate.
     Hold(Arc<Gate>),
-    /// Replies before this one are held: it goes behind them.
+    /// Queues the response behind earlier responses that are held.
     Queue(UnboundedSender<Bytes>),
-    /// Ends the connection in its place.
+    /// Closes the connection instead of forwarding the response.
     Lose,
-    /// Puts an answer to this request in its place.
+    /// Replaces the response with the one that this fault produces for this request.
     Replace(Fault, Bytes),
 }
 
@@ -126,11 +126,12 @@ pub(super) async fn serve<W: Wire>(
         outstanding: Outstanding::default(),
     };
     let to_server = async {
-        // A server that takes nothing any more may still have said why.
+        // Keep the connection open after a failed write, because the server may have sent an error
+        // that the client has yet to receive.
         let _ = write(server, for_server).await;
         std::future::pending::<()>().await;
     };
-    // Whichever ends first ends the connection.
+    // The connection closes as soon as one of these futures completes.
     tokio::select! {
         () = to_server => {}
         _ = write(client, for_client) => {}
@@ -139,7 +140,7 @@ pub(super) async fn serve<W: Wire>(
     }
 }
 
-/// Writes frames until an empty one.
+/// Writes frames until it receives an empty frame, which marks the end of the connection.
 async fn write(mut to: OwnedWriteHalf, mut frames: UnboundedReceiver<Bytes>) -> io::Result<()> {
     while let Some(frame) = frames.recv().await {
         if frame.is_empty() {
@@ -150,7 +151,7 @@ async fn write(mut to: OwnedWriteHalf, mut frames: UnboundedReceiver<Bytes>) -> 
     Ok(())
 }
 
-/// Sends, unless the connection has ended.
+/// Queues a frame, or discards it if the connection has ended.
 fn send(to: &UnboundedSender<Bytes>, frame: Bytes) {
     let _ = to.send(frame);
 }
@@ -220,7 +221,8 @@ impl<W: Wire> Connection<W> {
         send(&self.to_client, frame);
     }
 
-    /// The key of a frame of the server, and the frame or an error in the place of what it brings.
+    /// Processes a server frame, and returns its key and the frame to forward. If a fault applies
+    /// to the messages in the frame, an error response replaces the frame.
     fn received(&self, frame: Bytes) -> (String, Bytes) {
         let mut wire = lock(&self.wire);
         let frame = wire.relayed(frame);
@@ -232,8 +234,9 @@ impl<W: Wire> Connection<W> {
         }
     }
 
-    /// Ends at a reply that has to be lost. Whatever else ends it, what came before is told
-    /// first, and then the connection ends.
+    /// Forwards the server's responses. Returns, which closes the connection at once, when a
+    /// response must be lost. If the server's stream ends or fails, the queued frames are written
+    /// to the client before the connection closes.
     async fn replies(&self, from: OwnedReadHalf) {
         let mut from = BufReader::new(from);
         while let Ok(Some(frame)) = W::read(&mut from).await {

@@ -40,7 +40,7 @@ pub struct FaultProxy {
     listener: Tasks,
     connections: Tasks,
     handle: Handle,
-    /// `Some` until it is dropped.
+    /// This is `Some` until the proxy is dropped.
     runtime: Option<Runtime>,
 }
 

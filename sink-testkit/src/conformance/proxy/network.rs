@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use super::lock;
 
-/// What a network or a server can do to connections, whatever their protocol.
+/// A fault that a network or a server can cause in connections of any protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::conformance) enum TransportFault {
     /// Nothing listens on the port.
@@ -39,7 +39,7 @@ pub(in crate::conformance) enum Direction {
     Response,
 }
 
-/// How a connection stops working for good.
+/// A way in which a connection fails permanently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::conformance) enum Break {
     Close,
@@ -51,7 +51,8 @@ pub(in crate::conformance) enum Break {
 }
 
 impl TransportFault {
-    /// Whether the proxy can count the fault's hits. The kernel handles a failed attempt to connect.
+    /// Whether the proxy can count the fault's hits. It cannot see a failed attempt to connect,
+    /// because the kernel handles that.
     pub(in crate::conformance) fn is_observable(self) -> bool {
         !matches!(self, Self::Refuse | Self::DropSyn)
     }
@@ -110,7 +111,7 @@ pub(in crate::conformance) struct Traffic {
     pub(in crate::conformance) open: usize,
     /// The open connections that are broken and have lost data.
     pub(in crate::conformance) dead: usize,
-    /// How often a fault has slowed, stalled or broken a connection.
+    /// The number of times that a fault has slowed, stalled or broken a connection.
     pub(in crate::conformance) hits: usize,
     pub(super) bytes: [usize; 2],
 }

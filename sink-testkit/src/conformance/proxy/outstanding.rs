@@ -34,7 +34,7 @@ impl Outstanding {
     pub(super) fn settle(&self, key: &str) {
         self.0.send_modify(|State { keys, .. }| {
             match keys.iter().position(|it| it == key) {
-                // Responses are in order, so the earlier frames have none.
+                // Responses arrive in order, so the earlier frames will get no response.
                 Some(position) if !key.is_empty() => drop(keys.drain(..=position)),
                 _ if keys.front().is_some_and(String::is_empty) => drop(keys.pop_front()),
                 _ => {}

@@ -12,7 +12,7 @@ pub(super) struct Port {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Buffers {
-    /// On loopback, these take megabytes in one write.
+    /// The system's default buffers, which on loopback accept megabytes in one write.
     Default,
     Small,
 }
@@ -21,7 +21,7 @@ impl Port {
     pub(super) fn reserve() -> io::Result<Self> {
         let socket = TcpSocket::new_v4()?;
         socket.bind((Ipv4Addr::LOCALHOST, 0).into())?;
-        // Only after binding, or the system could choose the port of another proxy.
+        // Share the port only after binding, or the system could choose another proxy's port.
         share(&socket)?;
         Ok(Self {
             address: socket.local_addr()?,

@@ -17,16 +17,16 @@ use super::network::TransportFault::{Cut, Drip, Latency, Limit, OnAccept, SlowRe
 use super::network::{Break, Direction, Network};
 
 const CHUNK: usize = 16 * 1024;
-/// Lets the peer read one piece before the next arrives.
+/// The delay between pieces, which lets the peer read one piece before the next arrives.
 const GAP: Duration = Duration::from_millis(1);
 
-/// Counts a connection until it is dropped.
+/// A connection that is counted as open until this value is dropped.
 struct Connection {
     network: Arc<Network>,
     is_dead: bool,
 }
 
-/// Why one direction has ended.
+/// The reason why forwarding in one direction has ended.
 enum End {
     Eof,
     ReadFailed,
@@ -86,7 +86,8 @@ impl Connection {
             return Ok(how);
         }
         let mut server = connect(server).await?;
-        // After an orderly close, a `Wire` could mistake a part of a frame for the whole.
+        // Close with a reset. After an orderly close, a `Wire` could mistake a partial frame for a
+        // complete one.
         SockRef::from(&server).set_linger(Some(Duration::ZERO))?;
         let (from_client, mut to_client) = client.split();
         let (from_server, mut to_server) = server.split();

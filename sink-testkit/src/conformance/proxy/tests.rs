@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::{FaultProxy, FrameOrder, FrameReader, Wire};
 use crate::conformance::{Destination, Fault, Hold, Operation, ProxyRequest, Rule};
 
-/// Lines whose responses are matched by position. `send <queue>` is a request.
+/// A line protocol whose responses are matched by position. `send <queue>` is a request.
 #[derive(Clone)]
 struct Lines;
 
@@ -84,7 +84,7 @@ async fn an_injected_response_waits_behind_a_held_one() {
     proxy.script().add(&Destination::new("a"), rule);
     let release = async {
         hold.arrived().await;
-        // Longer than the proxy waits for a frame that may have no response.
+        // Wait longer than the proxy waits for a frame that may have no response.
         sleep(Duration::from_millis(1_200)).await;
         hold.release();
     };
