@@ -1,4 +1,4 @@
-//! Error classes: what a failure says about what to do next.
+//! Cases for error classes, which tell the host how to handle a failed delivery.
 
 use std::time::Duration;
 
@@ -120,7 +120,7 @@ async fn a_failure_is_not_sent_again(context: &Context<'_>) -> Checked {
         context.faults()?.clear();
         let declared = match row.class {
             ErrorClass::Permanent => 1,
-            // It may look for other credentials.
+            // The sink may make further requests while it looks for other credentials.
             ErrorClass::Config => continue,
             _ => context.profile.requests_per_delivery,
         };
@@ -130,7 +130,7 @@ async fn a_failure_is_not_sent_again(context: &Context<'_>) -> Checked {
     let before = requests()?;
     let stored = sink.quiet().await?;
     check_eq("messages after failures", &0, &stored.len())?;
-    // The sentinel of the watch is a request of its own.
+    // The sentinel that `quiet` sends adds one request.
     check_eq("requests after the results", &(before + 1), &requests()?)
 }
 
@@ -147,7 +147,7 @@ async fn an_unknown_error_loses_no_message(context: &Context<'_>) -> Checked {
 }
 
 async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Checked {
-    // One that is there.
+    // Create a destination that does exist.
     context.destination().await?;
     let before = context.destinations().await?;
     let missing = context.fixture.missing();
@@ -156,7 +156,7 @@ async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Check
         let envelope = context.envelope();
         let delivery = sink.deliver_in(&envelope, &ctx);
         let answer = context.ended("the result", delivery).await?;
-        // A sink that does not wait for its destination cannot know.
+        // A sink that does not wait for its destination cannot detect that it is missing.
         if answer.is_ok() && !context.profile.has(Capability::Durable) {
             continue;
         }
@@ -212,10 +212,13 @@ async fn refused_credentials_are_a_config_error(context: &Context<'_>) -> Checke
     honest.all_once().await
 }
 
-/// The options with each of the fixture's secrets reversed.
+/// Returns the options with each of the fixture's secrets reversed.
 pub(super) fn with_wrong_secret(context: &Context<'_>, mut options: Value) -> Checked<Value> {
     let secrets = context.fixture.secrets();
-    let reversed: usize = secrets.iter().map(|it| turn_around(&mut options, it)).sum();
+    let reversed: usize = secrets
+        .iter()
+        .map(|it| reverse_secret(&mut options, it))
+        .sum();
     if reversed == 0 {
         let text = "no option contains a secret of the fixture";
         return Err(Failure::of_kit("a wrong secret", text));
@@ -223,21 +226,21 @@ pub(super) fn with_wrong_secret(context: &Context<'_>, mut options: Value) -> Ch
     Ok(options)
 }
 
-/// Turns a secret around wherever it is, and says how often it was there.
-fn turn_around(options: &mut Value, secret: &str) -> usize {
+/// Reverses a secret wherever it occurs in the options, and returns the number of strings changed.
+fn reverse_secret(options: &mut Value, secret: &str) -> usize {
     match options {
         Value::String(text) if text.contains(secret) => {
             let other: String = secret.chars().rev().collect();
             *text = text.replace(secret, &other);
             1
         }
-        Value::Object(map) => map.values_mut().map(|it| turn_around(it, secret)).sum(),
-        Value::Array(list) => list.iter_mut().map(|it| turn_around(it, secret)).sum(),
+        Value::Object(map) => map.values_mut().map(|it| reverse_secret(it, secret)).sum(),
+        Value::Array(list) => list.iter_mut().map(|it| reverse_secret(it, secret)).sum(),
         _ => 0,
     }
 }
 
-/// Nothing is stored, and the message is not given up.
+/// Checks that the outcome is `NotStored`, and that the error does not dead-letter the message.
 fn check_recoverable(step: &str, error: &SinkError) -> Checked {
     let class = error.class();
     let expected = "config or a retryable class";
@@ -256,7 +259,8 @@ async fn missing_credentials_lose_no_message(context: &Context<'_>) -> Checked {
     let envelope = context.envelope();
     let answer = ends_by(context, step, limit, sink.deliver(&envelope)).await?;
     check_recoverable(step, &failed(step, answer)?)?;
-    // The first are missed, the second end under a sink that uses them.
+    // The first replacement supplies the credentials that were missing. The second revokes
+    // credentials that the sink is using.
     for step in [
         "a delivery with credentials",
         "a delivery with later credentials",
@@ -271,7 +275,7 @@ async fn missing_credentials_lose_no_message(context: &Context<'_>) -> Checked {
             }
             let is_in_time = began.elapsed() < context.profile.patience();
             check(is_in_time, step, "Ok in time", "only errors")?;
-            // As a dispatcher does between attempts.
+            // Back off between attempts, as a dispatcher does.
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
@@ -294,9 +298,9 @@ async fn credentials_rotate_without_a_rebuild(context: &Context<'_>) -> Checked 
     sink.all_once().await
 }
 
-/// Every way not to reach a server, all at once: each takes the sink's whole time at most.
+/// Tests all unreachable servers concurrently, because each may take the sink's full timeout.
 async fn an_unreachable_server_is_transient_in_time(context: &Context<'_>) -> Checked {
-    // Room for a busy machine to connect where it can, and a request to leave.
+    // This is long enough for a busy machine to connect, where possible, and send a request.
     const LIMIT: Duration = Duration::from_secs(1);
     let honest = context.producer().await?;
     let all = async { context.fixture.unreachable(&honest.destination) };

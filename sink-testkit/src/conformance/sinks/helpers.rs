@@ -14,8 +14,8 @@ use crate::conformance::context::Context;
 use crate::conformance::producer::{Producer, succeeded};
 use crate::conformance::{Checked, Clock, Failure, StoredMessage, check, check_eq};
 
-/// How much later than its time something may come. It is shorter than the defaults that
-/// cases tell their own settings from.
+/// Returns the tolerance for an event that happens later than it is due. The tolerance is shorter
+/// than the default settings, so that a case can distinguish its own setting from a default.
 pub(super) fn slack(context: &Context<'_>) -> Duration {
     let linger = context.profile.batching.as_ref();
     let linger = linger.map_or(Duration::ZERO, |batching| batching.linger * 2);
@@ -26,7 +26,7 @@ pub(super) fn slack(context: &Context<'_>) -> Duration {
         }
 }
 
-/// The class, of `RetryAfter` only the kind, and the outcome.
+/// Checks the class and the outcome of an error. The delay of `RetryAfter` is not compared.
 pub(super) fn check_error(
     step: &str,
     class: ErrorClass,
@@ -38,17 +38,17 @@ pub(super) fn check_error(
         .map_err(|failure| failure.with_error(error))
 }
 
-/// The message is refused for good.
+/// Checks that the error is `Permanent`, with the outcome `NotStored`.
 pub(super) fn check_refused(step: &str, error: &SinkError) -> Checked {
     check_error(step, ErrorClass::Permanent, Outcome::NotStored, error)
 }
 
-/// The error is `Transient`, with the outcome unknown.
+/// Checks that the error is `Transient`, with the outcome `Unknown`.
 pub(super) fn check_unknown(step: &str, error: &SinkError) -> Checked {
     check_error(step, ErrorClass::Transient, Outcome::Unknown, error)
 }
 
-/// The error loses no message.
+/// Checks that the error is retryable, so that the message is not lost.
 pub(super) fn check_retried(step: &str, error: &SinkError) -> Checked {
     let class = error.class();
     let expected = "a retryable class";
@@ -56,32 +56,34 @@ pub(super) fn check_retried(step: &str, error: &SinkError) -> Checked {
         .map_err(|failure| failure.with_error(error))
 }
 
-/// All answers are Ok.
+/// Checks that all results are `Ok`.
 pub(super) fn all_succeeded(step: &str, answers: Vec<Answer>) -> Checked {
     answers
         .into_iter()
         .try_for_each(|answer| succeeded(step, answer).map(drop))
 }
 
-/// Everything that an error can be printed as.
+/// Returns the error in every format in which it can be printed.
 pub(super) fn printed(error: &SinkError) -> String {
     format!("{error} {error:?} {error:#?} {}", ErrorChain(error))
 }
 
-/// As many envelopes as fit into one request with room to spare, at least two.
+/// Returns a few envelopes: at least two and at most five, and otherwise no more than fit into one
+/// request.
 pub(super) fn few(context: &Context<'_>) -> Vec<Envelope> {
     let batching = context.profile.batching.as_ref();
     let count = batching.map_or(5, |batching| batching.max_entries.clamp(2, 5));
     (0..count).map(|_| context.envelope()).collect()
 }
 
-/// As many messages as a request may hold, as far as a test can afford them.
+/// Returns the number of messages in a full request, capped at 20 to keep the tests fast.
 pub(super) fn full(context: &Context<'_>) -> usize {
     let batching = context.profile.batching.as_ref();
     batching.map_or(1, |batching| batching.max_entries.min(20))
 }
 
-/// Envelopes of sources of their own, so that no order holds one back for another.
+/// Returns envelopes that each have a different source, so that ordering does not make one wait for
+/// another.
 pub(super) fn unrelated(context: &Context<'_>, tenant: &str, count: usize) -> Vec<Envelope> {
     (0..count)
         .map(|index| context.envelope_from(Some(tenant), &format!("berth-{index}"), "crate"))
@@ -93,7 +95,7 @@ pub(super) fn ids(envelopes: &[Envelope]) -> Vec<String> {
     ids.collect()
 }
 
-/// Polls each of them once, after which it has to be open.
+/// Polls each call once, and fails unless it is still pending.
 pub(super) async fn start<T>(
     step: &str,
     calls: &mut [Pin<Box<impl Future<Output = T>>>],
@@ -105,7 +107,7 @@ pub(super) async fn start<T>(
     Ok(())
 }
 
-/// Polls whenever it is woken, at most `polls` times, and drops it then.
+/// Polls the future each time it is woken, and drops it after at most `polls` polls.
 pub(super) async fn poll_at_most<T>(polls: usize, future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     let mut polled = 0;
@@ -123,7 +125,7 @@ pub(super) async fn poll_at_most<T>(polls: usize, future: impl Future<Output = T
     .await
 }
 
-/// Waits for an end that has to come within `limit`, and a little slack.
+/// Awaits a future, and fails unless it completes within `limit` plus the `slack` tolerance.
 pub(super) async fn ends_by<T>(
     context: &Context<'_>,
     step: &str,
@@ -150,7 +152,7 @@ pub(super) async fn ends_by<T>(
     }
 }
 
-/// A sink that finds its credentials in the fixture's source.
+/// Builds a sink that gets its credentials from the fixture's credential source.
 pub(super) async fn sourced<'c>(context: &'c Context<'c>) -> Checked<Producer<'c>> {
     let sink = context.producer().await?;
     let options = context.fixture.sourced(&sink.destination);
@@ -159,7 +161,8 @@ pub(super) async fn sourced<'c>(context: &'c Context<'c>) -> Checked<Producer<'c
     sink.with_options(&options?)
 }
 
-/// Puts other credentials into the fixture's source, and says whose they are.
+/// Replaces the credentials in the fixture's credential source, and returns the name of the new
+/// ones.
 pub(super) async fn replace_credentials(context: &Context<'_>) -> Checked<String> {
     let replaced = context.fixture.replace_credentials();
     context
@@ -167,7 +170,7 @@ pub(super) async fn replace_credentials(context: &Context<'_>) -> Checked<String
         .await
 }
 
-/// Which of the messages that are stored is this envelope's.
+/// Finds the stored message of this envelope.
 pub(super) fn find<'m>(
     step: &str,
     stored: &'m [StoredMessage],
@@ -178,7 +181,8 @@ pub(super) fn find<'m>(
     found.ok_or_else(|| Failure::new(step, "the message is there", "it is not"))
 }
 
-/// The receipt names what is stored for this envelope, where receipts are declared.
+/// Checks that the receipt identifies the stored message of this envelope. This applies to sinks
+/// that declare receipts.
 pub(super) fn check_receipt(
     step: &str,
     stored: &[StoredMessage],

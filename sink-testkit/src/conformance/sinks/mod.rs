@@ -24,7 +24,7 @@ mod tenants;
 
 use super::case::Case;
 
-/// Every case. Without the first no other says anything.
+/// All cases for sinks. If the first case fails, the results of the others are meaningless.
 pub(super) const CASES: &[&[Case]] = &[
     stored::CASES,
     histories::CASES,

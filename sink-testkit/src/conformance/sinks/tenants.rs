@@ -1,4 +1,4 @@
-//! Tenants and destinations beside each other: none holds up, starves or crowds out another.
+//! Cases for isolation: no tenant or destination may block, starve or crowd out another.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -108,7 +108,8 @@ async fn no_more_requests_at_once_than_configured(context: &Context<'_>) -> Chec
 
 async fn a_flood_of_one_tenant_starves_no_other(context: &Context<'_>) -> Checked {
     const SMALL: usize = 3;
-    // One request at a time: what waits behind it leaves in the order that the sink chose.
+    // With one request in flight at a time, queued messages are sent in the order that the sink
+    // chooses.
     let sink = context
         .producer()
         .await?
@@ -121,7 +122,7 @@ async fn a_flood_of_one_tenant_starves_no_other(context: &Context<'_>) -> Checke
     let mut first = pin!(sink.deliver(&opener));
     context.arrivals(&hold, 1, &mut first).await?;
     let rest = sink.deliver_all(&waiting);
-    // All of them wait by the time that the opener goes on.
+    // All other deliveries are queued by the time the opener is released.
     let all = async { tokio::join!(first, rest, async { hold.release() }) };
     let (answer, answers, ()) = context.ended("the results", all).await?;
     succeeded("the opener", answer)?;
@@ -130,7 +131,8 @@ async fn a_flood_of_one_tenant_starves_no_other(context: &Context<'_>) -> Checke
     let sent: Vec<String> = requests.flat_map(|it| it.envelopes).skip(1).collect();
     let ids = ids(&small);
     let last = sent.iter().rposition(|id| ids.contains(id));
-    // Alone it would be last at SMALL; three times that, and a request that is filled up.
+    // Without the flood, the small tenant's last message would be at position `SMALL`. Allow three
+    // times that, plus one full request.
     let bound = 3 * SMALL + full(context);
     check(
         last.is_some_and(|last| last < bound),
@@ -150,7 +152,7 @@ async fn a_full_queue_asks_to_wait(context: &Context<'_>) -> Checked {
         let sink = context.producer_to(context.named_destination(name).await?)?;
         let mut options = sink.options();
         options[option] = ROOM.into();
-        // Longer than any watch.
+        // The timeout must be longer than any wait in this case.
         options["timeout_ms"] = 60_000.into();
         let sink = sink.with_options(&options)?;
         let hold = sink.hold_all()?;
@@ -174,7 +176,7 @@ async fn a_full_queue_asks_to_wait(context: &Context<'_>) -> Checked {
         };
         let others = sink.deliver_all(&others);
         context.faults()?.clear();
-        // The others wait by the time that the first goes on.
+        // The other deliveries are queued by the time the first request is released.
         let all = async { tokio::join!(fitting, others, async { hold.release() }) };
         let (fitting, others, ()) = context
             .ended("the deliveries within the limit", all)

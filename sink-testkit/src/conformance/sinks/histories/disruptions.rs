@@ -15,7 +15,7 @@ use crate::conformance::{Checked, Failure, Fault, FaultKind, FaultScript, Hold, 
 
 /// The number of concurrent deliveries that a fault affects.
 const WAVE: usize = 5;
-/// How many waves may end without meeting a fault before the step gives up.
+/// The maximum number of waves that a step sends while it waits for its fault to be injected.
 const MAX_WAVES: usize = 10;
 
 impl Host<'_> {
@@ -109,7 +109,7 @@ impl Host<'_> {
         event: impl Future<Output = Checked<T>>,
     ) -> Checked {
         self.allow_config_errors(at);
-        // Not `try_join`, which could cancel the fixture halfway through the event.
+        // This does not use `try_join`, which could cancel the fixture halfway through the event.
         let (failed, event) = tokio::join!(biased; self.wave(at), event);
         event?;
         self.retry_all(at, &failed?).await

@@ -20,11 +20,11 @@ use crate::conformance::{Capability, Checked, Destination, Fixture, Profile, che
 /// The time limits of a history.
 #[derive(Clone, Copy)]
 pub(in crate::conformance::sinks) struct Limits {
-    /// How long a delivery may keep failing. With zero, its first attempt must succeed.
+    /// How long a delivery may keep failing. If this is zero, its first attempt must succeed.
     pub(super) recovery: Duration,
     /// Replaces the fixture's `timeout_ms`.
     pub(super) timeout: Option<Duration>,
-    /// Whether a step may meet the requests and broken connections of an earlier one.
+    /// Whether a step may encounter the requests and broken connections of an earlier step.
     pub(super) steps_overlap: bool,
 }
 
@@ -37,7 +37,7 @@ impl Limits {
         }
     }
 
-    /// For a history that mixes any steps.
+    /// Returns the limits for a history that mixes arbitrary steps.
     pub(super) fn overlapping(profile: &Profile) -> Self {
         Self {
             steps_overlap: true,
@@ -45,7 +45,7 @@ impl Limits {
         }
     }
 
-    /// For a history with steps that last until the sink's timeout.
+    /// Shortens the sink's timeout, for a history with steps that last until that timeout.
     pub(in crate::conformance::sinks) fn with_short_timeout(mut self, profile: &Profile) -> Self {
         let timeout = profile.fault_timeout.unwrap_or(Duration::from_secs(1));
         let can_stall = !profile.faults.is_empty() || profile.has(Capability::Deletion);
@@ -246,7 +246,8 @@ impl<'c> Host<'c> {
         Ok(())
     }
 
-    /// Makes one attempt and records it. Fails if it hangs, panics or gives the message up.
+    /// Makes one attempt and records it. Fails if the attempt hangs, panics or returns an error
+    /// that would dead-letter the message.
     pub(super) async fn attempt(&self, at: Target, envelope: &Envelope) -> Checked<Answer> {
         let (member, place) = (&self.members[at as usize], self.place(at));
         let ctx = self.context.first_attempt();
@@ -262,7 +263,7 @@ impl<'c> Host<'c> {
         Ok(result)
     }
 
-    /// Attempts until one succeeds, as a dispatcher does.
+    /// Retries a delivery until an attempt succeeds, as a dispatcher does.
     pub(super) async fn retry(&self, at: Target, envelope: impl Fn() -> Envelope) -> Checked {
         let (profile, first) = (self.context.profile, Instant::now());
         let mut backoff = Duration::from_millis(20);

@@ -61,7 +61,7 @@ impl Ledger {
         result
     }
 
-    /// For a destination that was deleted.
+    /// Forgets the acknowledgements and receipts, after the destination has been deleted.
     pub(super) fn forget_acknowledgements(&self) {
         self.history.borrow_mut().forget_acknowledgements();
         self.receipts.borrow_mut().clear();

@@ -64,7 +64,7 @@ async fn a_write_that_the_broker_rejects_is_not_acknowledged(context: &Context<'
     if !context.of_fixture("accept writes", probe).await? {
         return Err(Failure::not_applicable("no Fixture::set_writable"));
     }
-    // The first rejection meets a new sink, and the second a connected one.
+    // The first rejection affects a new sink, and the second affects a connected one.
     run_described(context, &[Step::RejectWrites(Target::Main); 2]).await
 }
 
@@ -89,7 +89,7 @@ fn describe(label: &str, steps: &[Step]) -> String {
     format!("{label}:{}", lines.collect::<String>())
 }
 
-/// Runs a fixed history, for the cases that name one.
+/// Runs a fixed history, for cases that specify their own steps.
 pub(super) async fn run(context: &Context<'_>, limits: Limits, steps: &[Step]) -> Checked {
     let mut host = Host::start(context, limits, steps).await?;
     for step in steps {
@@ -145,7 +145,8 @@ async fn shrink(
     failure: Failure,
     deadline: Instant,
 ) -> Failure {
-    // The full history has shown that the sink does not recover, so these runs need not wait as long.
+    // The full history has shown that the sink does not recover, so these runs can use a shorter
+    // recovery limit.
     limits.recovery = context.profile.recovery + context.profile.margin() * 10;
     let shrinking = async {
         let mut size = steps.len();

@@ -1,4 +1,4 @@
-//! The steps of a history, and their random sequences.
+//! The steps of a history, and the generator of random step sequences.
 
 use std::fmt;
 
@@ -9,11 +9,11 @@ use crate::conformance::{Capability, Fault, FaultKind, Operation, Profile};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::conformance::sinks) enum Target {
     Main,
-    /// Has the same options as `Main`.
+    /// A sink with the same options as `Main`.
     Twin,
-    /// Has another destination, whose name starts with that of `Main`.
+    /// A sink for another destination, whose name starts with the name of `Main`'s destination.
     Neighbour,
-    /// Has a destination of the same name as `Main` on another server, if there is one.
+    /// A sink for a destination with the same name as `Main`'s, on another server if there is one.
     Remote,
 }
 
@@ -21,7 +21,8 @@ impl Target {
     pub(super) const ALL: [Self; 4] = [Self::Main, Self::Twin, Self::Neighbour, Self::Remote];
 }
 
-/// Each step ends the fault that it starts, so that any part of a history is a valid history.
+/// One step of a history. Each step ends the fault that it starts, so any part of a history is
+/// itself a valid history.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::conformance::sinks) enum Step {
     /// Delivers a message, with retries.
@@ -36,7 +37,7 @@ pub(in crate::conformance::sinks) enum Step {
     Abandon(Target, Held, End),
     /// Fails several concurrent deliveries, and retries them afterwards.
     Outage(Target, Outage),
-    /// Deletes the destination, delivers to it and beside it, and creates it again.
+    /// Deletes the destination, delivers to it and to the other destinations, and creates it again.
     Recreate(Target),
     /// Drains the sink and builds a new one, as a swap does.
     Rebuild(Target),
@@ -131,7 +132,7 @@ impl Outage {
     }
 }
 
-/// What a step needs of the fixture.
+/// A fault or capability that a step requires from the fixture.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::conformance) enum Need {
     Fault(FaultKind),
@@ -171,8 +172,8 @@ const DISRUPTIONS: [(Need, StepAt); 15] = [
     (Need::Capability(Capability::Durable), Step::FailOver),
 ];
 
-/// Every disruption that the fixture offers, once at a new sink and once at a used one, in random
-/// order and with random steps between them.
+/// Generates a random history. It contains every disruption that the fixture offers, once for a new
+/// sink and once for a used one, in random order and with random steps between them.
 pub(super) fn generate(context: &Context<'_>) -> Vec<Step> {
     let target = || Target::ALL[context.random(Target::ALL.len())];
     let mut groups = vec![vec![Step::Burst]];
@@ -192,7 +193,7 @@ pub(super) fn generate(context: &Context<'_>) -> Vec<Step> {
     groups.concat()
 }
 
-/// The faults and capabilities that no sink mode offers, and that histories therefore lack.
+/// Returns the faults and capabilities that no sink mode offers, and that histories therefore lack.
 pub(in crate::conformance) fn not_offered(profiles: &[Profile]) -> Vec<Need> {
     let of_sinks = || profiles.iter().filter(|profile| profile.plugin.is_some());
     let mut missing = DISRUPTIONS.map(|(need, _)| need).to_vec();

@@ -21,7 +21,7 @@ use crate::conformance::sinks::helpers::all_succeeded;
 /// The size of a body that does not fit into the socket buffers.
 const LARGE: usize = 192 * 1024;
 
-/// Deliveries under one fault. Each round draws the fault's byte offset anew.
+/// A burst of deliveries under one fault. Each round chooses a new byte offset for the fault.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Burst {
     fault: TransportFault,
@@ -30,7 +30,7 @@ pub(super) struct Burst {
     is_large: bool,
 }
 
-/// The state in which the fault finds the sink.
+/// The state of the sink when the fault is injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Start {
     Connected,
@@ -39,18 +39,18 @@ pub(super) enum Start {
     NewSink,
 }
 
-/// When the fault ends.
+/// The point at which the fault ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Until {
-    /// As soon as it has hit a connection.
+    /// The fault ends as soon as it has hit a connection.
     Hit,
-    /// A short time after it has hit.
+    /// The fault ends a short time after it has hit.
     Paused,
-    /// When it has hit, and the deliveries have been dropped.
+    /// The fault ends when it has hit and the deliveries have been dropped.
     Cancelled,
-    /// When the deliveries have ended.
+    /// The fault ends when the deliveries have completed.
     Finished,
-    /// When the deliveries and a health check have ended by the host's deadline.
+    /// The fault ends when the deliveries and a health check have completed by the host's deadline.
     Deadline,
 }
 
@@ -134,7 +134,8 @@ impl Burst {
         Ok(has_reached)
     }
 
-    /// Chooses a byte of the next exchange: first those at its ends, then any.
+    /// Chooses a byte offset in the next exchange. Early rounds use offsets at the start and end of
+    /// the exchange, and later rounds use random ones.
     async fn offset(self, client: &Client<'_>, way: Direction, round: usize) -> Checked<usize> {
         let mut length = client.first.bytes(way);
         if self.start == Start::Connected {
@@ -185,7 +186,7 @@ impl Burst {
                 return Ok(reach);
             }
             envelopes = match self.start {
-                // Enough to use up the closed connections of a pool.
+                // Send enough deliveries to use up the closed connections of a pool.
                 Start::Disconnected => client.envelopes(WIDTH, 16),
                 Start::Connected | Start::NewSink => self.envelopes(client, round),
             };
@@ -254,8 +255,8 @@ impl Burst {
         }
     }
 
-    /// Waits until the fault has hit, and keeps it up for a moment. This runs on the sink's
-    /// runtime, so a pause does not end while the sink blocks it.
+    /// Waits until the fault has hit, and keeps it active briefly. This runs on the sink's runtime,
+    /// so a pause does not end while the sink blocks that runtime.
     async fn hold(self, exposure: &Exposure<'_>) -> Reach {
         let reach = exposure.wait().await;
         sleep(TICK * if self.until == Until::Paused { 12 } else { 1 }).await;

@@ -22,7 +22,7 @@ use crate::conformance::{
 
 /// The number of concurrent deliveries, which exceeds the size of most pools.
 pub(super) const WIDTH: usize = 16;
-/// So many concurrent deliveries that some wait for a connection several times over.
+/// A number of concurrent deliveries so large that some must wait several turns for a connection.
 pub(super) const CROWD: usize = 3 * WIDTH;
 pub(super) const TICK: Duration = Duration::from_millis(20);
 /// Added to [`Profile::recovery`] for backoff and for a busy machine.
@@ -31,9 +31,10 @@ const GRACE: Duration = Duration::from_secs(6);
 /// The sink's `timeout_ms`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Timeout {
-    /// Deliveries wait for it. On a busy machine it can expire without a fault.
+    /// A timeout that deliveries are expected to reach. On a busy machine it can expire without a
+    /// fault.
     Short,
-    /// No delivery should reach it.
+    /// A timeout that no delivery should reach.
     Long,
 }
 
@@ -112,7 +113,8 @@ impl<'c> Client<'c> {
     }
 
     pub(super) fn envelopes(&self, count: usize, bytes: usize) -> Vec<Envelope> {
-        // A delivery's timeout may start only when those before it with its key have ended.
+        // A delivery's timeout may start only after the earlier deliveries with the same key have
+        // completed.
         let per_key = if self.timeout == Timeout::Long { 2 } else { 1 };
         let envelope = |index| {
             let name = format!("berth-{}", index / per_key);
@@ -133,7 +135,8 @@ impl<'c> Client<'c> {
         self.deliver(&self.envelopes(count, 16), &ctx).await
     }
 
-    /// Makes concurrent attempts. Fails if one is late, panics or gives its message up.
+    /// Makes concurrent attempts. Fails if an attempt takes too long, panics or returns an error
+    /// that would dead-letter its message.
     pub(super) async fn deliver(
         &self,
         envelopes: &[Envelope],
@@ -223,7 +226,8 @@ impl<'c> Client<'c> {
             if verdict.is_ok() || self.timeout == Timeout::Long {
                 return Ok(verdict);
             }
-            // A busy machine may need longer than the timeout for all of them together.
+            // On a busy machine, the concurrent deliveries together may exceed the timeout, so try
+            // them one at a time.
             for _ in 0..WIDTH {
                 if self.send(1).await?.iter().any(Result::is_err) {
                     return Ok(verdict);
@@ -244,7 +248,7 @@ impl<'c> Client<'c> {
         if !profile.has(Capability::PipelinedOrder) {
             return Ok(());
         }
-        // In reverse, so that the first copy of a message counts.
+        // Iterate in reverse, so that the map keeps the position of a message's first copy.
         let positions = stored.iter().enumerate().rev();
         let positions: HashMap<_, _> = positions.map(|(at, it)| (it.envelope_id(), at)).collect();
         let is_ordered = |ids: &Vec<String>| ids.is_sorted_by_key(|id| positions.get(id));
@@ -269,7 +273,7 @@ fn of_proxy(problem: impl ToString) -> Failure {
     Failure::of_kit("Capability::Proxy", problem.to_string())
 }
 
-/// A stall of the whole process, however long, uses up only one tick.
+/// Sleeps in ticks, so that a stall of the whole process, however long, uses up only one tick.
 async fn sleep_in_ticks(duration: Duration) {
     for _ in 0..duration.as_millis().div_ceil(TICK.as_millis()) {
         sleep(TICK).await;

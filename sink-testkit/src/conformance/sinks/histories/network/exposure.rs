@@ -15,12 +15,12 @@ use crate::conformance::FaultProxy;
 use crate::conformance::progress::Reach;
 use crate::conformance::proxy::TransportFault;
 
-/// How often a round looks for a hit before it gives up. A count, unlike a deadline, allows for a
-/// busy machine.
+/// The maximum number of times that a round checks for a hit. A count, unlike a deadline, allows
+/// for a busy machine.
 const MAX_POLLS: u32 = 300;
 /// How long a delivery must stay pending to count as an attempt to connect, in polls.
 const CONNECT_POLLS: u32 = 10;
-/// The most waves of a round. Each may last as long as the sink's timeout.
+/// The maximum number of waves in a round. Each may last as long as the sink's timeout.
 const MAX_WAVES: u32 = 18;
 
 /// One injection of a fault.
@@ -33,7 +33,7 @@ pub(super) struct Exposure<'c> {
 }
 
 impl<'c> Exposure<'c> {
-    /// Must be called before the fault is injected.
+    /// Starts tracking a fault. This must be called before the fault is injected.
     pub(super) fn new(client: &Client<'c>, fault: TransportFault) -> Self {
         Self {
             proxy: client.proxy,
@@ -76,7 +76,7 @@ impl<'c> Exposure<'c> {
         }
     }
 
-    /// Judges a wave that has ended. Returns `None`, after a backoff, if another one is needed.
+    /// Evaluates a completed wave. Returns `None`, after a backoff, if another wave is needed.
     pub(super) async fn after_wave(&self, results: &[Answer]) -> Option<Reach> {
         let earlier_waves = self.waves.replace(self.waves.get() + 1);
         if self.fault.is_observable() {

@@ -1,4 +1,5 @@
-//! Checks that faults and replaced sinks use up no slots, connections, tasks or processor time.
+//! Checks that faults and replaced sinks do not leak slots, connections or tasks, or waste CPU
+//! time.
 
 use std::cell::Cell;
 
@@ -17,10 +18,11 @@ use crate::conformance::{Checked, check};
 
 /// The number of sinks that are retired together.
 const GENERATION: usize = 6;
-/// How much a count may vary without a leak. Less than one for each sink of a generation.
+/// The amount by which a count may vary without indicating a leak. It is less than `GENERATION`, so
+/// that a leak of one per sink is detected.
 const SLACK: usize = 4;
 
-/// What a sink used before any fault.
+/// The resources that a sink used before any fault was injected.
 pub(super) struct Baseline {
     bytes_in_flight: usize,
     connections: usize,
@@ -122,7 +124,7 @@ pub(super) async fn check_idle(client: &Client<'_>) -> Checked {
     client.eventually(probe).await
 }
 
-/// How a host stops using a sink, before it drops it.
+/// The way in which a host stops using a sink before dropping it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Retirement {
     Drained,
@@ -208,7 +210,8 @@ pub(super) async fn a_rejection_leaks_no_connection(context: &Context<'_>) -> Ch
     let missing = context.fixture.options(&context.fixture.missing());
     rejected.push(("a missing destination", missing));
     let limit = client.proxy.traffic().open + SLACK;
-    // One delivery for each sink, so that a client with a single connection leaks as many.
+    // Each sink makes one delivery, so that even a client with a single connection leaks one
+    // connection per delivery if it leaks at all.
     let sinks = rejected.iter().cycle().take(rejected.len() * GENERATION);
     let deliveries = sinks.map(async |(step, options)| {
         let sink = context.isolated_sink(options)?;

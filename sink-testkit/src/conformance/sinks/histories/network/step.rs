@@ -89,7 +89,8 @@ async fn outage(client: &Client<'_>) -> Checked<bool> {
     let count = async {
         let mut before = client.proxy.traffic().accepted;
         reach.set(Some(exposure.wait().await));
-        // A busy machine slows a storm down, so a sink that keeps connecting is watched for longer.
+        // A busy machine slows a reconnect storm down, so a sink that keeps connecting is observed
+        // for longer.
         for burst in [BURST, WIDTH, WIDTH, WIDTH, WIDTH] {
             let began = Instant::now();
             for _ in 0..20 {
