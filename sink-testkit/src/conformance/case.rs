@@ -1,4 +1,5 @@
-//! A case: a rule, how to play it, and what an adapter has to declare first.
+//! A conformance case: its rule, the function that tests it, and the capabilities and faults that
+//! an adapter must declare for it to run.
 
 use std::fmt;
 use std::pin::Pin;
@@ -8,14 +9,14 @@ use super::failure::{Checked, Failure};
 use super::fault::{FaultKind, Operation};
 use super::profile::{Capability, Profile};
 
-/// How a case is played.
+/// The function that runs a case.
 pub(super) type CaseFn = for<'a> fn(&'a Context<'_>) -> Pin<Box<dyn Future<Output = Checked> + 'a>>;
 
 /// A test of one rule against a fixture.
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub struct Case {
-    /// The name of its test.
+    /// The name of the case's test.
     pub id: &'static str,
     /// The rule as a sentence.
     pub rule: &'static str,
@@ -26,12 +27,12 @@ pub struct Case {
     /// The faults that the fixture must be able to inject into those requests.
     pub faults: &'static [FaultKind],
     run: CaseFn,
-    /// What holds where a capability is not declared.
+    /// The test that runs instead of `run` if a required capability is not declared.
     inverse: Option<CaseFn>,
 }
 
 impl Case {
-    /// A case that every adapter plays.
+    /// Creates a case that runs for every adapter.
     pub(super) const fn new(id: &'static str, rule: &'static str, run: CaseFn) -> Self {
         Self {
             id,
@@ -44,13 +45,13 @@ impl Case {
         }
     }
 
-    /// Asks for capabilities.
+    /// Sets the capabilities that the case requires.
     pub(super) const fn needs(mut self, capabilities: &'static [Capability]) -> Self {
         self.capabilities = capabilities;
         self
     }
 
-    /// Asks for faults at requests of this operation.
+    /// Sets the faults that the case injects, and the operation whose requests they affect.
     pub(super) const fn plays(
         mut self,
         operation: Operation,
@@ -61,7 +62,7 @@ impl Case {
         self
     }
 
-    /// What holds where a capability is not declared.
+    /// Sets the test that runs instead if a required capability is not declared.
     pub(super) const fn otherwise(mut self, inverse: CaseFn) -> Self {
         self.inverse = Some(inverse);
         self
@@ -84,7 +85,8 @@ impl Case {
         capabilities.find(|capability| !profile.has(*capability))
     }
 
-    /// What this mode plays: the rule, its inverse, or nothing, where the case does not apply.
+    /// Returns the test that this mode runs: the rule or its inverse. Returns a `NotApplicable`
+    /// failure if the case does not apply to the mode.
     pub(super) fn played_by(&self, profile: &Profile) -> Checked<CaseFn> {
         let operation = self.operation;
         let mut faults = self.faults.iter();
@@ -112,7 +114,7 @@ impl fmt::Debug for Case {
     }
 }
 
-/// A case whose id is its function's name: `case!(its_name, "the rule")`.
+/// Creates a case whose id is the name of its function: `case!(its_name, "the rule")`.
 macro_rules! case {
     ($name:ident, $rule:literal) => {
         $crate::conformance::case::Case::new(stringify!($name), $rule, |context| {

@@ -1,5 +1,5 @@
-//! What a conformance case works with: destinations, envelopes, waiting and faults. What it needs
-//! for sinks is in `producer.rs`, and for sources in `queue.rs`.
+//! The context of a running case, with helpers for destinations, envelopes, waiting and faults. The
+//! helpers for sinks are in `producer.rs`, and those for sources are in `queue.rs`.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::future::poll_fn;
@@ -21,10 +21,10 @@ use super::progress::{Progress, Reach, Rounds};
 use super::stored::{Destination, StoredMessage};
 use crate::sqs::Hold;
 
-/// The moment in which every envelope of the suite was received.
+/// The receive time of every envelope in the suite, in milliseconds since the Unix epoch.
 const RECEIVED_AT: i64 = 1_767_225_600_123;
 
-/// The fixture of a case, its profile, and what cases share.
+/// The fixture, profile and state of one running case.
 pub(super) struct Context<'f> {
     pub(super) fixture: &'f dyn Fixture,
     pub(super) profile: &'f Profile,
@@ -33,15 +33,15 @@ pub(super) struct Context<'f> {
     random: RefCell<fastrand::Rng>,
     pub(super) history: RefCell<History>,
     envelopes: Cell<u64>,
-    /// The names of the destinations that the case asked for.
+    /// The destination names that the case has requested.
     destinations: RefCell<Vec<String>>,
     progress: Progress,
-    /// How many faults had been played when the first was asked for.
+    /// The fixture's count of injected faults at the time when the case added its first fault rule.
     faults_before: Cell<Option<u64>>,
 }
 
 impl<'f> Context<'f> {
-    /// A context whose random numbers follow from `seed`.
+    /// Creates a context whose random number generator is seeded with `seed`.
     pub(super) fn new(
         fixture: &'f dyn Fixture,
         profile: &'f Profile,
@@ -71,7 +71,7 @@ impl<'f> Context<'f> {
         (0..count).map(|_| random.u8(..)).collect()
     }
 
-    /// Says what the case does now, for the report of a case that hangs.
+    /// Records the current step, which is reported if the case hangs.
     pub(super) fn step(&self, step: impl Into<String>) {
         self.progress.step(step.into());
     }
@@ -94,12 +94,12 @@ impl<'f> Context<'f> {
 
     // Destinations.
 
-    /// A fresh destination.
+    /// Creates a new destination.
     pub(super) async fn destination(&self) -> Checked<Destination> {
         self.named_destination("hooks").await
     }
 
-    /// This name, with a number behind it from the second time on.
+    /// Returns `name` on its first use, and `name` with a numeric suffix on later uses.
     pub(super) fn unique_name(&self, name: &str) -> String {
         let mut asked = self.destinations.borrow_mut();
         asked.push(name.to_owned());
@@ -109,7 +109,7 @@ impl<'f> Context<'f> {
         }
     }
 
-    /// A fresh destination with a [unique](Context::unique_name) form of this name.
+    /// Creates a destination with a [unique](Context::unique_name) form of this name.
     pub(super) async fn named_destination(&self, name: &str) -> Checked<Destination> {
         let name = self.unique_name(name);
         self.of_fixture("create a destination", self.fixture.create(&name))
@@ -122,7 +122,8 @@ impl<'f> Context<'f> {
         self.of_fixture("list the destinations", listed).await
     }
 
-    /// What the fixture does, at a step of this name.
+    /// Awaits a fixture call as the given step. An error or a hang is attributed to the fixture,
+    /// not to the plugin.
     pub(super) async fn of_fixture<T>(
         &self,
         step: &str,
@@ -134,7 +135,7 @@ impl<'f> Context<'f> {
         done.map_err(|error| Failure::of_kit(step, error.to_string()))
     }
 
-    /// What is stored there now, past the plugin.
+    /// Reads the messages that the destination currently stores, without using the plugin.
     pub(super) async fn stored(&self, destination: &Destination) -> Checked<Vec<StoredMessage>> {
         self.of_fixture("read back", self.fixture.stored(destination))
             .await
@@ -183,12 +184,12 @@ impl<'f> Context<'f> {
 
     // Waiting.
 
-    /// Waits for something of the subject that has to end while the profile's patience lasts.
+    /// Awaits a call to the plugin, and fails if it takes longer than the profile's `patience`.
     pub(super) async fn ended<T>(&self, step: &str, what: impl Future<Output = T>) -> Checked<T> {
         self.within(self.profile.patience(), step, what).await
     }
 
-    /// Waits for something of the subject that has to end within this limit.
+    /// Awaits a call to the plugin, and fails if it takes longer than `limit`.
     pub(super) async fn within<T>(
         &self,
         limit: Duration,
@@ -206,7 +207,7 @@ impl<'f> Context<'f> {
         })
     }
 
-    /// Polls a delivery that has to stay open: 20 times, and for the margin.
+    /// Checks that a delivery stays pending for 20 polls, and then for the profile's `margin`.
     pub(super) async fn stays_open<T>(
         &self,
         step: &str,
@@ -222,7 +223,8 @@ impl<'f> Context<'f> {
         check(!ended, step, "no result yet", "a result")
     }
 
-    /// Gives a sink that does not wait for its destination the time to reach it.
+    /// Gives a non-durable sink's messages time to arrive, because such a sink does not wait for
+    /// its destination.
     pub(super) async fn settle(&self) {
         if !self.profile.has(Capability::Durable) {
             self.step("wait for unconfirmed deliveries");
@@ -232,14 +234,15 @@ impl<'f> Context<'f> {
 
     // Faults.
 
-    /// The fault script; cases that use it declare the faults that they need.
+    /// Returns the fixture's fault script. A case that calls this must declare the faults it needs.
     pub(super) fn faults(&self) -> Checked<&dyn FaultScript> {
         let text = "the profile declares faults and the fixture has none";
         let faults = self.fixture.faults();
         faults.ok_or_else(|| Failure::of_kit("faults", text))
     }
 
-    /// Fails where faults were asked for and none was played: the case proves nothing then.
+    /// Fails if the case added fault rules but no fault was injected, because the case then proves
+    /// nothing.
     pub(super) fn check_faults(&self) -> Checked {
         let played = self.fixture.faults().map_or(0, FaultScript::played);
         match self.faults_before.get() {
@@ -258,7 +261,8 @@ impl<'f> Context<'f> {
         Ok(())
     }
 
-    /// The rows of the error table, of which a fixture that plays them has some.
+    /// Returns the rows of the error table. Fails if there are none, because a fixture that injects
+    /// these errors must declare at least one.
     pub(super) fn rows(&self) -> Checked<&[ErrorRow]> {
         let rows = &self.profile.error_table;
         match rows.is_empty() {
@@ -267,7 +271,8 @@ impl<'f> Context<'f> {
         }
     }
 
-    /// The first row of the error table of this kind, without which a case does not apply.
+    /// Returns the first row of the error table with this class. If there is none, the case does
+    /// not apply.
     pub(super) fn row_of(&self, class: ErrorClass) -> Checked<&ErrorRow> {
         let mut rows = self.profile.error_table.iter();
         let found = rows.find(|row| row.class.as_str() == class.as_str());
@@ -275,8 +280,8 @@ impl<'f> Context<'f> {
         found.ok_or_else(|| Failure::not_applicable(reason()))
     }
 
-    /// Waits until `count` requests wait at a gate, while `subject` runs; the subject must
-    /// not end meanwhile.
+    /// Polls `subject` until `count` requests are held at the gate. Fails if `subject` completes
+    /// first.
     pub(super) async fn arrivals<T>(
         &self,
         hold: &Hold,

@@ -1,4 +1,4 @@
-//! Why a conformance case failed or could not be played.
+//! The reasons why a conformance case failed or could not run.
 
 use std::error::Error;
 use std::fmt;
@@ -81,7 +81,7 @@ impl Failure {
         }
     }
 
-    /// The argument of [`Failure::unclaimed`].
+    /// Returns the feature that was passed to [`Failure::unclaimed`], if that created this failure.
     pub(super) fn unclaimed_feature(&self) -> Option<&str> {
         let is_unclaimed = self.kind == FailureKind::NotApplicable && !self.expected.is_empty();
         is_unclaimed.then_some(&self.expected)

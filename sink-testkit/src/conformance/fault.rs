@@ -1,4 +1,4 @@
-//! The faults that conformance cases play, and the requests at which they are played.
+//! The faults that conformance cases inject, and the rules that select the affected requests.
 
 use std::sync::Arc;
 

@@ -330,7 +330,7 @@ pub struct SourceOptions {
 }
 
 impl SourceOptions {
-    /// The options that a profile declares, in the group `workers`.
+    /// Creates the options that the profile declares, with the consumer group `workers`.
     #[must_use]
     pub(super) fn new(profile: &Profile) -> Self {
         Self {

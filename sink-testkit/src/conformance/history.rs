@@ -1,4 +1,5 @@
-//! Compares what was sent with what arrived: lost, doubled or foreign messages.
+//! Compares the messages that were sent with those that arrived, to detect lost, duplicated and
+//! unexpected messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,21 +8,26 @@ use dispatch_api::{Outcome, Receipt, SinkError};
 use super::failure::{Checked, Failure, check};
 use super::stored::StoredMessage;
 
-/// Every delivery of a case in one of four states: attempted (no answer yet, or its caller
-/// went away), acknowledged, refused (known not to be stored), unknown.
+/// The record of every delivery in a case.
 ///
-/// Over what arrived: lost is acknowledged and not observed; phantom is observed and
-/// never attempted; leaked is observed and only refused; recovered is
-/// observed and unknown, which is fine; a duplicate is observed more often than the adapter
-/// declares.
+/// A delivery is in one of four states: attempted (it has no result yet, or was cancelled),
+/// acknowledged, refused (it is known not to be stored), or unknown.
+///
+/// The record is compared with the stored messages, using these terms:
+///
+/// - A *lost* message was acknowledged but is not stored.
+/// - A *phantom* message is stored but was never attempted.
+/// - A *leaked* message is stored although every delivery of it was refused.
+/// - A *recovered* message is stored after an unknown outcome, which is allowed.
+/// - A *duplicate* is stored more often than the adapter declares.
 #[derive(Debug, Default)]
 pub(super) struct History {
     deliveries: BTreeMap<String, Fate>,
-    /// The last error of each envelope that claimed that it was not stored.
+    /// For each envelope, the last error whose outcome was `NotStored`.
     rejections: BTreeMap<String, SinkError>,
 }
 
-/// How many deliveries of one envelope are in each state.
+/// The number of deliveries of one envelope in each state.
 #[derive(Clone, Copy, Debug, Default)]
 struct Fate {
     attempted: usize,
@@ -31,35 +37,36 @@ struct Fate {
 }
 
 impl Fate {
-    /// How many copies may be there: one for each delivery that was not refused.
+    /// Returns the number of copies that may be stored: one for each delivery that was not refused.
     fn may_be_stored(self) -> usize {
         self.attempted + self.acknowledged + self.unknown
     }
 }
 
-/// How often a message may be observed.
+/// The number of times that a message may be stored.
 ///
-/// Closed on purpose: a case forbids copies or expects them.
+/// This enum is exhaustive because a case either forbids copies or expects them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Duplicates {
-    /// Once, however often it was attempted.
+    /// At most once, regardless of the number of attempts.
     Forbidden,
-    /// As often as attempts of it may have been stored.
+    /// Once for each attempt that may have stored the message.
     OnePerAttempt,
-    /// This many times for each such attempt, because the client resends.
+    /// This many times for each attempt that may have stored the message, because the client
+    /// resends.
     PerAttempt(usize),
 }
 
 impl History {
-    /// A delivery begins.
+    /// Records the start of a delivery.
     pub(super) fn attempted(&mut self, envelope_id: &str) {
         self.fate(envelope_id).attempted += 1;
     }
 
-    /// A delivery was answered.
+    /// Records the result of a delivery.
     pub(super) fn answered(&mut self, envelope_id: &str, answer: &Result<Receipt, SinkError>) {
         let fate = self.fate(envelope_id);
-        // It is in one state at a time.
+        // A delivery is in only one state at a time.
         fate.attempted = fate.attempted.saturating_sub(1);
         match answer.as_ref().map_err(SinkError::outcome) {
             Ok(_) => fate.acknowledged += 1,
@@ -74,7 +81,8 @@ impl History {
         }
     }
 
-    /// The destination was deleted, so that acknowledged messages need not be there any more.
+    /// Treats acknowledged deliveries as unknown. Call this after deleting the destination, which
+    /// may have removed their messages.
     pub(super) fn forget_acknowledgements(&mut self) {
         for fate in self.deliveries.values_mut() {
             fate.unknown += std::mem::take(&mut fate.acknowledged);
@@ -85,8 +93,8 @@ impl History {
         self.deliveries.entry(envelope_id.to_owned()).or_default()
     }
 
-    /// Judges what arrived, by sets and counts and never by totals alone, so that a copy
-    /// of one cannot hide the loss of another.
+    /// Checks the stored messages against the recorded deliveries. It compares the count of each
+    /// message, not only the totals, so that a duplicate of one cannot hide the loss of another.
     pub(super) fn judge(&self, observed: &[StoredMessage], duplicates: Duplicates) -> Checked {
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
         for message in observed {

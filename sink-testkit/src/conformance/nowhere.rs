@@ -1,4 +1,4 @@
-//! Addresses at which no server answers.
+//! Addresses at which no server responds.
 
 use std::fmt;
 use std::io;
@@ -8,8 +8,8 @@ use dispatch_api::Outcome;
 use serde_json::Value;
 use tokio::net::TcpSocket;
 
-/// A name that no resolver has an address for.
-const NAMELESS: &str = "nobody.invalid:9";
+/// An address whose host name never resolves.
+const UNRESOLVABLE: &str = "nobody.invalid:9";
 
 /// Options of a sink whose server cannot be reached.
 #[derive(Clone)]
@@ -57,12 +57,13 @@ impl fmt::Debug for Unreachable {
 /// dropped.
 #[derive(Debug)]
 pub struct Nowhere {
-    /// Has a port, and does not listen at it.
+    /// A socket that reserves a port but does not listen on it.
     closed: TcpSocket,
-    /// Takes one connection, and has it.
+    /// A listener whose backlog holds one connection, and is filled by `_only`.
     full: tokio::net::TcpListener,
     _only: TcpStream,
-    /// Accepts nothing; its system takes what comes all the same.
+    /// A listener that never calls `accept`. The kernel still completes connections and buffers
+    /// their data.
     silent: TcpListener,
 }
 
@@ -105,9 +106,9 @@ impl Nowhere {
         let at = |what, address: &str| Unreachable::new(what, options(address));
         let mut all = vec![
             at("a closed port", &self.closed.local_addr()?.to_string()),
-            at("an unresolvable host", NAMELESS),
+            at("an unresolvable host", UNRESOLVABLE),
         ];
-        // Elsewhere the shortest queue of connections has room for more.
+        // On other systems, even the smallest backlog holds more than one connection.
         if cfg!(target_os = "linux") {
             let full = self.full.local_addr()?.to_string();
             all.push(at("a listener that accepts no connection", &full));

@@ -12,9 +12,9 @@ use tracing_subscriber::filter::dynamic_filter_fn;
 use tracing_subscriber::fmt::format::FmtSpan;
 use tracing_subscriber::layer::SubscriberExt as _;
 
-/// The counter of messages that were answered, by OpenTelemetry's name.
+/// The OpenTelemetry name of the counter of messages whose send has completed.
 pub(super) const SENT: &str = "messaging_client_sent_messages_total";
-/// Its label for the code of a failure; empty for a success.
+/// The label of that counter that holds the error code. It is empty for a success.
 pub(super) const ERROR: &str = "error_type";
 
 /// Captures the metrics, spans and log records of code that runs on this thread.
@@ -25,7 +25,7 @@ pub(super) const ERROR: &str = "error_type";
 pub struct Observer {
     recorder: DebuggingRecorder,
     text: Arc<Mutex<Vec<u8>>>,
-    /// Whose records of level trace are left out.
+    /// The prefixes of the targets whose trace-level records are ignored.
     wire_logs: &'static [&'static str],
 }
 
@@ -44,7 +44,7 @@ impl Observer {
         self
     }
 
-    /// The recorder, for `metrics::set_default_local_recorder`.
+    /// Returns the recorder to pass to `metrics::set_default_local_recorder`.
     pub fn metrics(&self) -> &DebuggingRecorder {
         &self.recorder
     }
@@ -61,8 +61,8 @@ impl Observer {
     pub fn listen(&self) -> Listening {
         static INSTALLED: Once = Once::new();
         INSTALLED.call_once(|| {
-            // One subscriber for all threads: what is enabled is cached for the process, and
-            // subscribers that come and go race with that.
+            // All threads share one subscriber. `tracing` caches for the whole process which
+            // callsites are enabled, and temporary subscribers would race with that cache.
             let is_heard = dynamic_filter_fn(|metadata, _| {
                 HEARD.with_borrow(|heard| heard.as_ref().is_some_and(|heard| heard.hears(metadata)))
             });
@@ -72,7 +72,7 @@ impl Observer {
                 .with_writer(|| Writer)
                 .with_filter(is_heard);
             let subscriber = tracing_subscriber::registry().with(layer);
-            // A suite that hears nothing would find no secret anywhere.
+            // If no records were captured, the checks for leaked secrets would always pass.
             tracing::subscriber::set_global_default(subscriber)
                 .expect("no other subscriber is installed in the process of the suite");
             assert_eq!(
@@ -122,7 +122,7 @@ impl Observer {
         String::from_utf8_lossy(&lock(&self.text)).into_owned()
     }
 
-    /// The lines of warnings and errors.
+    /// Returns the captured log lines at the levels `WARN` and `ERROR`.
     pub fn warnings(&self) -> Vec<String> {
         let text = self.text();
         let lines = text.lines().filter(|line| {
@@ -146,7 +146,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 thread_local! {
-    /// Who listens on this thread.
+    /// The capture that is active on this thread, if any.
     static HEARD: RefCell<Option<Heard>> = const { RefCell::new(None) };
 }
 

@@ -26,7 +26,8 @@ impl Drop for IdleRuntime {
     }
 }
 
-/// Uses another thread, because the fixture's server may run on this one.
+/// Runs `work` on a new runtime, and returns the idle runtime and the output. It uses another
+/// thread, because the fixture's server may run on this one.
 pub(super) async fn on_new_runtime<T: Send + 'static>(
     context: &Context<'_>,
     work: impl Future<Output = Result<T, BoxError>> + Send + 'static,

@@ -7,14 +7,14 @@ use std::panic;
 use std::sync::Once;
 
 thread_local! {
-    /// What panics of this thread said, while somebody listens.
+    /// The panic messages of this thread, or `None` if they are not being captured.
     static HEARD: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Takes what the panic hook would print on this thread, until it is dropped.
+/// A guard that captures this thread's panic messages until it is dropped.
 ///
-/// The first one in a process installs the hook that does it; panics that nobody listens to
-/// go on to the hook before it.
+/// The first guard in a process installs a panic hook. That hook passes a panic on to the previous
+/// hook if the panicking thread has no guard.
 #[derive(Debug)]
 pub(super) struct Panics {
     before: Option<String>,
@@ -27,7 +27,7 @@ impl Panics {
         INSTALLED.call_once(|| {
             let others = panic::take_hook();
             panic::set_hook(Box::new(move |said| {
-                // This one ends the process: nobody will ask what was said.
+                // This panic aborts the process, so print it: the captured text will never be read.
                 let is_last = said
                     .payload_as_str()
                     .is_some_and(|text| text.contains("in a destructor during cleanup"));
@@ -47,7 +47,7 @@ impl Panics {
         }
     }
 
-    /// Everything that was said so far.
+    /// Returns the panic messages captured so far.
     pub(super) fn text(&self) -> String {
         HEARD.with_borrow(|heard| heard.clone().unwrap_or_default())
     }

@@ -1,5 +1,5 @@
-//! What conformance cases of sinks work with: a sink, what is delivered by it, and what is stored
-//! then.
+//! Helpers with which conformance cases build a sink, deliver through it, and read back the stored
+//! messages.
 
 pub(super) mod contexts;
 
@@ -25,14 +25,14 @@ use super::history::Duplicates;
 use super::stored::{Destination, StoredMessage};
 use crate::sqs::Hold;
 
-/// A destination, and a sink that delivers there.
+/// A destination, and a sink that delivers to it.
 pub(super) struct Producer<'c> {
     context: &'c Context<'c>,
     pub(super) destination: Destination,
     pub(super) sink: Arc<dyn Sink>,
     /// The options with which the sink was built.
     built_from: Value,
-    /// How [`Producer::deliver`] calls the sink.
+    /// The context in which [`Producer::deliver`] calls the sink.
     pub(super) call: CallContext,
 }
 
@@ -54,14 +54,14 @@ impl Producer<'_> {
 }
 
 impl Context<'_> {
-    /// The plugin whose sinks are under test.
+    /// Returns the plugin whose sinks are under test.
     pub(super) fn plugin(&self) -> &'static SinkPlugin {
         let plugin = self.profile.plugin;
         plugin.expect("sink cases run in modes with a plugin")
     }
 
-    /// Builds a sink with its key through a registry, as a host does, or returns every problem of
-    /// the options.
+    /// Builds a sink and its key through a registry, as a host does. If the options are invalid,
+    /// returns all their problems.
     pub(super) fn build(&self, options: &Value) -> Result<BuiltSink, Problems> {
         self.build_with(options, &self.sink_services())
     }
@@ -80,7 +80,7 @@ impl Context<'_> {
             .map_err(BuildError::into_problems)
     }
 
-    /// As [`Context::build`], from options that are right.
+    /// Like [`Context::build`], but fails the case if the options are rejected.
     pub(super) fn built(&self, options: &Value) -> Checked<BuiltSink> {
         self.build(options).map_err(|problems| not_built(&problems))
     }
@@ -91,12 +91,12 @@ impl Context<'_> {
         Ok(built.map_err(|problems| not_built(&problems))?.sink)
     }
 
-    /// A sink that delivers to a fresh destination.
+    /// Creates a destination and a sink that delivers to it.
     pub(super) async fn producer(&self) -> Checked<Producer<'_>> {
         self.producer_to(self.destination().await?)
     }
 
-    /// As [`Context::producer`], for a case whose faults may last until the sink's timeout.
+    /// Like [`Context::producer`], but for a case whose faults may last until the sink's timeout.
     pub(super) async fn producer_for_faults(&self) -> Checked<Producer<'_>> {
         let producer = self.producer().await?;
         match self.profile.fault_timeout {
@@ -105,7 +105,7 @@ impl Context<'_> {
         }
     }
 
-    /// A sink that delivers there.
+    /// Builds a sink that delivers to this destination.
     pub(super) fn producer_to(&self, destination: Destination) -> Checked<Producer<'_>> {
         let options = self.fixture.options(&destination);
         let sink = self.built(&options)?.sink;
@@ -118,12 +118,13 @@ impl Context<'_> {
         })
     }
 
-    /// The context of a first attempt by a dispatcher.
+    /// Returns the context of a dispatcher's first attempt.
     pub(super) fn first_attempt(&self) -> DeliveryContext {
         DeliveryContext::attempt(std::num::NonZeroU32::MIN)
     }
 
-    /// Delivers on the record. A panic is an error; nothing is repeated or cut short.
+    /// Makes one delivery and records it in the case's history. A panic becomes an error. The
+    /// delivery is not retried, and no timeout is applied to it.
     pub(super) async fn delivered(
         &self,
         sink: &dyn Sink,
@@ -139,7 +140,7 @@ impl Context<'_> {
 }
 
 impl<'c> Producer<'c> {
-    /// Another sink of the same options.
+    /// Builds another sink for the same destination, with the fixture's options.
     pub(super) fn another(&self) -> Checked<Self> {
         self.context.producer_to(self.destination.clone())
     }
@@ -156,12 +157,12 @@ impl<'c> Producer<'c> {
         })
     }
 
-    /// The least options.
+    /// Returns the fixture's minimal options for this destination.
     pub(super) fn options(&self) -> Value {
         self.context.fixture.options(&self.destination)
     }
 
-    /// Another sink to the same destination.
+    /// Builds another sink for the same destination, with these options.
     pub(super) fn with_options(&self, options: &Value) -> Checked<Self> {
         Ok(Producer {
             context: self.context,
@@ -172,14 +173,15 @@ impl<'c> Producer<'c> {
         })
     }
 
-    /// Another sink with the option `key` set to `value`.
+    /// Builds another sink with the option `key` set to `value`.
     pub(super) fn with_option(&self, key: &str, value: impl Into<Value>) -> Checked<Self> {
         let mut options = self.options();
         options[key] = value.into();
         self.with_options(&options)
     }
 
-    /// Another sink with a short timeout, none of which it still has to spend on connecting.
+    /// Builds another sink with a short timeout and connects it, so that later deliveries do not
+    /// spend part of that timeout on connecting.
     pub(super) async fn connected_with_timeout(&self, timeout: Duration) -> Checked<Self> {
         let producer = self.with_option("timeout_ms", timeout.as_millis() as u64)?;
         producer.connect().await?;
@@ -199,7 +201,7 @@ impl<'c> Producer<'c> {
 
     // Contexts.
 
-    /// A producer for each context, with this one's options and destination.
+    /// Returns a producer for each call context, with this producer's options and destination.
     pub(super) fn contexts(&self) -> Checked<[Self; 4]> {
         let mut options = self.built_from.clone();
         if !self.context.profile.carries_own_bodies {
@@ -225,7 +227,7 @@ impl<'c> Producer<'c> {
         }))
     }
 
-    /// Checks a rule in one context after another.
+    /// Checks a rule in each call context in turn.
     pub(super) async fn in_each_context(&self, rule: impl AsyncFn(&Self) -> Checked) -> Checked {
         for producer in self.contexts()? {
             producer.named(rule(&producer).await)?;
@@ -238,18 +240,18 @@ impl<'c> Producer<'c> {
         result.map_err(|failure| failure.within(self.call.name))
     }
 
-    /// An envelope whose body is sent by reference in the contexts with a claim check.
+    /// Returns an envelope whose body is sent by reference in the contexts with a claim check.
     pub(super) fn envelope(&self) -> Envelope {
         self.envelope_of(TENANT)
     }
 
-    /// As [`Producer::envelope`], of this tenant.
+    /// Like [`Producer::envelope`], but for the given tenant.
     pub(super) fn envelope_of(&self, tenant: &str) -> Envelope {
         let body = format!(r#"{{"parcel":"{}"}}"#, "x".repeat(INLINE_MAX));
         self.context.envelope_from(Some(tenant), "harbor", body)
     }
 
-    /// An envelope whose message exceeds `bytes` in this producer's context.
+    /// Returns an envelope whose message exceeds `bytes` in this producer's context.
     pub(super) fn envelope_over(&self, bytes: usize) -> Envelope {
         let fill = "x".repeat(bytes);
         match self.call.has_claim_check && !self.context.profile.carries_own_bodies {
@@ -271,41 +273,42 @@ impl<'c> Producer<'c> {
         self.context.delivered(&*self.sink, envelope, ctx).await
     }
 
-    /// Delivers what the destination has to take.
+    /// Delivers an envelope, and fails unless the delivery succeeds.
     pub(super) async fn deliver_ok(&self, envelope: &Envelope) -> Checked<Receipt> {
         self.context.step("deliver");
         succeeded("deliver", self.deliver(envelope).await)
     }
 
-    /// Delivers what has to fail, and returns the error.
+    /// Delivers an envelope that is expected to fail, and returns the error.
     pub(super) async fn deliver_err(&self, envelope: &Envelope) -> Checked<SinkError> {
         self.context.step("deliver, expecting a failure");
         failed("deliver", self.deliver(envelope).await)
     }
 
-    /// Delivers all of them at once, polled first in this order, and returns the answers
-    /// in this order.
+    /// Delivers the envelopes concurrently. The deliveries are first polled in the given order, and
+    /// the results are returned in that order.
     pub(super) async fn deliver_all(&self, envelopes: &[Envelope]) -> Vec<Answer> {
         let count = envelopes.len();
         self.context.step(format!("deliver {count} at once"));
         join_all(envelopes.iter().map(|envelope| self.deliver(envelope))).await
     }
 
-    /// As [`Producer::deliver_all`]; a failure of this step when one of them never ends.
+    /// Like [`Producer::deliver_all`], but fails if one of the deliveries hangs.
     pub(super) async fn deliver_together(&self, envelopes: &[Envelope]) -> Checked<Vec<Answer>> {
         let all = self.deliver_all(envelopes);
         self.context.ended("the results", all).await
     }
 
-    /// Delivers what has to succeed, and in time.
+    /// Makes a control delivery of a new envelope, which must succeed within the profile's
+    /// `patience`.
     pub(super) async fn control(&self, step: &str) -> Checked<Receipt> {
         let envelope = self.context.envelope();
         let delivery = self.context.ended(step, self.deliver(&envelope));
         succeeded(step, delivery.await?)
     }
 
-    /// Delivers after a fault of a connection: it succeeds at once, or fails with what is retried
-    /// for no longer than the profile says.
+    /// Delivers after a connection fault. The delivery must succeed, but may first fail with
+    /// retryable errors for as long as the profile's `recovery` allows.
     pub(super) async fn deliver_recovered(
         &self,
         step: &str,
@@ -316,7 +319,7 @@ impl<'c> Producer<'c> {
             let began = Instant::now();
             match self.context.ended(step, self.deliver(envelope)).await? {
                 Err(error) if error.class().is_retryable() && began < recovered_by => {
-                    // As a dispatcher does between attempts.
+                    // Back off between attempts, as a dispatcher does.
                     sleep(Duration::from_millis(20)).await;
                 }
                 answer => return succeeded(step, answer),
@@ -324,7 +327,7 @@ impl<'c> Producer<'c> {
         }
     }
 
-    /// Drains the sink within the profile's patience.
+    /// Drains the sink, with the profile's `patience` as the deadline.
     pub(super) async fn drain(&self) -> Checked<DrainReport> {
         let patience = self.context.profile.patience();
         let drained = self.sink.drain(Instant::now() + patience);
@@ -333,13 +336,13 @@ impl<'c> Producer<'c> {
 
     // Faults.
 
-    /// Plays a fault once, at the next request.
+    /// Injects a fault into the next request.
     pub(super) fn play(&self, fault: Fault) -> Checked {
         let rule = Rule::new(Operation::Send, fault);
         self.context.add_fault(&self.destination, rule)
     }
 
-    /// Plays a fault at every request from now on.
+    /// Injects a fault into every request from now on.
     pub(super) fn play_always(&self, fault: Fault) -> Checked {
         let rule = Rule::new(Operation::Send, fault).always();
         self.context.add_fault(&self.destination, rule)
@@ -359,7 +362,7 @@ impl<'c> Producer<'c> {
         Ok(hold)
     }
 
-    /// The requests with messages that have arrived, of which there is one at least.
+    /// Returns the send requests that have arrived. Fails if the fixture has recorded none.
     pub(super) fn requests(&self) -> Checked<Vec<SeenRequest>> {
         let faults = self.context.faults()?;
         let requests = faults.requests(&self.destination, Operation::Send);
@@ -371,13 +374,13 @@ impl<'c> Producer<'c> {
 
     // Reading back.
 
-    /// What is stored now.
+    /// Returns the messages that the destination currently stores.
     pub(super) async fn stored(&self) -> Checked<Vec<StoredMessage>> {
         self.context.stored(&self.destination).await
     }
 
-    /// Waits until at least `count` messages are stored; patience begins anew with
-    /// every message that nobody saw before.
+    /// Waits until at least `count` messages are stored. The timeout restarts whenever a new
+    /// message appears.
     pub(super) async fn wait_for(&self, count: usize) -> Checked<Vec<StoredMessage>> {
         let patience = self.context.profile.patience();
         let mut seen = 0;
@@ -403,9 +406,11 @@ impl<'c> Producer<'c> {
         }
     }
 
-    /// Removes all faults, waits out the margin, and returns what is stored then: what had
-    /// to come after a refusal or a cancellation has come. A sentinel then shows that the
-    /// destination still takes messages and that reading still sees them.
+    /// Removes all faults, waits for the profile's `margin`, and returns the stored messages.
+    ///
+    /// The wait lets any message arrive that was still in flight after a rejection or a
+    /// cancellation. A sentinel message then verifies that the destination still accepts messages
+    /// and that the fixture can still read them. The sentinel is not returned.
     pub(super) async fn quiet(&self) -> Checked<Vec<StoredMessage>> {
         if let Some(faults) = self.context.fixture.faults() {
             faults.clear();
@@ -425,13 +430,14 @@ impl<'c> Producer<'c> {
         Ok(after)
     }
 
-    /// Watches the destination, and judges everything that was delivered on the record.
+    /// Waits for late messages, and then checks the stored messages against the case's history.
     pub(super) async fn judge(&self, duplicates: Duplicates) -> Checked {
         let observed = self.quiet().await?;
         self.context.history.borrow().judge(&observed, duplicates)
     }
 
-    /// As [`Producer::all_once`], but allows what [`Producer::deliver_recovered`] can duplicate.
+    /// Like [`Producer::all_once`], but allows the duplicates that the retries of
+    /// [`Producer::deliver_recovered`] can cause.
     pub(super) async fn all_once_after_recovery(&self) -> Checked {
         if self.context.profile.recovery.is_zero() {
             self.all_once().await
@@ -440,7 +446,8 @@ impl<'c> Producer<'c> {
         }
     }
 
-    /// Fails unless each envelope that was acknowledged is there once, and no other is.
+    /// Fails unless each acknowledged envelope is stored exactly once, and no unexpected message is
+    /// stored.
     pub(super) async fn all_once(&self) -> Checked {
         self.judge(Duplicates::Forbidden).await
     }
@@ -451,7 +458,7 @@ fn not_built(problems: &Problems) -> Failure {
     Failure::new("build", expected, problems.to_string())
 }
 
-/// The error of an answer that has to be one. A panic is none.
+/// Returns the error of a delivery that is expected to fail. A success or a panic fails the case.
 pub(super) fn failed(step: &str, answer: Answer) -> Checked<SinkError> {
     match answer {
         Ok(_) => Err(Failure::new(step, "an error", "Ok")),
@@ -462,7 +469,7 @@ pub(super) fn failed(step: &str, answer: Answer) -> Checked<SinkError> {
     }
 }
 
-/// The receipt of an answer that has to be Ok.
+/// Returns the receipt of a delivery that is expected to succeed. An error fails the case.
 pub(super) fn succeeded(step: &str, answer: Answer) -> Checked<Receipt> {
     answer.map_err(|error| Failure::new(step, "Ok", ErrorChain(&error).to_string()))
 }

@@ -1,4 +1,4 @@
-//! What a sink or source declares to support; it decides which conformance cases run.
+//! The declared features of a sink or source, which determine the conformance cases that run.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -166,8 +166,8 @@ impl Profile {
         self
     }
 
-    /// Declares faults that the protocol does not have, such as [`FaultKind::Redirect`]. The summary
-    /// then lists their rules as not claimed, and does not advise adding them.
+    /// Declares faults that the protocol does not have, such as [`FaultKind::Redirect`]. The
+    /// summary then lists their rules as not claimed, and does not advise adding them.
     #[must_use]
     pub fn with_inapplicable_faults(mut self, these: impl IntoIterator<Item = FaultKind>) -> Self {
         self.inapplicable_faults.extend(these);
@@ -336,13 +336,14 @@ pub enum Capability {
     OtherServer,
 
     // Subscriptions.
-    /// A cancelled receive that is called again costs no message an attempt. See
-    /// [`Poller`](dispatch_api::consume::Poller).
+    /// Cancelling a receive and calling it again does not use up a delivery attempt of any message.
+    /// See [`Poller`](dispatch_api::consume::Poller).
     CancelSafe,
     /// A sink or subscription keeps working when the runtime that first used it is idle or has shut
     /// down. See [`PerRuntime`](dispatch_api::plugin::PerRuntime).
     AnyRuntime,
-    /// The source sets [`Received::is_last_attempt`](dispatch_api::consume::Received::is_last_attempt).
+    /// The source sets
+    /// [`Received::is_last_attempt`](dispatch_api::consume::Received::is_last_attempt).
     LastAttempt,
 
     // Networks.

@@ -1,4 +1,4 @@
-//! Where a conformance case is, and what it has skipped, for the reports.
+//! Tracks the current step of a conformance case and the checks that it skipped, for the reports.
 
 use std::collections::BTreeSet;
 use std::ops::AddAssign;
@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::failure::Failure;
 
-/// What a case does now, also for a thread that waits for it.
+/// The progress of a case, shared with the thread that waits for the case.
 #[derive(Clone, Debug)]
 pub(super) struct Progress(Arc<Mutex<Now>>);
 
@@ -17,12 +17,12 @@ struct Now {
     coverage: Coverage,
 }
 
-/// How much of its plan a case has carried out.
+/// The part of its planned work that a case has completed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Coverage {
     pub(super) rounds: Rounds,
     pub(super) faults: Faults,
-    /// The checks that did not run. With any, the rule is not proved.
+    /// The checks that did not run. If there are any, the rule is not proved.
     pub(super) unchecked: BTreeSet<String>,
 }
 
@@ -107,13 +107,14 @@ impl Progress {
         self.now().coverage.clone()
     }
 
-    /// The fixture is at work until this is dropped.
+    /// Marks a fixture call as running until the returned guard is dropped.
     pub(super) fn fixture(&self) -> FixtureCall {
         self.now().fixture_calls += 1;
         FixtureCall(self.clone())
     }
 
-    /// The failure of a case that did not end: the fixture's where the case waits for it.
+    /// Returns the failure for a case that hangs. It is attributed to the fixture if a fixture call
+    /// is running, and otherwise to the plugin.
     pub(super) fn hangs(&self, limit: &str) -> Failure {
         let now = self.now();
         let step = format!("hangs at `{}`", now.step);

@@ -1,4 +1,4 @@
-//! Plays one conformance case.
+//! Runs one conformance case.
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -34,7 +34,8 @@ pub fn run_case(adapter: &Arc<dyn Adapter>, profile: &Profile, case: &Case, seed
     )
 }
 
-/// A paused clock or a thread that blocks does not end the time on the case's own clock.
+/// Returns a case's limit in real time. The timeout on the case's own runtime is not enough,
+/// because it may never expire if the clock is paused or the thread is blocked.
 pub(super) fn time_limit(profile: &Profile) -> Duration {
     match profile.clock {
         Clock::Paused => Duration::from_secs(60),
@@ -42,7 +43,7 @@ pub(super) fn time_limit(profile: &Profile) -> Duration {
     }
 }
 
-/// [`run_case`] with any limit of real time.
+/// Like [`run_case`], but with the given limit in real time.
 pub(super) fn run_case_within(
     limit: Duration,
     adapter: &Arc<dyn Adapter>,
@@ -68,10 +69,10 @@ pub(super) fn run_case_within(
             play(&context).await?;
             context.check_faults()
         };
-        // Nobody listens any more when the limit is over.
+        // The send fails if the limit has expired, because the receiver has been dropped.
         let _ = result.send(on_a_runtime(profile.clock, &now, case));
     };
-    // Where no thread starts, nobody has the sender either.
+    // If the thread cannot start, the sender is dropped and the receive below fails.
     let _ = thread::Builder::new().name("case".to_owned()).spawn(job);
     match played.recv_timeout(limit) {
         Ok(result) => result,
@@ -80,7 +81,7 @@ pub(super) fn run_case_within(
     }
 }
 
-/// What a case comes to, which is a failure when its time is over.
+/// Runs a case on a new runtime. Returns a failure if the case times out or panics.
 fn on_a_runtime(clock: Clock, now: &Progress, case: impl Future<Output = Checked>) -> Checked {
     let budget = match clock {
         Clock::Paused => Duration::from_secs(24 * 3600),
@@ -92,13 +93,14 @@ fn on_a_runtime(clock: Clock, now: &Progress, case: impl Future<Output = Checked
         .build()
         .map_err(|error| Failure::of_kit("build a runtime", error.to_string()))?;
     let in_time = async {
-        // The future is still there when its time is over, and with it the calls it waits for.
+        // Pinning keeps the future alive after the timeout, so that `hangs` can see which fixture
+        // calls are still running.
         let mut case = pin!(timeout(budget, case));
         let result = case.as_mut().await;
         result.unwrap_or_else(|_| Err(now.hangs(&format!("{budget:?}"))))
     };
     let result = runtime.block_on(AssertUnwindSafe(in_time).catch_unwind());
-    // What a case leaves behind must not hold up the next.
+    // Tasks that this case leaves running must not delay the next case.
     runtime.shutdown_background();
     result.unwrap_or_else(|_| Err(panicked()))
 }

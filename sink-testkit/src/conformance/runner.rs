@@ -20,16 +20,17 @@ use super::profile::{Clock, Profile};
 use super::progress::Progress;
 use super::run::{run_case, run_case_within, time_limit};
 
-/// How often a listed divergence is run before it counts as gone. It may depend on a race in the server.
+/// The number of runs that a listed divergence must pass before it counts as fixed. One run is not
+/// enough, because the divergence may depend on a race in the server.
 const DIVERGENCE_RUNS: usize = 5;
 
 /// A case in one mode of an adapter.
 pub(super) struct Play {
-    /// `mode::case`.
+    /// The test's name, in the form `mode::case`.
     pub(super) name: String,
     pub(super) rule: &'static str,
     pub(super) clock: Clock,
-    /// Why it has to fail, where it is listed as a divergence.
+    /// The reason why the case must fail, if it is listed as a divergence.
     pub(super) divergence: Option<&'static str>,
     /// The declarations that the case needs and the mode lacks.
     pub(super) gaps: BTreeSet<Gap>,
@@ -40,7 +41,8 @@ pub(super) struct Play {
 type Run = dyn Fn(u64, &Progress) -> Checked + Send;
 
 impl Play {
-    /// Runs the case once, or a divergence until it fails.
+    /// Runs the case once. A listed divergence is repeated until it fails, up to `DIVERGENCE_RUNS`
+    /// times.
     fn result(&self, seed: u64, progress: &Progress) -> Checked {
         let runs = self.divergence.map_or(1, |_| DIVERGENCE_RUNS);
         (0..runs).try_for_each(|_| (self.run)(seed, progress))
@@ -100,7 +102,8 @@ pub fn main(adapter: impl Adapter, minimum: usize) -> ExitCode {
     }
 }
 
-/// Plays the case without which no other says anything, in every mode, before a run of all.
+/// Runs the first case in every mode before an unfiltered run. If that case fails, the results of
+/// the others would be meaningless.
 fn first_pass(adapter: &Arc<dyn Adapter>, arguments: &Arguments) -> Result<(), String> {
     if arguments.list || arguments.filter.is_some() {
         return Ok(());
@@ -172,11 +175,12 @@ pub(super) fn play_all(
         ),
     };
     if plays.iter().any(|play| play.clock == Clock::Real) {
-        // Such cases wait more than they work.
+        // Cases on a real clock mostly wait, so use more threads than there are cores.
         let cores = thread::available_parallelism().map_or(1, usize::from);
         arguments.test_threads.get_or_insert(cores * 8);
     }
-    // A span that another case uses for the first time during the installation would stay disabled.
+    // Install the subscriber before any case starts. A span that a case first used during the
+    // installation would stay disabled.
     if !tracing::dispatcher::has_been_set() {
         drop(super::observe::Observer::new().listen());
     }
@@ -222,7 +226,7 @@ fn is_not_applicable(failure: &Failure) -> bool {
     failure.kind() == FailureKind::NotApplicable
 }
 
-/// What a test says of a case that came to this.
+/// Converts the result of a case into the result of its test.
 fn judged(result: Checked, divergence: Option<&str>) -> Result<Completion, String> {
     match (result, divergence) {
         (Ok(()), None) => Ok(Completion::Completed),
@@ -233,7 +237,7 @@ fn judged(result: Checked, divergence: Option<&str>) -> Result<Completion, Strin
         (Err(failure), Some(reason)) if failure.kind() == FailureKind::Subject => Ok(
             Completion::ignored_with(format!("known divergence: {reason}")),
         ),
-        // What the fixture or the suite could not do says nothing of the server.
+        // A failure of the fixture or the suite does not show that the server diverges.
         (Err(failure), Some(_)) if failure.kind() == FailureKind::Kit => Err(failure.to_string()),
         (_, Some(reason)) => Err(format!(
             "it is listed as a divergence, `{reason}`, and does not fail: remove it from the list"

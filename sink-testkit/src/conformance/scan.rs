@@ -7,18 +7,18 @@ use base64::engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 
 use super::failure::{Checked, Failure};
 
-/// Finds a value in text, as it is and in the forms in which it could slip out: hex,
-/// percent-encoded, escaped for JSON, and base64 at any alignment.
+/// Finds a value in text, either verbatim or in an encoding in which it could leak: hex,
+/// percent-encoding, JSON escapes, or base64 at any alignment.
 #[derive(Clone, Debug)]
 struct Scanner {
     forms: Vec<(&'static str, String)>,
 }
 
-/// The least length of what is looked for, so that it does not occur by accident.
+/// The minimum length of a value to search for, so that it does not occur by accident.
 const LEAST: usize = 12;
 
 impl Scanner {
-    /// A scanner for this value.
+    /// Creates a scanner for this value.
     fn new(value: &str) -> Result<Self, String> {
         if value.len() < LEAST {
             let found = value.len();
@@ -42,7 +42,7 @@ impl Scanner {
             (1, "in base64, shifted"),
             (2, "in base64, shifted twice"),
         ] {
-            // What surrounds the value decides only the first and last characters.
+            // The bytes around the value affect only the first and last base64 characters.
             for engine in [&STANDARD_NO_PAD, &URL_SAFE_NO_PAD] {
                 let mut bytes = vec![0; shift];
                 bytes.extend_from_slice(value.as_bytes());
@@ -55,7 +55,8 @@ impl Scanner {
         Ok(Self { forms })
     }
 
-    /// In which form the text holds the value; never the value itself.
+    /// Returns the name of the encoding in which `text` contains the value. It never returns the
+    /// value itself.
     fn find(&self, text: &str) -> Option<&'static str> {
         let mut forms = self.forms.iter();
         let found = forms.find(|(_, form)| text.contains(form.as_str()));
@@ -63,7 +64,7 @@ impl Scanner {
     }
 }
 
-/// Fails where one of the values is in the text, plain or encoded, and says where that is.
+/// Fails if `text` contains one of the values, plain or encoded. The failure names `place`.
 pub(super) fn absent(place: &str, values: &[String], text: &str) -> Checked {
     for value in values {
         let scanner = Scanner::new(value).map_err(|text| Failure::of_kit("secrets", text))?;

@@ -1,4 +1,4 @@
-//! The faults that are to be played, and the requests that came by.
+//! The fault script, which holds the rules for injecting faults and records the requests.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -82,21 +82,21 @@ impl ProxyRequest {
     }
 }
 
-/// What a proxy does to a request.
+/// The action that a proxy takes on a request to inject a fault.
 pub(super) enum Play {
-    /// Holds it, and then hands it on.
+    /// Holds the request, and then forwards it.
     HoldRequest(Arc<Gate>),
-    /// Hands it on, and holds its reply.
+    /// Forwards the request, and holds its response.
     HoldReply(Arc<Gate>),
-    /// Ends the connection.
+    /// Closes the connection.
     Close,
-    /// Hands it on, and ends the connection in the place of its reply.
+    /// Forwards the request, and closes the connection instead of forwarding the response.
     LoseReply,
-    /// Neither hands it on nor answers.
+    /// Discards the request without responding.
     Swallow,
-    /// Answers in the server's place, with [`Wire::answer`].
+    /// Responds with [`Wire::answer`] instead of forwarding the request.
     Answer,
-    /// Hands it on, and puts [`Wire::answer`] in the place of its reply.
+    /// Forwards the request, and replaces its response with [`Wire::answer`].
     Replace,
 }
 
@@ -121,15 +121,15 @@ impl Play {
     }
 }
 
-/// Rules, and what became of them.
+/// The active fault rules, and a record of the requests and injected faults.
 #[derive(Debug, Default)]
 pub(crate) struct Script(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// Each with the name of its destination.
+    /// The rules, each with the name of its destination.
     rules: Vec<(String, Rule)>,
-    /// What was played, by [`ProxyRequest::identity`].
+    /// The fault to inject if a request is resent, by [`ProxyRequest::identity`].
     again: HashMap<String, Fault>,
     seen: Vec<ProxyRequest>,
     played: u64,
@@ -141,8 +141,8 @@ impl Script {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records a request, and finds the fault that it meets: one that it met before, or that of
-    /// the first rule whose turn it is.
+    /// Records a request, and returns the fault to inject into it. A resent request gets the fault
+    /// remembered for it. Any other request gets the fault of the first matching rule that is due.
     pub(crate) fn fault_at(&self, request: ProxyRequest) -> Option<Fault> {
         let mut state = self.state();
         let identity = request.identity.clone();
@@ -166,7 +166,7 @@ impl Script {
         if !identity.is_empty() {
             match Play::of(&fault) {
                 Play::Close | Play::Answer => drop(state.again.insert(identity, fault.clone())),
-                // It was carried out the first time.
+                // The server executed the original request, so the resent one must not reach it.
                 Play::LoseReply => drop(state.again.insert(identity, Fault::LoseRequest)),
                 _ => {}
             }
@@ -174,7 +174,7 @@ impl Script {
         Some(fault)
     }
 
-    /// A request came to the host that [`Fault::Redirect`] points to.
+    /// Records a request to the host that [`Fault::Redirect`] points to.
     pub(crate) fn note_stray(&self) {
         self.state().strayed += 1;
     }

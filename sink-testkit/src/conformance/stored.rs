@@ -1,4 +1,4 @@
-//! What a destination holds.
+//! Destinations and the messages that they store.
 
 use std::fmt;
 use std::num::NonZeroUsize;
@@ -102,7 +102,7 @@ impl StoredMessage {
             .unwrap_or_default()
     }
 
-    /// The value of an attribute as text.
+    /// Returns the value of an attribute, or `None` if it is missing or is not UTF-8.
     #[must_use]
     pub fn attribute(&self, name: &str) -> Option<&str> {
         self.attributes

@@ -28,10 +28,10 @@ fn without_fixture() -> Checked {
     Err(Failure::of_kit("build the fixture", "no server listens"))
 }
 
-/// What a case comes to, and why it has to fail where it is listed as a divergence.
+/// A function that returns a case's result, and the reason if the case is listed as a divergence.
 type Ending = (fn() -> Checked, Option<&'static str>);
 
-/// What a run of these cases comes to, of which `expected` have to be played.
+/// Runs these cases and returns the result of the run. At least `expected` cases must run.
 fn run(plays: &[Ending], expected: usize, filter: Option<&str>) -> Result<(), String> {
     let plays = plays.iter().enumerate().map(|(number, (run, divergence))| {
         let run = *run;
@@ -44,7 +44,7 @@ fn run(plays: &[Ending], expected: usize, filter: Option<&str>) -> Result<(), St
             run: Box::new(move |_, _| run()),
         }
     });
-    // Nobody has to read of the tests that fail here.
+    // Some of these tests fail on purpose, so their output goes to a temporary file.
     let log = tempfile::NamedTempFile::new().unwrap();
     let arguments = Arguments {
         filter: filter.map(str::to_owned),
@@ -74,12 +74,12 @@ fn a_run_fails_for_a_case_that_fails_and_for_one_that_is_not_played() {
     );
     assert_eq!(run(&[(passes, None), (passes, None)], 1, None), Ok(()));
     assert_eq!(run(&[], 1, None), played(0, 1));
-    // Whoever asks for one case has one played.
+    // The minimum number of cases does not apply to a filtered run.
     assert_eq!(
         run(&[(passes, None), (passes, None)], 2, Some("case-1")),
         Ok(())
     );
-    // A divergence has to be one, by the subject's doing.
+    // A listed divergence must fail, and the failure must be attributed to the plugin.
     assert_eq!(run(&[(broken, known)], 1, None), Ok(()));
     assert_eq!(run(&[(passes, known)], 1, None), failed);
     assert_eq!(run(&[(not_there, known)], 1, None), failed);
@@ -100,7 +100,7 @@ fn a_divergence_need_not_show_in_every_run() {
     assert_eq!(RUNS.load(Ordering::Relaxed), 6);
 }
 
-/// Why a case of these steps does not pass, and whose doing that is.
+/// Runs a case that is expected to fail, and returns the kind and text of its failure.
 fn played(run: CaseFn) -> (FailureKind, String) {
     played_within(Duration::from_secs(60), run)
 }
@@ -122,7 +122,7 @@ fn a_case_that_hangs_names_its_step() {
     });
     let text = "deliver`: expected completion within 86400s; observed still running";
     assert_eq!(waits, (FailureKind::Subject, format!("hangs at `{text}")));
-    // No clock ends this one.
+    // This case blocks its thread, so no timeout on its runtime can end it.
     let blocks = played_within(Duration::from_secs(1), |context| {
         context.step("deliver");
         loop {
@@ -137,7 +137,7 @@ fn a_case_that_hangs_names_its_step() {
 fn what_proves_nothing_is_no_pass_and_no_fault_of_the_subject() {
     let unplayed = played(|context| {
         Box::pin(async {
-            // Nobody sends what it could be played at.
+            // The case sends no request, so the fault is never injected.
             context.producer().await?.play(Fault::Throttle(None))
         })
     });

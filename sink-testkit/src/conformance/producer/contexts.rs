@@ -12,7 +12,7 @@ use dispatch_api::{DeliveryContext, Envelope, Outcome, SinkError};
 /// The `inline_max_bytes` of cases that need small bodies on both sides of that limit.
 pub(in crate::conformance) const INLINE_MAX: usize = 64;
 
-/// The tenant of envelopes for which a case chooses none.
+/// The default tenant of the envelopes in a case.
 pub(super) const TENANT: &str = "quay-7";
 
 /// A claim-check reference of the default tenant.
@@ -39,7 +39,7 @@ impl CallContext {
         Self { name: "direct with a claim check", is_direct: true, has_claim_check: true },
     ];
 
-    /// A first attempt, as the caller makes it.
+    /// Returns the context of a first attempt, as the sink's caller creates it.
     pub(in crate::conformance) fn attempt(self) -> DeliveryContext {
         match self.is_direct {
             true => DeliveryContext::direct(),
@@ -47,7 +47,8 @@ impl CallContext {
         }
     }
 
-    /// A first attempt, after the claim check has stored the body, if there is one.
+    /// Returns the context of a first attempt. If this call context has a claim check, the result
+    /// includes the reference to the stored body.
     pub(in crate::conformance) fn checked_in(self) -> DeliveryContext {
         match self.has_claim_check {
             true => self.attempt().with_claim(claim(TENANT)),
@@ -56,13 +57,14 @@ impl CallContext {
     }
 }
 
-/// A message is valid only with a reference of its own tenant.
+/// Returns a claim-check reference for this tenant. A message is valid only if its reference
+/// belongs to the message's tenant.
 fn claim(tenant: &str) -> ClaimRef {
     let reference = CLAIM.replace(TENANT, tenant);
     reference.parse().expect("the reference is well formed")
 }
 
-/// A claim check that counts its bodies, and fails for those of the source `unlucky`.
+/// A claim check that counts the bodies that it stores, and fails for the source `unlucky`.
 #[derive(Debug)]
 pub(in crate::conformance) struct Store {
     latency: Duration,

@@ -42,7 +42,7 @@ pub(in crate::conformance) enum Gap {
 }
 
 impl Gap {
-    /// Everything that keeps a case from running in this mode.
+    /// Returns all gaps that prevent a case from running in this mode.
     pub(super) fn of_case(case: &Case, profile: &Profile) -> BTreeSet<Self> {
         let capabilities = case
             .capabilities
@@ -57,7 +57,7 @@ impl Gap {
         capabilities.chain(faults).collect()
     }
 
-    /// The disruptions that the histories lack in every mode.
+    /// Returns the gaps for the disruptions that histories cannot inject in any mode.
     pub(super) fn of_histories(profiles: &[Profile]) -> Vec<Self> {
         // Histories disrupt only durable sinks, whatever the fixture offers.
         let mut sinks = profiles.iter().filter(|profile| profile.plugin.is_some());

@@ -1,4 +1,5 @@
-//! The summary of a run: the rules that were not proved, and how to prove the most of them.
+//! The summary of a run: the rules that were not proved, and the fixture method that would prove
+//! the most of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -110,7 +111,7 @@ impl Report {
         }
     }
 
-    /// Names the method that would add the most.
+    /// Returns advice that names the fixture method that would add the most coverage.
     fn advice(&self, not_shown: &[&BTreeSet<Gap>]) -> Option<String> {
         let mut gains: BTreeMap<&str, Gain<'_>> = BTreeMap::new();
         let mut closed = Vec::new();
@@ -244,7 +245,8 @@ mod tests {
     };
     use crate::reference::ReferenceAdapter;
 
-    /// The report of the reference with changed profiles, if every case that applies passes.
+    /// Returns the report for the reference adapter with modified profiles, assuming that every
+    /// applicable case passes.
     fn report_with(change: impl Fn(&mut Profile)) -> String {
         let mut profiles = ReferenceAdapter::honest().profiles();
         profiles.iter_mut().for_each(change);
