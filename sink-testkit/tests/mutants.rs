@@ -1,11 +1,12 @@
-//! The proof that the suites bite: every mutant of the reference is noticed by the case that it is
-//! for, with the words that stand beside it. Named by its case, a mutant is played alone.
+//! Verifies that the conformance suites detect defects. Each mutant of the reference plugin must
+//! fail its designated case with the expected text. To run only the mutants of one case, pass the
+//! case's name as a filter.
 //!
-//! Without `TEST_SIZE=full` or a filter, one mutant in eight runs and the others are ignored.
-//! The cases of transport faults need sockets, so their mutants are those of [`pool`].
+//! Without `TEST_SIZE=full` or a filter, one mutant in eight runs and the others are ignored. The
+//! cases for transport faults need sockets, so they use the mutants of [`pool`].
 //!
-//! `LAZY_POOL=1` instead runs the suite, with its summary, against the correct pool that notices a
-//! closed connection only on use.
+//! With `LAZY_POOL=1`, this test instead runs the suite against the correct pool that detects a
+//! closed connection only on use, and prints the suite's summary.
 
 mod pool;
 #[path = "shared/size.rs"]
@@ -24,10 +25,11 @@ use sink_testkit::reference::{Mutant, ReferenceAdapter, mutants};
 use self::pool::{Detection, MUTANTS, PoolAdapter};
 use self::test_size::sized;
 
-/// One seed for all, so that a failure can be had again.
+/// All cases use this seed, so that failures are reproducible.
 const SEED: u64 = 1;
 
-/// A case, and whether it is its inverse, which holds where a capability is not declared.
+/// A case id, and whether the rule is the case's inverse. The inverse applies to a profile that
+/// does not declare the case's capability.
 type Rule = (&'static str, bool);
 
 fn main() -> ExitCode {
@@ -36,7 +38,7 @@ fn main() -> ExitCode {
         return sink_testkit::conformance::main(PoolAdapter { detection, bug }, 0);
     }
     let mut arguments = Arguments::from_args();
-    // The cases of the pool wait more than they work.
+    // The pool's cases spend most of their time waiting, so many can run in parallel.
     arguments.test_threads.get_or_insert(12);
     let runs_all = sized(arguments.filter.is_some(), true);
     let profiles = ReferenceAdapter::honest().profiles();
@@ -79,7 +81,8 @@ fn main() -> ExitCode {
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-/// Runs the suite against the correct pool, and the cases of transport faults against its mutants.
+/// Returns the tests that run the suite against the correct pool, and the cases for transport
+/// faults against the pool's mutants.
 fn pool_trials(runs_all: bool) -> Vec<Trial> {
     let run = |detection, bug, case: &Case| {
         let adapter: Arc<dyn Adapter> = Arc::new(PoolAdapter { detection, bug });
@@ -127,7 +130,7 @@ fn pool_trials(runs_all: bool) -> Vec<Trial> {
     trials
 }
 
-/// The mode that a mutant runs in, and the case for it.
+/// Returns the profile in which a mutant runs, and the case that must detect it.
 fn found(adapter: &ReferenceAdapter, mutant: &Mutant) -> (Profile, Case) {
     let in_mode = adapter.profiles().into_iter();
     let mut in_mode = in_mode.filter(|profile| profile.mode == mutant.mode);
@@ -147,7 +150,7 @@ fn is_noticed(case: &str, says: &str, result: Checked) -> Result<(), Failed> {
         Err(failure) => return Err(format!("`{case}` proves nothing: {failure}").into()),
         Ok(()) => return Err(format!("`{case}` does not notice").into()),
     };
-    // A part of every secret of the reference.
+    // Every secret of the reference plugin contains this text.
     if seen.contains("s3cret") {
         return Err(format!("`{case}` repeats a secret").into());
     }

@@ -1,4 +1,5 @@
-//! The suites against the reference adapter, which passes all that it claims.
+//! Runs the conformance suites against the reference plugin, which must pass every case that its
+//! profiles declare.
 
 use std::process::ExitCode;
 

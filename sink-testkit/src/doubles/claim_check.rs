@@ -1,4 +1,4 @@
-//! A claim check in memory.
+//! An in-memory claim check.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -11,7 +11,7 @@ use dispatch_api::{DeliveryContext, Envelope, Receipt, Sink, SinkError};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A sink that records its hooks in memory, in order. Clones are the same sink.
+/// A sink that records its hooks in memory, in order. Clones share the same record.
 ///
 /// It declares itself durable, and neither batches nor deduplicates.
 #[derive(Clone, Debug, Default)]
@@ -33,8 +33,8 @@ impl RecordingSink {
         Self::default()
     }
 
-    /// Returns a sink for a route that writes to this record. Like a sink from a registry, it can
-    /// be swapped out and back in.
+    /// Returns a named sink, for use in a route, that records its hooks in this sink. Like a sink
+    /// from a registry, it can be swapped out and back in.
     #[must_use]
     pub fn named(&self, name: &str) -> NamedSink {
         let record = Arc::clone(&self.record);
@@ -61,7 +61,7 @@ impl RecordingSink {
         self.record.borrow().hooks.clone()
     }
 
-    /// Waits until at least `count` hooks are delivered, and returns all of them. It has no timeout.
+    /// Waits without a timeout until at least `count` hooks are delivered, and returns all of them.
     pub async fn wait_for(&self, count: usize) -> Vec<Envelope> {
         let mut record = self.record.subscribe();
         // The channel stays open, because `self` holds the sender.

@@ -1,5 +1,5 @@
-//! The in-memory broker of the reference plugin: queues that sinks send to and sources consume,
-//! and the faults on the way to them.
+//! The in-memory broker of the reference plugin. It holds the queues that sinks send to and sources
+//! consume from, and injects faults into their requests.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,32 +19,32 @@ use crate::conformance::{
     EntryFault, Fault, Operation, ProxyRequest, Script, SeenRequest, StoredMessage,
 };
 
-/// Where a client of the broker would write down what it sends.
+/// The log target to which a client library of this broker would log its requests.
 pub(super) const WIRE_LOG: &str = "reference_wire";
 
-/// The largest message and the largest request, in bytes.
+/// The maximum size of a message, and of a request, in bytes.
 pub(super) const MAX_BYTES: usize = 16_384;
-/// The most messages of a request.
+/// The maximum number of messages in a request.
 pub(super) const MAX_ENTRIES: usize = 10;
-/// The most attributes of a message.
+/// The maximum number of attributes on a message.
 pub(super) const MAX_ATTRIBUTES: usize = 10;
-/// For how long a repeat is recognised.
+/// The period during which the broker deduplicates a message.
 pub(super) const DEDUP_WINDOW: Duration = Duration::from_secs(300);
-/// No message is leased or delayed longer than this.
+/// The maximum duration of a lease or a delay.
 pub(super) const MAX_LEASE: Duration = Duration::from_secs(12 * 3_600);
-/// How often a receive that waits looks for a message.
+/// The interval at which a waiting receive polls for messages.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Where the broker listens.
+/// The host name of the broker.
 pub(super) const HOST: &str = "memory.internal";
-/// A host that has no address.
+/// A host name that does not resolve.
 pub(super) const NAMELESS: &str = "nobody.invalid";
-/// A host at which nobody listens.
+/// A host that refuses connections.
 pub(super) const CLOSED: &str = "closed.internal";
-/// A host that takes what comes and never answers.
+/// A host that accepts requests and never responds.
 pub(super) const SILENT: &str = "silent.internal";
 
-/// The keys that the broker knows, with their secrets.
+/// The key ids that the broker knows, with their secrets.
 pub(super) const KEYS: [(&str, &str); 8] = [
     ("key-harbor", "harbor-s3cret-7f2c9d41aa"),
     ("key-depot", "depot-s3cret-b60e88d2c1"),
@@ -55,31 +55,31 @@ pub(super) const KEYS: [(&str, &str); 8] = [
     ("key-quay-4", "quay-s3cret-c1e7952ad8"),
     ("key-quay-5", "quay-s3cret-3f80b46e91"),
 ];
-/// The one of [`KEYS`] that may do nothing.
+/// The index in [`KEYS`] of the key that has no permissions.
 pub(super) const STRANGER: usize = 2;
-/// The first of [`KEYS`] that the vault has, one after the other.
+/// The index in [`KEYS`] of the vault's first key. Each rotation advances to the next key.
 const FIRST_OF_VAULT: usize = 3;
 
-/// What a queue does with the order of its messages.
+/// The ordering behaviour of a queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum QueueKind {
-    /// It keeps none.
+    /// The queue does not preserve order.
     Plain,
-    /// It keeps the messages of a key in order, and recognises repeats.
+    /// The queue preserves the order of messages with the same key, and deduplicates messages.
     Ordered,
-    /// It keeps order, and its messages are leased until a subscription opens, which begins at the
-    /// first that is not acked.
+    /// The queue preserves order, and its messages stay leased until a subscription opens. A new
+    /// subscription starts at the first unacknowledged message.
     Log,
 }
 
-/// What a queue takes as the value of an attribute.
+/// The characters that a queue accepts in attribute values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Alphabet {
     /// Every character.
     Any,
-    /// Every character that is no control character.
+    /// Every character except control characters.
     Text,
-    /// ASCII that is no control character.
+    /// ASCII characters except control characters.
     Ascii,
 }
 
@@ -95,13 +95,13 @@ impl Alphabet {
     }
 }
 
-/// A broker in memory. It checks like a service: keys and proofs, sizes, counts, names of entries,
-/// attributes. Its clock is tokio's.
+/// An in-memory broker that runs on Tokio's clock. Like a real service, it validates keys and
+/// proofs, sizes, counts, entry ids and attributes.
 #[derive(Debug)]
 pub(super) struct Broker {
     state: Mutex<State>,
     pub(super) script: Script,
-    /// The next request meets a connection that has ended.
+    /// Whether the next request will fail because its connection was closed.
     has_stale_connection: AtomicBool,
 }
 
@@ -111,7 +111,7 @@ struct State {
     begun: Instant,
     advanced: Duration,
     stored: u64,
-    /// Which of the keys the vault has; those before it that it had have ended.
+    /// The index of the vault's current key. The keys that the vault held earlier have expired.
     in_vault: usize,
     is_vault_empty: bool,
 }
@@ -122,7 +122,7 @@ struct Queue {
     alphabet: Alphabet,
     max_bytes: usize,
     is_full: bool,
-    /// After how many deliveries a message goes to which queue.
+    /// The maximum number of deliveries of a message, and the name of the dead-letter queue.
     redrive: Option<(u32, String)>,
     messages: Vec<Message>,
     repeats: HashMap<String, (Duration, StoredEntry)>,
@@ -131,12 +131,12 @@ struct Queue {
 #[derive(Debug)]
 struct Message {
     number: u64,
-    /// When its delay is over.
+    /// The time at which the message's delay ends.
     visible_at: Instant,
     stored: StoredMessage,
-    /// What it is a copy of.
+    /// The redelivery details, if this message is a copy that was published as a retry.
     copy: Option<Redelivery>,
-    /// What became of it in each group that was told of it.
+    /// The message's delivery state in each consumer group that has seen it.
     turns: BTreeMap<String, Turn>,
 }
 
@@ -145,7 +145,7 @@ struct Turn {
     receives: u32,
     is_leased: bool,
     is_consumed: bool,
-    /// When its lease or its delay is over.
+    /// The time at which the lease or the delay ends.
     ready_at: Instant,
 }
 
@@ -160,7 +160,7 @@ impl Message {
         })
     }
 
-    /// Whether the group has still to consume it.
+    /// Returns whether the consumer group has yet to consume this message.
     fn is_left(&self, group: &str) -> bool {
         let only_for = self.copy.as_ref().and_then(|copy| copy.group.as_deref());
         let turn = self.turns.get(group);
@@ -170,7 +170,7 @@ impl Message {
 }
 
 impl Broker {
-    /// A broker without queues.
+    /// Creates a broker without queues.
     pub(super) fn new() -> Self {
         Self {
             state: Mutex::new(State {
@@ -186,14 +186,14 @@ impl Broker {
         }
     }
 
-    /// The state, with spent messages where they belong.
+    /// Locks the state, and dead-letters the messages that have used up their deliveries.
     fn state(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.redrive();
         state
     }
 
-    /// Creates an empty queue that takes messages of at most `max_bytes`.
+    /// Creates an empty queue that accepts messages of at most `max_bytes`.
     pub(super) fn create(&self, name: &str, kind: QueueKind, alphabet: Alphabet, max_bytes: usize) {
         let queue = Queue {
             kind,
@@ -219,12 +219,12 @@ impl Broker {
         }
     }
 
-    /// The names of all queues.
+    /// Returns the names of all queues.
     pub(super) fn queues(&self) -> Vec<String> {
         self.state().queues.keys().cloned().collect()
     }
 
-    /// What a queue stores.
+    /// Returns all messages in a queue, including the consumed ones.
     pub(super) fn stored(&self, name: &str) -> Vec<StoredMessage> {
         let state = self.state();
         let messages = state.queues.get(name).map(|queue| queue.messages.iter());
@@ -255,7 +255,7 @@ impl Broker {
         stored.pop().ok_or_else(code)
     }
 
-    /// Stores a message unchecked; whether there is such a queue.
+    /// Stores a message without validating it. Returns `false` if the queue does not exist.
     pub(super) fn put(
         &self,
         queue: &str,
@@ -273,17 +273,17 @@ impl Broker {
         }
     }
 
-    /// Moves the clock.
+    /// Advances the clock that the deduplication window uses.
     pub(super) fn advance(&self, by: Duration) {
         self.state().advanced += by;
     }
 
-    /// Ends all connections: the next request finds that out. What is stored and leased stays.
+    /// Closes all connections, so that the next request fails. Messages and leases are preserved.
     pub(super) fn restart(&self) {
         self.has_stale_connection.store(true, Ordering::SeqCst);
     }
 
-    /// Key and secret, where whoever asks for them finds the newest.
+    /// Returns the vault's current key id and secret, or `None` if the vault is empty.
     pub(super) fn vault(&self) -> Option<(&'static str, &'static str)> {
         let state = self.state();
         (!state.is_vault_empty).then(|| KEYS[state.in_vault])
@@ -294,7 +294,7 @@ impl Broker {
         self.state().is_vault_empty = true;
     }
 
-    /// Puts the next key into the vault, ends the one before it, and names the new one.
+    /// Puts the next key into the vault, expires the previous key, and returns the new key's id.
     pub(super) fn rotate(&self) -> &'static str {
         let mut state = self.state();
         state.in_vault += 1;
@@ -303,7 +303,7 @@ impl Broker {
         key_id
     }
 
-    /// A subscription of a group begins; whether there is such a queue.
+    /// Starts a subscription for a consumer group. Returns `false` if the queue does not exist.
     pub(super) fn open(&self, queue: &str, group: &str, redrive: Option<(u32, String)>) -> bool {
         let mut state = self.state();
         let Some(queue) = state.queues.get_mut(queue) else {
@@ -312,7 +312,7 @@ impl Broker {
         queue.redrive = redrive.or(queue.redrive.take());
         if queue.kind == QueueKind::Log {
             let messages = queue.messages.iter_mut();
-            // What was acked behind the first that was not is not committed.
+            // Acknowledgements after the first unacknowledged message are not committed.
             for message in messages.skip_while(|message| !message.is_left(group)) {
                 let turn = message.turn(group);
                 turn.is_consumed = false;
@@ -323,7 +323,8 @@ impl Broker {
         true
     }
 
-    /// How many messages the group has not consumed for good, and how many of them are leased.
+    /// Returns the number of messages that the group has not consumed, and the number of those that
+    /// are leased.
     pub(super) fn left(&self, queue: &str, group: &str) -> (usize, usize) {
         let state = self.state();
         let messages = state.queues.get(queue).map(|queue| queue.messages.iter());
@@ -336,7 +337,7 @@ impl Broker {
         (left.len(), left.iter().filter(is_leased).count())
     }
 
-    /// Ends every lease.
+    /// Expires every lease in a queue.
     pub(super) fn expire(&self, queue: &str) {
         if let Some(queue) = self.state().queues.get_mut(queue) {
             let turns = queue.messages.iter_mut();
@@ -346,7 +347,7 @@ impl Broker {
         }
     }
 
-    /// Carries out a request, without what a fault says of single messages.
+    /// Executes a request, except for the entries that `fault` rejects.
     async fn carry_out(&self, request: &Request, fault: Option<&Fault>) -> Replied {
         let begun = Instant::now();
         loop {
@@ -368,7 +369,7 @@ impl Broker {
         }
     }
 
-    /// A request as the suite sees it.
+    /// Describes a request for the suite's fault script.
     fn seen(&self, request: &Request) -> ProxyRequest {
         let mut seen = SeenRequest::new();
         seen.signed_by = Some(request.key_id.clone());
@@ -399,7 +400,7 @@ impl Broker {
         played
     }
 
-    /// Plays a fault.
+    /// Handles a request with `fault` injected.
     async fn play(&self, fault: &Fault, request: &Request) -> Replied {
         let refusal = |code: &str| Err(Refusal::new(code));
         match fault {
@@ -450,7 +451,7 @@ impl Broker {
     }
 }
 
-/// Changes the results of a send as a fault says.
+/// Corrupts the results of a send as `fault` specifies.
 fn spoil(results: &mut Results, fault: &Fault, request: &Request) {
     let Results { stored, failed } = results;
     match fault {
@@ -488,7 +489,7 @@ fn wrong_digest(entry: &mut StoredEntry) {
     entry.body_digest = Some("0".repeat(64));
 }
 
-/// What a fault says of this message.
+/// Returns the entry fault that `fault` specifies for this message, if any.
 fn fault_of<'f>(fault: Option<&'f Fault>, message: &StoredMessage) -> Option<&'f EntryFault> {
     let Some(Fault::Entries(faults)) = fault else {
         return None;
@@ -501,7 +502,7 @@ fn fault_of<'f>(fault: Option<&'f Fault>, message: &StoredMessage) -> Option<&'f
 #[async_trait]
 impl Wire for Broker {
     async fn call(&self, request: Request) -> Replied {
-        // A reply takes a turn of the scheduler, as on any wire.
+        // Yield to the scheduler, as a request over a real connection would.
         tokio::task::yield_now().await;
         if self.has_stale_connection.swap(false, Ordering::SeqCst) {
             return Err(Refusal::new("NotSent"));
@@ -527,7 +528,7 @@ impl State {
         self.begun.elapsed() + self.advanced
     }
 
-    /// The queue of a request that was checked.
+    /// Returns the queue of a request that has passed validation.
     fn queue(&mut self, request: &Request) -> &mut Queue {
         let queue = self.queues.get_mut(&request.destination);
         queue.expect("a request is checked first")
@@ -546,7 +547,7 @@ impl State {
         queue.map(|queue| queue.messages.push(message)).is_some()
     }
 
-    /// Moves what is spent and not leased to the dead letters.
+    /// Dead-letters the messages that have used up their deliveries and are no longer leased.
     fn redrive(&mut self) {
         let now = Instant::now();
         let mut spent = Vec::new();
@@ -570,7 +571,7 @@ impl State {
         }
     }
 
-    /// Fails with the code of what is wrong with a request.
+    /// Validates a request, and returns the error code if it is invalid.
     fn check(&self, request: &Request) -> Result<(), &'static str> {
         let key = KEYS
             .iter()
@@ -589,7 +590,7 @@ impl State {
         let sizes = request.entries.iter().map(|entry| size_of(&entry.message));
         match &*request.entries {
             all if ids.len() != all.len() => Err("EntryIdsNotDistinct"),
-            // A lone message that is refused is a request that is refused.
+            // If a request's only message is rejected, the whole request is rejected.
             [alone] => queue.refusal(&alone.message).map_or(Ok(()), Err),
             all if all.len() > MAX_ENTRIES => Err("TooManyEntries"),
             _ if sizes.sum::<usize>() > MAX_BYTES => Err("RequestTooLong"),
@@ -647,7 +648,7 @@ impl State {
 }
 
 impl Queue {
-    /// The code of why a message is not stored.
+    /// Returns the error code with which the queue rejects this message, if it does.
     fn refusal(&self, message: &StoredMessage) -> Option<&'static str> {
         let is_ordered = self.kind == QueueKind::Ordered;
         let mut values = message.attributes.iter().map(|(_, value)| value);
@@ -672,7 +673,7 @@ impl Queue {
         let (now, group, kind) = (Instant::now(), &*request.group, self.kind);
         let left = self.messages.iter_mut();
         let mut left: Vec<&mut Message> = left.filter(|message| message.is_left(group)).collect();
-        // While a message of a key is leased or delayed, the key has to wait.
+        // A key is blocked while one of its messages is leased or delayed.
         let busy = left.iter_mut().filter_map(|message| {
             let is_waiting = kind != QueueKind::Plain && message.turn(group).ready_at > now;
             message.stored.key.clone().filter(|_| is_waiting)
@@ -729,12 +730,12 @@ impl Queue {
     }
 }
 
-/// Whether a queue that keeps order takes this as a key.
+/// Returns whether an ordered queue accepts `key` as an ordering key.
 pub(super) fn is_key(key: &str) -> bool {
     (1..=128).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// What shows the broker that who asks knows the secret.
+/// Computes the value that proves to the broker that the client knows the secret.
 pub(super) fn proof((key_id, secret): (&str, &str)) -> String {
     hex::encode(Sha256::digest(format!("{key_id}:{secret}")))
 }

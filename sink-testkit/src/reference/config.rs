@@ -21,46 +21,46 @@ use super::mode::Mode;
 struct Options {
     /// The destination's name, required.
     destination: String,
-    /// Whose requests they are, required without `vault`.
+    /// The id of the key that authenticates requests, required without `vault`.
     key_id: Option<String>,
     /// The secret that belongs to the key, required without `vault`.
     #[schemars(extend("writeOnly" = true))]
     secret: Option<String>,
-    /// Whether key and secret come from the broker's vault, and not from the options. Default
+    /// Whether the key and the secret come from the broker's vault instead of the options. Default
     /// false.
     vault: bool,
     /// Whether deliveries are sent in batches. Default true.
     batch: Option<bool>,
-    /// How long a batch waits to fill, in milliseconds. 1 to 60000, default 20.
+    /// The time that a batch waits to fill, in milliseconds. 1 to 60000, default 20.
     #[schemars(range(min = 1, max = 60_000))]
     batch_linger_ms: Option<u64>,
-    /// The most messages in a batch. 1 to 10, default 10.
+    /// The maximum number of messages in a batch. 1 to 10, default 10.
     #[schemars(range(min = 1, max = 10))]
     batch_max_entries: Option<usize>,
-    /// The most messages that wait. 1 to 100000, default 4096.
+    /// The maximum number of pending messages. 1 to 100000, default 4096.
     #[schemars(range(min = 1, max = 100_000))]
     batch_queue_max: Option<usize>,
-    /// The most messages of one tenant that wait. 1 to 100000, default 4096.
+    /// The maximum number of pending messages per tenant. 1 to 100000, default 4096.
     #[schemars(range(min = 1, max = 100_000))]
     batch_queue_tenant_max: Option<usize>,
-    /// The most requests at once. 1 to 64, default 4.
+    /// The maximum number of requests in flight. 1 to 64, default 4.
     #[schemars(range(min = 1, max = 64))]
     batch_max_inflight: Option<usize>,
-    /// The largest body in bytes that travels inside its message. 1 to 16384, default half of
+    /// The maximum size in bytes of a body that is sent inline. 1 to 16384, default half of
     /// `max_message_bytes`.
     #[schemars(range(min = 1, max = 16_384))]
     inline_max_bytes: Option<u64>,
-    /// The largest message in bytes. 1 to 16384, default 16384.
+    /// The maximum size of a message in bytes. 1 to 16384, default 16384.
     #[schemars(range(min = 1, max = 16_384))]
     max_message_bytes: Option<u64>,
-    /// How long one delivery may take, in milliseconds. 1 to 300000, default 5000.
+    /// The timeout of one delivery, in milliseconds. 1 to 300000, default 5000.
     #[schemars(range(min = 1, max = 300_000))]
     timeout_ms: Option<u64>,
-    /// How the broker is reached.
+    /// The options for the connection to the broker.
     link: Link,
 }
 
-/// How the broker is reached.
+/// The options for the connection to the broker.
 #[derive(Clone, Default, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(rename = "ReferenceLinkOptions")]
@@ -77,9 +77,9 @@ pub(super) struct ReferenceConfig {
     pub(super) destination: String,
     pub(super) key_id: String,
     pub(super) secret: String,
-    /// Where key and secret are found; `None`: they are those above.
+    /// The broker whose vault supplies the credentials, or `None` to use `key_id` and `secret`.
     pub(super) vault: Option<Arc<Broker>>,
-    /// How deliveries are batched; `None`: not.
+    /// The batch settings, or `None` if batching is disabled.
     pub(super) batching: Option<BatchSettings>,
     pub(super) inline_max_bytes: NonZeroUsize,
     pub(super) max_message_bytes: usize,
@@ -88,7 +88,7 @@ pub(super) struct ReferenceConfig {
 }
 
 impl ReferenceConfig {
-    /// Reads options, and tells every problem of them.
+    /// Parses the options, and reports all of their problems.
     pub(super) fn from_options(
         options: &Value,
         mode: Mode,

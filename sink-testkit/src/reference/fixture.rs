@@ -24,7 +24,7 @@ use crate::conformance::{
     Unreachable,
 };
 
-/// A broker of its own for one case.
+/// Gives one conformance case its own broker.
 #[derive(Clone, Debug)]
 pub(super) struct ReferenceFixture {
     world: Arc<World>,
@@ -78,7 +78,8 @@ impl ReferenceFixture {
         self.world.mode.queue_kind()
     }
 
-    /// Where there are no groups, all belong to one.
+    /// Returns the broker's name for a consumer group. An ordered queue has no groups, so all of
+    /// its consumers share one name.
     fn group<'g>(&self, group: &'g str) -> &'g str {
         match self.kind() {
             QueueKind::Ordered => "workers",
@@ -149,7 +150,7 @@ impl Fixture for ReferenceFixture {
         Ok(true)
     }
 
-    /// The old primary of this broker closes its connections, as in a restart.
+    /// In a failover, this broker's old primary closes its connections, as in a restart.
     async fn fail_over(&self, _: &Destination) -> Result<bool, FixtureError> {
         self.broker().restart();
         Ok(true)
@@ -324,7 +325,7 @@ impl Fixture for ReferenceFixture {
     }
 }
 
-/// Takes the copies of a log.
+/// A sink that appends to a log the copies that a consumer publishes as retries.
 #[derive(Debug)]
 struct CopySink {
     broker: Arc<Broker>,

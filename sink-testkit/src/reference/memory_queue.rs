@@ -19,10 +19,10 @@ const QUEUE: &str = "memory";
 const DEAD_LETTERS: &str = "dead";
 const CONSUMER_GROUP: &str = "consumers";
 const MAX_MESSAGE_BYTES: usize = 1 << 20;
-/// Short, because a shutdown waits for the open receive.
+/// The wait time of a receive. It is short because a shutdown waits for the receive in flight.
 const WAIT: Duration = Duration::from_millis(20);
 
-/// A queue in memory that is both a sink and a queue source. Clones are the same queue.
+/// An in-memory queue that is both a sink and a queue source. Clones share the same queue.
 ///
 /// It resembles an SQS queue in the raw format: it has attributes, groups, leases and
 /// redeliveries, and either delays or deduplication. It follows Tokio's clock, so a paused test

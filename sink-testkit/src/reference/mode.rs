@@ -5,13 +5,13 @@ use super::broker::{Alphabet, QueueKind};
 /// A combination of guarantees that the reference sink or source offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Declares the most.
+    /// The mode that declares the most guarantees.
     OrderedBatched,
     OrderedSingle,
-    /// The key of a message is its tenant, and implies no order.
+    /// A message's key is its tenant, and does not imply an order.
     FairBatched,
     PlainBatched,
-    /// As a source, it has consumer groups.
+    /// In this mode, the source has consumer groups.
     PlainSingle,
     /// Returns before the broker has confirmed the message.
     NotDurable,

@@ -1,4 +1,4 @@
-//! The declarations of each mode of the reference plugin.
+//! The conformance profile for each mode of the reference plugin.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use crate::conformance::{
     Batching, Capability, Clock, ErrorRow, FaultKind, KeyParts, Operation, Profile,
 };
 
-/// The mode of a profile. One that the caller has renamed gets a mode with its ordering.
+/// Returns the mode of a profile. If the caller has renamed the profile, this returns a mode with
+/// the same ordering.
 pub(super) fn mode_of(profile: &Profile) -> Mode {
     let mut modes = Mode::OF_SINK.into_iter().chain(Mode::OF_SOURCE);
     match modes.find(|mode| mode.name() == profile.mode) {

@@ -38,7 +38,7 @@ pub(super) struct ReferenceSink {
 }
 
 impl ReferenceSink {
-    /// A sink of this configuration that sends over this wire.
+    /// Creates a sink that sends its requests over `wire`.
     pub(super) fn new(
         config: ReferenceConfig,
         wire: Arc<dyn Wire>,
@@ -66,7 +66,7 @@ impl ReferenceSink {
         self.sender.config.mode == mode
     }
 
-    /// The message, if the broker can take it.
+    /// Builds the message, or fails if the broker would reject it.
     fn message(
         &self,
         envelope: &Envelope,
@@ -124,7 +124,7 @@ impl Sink for ReferenceSink {
             let sender = self.sender.clone();
             tokio::spawn(async move {
                 let _running = running;
-                // Whoever asks for no confirmation hears of no failure.
+                // This mode does not wait for a confirmation, so it cannot report a failure.
                 let _ = sender.send_by(vec![message], deadline).await;
             });
             return Ok(Receipt::new());
@@ -140,7 +140,7 @@ impl Sink for ReferenceSink {
         let tenant = envelope.tenant_id().unwrap_or_default();
         let key = message.key.clone();
         let mut place = BatchEntry::new(tenant, size_of(&message), message);
-        // A key without order holds no message back for another.
+        // If the key does not imply an order, messages that share it need not wait for each other.
         if let Some(key) = key.filter(|_| self.sender.config.is_ordered()) {
             place = place.with_ordering_key(key);
         }
@@ -225,7 +225,7 @@ struct Sender {
     config: ReferenceConfig,
     wire: Arc<dyn Wire>,
     services: HostServices,
-    /// Room for requests beside each other.
+    /// Limits the number of concurrent requests.
     turns: Arc<Semaphore>,
 }
 
@@ -260,7 +260,7 @@ impl Sender {
         refusal.into_error(&self.config.destination, &self.services)
     }
 
-    /// One request, and an answer for each of its messages.
+    /// Sends the messages in one request, and returns a result for each of them.
     async fn send_by(&self, messages: Vec<StoredMessage>, deadline: Instant) -> Vec<Answer> {
         let entries = messages.into_iter().enumerate();
         let entries: Vec<Entry> = entries

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::conformance::{Operation, StoredMessage};
 
-/// What a sink or a source asks of the broker.
+/// A request from a sink or a source to the broker.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Request {
     pub(super) host: String,
@@ -21,53 +21,53 @@ pub(super) struct Request {
     /// A proof of the secret that belongs to the key.
     pub(super) proof: String,
     pub(super) operation: Operation,
-    /// Of a send: the messages.
+    /// The messages to store. Used only by a send.
     pub(super) entries: Vec<Entry>,
-    /// Of a source: who shares the messages.
+    /// The consumer group. Used only by a source.
     pub(super) group: String,
-    /// Of a receive: the most messages.
+    /// The maximum number of messages to return. Used only by a receive.
     pub(super) max: usize,
-    /// Of a receive: how long to wait for a first one.
+    /// The time to wait for the first message. Used only by a receive.
     pub(super) wait: Duration,
-    /// Of a source: how long messages are leased or delayed from now on.
+    /// The duration of the lease or the delay, measured from now. Used only by a source.
     pub(super) time: Duration,
-    /// The deliveries that are settled or extended.
+    /// The deliveries to settle or extend.
     pub(super) handles: Vec<Handle>,
 }
 
 /// One message of a request.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
-    /// Its name within the request.
+    /// The id that identifies the entry within its request.
     pub(super) id: String,
     pub(super) message: StoredMessage,
 }
 
-/// One delivery: which message, and the how-manieth of its deliveries.
+/// Identifies one delivery of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Handle {
-    /// The message, counted from the first of the broker.
+    /// The message's number, which is counted across all queues of the broker.
     pub(super) message: u64,
-    /// The delivery, counted from 1.
+    /// The number of this delivery of the message, starting at 1.
     pub(super) receive: u32,
 }
 
-/// A reply, or why nothing was carried out.
+/// The broker's reply, or the error with which the request failed.
 pub(super) type Replied = Result<Reply, Refusal>;
 
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
-    /// To a send.
+    /// The reply to a send.
     Results(Results),
-    /// To a receive: messages, in order.
+    /// The reply to a receive, with the messages in order.
     Messages(Vec<Handed>),
-    /// For each handle of the request, in order, whether it was carried out, or the error's code.
+    /// The result for each handle of the request, in order: success or an error code.
     Answers(Vec<Result<(), String>>),
-    /// Not to be understood.
+    /// A reply that cannot be parsed.
     Garbage,
 }
 
-/// What became of the messages of a send.
+/// The results for the messages of a send.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Results {
     pub(super) stored: Vec<StoredEntry>,
@@ -89,28 +89,28 @@ pub(super) struct FailedEntry {
     pub(super) code: String,
 }
 
-/// A message as it is handed out.
+/// A message that the broker delivers to a source.
 #[derive(Clone, Debug)]
 pub(super) struct Handed {
-    /// By what this delivery is settled.
+    /// The handle with which this delivery is settled.
     pub(super) handle: Handle,
     pub(super) message: StoredMessage,
-    /// Until when it is leased; without end in a log.
+    /// The end of the lease, or `None` in a log, where leases do not expire.
     pub(super) until: Option<Instant>,
     pub(super) body_digest: String,
-    /// How often it was delivered, with those of what it is a copy of.
+    /// The delivery count. For a copy, it includes the deliveries of the original message.
     pub(super) count: u32,
 }
 
-/// An error of the broker, of a connection to it, or of something in between.
+/// An error from the broker, from the connection, or from an intermediary such as a proxy.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Refusal {
     pub(super) code: String,
-    /// What something in between wrote.
+    /// The error page that an intermediary returned.
     pub(super) page: String,
-    /// When to come back.
+    /// The hint that says when to retry.
     pub(super) retry_after: Option<String>,
-    /// Where else to go.
+    /// The target of a redirect.
     pub(super) location: Option<String>,
 }
 
@@ -122,7 +122,7 @@ impl Refusal {
         }
     }
 
-    /// What the plugin makes of it.
+    /// Converts this error to the [`SinkError`] that the plugin reports.
     pub(super) fn into_error(self, destination: &str, services: &HostServices) -> SinkError {
         let at = |text: &str| format!("{text} (destination {destination})");
         let not_stored = Outcome::NotStored;
@@ -137,7 +137,7 @@ impl Refusal {
             "MessageTooLarge" | "InvalidAttribute" | "InvalidKey" | "Gone" => {
                 SinkError::permanent(self.code, at("the request is refused"))
             }
-            // The next request asks the vault again.
+            // An expired key is transient because the next request reads the vault again.
             "ExpiredKey" | "Internal" => {
                 SinkError::transient(not_stored, self.code, at("it failed"))
             }
@@ -158,7 +158,7 @@ impl Refusal {
     }
 }
 
-/// A pause of seconds, whole or not, or until a date.
+/// Parses a retry hint, which is either a whole or fractional number of seconds or an HTTP date.
 fn parse_hint(hint: &str, now: SystemTime) -> Option<Duration> {
     let hint = hint.trim();
     let pause = if hint.starts_with(|first: char| first.is_ascii_digit()) {
@@ -171,7 +171,7 @@ fn parse_hint(hint: &str, now: SystemTime) -> Option<Duration> {
     Some(pause.min(RETRY_AFTER_CEILING))
 }
 
-/// The size of a message as the broker counts it: body, and names and values of attributes.
+/// Returns a message's size as the broker counts it: the body plus the attribute names and values.
 pub(super) fn size_of(message: &StoredMessage) -> usize {
     let attributes = message.attributes.iter();
     let attributes = attributes.map(|(name, value)| name.len() + value.len());
@@ -193,7 +193,7 @@ pub(super) fn attributes_digest(message: &StoredMessage) -> String {
     hex::encode(digest.finalize())
 }
 
-/// A way to the broker.
+/// A connection to the broker.
 #[async_trait]
 pub(super) trait Wire: Send + Sync + 'static {
     /// Sends a request and waits for the reply, however long it takes.

@@ -11,7 +11,7 @@ pub(crate) struct PoolMutant {
     pub(crate) bug: Bug,
     pub(crate) detection: Detection,
     pub(crate) case: &'static str,
-    /// A part of the expected report.
+    /// Text that the failure report must contain.
     pub(crate) says: &'static str,
 }
 
@@ -24,7 +24,8 @@ const fn mutant(bug: Bug, case: &'static str, says: &'static str) -> PoolMutant 
     }
 }
 
-/// A mutant whose bug a fault exposes only after a delivery has found the closed connection.
+/// Creates a mutant of the lazy pool. A fault exposes its bug only after a delivery has failed on
+/// the closed connection.
 const fn lazy(bug: Bug, case: &'static str, says: &'static str) -> PoolMutant {
     PoolMutant {
         detection: Detection::OnUse,

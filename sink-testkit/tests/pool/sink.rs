@@ -52,12 +52,12 @@ pub(crate) enum Bug {
     WritesOnce,
 }
 
-/// When the pool notices that an idle connection was closed.
+/// The point at which the pool detects that an idle connection was closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub(crate) enum Detection {
     OnCheckout,
-    /// A delivery fails on it. As in a client with one shared connection, the deliveries that are
-    /// already waiting fail too, and only a later one reconnects.
+    /// A delivery fails on the closed connection. As in a client with one shared connection, the
+    /// deliveries that are already waiting fail too, and only a later one reconnects.
     OnUse,
 }
 
@@ -77,9 +77,9 @@ struct Options {
     /// The timeout of a delivery in milliseconds. 1 to 300000, default 5000.
     #[schemars(range(min = 1, max = 300_000))]
     timeout_ms: Option<u64>,
-    /// The planted bug. Default: none.
+    /// The bug to inject. Default: none.
     bug: Option<Bug>,
-    /// When a closed connection is noticed. Default: on checkout.
+    /// The point at which a closed connection is detected. Default: on checkout.
     detection: Option<Detection>,
 }
 
@@ -92,11 +92,12 @@ struct Pool {
     inline_max_bytes: NonZeroUsize,
     idle: Arc<PerRuntime<Idle>>,
     lost_slots: AtomicUsize,
-    /// How often a connection was found broken, with [`Detection::OnUse`].
+    /// The number of times that a connection was found broken, with [`Detection::OnUse`].
     breaks: AtomicUsize,
 }
 
-/// Returns its connection to the pool when it is dropped, if that is reusable.
+/// A checked-out connection. Dropping the lease returns the connection to the pool if it is
+/// reusable.
 struct Lease<'p> {
     pool: &'p Pool,
     idle: Idle,

@@ -1,4 +1,4 @@
-//! The connection to the broker with a mutant's defect.
+//! A connection to the broker that injects a mutant's defect.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,7 +55,7 @@ impl BrokenWire {
         Arc::new(Self { link, seam })
     }
 
-    /// Changes the messages, and answers with the digests of what the sink sent.
+    /// Changes the messages before they are stored, but replies with the digests of the originals.
     async fn rewritten(&self, request: Request, change: fn(&mut StoredMessage)) -> Replied {
         let mut other = request.clone();
         let messages = other.entries.iter_mut().map(|entry| &mut entry.message);

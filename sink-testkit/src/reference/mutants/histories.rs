@@ -1,5 +1,5 @@
-//! Mutants whose state outlives its cause, or is shared between sinks. Each models a bug that was
-//! reported against the client named above it.
+//! Mutants that keep state after its cause has gone, or that share state between sinks. Each models
+//! a bug that was reported against the client library named in the comment above it.
 
 use std::future::pending;
 use std::time::Duration;
@@ -199,7 +199,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     ),
 ];
 
-/// Returns an error with this code to all deliveries of the host that end at the same time.
+/// Propagates an error with this code to all of the host's deliveries that end at the same time.
 fn shares_errors(call: Call, code: &'static str) -> Later<Answer> {
     Box::pin(async move {
         let result = call.deliver().await;

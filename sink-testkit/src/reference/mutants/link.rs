@@ -15,7 +15,7 @@ use crate::reference::wire::{Replied, Wire};
 /// A boxed future.
 pub(super) type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// The honest way to the broker, and what a mutant of one sink or source remembers.
+/// The correct connection to the broker, and the mutant's state for one sink or source.
 #[derive(Clone)]
 pub(in crate::reference) struct Link {
     pub(super) wire: Arc<dyn Wire>,
@@ -29,22 +29,22 @@ impl Link {
     }
 }
 
-/// What mutants remember.
+/// The state that mutants keep between calls.
 #[derive(Debug)]
 pub(super) struct Memory {
     count: AtomicU64,
-    /// Once it is there, every delivery fails with it.
+    /// Once this error is set, every delivery fails with it.
     pub(super) spoiled: Mutex<Option<SinkError>>,
     seen: Mutex<BTreeSet<String>>,
     pub(super) receipt: Mutex<Option<Receipt>>,
-    /// Stands for a pool of authenticated connections.
+    /// Simulates a pool of authenticated connections.
     pub(super) idle: Mutex<Vec<Arc<dyn Sink>>>,
     texts: Mutex<Option<[String; 2]>>,
-    /// What arrives, for whoever asks first.
+    /// A channel of replies. Each reply goes to the first reader, whichever request it belongs to.
     pub(super) replies: mpsc::UnboundedSender<Replied>,
     pub(super) arrived: tokio::sync::Mutex<mpsc::UnboundedReceiver<Replied>>,
     pub(super) turn: Semaphore,
-    /// Stands for a pooled connection that still awaits a response.
+    /// Simulates a pooled connection that still awaits a response.
     pub(super) unread: Mutex<Option<JoinHandle<Answer>>>,
     pub(super) home: std::thread::ThreadId,
     pub(super) first_runtime: std::sync::OnceLock<tokio::runtime::Handle>,
@@ -75,7 +75,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Memory {
-    /// How often this was called before.
+    /// Increments the counter and returns its previous value.
     pub(super) fn next(&self) -> u64 {
         self.count.fetch_add(1, Ordering::SeqCst)
     }
@@ -92,12 +92,12 @@ impl Memory {
         lock(&self.seen).contains(text)
     }
 
-    /// The texts that were given first.
+    /// Returns the `texts` that were passed to the first call of this method.
     pub(super) fn first(&self, texts: [String; 2]) -> [String; 2] {
         lock(&self.texts).get_or_insert(texts).clone()
     }
 
-    /// Fails every delivery from now on.
+    /// Makes every later delivery fail.
     pub(super) fn spoil(&self, code: &'static str) {
         let error = SinkError::transient(Outcome::NotStored, code, "another one ended so");
         lock(&self.spoiled).get_or_insert(error);
