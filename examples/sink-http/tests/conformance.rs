@@ -1,4 +1,4 @@
-//! The conformance suite against endpoints that let `standardwebhooks` verify every hook.
+//! Runs the conformance suite against endpoints that verify every hook with `standardwebhooks`.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on stops here")]
 
 use base64::Engine as _;
@@ -17,7 +17,7 @@ use sink_testkit::conformance::{
 use sink_testkit::http::PostingSink;
 use standardwebhooks::{Webhook, WebhookError};
 
-/// Hooks are signed with one of the first two, and with the next.
+/// Each hook is signed twice: with one of the first two secrets, and with the third.
 const SECRETS: [&str; 3] = [
     "whsec_aGFyYm9yLTQxYzA5YmU3VW1ZNUF6WXhRVEw=",
     "whsec_ZGVwb3QtOWQwN2FjMTVVVE1qRjJOd1FXTw==",
@@ -36,7 +36,8 @@ impl PostingSink for Http {
             Credentials, Description, ParallelRequests, ServerAddress, Telemetry, Unreachable,
         };
         use FaultKind::{Digest, Entries, ForeignError, Garbage, UnknownError};
-        // A status is all that there is to an answer, and none is unknown.
+        // The sink reads only the status of a response and classifies every status, so these faults
+        // do not apply.
         let none = [Digest, Entries, ForeignError, Garbage, UnknownError];
         let faults = FaultKind::ALL.into_iter().filter(|it| !none.contains(it));
         let guarantees = Guarantees::new(true).with_attribute_support(true);
@@ -73,7 +74,7 @@ impl PostingSink for Http {
         let (headers, body) = (request.headers(), request.body());
         let text = |name| headers[name].to_str().unwrap();
         let signs = |secret: &&str| match Webhook::new(secret).unwrap().verify(body, headers) {
-            // It reads no body but text.
+            // `standardwebhooks` accepts only UTF-8 bodies, so other bodies are verified here.
             Err(WebhookError::InvalidPayload) => {
                 let key = STANDARD.decode(&secret["whsec_".len()..]).unwrap();
                 let signed = format!("{}.{}.", text("webhook-id"), text("webhook-timestamp"));

@@ -12,27 +12,28 @@ use sink_testkit::conformance::{
 use crate::consuming::ROWS;
 use crate::fixture::TopicFixture;
 
-/// The sink's default.
+/// The sink's default `max_message_bytes`.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 1_000_000;
 /// A new producer needs up to two seconds for its first record, and more on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(12);
 /// librdkafka retries over a broken connection until its timeout, which some cases wait for.
 const FAULT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The client looks once a second for what is out of time, and connects anew then.
+/// The client checks for timed-out requests once a second, and only then reconnects.
 const RECOVERY: Duration = Duration::from_secs(20);
 
-/// One record a request.
+/// The sink mode that sends one record per request.
 pub(crate) const SINGLE: &str = "single";
-/// The client's defaults: what is handed over within 5 ms may share a request. The suite
-/// knows batches only as a sink's own, so the requests of this mode are not counted.
+/// The sink mode with the client's defaults, in which records produced within 5 ms may share a
+/// request. The suite models only batches that the sink itself builds, so it does not count the
+/// requests of this mode.
 pub(crate) const SHARED: &str = "shared";
 
-/// Of the source: each record is a member's of its group.
+/// The source's mode, in which each record goes to one member of the consumer group.
 const GROUP: &str = "group";
-/// Time enough for the mock cluster to take in a member after another has left.
+/// Long enough for the mock cluster to admit a group member after another has left.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// The plugin on brokers in this process.
+/// The adapter that tests the plugin against an in-process mock cluster.
 pub(crate) struct Mocked;
 
 #[async_trait]
@@ -50,8 +51,9 @@ impl Adapter for Mocked {
     }
 }
 
-/// The mode's profile on brokers that play faults. A broker takes the requests of a connection
-/// in turns, and the client has one connection to it, so that what is held holds up the rest.
+/// Returns the sink's profile for brokers with fault injection. A broker handles the requests of a
+/// connection one at a time, and the client has one connection to it, so a held request blocks all
+/// later ones.
 fn of_sink(mode: &str) -> Profile {
     let mut profile = anywhere(mode)
         .with_capabilities([
@@ -83,7 +85,7 @@ fn of_sink(mode: &str) -> Profile {
     if mode == SINGLE {
         // Both modes manage connections in the same way.
         profile = profile.with_capabilities([Capability::Proxy]);
-        // Each foreign page takes a delivery's whole time: once is enough.
+        // Each foreign error page uses up a delivery's whole timeout, so only one mode tests them.
         profile = profile.with_faults(
             Operation::Send,
             [
@@ -102,7 +104,7 @@ fn of_sink(mode: &str) -> Profile {
     profile
 }
 
-/// What the sink declares on any brokers.
+/// Returns the part of the sink's profile that applies to both mock and real brokers.
 pub(crate) fn anywhere(mode: &str) -> Profile {
     let guarantees = Guarantees::new(true)
         .with_max_message_bytes(MAX_MESSAGE_BYTES)
@@ -122,8 +124,8 @@ pub(crate) fn anywhere(mode: &str) -> Profile {
     ])
 }
 
-/// The errors that the sink reports immediately. After a permanent one it first resends the record
-/// alone, which `tests/it/sending.rs` covers.
+/// Returns the errors that the sink reports immediately. After a permanent error, the sink first
+/// resends the record alone, which `tests/it/sending.rs` covers.
 fn error_table() -> Vec<ErrorRow> {
     let not_stored = Outcome::NotStored;
     [
@@ -135,17 +137,17 @@ fn error_table() -> Vec<ErrorRow> {
     .to_vec()
 }
 
-/// Not declared, and why:
+/// Returns the source's profile. It omits these capabilities and faults:
 ///
-/// - `Lease`, `Extension`, `Expire`, `NoticesLoss`: a record has no lease; it
-///   is its member's as long as that has the partition.
-/// - `SingleRetry`, `Delay`: a retry is a copy, delayed or not.
-/// - `Digests`: brokers check a batch, and the client asks them again.
-/// - `InFlight`: brokers know what is committed, and not what is handed out.
-/// - `BatchedSettlement`: a commit is a position, which says nothing of single records.
-/// - Faults of a nack or an extension: no request stands for one.
-/// - Fetches and their replies that are lost: the client connects anew by itself, and no receive
-///   hears of it.
+/// - `Lease`, `Extension`, `Expire`, `NoticesLoss`: a record has no lease. It belongs to a group
+///   member for as long as that member owns the partition.
+/// - `SingleRetry`, `Delay`: a retry publishes a copy, with or without a delay.
+/// - `Digests`: batches are checked between the brokers and the client, which repeats the request
+///   by itself.
+/// - `InFlight`: brokers track the committed offsets, but not the records that were delivered.
+/// - `BatchedSettlement`: a commit is an offset, and has no result for individual records.
+/// - Faults in a nack or an extension: neither operation sends a request.
+/// - Lost fetch requests and responses: the client reconnects by itself, so no receive fails.
 pub(crate) fn of_source() -> Profile {
     let mut profile = Profile::source(GROUP).with_capabilities([
         Capability::CancelSafe,
@@ -186,7 +188,7 @@ pub(crate) fn of_source() -> Profile {
                 FaultKind::Requests,
             ],
         )
-        // There are none.
+        // Nacks and extensions send no requests.
         .with_faults(Operation::Nack, [FaultKind::Requests])
         .with_faults(Operation::Extend, [FaultKind::Requests]);
     profile.guarantees.ordering = Ordering::PerKey;

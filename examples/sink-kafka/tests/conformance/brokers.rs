@@ -1,5 +1,5 @@
-//! Brokers in this process or elsewhere, and a client that reads what they hold: on a thread
-//! of their own, because they block.
+//! Mock or real brokers, and a client that reads their records. The mock cluster and the client run
+//! on a dedicated thread, because their calls block.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, mpsc};
@@ -18,21 +18,21 @@ use tokio::time::Instant;
 
 use crate::topics::Topics;
 
-/// How long brokers in this process may take for anything.
+/// The timeout for each request to the brokers.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 type Command = Box<dyn FnOnce(&mut State) + Send>;
 
-/// One broker in this process until it is dropped, or real ones.
+/// A handle to real brokers, or to one in-process broker that runs until the handle is dropped.
 pub(crate) struct Brokers {
     commands: mpsc::Sender<Command>,
     address: String,
 }
 
-/// What the brokers are.
+/// Whether the brokers are mocked or real.
 enum Kind {
     Mock(MockCluster<'static, DefaultProducerContext>),
-    /// Real ones, with the topics that this run made there.
+    /// Real brokers, with the topics that this run has created on them.
     Real(Arc<Topics>),
 }
 
@@ -40,16 +40,16 @@ struct State {
     address: String,
     kind: Kind,
     consumer: BaseConsumer,
-    /// What was read already, by topic and partition.
+    /// The records that were already read, by topic and partition.
     read: BTreeMap<(String, i32), Vec<OwnedMessage>>,
-    /// Made for the first record that is put.
+    /// The producer, which is created when the first record is stored.
     producer: Option<BaseProducer>,
-    /// Who asks for the offsets of a group, by group.
+    /// The consumers that query committed offsets, by consumer group.
     members: BTreeMap<String, BaseConsumer>,
 }
 
 impl Brokers {
-    /// One in this process.
+    /// Starts one in-process broker.
     pub(crate) async fn start() -> Result<Self, FixtureError> {
         Self::with(|| {
             let mock = MockCluster::new(1).unwrap();
@@ -58,7 +58,7 @@ impl Brokers {
         .await
     }
 
-    /// Real ones, where these topics are.
+    /// Connects to the real brokers that hold `topics`.
     pub(crate) async fn real(topics: Arc<Topics>) -> Result<Self, FixtureError> {
         Self::with(|| State::new(topics.brokers().to_owned(), Kind::Real(topics))).await
     }
@@ -81,7 +81,7 @@ impl Brokers {
         })
     }
 
-    /// `host:port`, joined by commas.
+    /// Returns the brokers' addresses as a comma-separated list of `host:port`.
     pub(crate) fn address(&self) -> &str {
         &self.address
     }
@@ -130,13 +130,13 @@ impl Brokers {
         self.ask(move |state| state.put(&topic, &records)).await?
     }
 
-    /// How many records a group has not consumed.
+    /// Returns the number of records that a consumer group has not consumed.
     pub(crate) async fn lag(&self, topic: &str, group: &str) -> Result<usize, FixtureError> {
         let (topic, group) = (topic.to_owned(), group.to_owned());
         self.ask(move |state| state.lag(&topic, &group)).await?
     }
 
-    /// Keeps everybody from a topic.
+    /// Denies all clients access to a topic of the mock cluster.
     pub(crate) fn forbid(&self, topic: &str) {
         let topic = topic.to_owned();
         let (told, heard) = mpsc::channel();
@@ -151,7 +151,7 @@ impl Brokers {
         heard.recv().unwrap();
     }
 
-    /// Ends every connection and listens again, with what is stored.
+    /// Closes every connection and starts listening again. Stored records are preserved.
     pub(crate) async fn restart(&self) -> Result<(), FixtureError> {
         self.ask(|state| {
             let Kind::Mock(mock) = &state.kind else {
@@ -202,7 +202,7 @@ impl Brokers {
         .await?
     }
 
-    /// The names of all topics.
+    /// Returns the names of all topics.
     pub(crate) async fn topics(&self) -> Result<Vec<String>, FixtureError> {
         let listed = self
             .ask(|state| {
@@ -216,7 +216,7 @@ impl Brokers {
         Ok(listed?)
     }
 
-    /// Everything in a topic, in its order.
+    /// Returns all records of a topic, in order within each partition.
     pub(crate) async fn stored(&self, topic: &str) -> Result<Vec<StoredMessage>, FixtureError> {
         if !self.topics().await?.iter().any(|known| known == topic) {
             return Ok(Vec::new());
@@ -309,7 +309,7 @@ impl State {
         while known.len() < end {
             match self.consumer.poll(Duration::from_millis(100)) {
                 Some(Ok(message)) => known.push(message.detach()),
-                // Such as a connection that a restart ended.
+                // Retry after an error, such as a connection that a restart has closed.
                 Some(Err(_)) | None if begun.elapsed() < PATIENCE => {}
                 Some(Err(error)) => return Err(error.into()),
                 None => return Err(FixtureError::new("the brokers hand out no record")),

@@ -1,7 +1,7 @@
-//! What the fault proxy has to know of fetches and commits, and how brokers refuse them.
+//! Parses fetches and commits for the fault proxy, and builds the brokers' error responses to them.
 //!
-//! A client fetches ahead of who receives, and there is always a fetch under way. An error is
-//! told in the place of records, so that it is a receive's that would have brought them.
+//! The client prefetches records, so a fetch is always in flight. The proxy injects an error in
+//! place of records, so that the error reaches the receive that would have returned those records.
 
 use std::io;
 
@@ -15,24 +15,25 @@ use crate::wire::{
     self, FETCH, JOIN_GROUP, OFFSET_COMMIT, Session, put_text, read_frame, reply, take, text,
 };
 
-/// What a broker answers a fetch with: its name of the error, the class, and its number. Those
-/// that are not here the client keeps to itself: it looks for the leader, or begins anew.
+/// The errors that a broker can return for a fetch, as name, class and error code. The client
+/// handles all other errors internally, by looking up the leader or by starting over.
 pub(crate) const ROWS: &[(&str, ErrorClass, i16)] = &[
     ("UNKNOWN_SERVER_ERROR", ErrorClass::Transient, -1),
     ("CORRUPT_MESSAGE", ErrorClass::Transient, 2),
     ("UNSUPPORTED_VERSION", ErrorClass::Config, 35),
-    // The client looks elsewhere for longer than a receive waits: nothing comes behind it.
+    // This row must be last: after this error, the client looks for another broker for longer than
+    // a receive waits.
     ("TOPIC_AUTHORIZATION_FAILED", ErrorClass::Config, 29),
 ];
 
 const UNKNOWN_SERVER_ERROR: i16 = -1;
 
-/// A connection of the source.
+/// The fault proxy's state for one connection of the source.
 #[derive(Clone)]
 pub(crate) struct Consuming(pub(crate) Session);
 
 impl Wire for Consuming {
-    /// A broker takes the requests of a connection in turns.
+    /// A broker handles the requests of a connection one at a time.
     const ORDER: FrameOrder = FrameOrder::Both;
 
     async fn read(from: &mut FrameReader) -> io::Result<Option<Bytes>> {
@@ -43,7 +44,7 @@ impl Wire for Consuming {
         let (operation, stage) = match self.0.sent(frame) {
             FETCH => (Operation::Receive, Stage::Ahead),
             OFFSET_COMMIT => (Operation::Ack, Stage::Request),
-            // Where receives are never answered any more, nobody joins to receive, either.
+            // While receives get no response at all, requests to join the group get none either.
             JOIN_GROUP => (Operation::Receive, Stage::Before),
             _ => return None,
         };
@@ -87,48 +88,48 @@ impl Wire for Consuming {
     }
 }
 
-/// A topic in a request or a reply: its partitions, and the bytes of records for each.
+/// A topic in a request or a response, with the number and the record bytes of each partition.
 struct Topic {
     name: String,
     partitions: Vec<(i32, usize)>,
 }
 
-/// The topics that a request fetches or commits, or that a member wants which joins.
+/// Returns the topics named in a fetch, a commit or a request to join a group.
 fn asked(frame: &Bytes) -> Option<Vec<Topic>> {
     let mut rest = wire::content(frame);
     match wire::api(frame) {
         FETCH => {
-            // Who asks, how long and how much, the isolation, and the session.
+            // Skip the replica id, wait time, size limits, isolation level and session.
             take(&mut rest, 4 + 4 + 4 + 4 + 1 + 4 + 4)?;
             topics(&mut rest, |rest| {
                 let number = rest.try_get_i32().ok()?;
-                // Its epoch, where to begin, where the log does, and how much.
+                // Skip the leader epoch, fetch offset, log start offset and size limit.
                 take(rest, 4 + 8 + 8 + 4)?;
                 Some((number, 0))
             })
         }
         OFFSET_COMMIT => {
-            // The group, and the member with its generation.
+            // Skip the group id, generation, member id and instance id.
             text(&mut rest)?;
             take(&mut rest, 4)?;
             text(&mut rest)?;
             text(&mut rest)?;
             topics(&mut rest, |rest| {
                 let number = rest.try_get_i32().ok()?;
-                // The position, its epoch, and a text.
+                // Skip the offset, leader epoch and metadata.
                 take(rest, 8 + 4)?;
                 text(rest)?;
                 Some((number, 0))
             })
         }
         _ => {
-            // The group, its times, the member, its own name, and the kind of group.
+            // Skip the group id, timeouts, member id, instance id and protocol type.
             text(&mut rest)?;
             take(&mut rest, 4 + 4)?;
             for _ in 0..3 {
                 text(&mut rest)?;
             }
-            // Each strategy comes with the same topics.
+            // Every assignment strategy lists the same topics, so read only the first.
             take(&mut rest, 4)?;
             text(&mut rest)?;
             take(&mut rest, 4 + 2)?;
@@ -143,14 +144,14 @@ fn asked(frame: &Bytes) -> Option<Vec<Topic>> {
     }
 }
 
-/// The topics of a reply to a fetch.
+/// Returns the topics in the response to a fetch.
 fn fetched(frame: &Bytes) -> Option<Vec<Topic>> {
     let mut rest = frame.slice(8..);
-    // The throttling, the error and the session.
+    // Skip the throttle time, error code and session id.
     take(&mut rest, 4 + 2 + 4)?;
     topics(&mut rest, |rest| {
         let number = rest.try_get_i32().ok()?;
-        // The error, and three positions.
+        // Skip the error code and three offsets.
         take(rest, 2 + 8 + 8 + 8)?;
         for _ in 0..rest.try_get_i32().ok()? {
             take(rest, 8 + 8)?;
@@ -162,11 +163,12 @@ fn fetched(frame: &Bytes) -> Option<Vec<Topic>> {
     })
 }
 
-/// A reply with this error in the place of the records of one partition, and nothing of others.
+/// Rewrites a fetch response so that the first partition with records has `error` instead, and all
+/// other partitions are empty.
 fn fetch_failed(frame: &Bytes, error: i16) -> Bytes {
     let topics = fetched(frame).expect("brokers write what the proxy reads");
     let mut content = BytesMut::new();
-    // No throttling, no error of the whole, and no session.
+    // Write zeros for the throttle time, top-level error code and session id.
     content.put_bytes(0, 4 + 2 + 4);
     let mut is_told = false;
     put_topics(&mut content, &topics, |content, bytes| {
@@ -179,7 +181,7 @@ fn fetch_failed(frame: &Bytes, error: i16) -> Bytes {
         for _ in 0..3 {
             content.put_i64(-1);
         }
-        // No transaction, no nearer replica, and no record.
+        // There are no aborted transactions, no preferred read replica and no records.
         content.put_i32(0);
         content.put_i32(-1);
         content.put_i32(0);
@@ -187,7 +189,7 @@ fn fetch_failed(frame: &Bytes, error: i16) -> Bytes {
     reply(frame.slice(4..).get_i32(), &content)
 }
 
-/// A reply that refuses all that was to be committed.
+/// Builds a response that rejects every offset in a commit request.
 fn commit_failed(request: &Bytes, error: i16) -> Bytes {
     let topics = asked(request).expect("the client writes what the proxy reads");
     let mut content = BytesMut::new();

@@ -22,23 +22,23 @@ use crate::producing::{DEPOT, HARBOR, Producing, STRANGER};
 use crate::topics::Topics;
 use crate::wire::Session;
 
-/// As many as there are places for members of a group.
+/// The number of partitions in a source's topic, which limits the active members of a group.
 const PARTITIONS: i32 = 3;
 
 pub(crate) struct TopicFixture {
     brokers: Brokers,
-    /// Between the plugin and the brokers, where these are the case's own.
+    /// The proxy between the plugin and the brokers, if the case has its own brokers.
     proxy: Option<FaultProxy>,
     listener: Listener,
     wire: Producing,
-    /// Tells this case's topics from those of others at the same brokers.
+    /// Distinguishes this case's topics from those of other cases on the same brokers.
     prefix: String,
     profile: Profile,
     nowhere: Nowhere,
 }
 
 impl TopicFixture {
-    /// On brokers that the case has for itself.
+    /// Creates a fixture with its own mock cluster.
     pub(crate) async fn mocked(profile: &Profile) -> Result<Self, FixtureError> {
         let brokers = Brokers::start().await?;
         let wire = Producing::new(brokers.address());
@@ -66,7 +66,8 @@ impl TopicFixture {
         })
     }
 
-    /// On real brokers, which others use as well. What it makes there is among these topics.
+    /// Creates a fixture on shared real brokers. The topics that it creates are tracked in
+    /// `topics`.
     pub(crate) async fn live(
         topics: Arc<Topics>,
         listener: Listener,
@@ -84,7 +85,8 @@ impl TopicFixture {
         })
     }
 
-    /// The options of a sink of this user; on real brokers, the listener's user applies.
+    /// Returns the options for a sink that logs in as `user`. On real brokers, the listener's user
+    /// applies instead.
     fn options_of(&self, destination: &Destination, (user, password): (&str, &str)) -> Value {
         let mut options = self
             .listener
@@ -212,8 +214,8 @@ impl Fixture for TopicFixture {
         self.proxy.as_ref()
     }
 
-    /// The client asks for the topic first, so that no record leaves for a broker that does not
-    /// answer.
+    /// The client requests the topic's metadata first, so it sends no record to a broker that does
+    /// not respond.
     fn unreachable(&self, destination: &Destination) -> Result<Vec<Unreachable>, FixtureError> {
         let at = |address: &str| {
             let mut options = self.options(destination);
@@ -225,7 +227,7 @@ impl Fixture for TopicFixture {
         Ok(all)
     }
 
-    /// Key, names and values of headers, and payload.
+    /// Counts the key, the header names and values, and the payload.
     fn accounted(&self, message: &StoredMessage) -> usize {
         let part = |name: &str| message.attribute(name).unwrap_or_default().len();
         let key = part("ankusa_tenant_id") + "/".len() + part("ankusa_source_id");
@@ -252,19 +254,19 @@ impl Fixture for TopicFixture {
         let mut own: KafkaOptions = serde_json::from_value(common).unwrap();
         own.group = Some(group_id(destination, &options.group));
         own.wait_ms = millis(options.wait);
-        // The mock cluster waits this long for the members of a group that all have left.
+        // After all members have left a group, the mock cluster waits this long for them.
         let session_timeout = if self.proxy.is_some() {
             "4000"
         } else {
             "45000"
         };
         for (name, value) in [
-            // A member hears of others, and of records, when it asks the next time.
+            // A member learns of other members and of new records only with its next request.
             ("heartbeat.interval.ms", "100"),
             ("session.timeout.ms", session_timeout),
             ("fetch.wait.max.ms", "50"),
             ("fetch.error.backoff.ms", "200"),
-            // When a connection that is silent is given up.
+            // The client abandons a silent connection after this time.
             ("socket.timeout.ms", "7000"),
             ("sasl.username", user),
             ("sasl.password", password),

@@ -1,4 +1,4 @@
-//! How the plugin under test connects to the brokers.
+//! The settings with which the plugin under test connects to the brokers.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ impl Listener {
     pub(crate) fn plaintext(brokers: &str) -> Self {
         Self {
             brokers: brokers.to_owned(),
-            // Short, so that the client notices a restarted broker quickly.
+            // The backoff is short so that the client reconnects quickly to a restarted broker.
             properties: json!({"reconnect.backoff.ms": 10, "reconnect.backoff.max.ms": 100}),
         }
     }

@@ -1,5 +1,5 @@
-//! The conformance suites against the mock cluster of librdkafka, which stores records as
-//! brokers do, speaks the protocol over loopback sockets, and refuses as told.
+//! Runs the conformance suites against librdkafka's mock cluster. It stores records as real brokers
+//! do, speaks the Kafka protocol over loopback sockets, and rejects requests on demand.
 #![allow(
     clippy::panic,
     clippy::unwrap_used,

@@ -1,7 +1,8 @@
-//! What the fault proxy has to know of records on their way, and how brokers refuse them.
+//! Parses produce requests for the fault proxy, and builds the brokers' error responses to them.
 //!
-//! The client sends a batch again until its time is over, and so one lost request or reply is
-//! no fault that a delivery sees: a batch has an identity.
+//! The client resends a batch until its timeout expires, so a delivery would not notice a single
+//! lost request or response. Each batch therefore has an identity, by which the proxy injects the
+//! same fault when the batch is resent.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -15,13 +16,13 @@ use sink_testkit::conformance::{
 
 use crate::wire::{self, PRODUCE, Session, put_text, read_frame, reply, take, text};
 
-/// Who may connect, with what password.
+/// The name and password of a user who may connect.
 pub(crate) const HARBOR: (&str, &str) = ("harbor", "harbor-s3cret-41c09be77d2f4a");
 pub(crate) const DEPOT: (&str, &str) = ("depot", "depot-s3cret-9d07ac15e3b862");
-/// May connect, and store nothing.
+/// A user who may connect but may not produce records.
 pub(crate) const STRANGER: (&str, &str) = ("stranger", "stranger-s3cret-5be0c7");
 
-/// The refusals of the profile's rows.
+/// The Kafka error for each row of the profile's error table.
 const ROWS: [(&str, Error); 3] = [
     ("TOPIC_AUTHORIZATION_FAILED", FORBIDDEN),
     (
@@ -33,16 +34,16 @@ const ROWS: [(&str, Error); 3] = [
 
 const FORBIDDEN: Error = Error::RD_KAFKA_RESP_ERR_TOPIC_AUTHORIZATION_FAILED;
 
-/// A connection of the sink.
+/// The fault proxy's state for one connection of the sink.
 #[derive(Clone)]
 pub(crate) struct Producing {
     pub(crate) session: Session,
-    /// The most bytes of a batch, by topic.
+    /// The maximum size of a batch in bytes, by topic.
     pub(crate) limits: Arc<Mutex<HashMap<String, usize>>>,
-    /// The identities of batches that were stored. The mock cluster recognises repeats in
-    /// transactions alone.
+    /// The identities of the stored batches. The proxy detects duplicates itself, because the mock
+    /// cluster does so only within transactions.
     stored: Arc<Mutex<HashSet<String>>>,
-    /// The batches of this connection, by what their replies are known.
+    /// The identities of the batches sent on this connection, by correlation id.
     sent: HashMap<i32, String>,
 }
 
@@ -58,7 +59,7 @@ impl Producing {
 }
 
 impl Wire for Producing {
-    /// A broker takes the requests of a connection in turns.
+    /// A broker handles the requests of a connection one at a time.
     const ORDER: FrameOrder = FrameOrder::Both;
 
     async fn read(from: &mut FrameReader) -> io::Result<Option<Bytes>> {
@@ -121,7 +122,7 @@ impl Wire for Producing {
                 let row = ROWS.iter().find(|(known, _)| known == name);
                 row.expect("the suite plays rows of the profile").1
             }
-            // Of those that no request to store something is answered with.
+            // Brokers never return these two errors for a produce request.
             (Fault::UnknownError(400..500), _) => Error::RD_KAFKA_RESP_ERR_NON_EMPTY_GROUP,
             (Fault::UnknownError(_), _) => Error::RD_KAFKA_RESP_ERR_LISTENER_NOT_FOUND,
             (Fault::Throttle(None), _) => Error::RD_KAFKA_RESP_ERR_THROTTLING_QUOTA_EXCEEDED,
@@ -137,7 +138,7 @@ impl Wire for Producing {
     }
 }
 
-/// What a request stores: one batch, in one partition of one topic.
+/// The content of a produce request: one batch for one partition of one topic.
 struct Batch {
     topic: String,
     partition: i32,
@@ -147,11 +148,11 @@ struct Batch {
 impl Batch {
     fn read(request: &Bytes) -> Option<Self> {
         let mut rest = wire::content(request);
-        // The transaction, acks and the time limit, and that there is one topic.
+        // Skip the transactional id, acks, timeout and topic count, which is 1.
         text(&mut rest)?;
         take(&mut rest, 2 + 4 + 4)?;
         let topic = text(&mut rest)?;
-        // One partition.
+        // Skip the partition count, which is 1.
         take(&mut rest, 4)?;
         let partition = rest.try_get_i32().ok()?;
         let size = rest.try_get_i32().ok()?;
@@ -162,19 +163,20 @@ impl Batch {
         })
     }
 
-    /// By what brokers recognise it when it is sent again: the producer, its epoch and sequence.
+    /// Returns the fields by which brokers recognise a resent batch: the topic, producer id,
+    /// producer epoch and sequence number.
     fn identity(&self) -> String {
         format!("{} {:?}", self.topic, self.bytes.slice(43..57))
     }
 
-    /// Its records, which are not compressed.
+    /// Describes the batch's records for the suite. The records must be uncompressed.
     fn seen(&self) -> Option<SeenRequest> {
         let mut seen = SeenRequest::new();
         let mut rest = self.bytes.slice(57..);
         for _ in 0..rest.try_get_i32().ok()? {
             let size = varint(&mut rest)?;
             let mut record = take(&mut rest, usize::try_from(size).ok()?)?;
-            // Its attributes, and what its time and offset add to the batch's.
+            // Skip the record's attributes, timestamp delta and offset delta.
             take(&mut record, 1)?;
             varint(&mut record)?;
             varint(&mut record)?;
@@ -205,7 +207,7 @@ fn varint(from: &mut Bytes) -> Option<i64> {
     None
 }
 
-/// A reply that refuses what a request stores.
+/// Builds a response that rejects a produce request with `error`.
 fn refusal(request: &Bytes, error: Error) -> Bytes {
     let batch = Batch::read(request).expect("the client writes what the proxy reads");
     let mut content = BytesMut::new();
@@ -214,7 +216,7 @@ fn refusal(request: &Bytes, error: Error) -> Bytes {
     content.put_i32(1);
     content.put_i32(batch.partition);
     content.put_i16(error as i16);
-    // No offset and no times; no throttling.
+    // The base offset, append time and log start offset are unset, and the throttle time is zero.
     for _ in 0..3 {
         content.put_i64(-1);
     }
@@ -222,13 +224,13 @@ fn refusal(request: &Bytes, error: Error) -> Bytes {
     reply(wire::correlation(request), &content)
 }
 
-/// Where the offset is in a reply to a request that stored something, behind the error.
+/// Returns the position of the base offset in a produce response. It follows the error code.
 fn offset_at(reply: &Bytes) -> usize {
     let name = reply.slice(8 + 4..).get_i16();
     8 + 4 + 2 + usize::try_from(name).unwrap() + 4 + 4 + 2
 }
 
-/// A reply to a request that stored something, not to be understood.
+/// Corrupts the response to a successful produce request.
 fn garbled(garbage: Garbage, frame: &Bytes) -> Bytes {
     let mut content = frame[8..].to_vec();
     match garbage {

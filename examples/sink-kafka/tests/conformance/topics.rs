@@ -1,4 +1,4 @@
-//! Creates topics at real brokers and deletes them at the end.
+//! Creates topics on real brokers, and deletes them at the end of the run.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -13,12 +13,12 @@ use rdkafka::types::RDKafkaErrorCode;
 use sink_testkit::conformance::FixtureError;
 use tokio::time::Instant;
 
-/// How long brokers may take to answer a request.
+/// The timeout for each request to the brokers.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How many topics one request deletes.
+/// The maximum number of topics that one request deletes.
 const AT_ONCE: usize = 100;
 
-/// The topics that one run made and has not deleted yet.
+/// The topics that one run has created and not yet deleted.
 pub(crate) struct Topics {
     brokers: String,
     admin: OnceLock<AdminClient<DefaultClientContext>>,
@@ -26,7 +26,7 @@ pub(crate) struct Topics {
 }
 
 impl Topics {
-    /// None yet, at the brokers that listen at these addresses, joined by commas.
+    /// Creates an empty set of topics for the brokers at these comma-separated addresses.
     pub(crate) fn at(brokers: String) -> Arc<Self> {
         Arc::new(Self {
             brokers,
@@ -35,19 +35,19 @@ impl Topics {
         })
     }
 
-    /// Where the brokers listen.
+    /// Returns the brokers' comma-separated addresses.
     pub(crate) fn brokers(&self) -> &str {
         &self.brokers
     }
 
-    /// Creates a topic. Blocks, and is not for a thread that runs tasks.
+    /// Creates a topic. This blocks, so do not call it on a thread that runs async tasks.
     pub(crate) fn create(
         &self,
         topic: &str,
         partitions: i32,
         config: &[(&str, &str)],
     ) -> Result<(), FixtureError> {
-        // Noted first: where no answer comes, it may be there.
+        // Record the topic first, because it may be created even if no response arrives.
         self.made().insert(topic.to_owned());
         let mut new = NewTopic::new(topic, partitions, TopicReplication::Fixed(1));
         new.config = config.to_vec();
@@ -57,7 +57,7 @@ impl Topics {
             return self.wait_for_leaders(topic, partitions);
         };
         if code == RDKafkaErrorCode::TopicAlreadyExists {
-            // Somebody else's.
+            // This run did not create the topic, so it must not delete it.
             self.made().remove(topic);
         }
         Err(FixtureError::new(format!("create {topic}: {code}")))
@@ -80,7 +80,8 @@ impl Topics {
         Err(FixtureError::new(format!("{topic} is still listed")))
     }
 
-    /// The controller confirms a topic before the brokers serve it.
+    /// Waits until every partition has a leader. The controller confirms a topic before the brokers
+    /// serve it.
     fn wait_for_leaders(&self, topic: &str, partitions: i32) -> Result<(), FixtureError> {
         let client = self.admin().inner();
         let deadline = Instant::now() + PATIENCE;
@@ -117,7 +118,8 @@ impl Topics {
         })
     }
 
-    /// What a run comes to whose topics have to be gone at its end, however it ended.
+    /// Deletes the run's topics, whether or not the run succeeded. Returns the exit code `run`, or
+    /// a failure if a topic could not be deleted.
     pub(crate) fn gone_after(&self, run: ExitCode) -> ExitCode {
         let made: Vec<String> = std::mem::take(&mut *self.made()).into_iter().collect();
         let mut status = run;
@@ -127,7 +129,7 @@ impl Topics {
                 self.ask(async |admin, options| admin.delete_topics(&names, options).await);
             let left = match deleted {
                 Ok(answers) => answers.into_iter().find_map(|answer| match answer {
-                    // One that was never made is gone as well.
+                    // A topic that was never created counts as deleted.
                     Ok(_) | Err((_, RDKafkaErrorCode::UnknownTopicOrPartition)) => None,
                     Err((topic, code)) => Some(format!("{topic}: {code}")),
                 }),
@@ -145,7 +147,7 @@ impl Topics {
         self.made.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Asks the brokers, on a runtime of its own.
+    /// Sends an admin request on a temporary runtime, and blocks until the response arrives.
     fn ask(
         &self,
         question: impl AsyncFnOnce(
@@ -158,7 +160,7 @@ impl Topics {
             .build()?;
         let options = AdminOptions::new()
             .request_timeout(Some(PATIENCE))
-            // The brokers say what became of it before nobody listens.
+            // This timeout is shorter, so that the brokers respond before the request times out.
             .operation_timeout(Some(PATIENCE / 2));
         Ok(runtime.block_on(question(self.admin(), &options))?)
     }

@@ -1,5 +1,5 @@
-//! Just enough of the Kafka protocol for a fault proxy, and what it says of itself: who may
-//! connect, and that it is the broker.
+//! The parts of the Kafka protocol that the fault proxy needs. The proxy also authenticates clients
+//! itself, and advertises its own address as the broker's.
 
 use std::collections::HashMap;
 use std::io;
@@ -18,7 +18,7 @@ const SASL_HANDSHAKE: i16 = 17;
 const API_VERSIONS: i16 = 18;
 const SASL_AUTHENTICATE: i16 = 36;
 
-/// The latest versions that clients hear of: the last ones whose lengths are no varints.
+/// The highest API versions that the proxy advertises. Later versions encode lengths as varints.
 const VERSIONS: [(i16, i16); 4] = [
     (PRODUCE, 7),
     (FETCH, 11),
@@ -26,10 +26,10 @@ const VERSIONS: [(i16, i16); 4] = [
     (JOIN_GROUP, 5),
 ];
 
-/// What a broker answers to a password that it does not know.
+/// The error code that a broker returns for invalid credentials.
 const SASL_AUTHENTICATION_FAILED: i16 = 58;
 
-/// Reads a frame with its length; `None` at the end of the connection.
+/// Reads a frame, including its length prefix. Returns `None` at the end of the connection.
 pub(crate) async fn read_frame(
     from: &mut (impl AsyncRead + Unpin + Send),
 ) -> io::Result<Option<Bytes>> {
@@ -45,24 +45,24 @@ pub(crate) async fn read_frame(
     Ok(Some(frame.into()))
 }
 
-/// What a request is.
+/// Returns the API key of a request.
 pub(crate) fn api(request: &Bytes) -> i16 {
     request.slice(4..).get_i16()
 }
 
-/// By what the reply to a request is known.
+/// Returns the correlation id, which matches a response to its request.
 pub(crate) fn correlation(request: &Bytes) -> i32 {
     request.slice(8..).get_i32()
 }
 
-/// What a request says behind its head.
+/// Returns the part of a request that follows its header.
 pub(crate) fn content(request: &Bytes) -> Bytes {
     let mut rest = request.slice(12..);
     text(&mut rest).expect("a request names its client");
     rest
 }
 
-/// A reply of this content.
+/// Builds a response frame with this correlation id and content.
 pub(crate) fn reply(correlation: i32, content: &[u8]) -> Bytes {
     let mut frame = BytesMut::new();
     frame.put_u32(u32::try_from(4 + content.len()).expect("replies are small"));
@@ -75,7 +75,7 @@ pub(crate) fn take(from: &mut Bytes, bytes: usize) -> Option<Bytes> {
     (bytes <= from.len()).then(|| from.split_to(bytes))
 }
 
-/// A text; none is empty.
+/// Reads a nullable string. Null is returned as an empty string.
 pub(crate) fn text(from: &mut Bytes) -> Option<String> {
     let length = from.try_get_i16().ok()?;
     let bytes = take(from, usize::try_from(length).unwrap_or(0))?;
@@ -87,16 +87,16 @@ pub(crate) fn put_text(content: &mut BytesMut, text: &str) {
     content.put_slice(text.as_bytes());
 }
 
-/// A connection as both suites play it.
+/// The connection state that the sink and source suites have in common.
 #[derive(Clone)]
 pub(crate) struct Session {
-    /// Who may connect, with what password.
+    /// The names and passwords of the users who may connect.
     users: &'static [(&'static str, &'static str)],
     pub(crate) user: Option<String>,
     broker: u16,
-    /// Known once it listens.
+    /// The proxy's port, which is set once the proxy is listening.
     proxy: Arc<OnceLock<u16>>,
-    /// What was asked, by what its reply is known.
+    /// The API key of each request, by correlation id.
     asked: HashMap<i32, i16>,
 }
 
@@ -116,29 +116,30 @@ impl Session {
         }
     }
 
-    /// Has replies name the proxy in the place of the broker.
+    /// Makes responses advertise the proxy's address instead of the broker's.
     pub(crate) fn stand_in(&self, proxy: &str) {
         self.proxy.set(port(proxy)).unwrap();
     }
 
-    /// Remembers what a request is, and returns it.
+    /// Records the API key of a request, and returns it.
     pub(crate) fn sent(&mut self, request: &Bytes) -> i16 {
         self.asked.insert(correlation(request), api(request));
         api(request)
     }
 
-    /// What a reply answers, and by what it is known.
+    /// Returns the API key of the request that `reply` belongs to, and the correlation id.
     pub(crate) fn answered(&self, reply: &Bytes) -> (Option<i16>, i32) {
         let correlation = reply.slice(4..).get_i32();
         (self.asked.get(&correlation).copied(), correlation)
     }
 
-    /// The answer to a client that says who it is, which these brokers do not ask.
+    /// Responds to a SASL request, because the mock cluster does not authenticate clients. Returns
+    /// `None` for other requests.
     pub(crate) fn login(&mut self, request: &Bytes) -> Option<Bytes> {
         let mut answer = BytesMut::new();
         match api(request) {
             SASL_HANDSHAKE => {
-                // No error, and the only mechanism there is.
+                // Report success, with PLAIN as the only mechanism.
                 answer.put_i16(0);
                 answer.put_i32(1);
                 put_text(&mut answer, "PLAIN");
@@ -153,7 +154,7 @@ impl Session {
                     true => 0,
                     false => SASL_AUTHENTICATION_FAILED,
                 });
-                // No text, and no bytes.
+                // The error message is null, and there are no authentication bytes.
                 answer.put_i16(-1);
                 answer.put_i32(0);
             }
@@ -162,7 +163,8 @@ impl Session {
         Some(reply(correlation(request), &answer))
     }
 
-    /// A reply as the client gets it: it names the proxy, and what the proxy understands.
+    /// Rewrites a response for the client, so that it advertises the proxy's address and only the
+    /// API versions that the proxy can parse.
     pub(crate) fn relayed(&self, reply: Bytes) -> Bytes {
         match self.answered(&reply).0 {
             Some(API_VERSIONS) => with_versions(&reply),
@@ -177,7 +179,7 @@ impl Session {
     }
 }
 
-/// Puts bytes in the place of as many others, wherever they are.
+/// Replaces every occurrence of `from` with `to`, which must have the same length.
 fn replaced(frame: &[u8], from: &[u8], to: &[u8]) -> Bytes {
     let mut frame = frame.to_vec();
     for at in 0..=frame.len().saturating_sub(from.len()) {
@@ -188,9 +190,8 @@ fn replaced(frame: &[u8], from: &[u8], to: &[u8]) -> Bytes {
     frame.into()
 }
 
-/// A reply about the protocol's versions, with the two requests of a client that says who it
-/// is, and with no later version than [`VERSIONS`]. One that refuses the question's own version
-/// stays as it is.
+/// Rewrites an `ApiVersions` response to add the two SASL requests and to cap the versions at
+/// [`VERSIONS`]. A response that rejects the version of the request itself is left unchanged.
 fn with_versions(frame: &Bytes) -> Bytes {
     let mut rest = frame.slice(8..);
     let (0, Ok(count)) = (rest.get_i16(), rest.try_get_i32()) else {

@@ -16,14 +16,14 @@ use crate::live::server::find_program;
 use crate::live::servers::Servers;
 use crate::publishing::REFUSALS;
 
-/// One subject for all, and a stream that recognises repeats.
+/// The sink mode with one subject for all messages, and a stream that deduplicates them.
 pub(crate) const CONSTANT: &str = "constant";
-/// A subject for each tenant and source, and messages that name nothing to recognise a
-/// repeat by.
+/// The sink mode with a subject for each tenant and source, and messages without a deduplication
+/// id.
 pub(crate) const TEMPLATE: &str = "template";
-/// A stream that keeps what was consumed.
+/// The source mode whose stream retains consumed messages.
 const LOG: &str = "log";
-/// A stream that keeps a message until it is consumed, for one consumer.
+/// The source mode whose stream has one consumer, and retains a message until it is consumed.
 pub(crate) const WORK_QUEUE: &str = "work-queue";
 
 /// A server's default `max_payload`.
@@ -31,7 +31,7 @@ pub(crate) const MAX_MESSAGE_BYTES: usize = 1_048_576;
 /// A stream's default `duplicate_window`.
 pub(crate) const DUPLICATE_WINDOW: Duration = Duration::from_secs(120);
 
-/// The plugin on servers of its own.
+/// The adapter that tests the plugin against servers that the suite starts.
 pub(crate) struct Live(pub(crate) Arc<Servers>);
 
 #[async_trait]
@@ -123,7 +123,7 @@ fn of_sink(mode: &str) -> Profile {
     profile
 }
 
-/// A row for each refusal of a stream in the sink's documentation.
+/// Returns a row for each stream error in the sink's documentation.
 fn error_table() -> Vec<ErrorRow> {
     let rows = REFUSALS.iter().flat_map(|(_, class, outcome, refusals)| {
         refusals
@@ -133,14 +133,14 @@ fn error_table() -> Vec<ErrorRow> {
     rows.collect()
 }
 
-/// Not declared, and why:
+/// Returns the source's profile. It omits these capabilities:
 ///
 /// - `Order`, `Copies`: deliveries have no key, and the server delays retries itself.
-/// - `Digests`: the protocol has none.
-/// - `BatchedSettlement`: each settlement is a message.
-/// - `Expire`: whoever ends a lease from outside cannot keep its holder from consuming the
-///   message, since the server takes the acknowledgement of any delivery.
-/// - `NoticesLoss`: for the same reason only the source's own clock tells.
+/// - `Digests`: the protocol has no digests.
+/// - `BatchedSettlement`: each settlement is a separate message.
+/// - `Expire`: ending a lease from outside does not stop its holder from consuming the message,
+///   because the server accepts the acknowledgement of any delivery.
+/// - `NoticesLoss`: for the same reason, the source can detect a lost lease only by its own clock.
 fn of_source(mode: &str) -> Profile {
     let mut profile = Profile::source(mode)
         .with_capabilities([
@@ -177,7 +177,7 @@ fn of_source(mode: &str) -> Profile {
                 FaultKind::Requests,
             ],
         );
-        // A pull is of no message that is known beforehand.
+        // Entry faults target a specific message, and a pull does not name its messages in advance.
         if operation != Operation::Receive {
             profile = profile.with_faults(operation, [FaultKind::Entries]);
         }
@@ -191,7 +191,7 @@ fn of_source(mode: &str) -> Profile {
     profile.max_delay = Some(Duration::from_secs(100 * 365 * 86_400));
     profile.timeout = Duration::from_secs(2);
     profile.guarantees.max_message_bytes = Some(MAX_MESSAGE_BYTES);
-    // A row for each way in which a server ends a pull with an error.
+    // The table has a row for each error with which a server can end a pull.
     let rows = ENDS.iter();
     profile.error_table = rows
         .map(|(name, class, ..)| ErrorRow::new(*name, *class, Outcome::NotStored))

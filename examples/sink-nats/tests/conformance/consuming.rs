@@ -1,4 +1,4 @@
-//! What the fault proxy has to know of pulls and acknowledgements, and how a server ends a pull.
+//! Parses pulls and acknowledgements for the fault proxy, and builds the server's error responses.
 
 use std::collections::HashMap;
 use std::io;
@@ -12,7 +12,7 @@ use sink_testkit::conformance::{
 
 use crate::live::wire::{Frame, Session, read_frame};
 
-/// How a server ends a pull with an error: a name of it, its class, status and words.
+/// The errors with which a server can end a pull, as name, class and status line.
 pub(crate) const ENDS: &[(&str, ErrorClass, &str)] = &[
     ("NoResponders", Transient, "503"),
     ("ServerShutdown", Transient, "409 Server Shutdown"),
@@ -27,16 +27,17 @@ pub(crate) const ENDS: &[(&str, ErrorClass, &str)] = &[
     ("ConsumerDeleted", Config, "409 Consumer Deleted"),
 ];
 
-/// A connection of the source.
+/// The fault proxy's state for one connection of the source.
 #[derive(Clone, Default)]
 pub(crate) struct Consuming {
     session: Session,
-    /// The envelopes that were delivered, by where each is acknowledged: over any connection.
+    /// The ids of the delivered envelopes, by acknowledgement subject. The map is shared because a
+    /// message can be acknowledged on any connection.
     delivered: Arc<Mutex<HashMap<String, String>>>,
 }
 
 impl Wire for Consuming {
-    /// A server takes what a connection sends in its order.
+    /// A server processes the requests of a connection in order.
     const ORDER: FrameOrder = FrameOrder::Requests;
 
     async fn read(from: &mut FrameReader) -> io::Result<Option<Bytes>> {
@@ -69,7 +70,7 @@ impl Wire for Consuming {
                 let row = ENDS.iter().find(|(known, ..)| known == name);
                 row.expect("the suite plays rows of the profile").2
             }
-            // What a server answers while nobody serves the consumer.
+            // A server responds with this status while the consumer has no responders.
             _ => "503",
         };
         let request = Frame::parse(request);
@@ -77,8 +78,8 @@ impl Wire for Consuming {
     }
 }
 
-/// The stream and the kind of a request; `None` for what is neither a pull nor an
-/// acknowledgement.
+/// Returns the stream and the operation of a request, or `None` if the frame is neither a pull nor
+/// an acknowledgement.
 fn kind_of(frame: &Frame) -> Option<(&str, Operation)> {
     let subject = match frame.verb() {
         "PUB" | "HPUB" => frame.word(1),

@@ -31,7 +31,7 @@ pub(crate) struct StreamFixture {
     proxy: FaultProxy,
     profile: Profile,
     has_template: bool,
-    /// What was read already, by stream.
+    /// The messages that were already read, by stream.
     read: Mutex<BTreeMap<String, Vec<StoredMessage>>>,
     nowhere: Nowhere,
 }
@@ -83,7 +83,7 @@ impl StreamFixture {
         self.server.create(name, more).await
     }
 
-    /// The durable consumer of a group. A work queue has one, whoever consumes it.
+    /// Returns the name of a group's durable consumer. All groups of a work queue share one.
     fn durable<'g>(&self, group: &'g str) -> &'g str {
         match self.profile.mode == WORK_QUEUE {
             true => "workers",
@@ -91,7 +91,8 @@ impl StreamFixture {
         }
     }
 
-    /// A number of the server's description of a group's consumer; `None` where there is none.
+    /// Returns the counter `key` from the server's description of a group's consumer, or `None` if
+    /// the consumer does not exist.
     async fn counted(
         &self,
         destination: &Destination,
@@ -128,7 +129,7 @@ fn text(value: &[u8]) -> String {
     String::from_utf8_lossy(value).into_owned()
 }
 
-/// Tenant and source of a subject of the template, as a key; none of a constant one.
+/// Returns the key `tenant/source` for a templated subject, or `None` for a constant subject.
 pub(crate) fn key_of(subject: &str) -> Option<String> {
     let mut tokens = subject.split('.').skip(1).map(|token| match token {
         "%" => String::new(),
@@ -137,7 +138,7 @@ pub(crate) fn key_of(subject: &str) -> Option<String> {
     Some(format!("{}/{}", tokens.next()?, tokens.next()?))
 }
 
-/// A token with its `%` and hex digits read back.
+/// Decodes the percent escapes in a subject token.
 fn unescaped(token: &str) -> String {
     let mut parts = token.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
@@ -215,7 +216,7 @@ impl Fixture for StreamFixture {
         vec![SECRET.to_owned()]
     }
 
-    /// A password proves itself.
+    /// The password is sent unchanged, so it is its own proof.
     fn proofs(&self) -> Vec<String> {
         vec![SECRET.to_owned()]
     }
@@ -250,7 +251,7 @@ impl Fixture for StreamFixture {
     }
 
     async fn restart(&self) -> Result<(), FixtureError> {
-        // A source is told of it by a server that ends in order.
+        // Source cases stop the server gracefully, so that it notifies the source of the shutdown.
         self.server.restart(self.profile.plugin.is_none());
         Ok(())
     }
@@ -259,7 +260,7 @@ impl Fixture for StreamFixture {
         Some(&self.proxy)
     }
 
-    /// A server speaks first, so that no message leaves for one that does not.
+    /// The client waits for the server's greeting, so it sends no message to a silent server.
     fn unreachable(&self, destination: &Destination) -> Result<Vec<Unreachable>, FixtureError> {
         let at = |address: &str| {
             let mut options = self.options(destination);
@@ -271,7 +272,7 @@ impl Fixture for StreamFixture {
         Ok(all)
     }
 
-    /// Headers as they are written, and the payload.
+    /// Counts the headers in their wire format, and the payload.
     fn accounted(&self, message: &StoredMessage) -> usize {
         let line = |name: &str, value: &[u8]| name.len() + ": \r\n".len() + value.len();
         let mut bytes = "NATS/1.0\r\n\r\n".len() + message.body.len();
@@ -307,7 +308,8 @@ impl Fixture for StreamFixture {
             password: Some(password.to_owned()),
             ..NatsOptions::new([self.proxy.address()], destination.name(), durable)
         };
-        // A connection of its own: a source in a case stands for a program.
+        // Each source gets its own connection, because it represents a separate process in the
+        // case.
         let source = NatsSource::new(&own, &HostServices::new());
         Ok(Arc::new(Tuned {
             source: source.map_err(|problems| problems.to_string())?,
@@ -340,7 +342,7 @@ impl Fixture for StreamFixture {
         if let Some(pending) = pending {
             return Ok(pending + self.in_flight(destination, group).await?);
         }
-        // A consumer that is made later gets all of it.
+        // The consumer does not exist yet, and will receive every message once it is created.
         let mut client = Client::connect(&self.server.address).await?;
         client.count(destination.name()).await
     }

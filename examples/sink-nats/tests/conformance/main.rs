@@ -1,7 +1,7 @@
-//! The conformance suites against real NATS servers with JetStream, which it starts itself:
-//! needs the program `nats-server` on the `PATH` (Debian: `apt-get install nats-server`).
+//! Runs the conformance suites against real NATS servers with JetStream. The test starts the
+//! servers itself, and needs `nats-server` on the `PATH` (Debian: `apt-get install nats-server`).
 //!
-//! Without it no case runs, and `REQUIRE_LIVE=1` makes that a failure.
+//! If the program is missing, no case runs. With `REQUIRE_LIVE=1`, the test fails instead.
 #![allow(
     clippy::panic,
     clippy::unwrap_used,

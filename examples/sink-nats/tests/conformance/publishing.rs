@@ -1,4 +1,4 @@
-//! What the fault proxy has to know of a sink's messages, and how a stream refuses them.
+//! Parses the sink's messages for the fault proxy, and builds a stream's error responses to them.
 
 use std::io;
 
@@ -11,10 +11,11 @@ use sink_testkit::conformance::{Fault, FrameReader, Garbage, ProxyRequest, Wire}
 use crate::fixture::key_of;
 use crate::live::wire::{Frame, Session, read_frame};
 
-/// A refusal: the sink's name of it, the server's number and description.
+/// A stream error: the sink's code for it, the server's error number, and the server's description.
 type Refusal = (&'static str, u32, &'static str);
 
-/// What a stream refuses with, by status, and what the sink makes of it.
+/// The errors that a stream can return, grouped by status and by the class and outcome that the
+/// sink reports for them.
 pub(crate) const REFUSALS: &[(u16, ErrorClass, Outcome, &[Refusal])] = &[
     (
         400,
@@ -83,7 +84,7 @@ pub(crate) const REFUSALS: &[(u16, ErrorClass, Outcome, &[Refusal])] = &[
     ),
 ];
 
-/// A connection of the sink.
+/// The fault proxy's state for one connection of the sink.
 #[derive(Clone, Default)]
 pub(crate) struct Publishing(Session);
 
@@ -94,7 +95,7 @@ impl Wire for Publishing {
 
     fn request(&mut self, frame: &Bytes) -> Option<ProxyRequest> {
         let frame = self.0.sent(frame);
-        // Messages of the sink have headers, and nothing else that it sends has.
+        // The sink's messages are the only frames that it sends with headers.
         if frame.verb() != "HPUB" {
             return None;
         }
@@ -147,7 +148,7 @@ fn row(wanted: &str) -> Vec<u8> {
     refusal(status, number, text)
 }
 
-/// What stands in the place of a stream's reply.
+/// Returns a corrupt payload to send in place of a stream's reply.
 fn garbled(garbage: Garbage, reply: &[u8]) -> Vec<u8> {
     match garbage {
         Garbage::Empty => Vec::new(),

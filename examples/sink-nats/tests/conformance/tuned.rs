@@ -1,4 +1,4 @@
-//! A source whose durable consumer has the ack wait that a case asks for.
+//! A source whose durable consumer has the ack wait that a case requires.
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use sink_testkit::conformance::FixtureError;
 
 use crate::live::client::Client;
 
-/// Changes the consumer's ack wait before it is opened, as an operator does: the source itself
-/// refuses a consumer that is there with another one.
+/// Updates the consumer's ack wait before opening the source, as an operator would. The source
+/// itself rejects an existing consumer that has a different ack wait.
 pub(crate) struct Tuned {
     pub(crate) source: NatsSource,
-    /// Where the server listens, past the proxy.
+    /// The server's own address, which bypasses the proxy.
     pub(crate) address: String,
     pub(crate) lease: Duration,
 }
@@ -40,7 +40,7 @@ impl Tuned {
 #[async_trait]
 impl Source for Tuned {
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
-        // A stream that is not there is for the source to notice.
+        // Open the source even if tuning fails, so that the source itself reports a missing stream.
         let tuned = self.tune().await;
         let opened = self.source.open(plan).await?;
         match tuned {

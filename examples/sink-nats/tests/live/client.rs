@@ -150,7 +150,7 @@ impl Client {
         self.call(&api, &Value::Null).await.map(drop)
     }
 
-    /// The names of all streams.
+    /// Returns the names of all streams.
     pub(crate) async fn names(&mut self) -> Result<Vec<String>, FixtureError> {
         let mut names: Vec<String> = Vec::new();
         loop {
@@ -172,7 +172,7 @@ impl Client {
         Ok(info["state"]["last_seq"].as_u64())
     }
 
-    /// One message of a stream.
+    /// Returns the message with this sequence number in a stream.
     pub(crate) async fn message(
         &mut self,
         stream: &str,

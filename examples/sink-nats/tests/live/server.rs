@@ -54,7 +54,7 @@ impl NatsServer {
         server.is_ready().then_some(server)
     }
 
-    /// `host:port`.
+    /// Returns the server's address as `host:port`.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
@@ -108,7 +108,7 @@ impl NatsServer {
         panic!("nats-server does not start again:\n{}", self.log());
     }
 
-    /// A client without credentials.
+    /// Connects a JetStream client without credentials.
     pub(crate) async fn jetstream(&self) -> jetstream::Context {
         jetstream::new(async_nats::connect(self.address()).await.unwrap())
     }
@@ -118,7 +118,7 @@ impl NatsServer {
         self.create_stream_with(|_| {}).await
     }
 
-    /// [`NatsServer::create_stream`], with a changed configuration.
+    /// Like [`NatsServer::create_stream`], but applies `change` to the configuration first.
     pub(crate) async fn create_stream_with(
         &self,
         change: impl FnOnce(&mut stream::Config),

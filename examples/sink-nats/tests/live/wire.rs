@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _};
 
-/// Reads the next frame with its content; `None` at the end of the connection.
+/// Reads the next frame, including its content. Returns `None` at the end of the connection.
 pub(crate) async fn read_frame(
     from: &mut (impl AsyncBufRead + Unpin + Send),
 ) -> io::Result<Option<Bytes>> {
@@ -79,7 +79,7 @@ impl Frame {
     }
 }
 
-/// Reads `NATS/1.0` headers: names and values, in their order.
+/// Parses a `NATS/1.0` header block into names and values, in order.
 pub(crate) fn headers(block: &Bytes) -> Vec<(String, Bytes)> {
     let lines = block.split(|byte| *byte == b'\n');
     let header = |line: &[u8]| {
