@@ -210,7 +210,9 @@ impl Rule {
 impl FaultScript for Script {
     fn add(&self, destination: &Destination, rule: Rule) {
         let destination = destination.name().to_owned();
-        self.state().rules.push((destination, rule));
+        if rule.times != Some(0) {
+            self.state().rules.push((destination, rule));
+        }
     }
 
     fn clear(&self) {
@@ -233,5 +235,23 @@ impl FaultScript for Script {
 
     fn strayed(&self) -> usize {
         self.state().strayed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rule_applies_as_often_as_it_says() {
+        for times in [0, 1, 2] {
+            let script = Script::default();
+            let rule = Rule::new(Operation::Send, Fault::LoseRequest).times(times);
+            script.add(&Destination::new("hooks"), rule);
+            for _ in 0..3 {
+                script.fault_at(ProxyRequest::with_message("hooks", "{}"));
+            }
+            assert_eq!(script.played(), times);
+        }
     }
 }
