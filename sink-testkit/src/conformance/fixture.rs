@@ -146,7 +146,10 @@ pub trait Fixture: Send + Sync {
     /// accepts writes. Returns `false`, the default, if the fixture cannot do so.
     ///
     /// The sink's options must stay valid. If the real broker keeps connections to the demoted
-    /// server open, the fixture should too.
+    /// server open, the fixture should too. A broker with a single server can be restarted instead.
+    ///
+    /// The suite keeps delivering during the call, so the broker must keep every message that it
+    /// acknowledges meanwhile.
     async fn fail_over(&self, _destination: &Destination) -> Result<bool, FixtureError> {
         Ok(false)
     }

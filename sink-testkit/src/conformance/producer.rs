@@ -25,6 +25,10 @@ use super::history::Duplicates;
 use super::stored::{Destination, StoredMessage};
 use crate::sqs::Hold;
 
+/// The check that `Profile::recovery` excludes.
+pub(super) const FIRST_DELIVERY: &str =
+    "the first delivery after a broken connection (Profile::recovery)";
+
 /// A destination, and a sink that delivers to it.
 pub(super) struct Producer<'c> {
     context: &'c Context<'c>,
@@ -314,7 +318,11 @@ impl<'c> Producer<'c> {
         step: &str,
         envelope: &Envelope,
     ) -> Checked<Receipt> {
-        let recovered_by = Instant::now() + self.context.profile.recovery;
+        let recovery = self.context.profile.recovery;
+        if !recovery.is_zero() {
+            self.context.unchecked(FIRST_DELIVERY);
+        }
+        let recovered_by = Instant::now() + recovery;
         loop {
             let began = Instant::now();
             match self.context.ended(step, self.deliver(envelope)).await? {

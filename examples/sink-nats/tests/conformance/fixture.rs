@@ -256,6 +256,11 @@ impl Fixture for StreamFixture {
         Ok(())
     }
 
+    /// There is only one server, so this restarts it while deliveries are in flight.
+    async fn fail_over(&self, _: &Destination) -> Result<bool, FixtureError> {
+        self.restart().await.map(|()| true)
+    }
+
     fn proxy(&self) -> Option<&FaultProxy> {
         Some(&self.proxy)
     }

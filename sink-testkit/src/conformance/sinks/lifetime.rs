@@ -145,17 +145,18 @@ async fn tasks_do_not_pile_up(context: &Context<'_>) -> Checked {
     warm.deliver_ok(&context.envelope()).await?;
     let before = tasks();
     for _ in 0..20 {
-        // A shared client would hide a task that leaks with each client.
-        let sink = warm.isolated()?;
-        sink.deliver_ok(&context.envelope()).await?;
-        sink.drain().await?;
+        // A task can leak with each client, or with each sink of a shared client.
+        for sink in [warm.isolated()?, warm.another()?] {
+            sink.deliver_ok(&context.envelope()).await?;
+            sink.drain().await?;
+        }
     }
     let began = Instant::now();
     while tasks() > before + SLACK && began.elapsed() < context.profile.patience() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let expected = format!("at most {SLACK} more than {before}");
-    let step = "tasks after twenty sinks";
+    let step = "tasks after forty sinks";
     let holds = tasks() <= before + SLACK;
     check(holds, step, expected, tasks().to_string())
 }

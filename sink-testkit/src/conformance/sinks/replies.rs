@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use dispatch_api::retry::RETRY_AFTER_CEILING;
-use dispatch_api::{DeliveryContext, ErrorClass};
+use dispatch_api::{DeliveryContext, ErrorClass, SinkError};
 use tokio::time::Instant;
 
 use super::helpers::{check_retried, check_unknown, ends_by, printed};
@@ -61,10 +61,10 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Send, &[FaultKind::HoldReply]),
 ];
 
-fn retry_delay(step: &str, class: ErrorClass) -> Checked<Duration> {
-    match class {
+fn retry_delay(step: &str, error: &SinkError) -> Checked<Duration> {
+    match error.class() {
         ErrorClass::RetryAfter(pause) => Ok(pause),
-        other => Err(Failure::new(step, "retry_after", other.as_str())),
+        other => Err(Failure::new(step, "retry_after", other.as_str()).with_error(error)),
     }
 }
 
@@ -73,7 +73,7 @@ async fn a_throttle_asks_for_a_pause(context: &Context<'_>) -> Checked {
     sink.play(Fault::Throttle(None))?;
     let envelope = context.envelope();
     let error = sink.deliver_err(&envelope).await?;
-    let pause = retry_delay("a throttle", error.class())?;
+    let pause = retry_delay("a throttle", &error)?;
     let is_short = pause <= Duration::from_secs(60);
     let rule = "a delay of at most a minute";
     check(is_short, "a throttle", rule, format!("{pause:?}"))?;
@@ -132,7 +132,7 @@ async fn a_hint_of_a_pause_is_read_and_bounded(context: &Context<'_>) -> Checked
         let step = format!("the hint `{hint}`");
         sink.play(Fault::Throttle(Some(hint)))?;
         let answer = sink.deliver(&context.envelope()).await;
-        let pause = retry_delay(&step, failed(&step, answer)?.class())?;
+        let pause = retry_delay(&step, &failed(&step, answer)?)?;
         let expected = format!("a delay of {least:?} to {most:?}");
         let holds = (least..=most).contains(&pause);
         check(holds, &step, expected, format!("{pause:?}"))?;
@@ -278,14 +278,16 @@ async fn a_redirect_is_not_followed(context: &Context<'_>) -> Checked {
         let answer = sink.deliver_in(&context.envelope(), &ctx).await;
         let strayed = context.faults()?.strayed();
         check_eq("requests at the other host", &0, &strayed)?;
-        let class = failed("a redirect", answer)?.class();
+        let error = failed("a redirect", answer)?;
+        let class = error.class();
         let is_expected_class = matches!(class, ErrorClass::Config | ErrorClass::Transient);
         check(
             is_expected_class,
             "a redirect",
             "config or transient",
             class.as_str(),
-        )?;
+        )
+        .map_err(|failure| failure.with_error(&error))?;
     }
     sink.all_once().await
 }

@@ -232,7 +232,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "leaks a task for each sink",
         "tasks_do_not_pile_up",
-        "tasks after twenty sinks",
+        "tasks after forty sinks",
         Seam::Drain(|it| {
             tokio::spawn(pending::<()>());
             Box::pin(async move { it.sink.drain(it.deadline).await })

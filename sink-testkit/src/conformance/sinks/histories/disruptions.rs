@@ -1,6 +1,8 @@
 //! The steps of a history that inject a fault, while the host's other sinks keep delivering.
 
+use std::cell::Cell;
 use std::pin::pin;
+use std::time::Duration;
 
 use dispatch_api::Envelope;
 use futures_util::future::try_join_all;
@@ -91,7 +93,7 @@ impl Host<'_> {
         if !context.of_fixture("reject writes", rejecting).await? {
             return Ok(());
         }
-        self.allow_config_errors(at);
+        self.set_unwritable(at, true);
         // An earlier step may have closed a connection, so one wave of errors proves nothing.
         let has_hit = |failed: &[Envelope]| failed.len() > WAVE;
         let failed = self.waves_until(at, "Fixture::set_writable", has_hit).await;
@@ -99,19 +101,33 @@ impl Host<'_> {
         let accepting = fixture.set_writable(&place.destination, true);
         context.of_fixture("accept writes", accepting).await?;
         self.retry_all(at, &failed?).await?;
+        self.deliver_all(self.others(at)).await?;
+        self.set_unwritable(at, false);
         self.verify(place).await
     }
 
-    /// Causes an event on the server of `at` while deliveries are in flight.
-    pub(super) async fn during<T>(
-        &self,
-        at: Target,
-        event: impl Future<Output = Checked<T>>,
-    ) -> Checked {
-        self.allow_config_errors(at);
-        // This does not use `try_join`, which could cancel the fixture halfway through the event.
-        let (failed, event) = tokio::join!(biased; self.wave(at), event);
-        event?;
+    /// Causes a failover on the server of `at`, and keeps delivering until it has ended.
+    pub(super) async fn fail_over(&self, at: Target) -> Checked {
+        let is_over = Cell::new(false);
+        let failover = async {
+            let failover = self.fixture(at).fail_over(&self.place(at).destination);
+            let result = self.context.of_fixture("fail over", failover).await;
+            is_over.set(true);
+            result
+        };
+        let waves = async {
+            let (mut failed, mut delay) = (self.wave(at).await?, Duration::from_millis(10));
+            while !is_over.get() {
+                failed.extend(self.wave(at).await?);
+                sleep(delay).await;
+                // A slow failover must not fill the destination.
+                delay = (delay * 2).min(Duration::from_secs(1));
+            }
+            Checked::Ok(failed)
+        };
+        // `try_join` could cancel the fixture halfway through the failover.
+        let (failed, failover) = tokio::join!(biased; waves, failover);
+        failover?;
         self.retry_all(at, &failed?).await
     }
 
@@ -236,7 +252,7 @@ impl Host<'_> {
         context
             .of_fixture("delete a destination", fixture.delete(&place.destination))
             .await?;
-        place.allows_config_errors.set(true);
+        place.was_deleted.set(true);
         place.ledger.forget_acknowledgements();
         let envelope = context.envelope();
         let (result, ()) = tokio::try_join!(self.attempt(at, &envelope), self.attempt_beside(at))?;

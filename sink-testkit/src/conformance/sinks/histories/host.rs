@@ -60,8 +60,8 @@ pub(super) struct Place {
     pub(super) destination: Destination,
     is_remote: bool,
     pub(super) ledger: Ledger,
-    /// Whether the destination has been missing or unwritable, which a sink may report as `Config`.
-    pub(super) allows_config_errors: Cell<bool>,
+    pub(super) was_deleted: Cell<bool>,
+    is_unwritable: Cell<bool>,
 }
 
 struct Member {
@@ -129,7 +129,8 @@ impl<'c> Host<'c> {
                 destination,
                 is_remote,
                 ledger: Ledger::default(),
-                allows_config_errors: Cell::new(false),
+                was_deleted: Cell::new(false),
+                is_unwritable: Cell::new(false),
             });
         }
         for place in [0, 0, 1, 2] {
@@ -181,11 +182,11 @@ impl<'c> Host<'c> {
             .filter(move |it| place(*it) != place(at))
     }
 
-    /// Prepares for an event that can make every destination on the server of `at` unavailable.
-    pub(super) fn allow_config_errors(&self, at: Target) {
+    /// Records whether the server of `at` rejects writes, which can affect all its destinations.
+    pub(super) fn set_unwritable(&self, at: Target, is_unwritable: bool) {
         let is_remote = self.place(at).is_remote;
         for place in self.places.iter().filter(|it| it.is_remote == is_remote) {
-            place.allows_config_errors.set(true);
+            place.is_unwritable.set(is_unwritable);
         }
     }
 
@@ -204,11 +205,7 @@ impl<'c> Host<'c> {
             Step::Outage(at, outage) => self.outage(at, outage).await,
             Step::Misroute => self.misroute().await,
             Step::RejectWrites(at) => self.reject_writes(at).await,
-            Step::FailOver(at) => {
-                let failover = self.fixture(at).fail_over(&self.place(at).destination);
-                self.during(at, context.of_fixture("fail over", failover))
-                    .await
-            }
+            Step::FailOver(at) => self.fail_over(at).await,
             Step::Recreate(at) => self.recreate(at).await,
             Step::Rebuild(at) => {
                 let successor = self.build(self.members[at as usize].place)?;
@@ -218,11 +215,9 @@ impl<'c> Host<'c> {
                 context.ended("drain", draining).await.map(drop)
             }
             Step::Restart(at) => {
-                let restart = context.of_fixture("restart", self.fixture(at).restart());
-                match self.limits.steps_overlap {
-                    true => self.during(at, restart).await,
-                    false => restart.await,
-                }
+                context
+                    .of_fixture("restart", self.fixture(at).restart())
+                    .await
             }
             Step::CloseIdle(at) => {
                 context
@@ -256,7 +251,8 @@ impl<'c> Host<'c> {
         let result = self.context.ended("an attempt", delivery).await?;
         if result.is_err() {
             let error = failed("an attempt", result.clone())?;
-            if error.class() != ErrorClass::Config || !place.allows_config_errors.get() {
+            let allows_config_error = place.was_deleted.get() || place.is_unwritable.get();
+            if error.class() != ErrorClass::Config || !allows_config_error {
                 check_retried("an attempt", &error)?;
             }
         }

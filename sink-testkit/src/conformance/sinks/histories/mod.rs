@@ -52,10 +52,10 @@ async fn concurrent_deliveries_get_their_own_results(context: &Context<'_>) -> C
     if profile.plays(Operation::Send, FaultKind::Throttle) {
         steps.push(Step::Outage(Target::Main, Outage::Throttling));
     }
-    if profile.has(Capability::Restart) {
-        steps.push(Step::Restart(Target::Main));
-    }
-    run_described(context, &steps).await
+    let result = run_described(context, &steps).await;
+    result.map_err(|failure| {
+        failure.with_note("a Wire for a protocol that responds in order must set Wire::ORDER")
+    })
 }
 
 async fn a_write_that_the_broker_rejects_is_not_acknowledged(context: &Context<'_>) -> Checked {

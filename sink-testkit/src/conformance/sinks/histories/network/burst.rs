@@ -201,7 +201,8 @@ impl Burst {
         envelopes: &[Envelope],
         round: usize,
     ) -> Checked<Option<Reach>> {
-        let deadline = Instant::now() + TICK * 4;
+        let began = Instant::now();
+        let deadline = began + TICK * 4;
         let ctx = match self.until {
             Until::Deadline => client.context.first_attempt().with_deadline(deadline),
             _ if round % 3 == 1 => DeliveryContext::direct(),
@@ -224,7 +225,7 @@ impl Burst {
         if let Some(ended) = deliveries.as_mut().output_mut() {
             let results = ended.clone()?;
             self.check_harmless(&results)?;
-            reach = exposure.after_wave(&results).await;
+            reach = exposure.after_wave(&results, began.elapsed()).await;
         }
         if reach.is_none() {
             return Ok(None);

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::super::ledger::{Ledger, max_copies};
 use crate::conformance::context::Context;
-use crate::conformance::producer::failed;
+use crate::conformance::producer::{FIRST_DELIVERY, failed};
 use crate::conformance::proxy::{Direction, Traffic, TransportFault};
 use crate::conformance::sinks::helpers::{all_succeeded, check_retried};
 use crate::conformance::{
@@ -106,8 +106,7 @@ impl<'c> Client<'c> {
     pub(super) fn must_recover_at_once(&self) -> bool {
         let backs_off = !self.context.profile.recovery.is_zero();
         if backs_off {
-            let check = "the first delivery after a broken connection (Profile::recovery)";
-            self.context.unchecked(check);
+            self.context.unchecked(FIRST_DELIVERY);
         }
         !backs_off
     }

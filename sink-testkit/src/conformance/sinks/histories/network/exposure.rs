@@ -5,16 +5,18 @@
 //! until the fault has hit.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use dispatch_api::Outcome;
 use dispatch_api::batch::Answer;
 use tokio::time::sleep;
 
-use super::client::{Client, TICK};
+use super::client::Client;
 use crate::conformance::FaultProxy;
 use crate::conformance::progress::Reach;
 use crate::conformance::proxy::TransportFault;
 
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The maximum number of times that a round checks for a hit. A count, unlike a deadline, allows
 /// for a busy machine.
 const MAX_POLLS: u32 = 300;
@@ -28,6 +30,9 @@ pub(super) struct Exposure<'c> {
     proxy: &'c FaultProxy,
     fault: TransportFault,
     hits_before: usize,
+    /// The verdict if the sink's results suggest an attempt to connect. A client that backs off
+    /// gives the same results without making one.
+    unseen_connect: Reach,
     polls: Cell<u32>,
     waves: Cell<u32>,
 }
@@ -39,6 +44,10 @@ impl<'c> Exposure<'c> {
             proxy: client.proxy,
             fault,
             hits_before: client.proxy.traffic().hits,
+            unseen_connect: match client.context.profile.recovery.is_zero() {
+                true => Reach::Inferred,
+                false => Reach::Missed,
+            },
             polls: Cell::new(0),
             waves: Cell::new(0),
         }
@@ -55,7 +64,7 @@ impl<'c> Exposure<'c> {
                 break;
             }
             self.polls.set(self.polls.get() + 1);
-            sleep(TICK / 4).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -72,29 +81,29 @@ impl<'c> Exposure<'c> {
             true => Reach::Observed,
             false if is_observable => Reach::Missed,
             // The sink has no connection, so a pending delivery waits for a new one.
-            false => Reach::Inferred,
+            false => self.unseen_connect,
         }
     }
 
     /// Evaluates a completed wave. Returns `None`, after a backoff, if another wave is needed.
-    pub(super) async fn after_wave(&self, results: &[Answer]) -> Option<Reach> {
+    pub(super) async fn after_wave(&self, results: &[Answer], took: Duration) -> Option<Reach> {
         let earlier_waves = self.waves.replace(self.waves.get() + 1);
-        if self.fault.is_observable() {
-            self.poll(1 + earlier_waves * 2).await;
-        }
-        // The first wave finds the closed connections. Once none is left, nothing can be sent.
         let is_unsent = |it: &Answer| {
             it.as_ref()
                 .is_err_and(|it| it.outcome() == Outcome::NotStored)
         };
+        let suggests_connect = match self.fault {
+            TransportFault::DropSyn => took >= POLL_INTERVAL * CONNECT_POLLS,
+            fault => !fault.is_observable() && results.iter().all(is_unsent),
+        };
+        // The first wave only finds the closed connections.
+        if suggests_connect && earlier_waves > 0 {
+            return Some(self.unseen_connect);
+        }
+        self.poll(1 + earlier_waves * 2).await;
         match self.fault {
             _ if self.has_hit() => Some(Reach::Observed),
             TransportFault::Limit(_) if results.iter().all(Result::is_ok) => Some(Reach::Immune),
-            fault
-                if !fault.is_observable() && earlier_waves > 0 && results.iter().all(is_unsent) =>
-            {
-                Some(Reach::Inferred)
-            }
             _ if self.waves.get() >= MAX_WAVES || self.polls.get() >= MAX_POLLS => {
                 Some(Reach::Missed)
             }

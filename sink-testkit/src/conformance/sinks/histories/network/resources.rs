@@ -5,14 +5,16 @@ use std::cell::Cell;
 
 use futures_util::future::try_join_all;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::client::{CROWD, Client, TICK, Timeout, WIDTH};
+use super::exposure::Exposure;
 use crate::conformance::context::Context;
 use crate::conformance::producer::failed;
+use crate::conformance::progress::Reach;
 use crate::conformance::proxy::Break;
 use crate::conformance::proxy::Direction::{Request, Response};
-use crate::conformance::proxy::TransportFault::{Refuse, Stall};
+use crate::conformance::proxy::TransportFault::{self, Refuse, Stall};
 use crate::conformance::sinks::errors::refused_credentials;
 use crate::conformance::{Checked, check};
 
@@ -136,7 +138,7 @@ pub(super) enum Retirement {
 
 impl Retirement {
     pub(super) async fn check_all(client: &Client<'_>) -> Checked {
-        // The first generation fills a pool that the sinks share.
+        // The first generation fills the pool, if `Fixture::services` shares one.
         Self::Drained.retire(client).await?;
         sleep(client.context.profile.margin()).await;
         let (max_open, max_tasks) = (client.proxy.traffic().open + SLACK, tasks() + SLACK);
@@ -183,24 +185,56 @@ impl Retirement {
         match self {
             Self::NotDrained => return Ok(()),
             Self::Drained => {}
-            Self::DuringStall | Self::DuringConnect => client.inject(Stall(Response, 0)).await?,
-            Self::DuringOutage => client.inject(Refuse).await?,
-        }
-        if matches!(self, Self::DuringConnect | Self::DuringOutage) {
-            client.proxy.break_all(Break::Reset).await;
-            sleep(TICK).await;
+            Self::DuringStall | Self::DuringConnect => {
+                self.expose(client, &sinks, Stall(Response, 0)).await?;
+            }
+            Self::DuringOutage => self.expose(client, &sinks, Refuse).await?,
         }
         let retirements = sinks.into_iter().map(async |it| {
-            if self != Self::Drained {
-                // The first deliveries may fail on closed connections without opening another.
-                let deliveries = async { it.send(2).await.and(it.send(1).await) };
-                timeout(TICK * 3, deliveries).await.ok().transpose()?;
-            }
             let drain = it.sink.drain(Instant::now() + TICK * 3);
             it.in_time("a drain", drain).await
         });
         try_join_all(retirements).await?;
         client.heal().await
+    }
+
+    /// Injects the fault, delivers until it has reached a sink, and then cancels the deliveries.
+    async fn expose(
+        self,
+        client: &Client<'_>,
+        sinks: &[Client<'_>],
+        fault: TransportFault,
+    ) -> Checked {
+        let exposure = Exposure::new(client, fault);
+        client.inject(fault).await?;
+        if self != Self::DuringStall {
+            client.proxy.break_all(Break::Reset).await;
+        }
+        let hit = async {
+            let reach = exposure.wait().await;
+            // The other sinks need a moment to get as far.
+            sleep(TICK * 3).await;
+            reach
+        };
+        let reach = tokio::select! {
+            biased;
+            ended = try_join_all(sinks.iter().map(keep_delivering)) => return ended.map(drop),
+            reach = hit => reach,
+        };
+        client.context.count_fault(reach);
+        if reach == Reach::Missed {
+            let check = format!("a fault that was not seen to hit ({fault})");
+            client.context.unchecked(check);
+        }
+        Ok(())
+    }
+}
+
+/// Returns only if a delivery breaks a rule.
+async fn keep_delivering(client: &Client<'_>) -> Checked {
+    loop {
+        client.send(2).await?;
+        sleep(TICK).await;
     }
 }
 

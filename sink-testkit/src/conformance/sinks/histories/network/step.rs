@@ -33,7 +33,7 @@ impl Step {
             Self::Outage => outage(client).await?,
         };
         if !has_reached {
-            let check = format!("a fault that never hit ({self})");
+            let check = format!("a fault that was not seen to hit ({self})");
             client.context.unchecked(check);
         }
         Ok(())
