@@ -49,6 +49,9 @@ pub trait Interceptor: Send + Sync + 'static {
 
     /// Drains `inner`. Routes do not call this method if `inner` is still routed elsewhere, so free
     /// the interceptor's own resources in `Drop`.
+    ///
+    /// The default does not wait for deliveries that are still in the interceptor. Routes and
+    /// senders do. For other callers, count them in an [`InFlight`](super::InFlight) and drain it.
     async fn drain(&self, inner: &dyn Sink, deadline: Instant) -> DrainReport {
         inner.drain(deadline).await
     }

@@ -383,6 +383,7 @@ impl SqsServerBuilder {
     ///   behind a forwarded port or a service name.
     /// - A signature may have any date, because the server's clock can fall behind while the
     ///   machine is suspended.
+    /// - `CreateQueue` ignores its tags if the queue already exists.
     /// - An authentication error names the accepted access keys. It includes no secret other than
     ///   the default, `test`.
     pub const fn development_mode(mut self, enabled: bool) -> Self {

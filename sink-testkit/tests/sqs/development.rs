@@ -102,6 +102,13 @@ async fn a_queue_exists_in_every_region_and_its_arn_has_the_callers() {
 }
 
 #[tokio::test]
+async fn an_application_can_create_an_existing_queue_with_its_own_tags() {
+    let request = json!({ "QueueName": "q", "tags": { "team": "a" } });
+    let reply = CALLER.call(&start().await, "CreateQueue", request).await;
+    assert!(reply.ok()["QueueUrl"].as_str().unwrap().ends_with("/q"));
+}
+
+#[tokio::test]
 async fn redrive_policies_work_with_the_arns_of_the_callers_region() {
     const SOURCE: &str = "arn:aws:sqs:eu-west-1:000000000000:q";
     const TARGET: &str = "arn:aws:sqs:eu-west-1:000000000000:dead";

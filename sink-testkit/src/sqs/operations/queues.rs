@@ -15,6 +15,7 @@ use crate::sqs::answer::{
 use crate::sqs::clock::Timestamp;
 use crate::sqs::limits::{COOL_DOWN, FIFO_SUFFIX, in_range, is_queue_name};
 use crate::sqs::message::Visibility;
+use crate::sqs::mode::Mode;
 use crate::sqs::queue_attributes::{QueueAttributes, bad_name, is_known};
 use crate::sqs::state::State;
 use crate::sqs::tags::{Tags, WireTags};
@@ -96,7 +97,7 @@ pub(crate) fn create_queue(
                 format!("a queue named {name} exists with other attributes"),
             ));
         }
-        if !tags.is_empty() && tags != queue.tags {
+        if state.site.mode == Mode::Strict && !tags.is_empty() && tags != queue.tags {
             return Err(ServiceError::new(
                 ErrorCode::QueueNameExists,
                 format!("a queue named {name} exists with other tags"),
