@@ -62,8 +62,8 @@ impl SourcePlugin {
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 struct PlanOptions {
-    /// The number of deliveries, 1 or more, after which a message moves to `dead_letter`. Set both
-    /// options or neither. Default: the broker's own policy.
+    /// The number of deliveries after which a message moves to `dead_letter`: from 1 to the broker's
+    /// limit, which is 1000 on SQS. Set both options or neither. Default: the broker's own policy.
     max_attempts: Option<u32>,
     /// The existing queue, subject or topic that receives a message after `max_attempts`
     /// deliveries. Default: none.
@@ -144,6 +144,10 @@ impl BuiltSource {
 impl Source for BuiltSource {
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
         self.source.open(&plan.or(&self.plan)).await
+    }
+
+    fn check_plan(&self, plan: &SubscriptionPlan) -> Result<(), SourceError> {
+        self.source.check_plan(&plan.or(&self.plan))
     }
 
     fn is_unavailable(&self, error: &SourceError) -> bool {

@@ -43,6 +43,15 @@ pub trait Source: fmt::Debug + Send + Sync + 'static {
     /// an incomplete plan.
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError>;
 
+    /// Validates a plan without contacting the broker. The default accepts every plan.
+    ///
+    /// # Errors
+    ///
+    /// Returns the `Config` error with which [`Source::open`] would always reject this plan.
+    fn check_plan(&self, _plan: &SubscriptionPlan) -> Result<(), SourceError> {
+        Ok(())
+    }
+
     /// Whether this error of [`Source::open`] means that the broker is temporarily unavailable, so
     /// that a host should wait for it instead of failing at startup.
     fn is_unavailable(&self, error: &SourceError) -> bool {
@@ -315,6 +324,10 @@ impl<S: Source> Registration<S> {
 impl<S: Source> Source for Registration<S> {
     async fn open(&self, plan: &SubscriptionPlan) -> Result<Arc<dyn Subscription>, SourceError> {
         self.source.open(&plan.or(&self.plan)).await
+    }
+
+    fn check_plan(&self, plan: &SubscriptionPlan) -> Result<(), SourceError> {
+        self.source.check_plan(&plan.or(&self.plan))
     }
 
     fn is_unavailable(&self, error: &SourceError) -> bool {

@@ -245,6 +245,10 @@ impl Source for SqsQueue {
         })?))
     }
 
+    fn check_plan(&self, plan: &SubscriptionPlan) -> Result<(), SourceError> {
+        RedrivePolicy::declared(self.name(), plan).map(drop)
+    }
+
     fn is_unavailable(&self, error: &SourceError) -> bool {
         match error.status() {
             // `RequestThrottled` has status 403, and `ThrottlingException` 400.

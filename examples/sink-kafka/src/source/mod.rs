@@ -227,6 +227,11 @@ impl Source for KafkaSource {
         Ok(Arc::new(KafkaSubscription(shared)))
     }
 
+    fn check_plan(&self, plan: &SubscriptionPlan) -> Result<(), SourceError> {
+        let can_retry = plan.out_retry.is_some() || self.retries_to_own_topic;
+        DeadLetter::from_plan(plan, &self.settings.client, can_retry).map(drop)
+    }
+
     fn is_missing(&self, error: &SourceError) -> bool {
         matches!(error.code(), "UnknownTopic" | "DeadLetterMissing")
     }

@@ -183,6 +183,10 @@ impl Source for NatsSource {
         Ok(Arc::new(NatsSubscription::new(shared)?))
     }
 
+    fn check_plan(&self, plan: &SubscriptionPlan) -> Result<(), SourceError> {
+        DeadLetter::from_plan(plan).map(drop)
+    }
+
     fn is_missing(&self, error: &SourceError) -> bool {
         matches!(error.code(), STREAM_NOT_FOUND | "DeadLetterMissing")
     }
