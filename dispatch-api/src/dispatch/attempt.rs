@@ -39,7 +39,8 @@ pub(super) struct Environment {
 }
 
 impl Environment {
-    /// Whether another dispatcher may have claimed this one's deliveries.
+    /// Whether the lease has expired, so that another dispatcher may have claimed the deliveries of
+    /// this dispatcher.
     fn is_lease_over(&self) -> bool {
         (self.leased_until)().is_some_and(|until| until <= Instant::now())
     }
@@ -73,8 +74,8 @@ pub(super) struct Turn {
 }
 
 impl Turn {
-    /// Waits for the previous attempt to pass its turn. Returns `false` if that attempt ended
-    /// without doing so.
+    /// Waits until the previous attempt allows this attempt to call the sink. Returns `false` if
+    /// the previous attempt ended without allowing it.
     async fn wait(&mut self) -> bool {
         match self.previous.take() {
             Some(previous) => previous.await.is_ok(),
@@ -82,9 +83,10 @@ impl Turn {
         }
     }
 
+    /// Allows the next attempt of the chain to call the sink.
     fn pass(&mut self) {
         if let Some(next) = self.next.take() {
-            // There may be no later attempt.
+            // Sending fails if there is no later attempt, which is harmless.
             let _ = next.send(());
         }
     }
@@ -199,8 +201,9 @@ impl Attempt {
         let delivering = contained(async {
             let mut delivering = pin!(in_place(place, self.sink.deliver(envelope, &ctx)));
             poll_fn(|cx| {
-                // The sink orders deliveries by their first poll, so the next attempt may proceed
-                // after that, unless this delivery may have to be sent again.
+                // The sink orders deliveries by their first poll. The next attempt may therefore
+                // call the sink once this delivery has been polled, unless this delivery may have
+                // to be sent again.
                 let polled = delivering.as_mut().poll(cx);
                 let is_deferred = matches!(&polled, Poll::Ready(Err(error))
                     if matches!(error.class(), ErrorClass::RetryAfter(_)));
@@ -221,6 +224,7 @@ impl Attempt {
             () = self.environment.interrupted() => None,
         };
         // A process that was suspended past its lease sees errors that are not the sink's fault.
+        // Treat an error after the lease has expired as an interruption.
         let result = result.filter(|result| result.is_ok() || !self.environment.is_lease_over());
         match &result {
             None => self.gate.close(),

@@ -51,8 +51,9 @@ impl Load {
         if self.bytes == 0 { 0 } else { self.deliveries }
     }
 
-    /// Returns the part of `max` that a sink may still claim. The sink's own deliveries count
-    /// twice, so that it holds no more than remains free for all other sinks.
+    /// Returns the part of `max` that a sink may still claim. The sink's own deliveries are
+    /// subtracted twice, as part of `held` and as `held_by_sink`. A sink therefore never holds more
+    /// capacity than remains free for all other sinks.
     pub(super) fn room(max: Self, held: Self, held_by_sink: Self) -> Self {
         let mut room = max;
         room.subtract(held);
@@ -64,8 +65,8 @@ impl Load {
 /// The share of the claim capacity that the lanes of some classes may hold together.
 ///
 /// An outbox serves lanes in an order of its own, and would give all capacity that becomes free to
-/// the first ones. While a sink's share is exhausted, each of its lanes is therefore served once
-/// before any is served again.
+/// the first lanes in that order. To prevent this, while a sink's share is exhausted, each lane of
+/// the sink is served once before any lane is served again.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     max: Load,
@@ -90,8 +91,8 @@ impl Budget {
         }
     }
 
-    /// Resets the held load, because the classes of the lanes may have changed. The caller counts
-    /// it again with [`Budget::hold`].
+    /// Resets the held load, because the classes of the lanes may have changed. The caller must
+    /// then count the claimed deliveries again with [`Budget::hold`].
     pub(super) fn begin_claim(&mut self) {
         self.held = Load::default();
         self.sinks.clear();

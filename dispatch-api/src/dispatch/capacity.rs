@@ -16,8 +16,8 @@ use crate::routes::RouteSnapshot;
 const MAX_TENANT_DELIVERIES: usize = 1_024;
 /// One lane may hold at most `max_inflight_bytes` divided by this.
 const TENANT_BYTES_DIVISOR: usize = 4;
-/// A lane must leave some of its sink's capacity free for other tenants: the number of deliveries
-/// that it holds, divided by this.
+/// A lane must leave some of its sink's capacity free for other tenants. That headroom is the
+/// number of deliveries that the lane holds, divided by this constant.
 const TENANT_HEADROOM_DIVISOR: usize = 4;
 /// The share of the capacity, in eighths, that the lanes of each group of classes may hold
 /// together. Two eighths remain for the fast lanes, and a hanging or slow lane cannot take the
@@ -39,7 +39,8 @@ pub(super) struct Capacity {
     sinks: HashMap<Arc<str>, SinkLoad>,
     /// One budget for each entry of [`SHARES`].
     budgets: [Budget; SHARES.len()],
-    /// `None` outside a dispatcher, where each sink gets [`PREFETCH`] deliveries in total.
+    /// The routes of the current claim. This is `None` outside a dispatcher, where each sink gets
+    /// [`PREFETCH`] deliveries in total.
     routes: Option<Arc<RouteSnapshot>>,
     windows: HashMap<Arc<str>, Windows>,
     has_filled_window: bool,
@@ -107,8 +108,9 @@ impl Capacity {
         self.budgets.iter().any(Budget::is_exhausted)
     }
 
-    /// Whether ended deliveries should be settled now to free capacity: a shared limit is nearly
-    /// reached, or the limit of a lane for which `has_ended` is true.
+    /// Whether the deliveries that have ended should be settled now to free capacity. This is the
+    /// case if a shared limit is nearly reached, or if a lane is near its own limit and `has_ended`
+    /// returns true for that lane's sink and tenant.
     pub(super) fn needs_settlement(&self, has_ended: impl Fn(&str, &str) -> bool) -> bool {
         let is_near = |held: Load, limit: Load| {
             held.deliveries >= limit.deliveries - limit.deliveries / 4
@@ -134,8 +136,8 @@ impl Capacity {
         self.routes.as_ref()
     }
 
-    /// Returns how many more deliveries a sink may claim. A sink holds no more than remains free
-    /// for all other sinks, so that some capacity always remains.
+    /// Returns how many more deliveries may be claimed for a sink. A sink never holds more capacity
+    /// than remains free for all other sinks, so that one sink cannot use all of it.
     pub(super) fn left_at(&self, sink: &str) -> usize {
         let held = self
             .sinks
@@ -309,7 +311,7 @@ mod tests {
             }
             capacity.in_flight()
         };
-        // One sink may hold 2,048.
+        // With the default settings, one sink may hold 2,048 deliveries.
         let held = [Class::Hanging, Class::Slow, Class::Failing].map(&mut fill);
         assert_eq!(held, [512, 1_280, 1_536]);
     }

@@ -27,8 +27,9 @@ impl Reading {
     }
 }
 
-/// Follows the outbox's clock if the outbox reports one, and otherwise counts from one reading of
-/// the wall clock. Setting either clock forward does not use up a delivery's retry time.
+/// A clock that follows the outbox's clock if the outbox reports one, and otherwise counts from one
+/// reading of the wall clock. Setting either of those clocks forward does not use up a delivery's
+/// retry time.
 pub(super) struct RetryClock {
     reading: Reading,
     follows_outbox: bool,
@@ -57,10 +58,11 @@ impl RetryClock {
         self.reading.extrapolate()
     }
 
-    /// Returns the time that has elapsed since `unix_ms`, without the last step.
+    /// Returns the time that has elapsed since `unix_ms`, excluding the time that the last step
+    /// skipped.
     pub(super) fn since(&self, unix_ms: u64) -> Duration {
         let (now, Range { start, end }) = (self.now(), &self.skipped);
-        // A step does not count if the clock has since been set back.
+        // The skipped time is not subtracted if the clock has since been set back.
         let skipped = match unix_ms <= *start && *end <= now + MIN_STEP_MS / 2 {
             true => end - start,
             false => 0,

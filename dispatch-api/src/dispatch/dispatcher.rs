@@ -30,7 +30,7 @@ use crate::stop::Stop;
 ///   apart in a long outage.
 /// - A throttle pauses its tenant at that sink for the requested time.
 /// - When five tenants in a row fail or are throttled, the breaker of the whole sink opens. Each
-///   other tenant then gets one request, and the first success closes it.
+///   other tenant then gets one request, and the first success closes the breaker.
 /// - Tenants that are slow or hang get a limited share of the request slots and of the claims.
 /// - Waiting for a request slot, a batch or a rate limit is not an attempt.
 /// - A sink that preserves order receives the hooks of one key in the outbox's order. Later hooks
@@ -46,8 +46,8 @@ use crate::stop::Stop;
 /// it has not started. Deliveries that are still in flight at the deadline are released too,
 /// although the destination may have stored them.
 ///
-/// The routes are empty afterwards. To use them again, [swap](TenantRoutes::swap) a table in; a
-/// clone of the earlier one will do if a registry built its sinks.
+/// The routes are empty afterwards. To use them again, [swap](TenantRoutes::swap) a table in. You
+/// can use a clone of the earlier table if a registry built its sinks.
 pub struct Dispatcher<O: Outbox> {
     outbox: Arc<O>,
     routes: Arc<TenantRoutes>,
@@ -60,7 +60,8 @@ impl<O: Outbox> Dispatcher<O> {
     /// Creates a dispatcher for this outbox.
     ///
     /// If a sink requires strict order and the outbox does not support it, the dispatcher logs an
-    /// error and leaves that sink's deliveries pending. [`Dispatcher::try_new`] rejects this.
+    /// error and leaves that sink's deliveries pending. [`Dispatcher::try_new`] returns an error in
+    /// that case instead.
     #[must_use]
     pub fn new(
         outbox: Arc<O>,
@@ -149,9 +150,9 @@ impl<O: Outbox> Dispatcher<O> {
             .send_modify(|retries| retries.push(retry));
     }
 
-    /// Returns the sink's unsent deliveries to the outbox, and claims none until the guard is
-    /// dropped, so that the caller can change them there. They are released shortly after this
-    /// call.
+    /// Returns the sink's unsent deliveries to the outbox, so that the caller can change them
+    /// there. The deliveries are released shortly after this call, and the dispatcher claims no
+    /// more for the sink until the guard is dropped.
     pub fn hold(&self, sink: impl Into<Arc<str>>) -> Hold {
         let (sink, holds) = (sink.into(), self.controls.holds.clone());
         holds.send_modify(|held| held.push(Arc::clone(&sink)));

@@ -70,7 +70,8 @@ pub(super) struct Driver<'a, O: Outbox> {
     handover: Handover,
     /// The end of the lease when it was last read.
     leased_until: Option<Instant>,
-    /// Something changed that the current round may not have seen.
+    /// Whether another round must follow at once, because something has changed that the current
+    /// round may not have seen.
     needs_round: bool,
     settled_at: Instant,
     next_report: Instant,
@@ -137,8 +138,10 @@ impl<'a, O: Outbox> Driver<'a, O> {
             }
             self.publish_breakers();
             let settle_at = self.settlement_delay();
-            if self.needs_round || (self.executor.has_ended() && settle_at.is_none()) {
-                // An outbox that is always ready must not starve other tasks, or the events.
+            if self.needs_round || (self.executor.has_unsettled_deliveries() && settle_at.is_none())
+            {
+                // Yield, so that an outbox that is always ready neither starves other tasks nor
+                // keeps this loop from handling events.
                 self.serve_until(tokio::task::yield_now()).await;
                 continue;
             }
@@ -160,7 +163,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
             .settled_at
             .checked_add(self.claim.settlement_interval)?;
         let has_ended = |sink: &str, tenant: &str| self.executor.has_ended_in(sink, tenant);
-        let may_wait = self.executor.has_ended()
+        let may_wait = self.executor.has_unsettled_deliveries()
             && Instant::now() < until
             && !self.claim.capacity.needs_settlement(has_ended)
             && self.executor.has_only_successes();
@@ -171,7 +174,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
     pub(super) async fn finish(mut self) -> DrainReport {
         self.executor.scheduler.release_queued();
         while self.claim.capacity.in_flight() > 0 {
-            if !self.executor.has_ended() {
+            if !self.executor.has_unsettled_deliveries() {
                 self.executor.finish_attempts().await;
             }
             self.settle().await;
@@ -203,7 +206,7 @@ impl<'a, O: Outbox> Driver<'a, O> {
         for due in claim.take_due() {
             let sink = Arc::clone(&due.sink);
             if !is_current && self.snapshot.profile(&sink) != self.claimed_with.profile(&sink) {
-                // It was claimed under options that no longer apply.
+                // The delivery was claimed under sink options that no longer apply.
                 self.executor.release(due);
             } else if self.executor.accept(due, &self.snapshot, &claim) == Some(Ordering::None) {
                 claim.unordered.insert(sink);
@@ -211,8 +214,9 @@ impl<'a, O: Outbox> Driver<'a, O> {
                 claim.assume_ordered(&sink);
             }
         }
-        // With peers, a backlog moves only after `route_patience`. That can be minutes, which is
-        // too long to hold back a new sink.
+        // If other dispatchers share the outbox, a backlog moves only after `route_patience`. That
+        // can take minutes, which is too long to hold back a new sink, so the handover is
+        // cancelled.
         let moves_late = claim.has_peers && !self.environment.settings.route_patience.is_zero();
         if claim.moves_backlogs || moves_late {
             self.needs_round |= self.handover.cancel();
@@ -338,7 +342,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
         }
     }
 
-    /// Waits for one event and starts the attempts that it allows. Cancel safe.
+    /// Waits for one event, and then starts the attempts that can now run. This method is cancel
+    /// safe.
     async fn serve_event(&mut self) {
         let now = Instant::now();
         let lease_check = self
@@ -415,7 +420,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
             self.executor.scheduler.probe_failing(now);
         }
         let mut changed = Vec::from_iter(new.changed_sinks(old));
-        // Metric labels are limited, and shared sinks get theirs before the tenants' own sinks.
+        // The number of metric labels is limited. Sort the shared sinks first, so that they get
+        // labels before the tenants' own sinks do.
         changed.sort_by_key(|sink| new.owner(sink).is_some());
         let scheduler = &mut self.executor.scheduler;
         let removed = changed.iter().filter(|name| !new.has_sink(name));
@@ -523,8 +529,8 @@ impl<'a, O: Outbox> Driver<'a, O> {
 
 impl<O: Outbox> Drop for Driver<'_, O> {
     fn drop(&mut self) {
-        // Attempts are aborted one by one. Recall them all first, so that a sink cannot send a
-        // later delivery after an earlier one was aborted.
+        // Dropping the executor aborts its attempts one by one. Recall all deliveries first, so
+        // that a sink cannot send a later delivery after an earlier one was aborted.
         self.executor.scheduler.recall(None, None);
     }
 }

@@ -37,13 +37,13 @@ pub(super) struct Executor<K> {
     pub(super) scheduler: Scheduler<Claimed<K>>,
     pub(super) log: FailureLog,
     pub(super) moves: Moves,
-    /// The attempts that ended after the stop was requested.
+    /// Counts the attempts that ended after the stop was requested.
     pub(super) report: DrainReport,
 }
 
 /// A claimed delivery, as the payload of a scheduler job.
 pub(super) struct Claimed<K> {
-    /// Boxed, because it is large and moves through several queues.
+    /// The delivery is boxed, because it is large and moves through several queues.
     delivery: Box<DueDelivery<K>>,
     ordering_key: Option<Arc<str>>,
 }
@@ -78,7 +78,8 @@ impl PipelineId {
 #[derive(Default)]
 struct Pipeline {
     running: usize,
-    /// Signals that the most recent attempt has passed its turn.
+    /// Receives a signal when the most recently started attempt allows the next one to call the
+    /// sink. The next attempt takes this receiver and waits on it.
     tail: Option<oneshot::Receiver<()>>,
 }
 
@@ -99,7 +100,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
     }
 
     /// Queues a claimed delivery and returns the ordering of its sink. If the delivery has no
-    /// usable route, ends it and returns `None`.
+    /// usable route, this method ends the delivery and returns `None`.
     pub(super) fn accept(
         &mut self,
         delivery: DueDelivery<K>,
@@ -107,7 +108,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
         claim: &Claim<K>,
     ) -> Option<Ordering> {
         let sink = match self.routes.target(delivery.address()) {
-            Some(target) if is_for(&delivery, &target) => target.sink,
+            Some(target) if has_claimed_destination(&delivery, &target) => target.sink,
             None if !claim.moves_backlogs => {
                 self.end_unroutable(delivery, snapshot, claim.has_peers);
                 return None;
@@ -219,8 +220,10 @@ impl<K: Send + Sync + 'static> Executor<K> {
                 ordering_key,
             } = payload;
             let target = self.routes.target(delivery.address());
-            let Some(target) = target.filter(|target| is_for(&delivery, target)) else {
-                // The route changed while it was queued. The next claim decides where it goes.
+            let Some(target) = target.filter(|target| has_claimed_destination(&delivery, target))
+            else {
+                // The route changed while the delivery was queued in the scheduler. Release the
+                // delivery, so that the next claim decides which sink gets it.
                 self.scheduler.finish(permit, Verdict::Released, now);
                 self.release(*delivery);
                 continue;
@@ -229,7 +232,7 @@ impl<K: Send + Sync + 'static> Executor<K> {
             let attempt = Attempt {
                 environment: Arc::clone(&self.environment),
                 routes: Arc::clone(&self.routes),
-                sink_mark: self.sink_mark(&delivery, &target.sink),
+                sink_mark: self.deduplication_suffix(&delivery, &target.sink),
                 sink: target.sink,
                 forward_headers: target.forward_headers,
                 ordering_key,
@@ -248,9 +251,17 @@ impl<K: Send + Sync + 'static> Executor<K> {
         }
     }
 
-    /// Returns a suffix for the deduplication id if the hook may reach the sink's deduplication
-    /// scope a second time, because the delivery has moved or another sink has the same scope.
-    fn sink_mark(&self, delivery: &DueDelivery<K>, sink: &SinkGuard) -> Option<Fingerprint> {
+    /// Returns a suffix that makes the deduplication id specific to this sink, or `None` if no
+    /// suffix is needed.
+    ///
+    /// A hook can reach one deduplication scope twice if its delivery has moved, or if another sink
+    /// of its route has the same scope. Without the suffix, the destination would drop the second
+    /// message as a duplicate.
+    fn deduplication_suffix(
+        &self,
+        delivery: &DueDelivery<K>,
+        sink: &SinkGuard,
+    ) -> Option<Fingerprint> {
         let scope = sink.guarantees().dedup_scope?;
         let is_needed =
             self.moves.has_moved(delivery) || self.routes.shares_scope(delivery.address(), scope);
@@ -285,7 +296,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
         }
     }
 
-    /// Waits for an attempt to finish, and records all that have. Cancel safe.
+    /// Waits until at least one attempt has finished, and records the results of all finished
+    /// attempts. This method is cancel safe.
     pub(super) async fn finish_attempts(&mut self) {
         match self.attempts.join_next().await {
             Some(joined) => self.joined(joined),
@@ -299,8 +311,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
     fn joined(&mut self, joined: Result<Finished<K>, JoinError>) {
         match joined.map_err(JoinError::try_into_panic) {
             Ok(finished) => self.finish(finished),
-            // A sink's panic is caught inside the attempt. Any other panic must propagate, or its
-            // delivery would stay claimed forever.
+            // A sink's panic is caught inside the attempt. Any other panic must propagate, because
+            // the attempt's delivery would otherwise stay claimed forever.
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
             // The runtime is shutting down.
             Err(Err(_)) => {}
@@ -402,10 +414,12 @@ impl<K: Send + Sync + 'static> Executor<K> {
         });
     }
 
-    pub(super) fn has_ended(&self) -> bool {
+    /// Whether any delivery has ended or been released, and is waiting to be settled.
+    pub(super) fn has_unsettled_deliveries(&self) -> bool {
         !self.ended.is_empty() || self.scheduler.has_released()
     }
 
+    /// Whether a delivery of this sink and tenant has ended and is waiting to be settled.
     pub(super) fn has_ended_in(&self, sink: &str, tenant: &str) -> bool {
         self.ended.iter().any(|Ended { delivery, .. }| {
             *delivery.sink == *sink && delivery.envelope.tenant_id().unwrap_or_default() == tenant
@@ -427,8 +441,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
     }
 }
 
-/// Whether the target has the destination for which the delivery was claimed. True if the outbox
-/// did not specify one.
+/// Whether the target has the destination for which the delivery was claimed. Returns `true` if the
+/// outbox did not specify a destination.
 fn is_for<K>(delivery: &DueDelivery<K>, target: &Target) -> bool {
     delivery.destination.is_none() || delivery.destination == target.sink.named.destination
 }

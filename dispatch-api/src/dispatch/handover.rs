@@ -1,9 +1,11 @@
 //! Holds back a new ordered sink until the backlogs of removed sinks have moved.
 //!
-//! The new sink may be a renamed one, and new hooks must not overtake its backlog. This serves
-//! outboxes that move a backlog only by claiming it, and not by a `RoutePlan`.
+//! The new sink may be a removed sink under a new name, and new hooks must not overtake the backlog
+//! of the old name. The handover is needed for outboxes that move a backlog only when the
+//! dispatcher claims it, and not by a `RoutePlan`.
 //!
-//! A fallback for custom outboxes: the dispatcher's own store does not need it. Add no rules here.
+//! This module is a fallback for custom outboxes: the dispatcher's own store does not need it. Do
+//! not add routing rules here.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -53,7 +55,8 @@ impl Handover {
         }
     }
 
-    /// Updates the tenants after a claim. Returns whether they changed.
+    /// After a claim, updates the set of tenants whose backlog is still moving. Returns whether the
+    /// set changed.
     pub(super) fn claimed(&mut self, capacity: &Capacity, has_failed: bool) -> bool {
         self.failed_claims = if has_failed {
             self.failed_claims.saturating_add(1)

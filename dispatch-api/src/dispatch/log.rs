@@ -14,7 +14,8 @@ const MAX_KINDS: usize = 1_024;
 /// Logs each kind of failure of a sink at once, and then at most once a minute.
 #[derive(Default)]
 pub(super) struct FailureLog {
-    /// Keyed by sink, error code and the action that follows, such as `retrying`.
+    /// The rate limit of each kind of event. The key is the sink, the error code and the action
+    /// that follows, such as `retrying`.
     kinds: HashMap<(Arc<str>, String, &'static str), RateLimitedLog>,
     /// Limits how often `kinds` is cleared when it is full.
     resets: RateLimitedLog,

@@ -35,7 +35,8 @@ struct State {
     queues: BTreeMap<(Arc<str>, Option<String>), Queue>,
     claimed: HashMap<(Arc<str>, Place), Claimed>,
     strict: StrictKeys,
-    /// The sinks of each hook that has deliveries left, and how many are left.
+    /// For each hook that still has deliveries, the hook's sinks and the number of its remaining
+    /// deliveries.
     hooks: HashMap<EnvelopeId, (Vec<Arc<str>>, usize)>,
     accepted: u64,
     /// The number of deliveries that have been claimed so far.
@@ -123,7 +124,8 @@ impl StrictKeys {
         Some(due)
     }
 
-    /// Returns the new head of the key of a delivery that ended.
+    /// Advances the ordering key of a delivery that has ended, and returns the key's new head, if
+    /// it has one.
     fn advance(&mut self, ended: &DueDelivery<Place>) -> Option<DueDelivery<Place>> {
         let key = self.heads.remove(&(Arc::clone(&ended.sink), ended.key.1))?;
         let Some((number, next)) = self.blocked.get_mut(&key)?.pop_first() else {
@@ -338,7 +340,8 @@ impl Outbox for MemoryOutbox {
         };
         let pushed = self.shared.pushed.notified();
         match next {
-            // A delivery may be due after either the timeout or a push.
+            // The result is ignored, because a delivery may be due after either the timeout or a
+            // push.
             Some(next) => _ = timeout_at(next, pushed).await,
             None => pushed.await,
         }

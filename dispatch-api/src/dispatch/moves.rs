@@ -1,7 +1,8 @@
-//! Remembers which deliveries moved to another destination at claim time, for outboxes that do not
-//! report it.
+//! Remembers which deliveries moved to another destination when they were claimed, for outboxes
+//! that do not report such moves. A moved delivery needs a different deduplication id.
 //!
-//! A fallback for custom outboxes: the dispatcher's own store does not need it. Add no rules here.
+//! This module is a fallback for custom outboxes: the dispatcher's own store does not need it. Do
+//! not add routing rules here.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -10,7 +11,8 @@ use super::outbox::{DueDelivery, End, Ended};
 use crate::envelope::EnvelopeId;
 use crate::routes::{Address, RouteSnapshot, UNROUTED};
 
-/// Beyond this many pending deliveries, those of the oldest hooks are forgotten.
+/// The maximum number of moved deliveries that are remembered. Beyond this number, the deliveries
+/// of the oldest hooks are forgotten.
 const MAX_MOVES: usize = 100_000;
 const MAX_REMOVED_SINKS: usize = 1_024;
 
@@ -64,7 +66,8 @@ impl Moves {
             let to = routes
                 .sink_at(address)
                 .and_then(|to| to.destination.as_ref());
-            // An unknown origin counts as another destination: a duplicate is better than a loss.
+            // If the old destination is unknown, assume that it differs from the new one, because a
+            // duplicate message is better than a lost one.
             if had_moved || from.is_none() || from != to {
                 self.pending
                     .insert((delivery.envelope.id(), Arc::clone(sink)));

@@ -78,9 +78,10 @@ pub trait Outbox: Send + Sync + 'static {
 
     /// Whether this outbox enforces strict order. Default: `false`.
     ///
-    /// Of the pending deliveries with the same sink, tenant and [`Claim::strict_key`], such an
-    /// outbox lets only the one accepted first be claimed, until it is delivered, dead-lettered or
-    /// moved. Other keys proceed, however long the backlog of a blocked key is.
+    /// Among the pending deliveries with the same sink, tenant and [`Claim::strict_key`], such an
+    /// outbox lets only the earliest accepted delivery be claimed. The others wait until that
+    /// delivery is delivered, dead-lettered or moved. Other keys proceed, however long the backlog
+    /// of a blocked key is.
     fn supports_strict_order(&self) -> bool {
         false
     }
@@ -102,7 +103,7 @@ pub struct Claim<K> {
     /// A reading of the outbox's clock.
     pub(super) time: Option<Reading>,
     pub(super) settlement_interval: Duration,
-    /// `None` if no dispatcher made this claim.
+    /// The dispatcher run that this claim belongs to, or `None` if no dispatcher made the claim.
     pub(super) run: Option<Run>,
     route_patience: Duration,
     due: Vec<DueDelivery<K>>,
@@ -182,14 +183,15 @@ impl<K> Claim<K> {
     /// all the failing ones before them.
     #[must_use]
     pub fn wants_newest(&self, sink: &str, tenant: Option<&str>) -> bool {
-        // The scheduler may have chosen the newest end before an ordered sink replaced the old one.
+        // Check the ordering again: the scheduler may have chosen to read the newest deliveries
+        // before the sink was replaced by an ordered one.
         !self.is_ordered(sink)
             && self.capacity.end(sink, tenant.unwrap_or_default()) == scheduler::End::Newest
     }
 
     /// If the tenant is slow or failing, returns the capacity that all such tenants share at the
-    /// sink. An outbox that reads for several tenants before it calls [`push`](Claim::push) needs
-    /// this.
+    /// sink. An outbox needs this value if it reads deliveries for several tenants before it calls
+    /// [`push`](Claim::push).
     #[doc(hidden)]
     #[must_use]
     pub fn restricted_room(&self, sink: &str, tenant: Option<&str>) -> Option<Load> {
@@ -197,8 +199,9 @@ impl<K> Claim<K> {
             .restricted_room(sink, tenant.unwrap_or_default())
     }
 
-    /// Returns the size of the bodies after which [`left`](Claim::left) is 0. An outbox that claims
-    /// several deliveries before it calls [`push`](Claim::push) needs this.
+    /// Returns the total size of the bodies that can be claimed before [`left`](Claim::left)
+    /// becomes 0. An outbox needs this value if it claims several deliveries before it calls
+    /// [`push`](Claim::push).
     #[doc(hidden)]
     #[must_use]
     pub fn bytes_left(&self, sink: &str, tenant: Option<&str>) -> usize {
@@ -269,17 +272,17 @@ impl<K> Claim<K> {
         self.recalls.push(Recall { sink, tenant });
     }
 
-    /// Whether the dispatcher has a sink of this name. Otherwise it can only move or dead-letter
-    /// the sink's deliveries.
+    /// Whether the dispatcher has a sink of this name. If it has none, the dispatcher can only move
+    /// or dead-letter the deliveries for that name.
     #[must_use]
     pub fn is_routed(&self, sink: &str) -> bool {
         self.capacity.is_routed(sink)
     }
 
-    /// Reports whether another dispatcher may have had other routes when the deliveries were read.
-    /// If not, the backlog of a removed sink does not wait for
-    /// [`route_patience`](DispatchSettings::route_patience). Until this is called, peers are
-    /// assumed.
+    /// Reports whether another dispatcher (a peer) may have had different routes when the
+    /// deliveries were read. Without peers, the backlog of a removed sink does not wait for
+    /// [`route_patience`](DispatchSettings::route_patience). Until this method is called, the
+    /// dispatcher assumes that it has peers.
     pub fn set_has_peers(&mut self, has_peers: bool) {
         self.has_peers = has_peers;
     }
@@ -315,9 +318,10 @@ impl<K> Claim<K> {
         self.time = Some(Reading::now(unix_ms));
     }
 
-    /// Lets successful deliveries share a settlement, until this long after the previous one. Any
-    /// other result, a shortage of capacity or a shutdown ends the wait. The interval applies until
-    /// the next claim.
+    /// Lets the dispatcher postpone settlement until `interval` after the previous settlement, so
+    /// that several successful deliveries are settled in one call. Any result other than a success,
+    /// a shortage of capacity or a shutdown ends the wait. The interval applies until the next
+    /// claim.
     ///
     /// Do not call this method while a delivery to an ordered sink is claimed, because the next
     /// delivery of its key would have to wait.
@@ -404,8 +408,9 @@ impl<K> DueDelivery<K> {
     /// Sets the stored id of the delivery's sink, and whether the delivery moved there from another
     /// destination.
     ///
-    /// Both determine its [deduplication id](crate::DeliveryContext::deduplication_id), so they
-    /// must be the same in every attempt, and the sinks of a route must have distinct ids.
+    /// Both values determine the delivery's [deduplication
+    /// id](crate::DeliveryContext::deduplication_id), so they must be the same in every attempt,
+    /// and the sinks of a route must have distinct ids.
     ///
     /// Without this call the id is the sink's name, and the dispatcher knows only of the
     /// [moves](End::Moved) that it made itself since it started.
@@ -426,8 +431,8 @@ impl<K> DueDelivery<K> {
         self
     }
 
-    /// Sends the delivery to its sink even if that is not on the hook's route, or the hook's
-    /// source no longer exists. The dispatcher never moves it to another sink.
+    /// Sends the delivery to its sink even if the sink is not on the hook's route, or the hook's
+    /// source no longer exists. The dispatcher never moves such a delivery to another sink.
     #[doc(hidden)]
     #[must_use]
     pub fn directed(mut self) -> Self {
@@ -455,9 +460,10 @@ pub struct Tries {
     pub first_at: Option<u64>,
     /// Whether any attempt had an unknown outcome, so that the destination may have the message.
     pub maybe_stored: bool,
-    /// When the current run of errors with a [grace period](SinkError::with_grace_period) began, in
-    /// unix milliseconds, or 0 after any other error. If an outbox does not store this, the grace
-    /// period counts from the first attempt.
+    /// The time at which the current series of errors with a [grace
+    /// period](SinkError::with_grace_period) began, in unix milliseconds. The value is 0 after any
+    /// other error. If an outbox does not store this field, the grace period counts from the first
+    /// attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grace_at: Option<u64>,
 }
@@ -472,11 +478,12 @@ pub struct Ended<K> {
     pub end: End,
     /// The duration of the attempt, or zero if there was no attempt.
     pub took: Duration,
-    /// With [`End::Delivered`]: nothing was sent, because the delivery was unrouted or its sink was
-    /// replaced, and no filter selects the hook. An outbox may delete the delivery.
+    /// Applies to [`End::Delivered`]. If true, nothing was sent: the delivery was unrouted or its
+    /// sink was replaced, and no sink's filter selects the hook. An outbox may delete the delivery.
     pub is_filtered: bool,
-    /// With [`End::Moved`]: the new sinks replace the old one. If the hook has a delivery for each
-    /// of them already, an outbox may delete this one instead of dead-lettering it.
+    /// Applies to [`End::Moved`]. If true, the new sinks are replacements for the old sink. If the
+    /// hook already has a delivery for each new sink, an outbox may then delete this delivery
+    /// instead of dead-lettering it.
     pub is_replaced: bool,
 }
 
@@ -509,8 +516,9 @@ pub enum End {
     NotTried,
     /// The delivery's sink is no longer on the hook's route.
     ///
-    /// Add a delivery, at the same position, for each of these sinks for which the hook has none in
-    /// any state. If any was added, delete this delivery, so that the hook can move back later.
-    /// Otherwise dead-letter it with this error.
+    /// For each listed sink, the outbox must add a delivery at the same position, unless the hook
+    /// already has a delivery to that sink in any state. If any delivery was added, delete the
+    /// original delivery, so that the hook can move back later. Otherwise dead-letter the original
+    /// delivery with this error.
     Moved(Vec<Arc<str>>, SinkError),
 }

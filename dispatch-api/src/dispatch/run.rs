@@ -1,5 +1,5 @@
-//! Releases the deliveries that a dispatcher has claimed from an in-memory outbox when its run
-//! ends.
+//! When a dispatcher's run ends, releases the deliveries that the run has claimed from an in-memory
+//! outbox.
 
 use std::fmt;
 use std::sync::Weak;
@@ -8,7 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RunId(u64);
 
-/// An outbox that has no lease expiry or restart to release its claimed deliveries.
+/// An outbox whose claimed deliveries must be released explicitly, because no lease expiry or
+/// restart would release them.
 pub(super) trait Release: Send + Sync {
     /// Makes the deliveries that the run has not settled pending again.
     fn release(&self, run: RunId);

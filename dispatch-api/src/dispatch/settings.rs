@@ -8,8 +8,8 @@ use crate::message::Origin;
 use crate::retry::RetryPolicy;
 
 const DEFAULT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Added to a sink's timeout, so that the sink reports its own timeout error, which is more
-/// specific than the dispatcher's.
+/// The dispatcher adds this margin to a sink's timeout, so that the sink has time to report its own
+/// timeout error, which is more specific than the dispatcher's.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 
 /// The settings of a [`Dispatcher`](super::Dispatcher).
@@ -18,8 +18,8 @@ const TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 pub struct DispatchSettings {
     /// The maximum number of deliveries claimed at once. Default 4,096.
     ///
-    /// A sink gets no more of them than remain free for all other sinks, and a tenant gets at most
-    /// 1,024 at each sink.
+    /// A sink never holds more deliveries than the capacity that remains free for all other sinks,
+    /// and a tenant holds at most 1,024 at each sink.
     pub max_inflight: NonZeroUsize,
     /// The maximum total size in bytes of the claimed hooks. Default 128 MiB.
     ///
@@ -29,17 +29,18 @@ pub struct DispatchSettings {
     /// The retry policy for failed deliveries, unless their
     /// [source](crate::routes::RouteTable::with_retry) has its own.
     pub retry: RetryPolicy,
-    /// How long an attempt may take once its request has been sent. Default 30 s. A sink's longer
-    /// [timeout](crate::plugin::Guarantees::timeout) extends it, unless it is set below the
-    /// default.
+    /// How long an attempt may take once its request has been sent. Default 30 s. If a sink has a
+    /// longer [timeout](crate::plugin::Guarantees::timeout), the sink's timeout applies instead,
+    /// unless `attempt_timeout` is set below its default.
     pub attempt_timeout: Duration,
     /// Whether failures open circuit breakers and throttles pause a sink. Default `true`.
     ///
     /// With `false`, only the retry policy schedules attempts, which suits a run whose caller waits
     /// for it to finish.
     pub breaker: bool,
-    /// How long after it was received a hook waits for a missing route. If dispatchers share an
-    /// outbox, another one may already have the new routes. Default zero.
+    /// How long a hook waits for a missing route, counted from the time at which the hook was
+    /// received. Waiting helps if dispatchers share an outbox, because another dispatcher may
+    /// already have the new routes. Default zero.
     pub route_patience: Duration,
     /// The origin that is included in every message.
     pub origin: Option<Arc<Origin>>,

@@ -33,7 +33,7 @@ struct Recipe {
     /// The sink that the recipe describes.
     product: Weak<dyn Sink>,
     identity: Identity,
-    /// `None` if it was built by hand.
+    /// Builds the sink again. This is `None` if the sink was built by hand.
     rebuild: Option<Rebuild>,
 }
 
@@ -42,9 +42,9 @@ struct Recipe {
 pub(crate) enum Identity {
     /// The key is sufficient, as the caller of [`build_keyed`] guarantees.
     Key,
-    /// The arguments of the registry.
+    /// A registry built the sink from this key and these services.
     Registry { key: SinkKey, services: ServicesId },
-    /// The address of the sink.
+    /// The sink was built by hand, and only its memory address identifies it.
     Handle(usize),
 }
 
@@ -60,16 +60,18 @@ impl Identity {
 impl BuiltSink {
     /// Wraps a sink that was built by hand, so that it can be [routed](crate::routes::NamedSink).
     ///
-    /// No other sink ever stands in for it. Like any sink, it is drained when it leaves its last
-    /// route. Routes cannot build it again, so a later swap back to it is
-    /// [rejected](crate::routes::SwapReport::rejected).
+    /// Routes never substitute another running sink for a sink that was built by hand. Like any
+    /// sink, it is drained when it leaves its last route. Routes cannot build it again, so a later
+    /// swap back to it is [rejected](crate::routes::SwapReport::rejected).
     ///
-    /// The sink may wrap others that are also routed, alone or in other wrappers. None of them is
-    /// drained while another is in use. To wrap one sink, use
-    /// [`InterceptedSink`](super::InterceptedSink). A wrapper of several must call
-    /// [`Sink::guarantees`] on each whenever its own is called, because routes find them that way.
-    /// If they are of your own type, give it a [`SinkCore`](super::SinkCore), or wrap their
-    /// [`BuiltSink::sink`].
+    /// The sink may wrap inner sinks that are also routed, alone or in other wrappers. None of
+    /// these sinks is drained while another of them is in use. To wrap one sink, use
+    /// [`InterceptedSink`](super::InterceptedSink).
+    ///
+    /// A wrapper of several sinks must call [`Sink::guarantees`] on each inner sink whenever its
+    /// own `guarantees` is called, because that is how routes find the inner sinks. If an inner
+    /// sink is of your own type, give that type a [`SinkCore`](super::SinkCore), or wrap the inner
+    /// sink's [`BuiltSink::sink`].
     #[must_use]
     pub fn new(sink: Arc<dyn Sink>) -> Self {
         let address = Arc::as_ptr(&sink).addr();
@@ -105,7 +107,8 @@ impl BuiltSink {
         self.recipe()?.rebuild.clone()
     }
 
-    /// `None` if `sink` has been replaced.
+    /// Returns the recipe, or `None` if the caller has replaced the `sink` field, so that the
+    /// recipe describes a different sink.
     fn recipe(&self) -> Option<&Recipe> {
         let sink = Arc::downgrade(&self.sink);
         Some(&*self.recipe).filter(|it| it.product.ptr_eq(&sink))
@@ -135,7 +138,7 @@ pub fn build_keyed(
 }
 
 /// Wraps a sink without making it count as built by hand. The wrapper must not affect where or how
-/// it delivers.
+/// the sink delivers.
 #[must_use]
 pub fn wrap_built(built: BuiltSink, wrap: fn(Arc<dyn Sink>) -> Arc<dyn Sink>) -> BuiltSink {
     let identity = built.identity();

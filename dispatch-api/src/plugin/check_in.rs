@@ -33,7 +33,8 @@ pub struct CheckIn {
 }
 
 impl CheckIn {
-    /// Returns `None` if the services have no claim check.
+    /// Creates the claim-check step of one sink. Returns `None` if the services have no claim
+    /// check.
     #[must_use]
     pub fn new(services: &HostServices) -> Option<Self> {
         Some(Self {
@@ -56,7 +57,8 @@ impl CheckIn {
     ///
     /// # Errors
     ///
-    /// Those of the store and of `send`; `Transient` if the store does not respond in time.
+    /// Returns the error of the store or of `send`, or a `Transient` error if the store does not
+    /// respond in time.
     pub async fn deliver<F: Future<Output = Result<Receipt, SinkError>>>(
         &self,
         sink: &dyn Sink,
@@ -67,7 +69,8 @@ impl CheckIn {
         self.deliver_holding((), sink, envelope, ctx, send).await
     }
 
-    /// Holds `guard` until the message has its final position at the sink.
+    /// Like `deliver`, but also holds `guard` until the message has its final position in the
+    /// sink's order.
     async fn deliver_holding<F: Future<Output = Result<Receipt, SinkError>>>(
         &self,
         guard: impl Sized,
@@ -77,7 +80,8 @@ impl CheckIn {
         send: impl FnOnce(DeliveryContext) -> F,
     ) -> Result<Receipt, SinkError> {
         if ctx.requires_claim {
-            // The sink has not called `applies_to`, and the outer call holds the turn.
+            // This call is the resend of a message that was too large, from a sink that does not
+            // check `applies_to`. The outer call still holds the key's turn, so do not wait for it.
             return send(ctx.clone()).await;
         }
         let guarantees = sink.guarantees();
@@ -120,7 +124,8 @@ impl CheckIn {
                 .await
                 .map_err(|_| timed_out())??,
         };
-        // The turn expires at the deadline.
+        // The turn expires at the deadline. After that, later deliveries of the key may have been
+        // sent, so a resend would be out of order.
         if Instant::now() >= deadline {
             return Err(timed_out());
         }
@@ -134,7 +139,8 @@ fn timed_out() -> SinkError {
     SinkError::transient(Outcome::NotStored, "Timeout", text)
 }
 
-/// The first poll of a delivery fixes its message's position.
+/// Runs `future`, and drops `guard` after the future's first poll. The first poll of a delivery
+/// fixes the position of its message, so later deliveries need not wait any longer.
 pub(crate) async fn holding_for_first_poll<F: Future>(guard: impl Sized, future: F) -> F::Output {
     let (mut guard, mut future) = (Some(guard), pin!(future));
     poll_fn(|cx| {
@@ -172,7 +178,8 @@ pub(super) fn with_claim_check(sink: Arc<dyn Sink>, services: &HostServices) -> 
 
 struct CheckingIn {
     check_in: CheckIn,
-    /// The inner sink does not count a delivery while its body is being stored.
+    /// Counts all deliveries that pass through the claim check. This count is needed because the
+    /// inner sink does not count a delivery while its body is being stored.
     in_flight: InFlight,
     /// The deliveries that may still have to call the inner sink.
     storing: InFlight,
@@ -207,7 +214,8 @@ impl Interceptor for CheckingIn {
             inner.drain(deadline).await
         };
         let (own, inner) = tokio::join!(self.in_flight.drain(deadline), inner);
-        // Both count the deliveries that had reached the inner sink.
+        // Both reports count the deliveries that had reached the inner sink, so take the larger
+        // count instead of the sum.
         DrainReport::new(
             own.answered.max(inner.answered),
             own.unanswered.max(inner.unanswered),

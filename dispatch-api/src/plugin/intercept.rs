@@ -42,7 +42,7 @@ pub trait Interceptor: Send + Sync + 'static {
     ) -> Result<Receipt, SinkError>;
 
     /// Flushes `inner`. If deliveries can wait in the interceptor, also release them here: a swap
-    /// or a shutdown calls this method repeatedly until they have finished.
+    /// or a shutdown calls this method repeatedly until those deliveries have finished.
     fn flush(&self, inner: &dyn Sink) {
         inner.flush();
     }
@@ -50,8 +50,9 @@ pub trait Interceptor: Send + Sync + 'static {
     /// Drains `inner`. Routes do not call this method if `inner` is still routed elsewhere, so free
     /// the interceptor's own resources in `Drop`.
     ///
-    /// The default does not wait for deliveries that are still in the interceptor. Routes and
-    /// senders do. For other callers, count them in an [`InFlight`](super::InFlight) and drain it.
+    /// The default implementation does not wait for deliveries that are still in the interceptor.
+    /// Routes and senders wait for those deliveries themselves. For other callers, count the
+    /// deliveries in an [`InFlight`](super::InFlight) and drain it here.
     async fn drain(&self, inner: &dyn Sink, deadline: Instant) -> DrainReport {
         inner.drain(deadline).await
     }
@@ -60,9 +61,10 @@ pub trait Interceptor: Send + Sync + 'static {
 /// A sink that passes its deliveries through an [`Interceptor`], and forwards every other call to
 /// an inner sink.
 ///
-/// Use it instead of implementing [`Sink`] for a wrapper, which would lose the inner sink's limits
-/// for each optional method that it omits. The inner sink may also be routed alone or in other
-/// wrappers: routes drain it only when none of them is in use.
+/// Use this type instead of implementing [`Sink`] for a wrapper. A hand-written wrapper loses the
+/// inner sink's limits for each optional method that it does not forward. The inner sink may also
+/// be routed alone or in other wrappers: routes drain it only when neither it nor any of its
+/// wrappers is in use.
 ///
 /// ```
 /// use async_trait::async_trait;
@@ -105,7 +107,8 @@ impl<I: Interceptor> InterceptedSink<I> {
     }
 }
 
-// Written without `async_trait`, which would allocate a second future for every delivery.
+// This impl is written without `async_trait`, which would allocate a second future for every
+// delivery.
 #[deny(clippy::missing_trait_methods)]
 impl<I: Interceptor> Sink for InterceptedSink<I> {
     fn deliver<'s: 'f, 'e: 'f, 'c: 'f, 'f>(

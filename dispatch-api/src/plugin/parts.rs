@@ -14,7 +14,7 @@ use crate::sink::Sink;
 pub(crate) type Part = Weak<dyn fmt::Debug + Send + Sync>;
 
 thread_local! {
-    /// `Some` during [`parts_of`].
+    /// The parts found so far. This is `Some` only while [`parts_of`] runs.
     static FOUND: RefCell<Option<Vec<Part>>> = const { RefCell::new(None) };
 }
 
@@ -31,7 +31,8 @@ pub(crate) fn parts_of(sink: &Arc<dyn Sink>) -> Vec<Part> {
     FOUND.take().unwrap_or_default()
 }
 
-/// Declares a sink by the counter that its drain closes, which its clones share.
+/// Adds a sink to the parts found. The sink is identified by its in-flight counter, because a drain
+/// closes that counter and all clones of the sink share it.
 pub(crate) fn declare_sink(in_flight: &InFlight) {
     declare(|| in_flight.downgrade());
 }

@@ -32,7 +32,7 @@ type Entries<T> = Mutex<HashMap<Id, Entry<T>>>;
 
 struct Entry<T> {
     value: T,
-    /// Dropping it ends the task that watches the runtime.
+    /// Dropping this sender ends the task that watches for the runtime's shutdown.
     _watched: oneshot::Sender<()>,
 }
 
@@ -67,7 +67,8 @@ impl<T: Clone + Send + 'static> PerRuntime<T> {
             _watched: watched,
         };
         entries.insert(runtime.id(), entry);
-        // A runtime that is shutting down drops the task at once, which takes the lock.
+        // Release the lock before spawning. A runtime that is shutting down drops the task at once,
+        // and dropping the task takes the same lock.
         drop(entries);
         let removal = RemoveOnDrop {
             entries: Arc::downgrade(&self.entries),
@@ -95,6 +96,7 @@ impl<T> fmt::Debug for PerRuntime<T> {
     }
 }
 
+/// Removes a runtime's value when that runtime shuts down. A spawned task owns this guard, because
 /// Tokio signals a shutdown only by dropping the runtime's tasks.
 struct RemoveOnDrop<T> {
     entries: Weak<Entries<T>>,

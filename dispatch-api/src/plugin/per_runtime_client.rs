@@ -48,7 +48,8 @@ impl<T: Clone + Send + 'static> PerRuntimeClient<T> {
     /// Returns the error of `build` if the runtime has no client yet.
     pub async fn get<E>(&self, build: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
         if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
-            // The first yield polls the sockets, and the second runs the tasks that this has woken.
+            // The first yield lets the runtime poll its sockets, and the second lets it run the
+            // tasks that the sockets have woken.
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
         }

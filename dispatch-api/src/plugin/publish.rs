@@ -1,4 +1,4 @@
-//! `Publish` and `ManagedSink`: a sink made of one `send`.
+//! `Publish` and `ManagedSink`, which build a complete sink from a method that sends one message.
 
 #[cfg(test)]
 mod tests;
@@ -221,11 +221,12 @@ pub struct ManagedSink<P> {
     publish: P,
     services: HostServices,
     core: SinkCore,
-    /// Present if the publisher pipelines.
+    /// Limits the bytes in flight. It is present only if the publisher pipelines its messages, that
+    /// is, if it guarantees `Ordering::PerKey`.
     window: Option<Window>,
     system: SharedString,
     destination: String,
-    /// The destination in metrics, assigned at the first send.
+    /// The metric label of the destination, which is assigned at the first send.
     label: OnceLock<SharedString>,
     format: Format,
     attributes: Vec<(String, String)>,
@@ -276,7 +277,7 @@ impl<P: Publish> ManagedSink<P> {
             services: services.clone(),
             core: SinkCore::new(services),
             window: pipelines.then(Window::new),
-            // Shared, and not copied for each message.
+            // An `Arc` lets all messages share the label instead of copying it.
             system: Arc::<str>::from(description.protocol).into(),
             destination: description.address,
             label: OnceLock::new(),
@@ -321,7 +322,8 @@ impl<P: Publish> ManagedSink<P> {
         self.publish.encode_delivery(envelope, &ctx)
     }
 
-    /// Sends a delivery now, or after its wait for the window.
+    /// Sends a delivery. If the sink has a window and the delivery may be queued, the delivery
+    /// first waits for room in the window.
     async fn admit(
         &self,
         envelope: &Envelope,
@@ -330,7 +332,8 @@ impl<P: Publish> ManagedSink<P> {
         if let Some(window) = &self.window
             && let Some(departure) = ctx.queued()
         {
-            // A claimed body does not travel in the message.
+            // A body that is stored in the claim check is not part of the message, so it takes no
+            // room in the window.
             let bytes = ctx.claim().map_or(envelope.body().len(), |_| 0);
             return window
                 .admit(bytes, self.send_queued(envelope, &ctx, departure))
@@ -347,7 +350,9 @@ impl<P: Publish> ManagedSink<P> {
         deadline: Instant,
     ) -> Result<Receipt, SinkError> {
         match self.send_once(envelope, ctx, deadline).await {
-            // Only the server knew its limit.
+            // The message passed the publisher's own checks, but exceeds a limit that only the
+            // server knows. Try once more without the optional attributes, such as the event type
+            // and the ordering key.
             Err(error) if error.code() == "MessageTooLarge" => {
                 let smaller = ctx.without_labels(envelope, self.format).ok_or(error)?;
                 Box::pin(self.send_once(envelope, &smaller, deadline)).await

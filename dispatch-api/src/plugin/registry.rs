@@ -158,7 +158,8 @@ impl Registry {
         options: &Value,
         services: &HostServices,
     ) -> Result<BuiltSink, BuildError> {
-        // The key comes first: if a file changes in between, the next build gets a new key.
+        // Compute the key before building the sink. If a file that the options name changes between
+        // the two steps, the next build then gets a new key.
         let key = self.key(kind, options, services)?;
         let Entry { plugin, schema } = self.entry(kind)?;
         let mut options = options.clone();

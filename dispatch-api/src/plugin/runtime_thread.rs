@@ -25,7 +25,7 @@ pub struct RuntimeThread {
 #[derive(Debug)]
 struct Running {
     handle: Handle,
-    /// Dropping it ends the thread.
+    /// Dropping this sender ends the thread.
     _stop: oneshot::Sender<()>,
 }
 
@@ -52,7 +52,8 @@ impl RuntimeThread {
             let text = "cannot start the client's thread: check the limits on threads and files";
             SinkError::transient(Outcome::NotStored, "ConnectFailed", text).with_source(error)
         })?;
-        // If another caller was faster, this drops the second thread.
+        // If another caller has started a thread in the meantime, that thread is used, and the one
+        // started here is dropped.
         Ok(&self.running.get_or_init(|| started).handle)
     }
 
@@ -82,7 +83,8 @@ impl RuntimeThread {
 
 fn start(name: &str) -> io::Result<Running> {
     let (sender, started) = mpsc::sync_channel(1);
-    // The thread builds the runtime, because an async caller could not drop it after a failure.
+    // The new thread builds the runtime itself. If the caller built it and spawning then failed,
+    // the caller would have to drop a runtime, which is not allowed in async code.
     let run = move || match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
             let (stop, stopped) = oneshot::channel();

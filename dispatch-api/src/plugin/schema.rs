@@ -168,7 +168,7 @@ impl OptionsSchema {
             .collect()
     }
 
-    /// Omits blank values, which plugins treat as not set.
+    /// Returns the leaves of the options, except for blank values, which plugins treat as not set.
     fn leaves<'a>(&'a self, options: &'a Value) -> Vec<Leaf<'a>> {
         let mut leaves = self.leaves_with_blanks(options);
         leaves.retain(|leaf| !redact::is_blank(leaf.value));
@@ -233,7 +233,8 @@ impl OptionsSchema {
         self.search(schema, &|schema| schema.get("properties")?.get(name))
     }
 
-    /// Applies `find` to a schema, then to the one it references, then to its alternatives.
+    /// Returns the first result of `find`, which is applied to `schema`, then to the schema that
+    /// its `$ref` names, and then to its alternatives.
     fn search<'a>(
         &'a self,
         schema: &'a Value,

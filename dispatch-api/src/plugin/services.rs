@@ -21,7 +21,8 @@ use crate::retry::Draw;
 /// own.
 pub const DEFAULT_SINK_CONCURRENCY: NonZeroUsize = NonZeroUsize::new(8).expect("8 is not zero");
 
-/// Each labelled destination adds up to about 8 kB to a Prometheus scrape.
+/// The maximum number of destinations that get their own metric label. Each labelled destination
+/// adds up to about 8 kB to a Prometheus scrape.
 const MAX_DESTINATION_LABELS: usize = 64;
 
 /// The root certificate bundles of Debian and Alpine, and of Red Hat.
@@ -59,8 +60,9 @@ pub struct HostServices {
 /// The plugin defines the type, and reads it with [`HostServices::extension`].
 pub trait Extension: Any + Send + Sync {}
 
-/// Equal for clones of one [`HostServices`] with equal settings. It holds addresses, so it is valid
-/// only while those services exist.
+/// Identifies a set of services. Two ids are equal if they come from clones of one [`HostServices`]
+/// with equal settings. An id holds memory addresses, so it is valid only while those services
+/// exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ServicesId {
     parts: [usize; 7],
@@ -97,8 +99,8 @@ impl HostServices {
     /// Sets the store for bodies that exceed a sink's
     /// [`inline_max_bytes`](crate::Sink::inline_max_bytes).
     ///
-    /// A dispatcher uses the claim check of its own services. Any other caller uses that of the
-    /// services that the sink was built with.
+    /// A dispatcher uses the claim check of the dispatcher's own services. Any other caller uses
+    /// the claim check of the services that the sink was built with.
     #[must_use]
     pub fn with_claim_check(mut self, claim_check: Arc<dyn ClaimCheck>) -> Self {
         self.claim_check = Some(claim_check);
@@ -281,8 +283,9 @@ impl HostServices {
         fn address<T: ?Sized>(part: &Arc<T>) -> usize {
             Arc::as_ptr(part).addr()
         }
-        // The pattern is exhaustive, so that a new service is not forgotten. The last two fields
-        // are always created with the pool, so its address covers them.
+        // The pattern is exhaustive, so that a new service is not forgotten. `lease` and
+        // `destination_labels` are always created together with the pool, so the pool's address
+        // identifies them too.
         let Self {
             claim_check,
             sink_concurrency,
@@ -327,7 +330,8 @@ impl HostServices {
     }
 
     fn rng<T>(&self, draw: impl FnOnce(&mut fastrand::Rng) -> T) -> T {
-        // A generator has no invariant that a panic could break.
+        // A poisoned lock is safe to use, because a random number generator has no invariant that a
+        // panic could break.
         draw(&mut self.entropy.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -388,7 +392,7 @@ impl Pool {
     where
         T: Any + Send + Sync,
     {
-        // A panic of `make` leaves the map as it was.
+        // A poisoned lock is safe to use, because a panic in `make` leaves the map unchanged.
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let id = (TypeId::of::<T>(), key.to_owned());
         if let Some(shared) = entries.get(&id).and_then(Weak::upgrade)

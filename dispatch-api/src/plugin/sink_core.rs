@@ -66,9 +66,10 @@ impl SinkCore {
 
     /// Implements [`Sink::deliver`] for `sink`, which owns this core.
     ///
-    /// `send` sends the message with the context that it is given, which has the reference of a
-    /// stored body. If the sink guarantees [order](super::Ordering::PerKey), `send` is called and
-    /// first polled in that order.
+    /// `send` must send the message with the context that it is given. If the body was stored in
+    /// the claim check, that context holds the reference. If the sink guarantees
+    /// [order](super::Ordering::PerKey), `send` is called and first polled in the order of the
+    /// key's deliveries.
     ///
     /// # Errors
     ///
@@ -89,7 +90,7 @@ impl SinkCore {
             sink.guarantees().check_additions(ctx)?;
         }
         match &self.check_in {
-            // Boxed, to keep the future of an ordinary delivery small.
+            // The claim-check future is boxed, to keep the future of an ordinary delivery small.
             Some(check_in) if check_in.applies_to(ctx) => {
                 let send = |ctx| send(Cow::Owned(ctx));
                 Box::pin(check_in.deliver(sink, envelope, ctx, send)).await

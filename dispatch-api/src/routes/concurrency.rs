@@ -37,7 +37,8 @@ impl<'de> Deserialize<'de> for Concurrency {
             Value::String(text) if text.trim().eq_ignore_ascii_case("auto") => {
                 return Ok(Self::Auto);
             }
-            // An environment variable yields text.
+            // Accept a number as text too, because a value from an environment variable is always
+            // text.
             Value::String(text) => value::integer::<usize>(&text).ok(),
             other => other.as_u64().and_then(|limit| limit.try_into().ok()),
         };

@@ -130,7 +130,8 @@ impl RawOrderingKey {
         let field = match (self.header, self.json) {
             (Some(name), None) => problems.ok_at("ordering_key.header", Field::header(&name)),
             (None, Some(path)) => match Field::json(&path) {
-                // Any names between dots are accepted, because a body may have such members.
+                // Accept any non-empty names between the dots, with a warning, because a JSON body
+                // may have members with such names.
                 Err(error) if !path.starts_with("$.") && !path.split('.').any(str::is_empty) => {
                     problems.warn("ordering_key.json", error);
                     Some(Field::Json(path))

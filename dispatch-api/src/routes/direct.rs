@@ -25,9 +25,9 @@ impl TenantRoutes {
     /// Each delivery is a request of its own, and only the caller limits how many run at once. Most
     /// callers should use a [`Sender`](crate::Sender::for_routes), which batches and retries.
     ///
-    /// [`DeliveryOptions`](super::DeliveryOptions) need a
-    /// [`Dispatcher`](crate::dispatch::Dispatcher). Dropping the future leaves the outcomes
-    /// unknown.
+    /// [`DeliveryOptions`](super::DeliveryOptions) do not apply here; they need a
+    /// [`Dispatcher`](crate::dispatch::Dispatcher). If the future is dropped, the outcomes of its
+    /// deliveries are unknown.
     ///
     /// # Errors
     ///
@@ -42,10 +42,10 @@ impl TenantRoutes {
     /// Like [`TenantRoutes::deliver`], but concurrent calls share requests at a sink that
     /// [batches](crate::plugin::Guarantees::batches).
     ///
-    /// Such a sink adds up to its linger time, limits its requests in flight, and returns
-    /// `RetryAfter` when its queue is full. The time in that queue does not count toward the sink's
-    /// timeout, so apply your own if a caller waits. Any other sink behaves as for a direct
-    /// delivery.
+    /// A sink that batches delays a delivery by up to its linger time, limits its requests in
+    /// flight, and returns `RetryAfter` when its queue is full. The time in that queue does not
+    /// count toward the sink's timeout, so apply your own timeout if a caller is waiting. Any other
+    /// sink behaves as for a direct delivery.
     ///
     /// # Errors
     ///
@@ -103,7 +103,8 @@ impl TenantRoutes {
                 Default::default()
             }
         };
-        // Two sinks of a route can have the same name. If either failed, the receipt is void.
+        // Two sinks of a route can have the same name. If either of them failed, discard the
+        // receipt under that name, so that the name does not count as delivered.
         receipts.retain(|name, _| !errors.contains_key(name));
         errors.retain(|_, error| error.class() == ErrorClass::Permanent);
         Ok(Attempt {
@@ -149,7 +150,7 @@ impl TenantRoutes {
     }
 }
 
-/// One attempt at the sinks of a hook. A swap waits until it is dropped.
+/// One attempt at the sinks of a hook. A swap waits until the attempt is dropped.
 pub(crate) struct Attempt {
     hook: Envelope,
     selection: Selection,

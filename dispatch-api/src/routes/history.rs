@@ -1,6 +1,7 @@
 //! Records which sinks replaced the former sinks of a route, so that a backlog can follow them.
 //!
-//! A fallback for custom outboxes: the dispatcher's own store does not need it. Add no rules here.
+//! This module is a fallback for custom outboxes: the dispatcher's own store does not need it. Do
+//! not add routing rules here.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ pub enum RouteId {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RouteHistory {
-    /// If false, the route no longer exists, and `sinks` are its last ones.
+    /// Whether the route still exists. If it does not, `sinks` holds the last sinks that it had.
     pub(super) is_active: bool,
     /// The only tenant that uses the route.
     pub(super) tenant: Option<String>,

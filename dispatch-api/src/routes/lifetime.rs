@@ -1,4 +1,5 @@
-//! Decides when a routed sink is drained: once no route leads to it or to a sink inside it.
+//! Decides when a routed sink is drained, which is when no route leads to that sink or to any sink
+//! that it wraps.
 //!
 //! Sinks can wrap each other, and each layer is a *part*. Uses are counted for each part, so that
 //! draining a wrapper does not close an inner sink that another route still uses.
@@ -33,9 +34,9 @@ pub(super) struct Use(Lifetime);
 
 type ByAddress = HashMap<usize, Arc<State>>;
 
-/// Locks the process-wide map of parts. It is keyed by address, because a caller can wrap one `Arc`
-/// any number of times, and only the address shows that the wrappers share it. The lock also makes
-/// acquiring and closing atomic.
+/// Locks the process-wide map of parts. The map is keyed by address, because a caller can wrap one
+/// `Arc` any number of times, and only the address shows that the wrappers share a sink. The lock
+/// also makes acquiring and closing atomic.
 fn lock() -> MutexGuard<'static, ByAddress> {
     static KNOWN: LazyLock<Mutex<ByAddress>> = LazyLock::new(Mutex::default);
     KNOWN.lock().unwrap_or_else(PoisonError::into_inner)
@@ -103,7 +104,8 @@ impl Lifetime {
         Use(self.clone())
     }
 
-    /// Returns whether this call closed the sink, in which case the caller must drain it.
+    /// Marks the sink as closed if none of its parts is in use. Returns whether this call closed
+    /// the sink, in which case the caller must drain it.
     pub(super) fn close_if_unused(&self) -> bool {
         let _atomic = lock();
         let is_unused = self.0.iter().all(|state| state.uses.load(SeqCst) == 0);

@@ -66,7 +66,8 @@ use crate::retry::RetryPolicy;
 #[derive(Debug)]
 pub struct TenantRoutes {
     table: ArcSwap<RouteSnapshot>,
-    /// Locked while the next snapshot is derived from the current one.
+    /// Keeps the routed sinks open. The lock also serializes changes: it is held while the next
+    /// snapshot is derived from the current one.
     swapping: Mutex<OpenSinks>,
     swapped: watch::Sender<()>,
     meters: Mutex<Meters>,
@@ -146,8 +147,8 @@ impl TenantRoutes {
         self.route_with_key(hook, &[])
     }
 
-    /// Like [`TenantRoutes::route`], and reads the first of these fields that holds a key in the
-    /// same pass over the body.
+    /// Like [`TenantRoutes::route`], but also reads a key from the hook, in the same pass over the
+    /// body. The key comes from the first field in `key` that holds one.
     #[must_use]
     pub fn route_with_key(&self, hook: &Envelope, key: &[Field]) -> Option<Routed> {
         self.table.load().route(hook, key).inspect(Routed::count)
@@ -159,7 +160,8 @@ impl TenantRoutes {
         self.table.load().route(hook, &[])
     }
 
-    /// Counts a dead letter that an outbox made while it moved a backlog, as a dispatcher would.
+    /// Counts a dead letter in the metrics, as a dispatcher would. An outbox calls this method when
+    /// it dead-letters a delivery itself while moving a backlog.
     pub fn count_dead_letter(&self, sink: &str, tenant_id: Option<&str>) {
         self.meters().dead_lettered(sink, tenant_id);
     }
@@ -275,10 +277,10 @@ impl TenantRoutes {
     ///   registry built both from equal options and clones of the same services, or if you gave
     ///   [`NamedSink::per_tenant`] the same key for both.
     /// - If both sinks keep [`Ordering::PerKey`](crate::plugin::Ordering::PerKey) at the same
-    ///   destination, a delivery to the new one waits for those of its key at the old one. They
-    ///   fail as transient if none finishes within the sink's timeout, and so does the waiting
-    ///   delivery after twice that time. This does not apply to calls through
-    ///   [`TenantRoutes::select`].
+    ///   destination, a delivery to the new one waits for those of its key at the old one. The
+    ///   old sink's deliveries fail as transient if none of them finishes within the sink's
+    ///   timeout. The waiting delivery fails as transient after twice that time. Calls through
+    ///   [`TenantRoutes::select`] do not wait in this way.
     /// - A sink that is no longer on any route, alone or
     ///   [in a wrapper](crate::plugin::BuiltSink::new), is drained, until the deadline at the
     ///   latest.

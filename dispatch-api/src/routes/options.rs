@@ -7,7 +7,7 @@ use crate::envelope::Envelope;
 use crate::field::Field;
 use crate::rate_limit::RateLimit;
 
-/// A longer key is replaced by its digest.
+/// The maximum length of an ordering key. A longer key is replaced by its digest.
 const MAX_KEY_BYTES: usize = 256;
 
 /// How deliveries to a sink are ordered and limited.
@@ -25,9 +25,10 @@ pub struct DeliveryOptions {
     /// [batches](crate::plugin::Guarantees::batches) enforces its own limit, which it takes from
     /// the [`HostServices`](crate::plugin::HostServices::sink_concurrency) that it is built with.
     pub concurrency: Option<NonZeroUsize>,
-    /// Whether the number of requests in flight follows the destination instead, between 1 and
-    /// 1,024. It starts at 8, rises while the latency stays near its minimum, and falls when
-    /// requests queue, time out or are throttled. A sink that batches takes this from its
+    /// Whether the limit on requests in flight adapts to the destination instead of being fixed by
+    /// `concurrency`. The limit stays between 1 and 1,024. It starts at 8, rises while the latency
+    /// stays near its minimum, and falls when requests queue, time out or are throttled. A sink
+    /// that batches takes this setting from its
     /// [`HostServices`](crate::plugin::HostServices::adaptive_concurrency) too.
     pub adaptive_concurrency: bool,
     /// The maximum rate of attempts.

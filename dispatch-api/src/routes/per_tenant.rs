@@ -42,7 +42,8 @@ pub(super) type Held = Arc<Arc<dyn Sink>>;
 struct Tenant {
     sink: Held,
     used: Instant,
-    /// Dropping it ends the task that drains the sink when it is idle.
+    /// Dropping this sender ends the watcher, which is the task that drains the sink once the sink
+    /// is idle.
     watcher: oneshot::Sender<()>,
     lifetime: Lifetime,
     in_use: Use,
@@ -86,7 +87,8 @@ impl PerTenant {
         if let Some(tenant) = tenants.get_mut(name) {
             tenant.used = Instant::now();
             if tenant.watcher.is_closed() {
-                // The watcher's runtime has shut down.
+                // The runtime of the watcher task has shut down, so start a new watcher on the
+                // current runtime.
                 tenant.watcher = self.watch(name);
             }
             return Arc::clone(&tenant.sink);
@@ -206,8 +208,8 @@ impl Sink for Unbuilt {
     }
 
     fn guarantees(&self) -> Guarantees {
-        // Claim support for everything, or an error about the message would hide the error about
-        // the options.
+        // Declare support for every message feature. Otherwise an error about an unsupported
+        // feature would hide the error about the options.
         Guarantees::new(false)
             .with_attribute_support(true)
             .with_delay_support(true)

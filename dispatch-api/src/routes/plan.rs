@@ -1,6 +1,7 @@
 //! Computes how a change of the routes affects pending deliveries.
 //!
-//! A fallback for custom outboxes: the dispatcher's own store does not need it. Add no rules here.
+//! This module is a fallback for custom outboxes: the dispatcher's own store does not need it. Do
+//! not add routing rules here.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -41,11 +42,12 @@ pub struct Transfer {
     pub sink: Arc<str>,
     /// The only tenant that is affected.
     pub tenant: Option<Arc<str>>,
-    /// A sink that takes its place. Each has a transfer of its own.
+    /// A sink that replaces `sink`, if there is one. If there are several successors, each has a
+    /// transfer of its own.
     pub successor: Option<Arc<str>>,
-    /// The successor keeps order, so its new hooks must wait for the backlog.
+    /// Whether the successor may preserve order, so that its new hooks must wait for the backlog.
     pub is_ordered: bool,
-    /// Some route had the successor before the change.
+    /// Whether any route had the successor before the change.
     pub is_successor_in_use: bool,
 }
 
@@ -82,8 +84,9 @@ impl RouteSnapshot {
         }
     }
 
-    /// A change that sets or removes again each route whose stored history names other sinks than
-    /// these routes do. Planning it brings those histories up to date.
+    /// Returns a change that brings outdated stored histories up to date when it is planned. A
+    /// history is outdated if its sinks differ from the sinks of its route in this snapshot. The
+    /// change sets each such route again, or removes it if the snapshot does not have it.
     #[must_use]
     pub fn reassert(
         &self,
@@ -109,7 +112,8 @@ impl RouteSnapshot {
             }
             outdated.push(id);
         }
-        // Only those that the table does not set are removed.
+        // Mark every outdated route for removal. The change removes only the routes that its table
+        // does not set.
         outdated
             .into_iter()
             .fold(RouteChange::set(table), |change, id| match id {

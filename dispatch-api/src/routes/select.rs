@@ -94,17 +94,21 @@ impl Routed {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Reroute {
-    /// Its sink is on its route.
+    /// The delivery stays with its sink. Either that sink is available and on the hook's route, or
+    /// the routes have been drained and so do not show where the delivery belongs.
     Stay,
-    /// Its route is suspended or its sink unavailable, so it stays pending.
+    /// The delivery stays pending, because the hook's route is suspended or the delivery's sink is
+    /// unavailable.
     Suspended,
-    /// These sinks replaced the delivery's sink. The hook gets a delivery for each one that it does
-    /// not already have a delivery for.
+    /// These sinks replaced the delivery's sink. The hook gets a new delivery for each of them,
+    /// except where it already has one.
     Replace(Vec<Arc<str>>),
     /// The sinks that replaced the delivery's sink do not select the hook. The delivery is deleted.
     Filtered,
-    /// No sink replaced the delivery's sink. The delivery moves to those of these sinks for which
-    /// the hook has no delivery. If there are none, it is dead-lettered with this error.
+    /// The delivery's sink has left the route without a designated successor. The list holds the
+    /// fallback sinks, which are other sinks of the route that select the hook, and may be empty.
+    /// The delivery moves to each fallback sink for which the hook has no delivery yet. If there is
+    /// no such sink, the delivery is dead-lettered with this error.
     Orphaned(Vec<Arc<str>>, SinkError),
 }
 
@@ -133,8 +137,9 @@ impl RouteSnapshot {
         }
     }
 
-    /// Whether [`RouteSnapshot::reroute`] needs the hook's headers and body. Otherwise it reads
-    /// only the source and the tenant.
+    /// Whether [`RouteSnapshot::reroute`] needs the headers and body of the HTTP request in which
+    /// the hook arrived, in order to apply filters. If not, `reroute` reads only the hook's source
+    /// and tenant, so the caller need not load the rest.
     #[must_use]
     pub fn needs_request(&self, source_id: &str, tenant_id: Option<&str>, sink: &str) -> bool {
         self.find_route(source_id, tenant_id).is_some_and(|route| {
@@ -155,7 +160,7 @@ impl RouteSnapshot {
             return Reroute::Suspended;
         }
         let is_tenant_removed = hook.tenant_id().is_some_and(|tenant| match sink {
-            UNROUTED => self.has_lost_tenant(hook.source_id(), tenant),
+            UNROUTED => self.is_source_of_removed_tenant(hook.source_id(), tenant),
             sink => self.is_of_removed_tenant(tenant, sink),
         });
         if is_tenant_removed {
@@ -184,8 +189,8 @@ impl RouteSnapshot {
         });
         let is_orphaned = successors.is_empty() && sink != UNROUTED;
         let routed = if successors.is_empty() {
-            // Skip the successors of other sinks, which may have received the hook under their
-            // earlier names.
+            // Skip the sinks that replaced other sinks. Such a successor may already have received
+            // the hook under its earlier name.
             let taken =
                 history.map_or_else(BTreeSet::new, |history| history.all_successors(route.sinks));
             route.select(hook, |sink| !taken.contains(sink.name()))
@@ -203,21 +208,24 @@ impl RouteSnapshot {
     }
 
     pub(super) fn is_of_removed_tenant(&self, tenant: &str, sink: &str) -> bool {
-        self.tenants.get(tenant).is_none() && self.own_sinks_ever(tenant).any(|own| own == sink)
+        self.tenants.get(tenant).is_none()
+            && self.current_and_former_sinks(tenant).any(|own| own == sink)
     }
 
-    /// Whether the tenant has been removed, and would otherwise receive this source's hooks at its
-    /// own sinks.
-    fn has_lost_tenant(&self, source_id: &str, tenant: &str) -> bool {
+    /// Whether the tenant has been removed, and once had sinks of its own that would have received
+    /// the hooks of this source.
+    fn is_source_of_removed_tenant(&self, source_id: &str, tenant: &str) -> bool {
         let source = self.sources.get(source_id);
         // Every shared source serves the default tenant, declared or not.
         source.is_some_and(|source| !source.keeps_sinks && source.tenant.is_none())
             && tenant != "default"
             && self.tenants.get(tenant).is_none()
-            && self.own_sinks_ever(tenant).next().is_some()
+            && self.current_and_former_sinks(tenant).next().is_some()
     }
 
-    fn own_sinks_ever(&self, tenant: &str) -> impl Iterator<Item = &str> {
+    /// Returns the names of the tenant's own sinks, both current and former, from the remembered
+    /// sinks and from the history of the tenant's route.
+    fn current_and_former_sinks(&self, tenant: &str) -> impl Iterator<Item = &str> {
         let remembered = self.remembered.get(tenant).into_iter().flatten();
         let history = self.histories.get(&RouteId::Tenant(tenant.to_owned()));
         let recorded = history.into_iter().flat_map(|history| history.names());
@@ -250,7 +258,8 @@ impl Route<'_> {
     }
 }
 
-/// The first of the fields that has a value.
+/// Returns the value of the first candidate field that has a text value. If none has one, the
+/// result shows whether a field was unreadable or all were missing.
 fn first_value<'a>(fields: &'a Fields<'_>, candidates: &[Field]) -> FieldValue<'a> {
     let mut absent = FieldValue::Missing;
     for field in candidates {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use foldhash::quality::FixedState;
 
-/// With 10,000 entries, a shard has about 40.
+/// The number of shards. In a map of 10,000 entries, each shard has about 40.
 const SHARDS: usize = 256;
 
 type Shard<K, V> = Arc<Vec<Entry<K, V>>>;

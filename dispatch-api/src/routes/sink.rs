@@ -113,7 +113,8 @@ impl NamedSink {
         self
     }
 
-    /// Selects this sink only for hooks that match. Each place in a route has its own filter.
+    /// Selects this sink only for hooks that match the filter. If the sink is on several routes, it
+    /// can have a different filter on each.
     #[must_use]
     pub fn with_filter(mut self, filter: Filter) -> Self {
         self.filter = Some(filter);
@@ -202,7 +203,7 @@ pub struct SinkGuard {
     pub(crate) named: NamedSink,
     /// The tenant's instance, if the sink is a template.
     own: Option<Held>,
-    /// `None` if the sink is already drained.
+    /// Counts the delivery as in flight. This is `None` if the sink is already drained.
     pub(super) guard: Option<InFlightGuard>,
     /// The serial number of the route snapshot that selected the sink.
     pub(super) serial: u64,

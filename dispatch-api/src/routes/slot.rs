@@ -76,8 +76,9 @@ impl Slot {
         Some(fingerprint.to_hex()[..DESTINATION_DIGITS].into())
     }
 
-    /// The default destination in histories that 0.1.2 wrote. It is only compared, never stored:
-    /// another version of the hash crate or of the compiler can change it.
+    /// Returns the default destination in the form that version 0.1.2 wrote into stored histories.
+    /// The value is only compared, never stored, because another version of the hash crate or of
+    /// the compiler can change it.
     pub(super) fn former_default_destination(&self) -> Option<String> {
         let hash = if self.key.is_stable() {
             hash_of(&self.key)

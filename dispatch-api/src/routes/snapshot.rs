@@ -12,8 +12,8 @@ use super::slot::Slot;
 use super::table::{RouteChange, SourceRoute, TenantRoute};
 use crate::plugin::registry::SinkKey;
 
-/// The sink of a delivery whose sinks are not selected yet. A dispatcher
-/// [moves](crate::dispatch::End::Moved) it to them.
+/// The placeholder sink name of a delivery whose real sinks have not been selected yet. A
+/// dispatcher selects them, and [moves](crate::dispatch::End::Moved) the delivery to them.
 pub const UNROUTED: &str = "(unrouted)";
 
 /// The routes at one moment.
@@ -131,7 +131,8 @@ impl RouteSnapshot {
             .collect()
     }
 
-    /// Whether the tenant has a suspended route, and no other that leads to this sink.
+    /// Whether the tenant has a suspended route, and none of the tenant's other routes leads to
+    /// this sink.
     pub(crate) fn is_suspended(&self, sink: &str, tenant: &str) -> bool {
         let routes = || {
             self.sources_of(tenant)
@@ -174,7 +175,8 @@ impl RouteSnapshot {
             .flatten()
     }
 
-    /// Every sink, once per place in a route.
+    /// Iterates over the sinks of all routes. A sink appears once for each time that a route lists
+    /// it.
     pub(super) fn sinks(&self) -> impl Iterator<Item = &NamedSink> {
         let of_sources = self
             .sources

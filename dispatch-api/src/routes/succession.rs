@@ -3,9 +3,9 @@
 //! A sink orders only its own deliveries. After a reload with new services or credentials, the new
 //! sink's deliveries therefore wait for those of the same key that are in flight at the old one.
 //!
-//! The old sink is the new one's *predecessor*. A delivery takes a `Ticket` for the `Line` of its
-//! key, waits until no predecessor has deliveries there, and then holds a `Place` while it is in
-//! flight.
+//! The old sink is the new sink's *predecessor*. A delivery takes a `Ticket` for the `Line` of its
+//! key, and waits until no predecessor has deliveries in that line. The delivery then holds a
+//! `Place` for as long as it is in flight.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -35,8 +35,8 @@ struct Key {
     ordering_key: Option<String>,
 }
 
-/// The deliveries of one key: the sinks that have some in flight, and the queue of those that wait
-/// for a predecessor.
+/// The state of one ordering key: the sinks that have deliveries of the key in flight, and the
+/// queue of deliveries that are waiting for a predecessor.
 #[derive(Default)]
 struct Line {
     senders: Mutex<Vec<Sender>>,
@@ -68,7 +68,8 @@ pub(crate) struct Ticket<'a> {
 pub(crate) struct Place<'a> {
     line: &'a Line,
     sink: &'a Arc<dyn Sink>,
-    /// Holds back later deliveries until this one has its position at the sink.
+    /// Holds back the key's later deliveries until this delivery has been polled once, which fixes
+    /// its position in the sink's order.
     turn: Option<Turn<'a>>,
     /// `None` only during the drop.
     abandoned: Option<watch::Receiver<()>>,
@@ -114,8 +115,9 @@ impl Ticket<'_> {
     /// Waits until no predecessor of the sink has a delivery of this key in flight. Calls return in
     /// the order of their first polls.
     ///
-    /// If a predecessor finishes no delivery within the sink's timeout, perhaps because its runtime
-    /// is idle, its deliveries are abandoned. After twice that time, the wait fails as transient.
+    /// If a predecessor finishes no delivery within the sink's timeout, perhaps because the
+    /// predecessor's runtime is idle, the predecessor's deliveries are abandoned. After twice the
+    /// timeout, this method fails with a transient error.
     pub(crate) async fn enter(&self) -> Result<Place<'_>, SinkError> {
         let line = self.line.as_deref().expect("the ticket is not dropped");
         if line.waiting.is_empty()
@@ -131,7 +133,8 @@ impl Ticket<'_> {
         let deadline = began + self.timeout * 2;
         let turn = line.waiting.join(None, deadline);
         let _ = timeout_at(deadline, turn.wait()).await;
-        // The turn expires at the deadline.
+        // The turn expires at the deadline and then no longer holds back later deliveries, so this
+        // delivery must not start after the deadline.
         while Instant::now() < deadline {
             let sender_left = line.sender_left.notified();
             let stalled_at = |sender: &Sender| sender.progress_at.max(began) + self.timeout;
@@ -206,8 +209,8 @@ impl Drop for Ticket<'_> {
     }
 }
 
-/// Runs a delivery. If it has a `place`, it fails as soon as a successor abandons it, and later
-/// deliveries of its key proceed after its first poll.
+/// Runs a delivery. If `place` is set, the delivery fails as soon as the sink's successor abandons
+/// it, and later deliveries of the same key may proceed once it has been polled for the first time.
 pub(crate) async fn in_place<T>(
     place: Option<&mut Place<'_>>,
     delivery: impl Future<Output = Result<T, SinkError>> + Unpin,
@@ -222,7 +225,8 @@ pub(crate) async fn in_place<T>(
     };
     tokio::select! {
         biased;
-        // Unconstrained, so that an abandoned delivery is never polled.
+        // `unconstrained` keeps Tokio's task budget from skipping this check, so that an abandoned
+        // delivery is never polled.
         _ = unconstrained(abandoned.changed()) => {
             let text = "the delivery stalled while its sink was replaced";
             Err(SinkError::transient(Outcome::Unknown, "Timeout", text))

@@ -60,8 +60,8 @@ impl Staged {
             let unused = Vec::from_iter(sinks.iter().map(|sink| open.0.remove(&address(sink))));
             open.0.extend(self.opened.0);
             publish(self.routes);
-            // Other `TenantRoutes` may close the retired sinks only after the new routes are
-            // published.
+            // End the uses of the retired sinks only after the new routes are published. Otherwise
+            // another `TenantRoutes` could close a sink that the current routes still lead to.
             drop(unused);
         }
         Retired { sinks, rejected }
@@ -81,7 +81,7 @@ impl Retired {
     /// sinks.
     ///
     /// A sink stays open if it has been routed again, if other routes use it, or if it wraps or is
-    /// wrapped by one that is in use.
+    /// wrapped by a sink that is in use.
     pub async fn drain(self, deadline: Instant) -> SwapReport {
         let Self {
             mut sinks,

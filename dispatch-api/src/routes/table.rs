@@ -158,8 +158,9 @@ impl RouteTable {
         self
     }
 
-    /// Declares a tenant that uses its sources' sinks. If it had sinks of its own, their backlog
-    /// moves there; the backlog of a tenant that the table omits is dead-lettered instead.
+    /// Declares a tenant that uses its sources' sinks. If the tenant had sinks of its own, their
+    /// backlog moves to the sources' sinks. In contrast, the backlog of a tenant that the table
+    /// omits is dead-lettered.
     #[must_use]
     pub fn with_shared_tenant(mut self, tenant_id: impl Into<String>) -> Self {
         self.tenants

@@ -13,7 +13,7 @@ use crate::message::headers::HeaderForwarding;
 pub(crate) struct Address<'a> {
     pub(crate) hook: &'a Envelope,
     pub(crate) sink: &'a str,
-    /// The sink need not be on the hook's route.
+    /// Whether the delivery goes to this sink even if the sink is not on the hook's route.
     pub(crate) is_directed: bool,
 }
 
@@ -57,7 +57,8 @@ impl TenantRoutes {
             })
     }
 
-    /// Whether a swap has removed this instance from the address, or renamed it.
+    /// Whether a swap has removed, replaced or renamed `sink`, so that the delivery's address no
+    /// longer leads to this instance.
     pub(crate) fn has_replaced(&self, sink: &NamedSink, address: Address<'_>) -> bool {
         let table = self.table.load();
         let current = table.sink_at(address);

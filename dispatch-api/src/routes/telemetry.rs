@@ -7,7 +7,7 @@ use metrics::{Counter, counter, gauge};
 use crate::error::{ErrorClass, SinkError};
 use crate::sink::catch_recorder_panic;
 
-/// The label that replaces every value beyond these limits.
+/// The label that replaces a sink, tenant or error code once one of the limits below is reached.
 const OTHER: &str = "other";
 const MAX_SINKS: usize = 500;
 const MAX_TENANTS: usize = 1_000;
@@ -93,7 +93,8 @@ impl Meters {
         let label = self.sink_label(sink);
         catch_recorder_panic(|| {
             breaker_transitions(label, "open").increment(0);
-            // The remaining tenant labels go to tenants that have traffic.
+            // Register only the counters of the sink's owner, or of the default tenant. This saves
+            // the remaining tenant labels for tenants that have traffic.
             self.of(label, if label == sink { owner } else { Some(OTHER) });
         });
     }

@@ -14,24 +14,30 @@ use crate::error::{ErrorClass, Outcome, SinkError, is_deferral};
 use crate::plugin::services::DEFAULT_SINK_CONCURRENCY;
 use crate::sink::{ConcurrencyLimit, Receipt, Sink};
 
-/// The shortest wait for a sink whose queue is full, which may request none.
+/// The minimum delay before a delivery is offered again to a sink whose queue is full. Such a sink
+/// may request a delay of zero.
 const MIN_DEFERRAL: Duration = Duration::from_millis(10);
 
-/// A sink ends a delivery at its deadline, and knows the outcome better. This covers those that do
-/// not, and the wait for a replaced sink.
+/// How long past its deadline the sender waits for a delivery. A sink normally ends a delivery at
+/// the deadline itself, and knows the outcome better than the sender does. This limit ends
+/// deliveries whose sink misses the deadline, or that still wait for a replaced sink.
 const MAX_OVERRUN: Duration = Duration::from_millis(100);
 
-/// Admits one tenant's sends in the order of their first polls.
+/// Limits the number of one tenant's sends in progress, and admits the sends in the order in which
+/// their futures were first polled.
 pub(super) struct TenantCapacity {
-    /// A semaphore alone would grant its permits in order, but their tasks could run in any.
+    /// Keeps the tenant's sends in order. A semaphore alone would grant its permits in order, but
+    /// the tasks that receive the permits could then run in any order.
     turn: Mutex<()>,
     sends: Semaphore,
 }
 
 pub(super) struct Admission<'a> {
-    /// Holds back the tenant's later sends until this one has its position at its sinks.
+    /// Holds back the tenant's later sends until the position of this send is fixed at each of its
+    /// sinks.
     pub(super) turn: MutexGuard<'a, ()>,
-    /// Held during backoffs too, so that an outage does not multiply the requests.
+    /// The send holds this permit during its backoffs too, so that an outage does not multiply the
+    /// number of requests.
     pub(super) permit: SemaphorePermit<'a>,
 }
 
@@ -44,7 +50,8 @@ impl TenantCapacity {
     }
 
     pub(super) async fn admit(&self, deadline: Instant) -> Result<Admission<'_>, SinkError> {
-        // Unconstrained, or a task that has used up its budget would yield before it joins the queue.
+        // Without `unconstrained`, a task that has used up its Tokio budget would yield before it
+        // joins the lock's queue, and a later send could overtake it.
         let turn = timeout_at(deadline, unconstrained(self.turn.lock())).await;
         Ok(Admission {
             turn: turn.map_err(|_| timed_out())?,
@@ -60,7 +67,8 @@ pub(super) struct SinkCapacity {
 }
 
 impl SinkCapacity {
-    /// `concurrency` is the sink's option of that name.
+    /// Creates the limit for `sink`. The argument `concurrency` is the value of the sink's
+    /// `concurrency` option.
     pub(super) fn new(sink: &dyn Sink, concurrency: Option<NonZeroUsize>) -> Self {
         let guarantees = sink.guarantees();
         let concurrency = concurrency.filter(|_| !guarantees.batches);
@@ -83,9 +91,9 @@ impl SinkCapacity {
 
     /// Makes one attempt, and drops `turn` once the sink has accepted the delivery.
     ///
-    /// Large messages or other callers can still fill the sink's own queue, and it then rejects the
-    /// delivery in its first poll. The delivery keeps its turn, and starts again when another has
-    /// finished.
+    /// Large messages or other callers can still fill the sink's own queue. The sink then rejects
+    /// the delivery when the delivery is first polled. The delivery keeps its turn, and starts
+    /// again when another delivery has finished or the delay that the sink requested has passed.
     pub(super) async fn attempt<F: Future<Output = Result<Receipt, SinkError>>>(
         &self,
         turn: impl Sized,

@@ -22,11 +22,12 @@ use crate::retry::RetryPolicy;
 use crate::routes::TenantRoutes;
 use crate::sink::{Receipt, Sink};
 
-/// Leaves a minute of a FIFO queue's deduplication window for the last request.
+/// The default timeout of a send. It is one minute shorter than the five-minute deduplication
+/// window of a FIFO queue, so that the last request still arrives within the window.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(240);
 /// Longer timeouts are shortened to this, because an `Instant` can overflow.
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
-/// A send resumes within this time after an outage.
+/// The maximum backoff between attempts, so that a send resumes within this time after an outage.
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// The source id of the messages of a sender without routes.
 const DEFAULT_SOURCE: &str = "default";
@@ -85,9 +86,10 @@ impl Sender {
     /// Creates a sender that delivers each message to the sinks of its
     /// [tenant](Outgoing::tenant), or else to those of `source`.
     ///
-    /// Every attempt uses the current routes, so a retry follows a swap. A send succeeds when all
-    /// sinks that its filters select have stored it, even if there are none, and returns the
-    /// receipt of the first by name. A retry skips the sinks that have succeeded.
+    /// Every attempt uses the current routes, so a retry follows a swap. A send succeeds when every
+    /// sink whose filter selects the message has stored it, even if no sink is selected. The send
+    /// returns the receipt of the sink whose name sorts first. A retry skips the sinks that have
+    /// succeeded.
     ///
     /// Of a sink's [`DeliveryOptions`](crate::routes::DeliveryOptions), only a fixed `concurrency`
     /// applies.
@@ -117,9 +119,10 @@ impl Sender {
 
     /// Sets how long a send may wait and retry. It does not affect earlier clones.
     ///
-    /// A send fails earlier if its next attempt could not start in time. Beyond its deduplication
-    /// window, a queue can store a retry as a second message. That window is five minutes for an
-    /// SQS FIFO queue, and by default two for a NATS stream.
+    /// A send fails before the timeout if its next attempt could not start in time. If a retry
+    /// arrives after a queue's deduplication window, the queue can store it as a second message.
+    /// That window is five minutes for an SQS FIFO queue, and by default two minutes for a NATS
+    /// stream.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout.min(MAX_TIMEOUT);
@@ -145,7 +148,8 @@ impl Sender {
         message: M,
     ) -> impl Future<Output = Result<Receipt, SinkError>> + Send + use<M> {
         let (shared, timeout, message) = (Arc::clone(&self.shared), self.timeout, message.into());
-        // Counted now, so that a drain also waits for a task that has not started.
+        // Count the send before the future is polled, so that a drain also waits for a spawned send
+        // whose task has not started.
         let running = shared.in_flight.enter();
         async move {
             let _running = running?;
@@ -201,7 +205,7 @@ impl Shared {
         }
     }
 
-    /// Returns the delay before the next attempt, or `None` if there is none.
+    /// Returns the delay before the next attempt, or `None` if the send must not be retried.
     fn backoff(&self, sending: &Sending, error: &SinkError) -> Option<Duration> {
         let policy = RetryPolicy {
             max: MAX_BACKOFF,

@@ -116,11 +116,13 @@ impl Outgoing {
         self
     }
 
-    /// Makes the queue drop this message if it has recently stored one with the same id. The sender's
-    /// own retries need none, as long as its timeout is within the queue's deduplication window.
+    /// Makes the queue drop this message if it has recently stored a message with the same id. The
+    /// sender's own retries need no deduplication id, as long as the sender's timeout is within the
+    /// queue's deduplication window.
     ///
     /// The id has the same form as a [group](Self::group). If the message has a tenant, the queue
-    /// gets a digest of both, so that tenants who share it cannot drop each other's messages.
+    /// gets a digest of the tenant and the id, so that tenants who share a queue cannot cause each
+    /// other's messages to be dropped.
     pub fn deduplication_id(mut self, id: impl Into<String>) -> Self {
         self.additions.deduplication_id = Some(id.into());
         self

@@ -50,7 +50,7 @@ impl Target {
                 let deliver = || deliver_contained(&**sink, envelope, ctx);
                 capacity.attempt(turn, sending.deadline, deliver).await
             }
-            // Boxed, to keep the futures of waiting sends small.
+            // The routed attempt is boxed, to keep the futures of waiting sends small.
             Self::Routes { routes, capacities } => {
                 Box::pin(attempt_routed(routes, capacities, turn, sending)).await
             }
@@ -107,7 +107,8 @@ async fn attempt_routed(
 }
 
 fn capacity_of(sink: &SinkGuard, capacities: &Pool) -> Arc<SinkCapacity> {
-    // The guard keeps the address from being reused.
+    // The key is the memory address of the sink. The guard keeps the sink alive, so no other sink
+    // can reuse the address meanwhile.
     let key = format!("{:p}", Arc::as_ptr(sink.instance()).cast::<()>());
     let create = || Ok::<_, Infallible>(SinkCapacity::new(&**sink, sink.options().concurrency));
     let Ok(capacity) = capacities.get_or_try_create(&key, create);

@@ -16,8 +16,8 @@ pub(super) enum Health {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Failures {
     pub(super) since: Instant,
-    /// A request that departed after the first failure has failed too, or the lane was throttled,
-    /// or its breaker has opened.
+    /// Whether the lane has failed more than once in effect: a request that was sent after the
+    /// first failure has failed too, or the lane was throttled, or its breaker has opened.
     pub(super) are_repeated: bool,
     pub(super) has_config_error: bool,
 }

@@ -48,8 +48,8 @@ impl Outage {
         let counts = if self.breaker.is_open() {
             permit.sink_admission == Admission::SuspectProbe
         } else {
-            // While the sink has recent successes, a failure counts against it only if the lane has
-            // recent successes too, or if the error dead-letters its hook at once.
+            // While the sink has recent successes, a lane's failure counts against the sink only if
+            // that lane has recent successes too, or if the error dead-letters the hook at once.
             lane.health.is_working()
                 && (evidence.is_final || has_worked(&lane.breaker) || !has_worked(&self.breaker))
         };
@@ -64,8 +64,8 @@ impl Outage {
         times.into_iter().filter(|at| now < *at).min()
     }
 
-    /// Whether even fresh lanes must wait, because the delay may be that of a throttle. This
-    /// applies when the host has opened the breaker with `Dispatcher::retry_at`.
+    /// Whether even fresh lanes must wait. This applies when the host has opened the breaker with
+    /// `Dispatcher::retry_at`, because the destination may have requested that delay in a throttle.
     pub(super) fn is_held(&self, now: Instant) -> bool {
         self.breaker.may_be_throttled() && self.breaker.blocked_until(now).is_some()
     }

@@ -24,11 +24,12 @@ pub(in crate::dispatch) enum End {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Reading {
     pub(super) next: End,
-    /// The failures at the oldest end since the last success there.
+    /// The number of failures at the oldest end of the backlog since the last success at that end.
     failures: usize,
-    /// A success at the newest end has not been followed by one at the oldest.
+    /// Whether a hook at the newest end has succeeded, and no hook at the oldest end has succeeded
+    /// since.
     has_newest_succeeded: bool,
-    /// The first success at the newest end since the last failure at the oldest.
+    /// The time of the first success at the newest end since the last failure at the oldest end.
     newest_since: Option<Instant>,
 }
 
@@ -39,7 +40,8 @@ impl Reading {
             return;
         }
         // The first success at the newest end may mean that an outage is over, so try the oldest
-        // hooks again. Only after another one do claims stay at the newest end for a while.
+        // hooks again. Only after a second such success do claims stay at the newest end, for up to
+        // `MAX_NEWEST_TIME`.
         let had_newest_succeeded = std::mem::replace(&mut self.has_newest_succeeded, true);
         let since = *self.newest_since.get_or_insert(now);
         if !had_newest_succeeded || now - since > MAX_NEWEST_TIME {
@@ -54,8 +56,8 @@ impl Reading {
         }
     }
 
-    /// Records a request that failed after a long time. One is enough to try the newest end,
-    /// because several would take minutes.
+    /// Records a request that failed after a long time. One such failure at the oldest end is
+    /// enough to switch to the newest end, because waiting for several would take minutes.
     pub(super) fn hung(&mut self, end: End) {
         if end == End::Oldest {
             self.set_failures(self.failures.max(THRESHOLD));

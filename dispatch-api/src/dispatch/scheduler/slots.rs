@@ -52,8 +52,8 @@ pub(super) struct Slots {
     next_number: u64,
 }
 
-/// Returns a quarter of the slots, and at least one. This many are reserved for the fast lanes, and
-/// each other class is entitled to as many.
+/// Returns a quarter of the slots, and at least one. This number of slots is reserved for the fast
+/// lanes, and each other class is entitled to the same number.
 pub(super) fn quarter(limit: usize) -> usize {
     (limit / 4).max(1)
 }
@@ -94,7 +94,8 @@ impl Slots {
         self.queues[turn.class as usize].lanes.remove(&turn);
     }
 
-    /// The next lane of a class, behind `turn` if there is one.
+    /// Returns the lane that follows `turn` in the queue of a class, or the first lane if `turn` is
+    /// `None`.
     pub(super) fn next(&self, class: Class, turn: Option<Turn>) -> Option<(Turn, Arc<str>)> {
         let lanes = &self.queue(class).lanes;
         let (turn, tenant) = match turn {
@@ -124,8 +125,8 @@ impl Slots {
     /// Returns the order in which the classes are offered a free slot. The class whose next lane
     /// has waited longest comes first.
     ///
-    /// Another class goes before the fast lanes only while it holds less than a quarter of the
-    /// slots (Progress, Containment).
+    /// Any other class goes before the fast lanes only while it holds less than a quarter of the
+    /// slots (the Progress and Containment invariants in `docs/guarantees.md`).
     pub(super) fn order(&self, limit: usize) -> [Class; 4] {
         let mut classes = Class::ALL;
         classes.sort_by_key(|class| {
@@ -136,9 +137,9 @@ impl Slots {
         classes
     }
 
-    /// Whether a class may have another slot. The other classes leave a quarter of the slots to the
-    /// fast lanes (Containment). Hanging lanes get only a quarter, so that slow lanes still
-    /// deliver.
+    /// Whether a class may have another slot. The classes other than `Fast` must together leave a
+    /// quarter of the slots to the fast lanes (the Containment invariant). Hanging lanes get at
+    /// most a quarter, so that slow lanes can still deliver.
     pub(super) fn admits(&self, class: Class, limit: usize) -> bool {
         match class {
             Class::Fast => true,

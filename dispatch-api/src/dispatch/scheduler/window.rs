@@ -18,7 +18,8 @@ pub(in crate::dispatch) struct Window {
     pub(in crate::dispatch) class: Class,
     /// The end of the lane's backlog from which the claim should read.
     pub(in crate::dispatch) end: End,
-    /// Set while the breaker of the whole sink is open.
+    /// The kind of probe that the lane's deliveries count as. It is set only while the breaker of
+    /// the whole sink is open.
     pub(in crate::dispatch) probe: Option<Probe>,
 }
 

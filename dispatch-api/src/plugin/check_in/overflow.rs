@@ -1,4 +1,5 @@
-//! Detects an inline message that exceeds its sink's limit, so that it can be sent as a claim.
+//! Detects an inline message that exceeds its sink's limit, so that it can be sent again with a
+//! claim-check reference in place of its body.
 //!
 //! Only the sink knows how its destination counts bytes, so its rejection decides. The size
 //! estimate only predicts whether a rejection is possible.
@@ -22,7 +23,8 @@ const SHORT_FIELDS_BYTES: usize = 8 * 1_024;
 /// where an escape has six bytes, and in two attributes.
 const MAX_EXPANSION: usize = 14;
 
-/// Observes one call of a sink. The default never requests a claim.
+/// Observes one call of a sink, and decides whether the message must be resent with a claim-check
+/// reference. The default value never requests a resend.
 #[derive(Default)]
 pub(crate) struct Overflow {
     can_resend: bool,
@@ -32,7 +34,8 @@ pub(crate) struct Overflow {
 
 impl Overflow {
     pub(crate) fn new(sink: &dyn Sink, envelope: &Envelope, ctx: &DeliveryContext) -> Self {
-        // A `Publish` implementation declines claims with `MAX`.
+        // A `Publish` implementation opts out of claim-check references by returning `MAX` as its
+        // inline limit.
         let is_inline =
             |max: NonZeroUsize| max != NonZeroUsize::MAX && envelope.body().len() <= max.get();
         if ctx.requires_claim || !sink.inline_max_bytes().is_some_and(is_inline) {
@@ -54,16 +57,18 @@ impl Overflow {
             Poll::Ready(result) => self.needs_claim(result),
             Poll::Pending if self.is_near_limit => true,
             Poll::Pending => {
-                // A resent message would arrive after its successors.
+                // Later deliveries of the key now proceed. At a pipelining sink, a resent message
+                // would arrive after them, so resending is no longer allowed.
                 self.can_resend &= !self.is_pipelined;
                 false
             }
         }
     }
 
-    /// Returns whether the message must be resent as a claim.
+    /// Returns whether the message must be resent with a claim-check reference.
     pub(crate) fn needs_claim(&self, result: &Result<Receipt, SinkError>) -> bool {
-        // Plugins choose their own error codes, so near the limit every rejection counts.
+        // Plugins choose their own error codes. If the message is near the limit, every permanent
+        // rejection is therefore taken to mean that the message is too large.
         self.can_resend
             && result.as_ref().is_err_and(|error| {
                 error.class() == ErrorClass::Permanent
@@ -73,8 +78,9 @@ impl Overflow {
     }
 }
 
-/// Estimates the inline message's size from above. The body is never encoded, and the metadata
-/// only if its length alone is inconclusive.
+/// Whether the inline message may be larger than `limit`, judged by an upper bound on its size. The
+/// body is never encoded for this estimate, and the metadata is encoded only if its length alone is
+/// inconclusive.
 fn may_exceed(limit: usize, envelope: &Envelope, ctx: &DeliveryContext) -> bool {
     let own = ctx.attributes().iter();
     let own: usize = own.map(|(name, value)| name.len() + value.len()).sum();

@@ -12,8 +12,8 @@ use tokio::time::{Instant, timeout_at};
 
 type Lines = HashMap<Option<String>, VecDeque<Arc<Waiter>>>;
 
-/// A fair lock per key. A place expires at its deadline, so that a delivery on an idle runtime
-/// cannot hold its key indefinitely.
+/// A fair lock for each ordering key. A turn expires at its deadline, so that a delivery on an idle
+/// runtime cannot block its key indefinitely.
 #[derive(Default)]
 pub(crate) struct Turns(Mutex<Lines>);
 
@@ -22,7 +22,7 @@ struct Waiter {
     is_next: Notify,
 }
 
-/// A place in the line of one key, until it is dropped.
+/// One delivery's place in the line of its key. Dropping the turn leaves the line.
 pub(crate) struct Turn<'a> {
     turns: &'a Turns,
     key: Option<String>,
@@ -60,8 +60,8 @@ impl fmt::Debug for Turns {
 }
 
 impl Turn<'_> {
-    /// Waits until every earlier place is dropped or has expired. Never returns once this place
-    /// has expired.
+    /// Waits until every earlier turn in the line has been dropped or has expired. If this turn
+    /// itself has expired, the method never returns.
     pub(crate) async fn wait(&self) {
         loop {
             let first = self.turns.lines().get(&self.key).and_then(first_unexpired);

@@ -54,7 +54,7 @@ pub fn deserialize_options<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     role: &str,
 ) -> Result<T, D::Error> {
     serde_ignored::deserialize(deserializer, |path| {
-        // `?` stands for an optional table.
+        // In the path, `?` marks an optional table. Remove it, because the user did not write it.
         let key = shown(&path.to_string().replace("?.", ""), 64);
         let advice = match (role, &*key) {
             ("sink", "format") => "use the sink's `from_options` or `with_format`",

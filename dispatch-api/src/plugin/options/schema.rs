@@ -10,8 +10,9 @@ use serde_json::Value;
 pub(super) fn cached<T: JsonSchema>() -> Arc<Value> {
     static SCHEMAS: RwLock<BTreeMap<usize, Arc<Value>>> = RwLock::new(BTreeMap::new());
 
-    // `TypeId` would require `T: 'static`, and two versions of a crate share their type names.
-    // Functions share an address only if they behave identically.
+    // The cache key is the address of the function that generates the schema. `TypeId` would
+    // require `T: 'static`, and a type name is ambiguous, because two versions of a crate share
+    // their type names. Two functions share an address only if they behave identically.
     let generate: fn() -> Value = || schemars::schema_for!(T).to_value();
     let key = generate as usize;
     if let Some(schema) = SCHEMAS

@@ -152,7 +152,7 @@ fn table<'v, 's>(
     Some((members, known))
 }
 
-/// The schema of every member of a table whose keys are free.
+/// Returns the schema that applies to every member of a table that allows any key.
 fn schema_of_any_key<'a>(schema: &'a Value, root: &'a Value) -> Option<&'a Value> {
     match schema.get("additionalProperties") {
         Some(members) => Some(members),

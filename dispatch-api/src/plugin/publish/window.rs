@@ -9,12 +9,16 @@ use std::pin::pin;
 use tokio::sync::{Mutex, Semaphore};
 use tokio::task::coop::unconstrained;
 
-/// Enough for 100 MB/s at 20 ms of latency, and sent in 2.3 s at 10 Mbit/s after encoding.
+/// The maximum total size of the bodies in flight. The limit is large enough to sustain 100 MB/s at
+/// 20 ms of latency, and small enough that a 10 Mbit/s link sends a full window, after encoding, in
+/// 2.3 s.
 const MAX_BYTES: u32 = 2 << 20;
 
 pub(super) struct Window {
-    /// A fair lock, held until a send has been polled once.
+    /// Keeps the messages in order. Each send holds this fair lock until it has been polled once,
+    /// which fixes its position at the publisher, so that a later send cannot overtake it.
     turn: Mutex<()>,
+    /// Has one permit for each byte of the window that no message in flight occupies.
     bytes: Semaphore,
 }
 
@@ -26,12 +30,15 @@ impl Window {
         }
     }
 
-    /// Runs `send` once `bytes` fit; a message larger than the window is sent alone. Preserves the
-    /// order of first polls.
+    /// Waits until the window has room for a message of size `bytes`, and then runs `send`. A
+    /// message that is larger than the whole window is sent alone.
+    ///
+    /// Concurrent calls start their `send` futures in the order in which the calls themselves were
+    /// first polled.
     pub(super) async fn admit<T>(&self, bytes: usize, send: impl Future<Output = T>) -> T {
         let mut turn = Some(unconstrained(self.turn.lock()).await);
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(MAX_BYTES);
-        // The semaphore is never closed.
+        // Acquiring the permits cannot fail, because the semaphore is never closed.
         let _permit = self.bytes.acquire_many(bytes).await;
         let mut send = pin!(send);
         poll_fn(|cx| {

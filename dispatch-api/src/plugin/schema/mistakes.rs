@@ -26,7 +26,7 @@ pub fn warn_of_unset_credentials(schema: &OptionsSchema, options: &Value, proble
             warnings.push((leaf.path, VARIABLE));
         }
     }
-    // The items of a list have the same path.
+    // The items of a list have the same path, so they can produce identical warnings.
     warnings.dedup();
     for (path, text) in warnings {
         problems.warn(shown(&path, 200), text);
@@ -58,7 +58,8 @@ fn has_variable(text: &str) -> bool {
         name.starts_with(|c: char| !c.is_ascii_digit())
             && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
     };
-    // A random password can start with `$`, but is unlikely to lack lower-case letters.
+    // `$NAME` counts as a variable only if the name has no lower-case letters. A random password
+    // can start with `$`, but is unlikely to lack lower-case letters.
     let bare = text.strip_prefix('$');
     let bare = bare.filter(|name| !name.contains(char::is_lowercase));
     let braced = enclosed(text, "${").filter_map(|inner| inner.split(':').next());

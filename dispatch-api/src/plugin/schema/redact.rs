@@ -89,7 +89,8 @@ pub(super) fn without_url_secrets(text: &str) -> String {
         return text.to_owned();
     };
     let (location, query) = match rest.split_once(['?', '#']) {
-        // Either side of the `@` could be the secret.
+        // The `@` may be part of the query, or may end a password that contains `?` or `#`. Either
+        // side of it could be the secret, so hide the whole URL.
         Some((_, query)) if query.contains('@') => return REDACTED.to_owned(),
         Some((location, _)) => (location, "?REDACTED"),
         None => (rest, ""),

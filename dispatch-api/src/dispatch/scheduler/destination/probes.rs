@@ -20,9 +20,9 @@ impl<T> Destination<T> {
         self.limiter.slots().unwrap_or(PREFETCH)
     }
 
-    /// Starts a job of the lane that is most likely to succeed. Releases the jobs of the other
-    /// suspects, which would have to wait for long, because another dispatcher may be able to
-    /// deliver them.
+    /// Starts a probe with a job of the lane that is most likely to succeed. The jobs of the other
+    /// suspect lanes are released, because they would wait a long time here and another dispatcher
+    /// may be able to deliver them.
     pub(super) fn start_probe(
         &mut self,
         id: &DestinationId,
