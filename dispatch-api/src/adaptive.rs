@@ -1,12 +1,13 @@
 //! A concurrency limit that follows the destination's latency.
 //!
 //! The *baseline* is the latency without queueing. The limit doubles while the latency stays near
-//! it. Beyond that, the limit is the number of requests in flight at which the latency would reach
-//! its target, by Little's law.
+//! the baseline. Once the latency is higher, the limit is the number of requests in flight at which
+//! the latency would reach its target, by Little's law.
 //!
-//! The limit is adjusted after each *period* of about one round trip. Only a lower limit can
-//! distinguish a queue from a destination that has become slower, so from time to time a
-//! *measurement* determines the baseline again at a third of the limit.
+//! The limit is adjusted after each *period* of about one round trip. A high latency can mean that
+//! requests are queueing, or that the destination has become slower. Only lowering the limit
+//! distinguishes the two, so from time to time a *measurement* determines the baseline again at a
+//! third of the limit.
 
 use std::time::Duration;
 
@@ -31,14 +32,14 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The limit is halved if more than one request in this many times out or is throttled.
 const OVERLOAD_ODDS: f64 = 20.0;
-/// Other errors may be unrelated to the load, so they halve the limit only if there are at least
-/// this many, and one in `ERROR_ODDS` requests fails.
+/// Errors other than timeouts and throttles may be unrelated to the load. They halve the limit only
+/// if a period has at least this many of them, and at least one in `ERROR_ODDS` requests fails.
 const MIN_ERRORS: u32 = 5;
 const ERROR_ODDS: f64 = 10.0;
 /// For this long after an error that load cannot explain, errors do not lower the limit below its
 /// initial value.
 const UNRELATED_TIME: Duration = Duration::from_secs(60);
-/// For this long the limit stays below the one that caused an overload.
+/// For this long after an overload, the limit stays below the limit that caused the overload.
 const CEILING_TIME: Duration = Duration::from_secs(10);
 
 /// The time at which a request was sent, and the load at that time.
@@ -67,7 +68,7 @@ pub(crate) struct AdaptiveLimit {
 /// A measurement of the baseline that is in progress.
 #[derive(Clone, Copy, Debug)]
 struct Measurement {
-    /// The last period at the full limit.
+    /// The load in the last period before the measurement lowered the limit.
     before: Load,
     /// The latency before the last reduction.
     previous: Duration,
@@ -177,7 +178,7 @@ impl AdaptiveLimit {
         }
     }
 
-    /// Records a timeout or a throttle. It does not lower the limit below `floor`.
+    /// Records a timeout or a throttle. The event does not lower the limit below `floor`.
     pub(crate) fn overloaded(&mut self, sample: Sample, floor: usize, now: Instant) {
         if self.overload.is_some_and(|last| sample.departed <= last.at) {
             return;
@@ -188,7 +189,8 @@ impl AdaptiveLimit {
         }
     }
 
-    /// Records another transient error, with which a destination may be shedding load.
+    /// Records a transient error other than a timeout or a throttle. A destination may be using
+    /// such errors to shed load.
     pub(crate) fn failed(&mut self, sample: Sample, floor: usize, now: Instant) {
         if sample.in_flight == 1 {
             self.failed_alone_at = Some(now);
@@ -232,7 +234,8 @@ impl AdaptiveLimit {
         let busy = period.total_latency.div_duration_f64(now - period.begins);
         let is_light = busy < self.limit / 4.0;
         if load.latency < baseline || (is_light && load.in_flight < 2.0) {
-            // Move only halfway, because the lowest of many noisy means is too low.
+            // Move the baseline only halfway to this period's latency. The mean latencies are
+            // noisy, so always adopting the lowest one would underestimate the baseline.
             self.baseline = Some((baseline + load.latency) / 2);
         }
         let is_congested = load.latency > target(baseline);

@@ -1,7 +1,8 @@
-//! Tracks a delivery through a sink's own queue, so that waiting there is not an attempt.
+//! Tracks a delivery through a sink's own queue, so that the time in that queue does not count as
+//! part of an attempt.
 //!
-//! A delivery *departs* when the sink sends its request. Until then, the dispatcher can *recall* it
-//! by closing its gate.
+//! A delivery *departs* when the sink sends its request. Until then, the dispatcher can *recall*
+//! the delivery by closing the delivery's gate.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -88,8 +89,9 @@ impl Departure {
         is_open
     }
 
-    /// Recalls the queued deliveries of the same sink and tenant. Call it when this delivery is
-    /// throttled, before the next request leaves, so that they do not overtake it.
+    /// Recalls the queued deliveries of the same sink and tenant. Call this method when this
+    /// delivery is throttled, and before the next request is sent, so that the queued deliveries do
+    /// not overtake the throttled one.
     pub fn recall_queued(&self) {
         self.0.gate.close();
     }

@@ -239,8 +239,9 @@ pub struct Guarantees {
     /// The number of requests in flight if the sink's `concurrency` option is not set. With `None`,
     /// [`Sink::concurrency_limit`] applies.
     pub default_concurrency: Option<NonZeroUsize>,
-    /// How many concurrent deliveries of any tenants a sink that limits itself has room for. A
-    /// [`Sender`](crate::Sender) stays within it.
+    /// For a sink that limits its own concurrency, the number of concurrent deliveries that it has
+    /// room for, whichever tenants they belong to. A [`Sender`](crate::Sender) stays within this
+    /// number.
     pub max_queued: Option<NonZeroUsize>,
     /// Whether the sink sends a delivery's own [attributes](DeliveryContext::attributes).
     pub supports_attributes: bool,
@@ -513,5 +514,5 @@ pub fn catch_recorder_panic(report: impl FnOnce()) {
     let _ = std::panic::catch_unwind(AssertUnwindSafe(report));
 }
 
-/// Compiles only while a sink can be a trait object.
+/// This function exists only to fail the build if `Sink` can no longer be a trait object.
 fn _sink_is_object_safe(_: Box<dyn Sink>) {}

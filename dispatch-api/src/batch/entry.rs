@@ -55,8 +55,9 @@ pub struct Flush {
     /// How long the oldest entry was queued.
     ///
     /// For a [direct](BatchEntry::direct) entry, the time restarts whenever a request of its
-    /// ordering key succeeds. Subtract it from the request's timeout: a burst is then delivered
-    /// whole, but in an outage its callers do not wait for one timeout each.
+    /// ordering key succeeds. A sender should subtract this time from the request's timeout. A
+    /// burst of entries is then delivered in full as long as requests succeed, but during an outage
+    /// the callers do not wait for one timeout after another.
     pub waited: Duration,
 }
 
@@ -76,7 +77,7 @@ pub struct BatchEntry<E> {
     /// The data to send.
     pub entry: E,
     pub(super) departure: Option<Departure>,
-    /// Set if the entry is direct.
+    /// The timeout that was passed to `direct`, or `None` if the entry is not direct.
     pub(super) direct_timeout: Option<Duration>,
 }
 
@@ -104,17 +105,17 @@ impl<E> BatchEntry<E> {
     /// Sends the entry in its own request, as a [direct](crate::DeliveryContext::direct) delivery
     /// requires.
     ///
-    /// It waits only for the earlier entries of its ordering key. The linger time, the limits of
-    /// the queue and the limit on requests in flight do not apply to it. It fails unsent, with code
-    /// `Timeout`, once it has [waited](Flush::waited) for `timeout`.
+    /// The entry waits only for the earlier entries of its ordering key. The linger time, the
+    /// limits of the queue and the limit on requests in flight do not apply to the entry. It fails
+    /// unsent, with code `Timeout`, once it has [waited](Flush::waited) for `timeout`.
     #[must_use]
     pub fn direct(mut self, timeout: Duration) -> Self {
         self.direct_timeout = Some(timeout);
         self
     }
 
-    /// Reports to the dispatcher when the entry is sent, and lets it recall the entry until then.
-    /// Such an entry needs no deadline.
+    /// Makes the batcher notify the dispatcher when the entry is sent. Until then, the dispatcher
+    /// can recall the entry. Such an entry needs no deadline.
     #[must_use]
     pub fn with_departure(mut self, departure: Departure) -> Self {
         self.departure = Some(departure);

@@ -46,9 +46,10 @@ const LOAD_REPORTED_EVERY: u64 = 16;
 /// Callers on different Tokio runtimes share the queue, its limits and its batches. Each runtime
 /// has one task, and a batch is sent on the runtime of one of its callers.
 ///
-/// If that runtime shuts down, the request fails with `Transient` and code `BatcherStopped`. The
-/// same happens if the runtime does not run for two seconds while a caller on another one waits for
-/// it. As after a timeout, the destination may still store that request, also after later ones.
+/// If the runtime that sends a batch shuts down, the request fails with `Transient` and code
+/// `BatcherStopped`. The same happens if that runtime does not run for two seconds while a caller
+/// on another runtime waits for the request. As after a timeout, the destination may still store
+/// the request's entries, even after the entries of later requests.
 ///
 /// # Testing
 ///
@@ -181,8 +182,9 @@ impl<S: BatchSender> Batcher<S> {
                 turns: AtomicU64::new(0),
                 is_idle: AtomicBool::new(false),
             });
-            // The new worker may send the entries of other runtimes' callers, so their workers must
-            // start to check that it keeps running.
+            // The new worker may send entries that were submitted on other runtimes. Wake the
+            // workers of those runtimes, so that they start to check that the new worker keeps
+            // running.
             state.peers(runtime).for_each(|peer| peer.wake.notify_one());
             state.workers.push(Arc::clone(&worker));
             drop(state);
@@ -261,7 +263,8 @@ impl<S: BatchSender> Batcher<S> {
 
 impl<S: BatchSender> Drop for Batcher<S> {
     fn drop(&mut self) {
-        // Every waiting caller borrows the batcher, so none is left. Let the workers exit.
+        // Every waiting caller borrows the batcher, so no caller is waiting any more. Closing the
+        // state lets the workers exit.
         self.shared.update(|state| state.is_closed = true);
     }
 }

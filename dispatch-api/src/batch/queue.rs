@@ -147,7 +147,8 @@ const MAX_STALE_TURNS: usize = 64;
 pub(super) struct Queue<T> {
     settings: BatchSettings,
     lanes: Map<LaneKey, Lane<T>>,
-    /// The listed lanes by the number of their head, so that the first one is due first.
+    /// The listed lanes, keyed by the admission number of their head. The first lane has the oldest
+    /// head, and is therefore due first.
     heads: BTreeMap<u64, LaneKey>,
     direct_heads: BTreeMap<u64, LaneKey>,
     /// The listed lanes by the tenant and the number of their head.
@@ -167,7 +168,8 @@ pub(super) struct Queue<T> {
     /// When a full batch last had to wait for a request to end.
     limit_reached_at: Option<Instant>,
     next_number: u64,
-    /// Entries with a smaller number do not linger.
+    /// Entries whose admission number is below this value are sent without waiting for the linger
+    /// time.
     flush_below: u64,
 }
 
@@ -274,7 +276,8 @@ impl<T> Queue<T> {
         }
     }
 
-    /// When a waiting entry was admitted or, if that is later, when its lane last had a success.
+    /// Returns the later of two times: when the waiting entry was admitted, and when a request of
+    /// its lane last succeeded. A direct entry's timeout counts from that time.
     pub(super) fn last_progress(&self, ticket: &Ticket) -> Option<Instant> {
         let lane = self.lanes.get(&ticket.lane)?;
         let index = lane
@@ -311,8 +314,9 @@ impl<T> Queue<T> {
         Some(waiting.entry)
     }
 
-    /// Removes the stale tenants from `turns` once they are the majority. Forming a batch removes
-    /// them too, but if all callers cancel their entries, no batch is ever formed.
+    /// Removes the stale tenants from `turns` once they are the majority, so that `turns` stays
+    /// bounded. Forming a batch removes stale tenants too, but if all callers cancel their entries,
+    /// no batch is ever formed.
     fn prune_turns(&mut self) {
         if self.turns.len() > 2 * self.tenants.len() + MAX_STALE_TURNS {
             let tenants = &self.tenants;
@@ -470,7 +474,8 @@ impl<T> Queue<T> {
         {
             let size = self.head(&key).bytes;
             if !entries.is_empty() && bytes + size > self.settings.max_bytes {
-                // Unless the tenant has just had its turn, its entry opens the next batch.
+                // The entry does not fit. Put its tenant first in the round-robin order for the
+                // next batch, unless the tenant has just had a turn and is already queued again.
                 if self.in_turns.insert(Arc::clone(&tenant)) {
                     self.turns.push_front(tenant);
                 }

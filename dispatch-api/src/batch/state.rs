@@ -46,7 +46,8 @@ pub(super) struct Caller {
     pub(super) runtime: RuntimeId,
 }
 
-/// A request in flight. It is recorded here so that another worker can end it.
+/// A request in flight. The request is recorded in the shared state, so that another worker can
+/// fail it if the runtime that sent it stops running.
 pub(super) struct Request {
     pub(super) runtime: RuntimeId,
     /// The request's number, which is unique within the runtime.
@@ -61,7 +62,8 @@ pub(super) struct Worker {
     pub(super) wake: Notify,
     /// The number of iterations of the task's loop, by which peers check that it still runs.
     pub(super) turns: AtomicU64,
-    /// Set by a worker that found this runtime idle, and cleared when it runs again.
+    /// A peer sets this flag when it finds this worker's runtime idle. This worker clears the flag
+    /// when it runs again.
     pub(super) is_idle: AtomicBool,
 }
 
@@ -130,7 +132,8 @@ impl<E> State<E> {
         self.workers.iter().filter(move |it| it.runtime != runtime)
     }
 
-    /// Returns the next batch for the worker of `runtime`, and passes the others to their workers.
+    /// Returns the next batch that the worker of `runtime` should send. A batch that another worker
+    /// should send is stored in `formed`, and that worker is woken.
     pub(super) fn next_for(&mut self, runtime: RuntimeId, now: Instant) -> Next<Slot<E>> {
         let is_own = |batch| self.other_sender(batch, runtime).is_none();
         if let Some(index) = self.formed.iter().position(is_own) {
@@ -150,8 +153,8 @@ impl<E> State<E> {
     }
 
     /// Returns the worker that should send the batch instead of the worker of `runtime`, if any. A
-    /// runtime on which a caller waits for the response keeps running until it arrives, whereas any
-    /// other runtime may stop.
+    /// batch should be sent on a runtime where one of its callers waits. Such a runtime keeps
+    /// running until the response arrives, whereas any other runtime may stop.
     fn other_sender(&self, batch: &Batch<Slot<E>>, runtime: RuntimeId) -> Option<&Arc<Worker>> {
         let has_caller_on = |id| batch.entries.iter().any(|slot| slot.caller.waits_on(id));
         self.peers(runtime)

@@ -96,7 +96,9 @@ impl<S: BatchSender> Task<S> {
                     None => pending().await,
                 }
             };
-            // An abandoned request must not be sent after those that have replaced it.
+            // If a peer has marked this worker as idle, the peer has also abandoned this worker's
+            // requests. Do not poll them, or they could be sent after the requests that have
+            // replaced them.
             let response = poll_fn(|cx| match worker.is_idle.load(Relaxed) {
                 true => Poll::Pending,
                 false => in_flight.poll_next_unpin(cx),
@@ -178,7 +180,8 @@ impl<S: BatchSender> Task<S> {
         }
         let mut state = self.shared.state();
         state.queue.answered(request.reserved, feedback, now());
-        // This runtime may stop now, so the others must set their own timers.
+        // This runtime may stop now that its callers have their results. Wake the other workers, so
+        // that they set their own timers for the remaining entries.
         state.peers(runtime).for_each(|peer| peer.wake.notify_one());
         self.shared.notify_if_finished(&state);
     }
@@ -198,9 +201,12 @@ impl<S: BatchSender> Task<S> {
         })
     }
 
-    /// Frees the request slots and ordering keys of idle runtimes, whose timeouts cannot expire.
+    /// Abandons the requests of the peers that have not run since the probe woke them, which frees
+    /// their request slots and ordering keys. An idle runtime runs no timers, so those requests
+    /// would never time out by themselves.
     fn evict_idle(&self, probe: Probe) {
-        // Under the lock, so that a peer which wakes now sends nothing before it sees the flag.
+        // Set `is_idle` under the lock, so that a peer which wakes now sends nothing before it sees
+        // the flag.
         self.shared.update(|state| {
             for (peer, turns) in probe.peers {
                 if peer.turns.load(Relaxed) == turns

@@ -9,13 +9,13 @@
 //! A row is a run of consecutive failures of first deliveries.
 //!
 //! While the breaker is open, the consumer holds failed deliveries instead of settling them, so
-//! that they use no more attempts. It keeps receiving, so that a good message is not delayed by bad
-//! ones. A probe periodically tests for a recovery: it settles held deliveries, and allows one
-//! message to be received.
+//! that they use no more attempts. The consumer keeps receiving, so that a good message is not
+//! delayed by bad ones. A probe periodically tests for a recovery: the probe settles held
+//! deliveries, and allows one message to be received.
 //!
 //! Results are compared in the order in which their handlers started. Failures often finish much
-//! sooner than successes, so in the order of completion a few bad messages would form a row, and a
-//! slow success from before an outage would seem to end it.
+//! sooner than successes. In the order of completion, a few bad messages would therefore form a
+//! row, and a slow success from before an outage would seem to end that outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -31,7 +31,8 @@ const FAILURES_TO_OPEN: usize = 5;
 /// Receiving stops while this many deliveries are held.
 const MAX_HELD: usize = 100;
 const FIRST_PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// Leaves a probe time to finish within a minute of the end of an outage.
+/// The longest interval between probes. It is below a minute, so that a probe has time to finish
+/// within a minute of the end of an outage.
 const MAX_PROBE_INTERVAL: Duration = Duration::from_secs(55);
 
 /// A delivery's position in the order in which handlers started.
@@ -105,11 +106,13 @@ enum State {
     Closed(FirstDeliveries),
     Open {
         opened_by: Ticket,
-        /// `None` if the limit is too long to represent.
+        /// The time at which the breaker reaches its time limit and is bypassed, or `None` if that
+        /// time is too distant to represent.
         bypass_at: Option<Instant>,
         probes: Probes,
-        /// The failures that opened the breaker were all last attempts. Later deliveries probably
-        /// are too, and cannot be held, so the consumer receives only probes.
+        /// Whether the failures that opened the breaker were all last attempts. Later deliveries
+        /// are then probably last attempts too, and a last attempt cannot be held, so the consumer
+        /// receives only probes.
         is_probing_only: bool,
     },
     /// The breaker has reached its time limit. The messages themselves may be causing the failures,
@@ -201,7 +204,9 @@ impl Breaker {
         if let State::Closed(first) = &mut self.state {
             let counts = is_first_delivery(received) || {
                 let message = Identity::of(received, is_retried_as_copy);
-                // A consumer that starts during an outage may get only redeliveries.
+                // A consumer that starts during an outage may get only redeliveries. Until its
+                // first success, any message that has not failed here yet therefore counts as a
+                // first delivery.
                 let is_new = !self.has_succeeded && !first.has_failed(&message);
                 first.take_released(&message) || is_new
             };
@@ -258,7 +263,7 @@ struct FirstDeliveries {
     failed: BTreeMap<Ticket, Identity>,
     /// The latest successful delivery, which may be a redelivery.
     latest_success: Ticket,
-    /// The messages that were held when the breaker closed, and have not returned.
+    /// The messages that were held when the breaker closed, and have not been redelivered yet.
     released: Vec<Identity>,
 }
 
@@ -278,8 +283,8 @@ impl FirstDeliveries {
         }
     }
 
-    /// Removes `message` from the released messages. Returns whether it was among them and has a
-    /// further attempt to protect.
+    /// Removes `message` from the released messages. Returns `true` if the message was among them
+    /// and this delivery is not its last attempt, so that holding it could still save an attempt.
     fn take_released(&mut self, message: &Identity) -> bool {
         let index = self
             .released
@@ -292,7 +297,8 @@ impl FirstDeliveries {
         self.failed.values().any(|it| message.is_attempt_of(it))
     }
 
-    /// Finds a row of failures with no running delivery inside it and no success after it.
+    /// Finds a row of failures with no running delivery inside the row and no success after it.
+    /// Returns the ticket of the row's last failure.
     fn end_of_failed_row(&self) -> Option<Ticket> {
         let ends = self.failed.keys().skip(FAILURES_TO_OPEN - 1);
         self.failed.keys().zip(ends).find_map(|(&start, &end)| {
@@ -308,7 +314,8 @@ impl FirstDeliveries {
 struct Probes {
     interval: Duration,
     next_at: Instant,
-    /// One message may be received, regardless of the number of held deliveries.
+    /// Whether a probe is due, in which case one message may be received regardless of the number
+    /// of held deliveries.
     is_due: bool,
     /// The number of held deliveries that the last probe settled.
     size: usize,
@@ -326,14 +333,15 @@ impl Probes {
         }
     }
 
-    /// Returns the size of the probe if its time has come, and then schedules another.
+    /// If the next probe is due, schedules the one after it, and returns the number of held
+    /// deliveries to settle. Otherwise returns 0.
     fn advance(&mut self, now: Instant) -> usize {
         if now < self.next_at {
             return 0;
         }
-        // If nothing has arrived since the last probe, other consumers may have received its
-        // messages. The probe then grows, because this consumer can detect a recovery only from a
-        // delivery of its own.
+        // If nothing has arrived since the last probe, other consumers may have received the
+        // messages that the probe settled. The next probe then settles twice as many, because this
+        // consumer can detect a recovery only from a delivery of its own.
         self.size = match self.is_due {
             true => self.size.saturating_mul(2),
             false => 1,

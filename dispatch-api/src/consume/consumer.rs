@@ -21,8 +21,8 @@ use super::settings::{ConsumerReport, ConsumerSettings};
 use super::source::{Source, Subscription, SubscriptionPlan};
 use crate::stop::Stop;
 
-/// Longer than a long poll of SQS, and shorter than the 30 seconds that Kubernetes allows a pod to
-/// stop by default.
+/// The default grace period is longer than a long poll of SQS, and shorter than the 30 seconds that
+/// Kubernetes allows a pod to stop by default.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(25);
 /// Longer grace periods are shortened to this, because an `Instant` can overflow.
 const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -96,15 +96,16 @@ const MAX_GRACE_PERIOD: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 ///
 /// # Shutdown
 ///
-/// The consumer starts no more receives. It waits for the open ones, which takes up to the source's
-/// wait time, and handles their deliveries, because releasing them would cost each message an
-/// attempt. With a log-based broker, which does not count attempts, it releases them instead.
-/// Deliveries that are waiting behind another of their group are released immediately.
+/// The consumer starts no more receives. It waits for the open receives, which takes up to the
+/// source's wait time. It handles the deliveries that they return, because releasing those would
+/// cost each message an attempt. A log-based broker does not count attempts, so with such a broker
+/// the consumer releases the deliveries instead. Deliveries that are waiting behind another of
+/// their group are released immediately.
 ///
 /// At the deadline, running handlers and open receives are dropped, and the deliveries are
-/// released. On SQS and NATS they stay hidden until those receives have ended at the broker, so
-/// that they lose no second attempt. Finally, the subscription is closed. The report accounts for
-/// every delivery.
+/// released. On SQS and NATS, the released messages stay hidden until the dropped receives have
+/// ended at the broker. Otherwise one of those receives could take a message and cost it a second
+/// attempt. Finally, the subscription is closed. The report accounts for every delivery.
 pub struct Consumer {
     settings: ConsumerSettings,
     observer: Arc<dyn Observer>,
@@ -209,11 +210,11 @@ impl Consumer {
 
     /// Opens a source and consumes it like [`run`](Self::run).
     ///
-    /// It waits for a broker that is [unavailable](Source::is_unavailable) and, unless
+    /// The consumer waits for a broker that is [unavailable](Source::is_unavailable) and, unless
     /// [`until_empty`](ConsumerSettings::until_empty) is set, for a queue that is
     /// [missing](Source::is_missing). After a receive has failed with a `Config` or `Permanent`
-    /// error, it closes the subscription and opens another, for as long as that takes. Handlers
-    /// keep running meanwhile. Failed opens have the same backoff as failed receives.
+    /// error, the consumer closes the subscription and tries to open another until it succeeds.
+    /// Handlers keep running meanwhile. Failed opens have the same backoff as failed receives.
     ///
     /// # Errors
     ///

@@ -52,7 +52,8 @@ pub(super) struct Deliveries<H> {
     /// Failed deliveries whose settlement is postponed, oldest first. They occupy no handler.
     held: VecDeque<Retry>,
     tasks: JoinSet<()>,
-    /// Holds at most two events per delivery.
+    /// The events that the tasks report. The channel needs no bound, because each delivery causes
+    /// at most two events.
     events: mpsc::UnboundedReceiver<Event>,
     /// The number of deliveries that are being handled or settled.
     active: usize,
@@ -150,8 +151,8 @@ impl<H: Handler> Deliveries<H> {
         self.intake.receive_started(max);
     }
 
-    /// Accepts the deliveries of a receive. They are handled even during a stop, if releasing them
-    /// would cost an attempt.
+    /// Accepts the deliveries that a receive returned. During a shutdown they are still handled if
+    /// releasing them would cost an attempt.
     pub(super) fn receive_ended(&mut self, max: NonZeroUsize, deliveries: Vec<Box<dyn Delivery>>) {
         self.intake.receive_ended(max, deliveries.len());
         self.ended_receives += 1;
@@ -185,7 +186,8 @@ impl<H: Handler> Deliveries<H> {
         }
     }
 
-    /// Releases the deliveries that wait behind their groups, now and after each later receive.
+    /// Begins the shutdown. Deliveries that wait behind their groups are released now, and again
+    /// after each later receive.
     pub(super) fn stop(&mut self) {
         self.is_stopping = true;
         self.give_back_waiting();
@@ -198,7 +200,7 @@ impl<H: Handler> Deliveries<H> {
         self.give_back(None, ready.into_iter().map(|ready| ready.delivery));
     }
 
-    /// Waits for an event of a task, and applies it. It is cancel safe.
+    /// Waits for an event from a task, and applies the event. This method is cancel safe.
     pub(super) async fn next_event(&mut self) {
         // The context has a sender, so the channel stays open.
         if let Some(event) = self.events.recv().await {
@@ -206,8 +208,8 @@ impl<H: Handler> Deliveries<H> {
         }
     }
 
-    /// Applies the pending events and timers, and starts handlers. Returns when to call it again
-    /// at the latest.
+    /// Applies the pending events and timers, and starts handlers. Returns the latest time at which
+    /// this method must be called again.
     pub(super) fn advance(&mut self, now: Instant) -> Option<Instant> {
         while let Ok(event) = self.events.try_recv() {
             self.apply(event, now);
@@ -306,7 +308,8 @@ impl<H: Handler> Deliveries<H> {
             return;
         };
         self.active -= 1;
-        // A last attempt has no further attempts to protect.
+        // Holding a failed delivery saves its remaining attempts. A last attempt has none left, so
+        // the breaker does not hold it.
         let is_protected = is_failure && !retry.received.is_last_attempt();
         match is_protected && self.holds_failures() || self.holds_all_retries() {
             true => self.hold(retry),
@@ -318,7 +321,8 @@ impl<H: Handler> Deliveries<H> {
         if let Some(Group::Handling(name)) = retry.group.take() {
             self.handlers -= 1;
             if self.broker.retries_as_copies {
-                // The retry will be behind the rest of its group anyway.
+                // The source retries with a copy, which is appended behind the rest of the group in
+                // any case. The group therefore need not wait for this delivery.
                 self.continue_group(name);
             } else {
                 // The broker does not redeliver a locked group while this delivery is held, so the
@@ -345,8 +349,8 @@ impl<H: Handler> Deliveries<H> {
         }
     }
 
-    /// Stops holding deliveries whose messages are being redelivered anyway. They would use up the
-    /// probes, and block their groups.
+    /// Settles the held deliveries whose leases are lost, because the broker redelivers their
+    /// messages anyway. If they stayed held, they would use up the probes and block their groups.
     fn settle_lost(&mut self) {
         let is_lost = |retry: &Retry| retry.received.lease().is_lost();
         while let Some(index) = self.held.iter().position(is_lost) {
@@ -358,7 +362,8 @@ impl<H: Handler> Deliveries<H> {
 
     fn settle(&mut self, retry: Retry) {
         // Receives that were dropped at the deadline may still be open at the broker. A release
-        // takes that into account, whereas a retry does not.
+        // hides the message until those receives have ended, whereas a retry does not, so the
+        // delivery is released instead of retried.
         let disposition = match self.broker.needs_stop_guard && self.context.is_abandoned() {
             true => Disposition::Abandoned,
             false => Disposition::Handled,
@@ -397,7 +402,8 @@ impl<H: Handler> Deliveries<H> {
                 let group = Some(name);
                 return self.ready.push_back(Ready { group, delivery });
             }
-            // The message is redelivered, so this copy would be a duplicate.
+            // The lease is lost and the broker redelivers the message, so handling this delivery
+            // would be a duplicate.
             self.give_back(None, [delivery]);
         }
     }

@@ -192,7 +192,7 @@ where
     }
 }
 
-/// Compiles only while a delivery can be a trait object.
+/// This function exists only to fail the build if `Delivery` can no longer be a trait object.
 fn _delivery_is_object_safe(_: Box<dyn Delivery>) {}
 
 /// A received message, as it is passed to a handler. It is cheap to clone.
@@ -216,7 +216,8 @@ struct Inner {
     /// Whether the circuit breaker ignores this delivery. All clones share the flag, so that the
     /// consumer sees the value that the handler sets.
     is_exempt: Arc<AtomicBool>,
-    /// The consumer has logged the drop, so a [`LogObserver`](super::LogObserver) must not.
+    /// Whether the consumer has already logged that this message was dropped. If so, a
+    /// [`LogObserver`](super::LogObserver) must not log the drop again.
     is_drop_logged: bool,
 }
 
@@ -281,7 +282,7 @@ impl Received {
     }
 
     /// Returns the broker's id of the message, which is the same in every redelivery. A retry that
-    /// is [published as a copy](super::RepublishesRetries) has its own.
+    /// is [published as a copy](super::RepublishesRetries) has its own id.
     #[must_use]
     pub fn id(&self) -> &str {
         &self.inner.id
@@ -359,7 +360,8 @@ impl Received {
         self.inner.is_exempt.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the exemption and clears it, because a source may redeliver a clone.
+    /// Returns whether the handler exempted this delivery from the circuit breaker, and clears the
+    /// flag. A source may redeliver a clone of this value, which must not inherit the exemption.
     pub(super) fn take_exemption(&self) -> bool {
         self.inner.is_exempt.swap(false, Ordering::Relaxed)
     }

@@ -185,8 +185,8 @@ impl<H: Handler> Driver<H> {
         }
     }
 
-    /// Starts the receives that can start, or opens the source again. Returns when to try next, if
-    /// no event is needed first.
+    /// Starts the receives that can start, or opens the source again. Returns the time at which to
+    /// try again, or `None` if only an event can make further progress possible.
     fn start_receives(&mut self, now: Instant) -> Option<Instant> {
         if self.phase != Phase::Running || self.is_empty {
             return None;
@@ -218,7 +218,8 @@ impl<H: Handler> Driver<H> {
         }
     }
 
-    /// Closes the subscription first, because a broker may allow only one for each member.
+    /// Returns a future that replaces the failed subscription. The future closes the old
+    /// subscription first, because a broker may allow only one subscription for each group member.
     fn reopen(&self) -> Option<Opening> {
         let Origin { source, plan } = self.origin.clone()?;
         let stale = Arc::clone(&self.subscription);

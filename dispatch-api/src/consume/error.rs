@@ -102,7 +102,8 @@ impl SourceError {
 }
 
 /// Converts the error of a client that a source shares with a sink. The class, code, text and cause
-/// are preserved. The caller must evaluate the outcome before the conversion.
+/// are preserved. A `SourceError` does not expose the outcome, so a caller that needs the outcome
+/// must read `SinkError::outcome` before converting.
 impl From<SinkError> for SourceError {
     fn from(error: SinkError) -> Self {
         Self { error }

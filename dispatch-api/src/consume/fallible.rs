@@ -11,7 +11,8 @@ use crate::error::ErrorChain;
 use crate::message::DecodeError;
 use crate::rate_limited_log::RateLimitedLog;
 
-/// Further errors within a minute are only counted.
+/// The maximum number of handler errors that are logged per minute. Further errors within that
+/// minute are only counted.
 const MAX_LOGGED_PER_MINUTE: u64 = 100;
 
 pub(super) struct Fallible<F> {

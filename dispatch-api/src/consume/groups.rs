@@ -38,8 +38,9 @@ pub(super) struct Groups {
     returning: HashMap<String, Returning>,
 }
 
-/// A group whose first message is to be redelivered. A receive that was open at that time may
-/// return later messages out of order. No new receive starts until those are released.
+/// A group whose first message is to be redelivered. A receive that was already open when the
+/// redelivery was requested may return later messages of the group, which would overtake the first
+/// one. Those messages are released, and no new receive starts until the releases have finished.
 #[derive(Debug)]
 struct Returning {
     /// The message with which the group must restart.
@@ -97,8 +98,10 @@ impl Groups {
     /// waiting deliveries that must be released with it. `receives` is the number of receives that
     /// have started.
     ///
-    /// Waiting deliveries stay if they already belong to the redelivery. In a locked group, those
-    /// are the ones from a later receive. In any other group, they begin with the message `first`.
+    /// A waiting delivery is not released if it already belongs to the redelivered sequence. If the
+    /// broker locks groups, that sequence consists of the deliveries from a later receive than the
+    /// current delivery's. Otherwise, the sequence begins at the waiting delivery that has the id
+    /// of `first`.
     pub(super) fn restart(
         &mut self,
         group: &str,

@@ -60,12 +60,12 @@ pub trait Observer: Send + Sync + 'static {
     /// Called when the consumer starts or stops consuming. For health checks, use
     /// [`health_changed`](Self::health_changed), which also covers handlers and settlements.
     ///
-    /// It starts when the source is opened or a receive succeeds. It stops at a `Config` or
+    /// Consuming starts when the source is opened or a receive succeeds. It stops at a `Config` or
     /// `Permanent` error, at the second consecutive failure of any class, and when the consumer
     /// ends.
     fn consuming(&self, _is_consuming: bool) {}
 
-    /// Called when the consumer's health changes. Before the first call, it is
+    /// Called when the consumer's health changes. Before the first call, the health is
     /// [`NotConsuming`](ConsumerHealth::NotConsuming).
     fn health_changed(&self, _health: ConsumerHealth) {}
 }

@@ -19,8 +19,9 @@ pub enum ConsumerHealth {
     BreakerOpen,
     /// The last three settlements, or the last three acknowledgements, were not confirmed.
     SettlementsFailing,
-    /// The handler has acknowledged none of the last 20 deliveries, none since the first attempt of
-    /// a dead letter, or none since the circuit breaker reached its time limit.
+    /// The handler has acknowledged none of the last 20 deliveries, or no delivery since the first
+    /// attempt of a message that has now been dead-lettered, or no delivery since the circuit
+    /// breaker reached its time limit.
     NothingAcknowledged,
 }
 
@@ -46,13 +47,14 @@ pub(super) struct Streaks {
     /// this is the only sign of a failing handler.
     has_dead_letter: bool,
     failed_settlements: u64,
-    /// Counted separately, because a broker may permit retries and deny deletions.
+    /// Consecutive failed acknowledgements. They are counted separately from other settlements,
+    /// because a broker may permit retries and deny deletions.
     failed_acks: u64,
 }
 
 impl Streaks {
-    /// Counts a result when the handler ends, because a held delivery may be settled after a
-    /// recovery.
+    /// Records a handler's result. The result is counted when the handler ends and not at the
+    /// settlement, because a held failure may be settled only after the handler has recovered.
     pub(super) fn handler_ended(&mut self, settlement: Settlement) {
         extend(&mut self.unacknowledged, settlement != Settlement::Ack);
         self.has_dead_letter &= self.unacknowledged > 0;

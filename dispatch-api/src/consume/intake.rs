@@ -11,8 +11,9 @@ use super::source::Subscription;
 /// The maximum number of open receives.
 const MAX_WINDOW: usize = 64;
 
-/// Under a backlog, a free handler waits for others, so that a receive returns more messages. It
-/// waits for this long, plus the time that it has just run divided by [`IDLE_DIVISOR`].
+/// Under a backlog, a free handler waits for other handlers to become free, so that one receive can
+/// request more messages. The handler waits for this long, plus the duration of its last run
+/// divided by [`IDLE_DIVISOR`].
 const MIN_IDLE: Duration = Duration::from_millis(2);
 const IDLE_DIVISOR: u32 = 8;
 
@@ -32,8 +33,8 @@ pub(super) enum Next {
 pub(super) struct Intake {
     /// The size of a full receive, or `None` if the subscription allows only one receive at a time.
     full: Option<NonZeroUsize>,
-    /// Ordered handlers already wait for their settlement, so they skip the wait for a fuller
-    /// receive.
+    /// Whether the subscription is ordered. A handler of an ordered subscription has already waited
+    /// for its settlement, so it does not also wait for a fuller receive.
     is_ordered: bool,
     /// The number of receives that may be open.
     window: usize,
@@ -49,7 +50,8 @@ impl Intake {
     pub(super) fn new(subscription: &dyn Subscription, concurrency: NonZeroUsize) -> Self {
         let is_ordered = subscription.is_ordered();
         let single = subscription.receives_singly().then_some(NonZeroUsize::MIN);
-        // Without locks, only the order of the responses keeps a group in order.
+        // If the broker does not lock groups, only the order of the responses keeps a group in
+        // order. An ordered subscription then cannot have concurrent receives.
         let is_concurrent = !is_ordered || subscription.locks_groups();
         let max = subscription.max_receive().filter(|_| is_concurrent);
         Self {
@@ -107,7 +109,8 @@ impl Intake {
         self.window = match received {
             0 => 1,
             _ if self.has_backlog => MAX_WINDOW.min(self.window + 1),
-            // SQS can return a short response under a backlog, so the window does not collapse.
+            // SQS can return a short response even under a backlog, so a short response shrinks the
+            // window by only one.
             _ => (self.window - 1).max(1),
         };
     }

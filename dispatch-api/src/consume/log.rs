@@ -17,10 +17,13 @@ const MAX_ID_CHARS: usize = 128;
 ///
 /// | Event | Logged |
 /// |---|---|
-/// | A drop that deletes its message | Always, with the hook's id, because no other record remains. The consumer logs it with any observer |
+/// | A `Drop` settlement that deletes the message | Always, with the hook's id |
 /// | A dead letter, a handler's panic or timeout, an unconfirmed settlement | Each at most once a minute, with a count |
 /// | A [health](ConsumerHealth) problem | Each at most once a minute, and then the recovery |
 /// | Failed receives | The first, second, fourth (and so on) in a row, and then the recovery |
+///
+/// No other record remains of a message that a `Drop` deletes. The consumer therefore logs such a
+/// drop itself, even if another observer replaces this one.
 ///
 /// Payloads are never logged.
 #[derive(Debug, Default)]
@@ -32,7 +35,7 @@ pub struct LogObserver {
     breaker_open: RateLimitedLog,
     settlements_failing: RateLimitedLog,
     nothing_acknowledged: RateLimitedLog,
-    /// A health problem was logged, and its end was not.
+    /// Whether a health problem has been logged and the recovery from it has not been logged yet.
     awaits_recovery: AtomicBool,
 }
 
@@ -140,7 +143,8 @@ impl Observer for LogObserver {
     }
 }
 
-/// Logs a drop that may have deleted its message, and returns whether this settlement was one.
+/// Logs a warning if the settlement is a `Drop` that deleted the message or may have deleted it.
+/// Returns `true` if the warning was logged.
 pub(super) fn log_drop(
     received: &Received,
     settlement: Settlement,
@@ -160,7 +164,8 @@ pub(super) fn log_drop(
     is_deleted
 }
 
-/// The id under which a host can resend the hook. In the raw format it is an attribute.
+/// Returns the id under which a host can resend the hook. The message format has this id in its
+/// body, and the raw format has it in the attribute `ankusa_id`.
 fn hook_id(received: &Received) -> Option<String> {
     let message = received.message();
     let id = match &message {

@@ -65,7 +65,7 @@ impl Outage {
         self.back_off(error);
     }
 
-    /// A receive that started at `began` succeeded.
+    /// Records the success of a receive that started at `began`.
     pub(super) fn received(&mut self, began: Instant) {
         if self.failures > 0 && began >= self.failed_at {
             catch_recorder_panic(|| self.observer.receive_recovered(self.failures));
@@ -74,7 +74,7 @@ impl Outage {
         }
     }
 
-    /// A receive that started at `began` failed.
+    /// Records the failure of a receive that started at `began`.
     pub(super) fn receive_failed(&mut self, began: Instant, error: &SourceError) {
         // Concurrent receives count as one failure.
         if self.failures > 0 && began < self.failed_at {

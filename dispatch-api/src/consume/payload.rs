@@ -43,7 +43,8 @@ impl Received {
     ///
     /// Fails if the payload is in a claim check, or the message is corrupt.
     pub fn payload(&self) -> Result<Bytes, PayloadError> {
-        // A raw payload can itself be a message, but then it has another id.
+        // A payload in the raw format can itself look like a message, and must not be unwrapped. In
+        // that case the id in the body differs from the attribute `ankusa_id`.
         let is_own = |id: &str| self.attribute("ankusa_id").is_none_or(|own| own == id);
         match self.message() {
             Ok(message) if is_own(&message.id) => match message.content {
@@ -89,8 +90,9 @@ fn id_in_message_format(body: &[u8]) -> Option<String> {
     Some(head.id)
 }
 
-/// Serde's own messages quote values. Only the name of a missing field and the expected type are
-/// certain to come from the Rust type.
+/// Describes a JSON error without quoting the payload. Serde's own messages quote values, so only
+/// the name of a missing field and the expected type are passed on. Those two are certain to come
+/// from the Rust type.
 fn cause_of(error: &serde_json::Error) -> String {
     if error.classify() != Category::Data {
         return "invalid JSON".to_owned();

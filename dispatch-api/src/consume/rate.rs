@@ -34,11 +34,12 @@ impl TokenBucket {
         Ok(())
     }
 
-    /// Restricts a receive to the tokens that are left after `promised` other messages.
+    /// Limits the size of a receive to the available tokens, less the `promised` tokens that are
+    /// needed for messages that have already been received or requested.
     ///
     /// The receive waits for several tokens, so that a backlog is not received one message at a
-    /// time. It waits for at most half of the burst, which keeps the bucket from overflowing during
-    /// the round trip.
+    /// time. It waits for no more tokens than half of the burst, which keeps the bucket from
+    /// overflowing during the round trip.
     pub(super) fn restrict(&self, wanted: NonZeroUsize, promised: usize, now: Instant) -> Next {
         let worth_waiting = MAX_BATCH_WAIT.div_duration_f64(self.limit.interval) as usize;
         let batch = self.burst().div_ceil(2).min(worth_waiting.max(1));

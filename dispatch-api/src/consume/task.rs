@@ -118,8 +118,8 @@ pub(super) struct Context<H> {
     release_is_attempt: bool,
     events: mpsc::UnboundedSender<Event>,
     is_abandoned: AtomicBool,
-    /// A `watch` channel would wake the tasks in a random order, so that a seeded run could not be
-    /// reproduced.
+    /// Wakes the tasks at the shutdown deadline. This is not a `watch` channel, which would wake
+    /// the tasks in a random order, so that a seeded run could not be reproduced.
     abandoned: Notify,
 }
 
@@ -160,14 +160,15 @@ impl<H: Handler> Context<H> {
     }
 
     fn report(&self, event: Event) {
-        // The loop has gone only if the consumer was dropped, which aborts this task.
+        // Sending fails only if the consumer's loop was dropped, which also aborts this task.
         let _ = self.events.send(event);
     }
 
     /// Runs the handler until its timeout. After a panic or a timeout, the message is retried later.
     async fn run_handler(&self, received: &Received) -> Settlement {
         let span = tracing::error_span!("handler", message_id = received.id());
-        // The call itself may panic too, before there is a future.
+        // Call the handler inside the async block, because `handle` may also panic before it
+        // returns a future.
         let handling = AssertUnwindSafe(async { self.handler.handle(received.clone()).await });
         let handling = handling.catch_unwind().instrument(span);
         match timeout(self.settings.handler_timeout, handling).await {
@@ -263,7 +264,8 @@ impl<H: Handler> Task<H> {
         let settling = async {
             let interrupted = async {
                 context.abandoned().await;
-                // Boxing keeps the timer out of every task.
+                // The timer is needed only at a shutdown. Boxing it keeps the future of every task
+                // small.
                 Box::pin(sleep(LAST_SETTLEMENT_TIMEOUT)).await;
             };
             let settling = match (disposition, settlement) {

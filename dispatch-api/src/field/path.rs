@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::FieldError;
 
-/// Bounds the recursion of the scanner.
+/// The maximum number of segments in a path, which bounds the recursion of the JSON scanner.
 pub(super) const MAX_SEGMENTS: usize = 64;
 
 /// Member names or array indexes, from the root down.

@@ -78,7 +78,7 @@ fn rejects_paths_that_do_not_select_one_value() {
     assert_eq!(Field::json(&"/a".repeat(65)), Err(FieldError::TooDeep));
 }
 
-/// Stores hold keys that were computed by these rules.
+/// Existing stores contain keys that were computed by these rules, so the results must not change.
 #[test]
 fn keys_are_stable() {
     for (path, body, expected) in [

@@ -205,8 +205,8 @@ impl DeliveryContext {
         self.additions.is_some()
     }
 
-    /// Adds a sink's fixed attributes, except those that the delivery or the original of a retry
-    /// copy has.
+    /// Adds a sink's fixed attributes. An attribute is skipped if the delivery already has one of
+    /// that name, or if the delivery is a retry copy whose original has one.
     pub(crate) fn with_fixed_attributes(mut self, fixed: &[(String, String)]) -> Self {
         for attribute @ (name, _) in fixed {
             let of_original = self.redelivery().map_or(&[][..], |copy| &copy.attributes);
@@ -241,9 +241,9 @@ impl DeliveryContext {
         self.additions.as_ref()?.group.as_deref()
     }
 
-    /// Calls `encode` with this context. If it rejects the message permanently, calls it again for
-    /// a message without the event type, the ordering key and the trace attributes, so that these
-    /// optional attributes never cause a delivery to fail.
+    /// Calls `encode` with this context. If `encode` rejects the message permanently, this method
+    /// calls it again for a message without the event type, the ordering key and the trace
+    /// attributes, so that these optional attributes never cause a delivery to fail.
     ///
     /// A sink that implements [`Sink`](crate::Sink) directly encodes its messages through this
     /// method. A [`Publish`](crate::plugin::Publish) implementation does not need it.
@@ -417,7 +417,9 @@ pub(super) fn deduplication_id(
     if let Some(mark) = sink_mark {
         push_sink_mark(&mut id, mark);
         if id.len() > MAX_DEDUPLICATION_ID {
-            // A replay id that fits without the sink's mark must also be deliverable with it.
+            // A replay id that fits without the sink's mark must also be deliverable with the mark.
+            // Replace all the suffixes with one digest of the whole id, which keeps different ids
+            // distinct.
             let all_marks = Fingerprint::of([id.as_bytes()]);
             let room = MAX_DEDUPLICATION_ID - SINK_MARK.len() - SINK_MARK_DIGITS;
             id.truncate(id.floor_char_boundary(unmarked.min(room)));

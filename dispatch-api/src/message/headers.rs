@@ -41,7 +41,8 @@ const NEVER_PREFIX: &str = "x-ankusa-";
 /// It is stored with the hook, but not forwarded: an HTTP sink sends the next number.
 pub const HOPS_HEADER: &str = "x-ankusa-hops";
 
-/// Always forwarded, because the body cannot be read without it (RFC 9110, section 8.4).
+/// This header is always forwarded, because the body cannot be read without it (RFC 9110, section
+/// 8.4).
 const CONTENT_ENCODING: &str = "content-encoding";
 
 /// Selects the headers that are forwarded with a message. `content-encoding` is always forwarded,

@@ -339,7 +339,8 @@ impl Message<'_> {
             let value = redelivery.to_attribute();
             attributes.push((Redelivery::ATTRIBUTE, Cow::Owned(value)));
         }
-        // The message format has the trace context in its body, and a caller may send its own.
+        // Only the raw format gets trace attributes, because the message format has the trace
+        // context in its body. They are also omitted if the caller has set its own.
         let is_own_trace = |(name, _): &(String, _)| name == "traceparent" || name == "tracestate";
         let is_traced = self.format == Format::Raw
             && !self.omits_labels
@@ -378,8 +379,9 @@ impl Message<'_> {
     /// Whether a sink may omit this [attribute](Self::attributes), because the hook's sender
     /// chooses its value.
     ///
-    /// If the destination would reject such a value, a sink omits the attribute. A dead letter
-    /// could never be replayed, because the value is stored with the hook.
+    /// If the destination would reject such a value, a sink omits the attribute instead of failing
+    /// the delivery. The value is stored with the hook, so every replay of the dead letter would
+    /// fail in the same way.
     #[must_use]
     pub fn may_omit(attribute: &str) -> bool {
         matches!(

@@ -7,12 +7,15 @@ use std::cell::Cell;
 
 use super::{ConcurrencyLimit, Sink};
 
-/// Older sinks call `self.durable()` in `guarantees`.
+/// Implements the default of `Sink::durable`, which reads the sink's guarantees. Older sinks call
+/// `self.durable()` in `guarantees`, so the call may be recursive.
 pub(super) fn durable<S: Sink + ?Sized>(sink: &S) -> bool {
     unless_recursive(sink, "durable", || sink.guarantees().durable).unwrap_or(true)
 }
 
-/// Older sinks implement `admission`, so the default of `concurrency_limit` calls it.
+/// Implements the default of `Sink::admission`, which calls `concurrency_limit`. Older sinks
+/// implement only `admission`, so the default of `concurrency_limit` calls `admission` in turn, and
+/// the call may be recursive.
 pub(super) fn admission<S: Sink + ?Sized>(sink: &S) -> ConcurrencyLimit {
     unless_recursive(sink, "admission", || sink.concurrency_limit())
         .unwrap_or(ConcurrencyLimit::HostLimited)
@@ -21,7 +24,7 @@ pub(super) fn admission<S: Sink + ?Sized>(sink: &S) -> ConcurrencyLimit {
 #[derive(Clone, Copy, PartialEq)]
 struct Call {
     address: *const (),
-    /// A newtype has the address of the sink that it wraps.
+    /// Distinguishes a newtype from the sink that it wraps, because both have the same address.
     type_name: &'static str,
     method: &'static str,
 }

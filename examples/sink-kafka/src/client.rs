@@ -24,7 +24,9 @@ impl<T: Send + 'static> Deref for Client<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        self.0.as_ref().expect("it is taken by drop alone")
+        self.0
+            .as_ref()
+            .expect("the client is present until `drop` takes it")
     }
 }
 

@@ -129,9 +129,9 @@ impl TopicClient {
             .set("client.id", "sink-kafka")
             .set("queue.buffering.max.messages", "4096")
             .set("queue.buffering.max.kbytes", "131072");
-        // A batch over the topic's size limit is resent out of order, so batches stay below any
-        // usual limit. Much smaller ones would need too many round trips to drain the queue in
-        // time.
+        // The records of a batch that exceeds the topic's size limit are resent singly and out of
+        // order, so the batch size stays below any usual limit. Much smaller batches would need too
+        // many round trips to drain the queue in time.
         client.set("batch.size", "250000");
         for (name, value) in &self.properties {
             client.set(name, value.as_str());

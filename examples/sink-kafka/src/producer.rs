@@ -72,7 +72,8 @@ impl Producers {
         current.filter(|producer| producer.fatal().is_none())
     }
 
-    /// Joins the lock's queue on the first poll, even if the task has no cooperative budget left.
+    /// Takes the `lookup` lock. The future joins the lock's queue on its first poll, even if the
+    /// task has used up its Tokio cooperative budget, so that records keep their order.
     async fn lock(&self, deadline: Instant) -> Result<MutexGuard<'_, Lookup>, SinkError> {
         timeout_at(deadline, unconstrained(self.lookup.lock()))
             .await
@@ -233,10 +234,11 @@ impl Producers {
                 code = fatal;
             }
         } else if code == Code::MessageTimedOut {
-            // The topic may be missing: librdkafka reports that only after the record has timed
-            // out.
+            // The topic may be missing. librdkafka reports a missing topic only after the record
+            // has timed out.
             producer.require_lookup();
-            // Records time out together, and share one lookup.
+            // Look the topic up to distinguish a missing topic from a timeout. Records that time
+            // out together share one lookup.
             if let Err(error) = self.ensure_ready(deadline).await
                 && error.class() == ErrorClass::Config
                 && error.code() != "AuthenticationFailed"
@@ -249,7 +251,8 @@ impl Producers {
         Err(errors::failed(code, &self.topic, true))
     }
 
-    /// Returns the current producer once it has the records that were waiting for a lookup.
+    /// Waits until the records that were waiting for a topic lookup have been queued, and then
+    /// returns the current producer. A flush of that producer therefore includes those records.
     async fn current_after_pending(self: &Arc<Self>, deadline: Instant) -> Option<Arc<Producer>> {
         if self.pending.count() > 0 {
             let this = Arc::clone(self);

@@ -34,7 +34,8 @@ pub struct KafkaPublisher {
     inline_max_bytes: NonZeroUsize,
     max_message_bytes: usize,
     producers: Arc<Producers>,
-    /// Sends one record per batch. It resends the records of a batch that was rejected as a whole.
+    /// A second producer that sends one record per batch. The sink uses it to resend the records of
+    /// a batch that was rejected as a whole.
     alone: Arc<Producers>,
     services: HostServices,
 }

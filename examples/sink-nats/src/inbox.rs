@@ -77,7 +77,7 @@ impl Inbox {
 
 impl Drop for Inbox {
     fn drop(&mut self) {
-        // The subscription would keep the connection open.
+        // Stop the router task, because its subscription would keep the connection open.
         self.router.abort();
     }
 }

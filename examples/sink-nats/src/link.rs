@@ -21,12 +21,13 @@ const MAX_SEND_ATTEMPTS: u32 = 2;
 
 /// Holds a connection, which is opened on first use and replaced when it is lost.
 ///
-/// The connection and its requests run on the link's own thread. Order needs a single connection,
-/// which must not stall when one caller's runtime is idle.
+/// The connection and its requests run on the link's own thread. Messages stay in order only on a
+/// single connection, and that connection must not stall when one caller's runtime is idle.
 pub(crate) struct Link {
     pub(crate) thread: RuntimeThread,
     config: ConnectionConfig,
-    /// The lock is fair, so it also orders requests: each holds it until its message is queued.
+    /// The current connection. The lock is fair, so it also keeps requests in order: each request
+    /// holds the lock until its message is queued.
     slot: Mutex<Slot>,
 }
 
@@ -145,7 +146,8 @@ impl Link {
         Err(connections_lost())
     }
 
-    /// Joins the lock's queue on the first poll, even if the task has no cooperative budget left.
+    /// Takes the `slot` lock. The future joins the lock's queue on its first poll, even if the task
+    /// has used up its Tokio cooperative budget, so that requests keep their order.
     async fn lock(&self, deadline: Instant) -> Result<MutexGuard<'_, Slot>, SinkError> {
         timeout_at(deadline, unconstrained(self.slot.lock()))
             .await

@@ -38,8 +38,8 @@ pub struct NatsPublisher {
     inline_max_bytes: NonZeroUsize,
     max_message_bytes: Option<usize>,
     duplicate_window: Option<Duration>,
-    /// Equal for all NATS sinks, because the options do not show which subjects and servers share a
-    /// stream.
+    /// The deduplication scope is the same for all NATS sinks, because the options do not show
+    /// which subjects and servers share a stream.
     dedup_scope: Fingerprint,
     timeout: Duration,
     /// Shared by every sink of the host with the same servers and credentials.

@@ -12,7 +12,8 @@ use crate::connection::Outgoing;
 use crate::errors::{ApiError, NO_RESPONDERS, no_responders, no_stream, read_ack, rejected};
 use crate::link::Link;
 
-/// The JetStream API may not respond at all while it elects its own leader.
+/// The timeout for looking up the streams of a subject. It is short, because the JetStream API may
+/// not respond at all while it elects its own leader.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Publishes `message` and waits for the stream's acknowledgement. Errors name `shown_subject`.

@@ -28,8 +28,9 @@ pub(super) struct Buffer {
 
 struct Entry {
     delivery: Box<dyn Delivery>,
-    /// The fates of the earlier deliveries of its group that calls have returned. A fate is unset
-    /// while its delivery is in flight.
+    /// The fates of the earlier deliveries of this entry's group that `receive` has already
+    /// returned. A fate says whether that delivery's message was removed or will be redelivered,
+    /// and is unset while the delivery is in flight.
     predecessors: Vec<Arc<OnceLock<Fate>>>,
 }
 
@@ -60,7 +61,7 @@ impl Buffer {
     }
 
     pub(super) fn extend(&mut self, deliveries: Deliveries) {
-        // The new messages may be the redeliveries of expired ones.
+        // Drop the expired messages first, because the new messages may be their redeliveries.
         self.prune();
         self.last_used = Some(Instant::now());
         let entries = deliveries.into_iter().map(|delivery| Entry {
@@ -70,12 +71,13 @@ impl Buffer {
         self.entries.extend(entries);
     }
 
-    /// Takes the first messages whose groups are not locked. `unlocked` is notified when one of
-    /// them stops locking its group.
+    /// Takes up to `max` of the oldest messages whose groups are not locked. A message that is
+    /// taken locks its group, and `unlocked` is notified when that lock ends.
     pub(super) fn take(&mut self, max: NonZeroUsize, unlocked: &Arc<Notify>) -> Deliveries {
         self.prune();
         self.last_used = Some(Instant::now());
-        // A concurrent settlement must not unlock a group in the middle of the scan.
+        // Remember each group that was found locked. Otherwise a concurrent settlement could unlock
+        // a group in the middle of the scan, and a later message would overtake an earlier one.
         let mut locked = HashSet::new();
         let is_ready = |entry: &mut Entry| {
             if entry.fates().any(|fate| fate != Some(Fate::Removed)) {
@@ -90,7 +92,8 @@ impl Buffer {
             .collect()
     }
 
-    /// Returns when the buffered messages become unclaimed, if there are any.
+    /// Returns the time at which the buffered messages are released unless a call arrives first, or
+    /// `None` if the buffer is empty.
     pub(super) fn expiry(&self) -> Option<Instant> {
         let last_used = self.last_used.filter(|_| !self.is_empty())?;
         Some(last_used + MAX_IDLE)
@@ -110,7 +113,8 @@ impl Buffer {
         self.out_of_order.drain(..).chain(buffered).collect()
     }
 
-    /// Drops the messages whose leases have expired, and sets aside those behind a redelivery.
+    /// Drops the messages whose leases have expired. Messages that would overtake a redelivery in
+    /// their group are moved to `out_of_order`.
     fn prune(&mut self) {
         let now = Instant::now();
         let mut interrupted = HashSet::new();

@@ -9,12 +9,12 @@ use super::{Polled, poll_until_usable, receive_stopped};
 use crate::consume::delivery::Delivery;
 use crate::consume::error::SourceError;
 
-/// Runs a receive in its own task. [`Poller`](super::Poller) replaces this function, with which a
-/// cancelled receive costs its messages an attempt.
+/// Runs a receive in its own task. Prefer [`Poller`](super::Poller), which replaces this function:
+/// with this function, a cancelled receive costs its messages an attempt.
 ///
 /// `receive_once` makes one request to the broker. It returns whether the response was empty, and
-/// the usable deliveries. If all the messages in a response were corrupt or out of attempts, it is
-/// called again, until `patience` has elapsed.
+/// the usable deliveries. If all the messages in a response were corrupt or out of attempts,
+/// `receive_once` is called again, until `patience` has elapsed.
 ///
 /// If the caller has dropped the future when messages arrive, the task releases them immediately,
 /// instead of holding them until their leases expire. This function must be called within a Tokio

@@ -47,8 +47,8 @@ impl LongPolls {
         self.state().is_shutting_down = true;
     }
 
-    /// Makes one request, to which it passes the wait time. A request that is dropped counts as
-    /// open until that time has elapsed.
+    /// Calls `request` once with the wait time. If the future is dropped, the request counts as
+    /// open until the wait time has elapsed.
     pub(super) async fn poll<F>(
         self: Arc<Self>,
         request: impl FnOnce(Duration) -> F,
@@ -59,8 +59,9 @@ impl LongPolls {
         let now = Instant::now();
         let (wait, end) = {
             let mut state = self.state();
-            // The poll's task may start after a message was released with a delay that did not
-            // allow for this request, so the request is not made.
+            // Make no request during a shutdown. This task may have started after a message was
+            // released. The delay of that release did not allow for this request, so the request
+            // could receive the message.
             if state.is_shutting_down {
                 return Ok(Polled::Empty);
             }
@@ -87,7 +88,8 @@ impl LongPolls {
         ))
     }
 
-    /// Returns how long a returned message must stay hidden, if at all.
+    /// Returns how long a retried or released message must stay hidden from the open requests, or
+    /// `None` if it needs no delay.
     fn min_delay(&self) -> Option<Duration> {
         let state = self.state();
         let end = state.ends.iter().max().filter(|_| state.is_shutting_down)?;

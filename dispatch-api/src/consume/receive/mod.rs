@@ -43,12 +43,13 @@ pub enum Polled {
 /// Implements a cancel-safe [`Subscription::receive`](super::Subscription::receive) for a broker
 /// that counts every receive as an attempt.
 ///
-/// Each poll runs in a task. If its caller is cancelled, the next call takes it over. Messages that
-/// arrive between two calls, or exceed the next call's `max`, are buffered. They are released after
-/// a minute without a call, and when the poller is closed or dropped.
+/// Each poll of the broker runs in a task. If the call that started a poll is cancelled, the next
+/// call takes the poll over. Messages that arrive between two calls, or exceed the next call's
+/// `max`, are buffered. They are released after a minute without a call, and when the poller is
+/// closed or dropped.
 ///
-/// A call never waits for a poll on another runtime, which may be idle. It starts its own, and
-/// returns the messages of either.
+/// A call never waits for a poll on another runtime, because that runtime may be idle. The call
+/// starts its own poll instead, and returns the messages of either poll.
 ///
 /// ```
 /// # use std::{num::NonZeroUsize, time::Duration};
@@ -68,9 +69,10 @@ pub struct Poller {
     shared: Arc<Shared>,
     request: Arc<Request>,
     timeout: Duration,
-    /// `None` if the wait time is unknown.
+    /// Tracks the requests that are open at the broker. It is `None` if their wait time is unknown.
     long_polls: Option<Arc<LongPolls>>,
-    /// Each channel closes when the runtime's [`tasks::release_unclaimed`] ends.
+    /// One channel for each runtime. A channel closes when that runtime's
+    /// [`tasks::release_unclaimed`] ends.
     releasers: PerRuntime<watch::Receiver<()>>,
     /// See [`Poller::with_runtime`].
     runtime: Option<Handle>,
@@ -149,7 +151,8 @@ impl Poller {
     /// [`RuntimeThread`](crate::plugin::RuntimeThread), so that an open poll continues while its
     /// caller's runtime is idle.
     ///
-    /// A caller whose clock is paused still runs the tasks, because no other runtime has that clock.
+    /// If the caller's Tokio clock is paused, as in a test, the tasks still run on the caller's
+    /// runtime, because no other runtime shares that clock.
     #[must_use]
     pub fn with_runtime(mut self, runtime: &Handle) -> Self {
         self.runtime = Some(runtime.clone());
@@ -224,7 +227,8 @@ impl Drop for Poller {
     fn drop(&mut self) {
         self.begin_shutdown();
         self.shared.close();
-        // The runtime that received the messages may be idle or gone.
+        // The runtime that received the buffered messages may be idle or gone, so start a task on
+        // the current runtime to release them.
         let has_messages = !self.shared.state().buffer.is_empty();
         if has_messages && Handle::try_current().is_ok() {
             self.ensure_releaser();

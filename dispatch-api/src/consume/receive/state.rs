@@ -26,10 +26,12 @@ pub(super) type PollResult = Result<Deliveries, SourceError>;
 #[derive(Default)]
 pub(super) struct Shared {
     state: Mutex<State>,
-    /// Wakes all calls and tasks. They must create the future before they read the state.
+    /// Wakes all calls and tasks when the state changes. A waiter must call `notified` before it
+    /// reads the state, or it could miss a change.
     pub(super) changed: Arc<Notify>,
-    /// Wakes the tasks that expire reservations. The end of a poll wakes no other call or poll, so
-    /// its cost does not grow with their number.
+    /// Wakes only the tasks that expire reservations. It is separate from `changed`, so that the
+    /// end of a poll wakes no other call or poll, and the cost of ending a poll does not grow with
+    /// their number.
     pub(super) reserved: Notify,
     closed: Notify,
 }
@@ -39,7 +41,8 @@ pub(super) struct State {
     polls: BTreeMap<u64, PollState>,
     last_id: u64,
     pub(super) buffer: Buffer,
-    /// The error of an abandoned poll. Without it, a caller with a short timeout might see none.
+    /// The error of an abandoned poll, which is stored for the next call. Otherwise a caller that
+    /// always cancels its calls after a short timeout might never see an error.
     unreported: Option<SourceError>,
     pub(super) is_closed: bool,
 }

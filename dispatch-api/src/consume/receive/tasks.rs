@@ -46,7 +46,7 @@ pub(super) async fn release_unclaimed(shared: &Shared, limit: Duration) {
             Some(()) = OptionFuture::from(expiry.map(sleep_until)) => {}
         }
     }
-    // An open poll would receive the released messages again.
+    // Wait for the open polls to end first, because they would receive the released messages again.
     shared
         .wait_until(|state| state.abandoned_poll().is_none())
         .await;
@@ -54,7 +54,8 @@ pub(super) async fn release_unclaimed(shared: &Shared, limit: Duration) {
     release(remaining, limit).await;
 }
 
-/// A message that cannot be released is redelivered when its lease expires.
+/// Releases the deliveries, and waits for at most `limit`. Failures are ignored, because a message
+/// that cannot be released is redelivered when its lease expires.
 async fn release(deliveries: Deliveries, limit: Duration) {
     let releases = deliveries.into_iter().map(|delivery| delivery.give_back());
     let _ = timeout(limit, join_all(releases)).await;

@@ -44,7 +44,8 @@ pub(super) struct Member {
     topic: String,
     timeout: Duration,
     was_missing: Arc<AtomicBool>,
-    /// Held while committed offsets are read.
+    /// This lock is held while committed offsets are read, so that a receive waits for a read in
+    /// progress instead of starting another.
     reading: Arc<tokio::sync::Mutex<()>>,
 }
 

@@ -101,7 +101,8 @@ impl Shared {
             }
         };
         let (envelope, ctx) = message.to_delivery(body)?;
-        // The copy returns to the same consumer, so it keeps even a proxy's credentials.
+        // The copy is delivered to the same consumer group as the original, so all headers are
+        // forwarded, even a proxy's credentials.
         let names = message.headers.iter().map(|(name, _)| name.to_string());
         Ok((
             envelope,

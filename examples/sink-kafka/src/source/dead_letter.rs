@@ -34,7 +34,8 @@ impl DeadLetter {
             return Ok(None);
         };
         let (code, text) = match topic {
-            // Only a copy increases the delivery count, so no message would ever reach the limit.
+            // Only a retry copy increases the delivery count. If the source cannot publish copies,
+            // no message would ever reach `max_attempts`.
             _ if max_attempts > 1 && !can_retry => (
                 "NoRetrySink",
                 "max_attempts above 1 needs out_retry, because a Kafka record is retried by \

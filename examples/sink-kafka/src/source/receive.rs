@@ -51,7 +51,8 @@ struct Wait {
 }
 
 enum Fetched {
-    /// Records are due. If the caller gets none of them, it continues with these deadlines.
+    /// Records are due for delivery. If the receive gets none of those records, it continues to
+    /// wait with these deadlines.
     Due(Wait),
     Nothing,
 }
@@ -205,7 +206,8 @@ impl Shared {
                 }
             }
             due = count_due();
-            // An empty result would be misleading before the group has assigned partitions.
+            // Before the group has assigned partitions, an empty result would wrongly suggest an
+            // empty topic. The wait therefore restarts when the member has joined.
             let has_joined = self.context.offsets().has_joined;
             if has_joined && !wait.is_since_joined {
                 wait.is_since_joined = true;

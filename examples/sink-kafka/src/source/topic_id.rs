@@ -1,7 +1,8 @@
 //! Detects that a topic was deleted and created again under the same name.
 //!
-//! An offset of the deleted topic would skip that many records of the new one. Each commit
-//! therefore stores the topic's id in its metadata, and an offset with a different id is not used.
+//! If an offset that was committed for the deleted topic were applied to the new topic, the
+//! consumer would skip that many records. Each commit therefore stores the topic's id in its
+//! metadata, and an offset with a different id is not used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -14,11 +14,14 @@ use crate::fixture::TopicFixture;
 
 /// The sink's default `max_message_bytes`.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 1_000_000;
-/// A new producer needs up to two seconds for its first record, and more on a busy machine.
+/// The timeout of a delivery. A new producer needs up to two seconds for its first record, and more
+/// on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(12);
-/// librdkafka retries over a broken connection until its timeout, which some cases wait for.
+/// The shorter timeout for cases that wait for a delivery to fail, because librdkafka retries over
+/// a broken connection until its timeout.
 const FAULT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The client checks for timed-out requests once a second, and only then reconnects.
+/// The time that the sink may take to recover from a fault. The client checks for timed-out
+/// requests once a second, and only then reconnects.
 const RECOVERY: Duration = Duration::from_secs(20);
 
 /// The sink mode that sends one record per request.
@@ -30,7 +33,8 @@ pub(crate) const SHARED: &str = "shared";
 
 /// The source's mode, in which each record goes to one member of the consumer group.
 const GROUP: &str = "group";
-/// Long enough for the mock cluster to admit a group member after another has left.
+/// The source's timeout, which is long enough for the mock cluster to admit a group member after
+/// another has left.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The adapter that tests the plugin against an in-process mock cluster.

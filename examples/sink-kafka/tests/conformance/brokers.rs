@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use crate::topics::Topics;
 
 /// The timeout for each request to the brokers.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Command = Box<dyn FnOnce(&mut State) + Send>;
 
@@ -113,7 +113,7 @@ impl Brokers {
                 return Err(FixtureError::new("the mock cluster deletes no topic"));
             };
             topics.delete(&topic)?;
-            // The clients have cached the topic.
+            // Replace the clients, because they have cached the deleted topic.
             *state = State::new(state.address.clone(), Kind::Real(Arc::clone(topics)));
             Ok(())
         })
@@ -206,7 +206,7 @@ impl Brokers {
     pub(crate) async fn topics(&self) -> Result<Vec<String>, FixtureError> {
         let listed = self
             .ask(|state| {
-                let metadata = state.consumer.fetch_metadata(None, PATIENCE)?;
+                let metadata = state.consumer.fetch_metadata(None, REQUEST_TIMEOUT)?;
                 let topics = metadata.topics().iter();
                 Ok::<_, rdkafka::error::KafkaError>(
                     topics.map(|topic| topic.name().to_owned()).collect(),
@@ -277,7 +277,7 @@ impl State {
     }
 
     fn partitions(&self, topic: &str) -> Result<Vec<i32>, FixtureError> {
-        let metadata = self.consumer.fetch_metadata(Some(topic), PATIENCE)?;
+        let metadata = self.consumer.fetch_metadata(Some(topic), REQUEST_TIMEOUT)?;
         let topics = metadata.topics().iter();
         let partitions = topics.flat_map(|topic| topic.partitions());
         Ok(partitions.map(|partition| partition.id()).collect())
@@ -297,7 +297,9 @@ impl State {
         partition: i32,
     ) -> Result<Vec<OwnedMessage>, FixtureError> {
         let known = self.read.entry((topic.to_owned(), partition)).or_default();
-        let (_, end) = self.consumer.fetch_watermarks(topic, partition, PATIENCE)?;
+        let (_, end) = self
+            .consumer
+            .fetch_watermarks(topic, partition, REQUEST_TIMEOUT)?;
         let end = usize::try_from(end)?;
         if known.len() < end {
             let mut from = TopicPartitionList::new();
@@ -310,7 +312,7 @@ impl State {
             match self.consumer.poll(Duration::from_millis(100)) {
                 Some(Ok(message)) => known.push(message.detach()),
                 // Retry after an error, such as a connection that a restart has closed.
-                Some(Err(_)) | None if begun.elapsed() < PATIENCE => {}
+                Some(Err(_)) | None if begun.elapsed() < REQUEST_TIMEOUT => {}
                 Some(Err(error)) => return Err(error.into()),
                 None => return Err(FixtureError::new("the brokers hand out no record")),
             }
@@ -344,7 +346,7 @@ impl State {
             }
             producer.send(message).map_err(|(error, _)| error)?;
         }
-        let flushed = producer.flush(PATIENCE);
+        let flushed = producer.flush(REQUEST_TIMEOUT);
         self.producer = Some(producer);
         Ok(flushed?)
     }
@@ -365,9 +367,11 @@ impl State {
             asked.add_partition(topic, partition);
         }
         let mut lag = 0;
-        for partition in member.committed_offsets(asked, PATIENCE)?.elements() {
+        for partition in member.committed_offsets(asked, REQUEST_TIMEOUT)?.elements() {
             let number = partition.partition();
-            let (_, end) = self.consumer.fetch_watermarks(topic, number, PATIENCE)?;
+            let (_, end) = self
+                .consumer
+                .fetch_watermarks(topic, number, REQUEST_TIMEOUT)?;
             let committed = match partition.offset() {
                 Offset::Offset(offset) => offset,
                 _ => 0,

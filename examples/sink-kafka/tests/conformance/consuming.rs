@@ -44,7 +44,8 @@ impl Wire for Consuming {
         let (operation, stage) = match self.0.sent(frame) {
             FETCH => (Operation::Receive, Stage::Ahead),
             OFFSET_COMMIT => (Operation::Ack, Stage::Request),
-            // While receives get no response at all, requests to join the group get none either.
+            // A request to join the group counts as the start of a receive, so that a fault which
+            // silences all receives silences these requests too.
             JOIN_GROUP => (Operation::Receive, Stage::Before),
             _ => return None,
         };
@@ -77,7 +78,8 @@ impl Wire for Consuming {
         let error = match fault {
             Fault::Row(name) => {
                 let row = ROWS.iter().find(|(known, ..)| known == name);
-                row.expect("the suite plays rows of the profile").2
+                row.expect("the suite injects only errors that the profile lists")
+                    .2
             }
             _ => UNKNOWN_SERVER_ERROR,
         };

@@ -105,7 +105,8 @@ impl TopicFixture {
     }
 }
 
-/// Cases share real brokers, and must not rebalance each other's groups.
+/// Returns a group id that is unique to the destination, because cases share real brokers and must
+/// not rebalance each other's groups.
 fn group_id(destination: &Destination, group: &str) -> String {
     format!("{}-{group}", destination.name())
 }

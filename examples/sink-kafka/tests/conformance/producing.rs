@@ -120,7 +120,8 @@ impl Wire for Producing {
         let error = match (fault, reply) {
             (Fault::Row(name), _) => {
                 let row = ROWS.iter().find(|(known, _)| known == name);
-                row.expect("the suite plays rows of the profile").1
+                row.expect("the suite injects only errors that the profile lists")
+                    .1
             }
             // Brokers never return these two errors for a produce request.
             (Fault::UnknownError(400..500), _) => Error::RD_KAFKA_RESP_ERR_NON_EMPTY_GROUP,

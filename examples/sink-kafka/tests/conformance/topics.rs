@@ -14,7 +14,7 @@ use sink_testkit::conformance::FixtureError;
 use tokio::time::Instant;
 
 /// The timeout for each request to the brokers.
-const PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of topics that one request deletes.
 const AT_ONCE: usize = 100;
 
@@ -70,9 +70,9 @@ impl Topics {
         if let Some((_, code)) = answers.into_iter().find_map(Result::err) {
             return Err(FixtureError::new(format!("delete {topic}: {code}")));
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         while Instant::now() < deadline {
-            let metadata = self.admin().inner().fetch_metadata(None, PATIENCE)?;
+            let metadata = self.admin().inner().fetch_metadata(None, REQUEST_TIMEOUT)?;
             if metadata.topics().iter().all(|known| known.name() != topic) {
                 return Ok(());
             }
@@ -84,13 +84,13 @@ impl Topics {
     /// serve it.
     fn wait_for_leaders(&self, topic: &str, partitions: i32) -> Result<(), FixtureError> {
         let client = self.admin().inner();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let query = |partition| {
             // A query for a topic that librdkafka has cached as missing waits for its timeout.
-            let metadata = client.fetch_metadata(Some(topic), PATIENCE)?;
+            let metadata = client.fetch_metadata(Some(topic), REQUEST_TIMEOUT)?;
             match metadata.topics()[0].error() {
                 Some(error) => Err(KafkaError::MetadataFetch(error.into())),
-                None => client.fetch_watermarks(topic, partition, PATIENCE),
+                None => client.fetch_watermarks(topic, partition, REQUEST_TIMEOUT),
             }
         };
         for partition in 0..partitions {
@@ -159,9 +159,9 @@ impl Topics {
             .enable_all()
             .build()?;
         let options = AdminOptions::new()
-            .request_timeout(Some(PATIENCE))
+            .request_timeout(Some(REQUEST_TIMEOUT))
             // This timeout is shorter, so that the brokers respond before the request times out.
-            .operation_timeout(Some(PATIENCE / 2));
+            .operation_timeout(Some(REQUEST_TIMEOUT / 2));
         Ok(runtime.block_on(question(self.admin(), &options))?)
     }
 }

@@ -171,7 +171,10 @@ impl Session {
             Some(METADATA | FIND_COORDINATOR) => {
                 let address =
                     |port: u16| [b"127.0.0.1" as &[u8], &u32::from(port).to_be_bytes()].concat();
-                let proxy = self.proxy.get().expect("it listens");
+                let proxy = self
+                    .proxy
+                    .get()
+                    .expect("the proxy's port is set before it relays a response");
                 replaced(&reply, &address(self.broker), &address(*proxy))
             }
             _ => reply,

@@ -136,8 +136,9 @@ impl ConsumerApi {
                     ..ConsumerInfo::deserialize(&found).map_err(unexpected)?
                 };
                 self.identity.record_lookup(&info.created, requested_at);
-                // Do not checkpoint a consumer that the source rejects, or it would be restored
-                // after an operator deletes it.
+                // Do not checkpoint a consumer whose configuration the source rejects. Otherwise
+                // the source would restore that configuration after an operator deletes the
+                // consumer.
                 if let Some(stream) = self.stream.get()
                     && check_consumer(&self.settings, &info.config).is_ok()
                 {
@@ -177,6 +178,8 @@ impl ConsumerApi {
         let message = Outgoing::new(subject, request.to_string());
         let deadline = self.deadline() + wait;
         // Older servers do not report the expiry of a pull if a message becomes due at that moment.
+        // The pull therefore also counts as ended once its expiry has passed and the consumer is
+        // found to exist.
         let has_expired = async {
             sleep(wait + EXPIRY_MARGIN).await;
             matches!(self.consumer(deadline).await, Ok(Some(_)))
@@ -261,7 +264,8 @@ impl ConsumerApi {
             .as_ref()
             .is_err_and(|error| error.code() == errors::CONSUMER_UNAVAILABLE)
         {
-            // The lookup records a deletion, which ends the retries.
+            // Look up the consumer. If it no longer exists, the lookup records the deletion. The
+            // next attempt then fails with a `Config` error, which ends the retries.
             let _ = self.consumer(deadline).await;
         }
         confirmed
@@ -342,7 +346,9 @@ impl ConsumerApi {
     }
 }
 
-/// Adds the subject to a `PermissionDenied` error. Unlike a sink's subject, it names no tenant.
+/// Adds the denied subject to the text of a `PermissionDenied` error. The sink omits its subject
+/// from errors because that subject can name a tenant. The subjects that the source publishes to
+/// name no tenant, so they are safe to show.
 fn with_denied_subject(error: SinkError, subject: &str) -> SinkError {
     match (error.class(), error.code()) {
         (ErrorClass::Config, "PermissionDenied") => SinkError::config(

@@ -17,7 +17,8 @@ pub(super) struct Checkpoint {
 
 impl Checkpoint {
     pub(super) fn new(stream: &StreamInfo, consumer: &ConsumerInfo) -> Self {
-        // With nothing pending, use `delivered`, because the floor is 0 after a server restart.
+        // If no acknowledgement is pending, every delivered message is settled. Use `delivered` in
+        // that case, because `ack_floor` is 0 after a server restart.
         let settled = match consumer.num_ack_pending {
             0 => consumer.delivered.stream_seq,
             _ => consumer.ack_floor.stream_seq,

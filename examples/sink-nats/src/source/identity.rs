@@ -1,15 +1,16 @@
 //! Detects that a consumer was deleted, or replaced by another of the same name.
 //!
-//! An acknowledgement names a sequence number, which belongs to another message in a recreated
-//! stream.
+//! An acknowledgement identifies its message by sequence number. In a recreated stream that number
+//! belongs to another message, so the source must not acknowledge deliveries of the old consumer.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The time for which a lookup counts as current. The protocol has no conditional acknowledgement,
-/// so a race cannot be ruled out. This value costs at most 20 lookups per second.
+/// The time for which a lookup of the consumer counts as current. The protocol has no conditional
+/// acknowledgement, so the consumer can always be replaced between a lookup and an acknowledgement.
+/// With this value, settlements cause at most 20 lookups per second.
 const MAX_AGE: Duration = Duration::from_millis(50);
 
 /// Tracks which instance of the consumer a subscription is using.

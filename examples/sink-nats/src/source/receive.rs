@@ -49,9 +49,11 @@ pub(super) struct Shared {
     pub(super) api: Arc<ConsumerApi>,
     pub(super) dead_letter: Option<Arc<DeadLetter>>,
     pub(super) durable: Durable,
-    /// Every delivery in flight holds a clone.
+    /// Every delivery in flight holds a clone of this `Arc`, so its reference count shows whether
+    /// the subscription has unsettled deliveries.
     pub(super) in_flight: Arc<()>,
-    /// Whether the caller has limited the wait, which it does if it stops at an empty queue.
+    /// Whether this is a *batch run*, in which the caller stops once the queue is empty. Such a
+    /// caller is recognized by its call to `limit_wait`.
     pub(super) is_batch_run: AtomicBool,
 }
 
@@ -123,7 +125,8 @@ impl Shared {
     /// Checks that an empty pull means that no message is due. At `max_ack_pending`, the server
     /// withholds new messages and lets the pull expire.
     ///
-    /// That is an error only in a batch run. Otherwise, other subscribers may simply be busy.
+    /// Withheld messages are an error only in a batch run, which would otherwise end too early. In
+    /// any other run, other subscribers may simply be busy.
     async fn confirm_empty(&self) -> Result<(), SinkError> {
         static WITHHELD: RateLimitedLog = RateLimitedLog::new();
         let info = self.api.consumer(self.api.deadline()).await?;

@@ -68,7 +68,8 @@ impl Wire for Consuming {
         let status = match fault {
             Fault::Row(name) => {
                 let row = ENDS.iter().find(|(known, ..)| known == name);
-                row.expect("the suite plays rows of the profile").2
+                row.expect("the suite injects only errors that the profile lists")
+                    .2
             }
             // A server responds with this status while the consumer has no responders.
             _ => "503",

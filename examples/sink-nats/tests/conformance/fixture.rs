@@ -216,7 +216,8 @@ impl Fixture for StreamFixture {
         vec![SECRET.to_owned()]
     }
 
-    /// The password is sent unchanged, so it is its own proof.
+    /// Returns the values that authenticate the client on the wire. NATS sends the password
+    /// unchanged and derives no signature from it, so the only such value is the password itself.
     fn proofs(&self) -> Vec<String> {
         vec![SECRET.to_owned()]
     }

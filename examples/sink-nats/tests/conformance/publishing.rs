@@ -144,7 +144,8 @@ fn row(wanted: &str) -> Vec<u8> {
         refusals.iter().map(row)
     });
     let row = rows.find(|(_, name, ..)| *name == wanted);
-    let (status, _, number, text) = row.expect("the suite plays rows of the profile");
+    let (status, _, number, text) =
+        row.expect("the suite injects only errors that the profile lists");
     refusal(status, number, text)
 }
 

@@ -141,7 +141,8 @@ async fn messages_that_max_ack_pending_withholds_are_not_an_empty_queue() {
     assert!(drain(&subscription).await.is_empty());
 
     publish(&server, "withheld").await;
-    // A standby subscriber is healthy, but a batch run must not end here.
+    // While a message is withheld, an ordinary subscription gets an empty result, because it may
+    // just be a standby. A batch run gets an error, so that it does not end early.
     assert!(drain(&subscription).await.is_empty());
     subscription.limit_wait(Duration::from_secs(2));
     let error = subscription.receive(at_most(1)).await.unwrap_err();
@@ -537,7 +538,7 @@ async fn a_message_behind_bad_ones_is_reached_and_a_short_stop_costs_it_one_atte
         let stop = stopping.clone();
         async move {
             if received.body() == "good" {
-                // The next pull must be open by then.
+                // Give the consumer time to open its next pull before the stop is requested.
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 stop.by(Instant::now() + Duration::from_millis(100));
                 std::future::pending::<()>().await;

@@ -84,7 +84,7 @@ async fn a_full_stream_that_discards_new_messages_is_a_retry_after_error() {
 /// The server at `NATS_URL` must have a stream that matches `hooks.acme`.
 #[tokio::test]
 #[ignore = "needs NATS_URL"]
-async fn a_named_server_stores_a_message() {
+async fn the_server_at_nats_url_stores_a_message() {
     let url = std::env::var("NATS_URL")
         .expect("NATS_URL is not set: run this test under scripts/with_nats.sh");
     let sink = sink(&url, &json!({}));

@@ -60,5 +60,5 @@ pub(crate) fn parts(error: &SinkError) -> (&'static str, Outcome, &str) {
 pub(crate) async fn soon<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(20), future)
         .await
-        .expect("it happens within 20 s")
+        .expect("the future completes within 20 s")
 }

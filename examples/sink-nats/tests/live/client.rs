@@ -131,7 +131,8 @@ impl Client {
         config["max_msgs"] = (-1).into();
         config["max_bytes"] = (-1).into();
         if is_full {
-            // A message that arrived after the count would make the server trim the stream.
+            // Detach the stream from its subjects before counting. Otherwise a message could arrive
+            // after the count, and the server would trim the stream to the new limit.
             let mut detached = config.clone();
             detached["subjects"] = json!([format!("{stream}-detached")]);
             self.call(&update, &detached).await?;
