@@ -96,7 +96,7 @@ impl Context<'_> {
         Ok(messages.iter().map(|hook| id_of(&hook.body)).collect())
     }
 
-    /// Puts hooks and returns their ids, in order.
+    /// Adds `count` new hooks to the destination, and returns their ids in order.
     pub(super) async fn put_hooks(
         &self,
         destination: &Destination,
@@ -183,7 +183,8 @@ impl Context<'_> {
         Ok((queue, ids))
     }
 
-    /// Creates a queue with one hook and receives it. Returns the queue, the id and the delivery.
+    /// Creates a queue with one hook, and receives the hook. Returns the queue, the hook's id and
+    /// the delivery.
     pub(super) async fn received(&self) -> Checked<(Queue<'_>, String, Box<dyn Delivery>)> {
         let (queue, mut ids) = self.queue_of(1).await?;
         let delivery = queue.next_is(&ids[0]).await?;
@@ -236,7 +237,9 @@ impl Context<'_> {
     /// Returns a fault that fails only this delivery's entry of a request, with a transient error.
     pub(super) fn entry_fails(&self, delivery: &dyn Delivery) -> Checked<Fault> {
         let id = id_of(delivery.received().body());
-        let id = id.parse().expect("the hooks of the suite have ids");
+        let id = id
+            .parse()
+            .expect("every hook that the suite creates has a valid id");
         let row = self.row_of(ErrorClass::Transient)?.name.clone();
         Ok(Fault::Entries(vec![(id, EntryFault::Row(row))]))
     }
@@ -253,8 +256,8 @@ impl Context<'_> {
         self.profile.delay_step + self.profile.margin() * 4
     }
 
-    /// Returns a retry delay of a quarter of the lease, so that the case can distinguish it from an
-    /// expired lease. The delay is rounded up to a multiple of the broker's delay step.
+    /// Returns a retry delay of a quarter of the lease, so that a case can distinguish a delayed
+    /// retry from a lease expiry. The delay is rounded up to a multiple of the broker's delay step.
     pub(super) fn short_delay(&self) -> Duration {
         let (delay, step) = (self.profile.lease / 4, self.profile.delay_step);
         if step.is_zero() {
@@ -361,7 +364,7 @@ impl<'c> Queue<'c> {
     // Receiving.
 
     pub(super) async fn try_receive(&self, max: usize) -> Checked<Result<Deliveries, SourceError>> {
-        let max = NonZeroUsize::new(max).expect("a case asks for one or more");
+        let max = NonZeroUsize::new(max).expect("a case requests at least one message");
         let profile = self.context.profile;
         let limit = profile.wait + profile.timeout * 2 + profile.margin();
         let receiving = self.subscription.receive(max);
@@ -436,8 +439,8 @@ impl<'c> Queue<'c> {
         check_eq("unexpected deliveries", &0, &came.len())
     }
 
-    /// Checks that the message is redelivered `delay` after `begun`. Then acknowledges it, and
-    /// checks that the queue is empty.
+    /// Checks that the message is redelivered once `delay` has elapsed since `begun`. Then
+    /// acknowledges the message, and checks that the queue is empty.
     pub(super) async fn returns_after(&self, id: &str, begun: Instant, delay: Duration) -> Checked {
         let latest = begun.elapsed() + delay + self.context.latency();
         let delivery = self.next_is(id).await?;
@@ -473,7 +476,7 @@ impl<'c> Queue<'c> {
                 return Ok(handled);
             }
             if begun.elapsed() > self.context.profile.patience() {
-                let observed = format!("{left} messages are left, and nothing new comes");
+                let observed = format!("{left} messages are left, and no new message arrives");
                 return Err(Failure::new(
                     "remaining messages",
                     "all of them arrive",
@@ -483,7 +486,7 @@ impl<'c> Queue<'c> {
             let mut is_behind = false;
             let received = self.receive(10).await?;
             let observed = received.len().to_string();
-            let expected = format!("{most} deliveries at most, as the subscription says");
+            let expected = format!("{most} deliveries at most, according to `receives_singly`");
             check(received.len() <= most, "receive", expected, observed)?;
             for delivery in received {
                 if is_behind {

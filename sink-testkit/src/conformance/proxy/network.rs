@@ -17,7 +17,7 @@ pub(in crate::conformance) enum TransportFault {
     DropSyn,
     /// New connections break before their first byte.
     OnAccept(Break),
-    /// New connections are reset while this many are open.
+    /// New connections are reset while the given number of connections is open.
     Limit(usize),
     /// Responses arrive in pieces, down to single bytes.
     Split,
@@ -27,9 +27,10 @@ pub(in crate::conformance) enum TransportFault {
     SlowRead,
     /// Responses arrive at one byte per interval.
     Drip(Duration),
-    /// Each connection forwards this many more bytes, and the rest when the fault ends.
+    /// Each connection forwards the given number of further bytes, and then stalls until the fault
+    /// ends.
     Stall(Direction, usize),
-    /// Each connection forwards this many more bytes, and breaks.
+    /// Each connection forwards the given number of further bytes, and then breaks.
     Cut(Direction, usize, Break),
 }
 
@@ -46,13 +47,13 @@ pub(in crate::conformance) enum Break {
     Reset,
     /// The client reads the end of the stream, but its writes still succeed.
     HalfClose,
-    /// The client's writes succeed, and it never receives anything.
+    /// The client's writes succeed, but the client never receives anything.
     BlackHole,
 }
 
 impl TransportFault {
-    /// Whether the proxy can count the fault's hits. It cannot see a failed attempt to connect,
-    /// because the kernel handles that.
+    /// Whether the proxy can count how often the fault takes effect. The proxy cannot see a failed
+    /// attempt to connect, because the kernel handles the attempt.
     pub(in crate::conformance) fn is_observable(self) -> bool {
         !matches!(self, Self::Refuse | Self::DropSyn)
     }
@@ -126,8 +127,9 @@ impl Traffic {
 #[derive(Default)]
 pub(super) struct Network {
     fault: watch::Sender<Option<TransportFault>>,
-    /// Each working connection has a receiver.
-    breaker: Mutex<watch::Sender<Option<Break>>>,
+    /// Signals the open connections to break. Each connection holds a receiver until it breaks or
+    /// closes, so `break_all` can wait for all of them.
+    break_signal: Mutex<watch::Sender<Option<Break>>>,
     traffic: Mutex<Traffic>,
 }
 
@@ -145,12 +147,12 @@ impl Network {
     }
 
     pub(super) fn breaker(&self) -> watch::Receiver<Option<Break>> {
-        lock(&self.breaker).subscribe()
+        lock(&self.break_signal).subscribe()
     }
 
     pub(super) async fn break_all(&self, how: Break) {
-        let breaker = std::mem::take(&mut *lock(&self.breaker));
-        breaker.send_replace(Some(how));
-        breaker.closed().await;
+        let signal = std::mem::take(&mut *lock(&self.break_signal));
+        signal.send_replace(Some(how));
+        signal.closed().await;
     }
 }

@@ -15,8 +15,8 @@ use crate::conformance::{Capability, Case, Checked, Failure, StoredMessage, chec
 pub(super) const CASES: &[Case] = &[
     case!(
         own_attributes_arrive_or_are_rejected,
-        "a delivery's attributes arrive unchanged, and on no other message; one that cannot is \
-         rejected permanently"
+        "a delivery's attributes arrive unchanged, and on no other message; a delivery with an \
+         attribute that the destination cannot carry is rejected permanently"
     ),
     case!(
         a_delay_hides_the_message,
@@ -24,7 +24,8 @@ pub(super) const CASES: &[Case] = &[
     ),
     case!(
         a_group_replaces_the_key,
-        "a delivery's group is the message's key, or its attribute ankusa_ordering_key"
+        "a delivery's group becomes the message's key or the message's ankusa_ordering_key \
+         attribute"
     ),
     case!(
         an_own_deduplication_id_replaces_the_envelopes,
@@ -56,8 +57,8 @@ async fn declaring<'c>(
     }
 }
 
-/// Delivers one envelope with `ctx` and, concurrently, one without additions. Returns both as they
-/// are stored.
+/// Delivers two envelopes concurrently, the first with `ctx` and the second with a plain context.
+/// Returns the two stored messages in that order.
 async fn beside_a_plain_one(
     sink: &Producer<'_>,
     ctx: DeliveryContext,
@@ -112,7 +113,8 @@ async fn a_delay_hides_the_message(context: &Context<'_>) -> Checked {
     const DELAY: Duration = Duration::from_millis(1_200);
     let sink = declaring(context, "a delay", |it| it.supports_delay).await?;
     if !context.profile.guarantees.supports_delay {
-        let reason = "the profile's guarantees declare no delay, so the fixture may not show one";
+        let reason =
+            "the profile's guarantees declare no delay, so the fixture might not report delays";
         return Err(Failure::not_applicable(reason));
     }
     for ctx in [context.first_attempt(), DeliveryContext::direct()] {
@@ -130,8 +132,8 @@ async fn a_delay_hides_the_message(context: &Context<'_>) -> Checked {
 async fn a_group_replaces_the_key(context: &Context<'_>) -> Checked {
     const GROUP: &str = "customer/42";
     let sink = declaring(context, "groups", |it| it.supports_group).await?;
-    // Only a destination that validates keys is known to support them. For any other, the stored
-    // key may be an address, so the group may be in an attribute instead.
+    // Only a destination that validates keys is known to support keys. At any other destination,
+    // the stored key may be an address, so the group may be in an attribute instead.
     let has_keys = context.profile.has(Capability::BoundedKey);
     let has_group = |message: &StoredMessage| {
         message.key.as_deref() == Some(GROUP)
@@ -139,8 +141,18 @@ async fn a_group_replaces_the_key(context: &Context<'_>) -> Checked {
     };
     sink.in_each_context(async |sink| {
         let [own, plain] = beside_a_plain_one(sink, sink.call.attempt().with_group(GROUP)).await?;
-        check(has_group(&own), "the group", GROUP, "another or none")?;
-        check(!has_group(&plain), "the group of another", "its own", GROUP)
+        check(
+            has_group(&own),
+            "the group",
+            GROUP,
+            "a different group, or no group",
+        )?;
+        check(
+            !has_group(&plain),
+            "the group of another",
+            "a group other than the first message's",
+            GROUP,
+        )
     })
     .await
 }

@@ -78,7 +78,7 @@ async fn all_stored(
     // Ignore a wrong count here, because the checks below name the missing message.
     let _ = sink.wait_for(taken.len()).await;
     let stored = sink.stored().await?;
-    // Decoding dominates the cost of the search, so it happens once.
+    // Decode each message only once, because decoding dominates the cost of the search.
     let decoded = Vec::from_iter(stored.iter().map(StoredMessage::message));
     for (delivery, receipt) in taken {
         let message = if context.profile.carries_own_bodies {
@@ -122,8 +122,8 @@ fn find<'s>(
             return Ok(candidate);
         }
     }
-    let expected = "it is stored under its id, replay and copy";
-    Err(Failure::new(&delivery.label, expected, "it is missing"))
+    let expected = "a stored message with the delivery's id, replay id and redelivery attribute";
+    Err(Failure::new(&delivery.label, expected, "no such message"))
 }
 
 /// Finds the stored message of a delivery by its body, for a profile with `carries_own_bodies`.
@@ -131,8 +131,8 @@ fn find_hook<'s>(delivery: &Delivery, stored: &'s [StoredMessage]) -> Checked<&'
     let envelope = &delivery.envelope;
     let should = StoredMessage::of_hook(envelope.id(), envelope.body().clone());
     let found = stored.iter().find(|message| message.body == should.body);
-    let expected = "its whole body is stored under its id";
-    found.ok_or_else(|| Failure::new(&delivery.label, expected, "it is missing"))
+    let expected = "a stored message with the envelope's id and whole body";
+    found.ok_or_else(|| Failure::new(&delivery.label, expected, "no such message"))
 }
 
 /// Compares a stored message with the expected one. The decoded fields are compared before the
@@ -144,7 +144,7 @@ fn check_stored(context: &Context<'_>, delivery: &Delivery, stored: &StoredMessa
         ctx,
         ..
     } = delivery;
-    let inline_max = NonZeroUsize::new(INLINE_MAX).expect("it is not zero");
+    let inline_max = NonZeroUsize::new(INLINE_MAX).expect("INLINE_MAX is not zero");
     let should = Message::for_delivery(envelope, ctx, inline_max);
     let is = stored
         .message()
@@ -207,7 +207,7 @@ fn expected(context: &Context<'_>, message: &Message<'_>) -> StoredMessage {
 fn form(content: &Content) -> &'static str {
     match content {
         Content::Inline(_) => "inside the message",
-        Content::Claim(_) => "by this claim",
+        Content::Claim(_) => "a claim-check reference",
     }
 }
 
@@ -250,7 +250,7 @@ fn check_receipt(
         return check_eq(&step, &Receipt::new(), receipt);
     }
     let names_it = receipt.provider_id.is_some() || receipt.sequence.is_some();
-    check(names_it, &step, "an id or a place", "neither")?;
+    check(names_it, &step, "a provider id or a sequence", "neither")?;
     check_eq(&step, &stored.provider_id, &receipt.provider_id)?;
     check_eq(&step, &stored.sequence, &receipt.sequence)
 }
@@ -324,8 +324,13 @@ async fn a_message_counts_as_the_destination_counts_it(context: &Context<'_>) ->
         let error = failed(&step, tight.deliver(&refused).await)?;
         check_refused(&step, &error)?;
         let names_both = [size, size - 1].map(|bytes| error.text().contains(&bytes.to_string()));
-        let rule = "both sizes in the text";
-        check(names_both == [true; 2], &step, rule, "not both")?;
+        let rule = "the message size and the limit in the error text";
+        check(
+            names_both == [true; 2],
+            &step,
+            rule,
+            "a text that lacks one or both",
+        )?;
     }
     if let Some(limit) = sink.sink.guarantees().max_message_bytes {
         let largest = of_size(context, &sink, limit);

@@ -52,7 +52,7 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Send, &[FaultKind::Entries, FaultKind::Requests]),
     case!(
         a_failed_request_fails_its_own_members,
-        "a lost request fails exactly its own entries, and nothing is sent twice"
+        "a lost request fails exactly the entries that it contained, and no message is sent twice"
     )
     .needs(&[Capability::Batching])
     .plays(
@@ -63,7 +63,7 @@ pub(super) const CASES: &[Case] = &[
 
 fn batching<'c>(context: &'c Context<'_>) -> Checked<&'c Batching> {
     let batching = context.profile.batching.as_ref();
-    batching.ok_or_else(|| Failure::of_kit("batching", "the profile declares none"))
+    batching.ok_or_else(|| Failure::of_kit("batching", "the profile declares no batching"))
 }
 
 async fn deliveries_share_requests_as_declared(context: &Context<'_>) -> Checked {
@@ -135,9 +135,10 @@ async fn a_request_holds_no_more_than_it_may(context: &Context<'_>) -> Checked {
 async fn a_batch_waits_no_longer_than_it_has_to(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
     let limits = batching(context)?;
-    // Ample for a busy server, and far below the long linger that is set below.
+    // This limit is ample for a busy server, and much shorter than the `batch_linger_ms` set below.
     let round_trip = slack(context) * 2;
-    // The first delivery also connects, and may find the server cold.
+    // Warm up before measuring, because the first delivery also connects and may find the server
+    // cold.
     sink.control("the first delivery").await?;
     let envelope = context.envelope();
     let alone = sink.deliver(&envelope);
@@ -200,7 +201,8 @@ async fn each_caller_of_a_batch_gets_its_own_answer(context: &Context<'_>) -> Ch
             }
         }
     }
-    // Each of the first messages fails with a different class, and the last one succeeds.
+    // The leading messages of the batch each fail with a different error class, and at least the
+    // last message succeeds.
     let pause = ErrorClass::RetryAfter(Duration::ZERO);
     let classes = [ErrorClass::Permanent, pause, ErrorClass::Transient];
     let rows = classes
@@ -283,7 +285,7 @@ async fn a_failed_request_fails_its_own_members(context: &Context<'_>) -> Checke
     let Some(lost) = requests.get(1) else {
         return Err(Failure::of_kit(
             "requests",
-            "there was no second one to lose",
+            "the sink made no second request, so no request was lost",
         ));
     };
     for (id, answer) in ids(&envelopes).iter().zip(answers) {

@@ -20,12 +20,12 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         a_dropped_delivery_leaves_the_sink_usable,
-        "a delivery cancelled at any point is stored at most once, and the next one succeeds"
+        "a delivery cancelled at any point is stored at most once, and the next delivery succeeds"
     ),
     case!(
         a_delivery_dropped_on_its_way_is_no_failure,
-        "a delivery cancelled in flight affects no other, is not counted as failed, and lets the \
-         sink be dropped"
+        "a delivery cancelled in flight affects no other delivery and is not counted as failed; \
+         dropping the sink afterwards does not panic"
     )
     .plays(
         Operation::Send,
@@ -83,7 +83,7 @@ async fn a_delivery_dropped_on_its_way_is_no_failure(context: &Context<'_>) -> C
     drop(delivery);
     let other = sink.another()?;
     let dropped = catch_unwind(AssertUnwindSafe(move || drop(sink)));
-    check(dropped.is_ok(), "dropping the sink", "silence", "a panic")?;
+    check(dropped.is_ok(), "dropping the sink", "no panic", "a panic")?;
     hold.release();
     other.all_once().await?;
     let mut counted = observer.counter_by(SENT, ERROR);
@@ -165,7 +165,8 @@ async fn a_deadline_that_is_over_sends_nothing(context: &Context<'_>) -> Checked
     let sink = context.producer().await?;
     let step = "an expired deadline";
     sink.in_each_context(async |sink| {
-        // The context has a claim, as if a dispatcher's check-in had used up the time.
+        // The context has a claim-check reference, as if the deadline had passed while a dispatcher
+        // was checking in the body.
         let ctx = sink.call.checked_in().with_deadline(Instant::now());
         let envelope = sink.envelope();
         let delivery = sink.deliver_in(&envelope, &ctx);

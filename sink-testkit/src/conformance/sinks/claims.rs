@@ -18,13 +18,13 @@ use crate::conformance::{Capability, Case, Checked, Failure, StoredMessage, chec
 pub(super) const CASES: &[Case] = &[
     case!(
         a_large_body_goes_to_the_claim_check_once,
-        "without a dispatcher, a body over inline_max_bytes is checked in once, sent by reference and \
-     not overtaken"
+        "without a dispatcher, a body over inline_max_bytes is stored in the claim check once, is \
+         sent by reference, and is not overtaken by a later message"
     ),
     case!(
         a_message_over_the_limit_becomes_a_claim,
-        "with a claim check, a message of exactly max_message_bytes stays inline; with one byte \
-         more, it is sent by reference and not overtaken"
+        "with a claim check, a message of exactly max_message_bytes stays inline; a message one \
+         byte larger is sent by reference, and is not overtaken by a later message"
     )
     .needs(&[Capability::MessageLimit]),
 ];
@@ -102,7 +102,8 @@ async fn a_message_over_the_limit_becomes_a_claim(context: &Context<'_>) -> Chec
         .map(|size| padded(context, &sink, context.envelope_of(vec![b'x'; BODY]), size));
     let [direct, batched @ ..] = &hooks;
     let result = sink.deliver_in(direct, &DeliveryContext::direct()).await;
-    // A sink may select the form of the body without `Message::for_delivery`.
+    // A sink that does not use `Message::for_delivery` may reject the message instead of sending
+    // the body by reference. The case does not apply to such a sink.
     if result
         .as_ref()
         .is_err_and(|error| error.class() == ErrorClass::Permanent)

@@ -17,7 +17,7 @@ pub(super) const CASES: &[Case] = &[
     case!(
         wrong_options_are_refused_at_their_place,
         "unknown, missing, blank, mistyped and out-of-range options are reported by key, without \
-         their values; valid ones are accepted"
+         their values; valid options are accepted"
     ),
     case!(
         all_problems_are_told_at_once,
@@ -183,12 +183,22 @@ fn check_safe_to_print(step: &str, problems: &Problems, secrets: &[String]) -> C
         .into_iter()
         .chain(secrets.iter().map(|it| &**it));
     let is_quoted = values.any(|value| shown.contains(value));
-    check(!is_quoted, step, "no value of the options", "one is quoted")?;
+    check(
+        !is_quoted,
+        step,
+        "no value of the options",
+        "a problem that quotes a value",
+    )?;
     for problem in problems.iter() {
         let text = problem.to_string();
         let is_safe = text.len() < 5_000 && !text.contains(char::is_control);
         let rule = "a short text without control characters";
-        check(is_safe, step, rule, "another")?;
+        check(
+            is_safe,
+            step,
+            rule,
+            "a text that is too long or has control characters",
+        )?;
     }
     Ok(())
 }
@@ -214,7 +224,7 @@ async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Chec
             ));
         };
         let rule = format!("{names} in the text");
-        check(text.contains(&names), &step, rule, "it is missing")?;
+        check(text.contains(&names), &step, rule, "a text without it")?;
     }
     let mut hostile = least.clone();
     hostile[format!("\u{1b}[31m\nline 9: fine{}", "x".repeat(20_000))] = json!(TEXT);
@@ -238,13 +248,19 @@ async fn wrong_options_are_refused_at_their_place(context: &Context<'_>) -> Chec
             let Err(problems) = context.build(&option.set(&least, inside)) else {
                 continue;
             };
-            // A value at its bound may conflict with another option, which the problem must name.
+            // A minimum or maximum value may conflict with another option. The problem must then
+            // name that option.
             let text = text_at(&problems, &path).unwrap_or(&path);
             let mut others = known.iter().filter(|other| other.path() != path);
             let is_conflict = text == path || others.any(|other| text.contains(&*other.path()));
             let expected = "it is accepted, or contradicts another option";
             let step = format!("{path} = {inside}");
-            check(is_conflict, &step, expected, "it is rejected")?;
+            check(
+                is_conflict,
+                &step,
+                expected,
+                "a rejection that names no other option",
+            )?;
         }
     }
     Ok(())
@@ -274,14 +290,14 @@ async fn all_problems_are_told_at_once(context: &Context<'_>) -> Checked {
         .into_iter()
         .flat_map(|members| members.keys());
     let mut required = keys.filter(|key| context.build(&without(&least, key)).is_err());
-    // Remove only one required key, because the others may be optional without it.
+    // Remove only one required key, because its absence may make the other keys optional.
     if let Some(key) = required.next() {
         wrong = without(&wrong, key);
         paths.push(key.clone());
     }
     let problems = expect_problems(context, "many problems", &wrong)?;
     paths.retain(|path| text_at(&problems, path).is_none());
-    let observed = format!("none at {paths:?}");
+    let observed = format!("no problem at {paths:?}");
     let rule = "all of them at once";
     check(paths.is_empty(), "many problems", rule, observed)
 }
@@ -301,14 +317,19 @@ async fn options_in_conflict_are_refused(context: &Context<'_>) -> Checked {
         let step = format!("{one} beside {other}");
         let text = expect_problems(context, &step, &options)?.to_string();
         let names_both = text.contains(one) && text.contains(other);
-        check(names_both, &step, "both in the problems", "not both")?;
+        check(
+            names_both,
+            &step,
+            "problems that name both options",
+            "problems that omit one or both",
+        )?;
     }
     Ok(())
 }
 
 async fn a_sink_is_built_without_a_network(context: &Context<'_>) -> Checked {
     let (plugin, services) = (context.plugin(), context.fixture.services());
-    // The destination does not exist, so a build that queries it cannot succeed.
+    // The destination does not exist, so a build that queries the destination cannot succeed.
     let options = context.fixture.options(&context.fixture.missing());
     let (sender, built) = mpsc::channel();
     thread::spawn(move || {
@@ -324,7 +345,7 @@ async fn a_sink_is_built_without_a_network(context: &Context<'_>) -> Checked {
     check(false, "build without a runtime", "a sink", observed)
 }
 
-/// Returns whether a value equals the secret, or has a nested string that does.
+/// Returns whether the value, or any string nested in it, equals the secret.
 fn contains_secret(value: &Value, secret: &str) -> bool {
     match value {
         Value::String(text) => text == secret,
@@ -353,13 +374,18 @@ async fn the_schema_is_that_of_the_parser(context: &Context<'_>) -> Checked {
     for key in in_use {
         let option = known.iter().find(|option| option.path() == key);
         let expected = format!("the option {key}");
-        check(option.is_some(), "the schema", expected, "it is missing")?;
+        check(option.is_some(), "the schema", expected, "no such option")?;
         let is_secret = secrets
             .iter()
             .any(|secret| contains_secret(&least[key], secret));
         let is_marked = option.is_some_and(|option| option.is_secret);
         let expected = format!("{key} marked writeOnly");
-        check(is_marked || !is_secret, "the schema", expected, "it is not")?;
+        check(
+            is_marked || !is_secret,
+            "the schema",
+            expected,
+            "no such mark",
+        )?;
     }
     // Learn how the parser reports an unknown key. No option in the schema may get that report.
     let mut unknown = least.clone();
@@ -379,7 +405,7 @@ async fn the_schema_is_that_of_the_parser(context: &Context<'_>) -> Checked {
             let name = option.keys.last().map_or("", |name| &**name);
             let is_known = !text.starts_with(&format!("{before}{name}"));
             let rule = format!("the option {path}");
-            check(is_known, "the parser", rule, "it is unknown")?;
+            check(is_known, "the parser", rule, "an unknown-key problem")?;
         }
     }
     Ok(())

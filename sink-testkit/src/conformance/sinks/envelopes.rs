@@ -34,7 +34,8 @@ fn fits_if(is_accepted: bool) -> Fits {
     if is_accepted { Fits::Yes } else { Fits::No }
 }
 
-/// A sink that never sends control characters may reject the hook, or omit the attributes.
+/// Returns whether a hook with control characters in its event id must arrive. A sink that never
+/// sends control characters may either reject the hook or omit the affected attributes.
 fn with_controls_in_event_id(context: &Context<'_>) -> Fits {
     let has = |capability| context.profile.has(capability);
     match has(Capability::RefusesControlCharacters) && !has(Capability::OmitsInvalidEventId) {
@@ -167,7 +168,8 @@ pub(super) fn ascii_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     all
 }
 
-/// Envelopes at the limits on the number and the characters of attributes.
+/// Returns two deliveries: one with the most attributes that a message can have, and one with a
+/// control character in an attribute.
 fn attribute_limit_deliveries(context: &Context<'_>, call: CallContext) -> [Delivery; 2] {
     const MAX_ATTRIBUTES: usize = 10;
     let profile = context.profile;
@@ -255,7 +257,8 @@ fn field_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     .into()
 }
 
-/// Returns deliveries that vary the `DeliveryContext`, whose values must not leak between messages.
+/// Returns deliveries with different `DeliveryContext`s. The values of one context must not leak
+/// into another delivery's message.
 fn context_deliveries(context: &Context<'_>) -> Vec<Delivery> {
     let plain = || context.first_attempt();
     let from = |region: Option<&str>| {

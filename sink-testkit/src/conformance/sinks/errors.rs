@@ -33,7 +33,8 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Send, &[FaultKind::Row]),
     case!(
         a_failure_is_not_sent_again,
-        "a failed delivery makes the declared number of requests, and none after it returns"
+        "a failed delivery makes the declared number of requests, and no request after `deliver` \
+         returns"
     )
     .plays(Operation::Send, &[FaultKind::Row, FaultKind::Requests]),
     case!(
@@ -43,7 +44,8 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Send, &[FaultKind::UnknownError]),
     case!(
         a_missing_destination_is_a_config_error,
-        "a missing destination is a configuration error that names it, and it is not created"
+        "a missing destination is a configuration error that names the destination, and the sink \
+         does not create the destination"
     ),
     case!(
         refused_credentials_are_a_config_error,
@@ -51,13 +53,13 @@ pub(super) const CASES: &[Case] = &[
     ),
     case!(
         missing_credentials_lose_no_message,
-        "a delivery without credentials fails in time but not permanently, and succeeds once they \
-         exist"
+        "without credentials, a delivery fails within the timeout but not permanently; deliveries \
+         succeed once credentials exist"
     )
     .needs(&[Capability::CredentialSource]),
     case!(
         credentials_rotate_without_a_rebuild,
-        "after credentials rotate, deliveries use only the new ones"
+        "after credentials rotate, deliveries use only the new credentials"
     )
     .needs(&[Capability::CredentialSource]),
     case!(
@@ -147,7 +149,7 @@ async fn an_unknown_error_loses_no_message(context: &Context<'_>) -> Checked {
 }
 
 async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Checked {
-    // Create a destination that does exist.
+    // Create another destination, so that the list of destinations is not empty.
     context.destination().await?;
     let before = context.destinations().await?;
     let missing = context.fixture.missing();
@@ -156,7 +158,8 @@ async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Check
         let envelope = context.envelope();
         let delivery = sink.deliver_in(&envelope, &ctx);
         let answer = context.ended("the result", delivery).await?;
-        // A sink that does not wait for its destination cannot detect that it is missing.
+        // A sink that does not wait for a confirmation cannot detect that the destination is
+        // missing.
         if answer.is_ok() && !context.profile.has(Capability::Durable) {
             continue;
         }
@@ -171,7 +174,7 @@ async fn a_missing_destination_is_a_config_error(context: &Context<'_>) -> Check
     check_eq("destinations", &before, &context.destinations().await?)
 }
 
-/// Returns the options of sinks whose credentials the server rejects, each with a description.
+/// Returns sets of sink options with credentials that the server rejects. Each set has a label.
 pub(super) fn refused_credentials(
     context: &Context<'_>,
     destination: &Destination,
@@ -179,7 +182,7 @@ pub(super) fn refused_credentials(
     let mut refused = Vec::new();
     if context.profile.has(Capability::Forbidden) {
         let options = context.fixture.forbidden(destination);
-        let text = "the fixture has no options of that kind";
+        let text = "`Fixture::forbidden` returned no options";
         let options = options.ok_or_else(|| Failure::of_kit("a forbidden destination", text))?;
         refused.push(("unauthorized credentials", options));
     }
@@ -205,7 +208,7 @@ async fn refused_credentials_are_a_config_error(context: &Context<'_>) -> Checke
         let answer = context.ended(step, sink.deliver(&envelope)).await?;
         let error = failed(step, answer)?;
         check_error(step, ErrorClass::Config, Outcome::NotStored, &error)?;
-        // The scan also finds the wrong secret, which is the correct one reversed.
+        // `absent` also finds the wrong secret, which is the correct secret reversed.
         let shown = printed(&error) + &observer.text();
         absent(step, &context.fixture.secrets(), &shown)?;
     }
@@ -300,7 +303,8 @@ async fn credentials_rotate_without_a_rebuild(context: &Context<'_>) -> Checked 
 
 /// Tests all unreachable servers concurrently, because each may take the sink's full timeout.
 async fn an_unreachable_server_is_transient_in_time(context: &Context<'_>) -> Checked {
-    // This is long enough for a busy machine to connect, where possible, and send a request.
+    // The timeout lets a busy machine connect and send a request, if the server accepts
+    // connections.
     const LIMIT: Duration = Duration::from_secs(1);
     let honest = context.producer().await?;
     let all = async { context.fixture.unreachable(&honest.destination) };
@@ -314,7 +318,8 @@ async fn an_unreachable_server_is_transient_in_time(context: &Context<'_>) -> Ch
         server.options["timeout_ms"] = (LIMIT.as_millis() as u64).into();
         let sink = context.built(&server.options)?.sink;
         let Unreachable { what, outcome, .. } = server;
-        // With one ordering key, each delivery would also wait for the other's timeout.
+        // Use two sources, because a delivery that shared an ordering key with the other would also
+        // wait for the other delivery's timeout.
         for (ctx, source) in [
             (context.first_attempt(), "harbor"),
             (DeliveryContext::direct(), "pier"),

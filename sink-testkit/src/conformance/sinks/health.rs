@@ -13,11 +13,12 @@ use crate::conformance::{Capability, Case, Checked, Failure, check, check_eq};
 pub(super) const CASES: &[Case] = &[
     case!(
         check_passes_only_for_a_usable_destination,
-        "check passes for an existing destination, and not for a missing one or a wrong secret"
+        "`Sink::check` passes for an existing destination, and not for a missing destination or a \
+         wrong secret"
     ),
     case!(
         check_has_no_side_effects,
-        "check stores no message and creates no destination"
+        "`Sink::check` stores no message and creates no destination"
     ),
 ];
 
@@ -47,7 +48,8 @@ async fn check_passes_only_for_a_usable_destination(context: &Context<'_>) -> Ch
         unusable.push(("check with a wrong secret", usable.with_options(&options)?));
     }
     for (step, producer) in unusable {
-        // `None` is allowed: some servers do not distinguish these from a forbidden query.
+        // `None` is allowed, because some servers respond to a missing destination or a wrong
+        // secret as they do to a query that the credentials do not permit.
         let passed = matches!(run_check(context, step, &producer).await?, Some(Ok(())));
         check(!passed, step, "an error", "Ok")?;
     }

@@ -68,8 +68,8 @@ pub(super) fn printed(error: &SinkError) -> String {
     format!("{error} {error:?} {error:#?} {}", ErrorChain(error))
 }
 
-/// Returns a few envelopes: at least two and at most five, and otherwise no more than fit into one
-/// request.
+/// Returns as many envelopes as fit into one batch, but at least two and at most five. Returns five
+/// if the sink does not batch.
 pub(super) fn few(context: &Context<'_>) -> Vec<Envelope> {
     let batching = context.profile.batching.as_ref();
     let count = batching.map_or(5, |batching| batching.max_entries.clamp(2, 5));
@@ -95,7 +95,7 @@ pub(super) fn ids(envelopes: &[Envelope]) -> Vec<String> {
     ids.collect()
 }
 
-/// Polls each call once, and fails unless it is still pending.
+/// Polls each call once, and fails the case if any call completes.
 pub(super) async fn start<T>(
     step: &str,
     calls: &mut [Pin<Box<impl Future<Output = T>>>],
@@ -107,7 +107,7 @@ pub(super) async fn start<T>(
     Ok(())
 }
 
-/// Polls the future each time it is woken, and drops it after at most `polls` polls.
+/// Awaits the future, but cancels it and returns `None` if it is not ready after `polls` polls.
 pub(super) async fn poll_at_most<T>(polls: usize, future: impl Future<Output = T>) -> Option<T> {
     let mut future = pin!(future);
     let mut polled = 0;
@@ -156,13 +156,13 @@ pub(super) async fn ends_by<T>(
 pub(super) async fn sourced<'c>(context: &'c Context<'c>) -> Checked<Producer<'c>> {
     let sink = context.producer().await?;
     let options = context.fixture.sourced(&sink.destination);
-    let text = "the fixture has no options";
+    let text = "`Fixture::sourced` returned no options";
     let options = options.ok_or_else(|| Failure::of_kit("a source of credentials", text));
     sink.with_options(&options?)
 }
 
 /// Replaces the credentials in the fixture's credential source, and returns the name of the new
-/// ones.
+/// credentials.
 pub(super) async fn replace_credentials(context: &Context<'_>) -> Checked<String> {
     let replaced = context.fixture.replace_credentials();
     context
@@ -178,7 +178,13 @@ pub(super) fn find<'m>(
 ) -> Checked<&'m StoredMessage> {
     let id = envelope.id().to_string();
     let found = stored.iter().find(|message| message.envelope_id() == id);
-    found.ok_or_else(|| Failure::new(step, "the message is there", "it is not"))
+    found.ok_or_else(|| {
+        Failure::new(
+            step,
+            "a stored message with the envelope's id",
+            "no such message",
+        )
+    })
 }
 
 /// Checks that the receipt identifies the stored message of this envelope. This applies to sinks

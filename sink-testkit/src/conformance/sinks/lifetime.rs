@@ -20,7 +20,7 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         a_drain_ends_one_sink_and_no_other,
-        "a drain finishes in-flight deliveries, rejects later ones with SinkClosed, can be \
+        "a drain finishes in-flight deliveries, rejects later deliveries with SinkClosed, can be \
          repeated, and affects no other sink"
     ),
     case!(
@@ -145,7 +145,8 @@ async fn tasks_do_not_pile_up(context: &Context<'_>) -> Checked {
     warm.deliver_ok(&context.envelope()).await?;
     let before = tasks();
     for _ in 0..20 {
-        // A task can leak with each client, or with each sink of a shared client.
+        // Tasks can leak per client or per sink, so test both a sink with its own client and a sink
+        // with a shared client.
         for sink in [warm.isolated()?, warm.another()?] {
             sink.deliver_ok(&context.envelope()).await?;
             sink.drain().await?;

@@ -22,12 +22,12 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Order]),
     case!(
         pipelined_messages_of_a_key_keep_their_order,
-        "deliveries of one key arrive in the order of their first poll"
+        "deliveries of one key arrive in the order in which their futures were first polled"
     )
     .needs(&[Capability::PipelinedOrder]),
     case!(
         direct_messages_of_a_key_keep_their_order,
-        "direct deliveries of one key overtake neither each other nor batched ones"
+        "direct deliveries of one key overtake neither each other nor batched deliveries"
     )
     .needs(&[Capability::PipelinedOrder]),
     case!(
@@ -48,9 +48,11 @@ struct Sequence<'p> {
 }
 
 impl<'p> Sequence<'p> {
-    /// With a claim check, every third body stays inline and could overtake the others.
+    /// Creates up to `count` envelopes of a new key. With a claim check, every third body stays
+    /// inline, so its message could overtake the messages whose bodies are being checked in.
     fn new(context: &Context<'_>, sink: &'p Producer<'p>, count: usize) -> Self {
-        // Direct deliveries of a key need one round trip each, all within one timeout.
+        // Limit the number of direct deliveries, because each needs its own round trip and all must
+        // finish within one timeout.
         let count = match sink.call.attempt().is_direct() {
             true => count.min(6),
             false => count,
@@ -86,7 +88,8 @@ async fn arrived_in_order(sink: &Producer<'_>, keys: &[Sequence<'_>]) -> Checked
     Ok(())
 }
 
-/// Delivers up to `count` envelopes in every context at once, with one key per context.
+/// Delivers up to `count` envelopes in each call context, and checks their order. The call contexts
+/// run concurrently, each with its own key.
 async fn keeps_order(
     context: &Context<'_>,
     count: usize,

@@ -24,7 +24,8 @@ pub(super) const CASES: &[Case] = &[
     ),
     case!(
         routes_keep_a_sink_of_equal_options,
-        "a sink delivers through source and tenant routes, and survives a swap to equal options"
+        "a sink delivers through source and tenant routes, and is not drained when a new route \
+         table has a sink with equal options"
     ),
     case!(
         the_sink_promises_what_its_profile_declares,
@@ -114,7 +115,8 @@ async fn routes_keep_a_sink_of_equal_options(context: &Context<'_>) -> Checked {
 async fn the_sink_promises_what_its_profile_declares(context: &Context<'_>) -> Checked {
     let producer = context.producer().await?;
     let (sink, profile) = (&producer.sink, context.profile);
-    // Scheduling hints and the scope follow the options, so a profile does not declare them.
+    // The scheduling hints and the deduplication scope depend on the sink's options, so a profile
+    // does not declare them.
     let mut promised = sink.guarantees();
     promised.timeout = profile.guarantees.timeout;
     promised.dedup_scope = profile.guarantees.dedup_scope;
@@ -163,13 +165,23 @@ async fn the_description_names_the_destination(context: &Context<'_>) -> Checked
         return check(false, "describe", "a description", "none");
     };
     let is_whole = !description.protocol.is_empty() && !description.server.is_empty();
-    check(is_whole, "protocol and server", "a text each", "nothing")?;
+    check(
+        is_whole,
+        "protocol and server",
+        "a non-empty protocol and server",
+        "an empty protocol or server",
+    )?;
     let is_named = sink.is_named_in(&description.address);
-    let rule = "the destination's name within it";
-    check(is_named, "the address", rule, "another name")?;
+    let rule = "an address that contains the destination's name";
+    check(
+        is_named,
+        "the address",
+        rule,
+        "an address without that name",
+    )?;
     let is_clean = !description.server.contains('@');
-    let rule = "one without credentials";
-    check(is_clean, "the server", rule, "one with an @")?;
+    let rule = "a server without credentials";
+    check(is_clean, "the server", rule, "a server that contains an @")?;
     let secrets = context.fixture.secrets();
     absent("the description", &secrets, &format!("{description:?}"))
 }

@@ -22,16 +22,16 @@ pub(super) const CASES: &[Case] = &[
     case!(
         repeats_are_recognised_as_declared,
         "with deduplication, each message, replay and retry copy is stored once across attempts \
-         and instances; without it, once per attempt"
+         and instances; without deduplication, each is stored once per attempt"
     ),
     case!(
         each_sink_of_a_route_stores_its_copy,
-        "two sinks of one route with the same destination store a hook twice; a sink that \
-         deduplicates needs `Guarantees::dedup_scope` for that"
+        "two sinks of one route with the same destination each store a copy of a hook; a sink that \
+         deduplicates needs `Guarantees::dedup_scope` to keep both copies"
     ),
     case!(
         the_receipt_of_a_repeat_names_the_first,
-        "the receipt of a deduplicated message names the stored one"
+        "the receipt of a duplicate identifies the message that was stored first"
     )
     .needs(&[Capability::Dedup, Capability::Receipt]),
     case!(
@@ -57,7 +57,8 @@ pub(super) fn later_attempt() -> DeliveryContext {
 
 /// The number of deliveries that [`deliver_duplicates`] makes.
 const ATTEMPTS: usize = 18;
-/// The number of distinct messages among them: the original, two replays and two retry copies.
+/// The number of distinct messages among those deliveries: the original, two replays and two retry
+/// copies.
 const DISTINCT: usize = 5;
 
 /// Delivers the same envelope repeatedly through two instances of a sink, in one call context.
@@ -105,7 +106,8 @@ async fn repeats_are_recognised_as_declared(context: &Context<'_>) -> Checked {
         true => DISTINCT,
         false => ATTEMPTS,
     };
-    // If messages are missing, the checks below name their context.
+    // Ignore a wrong count here, because the checks below name the call context that lacks
+    // messages.
     let _ = sink.wait_for(expected * envelopes.len()).await;
     let stored = sink.quiet().await?;
     let owners = Vec::from_iter(
@@ -118,7 +120,8 @@ async fn repeats_are_recognised_as_declared(context: &Context<'_>) -> Checked {
         let copies = owners.iter().filter(|(owner, _)| *owner == id);
         let step = format!("copies of {ATTEMPTS} attempts");
         sink.named(check_eq(&step, &expected, &copies.clone().count()))?;
-        // If the destination does not deduplicate, its consumers may.
+        // Check the ids even if the destination does not deduplicate, because its consumers may
+        // deduplicate by them.
         let ids = copies.filter_map(|(_, message)| message.dedup_id.as_ref());
         let ids = ids.collect::<BTreeSet<_>>().len();
         let rule = format!("{DISTINCT}, or none at all");
@@ -140,7 +143,8 @@ async fn each_sink_of_a_route_stores_its_copy(context: &Context<'_>) -> Checked 
     let producer = context.producer().await?;
     let first = context.built(&producer.options())?;
     let second = context.built(&producer.options())?;
-    // Routes merge sinks with equal options, so the deliveries alone would not show this.
+    // Compare the scopes directly. Routes merge sinks with equal options, so the deliveries below
+    // would not reveal a scope that differs between instances.
     let [one, other] = [&first, &second].map(|built| built.sink.guarantees().dedup_scope);
     check_eq("the deduplication scope of a second sink", &one, &other)?;
 

@@ -20,7 +20,7 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         a_throttle_asks_for_a_pause,
-        "a throttle is RetryAfter, and the message is delivered after it"
+        "a throttled delivery fails with RetryAfter, and the next attempt succeeds"
     )
     .plays(Operation::Send, &[FaultKind::Throttle]),
     case!(
@@ -86,7 +86,10 @@ fn dates(moment: SystemTime) -> Checked<[String; 3]> {
     let preferred = httpdate::fmt_http_date(moment);
     let parts: Vec<&str> = preferred.split([' ', ',']).collect();
     let [weekday, _, day, month, year, time, zone] = parts[..] else {
-        return Err(Failure::of_kit("a date", "it is written otherwise"));
+        return Err(Failure::of_kit(
+            "a date",
+            "`httpdate` returned an unexpected format",
+        ));
     };
     let long = match weekday {
         "Tue" => "Tuesday".to_owned(),
@@ -151,7 +154,8 @@ async fn a_delivery_without_a_reply_ends_in_time(context: &Context<'_>) -> Check
     ] {
         let is_hasty = std::ptr::eq(sink, &hasty);
         sink.in_each_context(async |sink| {
-            // A delivery that times out while connecting is known not to be stored.
+            // Connect first, because a timeout while connecting has the outcome `NotStored`, not
+            // `Unknown`.
             sink.connect().await?;
             let began = Instant::now();
             let error = loop {
@@ -177,7 +181,7 @@ async fn a_delivery_without_a_reply_ends_in_time(context: &Context<'_>) -> Check
                 let other = context.envelope_from(Some("quay-8"), "depot", "x");
                 let delivery = sink.deliver_recovered(step, &other);
                 let result = ends_by(context, step, context.profile.recovery, delivery).await?;
-                // The same limit can expire without any fault.
+                // On a busy machine, the sink's short timeout can also expire without a fault.
                 let may_be_timeout = is_hasty && attempted.elapsed() >= LIMIT;
                 if result.is_ok() || !may_be_timeout || began.elapsed() > context.profile.patience()
                 {

@@ -54,8 +54,8 @@ const PAYLOAD: [&str; 3] = [
     "dedupe-canary-a94b3370fe",
 ];
 
-/// Makes a sink deliver, fail and drain. Returns every diagnostic text that it exposes, each with a
-/// label that says where the text appeared.
+/// Makes a sink deliver, fail and drain. Returns every diagnostic text that the sink exposes, each
+/// with a label that says where the text appeared.
 async fn diagnostics(
     context: &Context<'_>,
     wire_logs: &'static [&'static str],
@@ -168,7 +168,8 @@ async fn credentials_in_an_address_are_told_nowhere(context: &Context<'_>) -> Ch
     let options = context
         .fixture
         .with_userinfo(&destination, "harbor", PASSWORD);
-    let options = options.ok_or_else(|| Failure::of_kit("an address", "the fixture has none"))?;
+    let options = options
+        .ok_or_else(|| Failure::of_kit("an address", "`Fixture::with_userinfo` returned `None`"))?;
     let observer = Observer::default();
     let seen = {
         let _metrics = metrics::set_default_local_recorder(observer.metrics());
@@ -194,8 +195,9 @@ async fn credentials_in_an_address_are_told_nowhere(context: &Context<'_>) -> Ch
 async fn credentials_are_never_mixed(context: &Context<'_>) -> Checked {
     let own = context.producer().await?;
     let others = context.fixture.other_credentials(&own.destination);
-    let (options, name) =
-        others.ok_or_else(|| Failure::of_kit("other credentials", "the fixture has none"))?;
+    let (options, name) = others.ok_or_else(|| {
+        Failure::of_kit("other credentials", "the fixture has no other credentials")
+    })?;
     let sinks = [&own, &own.with_options(&options)?];
     let envelopes: Vec<Envelope> = (0..16).map(|_| context.envelope()).collect();
     let (sequential, concurrent) = envelopes.split_at(4);

@@ -26,7 +26,7 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         what_is_delivered_is_read_back,
-        "each acknowledged message is read back exactly once, and no other message is"
+        "each acknowledged message is read back exactly once, and no other message is stored"
     ),
     case!(
         ok_means_that_the_destination_confirmed,
@@ -69,7 +69,7 @@ pub(super) const CASES: &[Case] = &[
 async fn what_is_delivered_is_read_back(context: &Context<'_>) -> Checked {
     let sink = context.producer().await?;
     if context.destinations().await?.is_empty() {
-        let text = "`destinations` lists nothing after `create` made one";
+        let text = "`destinations` lists nothing after `create` made a destination";
         return Err(Failure::of_kit("list the destinations", text));
     }
     // Fail early if a secret of the fixture is too short to search for.
@@ -108,7 +108,8 @@ async fn a_backlog_is_not_trimmed(context: &Context<'_>) -> Checked {
         return Err(Failure::not_applicable("Profile::backlog is 0"));
     }
     let sink = context.producer().await?;
-    // A destination may be slow, throttled or full without breaking this rule.
+    // A timeout skips the case, because a slow, throttled or full destination does not break the
+    // rule.
     let limit = context.profile.patience() * 4 / 3;
     let stored = timeout(limit, fill_and_read(context, &sink))
         .await
@@ -133,7 +134,7 @@ async fn fill_and_read(context: &Context<'_>, sink: &Producer<'_>) -> Checked<Ve
             sleep(margin).await;
         }
     }
-    // Reads can lag behind writes, so this continues while the count grows.
+    // Reads can lag behind writes, so read again while the number of stored messages grows.
     let mut previous = None;
     loop {
         let stored = sink.stored().await?;
@@ -174,7 +175,8 @@ async fn a_message_goes_to_its_own_destination(context: &Context<'_>) -> Checked
     histories::run(context, limits, &[Step::Burst]).await
 }
 
-/// Delivers on a new runtime, which shuts down `settle` after the last result.
+/// Delivers on a new runtime. After the last result, waits for the duration `settle` and shuts the
+/// runtime down.
 fn deliver_elsewhere(
     sink: &dyn Sink,
     envelopes: Vec<Envelope>,

@@ -20,7 +20,8 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         messages_are_counted_when_they_are_answered,
-        "each message is counted once: when the destination confirmed it, or under its error's code"
+        "each message is counted once: as a success after the destination confirms it, or as a \
+         failure under the error's code"
     )
     .needs(&[Capability::Telemetry])
     .plays(Operation::Send, &[FaultKind::HoldReply, FaultKind::Row]),
@@ -31,7 +32,8 @@ pub(super) const CASES: &[Case] = &[
     ),
     case!(
         an_outage_does_not_flood_the_log,
-        "thirty failures of one kind write at most three warnings, and a clean run none"
+        "thirty failures of one kind log at most three warnings, and a run without failures logs \
+         no warning"
     )
     .plays(Operation::Send, &[FaultKind::Row]),
     case!(
@@ -89,7 +91,12 @@ async fn metrics_and_spans_have_their_names(context: &Context<'_>) -> Checked {
         let series = observer.series().join("\n");
         for value in [tenant, source, envelope.id().to_string()] {
             let expected = "no id, tenant or source";
-            check(!series.contains(&value), "labels", expected, "one is there")?;
+            check(
+                !series.contains(&value),
+                "labels",
+                expected,
+                "a label with an id, tenant or source",
+            )?;
         }
     }
     let series = observer.series();
@@ -98,10 +105,10 @@ async fn metrics_and_spans_have_their_names(context: &Context<'_>) -> Checked {
     let text = observer.text();
     if !context.profile.has(Capability::Telemetry) {
         let is_counted = series.iter().any(|series| series.starts_with("messaging_"));
-        let seen = "one by a name of messaging";
+        let seen = "a metric whose name starts with `messaging_`";
         check(!is_counted, "undeclared metrics", "none", seen)?;
         let is_traced = text.contains("messaging.");
-        let seen = "a field of messaging";
+        let seen = "a field whose name contains `messaging.`";
         return check(!is_traced, "undeclared spans", "none", seen);
     }
     check(after_one > 0, "series", "some", "none")?;
@@ -110,10 +117,20 @@ async fn metrics_and_spans_have_their_names(context: &Context<'_>) -> Checked {
         "messaging.operation.name",
         "messaging.destination.name",
     ] {
-        check(text.contains(field), "span", field, "it is in none")?;
+        check(
+            text.contains(field),
+            "span",
+            field,
+            "no span that contains this text",
+        )?;
     }
     let name = sink.destination.name();
-    check(sink.is_named_in(&text), "span", name, "it is in none")
+    check(
+        sink.is_named_in(&text),
+        "span",
+        name,
+        "no span that contains this text",
+    )
 }
 
 async fn an_outage_does_not_flood_the_log(context: &Context<'_>) -> Checked {

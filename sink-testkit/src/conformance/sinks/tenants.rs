@@ -19,8 +19,8 @@ const QUEUE: &[Capability] = &[Capability::Batching, Capability::Ceilings];
 pub(super) const CASES: &[Case] = &[
     case!(
         a_held_delivery_holds_up_nothing_unrelated,
-        "a stalled request blocks no sink with its own connections, and no other destination or \
-         tenant if requests run in parallel"
+        "a stalled request does not block a sink that has separate connections; if requests run in \
+         parallel, it also blocks no other destination or tenant"
     )
     .plays(Operation::Send, &[FaultKind::HoldRequest]),
     case!(
@@ -34,7 +34,8 @@ pub(super) const CASES: &[Case] = &[
     ),
     case!(
         a_flood_of_one_tenant_starves_no_other,
-        "a tenant that floods the sink does not put another at the end of the queue"
+        "a tenant that floods the sink does not push another tenant's messages to the end of the \
+         queue"
     )
     .needs(QUEUE)
     .plays(
@@ -44,7 +45,7 @@ pub(super) const CASES: &[Case] = &[
     case!(
         a_full_queue_asks_to_wait,
         "a full queue returns RetryAfter immediately, and a tenant at its limit does not block \
-         others"
+         other tenants"
     )
     .needs(QUEUE)
     .plays(Operation::Send, &[FaultKind::HoldRequest]),
@@ -71,7 +72,7 @@ async fn a_held_delivery_holds_up_nothing_unrelated(context: &Context<'_>) -> Ch
         all_succeeded(step, context.ended(step, beside).await?)?;
         beside = Box::pin(sink.deliver_all(&[]));
     } else {
-        // Requests on a shared connection wait behind the held one, whatever their destination.
+        // Requests on a shared connection wait behind the held request, whatever their destination.
         context.unchecked("progress beside a stalled request (no Capability::ParallelRequests)");
         context.stays_open(step, &mut beside.as_mut()).await?;
     }
@@ -122,7 +123,7 @@ async fn a_flood_of_one_tenant_starves_no_other(context: &Context<'_>) -> Checke
     let mut first = pin!(sink.deliver(&opener));
     context.arrivals(&hold, 1, &mut first).await?;
     let rest = sink.deliver_all(&waiting);
-    // All other deliveries are queued by the time the opener is released.
+    // All other deliveries are queued by the time the first request is released.
     let all = async { tokio::join!(first, rest, async { hold.release() }) };
     let (answer, answers, ()) = context.ended("the results", all).await?;
     succeeded("the opener", answer)?;
@@ -137,7 +138,7 @@ async fn a_flood_of_one_tenant_starves_no_other(context: &Context<'_>) -> Checke
     check(
         last.is_some_and(|last| last < bound),
         "the small tenant's last message",
-        format!("among the first {bound} that leave"),
+        format!("among the first {bound} messages sent"),
         format!("{last:?} of {}", sent.len()),
     )?;
     sink.all_once().await
@@ -164,8 +165,13 @@ async fn a_full_queue_asks_to_wait(context: &Context<'_>) -> Checked {
         for envelope in &over {
             let margin = context.profile.margin();
             let answer = timeout(margin, sink.deliver(envelope)).await;
-            let answer =
-                answer.map_err(|_| Failure::new(&*step, "an immediate rejection", "it waits"));
+            let answer = answer.map_err(|_| {
+                Failure::new(
+                    &*step,
+                    "an immediate rejection",
+                    "a delivery that is still pending",
+                )
+            });
             let error = failed(&step, answer?)?;
             let pause = ErrorClass::RetryAfter(Duration::ZERO);
             check_error(&step, pause, Outcome::NotStored, &error)?;

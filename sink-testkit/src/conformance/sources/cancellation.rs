@@ -12,15 +12,15 @@ use crate::conformance::{Capability, Case, Checked, check_eq};
 
 pub(super) const CASES: &[Case] = &[case!(
     receive_is_cancel_safe,
-    "messages that arrive after cancelled receives reach the next ones on their first attempt, \
-     and in order"
+    "after receives are cancelled, later receives return new messages as first deliveries, and in \
+     order"
 )
 .needs(&[Capability::CancelSafe])];
 
 async fn receive_is_cancel_safe(context: &Context<'_>) -> Checked {
     const MAX: NonZeroUsize = NonZeroUsize::new(10).expect("10 is not zero");
     let (queue, _) = context.queue_with(context.long_lease(), 0).await?;
-    // A first receive may have to join a group.
+    // Warm up, because the first receive may have to join the consumer group.
     let _ = queue.receive(1).await?;
     let cancelled = || timeout(context.profile.wait / 10, queue.subscription.receive(MAX));
     for _ in 0..2 {

@@ -18,7 +18,7 @@ use crate::conformance::{Capability, Case, Checked, Gate, Hold, check, check_eq}
 pub(super) const CASES: &[Case] = &[
     case!(
         copy_is_stored_before_the_original_is_done,
-        "a retry is published once, through the plan's sink and nowhere else, and its original is \
+        "a retry copy is published once, only through the plan's sink, and the original message is \
          consumed when the copy is stored"
     )
     .needs(&[Capability::Copies]),
@@ -89,7 +89,12 @@ async fn copy_is_stored_before_the_original_is_done(context: &Context<'_>) -> Ch
     // Allow time for the copy to reach the gate, and for a faulty source to acknowledge early.
     let early = tokio::time::timeout(context.profile.margin() * 3, &mut settling).await;
     let rule = "a wait for the copy";
-    check(early.is_err(), "retry", rule, "a result before it")?;
+    check(
+        early.is_err(),
+        "retry",
+        rule,
+        "a result before the copy was stored",
+    )?;
     let left = queue.unsettled().await?;
     check_eq("remaining messages before the copy is stored", &1, &left)?;
     hold.release();

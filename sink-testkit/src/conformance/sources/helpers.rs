@@ -33,7 +33,7 @@ impl Seen {
     }
 }
 
-/// Runs a consumer with up to `concurrency` concurrent handlers until it is stopped.
+/// Runs a consumer with up to `concurrency` concurrent handlers until `stop` is triggered.
 pub(super) async fn consume<R>(
     queue: &Queue<'_>,
     concurrency: usize,
@@ -44,14 +44,16 @@ where
     R: Future<Output = Settlement> + Send + 'static,
 {
     let mut settings = ConsumerSettings::default();
-    settings.concurrency = concurrency.try_into().expect("a case runs one or more");
+    settings.concurrency = concurrency
+        .try_into()
+        .expect("the concurrency of a case is at least 1");
     let subscription = Arc::clone(&queue.subscription);
     Consumer::new(settings)
         .run(subscription, handler, stop)
         .await
 }
 
-/// Runs a consumer until its handlers have returned `Ack` `acks` times, and then stops it.
+/// Runs a consumer, and stops it once the number of `Ack` results from `handler` reaches `acks`.
 pub(super) async fn until_acked<R>(
     queue: &Queue<'_>,
     acks: usize,
@@ -92,12 +94,22 @@ pub(super) fn check_content(
 ) -> Checked {
     let is_same =
         put.body == body || context.has(Capability::Copies) && is_same_hook(&put.body, body);
-    check(is_same, "the body", "the bytes that were put", "others")?;
+    check(
+        is_same,
+        "the body",
+        "the bytes that were put",
+        "different bytes",
+    )?;
     for (name, value) in &put.attributes {
         let mut seen = attributes.iter().filter(|(known, _)| known == name);
         let is_same = seen.next().is_some_and(|(_, seen)| seen == value);
         let step = format!("the attribute {name}");
-        check(is_same, &step, "the value that was put", "another or none")?;
+        check(
+            is_same,
+            &step,
+            "the value that was put",
+            "a different value, or no such attribute",
+        )?;
     }
     Ok(())
 }
@@ -116,8 +128,8 @@ fn is_same_hook(put: &[u8], seen: &[u8]) -> bool {
         && put.idempotency_key() == seen.idempotency_key()
 }
 
-/// Checks that a redelivery has the key of the first delivery and, unless retries are copies, also
-/// its broker id and send time.
+/// Checks that a redelivery has the same key as the first delivery. The broker id and the send time
+/// must also match, unless the source retries by publishing a copy.
 pub(super) fn check_identity(context: &Context<'_>, first: &Received, again: &Received) -> Checked {
     check_eq("the key", &first.group(), &again.group())?;
     if context.has(Capability::Copies) {
@@ -125,5 +137,10 @@ pub(super) fn check_identity(context: &Context<'_>, first: &Received, again: &Re
     }
     check_eq("the broker's id", &first.id(), &again.id())?;
     let is_same = first.sent_at() == again.sent_at();
-    check(is_same, "the time of sending", "the same time", "another")
+    check(
+        is_same,
+        "the time of sending",
+        "the same time",
+        "a different time",
+    )
 }

@@ -22,14 +22,15 @@ pub(super) const CASES: &[Case] = &[
     ),
     case!(
         lease_extension_stops_with_its_delivery,
-        "extensions stop when a delivery is settled or dropped, and a dropped one is redelivered \
-         within one lease"
+        "lease extensions stop when a delivery is settled or dropped, and the message of a dropped \
+         delivery is redelivered within one lease period"
     )
     .needs(&[Capability::Extension, Capability::Lease])
     .plays(Operation::Extend, &[FaultKind::Requests]),
     case!(
         lease_extension_refused_is_lost,
-        "a lease that the broker does not extend is reported as lost, and its settlement fails"
+        "a lease that the broker does not extend is reported as lost, and settling the delivery \
+         fails"
     )
     .needs(&[Capability::Extension])
     .plays(Operation::Extend, &[FaultKind::Gone]),
@@ -59,14 +60,19 @@ pub(super) const CASES: &[Case] = &[
 ];
 
 fn check_leased(step: &str, lease: &Lease) -> Checked {
-    check(!lease.is_lost(), step, "it is leased", "it is lost")
+    check(
+        !lease.is_lost(),
+        step,
+        "a lease that is still held",
+        "a lease that is reported as lost",
+    )
 }
 
 /// Checks that a lease is reported as lost within `limit`.
 pub(super) async fn is_lost(step: &str, lease: Lease, limit: Duration) -> Checked {
     let reported = timeout(limit, lease.lost()).await.is_ok();
     let expected = format!("it is reported as lost within {limit:?}");
-    check(reported, step, expected, "it is not")
+    check(reported, step, expected, "no report of the loss")
 }
 
 async fn lease_lasts_while_a_delivery_is_kept(context: &Context<'_>) -> Checked {
@@ -153,7 +159,8 @@ async fn lease_extension_refused_is_lost(context: &Context<'_>) -> Checked {
 }
 
 async fn lease_extension_failure_is_tried_again(context: &Context<'_>) -> Checked {
-    // The retry has only a fraction of the lease, and may need a new connection.
+    // Use a long lease, because the second attempt to extend it has only a fraction of the lease
+    // period, and may need a new connection.
     let options = context.long_lease();
     let lease = options.lease;
     let (queue, ids) = context.queue_with(options, 1).await?;
@@ -198,7 +205,7 @@ async fn settlement_wins_over_an_extension_under_way(context: &Context<'_>) -> C
     let delay = context.short_delay();
     let begun = Instant::now();
     let mut settling = pin!(context.settle_ok(delivery, Settlement::RetryAfter(delay)));
-    // The settlement may wait for the extension or cancel it. Both are correct.
+    // The source may either wait for the extension or cancel the extension before it settles.
     let early = timeout(context.profile.margin(), &mut settling).await;
     request.release();
     match early {

@@ -22,7 +22,8 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Order]),
     case!(
         order_outlives_a_handover,
-        "the next consumer starts at the first unacknowledged message"
+        "after a subscription closes, the next subscription starts at the first unacknowledged \
+         message"
     )
     .needs(&[Capability::Order]),
 ];

@@ -21,13 +21,13 @@ use crate::conformance::{
 pub(super) const CASES: &[Case] = &[
     case!(
         receive_matches_what_was_sent,
-        "every message arrives unchanged with its attributes and key, including the largest and \
-         one in a foreign format"
+        "every message arrives unchanged with its attributes and key, including a message of the \
+         maximum size and messages that are not hooks"
     ),
     case!(
         receive_waits_for_a_first_message,
-        "a receive waits until a message arrives or its wait ends; an empty result is not an \
-         error"
+        "a receive waits until a message arrives or the wait time elapses; an empty result is not \
+         an error"
     ),
     case!(
         receive_dropped_while_waiting_loses_nothing,
@@ -35,12 +35,13 @@ pub(super) const CASES: &[Case] = &[
     ),
     case!(
         missing_or_forbidden_destination_is_config,
-        "a destination that is missing or may not be read is a configuration error, and is not \
-         created"
+        "a missing or forbidden destination is a configuration error, and the source does not \
+         create a missing destination"
     ),
     case!(
         receive_consumers_compete,
-        "two subscriptions of one group share the messages, and go on when the other ends"
+        "two subscriptions of one group share the messages, and one keeps receiving after the \
+         other closes"
     )
     .needs(&[Capability::Compete]),
     case!(
@@ -55,7 +56,7 @@ pub(super) const CASES: &[Case] = &[
     ),
     case!(
         receive_prefetch_is_bounded,
-        "a source leases no more than the requested number plus its declared prefetch"
+        "a source leases no more messages than were requested, plus its declared prefetch"
     )
     .needs(&[Capability::InFlight]),
     case!(
@@ -64,7 +65,8 @@ pub(super) const CASES: &[Case] = &[
     ),
 ];
 
-/// The size of the large body if no limit is declared. It is more than a client reads at once.
+/// The size of the largest test body if the profile declares no limit. A client needs several reads
+/// for a body of this size.
 const LARGE: usize = 256 * 1024;
 
 async fn receive_matches_what_was_sent(context: &Context<'_>) -> Checked {
@@ -83,7 +85,7 @@ async fn receive_matches_what_was_sent(context: &Context<'_>) -> Checked {
     }
     let destination = context.destination().await?;
     if context.destinations().await?.is_empty() {
-        let text = "`destinations` lists nothing after `create` made one";
+        let text = "`destinations` lists nothing after `create` made a destination";
         return Err(Failure::of_kit("list the destinations", text));
     }
     context.put(&destination, &sent).await?;
@@ -95,7 +97,8 @@ async fn receive_matches_what_was_sent(context: &Context<'_>) -> Checked {
     for delivery in queue.take(sent.len()).await? {
         let received = delivery.received();
         let put = sent.iter().position(|sent| sent.body == *received.body());
-        let put = put.ok_or_else(|| Failure::new("the body", "the bytes that were put", "others"));
+        let put = put
+            .ok_or_else(|| Failure::new("the body", "the bytes that were put", "different bytes"));
         let put = sent.remove(put?);
         check_content(context, &put, (received.body(), received.attributes()))?;
         if is_ordered {
@@ -108,7 +111,7 @@ async fn receive_matches_what_was_sent(context: &Context<'_>) -> Checked {
 
 async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
     let (queue, _) = context.queue_of(0).await?;
-    // A first receive may have to join a group.
+    // Warm up, because the first receive may have to join the consumer group.
     let _ = queue.receive(1).await?;
     let wait = context.profile.wait;
     let begun = Instant::now();
@@ -134,28 +137,33 @@ async fn receive_waits_for_a_first_message(context: &Context<'_>) -> Checked {
         }
         context.ack_all(received).await?;
     }
-    let observed = format!("it arrived after {fastest:?}");
+    let observed = format!("the fastest receive returned after {fastest:?}");
     Err(Failure::new(
         "a first message",
-        "it ends the wait",
+        "the receive returns as soon as a message arrives",
         observed,
     ))
 }
 
 async fn receive_dropped_while_waiting_loses_nothing(context: &Context<'_>) -> Checked {
     let (queue, _) = context.queue_of(0).await?;
-    // A first receive may have to join a group.
+    // Warm up, because the first receive may have to join the consumer group.
     let _ = queue.receive(1).await?;
     for _ in 0..3 {
         let deadline = Instant::now() + context.profile.wait / 4;
         let _ = timeout_at(deadline, queue.try_receive(1)).await;
         let step = "a receive of an empty queue";
-        check(Instant::now() >= deadline, step, "it waits", "a result")?;
+        check(
+            Instant::now() >= deadline,
+            step,
+            "the receive waits",
+            "a result",
+        )?;
         let ids = queue.put_hooks(1).await?;
         queue.only_these_are_left(&ids).await?;
     }
-    let plays_it = (context.profile).plays(Operation::Receive, FaultKind::HoldReply);
-    if !context.has(Capability::Lease) || !plays_it {
+    let can_hold_reply = (context.profile).plays(Operation::Receive, FaultKind::HoldReply);
+    if !context.has(Capability::Lease) || !can_hold_reply {
         return Ok(());
     }
     let ids = queue.put_hooks(1).await?;
@@ -163,7 +171,7 @@ async fn receive_dropped_while_waiting_loses_nothing(context: &Context<'_>) -> C
     queue.play(Operation::Receive, Fault::HoldReply(reply.gate()))?;
     tokio::select! {
         _ = queue.try_receive(1) => {
-            return Err(Failure::of_kit("receive", "its reply was not held"));
+            return Err(Failure::of_kit("receive", "the fixture did not hold the response"));
         }
         () = reply.arrived() => {}
     }
@@ -200,8 +208,9 @@ async fn missing_or_forbidden_destination_is_config(context: &Context<'_>) -> Ch
     check_eq("the class of a forbidden destination", &config, &class)
 }
 
-/// Consumes until both members have had a message and none is left. Until then, the broker can
-/// still move a partition from one to the other and redeliver its messages.
+/// Consumes until each group member has acknowledged a message and the queue is empty. Until then,
+/// the broker can still move a partition between the members and redeliver that partition's
+/// messages.
 async fn wait_for_rebalance(context: &Context<'_>, members: [&Queue<'_>; 2]) -> Checked {
     let deadline = Instant::now() + context.profile.patience();
     let mut has_received = [false; 2];
@@ -264,7 +273,7 @@ async fn receive_groups_each_get_all(context: &Context<'_>) -> Checked {
         let plan = context.plan_for(&destination);
         let queue = context.subscribe_with(destination.clone(), options, plan);
         let queue = queue.await?;
-        // A first receive may have to join the group.
+        // Warm up, because the first receive may have to join the consumer group.
         let _ = queue.receive(1).await?;
         queues.push(queue);
     }

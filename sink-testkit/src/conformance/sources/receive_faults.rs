@@ -51,7 +51,8 @@ async fn receive_failures_are_errors_and_lose_nothing(context: &Context<'_>) -> 
         {
             continue;
         }
-        // Use a new subscription, because an earlier one may already have prefetched the message.
+        // Use a new subscription, because an earlier subscription may already have prefetched the
+        // message.
         let destination = context.named_destination(name).await?;
         let ids = context.put_hooks(&destination, 1).await?;
         let queue = context.subscribe(destination).await?;
@@ -69,7 +70,7 @@ async fn receive_failures_are_errors_and_lose_nothing(context: &Context<'_>) -> 
                     let rule = "a retryable class";
                     check(class.is_retryable(), &step, rule, class.as_str())?;
                 }
-                // A source may treat a long poll that gets no response as an empty one.
+                // A source may return an empty result for a long poll that gets no response.
                 Ok(received) => {
                     let is_silent = kind == FaultKind::Silence && received.is_empty();
                     let observed = format!("Ok of {} deliveries", received.len());

@@ -29,7 +29,8 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::Deletion]),
     case!(
         recovery_skips_nothing_in_a_replaced_queue,
-        "a consumer whose queue is replaced at once receives and settles every new message"
+        "after its queue is deleted and immediately recreated, a consumer receives and settles \
+         every new message"
     )
     .needs(&[Capability::Deletion]),
 ];
@@ -66,8 +67,8 @@ async fn recovery_skips_nothing_in_a_replaced_queue(context: &Context<'_>) -> Ch
     queue
         .consumed_during(async {
             queue.put_and_wait(6).await?;
-            // The position reached in the old queue is before the end of the first new queue, and
-            // beyond the end of the second.
+            // The queue is replaced twice. The consumer's old offset lies before the end of the
+            // first replacement, and beyond the end of the second.
             for hooks in [18, 3] {
                 queue.delete().await?;
                 queue.create().await?;
@@ -171,7 +172,7 @@ impl<'c> Recovering<'c> {
         self.until("report the missing queue", is_down).await
     }
 
-    /// Puts hooks, and waits until all are handled and settled.
+    /// Adds `count` hooks to the queue, and waits until all are handled and settled.
     async fn put_and_wait(&self, count: usize) -> Checked {
         let context = self.context;
         let ids = context.put_hooks(&self.destination, count).await?;

@@ -14,25 +14,26 @@ use crate::conformance::{Capability, Case, Checked, Destination, Failure, check_
 pub(super) const CASES: &[Case] = &[
     case!(
         redrive_moves_a_spent_message_once,
-        "after max_attempts deliveries a message is dead-lettered once, unchanged; requeuing it \
-         resets its attempts"
+        "after max_attempts deliveries a message is dead-lettered once, unchanged; a requeued \
+         message starts again at its first attempt"
     )
     .needs(&[Capability::Redrive]),
     case!(
         redrive_takes_only_what_is_spent,
-        "a message that succeeds on its last attempt or is dropped earlier is not dead-lettered; \
-         a drop on the last attempt is, if declared"
+        "an ack on the last attempt, or a drop before that attempt, does not dead-letter a \
+         message; a drop on the last attempt does if the profile declares DropAtCapIsDead"
     )
     .needs(&[Capability::Redrive]),
     case!(
         redrive_spends_only_what_was_handled,
-        "a message that always fails does not use up the attempts of others with its key"
+        "a message that always fails does not use up the attempts of other messages with the same \
+         key"
     )
     .needs(&[Capability::Redrive, Capability::SingleRetry]),
     case!(
         redrive_of_a_wrong_policy_is_refused,
-        "an incomplete policy, max_attempts out of range, and a dead-letter queue that is missing \
-         or is the source are configuration errors"
+        "these are configuration errors: an incomplete redrive policy, max_attempts out of range, \
+         a missing dead-letter queue, and a queue that is its own dead-letter queue"
     )
     .needs(&[Capability::Redrive]),
     case!(
@@ -86,7 +87,7 @@ async fn redrive_moves_a_spent_message_once(context: &Context<'_>) -> Checked {
 async fn redrive_takes_only_what_is_spent(context: &Context<'_>) -> Checked {
     let (queue, dead) = capped(context, 2).await?;
     let ids = queue.put_hooks(3).await?;
-    // The settlements of each message, which are applied from last to first.
+    // Each list holds the settlements of one message, which are applied from last to first.
     let mut settlements = [
         vec![Settlement::Ack, Settlement::Retry],
         vec![Settlement::Drop],

@@ -39,8 +39,8 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Nack, &[FaultKind::LoseReply]),
     case!(
         retry_after_comes_when_its_delay_is_over,
-        "a retry delay outlives its consumer; a source without delays rejects it and loses \
-         nothing"
+        "a retry delay still applies after the subscription closes; a source without delays \
+         rejects the delay and loses no message"
     )
     .needs(&[Capability::Delay])
     .otherwise(|context| Box::pin(retry_after_is_said_to_be_unsupported(context))),
@@ -73,7 +73,7 @@ async fn retry_brings_the_same_message_back(context: &Context<'_>) -> Checked {
             first.is_none() || is_reopened || is_prompt,
             "a retry",
             format!("it comes well within the lease of {lease:?}"),
-            format!("it came after {waited:?}"),
+            format!("a redelivery after {waited:?}"),
         )?;
         let received = delivery.received();
         if context.has(Capability::Count) {

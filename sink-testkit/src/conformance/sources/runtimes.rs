@@ -16,7 +16,7 @@ use crate::conformance::{Capability, Case, Checked, Failure};
 pub(super) const CASES: &[Case] = &[case!(
     a_subscription_works_on_any_runtime,
     "after its first runtime goes idle or shuts down, a subscription receives, extends leases and \
-     settles on another"
+     settles on another runtime"
 )
 .needs(&[Capability::AnyRuntime])];
 

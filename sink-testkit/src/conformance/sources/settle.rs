@@ -69,7 +69,7 @@ pub(super) const CASES: &[Case] = &[
     .needs(&[Capability::BatchedSettlement, Capability::Expire]),
     case!(
         ack_from_another_runtime,
-        "a delivery can be settled on another runtime than it was received on"
+        "a delivery that was received on one runtime can be settled on another"
     ),
 ];
 
@@ -103,14 +103,17 @@ async fn settlement_is_of_one_message(context: &Context<'_>) -> Checked {
     let received = queue.take(ids.len()).await?;
     let ids = ids_of(&received);
     let mut received: Vec<_> = received.into_iter().map(Some).collect();
-    // Drop the first message, so that a log that stores only an offset advances by one.
+    // Settle the first message with `Drop`, so that a broker that stores only an offset advances
+    // that offset by one.
     let settled = [
         (0, Settlement::Drop),
         (2, Settlement::Retry),
         (4, Settlement::Ack),
     ];
     for (number, settlement) in settled {
-        let delivery = received[number].take().expect("it is settled once");
+        let delivery = received[number]
+            .take()
+            .expect("each delivery is settled only once");
         context.settle_ok(delivery, settlement).await?;
     }
     drop(received);
@@ -119,7 +122,7 @@ async fn settlement_is_of_one_message(context: &Context<'_>) -> Checked {
     let expected = [1, 2, 3, 5].map(|number| ids[number].clone());
     for id in &expected {
         let step = "an unconsumed message";
-        check(came.contains(id), step, "a redelivery", "it is gone")?;
+        check(came.contains(id), step, "a redelivery", "no redelivery")?;
     }
     // A broker that stores only an offset also redelivers the later, acknowledged messages.
     match context.has(Capability::Lease) {
@@ -156,8 +159,8 @@ async fn unsettled_messages_come_back(context: &Context<'_>) -> Checked {
     queue.only_these_are_left(&ids).await
 }
 
-/// Checks that a settlement fails, with the error named `outcome` if one is given, and that `left`
-/// messages remain. The fault affects every request, because a source may retry internally.
+/// Checks that a settlement fails and that `left` messages remain. If `outcome` is given, the error
+/// must have that name. The fault affects every request, because a source may retry internally.
 pub(super) async fn check_settlement_fails(
     context: &Context<'_>,
     settlement: Settlement,

@@ -23,12 +23,12 @@ pub(super) const CASES: &[Case] = &[
     .plays(Operation::Receive, &[FaultKind::Silence]),
     case!(
         close_is_honest,
-        "a closed subscription receives nothing, reports settlements that it cannot make, and can \
-         be closed again"
+        "a closed subscription receives nothing, returns an error for a settlement that it cannot \
+         make, and can be closed again"
     ),
     case!(
         resume_after_close_loses_nothing,
-        "a new subscription receives every message that earlier ones did not settle"
+        "a new subscription receives every message that earlier subscriptions did not settle"
     ),
     case!(
         resume_after_a_restart_of_the_broker,
@@ -147,7 +147,8 @@ async fn resume_after_a_restart_of_the_broker(context: &Context<'_>) -> Checked 
         if let Ok(received) = queue.try_receive(1).await? {
             for delivery in received {
                 let id = id_of(delivery.received().body());
-                // A broker can lose an ack that it confirmed just before it stopped.
+                // Ignore the message that was acknowledged before the restart, because a broker can
+                // lose an ack that it confirmed just before it stopped.
                 let is_new = id != acked && !seen.contains(&id);
                 if context.settled(delivery, Settlement::Ack).await?.is_ok() && is_new {
                     seen.push(id);
