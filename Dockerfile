@@ -24,5 +24,7 @@ EXPOSE 4000
 ENV HEALTH_PORT=4000
 HEALTHCHECK --interval=10s --timeout=5s --start-period=70s \
     CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/$HEALTH_PORT && printf 'GET /ready HTTP/1.0\\r\\n\\r\\n' >&3 && read -r _ status _ <&3 && [ \"$status\" = 200 ]"]
+# Otherwise Docker no longer restarts a container to which it has sent any signal, even SIGHUP.
+STOPSIGNAL SIGTERM
 ENTRYPOINT ["dispatcher"]
 CMD ["serve", "--config", "/etc/dispatcher.toml"]

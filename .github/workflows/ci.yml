@@ -47,6 +47,49 @@ jobs:
           name: logs
           path: target/ci
 
+  # On the runner itself, because the container of `checks` has no Docker engine.
+  containers:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    defaults:
+      run:
+        working-directory: examples/deploy/compose
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Start the brokers
+        working-directory: .
+        run: docker compose --file docker-compose.integration.yml up --wait
+      - name: Build the image and start the Compose sample
+        run: |
+          mkdir -p tls
+          openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -addext subjectAltName=DNS:localhost \
+            -keyout tls/privkey.pem -out tls/fullchain.pem
+          cat > .env <<EOF
+          OWNER_PASSWORD=$(openssl rand -hex 32)
+          NODE_PASSWORD=$(openssl rand -hex 32)
+          ADMIN_TOKEN=$(openssl rand -hex 32)
+          GITHUB_SECRET=test
+          HOOKS_SECRET=whsec_$(openssl rand -base64 32)
+          HOOKS_URL=http://127.0.0.1:9/hooks
+          EOF
+          docker compose up --build --wait
+      - name: Reload, and post a hook through the proxy
+        run: |
+          docker compose exec -T dispatcher bash -c 'kill -HUP 1'
+          signature=$(printf '{}' | openssl dgst -sha256 -hmac test -r | cut -d ' ' -f 1)
+          curl --silent --show-error --fail --retry 5 --retry-all-errors --cacert tls/fullchain.pem --data '{}' \
+            --header "X-Hub-Signature-256: sha256=$signature" https://localhost/webhooks/github | grep accepted
+      - name: Package the built binary
+        run: |
+          mkdir "$RUNNER_TEMP/binary"
+          docker compose cp dispatcher:/usr/local/bin/dispatcher "$RUNNER_TEMP/binary"
+          docker build --tag packaged --file ../../dispatcher/Dockerfile "$RUNNER_TEMP/binary"
+          docker run --rm packaged --version
+      - run: docker compose logs
+        if: failure()
+
   # .ci/run needs Linux, so this job has only the tests that need no server.
   macos:
     runs-on: macos-latest
@@ -64,7 +107,7 @@ jobs:
 
   archive:
     if: github.ref_type == 'tag'
-    needs: checks
+    needs: [checks, containers]
     strategy:
       fail-fast: false
       matrix:

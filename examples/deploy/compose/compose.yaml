@@ -35,7 +35,8 @@ services:
   dispatcher:
     build: ../../..
     command: [serve, --config=/etc/dispatcher.toml]
-    restart: unless-stopped
+    # `unless-stopped` would take `docker compose kill --signal HUP` for a stop, and not outlast a reboot.
+    restart: always
     # http.drain_delay_ms plus 35 seconds.
     stop_grace_period: 40s
     read_only: true

@@ -197,6 +197,11 @@ async def check_compose(bed: Testbed, dispatcher: Path) -> None:
         dispatcher, service["command"], mount.split(":")[1], config, variables
     )
     require_time_to_shut_down(config.read_text(), seconds(service["stop_grace_period"]))
+    # Without both, Docker does not restart a container that it has sent SIGHUP.
+    require(service["restart"] == "always", "a reload would turn off restarts")
+    for dockerfile in DOCKERFILES:
+        has_signal = "\nSTOPSIGNAL SIGTERM\n" in dockerfile.read_text()
+        require(has_signal, f"{dockerfile} has no STOPSIGNAL")
 
     postgres = await Server.empty(bed)
     await postgres.require_password(NODE_ROLE)
