@@ -100,6 +100,7 @@ async fn a_configured_root_certificate_is_trusted_and_no_other_and_http_1_is_spo
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux, for SSL_CERT_FILE")]
 fn a_system_without_root_certificates_is_a_problem_for_https_and_none_for_http() {
     /// Set in the environment of the run that has no root certificates.
     const ROOTLESS: &str = "SINK_SQS_TEST_WITHOUT_ROOTS";

@@ -220,6 +220,10 @@ async fn https_to_a_plain_endpoint_names_the_scheme() {
 }
 
 #[tokio::test]
+#[cfg_attr(
+    not(target_os = "linux"),
+    ignore = "needs Linux, for SSL_CERT_FILE and the errors of webpki"
+)]
 async fn a_self_signed_ca_certificate_is_accepted_if_it_is_trusted_valid_and_of_this_host() {
     let pki = Pki::new();
     let mut expired = parameters("localhost", true);
