@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::catalog::Catalog;
 use super::feed::Writer;
+use super::warnings::of_own_sources;
 use super::{
     ChangeError, Live, ManagedBy, SinkCheck, TenantChange, TenantPage, TenantSummary, TenantView,
     check_tenant, detached,
@@ -173,6 +174,13 @@ impl Live {
         let effects = writer.preview(key, &compiled).await?;
         let mut warnings = compiled.warnings();
         warnings.extend(effects.warnings);
+        let sinks_of = |spec: &Spec| spec.get("sinks").filter(|it| !it.is_null()).cloned();
+        if sinks_of(&spec) != self.stored_spec(key).and_then(|stored| sinks_of(&stored)) {
+            let catalog = self.catalog();
+            let entries = catalog.entries_of(&key.tenant);
+            let sources = Vec::from_iter(entries.filter_map(|(key, _)| key.source.as_deref()));
+            warnings.extend(of_own_sources(&key.tenant, &sources));
+        }
         let report = TenantChange {
             tenant: key.tenant.clone(),
             dry_run: false,

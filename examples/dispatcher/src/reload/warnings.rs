@@ -34,6 +34,21 @@ pub(super) fn of_reuse(moves: &[BacklogMove]) -> impl Iterator<Item = String> {
     })
 }
 
+/// Names the tenant's own sources, which do not follow a change of its sinks.
+pub(super) fn of_own_sources(tenant: &str, sources: &[&str]) -> Option<String> {
+    const MAX_NAMED: usize = 10;
+    let named = sources.iter().take(MAX_NAMED);
+    let ids = Vec::from_iter(named.map(|name| format!("`{tenant}.{name}`"))).join(", ");
+    let more = if sources.len() > MAX_NAMED {
+        " and others"
+    } else {
+        ""
+    };
+    (!sources.is_empty()).then(|| {
+        format!("sinks: the tenant's own sources keep their sinks until you change each of them: {ids}{more}")
+    })
+}
+
 /// Warns that a tenant's own sink receives references to bodies in the host's storage.
 pub(super) fn of_claims(threshold: usize) -> String {
     format!(
