@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use host_common::terminal::{Exit, escape, tell};
+use host_common::terminal::{Exit, escape, tell, warn};
 use reqwest::Method;
 use serde::Serialize;
 use tokio::time::sleep;
@@ -107,7 +107,7 @@ fn report(replay: &Replay) -> Output {
     if replay.state != ReplayState::Done || replay.dead > 0 {
         output.exit = Exit::SomeNotDelivered;
     }
-    if is_active(replay) {
+    if replay.state == ReplayState::Done && unsettled(replay) > 0 {
         output.exit = Exit::SomeNotDelivered;
         output = output.with_notes([format!(
             "filtered or erased meanwhile: {}",
@@ -238,7 +238,8 @@ pub(super) async fn follow(api: &Api, mut replay: Replay) -> Result<Replay> {
     let mut told = HashSet::new();
     while is_active(&replay) {
         // A route change can filter requeued deliveries, so the counts may never add up.
-        let is_stalled = idle_polls >= IDLE_POLLS && idle_polls.is_power_of_two();
+        let is_stalled =
+            idle_polls.is_power_of_two() && (idle_polls >= IDLE_POLLS || unsettled(&replay) <= 0);
         let is_settled = is_stalled && has_nothing_pending(api, &replay).await?;
         sleep(POLL_INTERVAL).await;
         let newer: Replay = api.get(&["replays", &replay.id]).send().await?;
@@ -259,7 +260,7 @@ pub(super) async fn follow(api: &Api, mut replay: Replay) -> Result<Replay> {
     Ok(replay)
 }
 
-/// False if in doubt.
+/// In doubt, it is true only if the counts cannot show the end either.
 async fn has_nothing_pending(api: &Api, replay: &Replay) -> Result<bool> {
     let filter = HookFilter {
         source_id: replay.filter.source_id.clone(),
@@ -268,15 +269,21 @@ async fn has_nothing_pending(api: &Api, replay: &Replay) -> Result<bool> {
         ..HookFilter::default()
     };
     let pending = api.list::<HookRecord>("hooks", &filter, None, MAX_INSPECTED_HOOKS);
-    let Some(page) = names::if_permitted(pending.await)? else {
-        return Ok(false);
-    };
-    let mut deliveries = page.entries.iter().flat_map(|hook| &hook.deliveries);
+    let page = names::if_permitted(pending.await)?;
+    let hooks = page.iter().flat_map(|page| &page.entries);
+    let mut deliveries = hooks.flat_map(|hook| &hook.deliveries);
     let is_pending = deliveries.any(|delivery| {
         Some(delivery.state) == HookState::Waiting.of_delivery()
             && delivery.replay_id.as_ref() == Some(&replay.id)
     });
-    Ok(!is_pending && page.next_cursor.is_none())
+    if is_pending || page.is_some_and(|page| page.next_cursor.is_none()) {
+        return Ok(!is_pending);
+    }
+    let gives_up = replay.kind == ReplayKind::Quarantine || unsettled(replay) <= 0;
+    if gives_up {
+        warn(&"some deliveries may still be pending; see `dispatcher hooks --state waiting`");
+    }
+    Ok(gives_up)
 }
 
 fn unsettled(replay: &Replay) -> i64 {
@@ -290,7 +297,7 @@ fn is_active(replay: &Replay) -> bool {
         ReplayState::Done
             if matches!(replay.kind, ReplayKind::Quarantine | ReplayKind::Filtered) =>
         {
-            false
+            replay.moved > 0
         }
         ReplayState::Done => unsettled(replay) > 0,
         ReplayState::Paused | ReplayState::Cancelled => false,
