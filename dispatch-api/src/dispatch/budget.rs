@@ -1,7 +1,8 @@
 //! Limits the number and size of the deliveries that slow or failing lanes may claim together.
 //!
 //! A *lane* is the deliveries of one tenant at one sink. The scheduler gives each lane a *class* by
-//! its latency and its failures.
+//! its latency and its failures. To *claim* deliveries is to take them from the outbox, and a *claim*
+//! is one such call. Neither has to do with claim checks.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -62,11 +63,11 @@ impl Load {
     }
 }
 
-/// The share of the claim capacity that the lanes of some classes may hold together.
+/// A cap on the deliveries and bytes that one group of slow or failing lanes may hold together.
 ///
 /// An outbox serves lanes in an order of its own, and would give all capacity that becomes free to
-/// the first lanes in that order. To prevent this, while a sink's share is exhausted, each lane of
-/// the sink is served once before any lane is served again.
+/// the first lanes in that order. To prevent this, while a sink has no room in the budget, each of
+/// its lanes is served once before any lane is served again.
 #[derive(Debug, Default)]
 pub(super) struct Budget {
     max: Load,
@@ -137,6 +138,7 @@ impl Budget {
         has_freed
     }
 
+    /// Whether the lanes of any sink are taking turns for lack of room.
     pub(super) fn is_exhausted(&self) -> bool {
         !self.served.is_empty()
     }

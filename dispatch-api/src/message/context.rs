@@ -162,8 +162,7 @@ impl DeliveryContext {
 
     /// Sets an attribute, as [`Outgoing::attribute`](crate::Outgoing::attribute) does.
     ///
-    /// This method and the next three need the sink's
-    /// [support](crate::plugin::Guarantees::check_additions).
+    /// The sink must [support](crate::plugin::Guarantees::check_additions) it.
     #[must_use]
     pub fn with_attribute(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.additions_mut()
@@ -172,6 +171,8 @@ impl DeliveryContext {
     }
 
     /// Sets the time for which the destination hides the message from consumers.
+    ///
+    /// The sink must [support](crate::plugin::Guarantees::check_additions) it.
     #[must_use]
     pub fn with_delay(mut self, delay: Duration) -> Self {
         self.additions_mut().delay = Some(delay);
@@ -179,6 +180,8 @@ impl DeliveryContext {
     }
 
     /// Sets the message's group, which replaces its [ordering key](Self::ordering_key).
+    ///
+    /// The sink must [support](crate::plugin::Guarantees::check_additions) it.
     #[must_use]
     pub fn with_group(mut self, group: impl Into<String>) -> Self {
         self.additions_mut().group = Some(group.into());
@@ -186,6 +189,8 @@ impl DeliveryContext {
     }
 
     /// Sets the id that replaces the envelope's in [`DeliveryContext::deduplication_id`].
+    ///
+    /// The sink must [support](crate::plugin::Guarantees::check_additions) it.
     #[must_use]
     pub fn with_deduplication_id(mut self, id: impl Into<String>) -> Self {
         self.additions_mut().deduplication_id = Some(id.into());
@@ -223,7 +228,7 @@ impl DeliveryContext {
         self.attempt = self.attempt.saturating_add(1);
     }
 
-    /// Returns the caller's own attributes, as names and values. Each name occurs once.
+    /// Returns the caller's attributes and the sink's fixed ones. Each name occurs once.
     #[must_use]
     pub fn attributes(&self) -> &[(String, String)] {
         self.additions.as_ref().map_or(&[], |it| &it.attributes)
@@ -295,16 +300,17 @@ impl DeliveryContext {
         self
     }
 
-    /// The hook's ordering key, if the sink is configured with one: `tenant/source/value`, or
-    /// `tenant/source` for a hook without a value. A key that is longer than 256 bytes or contains
-    /// a control character is replaced by its digest. A [group](Self::group) takes precedence.
+    /// Returns the hook's ordering key, if the sink is configured to extract one. The key is
+    /// `tenant/source/` followed by the extracted value, or `tenant/source` if the hook has none.
+    /// A key that is longer than 256 bytes or contains a control character is replaced by its
+    /// digest. A [group](Self::group) takes precedence.
     #[must_use]
     pub fn ordering_key(&self) -> Option<&str> {
         self.group().or(self.ordering_key.as_deref())
     }
 
-    /// Reports that the delivery waits in the sink's own queue. This stops the attempt's clock
-    /// until [`Departure::depart`], and [`DeliveryContext::deadline`] no longer applies.
+    /// Reports that the delivery waits in the sink's own queue. The attempt's timeout starts
+    /// only at [`Departure::depart`], and [`DeliveryContext::deadline`] no longer applies.
     ///
     /// Returns `None` if the caller is not a dispatcher; the deadline then still applies.
     #[must_use]

@@ -103,7 +103,7 @@ pub struct Message<'a> {
     /// The sink's suffix of the deduplication id. It is not encoded, so a decoded message has none.
     sink_mark: Option<Fingerprint>,
     additions: Option<Arc<Additions>>,
-    /// The message would be too large with its optional attributes.
+    /// Whether the optional attributes are left out, because the message would be too large.
     omits_labels: bool,
 }
 
@@ -380,8 +380,8 @@ impl Message<'_> {
     /// chooses its value.
     ///
     /// If the destination would reject such a value, a sink omits the attribute instead of failing
-    /// the delivery. The value is stored with the hook, so every replay of the dead letter would
-    /// fail in the same way.
+    /// the delivery. Otherwise the hook would be dead-lettered, and every replay would fail on the
+    /// same stored value.
     #[must_use]
     pub fn may_omit(attribute: &str) -> bool {
         matches!(

@@ -236,7 +236,7 @@ async fn a_drain_releases_the_deliveries_that_wait_in_an_interceptor() {
         }
     }
 
-    let sink = InterceptedSink::new(by_hand().sink, Buffering(tokio::sync::Notify::new()));
+    let sink = InterceptedSink::new(built_directly().sink, Buffering(tokio::sync::Notify::new()));
     let (routes, hook) = (routes_to(&BuiltSink::new(Arc::new(sink))), hook(1, "acme"));
     let deadline = Instant::now() + SECOND;
     let (delivered, _) = tokio::join!(biased; routes.deliver(&hook), routes.drain(deadline));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Classifies a lane by the expected cost of its next request. The class determines the lane's
-/// share of the slots and of the claims.
+/// share of the request slots, and how many deliveries it may take from the outbox.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::dispatch) enum Class {
     /// The lane is untried, works, or has had a single quick error.
@@ -33,7 +33,9 @@ pub(super) struct Turn {
     pub(super) class: Class,
     /// The slot time that the lane has had before this request.
     service: Duration,
+    /// The order in which lanes joined their queue. A lower number has waited longer.
     number: u64,
+    /// The expected slot time of this request.
     cost: Duration,
 }
 
@@ -53,7 +55,7 @@ pub(super) struct Slots {
 }
 
 /// Returns a quarter of the slots, and at least one. This number of slots is reserved for the fast
-/// lanes, and each other class is entitled to the same number.
+/// lanes, and any other class loses its priority once it holds as many.
 pub(super) fn quarter(limit: usize) -> usize {
     (limit / 4).max(1)
 }
@@ -125,8 +127,8 @@ impl Slots {
     /// Returns the order in which the classes are offered a free slot. The class whose next lane
     /// has waited longest comes first.
     ///
-    /// Any other class goes before the fast lanes only while it holds less than a quarter of the
-    /// slots (the Progress and Containment invariants in `docs/guarantees.md`).
+    /// A class other than `Fast` goes before the fast lanes only while it holds less than a quarter
+    /// of the slots (the Progress and Containment invariants in `docs/guarantees.md`).
     pub(super) fn order(&self, limit: usize) -> [Class; 4] {
         let mut classes = Class::ALL;
         classes.sort_by_key(|class| {

@@ -11,12 +11,11 @@ use tokio::time::{Instant, sleep};
 use super::client::{CROWD, Client, TICK, Timeout, WIDTH};
 use super::exposure::Exposure;
 use super::resources::{bytes_in_flight, check_idle};
-use super::step::{Step, with_advice};
-use crate::conformance::Checked;
 use crate::conformance::progress::Reach;
 use crate::conformance::proxy::TransportFault::{Cut, Latency, SlowRead, Split, Stall};
 use crate::conformance::proxy::{Break, Direction, TransportFault};
 use crate::conformance::sinks::helpers::all_succeeded;
+use crate::conformance::{Checked, Failure};
 
 /// The size of a body that does not fit into the socket buffers.
 const LARGE: usize = 192 * 1024;
@@ -71,10 +70,6 @@ impl Burst {
     pub(super) fn large(mut self) -> Self {
         self.is_large = true;
         self
-    }
-
-    pub(super) fn times(self, rounds: usize) -> Step {
-        Step::Repeat(rounds, self)
     }
 
     fn cuts_handshake(self) -> bool {
@@ -280,6 +275,12 @@ impl Burst {
             false => Ok(()),
         }
     }
+}
+
+pub(super) fn with_advice(failure: Failure) -> Failure {
+    failure.with_note(
+        "do not reuse a broken connection; if the client backs off, set Profile::recovery",
+    )
 }
 
 impl fmt::Display for Burst {

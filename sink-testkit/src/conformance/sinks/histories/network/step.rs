@@ -5,7 +5,7 @@ use std::fmt;
 
 use tokio::time::{Instant, sleep};
 
-use super::burst::Burst;
+use super::burst::{Burst, with_advice};
 use super::client::{Client, TICK, WIDTH};
 use super::exposure::Exposure;
 use super::resources::check_idle;
@@ -13,7 +13,7 @@ use crate::conformance::progress::Reach;
 use crate::conformance::proxy::Break;
 use crate::conformance::proxy::TransportFault::OnAccept;
 use crate::conformance::sinks::helpers::all_succeeded;
-use crate::conformance::{Checked, Failure, check};
+use crate::conformance::{Checked, check};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
@@ -23,6 +23,12 @@ pub(super) enum Step {
     BreakIdle(Break),
     /// Closes every new connection for a while, and counts them.
     Outage,
+}
+
+impl Burst {
+    pub(super) fn times(self, rounds: usize) -> Step {
+        Step::Repeat(rounds, self)
+    }
 }
 
 impl Step {
@@ -49,12 +55,6 @@ impl fmt::Display for Step {
             Self::Outage => f.write_str("all connections are closed for a while"),
         }
     }
-}
-
-pub(super) fn with_advice(failure: Failure) -> Failure {
-    failure.with_note(
-        "do not reuse a broken connection; if the client backs off, set Profile::recovery",
-    )
 }
 
 async fn break_idle(client: &Client<'_>, how: Break) -> Checked {
