@@ -387,7 +387,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
         self.routes
             .meters()
             .attempted(&delivery.sink, delivery.envelope.tenant_id(), Some(&error));
-        let failure = self.policy.failed(&mut delivery, request, error);
+        let is_strict = matches!(permit.sequence, Sequence::Strict);
+        let failure = self.policy.failed(&mut delivery, request, error, is_strict);
         let end = if self.routes.has_replaced(sink, delivery.address()) {
             // The sink was replaced during the attempt, so the failure must not count against its
             // replacement.

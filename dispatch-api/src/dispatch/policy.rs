@@ -41,8 +41,8 @@ pub(super) struct Policy {
 pub(super) struct Failure {
     pub(super) verdict: Verdict,
     pub(super) error: SinkError,
-    /// The remainder of the error's grace period.
-    grace: Duration,
+    /// For an error that dead-letters its hook early, the remainder of its grace period.
+    grace: Option<Duration>,
     /// The delay before the next attempt, or `None` if the retry policy allows no further one.
     backoff: Option<Duration>,
     /// The maximum backoff if the circuit breaker of the hook's lane or destination is open.
@@ -94,12 +94,14 @@ impl Policy {
         self.clock.since(first_at)
     }
 
-    /// Counts a failed attempt. `request` is `None` if the sink was not called.
+    /// Counts a failed attempt. `request` is `None` if the sink was not called. `is_strict` is true
+    /// if the sink has `ordered = true`.
     pub(super) fn failed<K>(
         &self,
         delivery: &mut DueDelivery<K>,
         request: Option<Request>,
         error: SinkError,
+        is_strict: bool,
     ) -> Failure {
         let Environment {
             services, settings, ..
@@ -131,10 +133,14 @@ impl Policy {
             _ => PROBE_BACKOFF,
         };
 
+        // Under strict order, later hooks would overtake a dead letter once the configuration is
+        // fixed. An error that concerns the whole destination therefore counts as transient.
+        let is_config = error.class() == ErrorClass::Config
+            && (!is_strict || error.code() == CLAIM_CHECK_MISSING);
         // A `Config` error without a grace period dead-letters its hook at once. Each one therefore
         // counts toward the breaker, even on a retry or in a batch, so that the breaker opens soon
         // and stops further dead letters.
-        let is_final_config = error.class() == ErrorClass::Config && !error.has_grace_period();
+        let is_final_config = is_config && !error.has_grace_period();
         let request = request.filter(|_| settings.breaker && error.code() != CLAIM_CHECK_MISSING);
         let first_attempt = Instant::now()
             .checked_sub(tried_for)
@@ -145,7 +151,7 @@ impl Policy {
             failing_since,
             departed: request.departed,
             is_batch: request.is_batch && !is_final_config,
-            is_config: error.class() == ErrorClass::Config,
+            is_config,
             is_final: is_final_config,
             min_delay,
             jitter: services.draw(),
@@ -161,9 +167,10 @@ impl Policy {
             (Some(request), ErrorClass::Transient) => Verdict::Failed(evidence(request, MIN_DELAY)),
             _ => Verdict::HookFailed { took },
         };
+        let grace = self.grace(&mut delivery.tries, &error);
         Failure {
             verdict,
-            grace: self.grace(&mut delivery.tries, &error),
+            grace: is_config.then_some(grace),
             error,
             backoff,
             probe_backoff,
@@ -242,12 +249,10 @@ impl Failure {
             return End::Retry(Duration::ZERO, self.error);
         }
         // Behind an open breaker, hooks wait for an operator to fix the configuration.
-        if self.error.class() != ErrorClass::Config || opened.is_some() {
-            return End::Retry(backoff, self.error);
-        }
-        match self.grace.is_zero() {
-            true => End::Dead(self.error),
-            false => End::Retry(backoff.min(self.grace), self.error),
+        match self.grace.filter(|_| opened.is_none()) {
+            None => End::Retry(backoff, self.error),
+            Some(Duration::ZERO) => End::Dead(self.error),
+            Some(grace) => End::Retry(backoff.min(grace), self.error),
         }
     }
 }

@@ -90,7 +90,8 @@ pub enum LaneState {
     Failing,
     /// The destination has requested a delay.
     Throttled,
-    /// Its circuit breaker is open, or that of the whole sink.
+    /// Its circuit breaker or that of the whole sink is open, or every attempt for a minute has
+    /// failed with a connection error, a configuration error or a status from 502 to 504.
     Down,
 }
 

@@ -411,6 +411,7 @@ impl<T> Destination<T> {
                     lane.health = lane.health.after(Event::Responded, now);
                 }
                 lane.record_latency(took);
+                lane.unavailable_since = None;
             }
             Verdict::Failed(evidence) => {
                 self.outage.failed(permit, lane, evidence, now);
@@ -524,7 +525,7 @@ impl<T> Destination<T> {
         self.yardstick.best_latency = None;
         self.limiter.restart(now);
         for lane in self.lanes.values_mut() {
-            (lane.latency, lane.hung_at) = (None, None);
+            (lane.latency, lane.hung_at, lane.unavailable_since) = (None, None, None);
             lane.health = lane.health.after(Event::Responded, now);
         }
     }

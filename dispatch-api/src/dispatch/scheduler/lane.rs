@@ -19,7 +19,7 @@ use super::window::PREFETCH;
 use super::{Job, Permit, Sequence, Throttle};
 use crate::departure::Gate;
 use crate::envelope::EnvelopeId;
-use crate::error::SinkError;
+use crate::error::{ErrorClass, Outcome, SinkError};
 
 /// How long an idle lane is remembered.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -58,6 +58,8 @@ pub(super) struct Lane<T> {
     pub(super) hung_at: Option<Instant>,
     pub(super) health: Health,
     pub(super) last_failure: Option<Box<Failure>>,
+    /// Since when every attempt has failed because the destination is unavailable.
+    pub(super) unavailable_since: Option<Instant>,
     pub(super) breaker: Breaker,
     pub(super) gate: Gate,
 }
@@ -84,6 +86,18 @@ pub(in crate::dispatch) struct Failure {
     pub(in crate::dispatch) error: SinkError,
 }
 
+impl Failure {
+    /// Whether the error shows that the destination is unavailable, whichever hook is sent: a
+    /// configuration error, a failure to connect, or a gateway's 502, 503 or 504.
+    pub(super) fn is_of_destination(&self) -> bool {
+        match (self.error.class(), self.error.status()) {
+            (ErrorClass::Config, _) => true,
+            (ErrorClass::Transient, None) => self.error.outcome() == Outcome::NotStored,
+            (_, status) => matches!(status, Some(502..=504)),
+        }
+    }
+}
+
 impl<T> Lane<T> {
     pub(super) fn new(now: Instant) -> Self {
         Self {
@@ -105,6 +119,7 @@ impl<T> Lane<T> {
             hung_at: None,
             health: Health::Working,
             last_failure: None,
+            unavailable_since: None,
             breaker: Breaker::default(),
             gate: Gate::default(),
         }
@@ -120,6 +135,7 @@ impl<T> Lane<T> {
             hung_at: self.hung_at,
             health: self.health,
             last_failure: self.last_failure.clone(),
+            unavailable_since: self.unavailable_since,
             breaker: self.breaker.without_probes(),
             ..Self::new(now)
         }
@@ -181,6 +197,7 @@ impl<T> Lane<T> {
     pub(super) fn succeeded(&mut self, end: End, departed: Instant, now: Instant) {
         self.breaker.succeeded(departed, now);
         self.reading.succeeded(end, now);
+        self.unavailable_since = None;
         let event = match self.breaker.is_open() {
             true => Event::Responded,
             false => Event::Succeeded,

@@ -231,6 +231,8 @@ impl<T> Scheduler<T> {
     pub(super) fn record_failure(&mut self, permit: &Permit, failure: Failure) {
         if let Some(destination) = self.destinations.get_mut(&permit.destination) {
             let lane = destination.lane(&permit.tenant, failure.at);
+            let since = lane.unavailable_since.unwrap_or(failure.at);
+            lane.unavailable_since = failure.is_of_destination().then_some(since);
             lane.last_failure = Some(Box::new(failure));
         }
     }

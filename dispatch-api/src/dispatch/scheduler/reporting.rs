@@ -1,6 +1,7 @@
 //! Describes the scheduler's state to the host.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -9,6 +10,10 @@ use super::lane::Lane;
 use super::{DestinationId, NO_TENANT, Scheduler};
 use crate::dispatch::report::{LaneReport, LaneState, OpenBreaker, RateUse, SinkReport};
 use crate::error::ErrorClass;
+
+/// A lane whose destination has been unavailable for this long is down, even if it has too few hooks
+/// or ordering keys to open a circuit breaker.
+const DOWN_AFTER: Duration = Duration::from_secs(60);
 
 impl<T> Scheduler<T> {
     /// The open breakers, if they may have changed since the last call.
@@ -99,9 +104,10 @@ impl<T> Lane<T> {
     ) -> Option<LaneReport> {
         let failure = self.last_failure.as_ref()?;
         let open_until = self.breaker.reported_until().max(sink_open_until);
+        let unavailable_for = self.unavailable_since.map(|since| failure.at - since);
         let state = match failure.error.class() {
             ErrorClass::RetryAfter(_) => LaneState::Throttled,
-            _ if open_until.is_some() => LaneState::Down,
+            _ if open_until.is_some() || unavailable_for >= Some(DOWN_AFTER) => LaneState::Down,
             _ => LaneState::Failing,
         };
         Some(LaneReport {

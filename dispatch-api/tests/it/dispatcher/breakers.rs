@@ -41,6 +41,35 @@ fn open_tenants(running: &Running) -> Vec<Option<String>> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_hook_shows_within_two_minutes_that_its_destination_is_down() {
+    let status = |status| SinkError::transient(Outcome::Unknown, "", "").with_status(status);
+    let without_status = |outcome| SinkError::transient(outcome, "", "");
+    for (errors, expected) in [
+        (vec![without_status(Outcome::NotStored)], LaneState::Down),
+        (vec![SinkError::config("", "")], LaneState::Down),
+        (vec![status(502), status(503), status(504)], LaneState::Down),
+        (vec![status(500)], LaneState::Failing),
+        (vec![status(503), status(500)], LaneState::Failing),
+        (vec![without_status(Outcome::Unknown)], LaneState::Failing),
+    ] {
+        let case = format!("{errors:?}");
+        let sink = Scripted::new(move |call| {
+            let error = &errors[call.attempt as usize % errors.len()];
+            (MILLI, Err(error.clone()))
+        });
+        let mut options = DeliveryOptions::default();
+        options.ordered = true;
+        let routes = table([named("main", &sink).with_options(options)]);
+        let running = start(outbox(0..200, "acme", "main"), settings(), routes);
+        let state = || running.dispatcher.report()[0].lanes[0].state;
+        sleep(59 * SECOND).await;
+        assert_eq!(state(), LaneState::Failing, "{case}");
+        sleep(65 * SECOND).await;
+        assert_eq!(state(), expected, "{case}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_scope_widens_with_distinct_hooks_and_tenants() {
     for (hooks, tenants, expected) in [
         (4, 1, vec![]),

@@ -71,6 +71,28 @@ async fn large_bodies_of_one_key_are_stored_concurrently_and_sent_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn under_strict_order_a_configuration_error_dead_letters_only_the_hook_that_it_concerns() {
+    for (code, expected) in [
+        ("QueueDoesNotExist", vec![1, 2, 3]),
+        ("ClaimCheckMissing", vec![]),
+    ] {
+        let sink = Scripted::new(move |call| match call.at < 3_600 * SECOND {
+            true => (SECOND, Err(SinkError::config(code, ""))),
+            false => (SECOND, stored()),
+        });
+        let mut options = DeliveryOptions::default();
+        options.ordered = true;
+        let routes = table([named("main", &sink).with_options(options)]);
+        let _running = start(outbox([1, 2, 3], "acme", "main"), settings(), routes);
+        sleep(7_200 * SECOND).await;
+        let calls = sink.calls();
+        let delivered = calls.iter().filter(|call| call.at >= 3_600 * SECOND);
+        let delivered = Vec::from_iter(delivered.map(|call| call.number));
+        assert_eq!(delivered, expected, "{code}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn strict_order_needs_an_outbox_that_supports_it() {
     let sink = Scripted::new(|_| (SECOND, stored()));
     let mut options = DeliveryOptions::default();

@@ -11,6 +11,7 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::Store;
+use super::overview::PendingLanes;
 use super::report::tenant_name;
 use crate::jobs::{self, Runner, whole};
 use crate::model::{BreakerId, OutageCause, Result};
@@ -61,7 +62,13 @@ struct Probe {
 impl Monitor {
     async fn record(&self) -> Result<()> {
         let store = self.store.backend();
-        let open = open_breakers(&store.own_report(&self.dispatcher));
+        let report = store.own_report(&self.dispatcher);
+        let mut lanes = report.iter().flat_map(|sink| &sink.lanes);
+        let pending = match lanes.any(|lane| lane.state == LaneState::Down) {
+            true => store.pending_lanes().await?,
+            false => HashMap::new(),
+        };
+        let open = outages(&report, &pending);
         let failing = open.keys().map(|breaker| Arc::clone(&breaker.sink));
         store.router().state.set_failing(failing.collect());
         store.record_open_breakers(&open);
@@ -124,7 +131,10 @@ impl Monitor {
 }
 
 /// The open breaker of a sink stands for those of its tenants.
-fn open_breakers(sinks: &[SinkReport]) -> BTreeMap<BreakerId, Option<OutageCause>> {
+fn outages(
+    sinks: &[SinkReport],
+    pending: &HashMap<Arc<str>, PendingLanes>,
+) -> BTreeMap<BreakerId, Option<OutageCause>> {
     let cause = |lane: &LaneReport| OutageCause {
         code: lane.error.code().replace('\0', ""),
         status: lane.error.status(),
@@ -141,7 +151,14 @@ fn open_breakers(sinks: &[SinkReport]) -> BTreeMap<BreakerId, Option<OutageCause
             open.insert(id(None), last.map(cause));
             continue;
         }
-        for lane in sink.lanes.iter().filter(|lane| lane.open_until.is_some()) {
+        // A lane stays down until it succeeds, which it cannot do without deliveries.
+        let due = pending.get(&sink.name).map(|lanes| &lanes.due);
+        let is_down = |lane: &&LaneReport| {
+            lane.open_until.is_some()
+                || lane.state == LaneState::Down
+                    && due.is_some_and(|it| it.contains_key(&lane.tenant))
+        };
+        for lane in sink.lanes.iter().filter(is_down) {
             let tenant = tenant_name(&lane.tenant).to_string();
             open.insert(id(Some(tenant)), Some(cause(lane)));
         }

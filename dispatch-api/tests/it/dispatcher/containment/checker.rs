@@ -305,7 +305,9 @@ impl<'a> Checker<'a> {
                 let mut lanes = sink.lanes.iter();
                 match self.scenario.layout == Layout::Shared && tenants >= 2 * BREAKER_THRESHOLD {
                     true => sink.open_until.is_some(),
-                    false => lanes.any(|lane| lane.state != LaneState::Failing),
+                    false => lanes.any(|lane| {
+                        lane.open_until.is_some() || lane.state == LaneState::Throttled
+                    }),
                 }
             })
         };

@@ -11,9 +11,9 @@ use dispatch_api::{DeliveryContext, Envelope, Outcome, Sink, SinkError};
 use fastrand::Rng;
 use tokio::time::{Instant, sleep};
 
-use super::scenario::{FaultKind, Kind};
+use super::scenario::{FaultKind, Kind, Scenario};
 use super::trace::{Destination, Entry, Hook, Recorder, Request, Response};
-use crate::support::{SECOND, busy, stored};
+use crate::support::{SECOND, access_denied, busy, stored};
 
 /// A poison hook fails until this attempt, which is rejected permanently.
 const POISON_ATTEMPTS: u32 = 11;
@@ -48,7 +48,7 @@ impl Connection {
                 .collect();
             let results = entries
                 .iter()
-                .map(|entry| to_result(entry.response))
+                .map(|entry| to_result(entry.response, &self.recorder.scenario))
                 .collect();
             let nominal = self
                 .recorder
@@ -99,9 +99,11 @@ impl Connection {
     }
 }
 
-fn to_result(response: Response) -> Answer {
+fn to_result(response: Response, scenario: &Scenario) -> Answer {
     match response {
         Response::Stored => stored(),
+        // Under strict order, a configuration error must satisfy every rule of a transient one.
+        Response::Failed if scenario.is_strict && scenario.seed % 2 == 1 => access_denied(),
         Response::Failed => busy(),
         Response::Lost => Err(SinkError::transient(Outcome::Unknown, "Lost", "")),
         Response::Rejected => Err(SinkError::permanent("Rejected", "")),
