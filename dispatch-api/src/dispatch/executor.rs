@@ -443,6 +443,6 @@ impl<K: Send + Sync + 'static> Executor<K> {
 
 /// Whether the target has the destination for which the delivery was claimed. Returns `true` if the
 /// outbox did not specify a destination.
-fn is_for<K>(delivery: &DueDelivery<K>, target: &Target) -> bool {
+fn has_claimed_destination<K>(delivery: &DueDelivery<K>, target: &Target) -> bool {
     delivery.destination.is_none() || delivery.destination == target.sink.named.destination
 }
