@@ -1,6 +1,7 @@
 //! `SinkCore`: the steps that every sink takes before it sends.
 
 use std::borrow::Cow;
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use super::check_in::CheckIn;
@@ -53,6 +54,10 @@ pub struct SinkCore {
     in_flight: InFlight,
     check_in: Option<Arc<CheckIn>>,
 }
+
+// A panic in a delivery leaves the core consistent, so a sink stays unwind safe when it adopts one.
+impl UnwindSafe for SinkCore {}
+impl RefUnwindSafe for SinkCore {}
 
 impl SinkCore {
     /// Creates the core of one sink, which uses the claim check of `services` if there is one.
