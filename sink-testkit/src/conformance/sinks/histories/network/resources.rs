@@ -2,6 +2,7 @@
 //! time.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use tokio::runtime::Handle;
@@ -23,6 +24,8 @@ const GENERATION: usize = 6;
 /// The amount by which a count may vary without indicating a leak. It is less than `GENERATION`, so
 /// that a leak of one per sink is detected.
 const SLACK: usize = 4;
+/// Longer than the first backoffs of most clients.
+const RECONNECT_BACKOFF: Duration = Duration::from_millis(1_500);
 
 /// The resources that a sink used before any fault was injected.
 pub(super) struct Baseline {
@@ -150,6 +153,10 @@ impl Retirement {
             Self::DuringOutage,
         ] {
             way.retire(client).await?;
+            if way == Self::DuringOutage {
+                // A task that outlived its sink reconnects only after its backoff.
+                sleep(RECONNECT_BACKOFF).await;
+            }
             let probe = async || {
                 let open = client.proxy.traffic().open;
                 Ok(
