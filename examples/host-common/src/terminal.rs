@@ -6,15 +6,16 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use dispatch_api::plugin::Problems;
 use serde_json::json;
-use tracing::Level;
-use tracing_subscriber::Layer as _;
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::Layer;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
-use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::layer::{Context, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 /// How to log.
@@ -59,6 +60,27 @@ pub fn log_to_standard_error() {
 }
 
 static FORMAT: OnceLock<LogFormat> = OnceLock::new();
+static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+
+/// Notices the warnings in the log, where plugins report doubtful options.
+struct WarningWatch;
+
+impl<S: Subscriber> Layer<S> for WarningWatch {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        if *event.metadata().level() == Level::WARN {
+            HAS_WARNED.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+/// The verdict on a configuration without errors. It mentions whether any warning has been written.
+#[must_use]
+pub fn verdict() -> &'static str {
+    match HAS_WARNED.load(Ordering::Relaxed) {
+        true => "valid, but see the warnings",
+        false => "valid",
+    }
+}
 
 /// Like [`log_to_standard_error`], in the given format.
 pub fn log(format: LogFormat) {
@@ -92,6 +114,7 @@ fn log_with_default(format: LogFormat, default: Targets) {
     // A second call fails harmlessly, and leaves the first subscriber installed.
     let _ = tracing_subscriber::registry()
         .with(layer)
+        .with(WarningWatch)
         .with(filter)
         .try_init();
 }
@@ -129,6 +152,7 @@ pub fn tell(text: &dyn Display) {
 
 /// Like [`tell`], at level `WARN`.
 pub fn warn(text: &dyn Display) {
+    HAS_WARNED.store(true, Ordering::Relaxed);
     report(Level::WARN, text);
 }
 

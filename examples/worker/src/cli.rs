@@ -12,7 +12,7 @@ use dispatch_api::consume::{SourceRegistry, Stop};
 use dispatch_api::plugin::HostServices;
 use host_common::signals::Signals;
 use host_common::terminal::{
-    Exit, LogFormat, could_not_start, error, log, print, problems_in, tell, warn,
+    Exit, LogFormat, could_not_start, error, log, print, problems_in, tell, verdict, warn,
 };
 use host_common::traces;
 use tokio::task::JoinSet;
@@ -35,8 +35,8 @@ const NOTICE_DELAY: Duration = Duration::from_secs(1);
 #[command(name = "worker", version)]
 pub(crate) struct Args {
     /// The configuration, in TOML
-    #[arg(long, value_name = "FILE", required_unless_present = "schema")]
-    pub(crate) config: Option<PathBuf>,
+    #[arg(long, short, value_name = "FILE", default_value = "worker.toml")]
+    pub(crate) config: PathBuf,
     /// Serve Prometheus metrics at this address; overrides `metrics_addr`
     #[arg(long, value_name = "ADDR")]
     pub(crate) metrics_addr: Option<SocketAddr>,
@@ -89,14 +89,14 @@ async fn execute(args: &Args) -> anyhow::Result<bool> {
     if args.schema {
         return Ok(print(&format!("{:#}\n", config::schemas(&registry))) == Exit::Done);
     }
-    let path = args.config.as_deref().context("--config is required")?;
+    let path = &args.config;
     let config = Config::load(path, &registry, &HostServices::new());
     let config = config.map_err(|problems| anyhow!(problems_in(path, &problems)))?;
     for warning in &config.warnings {
         warn(&format!("{}: {warning}", path.display()));
     }
     match args.check {
-        true => Ok(print(&format!("{}: valid\n", path.display())) == Exit::Done),
+        true => Ok(print(&format!("{}: {}\n", path.display(), verdict())) == Exit::Done),
         false => consume(args, config).await,
     }
 }

@@ -26,7 +26,7 @@ pub struct Cli {
 /// empty. Returns whether the run succeeded.
 pub async fn run(cli: Cli) -> bool {
     let args = Args {
-        config: Some(cli.config),
+        config: cli.config,
         json: cli.json,
         until_empty: cli.until_empty,
         metrics_addr: None,

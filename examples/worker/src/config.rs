@@ -208,16 +208,25 @@ impl Config {
             table => read_handler(table.unwrap_or_default(), &mut problems),
         };
         let mut sources = Vec::with_capacity(tables.len());
+        let mut rejected = Vec::new();
         for (path, table) in tables {
             let mut found = Problems::new();
-            sources.extend(read_source(
-                table,
-                handler.as_ref(),
-                registry,
-                services,
-                &mut found,
-            ));
+            let source = read_source(table, handler.as_ref(), registry, services, &mut found);
             problems.add_all_under(&path, found);
+            if let Some(SourceConfig { queue, .. }) = &source
+                && let Err(error) = queue.source.check_plan(&queue.plan)
+            {
+                rejected.push((path, error));
+            }
+            sources.extend(source);
+        }
+        // The worker runs as long as it can consume any of its queues.
+        let can_start = rejected.len() < sources.len();
+        for (path, error) in rejected {
+            match can_start {
+                true => problems.warn(path, format!("cannot be consumed: {}", error.text())),
+                false => problems.add(path, error.text()),
+            }
         }
         let warnings = problems.take_warnings();
         problems.into_result(Self {

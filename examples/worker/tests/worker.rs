@@ -275,6 +275,55 @@ async fn a_hook_that_was_handled_is_not_handled_again_where_that_is_asked_for() 
 }
 
 #[tokio::test]
+async fn a_check_fails_if_no_queue_could_ever_be_consumed() {
+    let place = Place::new().await;
+    let (bad, good) = (
+        place.source("sources.a", "hooks"),
+        place.source("sources.b", "hooks"),
+    );
+    for (plan, cause) in [
+        ("max_attempts = 5", "dead_letter is missing"),
+        ("dead_letter = 'dead'", "max_attempts is missing"),
+        (
+            "max_attempts = 5000\nsources.a.dead_letter = 'dead'",
+            "expected 1 to 1000",
+        ),
+    ] {
+        for (other, status, verdict) in [
+            ("", 1, ""),
+            (&*good, 0, "worker.toml: valid, but see the warnings\n"),
+        ] {
+            place.write(&format!(
+                "{bad}sources.a.{plan}\n{other}handler.kind = 'print'"
+            ));
+            let ran = place.run(&["--check"]).await;
+            assert_eq!((ran.status, &*ran.stdout), (status, verdict), "{plan}");
+            ran.says(&["worker.toml: sources.a: ", cause]);
+        }
+    }
+    assert_eq!(place.server.requests().len(), 0);
+}
+
+#[tokio::test]
+async fn the_file_is_the_folders_or_is_named_as_for_the_dispatcher() {
+    let place = Place::new().await;
+    place.configure_print();
+    std::fs::copy(place.path("worker.toml"), place.path("other.toml")).unwrap();
+    for (arguments, expected) in [
+        (&["--check"][..], "worker.toml: valid\n"),
+        (&["--check", "-c", "other.toml"], "other.toml: valid\n"),
+    ] {
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_worker"));
+        command
+            .args(arguments)
+            .current_dir(place.path(""))
+            .env_clear();
+        let output = command.output().await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&output.stdout), expected);
+    }
+}
+
+#[tokio::test]
 async fn print_shows_the_hook_and_acknowledges_it() {
     let id = envelope("").id().to_string();
     let line = |body: &str| {

@@ -6,7 +6,7 @@ use std::path::Path;
 use dispatch_api::plugin::{HostServices, Problems, Registry};
 use dispatch_api::routes::{NamedSink, SinkGuard, TenantRoutes};
 use futures_util::future::join_all;
-use host_common::terminal::{Exit, could_not_start, escape, print, problems_in, warn};
+use host_common::terminal::{Exit, could_not_start, escape, print, problems_in, verdict, warn};
 
 use crate::config::{Config, ConfigFile, Definitions, SinkFactory};
 use crate::reload::{CheckStatus, SinkCheck, check_labelled, check_sinks};
@@ -25,7 +25,8 @@ pub(super) async fn run(path: &Path, live: bool, registry: &Registry) -> Exit {
         }
     }
     let sinks: Vec<&str> = config.sinks.iter().map(|sink| &*sink.name).collect();
-    let summary = format!("{}: valid; sinks: {}\n", path.display(), sinks.join(", "));
+    let (file, sinks) = (path.display(), sinks.join(", "));
+    let summary = format!("{file}: {}; sinks: {sinks}\n", verdict());
     match print(&summary) {
         Exit::Done if live => check_destinations(&config, &instance).await,
         exit => exit,

@@ -283,6 +283,31 @@ async fn a_common_mistake_is_reported_with_its_remedy() {
 }
 
 #[tokio::test]
+async fn the_verdict_mentions_a_plugins_warning() {
+    for (allow_private, verdict) in [(true, "valid"), (false, "valid, but see the warnings")] {
+        let workplace = Workplace::new(&format!(
+            "sources.shop = {{ verify.type = 'none', sinks = ['main'] }}
+             sinks.main = {{ kind = 'http', url = 'http://localhost:3000', allow_private = {allow_private} }}"
+        ));
+        let ran = workplace.check().await;
+        let expected = format!("dispatcher.toml: {verdict}; sinks: main\n");
+        assert_eq!((ran.status, ran.stdout), (0, expected), "{}", ran.stderr);
+    }
+}
+
+#[tokio::test]
+async fn a_tenant_written_as_a_variable_is_pointed_to_the_template() {
+    let sink = sqs_sink("http://127.0.0.1:1/000000000000/${tenant_id}-hooks");
+    let workplace = Workplace::new(&format!(
+        "sources.shop.sinks = ['main']\n[sinks.main]\n{sink}"
+    ));
+    let ran = workplace.check().await;
+    assert_eq!(ran.status, 1);
+    has(&ran.stderr, "write `{tenant_id}` without the `$`");
+    assert!(!ran.stderr.contains(":-default"), "{}", ran.stderr);
+}
+
+#[tokio::test]
 async fn a_live_check_connects_expands_templates_and_tests_notifications() {
     let server = server_with(&["acme-hooks", "ops"]).await;
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -37,6 +37,11 @@ enum PlaceholderError {
     Invalid,
     #[error("the environment variable {0} is not set: set it, or write `${{{0}:-default}}`")]
     Unset(String),
+    #[error(
+        "the environment variable tenant_id is not set: for each hook's tenant, write \
+         `{{tenant_id}}` without the `$`"
+    )]
+    TenantAsVariable,
     #[error("`${0}` is not expanded: write `${{{0}}}` for the variable, or `$${0}` for this text")]
     MissingBraces(String),
     #[error("the file {0} cannot be read: {1}")]
@@ -157,7 +162,11 @@ impl Filler<'_> {
                 .services
                 .env(name)
                 .or(default.map(str::to_owned))
-                .ok_or_else(|| PlaceholderError::Unset(name.to_owned())),
+                .ok_or_else(|| match name {
+                    // A value or a default would give all tenants one destination.
+                    "tenant_id" => PlaceholderError::TenantAsVariable,
+                    _ => PlaceholderError::Unset(name.to_owned()),
+                }),
             _ => Err(PlaceholderError::Invalid),
         }
     }
