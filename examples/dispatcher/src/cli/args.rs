@@ -19,7 +19,7 @@ use self::develop::{ListenArgs, TriggerArgs};
 pub use self::operate::Operate;
 use self::source::SourceArgs;
 
-/// The file that `serve`, `check` and `trigger` read without `--config`.
+/// The file that the commands read without `--config`.
 pub(crate) const DEFAULT_CONFIG: &str = "dispatcher.toml";
 
 /// Receive webhooks, store them, and deliver them to queues and HTTP endpoints.
@@ -27,7 +27,7 @@ pub(crate) const DEFAULT_CONFIG: &str = "dispatcher.toml";
 #[command(name = "dispatcher", version)]
 pub struct Cli {
     /// The log format
-    #[arg(long, global = true, value_enum, default_value_t = LogFormat::Text)]
+    #[arg(long, global = true, value_enum, default_value_t = LogFormat::Text, display_order = 900)]
     pub log: LogFormat,
     /// The command to run.
     #[command(subcommand)]
@@ -75,7 +75,7 @@ pub enum Command {
     /// Act on a running `serve`.
     #[command(flatten)]
     Operate(Operate),
-    /// List the linked plugins and their options; `sinks` is another name for this command
+    /// List the kinds of sink and their options; `status` lists the configured sinks
     #[command(name = "plugins", alias = "sinks")]
     Sinks {
         /// Print JSON: a list of kind, summary and the JSON schema of the options
@@ -136,13 +136,12 @@ pub struct CompletionsArgs {
 
 /// Names a store.
 #[derive(Debug, clap::Args)]
-#[group(required = true, multiple = false)]
 pub struct StoreArgs {
     /// The configuration; only its store.url is read, and store.secrets_key by `restore`
-    #[arg(long, short, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
+    #[arg(long, short, value_name = "FILE", default_value = DEFAULT_CONFIG)]
+    pub(crate) config: PathBuf,
     /// The store's file, or for `restore` a PostgreSQL URL
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "config")]
     pub(crate) store: Option<String>,
 }
 
@@ -150,7 +149,7 @@ pub struct StoreArgs {
 #[derive(Debug, clap::Args)]
 pub struct SendArgs {
     /// The TOML configuration file
-    #[arg(long, short, value_name = "FILE")]
+    #[arg(long, short, value_name = "FILE", default_value = DEFAULT_CONFIG)]
     pub config: PathBuf,
     /// The hooks, one JSON object per line; `-` reads standard input
     #[arg(long, value_name = "FILE", default_value = "-")]

@@ -1,11 +1,13 @@
 //! `dispatcher backup` and `dispatcher restore`.
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use dispatch_api::plugin::HostServices;
 use host_common::terminal::{Exit, could_not_start, escape, print, problems_in, tell, warn};
 
 use crate::cli::args::StoreArgs;
+use crate::cli::client::output::time;
 use crate::config::{DEFAULT_STORE, store_keys, store_url, warn_of_second_store};
 use crate::model::ConfigKey;
 use crate::store::backup::{self, Action, BackupError, Change, Contents, Restored, Subject};
@@ -41,15 +43,23 @@ pub(crate) fn create(store: StoreArgs, output: &Path) -> Exit {
 }
 
 pub(crate) async fn restore(store: StoreArgs, input: &Path) -> Exit {
-    let keys = match &store.config {
-        Some(path) => store_keys(path).map_err(|problems| problems_in(path, &problems)),
-        None => Err("--store names no configuration".to_owned()),
+    let keys = match store.store {
+        None => store_keys(&store.config).map_err(|problems| problems_in(&store.config, &problems)),
+        Some(_) => Err("--store names no configuration".to_owned()),
     };
+    let written = input
+        .metadata()
+        .map(|file| time(file.mtime().saturating_mul(1_000)));
+    let written = written.map(|at| format!("; the backup's file was written on {at}"));
     let restored = match restore_into(store, input, keys.as_ref().ok()).await {
         Ok(restored) => restored,
         Err(error) => return could_not_start(&error),
     };
-    let mut text = format!("restored {}\n", describe(restored.contents));
+    let mut text = format!(
+        "restored {}{}\n",
+        describe(restored.contents),
+        written.unwrap_or_default()
+    );
     if let Ok(undone) = &restored.undone {
         let changes = undone.definitions.iter();
         let changes = changes.map(|(key, change)| describe_change(key, *change));
@@ -158,18 +168,17 @@ fn describe_action(action: &Action) -> String {
     }
 }
 
-fn describe(
-    Contents {
-        hooks,
-        pending,
-        dead,
-    }: Contents,
-) -> String {
-    format!("{hooks} hooks, {pending} pending deliveries, {dead} dead letters")
+fn describe(contents: Contents) -> String {
+    let (hooks, pending, dead) = (contents.hooks, contents.pending, contents.dead);
+    // Unlike the time of the file, this survives a copy.
+    let last = contents.last_hook_at.map(time);
+    let last = last.map_or_else(String::new, |at| format!("; the last hook arrived on {at}"));
+    format!("{hooks} hooks, {pending} pending deliveries, {dead} dead letters{last}")
 }
 
 fn location(args: StoreArgs) -> Result<Location, Error> {
-    let url = match &args.config {
+    let config = args.store.is_none().then_some(&args.config);
+    let url = match config {
         Some(path) => {
             store_url(path).map_err(|problems| Error::Config(problems_in(path, &problems)))?
         }
@@ -184,7 +193,7 @@ fn location(args: StoreArgs) -> Result<Location, Error> {
         }
         _ => {
             let location = Location::File(url.strip_prefix("sqlite:").unwrap_or(&url).into());
-            if let Some(config) = &args.config {
+            if let Some(config) = config {
                 warn_of_second_store(config, &location);
             }
             Ok(location)

@@ -44,9 +44,7 @@ pub fn main_at_commit(commit: &str) -> ExitCode {
         let version = format!("{} ({commit})", env!("CARGO_PKG_VERSION"));
         command = command.version(&*version.leak());
     }
-    let matches = command.try_get_matches().map_err(parser::with_tip);
-    let cli = matches.and_then(|matches| parser::read(&matches));
-    let cli = cli.unwrap_or_else(|error| error.exit());
+    let cli = parser::parse(command).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Runtime::new() {
         Ok(runtime) => runtime,
         Err(error) => return could_not_start(&format!("cannot start: {error}")).into(),

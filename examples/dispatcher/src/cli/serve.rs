@@ -224,6 +224,8 @@ impl Service {
         if let Some(address) = self.gateway {
             lines.push(format!("claims   http://{address}"));
         }
+        let pid = std::process::id();
+        lines.push(format!("reload   kill -HUP {pid}"));
         // A relative path names another store in another working directory.
         let location = match &store.location {
             Location::File(path) if path.is_file() => {

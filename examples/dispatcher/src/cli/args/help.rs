@@ -22,7 +22,7 @@ const GROUPS: [(&str, &str); 7] = [
 const EXAMPLES: &str = "\
 dispatcher serve
 dispatcher serve -c /etc/dispatcher.toml --log json
-dispatcher send -c dispatcher.toml --input hooks.ndjson --dead-letters failed.ndjson
+dispatcher send --input hooks.ndjson --dead-letters failed.ndjson
 dispatcher check
 dispatcher check -c /etc/dispatcher.toml --live
 DISPATCHER_SECRET=whsec_test dispatcher listen --provider stripe --to localhost:3000/hooks
@@ -70,8 +70,8 @@ dispatcher tenants resume acme
 dispatcher tenants delete acme --dead-letter
 dispatcher pause main
 dispatcher resume main
-dispatcher backup -c dispatcher.toml backup.db
-dispatcher restore -c dispatcher.toml backup.db
+dispatcher backup backup.db
+dispatcher restore -c /etc/dispatcher.toml backup.db
 dispatcher schema --url postgres://owner@db/hooks --serve dispatcher
 dispatcher plugins --json
 dispatcher config-schema > schema.json

@@ -58,7 +58,7 @@ pub enum Operate {
         /// Which hooks.
         #[command(flatten)]
         which: WhichArgs<SearchArgs>,
-        /// Only this state: waiting, delivered, dead, discarded or filtered
+        /// Only this state: waiting (or pending), delivered, dead, discarded or filtered
         #[arg(long)]
         state: Option<String>,
         /// The maximum number of hooks
@@ -220,7 +220,7 @@ pub enum Operate {
         #[arg(long, value_name = "TIME", default_value = "3d")]
         since: String,
     },
-    /// List sources with their URL and last hook
+    /// List sources with their URL and last hook; `sources create` is `source create`, and so on
     #[non_exhaustive]
     Sources {
         /// The admin API.

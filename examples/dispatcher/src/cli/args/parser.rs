@@ -1,19 +1,57 @@
-//! The program's parser: [`Cli`], with the help pages, the full `resend` and a check that clap cannot
-//! express.
+//! The program's parser: [`Cli`], with the help pages, the full `resend` and the checks that clap
+//! cannot express.
+
+use std::ffi::OsString;
+use std::path::Path;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _};
 
 use super::resend::ResendArgs;
-use super::{Cli, Command, Operate, help};
+use super::{Cli, Command, DEFAULT_CONFIG, Operate, help};
 
 pub(crate) fn command() -> clap::Command {
     help::complete(Cli::command().mut_subcommand("resend", ResendArgs::augment))
 }
 
-/// Adds the option that a stray argument of the program was probably meant for.
-pub(crate) fn with_tip(mut error: clap::Error) -> clap::Error {
+/// Parses the program's arguments.
+pub(crate) fn parse(mut command: clap::Command) -> Result<Cli, clap::Error> {
+    let mut words = Vec::from_iter(std::env::args_os());
+    let mut matches = command.try_get_matches_from_mut(&words);
+    // Only after an error, because `sources create` alone is a search.
+    let is_source = |pair: &[OsString]| {
+        pair[0] == "sources" && matches!(pair[1].to_str(), Some("create" | "show" | "delete"))
+    };
+    if matches.is_err()
+        && let Some(index) = words.windows(2).position(is_source)
+    {
+        words[index] = "source".into();
+        matches = command.try_get_matches_from(words);
+    }
+    let matches = matches.map_err(with_tip)?;
+    if let Some((name @ ("send" | "backup" | "restore"), args)) = matches.subcommand()
+        && args.value_source("config") == Some(ValueSource::DefaultValue)
+        && (name == "send" || !args.contains_id("store"))
+        && !Path::new(DEFAULT_CONFIG).exists()
+    {
+        let message = format!("this folder has no {DEFAULT_CONFIG}: use '--config <FILE>'\n");
+        return Err(clap::Error::raw(
+            ErrorKind::MissingRequiredArgument,
+            message,
+        ));
+    }
+    read(&matches)
+}
+
+/// Adds what a stray argument of the program was probably meant for.
+fn with_tip(mut error: clap::Error) -> clap::Error {
+    // clap would suggest `replay`, which sends every dead letter again.
+    if error.get(ContextKind::InvalidSubcommand) == Some(&ContextValue::String("reload".into())) {
+        let message =
+            "there is no command 'reload': run 'kill -HUP PID' with the process id of 'serve'\n";
+        return clap::Error::raw(ErrorKind::InvalidSubcommand, message);
+    }
     let is_stray = matches!(
         error.get(ContextKind::InvalidArg),
         Some(ContextValue::String(argument)) if !argument.starts_with('-')
@@ -36,7 +74,7 @@ pub(crate) fn with_tip(mut error: clap::Error) -> clap::Error {
     error
 }
 
-pub(crate) fn read(matches: &ArgMatches) -> Result<Cli, clap::Error> {
+pub(super) fn read(matches: &ArgMatches) -> Result<Cli, clap::Error> {
     // `conflicts_with` would also reject a URL from the environment.
     if let Some(("explain", args)) = matches.subcommand()
         && args.contains_id("config")

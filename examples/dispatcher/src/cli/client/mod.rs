@@ -7,7 +7,7 @@ mod history;
 mod hooks;
 mod names;
 mod nodes;
-mod output;
+pub(super) mod output;
 mod quarantine;
 mod replays;
 mod search;

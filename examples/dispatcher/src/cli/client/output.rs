@@ -134,7 +134,7 @@ pub(super) fn variant(value: &impl Serialize) -> String {
 }
 
 /// Older releases stored any number as a time, so one that is no date is shown as it is.
-pub(super) fn time(unix_ms: i64) -> String {
+pub(in crate::cli) fn time(unix_ms: i64) -> String {
     match u64::try_from(unix_ms) {
         Ok(ms @ ..=MAX_DATE_MS) => httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_millis(ms)),
         _ => unix_ms.to_string(),

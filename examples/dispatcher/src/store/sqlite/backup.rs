@@ -55,6 +55,8 @@ pub(crate) struct Contents {
     pub(crate) hooks: i64,
     pub(crate) pending: i64,
     pub(crate) dead: i64,
+    /// When the newest hook was accepted, in Unix milliseconds.
+    pub(crate) last_hook_at: Option<i64>,
 }
 
 #[derive(Debug)]
@@ -238,7 +240,9 @@ fn verify(path: &Path) -> Result<Contents, FileError> {
             row.get(0)
         })
     };
+    let last_hook = "SELECT (SELECT kept_at FROM hooks ORDER BY seq DESC LIMIT 1)";
     Ok(Contents {
+        last_hook_at: db.query_row(last_hook, [], |row| row.get(0))?,
         hooks: count("hooks")?,
         pending: count(&format!("deliveries WHERE state = {Pending}"))?,
         dead: count(&format!("deliveries WHERE state = {Dead}"))?,

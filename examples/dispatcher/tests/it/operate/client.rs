@@ -1,10 +1,17 @@
 //! The command line's errors and output.
 
+use std::process::Stdio;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering::Relaxed};
+
 use axum::Router;
-use serde_json::Value;
+use axum::http::StatusCode;
+use reqwest::Method;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::{Api, serve_with};
-use crate::support::service::Service;
+use crate::support::service::{Service, post, until};
 use crate::support::stores::on_both_stores;
 use crate::support::{self, CANARY, Ran, Workplace, has, run, server_with};
 
@@ -40,6 +47,7 @@ async fn a_failed_command_names_the_cause() {
         ),
         (CANARY, "replay --dry-run", 0, "add --delivered"),
         (CANARY, "serve other.toml", 2, "use '--config <FILE>'"),
+        (CANARY, "reload", 2, "run 'kill -HUP PID'"),
         (
             CANARY,
             "trigger github push",
@@ -64,6 +72,12 @@ async fn defaults_come_from_the_folder_and_the_environment() {
         (&*service.admin, "check", 0),
         (&service.admin, "check -c missing.toml", 1),
         (&service.admin, "tenants list", 0),
+        (&service.admin, "sources create acme own --sink main", 0),
+        (&service.admin, "sources show acme own", 0),
+        (&service.admin, "sources delete acme own", 0),
+        (&service.admin, "source show acme own", 1),
+        // A search for this word.
+        (&service.admin, "sources create", 0),
         (
             &service.admin,
             "explain -c dispatcher.toml --source github",
@@ -87,6 +101,157 @@ async fn defaults_come_from_the_folder_and_the_environment() {
         assert!(replay["properties"][field].is_object(), "{field}");
     }
     has(&run(&["completions", "bash"]).await.stdout, "--event-type");
+}
+
+#[tokio::test]
+async fn every_command_reads_the_folders_file_by_default() {
+    let workplace = Workplace::new(
+        "store.url = 'sqlite:hooks.db'
+         sources.github.sinks = ['main']
+         sinks.main.kind = 'log'",
+    );
+    workplace.write("hooks.jsonl", &support::hooks("acme", 2));
+    let lines = [
+        ("send --input hooks.jsonl", ""),
+        ("backup copy.db", "copy.db: 2 hooks"),
+        ("restore copy.db", "restored 2 hooks"),
+    ];
+    for (line, output) in lines {
+        let ran = workplace.run(&Vec::from_iter(line.split(' '))).await;
+        assert_eq!(ran.status, 0, "{line}: {}", ran.stderr);
+        has(&ran.stdout, output);
+    }
+
+    std::fs::remove_file(workplace.path("dispatcher.toml")).unwrap();
+    for (line, _) in lines {
+        let ran = workplace.run(&Vec::from_iter(line.split(' '))).await;
+        assert_eq!(ran.status, 2, "{line}");
+        has(&ran.stderr, "this folder has no dispatcher.toml");
+    }
+    for (line, status) in [
+        ("backup --store hooks.db second.db", 0),
+        ("backup --store hooks.db -c other.toml third.db", 2),
+    ] {
+        let ran = workplace.run(&Vec::from_iter(line.split(' '))).await;
+        assert_eq!(ran.status, status, "{line}: {}", ran.stderr);
+    }
+}
+
+#[tokio::test]
+async fn a_commands_own_flags_precede_the_log_format() {
+    for (command, flag) in [("send", "--metrics-addr <"), ("replay", "--rate <")] {
+        let help = run(&[command, "--help"]).await.stdout;
+        let position = |text| help.find(text).unwrap();
+        assert!(position(flag) < position("--log <"), "{help}");
+    }
+}
+
+#[tokio::test]
+async fn the_service_prints_the_command_that_reloads_it() {
+    let workplace = Workplace::new(
+        "http = { ip = '127.0.0.1', port = 0 }
+         admin.port = 0
+         sources.github.sinks = ['main']
+         sinks.main.kind = 'log'",
+    );
+    let mut command = workplace.command(&["serve"]);
+    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+    let expected = format!("reload   kill -HUP {}", child.id().unwrap());
+    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
+    loop {
+        let line = lines.next_line().await.unwrap().unwrap();
+        assert!(!line.starts_with("store    "), "the banner has ended");
+        if line == expected {
+            break;
+        }
+    }
+}
+
+async fn a_swap_names_the_sources_that_do_not_follow_it() {
+    let server = server_with(&["hooks"]).await;
+    let (workplace, service) = serve_with(&server, |config| config).await;
+    let api = Api(&service, support::client());
+    api.command("source create acme billing --sink main", 0)
+        .await;
+    workplace.write("sinks.json", r#"{"sinks":[{"name":"out","kind":"log"}]}"#);
+    let file = workplace.path("sinks.json");
+    for (tenant, flag, is_named) in [
+        ("acme", " --dry-run", true),
+        ("acme", "", true),
+        // The sinks stay as they are.
+        ("acme", "", false),
+        ("acm", "", false),
+    ] {
+        let line = format!("tenants set {tenant} {}{flag}", file.display());
+        let stderr = api.command(&line, 0).await.stderr;
+        let warning = "keep their sinks until you change each of them: `acme.billing`";
+        assert_eq!(stderr.contains(warning), is_named, "{line}: {stderr}");
+    }
+}
+
+/// Each hook goes to two sinks, so the first success already makes the replay's counts add up.
+async fn a_replay_of_hooks_waits_for_each_of_their_deliveries() {
+    let (status, requests) = (Arc::new(AtomicU16::new(0)), Arc::new(AtomicUsize::new(0)));
+    let (answer, count) = (Arc::clone(&status), Arc::clone(&requests));
+    let endpoint = Router::new().fallback(async move || {
+        count.fetch_add(1, Relaxed);
+        StatusCode::from_u16(answer.load(Relaxed)).unwrap()
+    });
+    let endpoint = dispatcher::listen(([127, 0, 0, 1], 0).into(), endpoint).await;
+    let server = server_with(&["hooks"]).await;
+    let (_workplace, service) = serve_with(&server, |config| config).await;
+    let api = Api(&service, support::client());
+    let url = format!("http://{}", endpoint.unwrap());
+    let source = |name: &str, secret: &str, selected: &str| {
+        let filter = json!({"header.x-github-delivery": selected});
+        json!({
+            "name": name,
+            "verify": {"type": "github", "secret": secret},
+            "on_verify_failure": "quarantine",
+            "sinks": [
+                {"kind": "log", "filter": filter},
+                {"kind": "http", "url": url, "allow_private": true, "filter": filter},
+            ],
+        })
+    };
+    let filtered = "replay --filtered --since 1h";
+    for (name, secret, selected, line, last_status, exit, counts) in [
+        ("a", "github-demo", "none", filtered, 200, 0, [2, 0]),
+        ("b", "github-demo", "none", filtered, 422, 3, [1, 1]),
+        (
+            "c",
+            "mistyped",
+            "delivery-0",
+            "quarantine release",
+            200,
+            0,
+            [2, 0],
+        ),
+    ] {
+        let sources = "/v1/tenants/acme/sources";
+        let created = api.post(sources, source(name, secret, selected)).await;
+        assert_eq!(created.0, 201, "{}", created.1);
+        let id = format!("acme.{name}");
+        post(&api.1, &service.url.replace("github", &id), 0).await;
+        let corrected = source(name, "github-demo", "delivery-0");
+        api.ask(Method::PUT, &format!("{sources}/{name}"), corrected)
+            .await;
+
+        status.store(503, Relaxed);
+        requests.store(0, Relaxed);
+        let flags = ["--json", "--source", &id, "--url", &service.admin];
+        let mut command = support::command(&Vec::from_iter(line.split(' ').chain(flags)));
+        let child = command
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn();
+        until("the delivery is retried", || requests.load(Relaxed) >= 12).await;
+        status.store(last_status, Relaxed);
+        let ran = Ran::from(child.unwrap().wait_with_output().await.unwrap());
+        let replay = &ran.json_lines()[0];
+        assert_eq!([&replay["delivered"], &replay["dead"]], counts, "{line}");
+        assert_eq!(ran.status, exit, "{line}: {}", ran.stderr);
+    }
 }
 
 #[tokio::test]
@@ -132,4 +297,6 @@ async fn any_stored_time_and_text_is_printed_safely() {
 on_both_stores!(
     a_failed_command_names_the_cause,
     defaults_come_from_the_folder_and_the_environment,
+    a_swap_names_the_sources_that_do_not_follow_it,
+    a_replay_of_hooks_waits_for_each_of_their_deliveries,
 );

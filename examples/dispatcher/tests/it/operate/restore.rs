@@ -1,5 +1,7 @@
 //! What `restore` checks and reports.
 
+use std::time::{Duration, UNIX_EPOCH};
+
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -86,6 +88,26 @@ async fn a_restore_requires_the_backups_key_and_lists_the_changes_that_it_undoes
         !restored.stderr.contains("could not"),
         "{}",
         restored.stderr
+    );
+}
+
+#[tokio::test]
+async fn a_restore_onto_a_lost_volume_prints_the_backups_time() {
+    let workplace = Workplace::new(&config(""));
+    let hook = r#"{"source_id":"shop","body":"a hook"}"#;
+    assert_eq!(workplace.send(hook, &[]).await.status, 0);
+    assert_eq!(workplace.run(&["backup", "copy.db"]).await.status, 0);
+    rusqlite::Connection::open(workplace.path("copy.db"))
+        .and_then(|db| db.execute("UPDATE hooks SET kept_at = 1767225600000", []))
+        .unwrap();
+    let written = UNIX_EPOCH + Duration::from_secs(1_767_229_200);
+    let backup = std::fs::File::open(workplace.path("copy.db")).unwrap();
+    backup.set_modified(written).unwrap();
+    std::fs::remove_file(workplace.path("hooks.db")).unwrap();
+    assert_eq!(
+        restore(&workplace, "", 0).await.stdout,
+        "restored 1 hooks, 0 pending deliveries, 0 dead letters; the last hook arrived on Thu, 01 Jan \
+         2026 00:00:00 GMT; the backup's file was written on Thu, 01 Jan 2026 01:00:00 GMT\n"
     );
 }
 
