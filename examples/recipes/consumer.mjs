@@ -50,13 +50,18 @@ function decompress(body) {
 
 async function handle(hook) {
   if (hook.v !== 1) throw new Error('not a hook message of version 1');
-  if (hook.event_type !== 'invoice.paid') return;
   if (hook.verification?.flagged) {
     // Anyone can send such a hook, and retrying it would block its FIFO group.
     console.warn(`discarded hook ${hook.id}, which failed verification`);
     return;
   }
-  if (hook.verification?.status !== 'ok') throw new Error('the hook was not verified');
+  // A message at the size limit omits its type, and may be one that must be handled.
+  if (!hook.event_type) throw new Error('the hook has no event type');
+  if (hook.event_type !== 'invoice.paid') return;
+  // It is null for your own hooks, from `dispatcher send` or `dispatch.enqueue`.
+  if (hook.verification !== null && hook.verification?.status !== 'ok') {
+    throw new Error('the hook was not verified');
+  }
   const event = JSON.parse(decompress(await readBody(hook)));
   const db = new pg.Client(DATABASE_URL);
   await db.connect();

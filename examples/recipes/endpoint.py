@@ -54,7 +54,8 @@ def receive() -> tuple[str, int]:
     except WebhookVerificationError:
         return "invalid signature", 401
     # The sink also signs hooks whose sender was not verified. 422 dead-letters them.
-    if request.headers.get("x-ankusa-verification") != "ok":
+    # Your own hooks, from `dispatcher send` or `dispatch.enqueue`, lack the header.
+    if request.headers.get("x-ankusa-verification", "ok") != "ok":
         return "the hook was not verified", 422
     event = json.loads(decompress(body))
     if event["type"] != "invoice.paid":

@@ -66,14 +66,18 @@ def decompress(body: bytes) -> bytes:
 def handle(hook: dict[str, Any]) -> None:
     if hook.get("v") != 1:
         raise ValueError("not a hook message of version 1")
-    if hook.get("event_type") != "invoice.paid":
-        return
-    verification = hook.get("verification") or {}
-    if verification.get("flagged"):
+    # It is null for your own hooks, from `dispatcher send` or `dispatch.enqueue`.
+    verification = hook["verification"]
+    if verification and verification["flagged"]:
         # Anyone can send such a hook, and retrying it would block its FIFO group.
         log.warning("discarded hook %s, which failed verification", hook["id"])
         return
-    if verification.get("status") != "ok":
+    if not hook.get("event_type"):
+        # A message at the size limit omits it, and may be one that must be handled.
+        raise ValueError("the hook has no event type")
+    if hook["event_type"] != "invoice.paid":
+        return
+    if verification is not None and verification["status"] != "ok":
         raise ValueError("the hook was not verified")
     event = json.loads(decompress(read_body(hook)))
     put_key = {

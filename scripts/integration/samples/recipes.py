@@ -12,6 +12,7 @@ import hashlib
 import json
 import os
 import sys
+import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -19,6 +20,7 @@ from pathlib import Path
 from typing import Any, Protocol, Self
 
 import boto3
+import tomli_w
 from scenarios.harness.checks import poll, require
 from scenarios.harness.destination import http_sink, sqs_sink
 from scenarios.harness.node import Config, Node
@@ -210,6 +212,19 @@ class Rig:
         await self.node.post(f"/v1/hooks/{hook_id}/resend")
         await self.wait_for_delivery(hook_id)
 
+    async def backfill(self, recipe: str, body: bytes) -> None:
+        config = tomllib.loads((self.bed.directory / "node.toml").read_text())
+        del config["store"], config["claim_check"]
+        file = self.bed.directory / f"{recipe}-backfill.toml"
+        file.write_text(tomli_w.dumps(config))
+        hooks = file.with_suffix(".jsonl")
+        hooks.write_text(json.dumps({"source_id": recipe, "body": body.decode()}))
+        send = [str(self.bed.dispatcher), "send", f"-c={file}", f"--input={hooks}"]
+        process = await start_process(
+            self.bed, file.stem, *send, env=self.aws.environment
+        )
+        require(await process.wait() == 0, f"the backfill of {recipe} failed")
+
     async def start_consumer(
         self, recipe: str, command: Sequence[str | Path], settings: dict[str, str]
     ) -> None:
@@ -255,19 +270,25 @@ async def check_consumer(
     await rig.aws.wait_for_messages(queue_url, 0)
     await require_paid(customers, twice=100, large=100, corrupt=100, unknown=100)
 
-    await customers.add("gzip", "large_gzip", "forged")
+    await customers.add("gzip", "large_gzip", "forged", "backfill")
+    await rig.backfill(recipe, event("backfill"))
     large = gzip.compress(event("large_gzip", padding=LARGE), compresslevel=0)
     for body in [gzip.compress(event("gzip")), large]:
         await rig.wait_for_delivery(await rig.send(recipe, body))
     forged = await rig.send(recipe, event("forged"), token="wrong")
     await rig.wait_for_delivery(forged)
+    # A forgery must not block its group by lacking a type either.
+    await rig.wait_for_delivery(await rig.send(recipe, b"{}", token="wrong"))
     await rig.aws.wait_for_messages(queue_url, 0)
-    await require_paid(customers, gzip=100, large_gzip=100, forged=0)
+    await require_paid(customers, gzip=100, large_gzip=100, forged=0, backfill=100)
     await rig.wait_for_log(recipe, f"discarded hook {forged}")
 
     # These stay in the queue.
     bomb = gzip.compress(event("forged", padding=25_000_000))
+    untyped = inline_message(event("forged"), "ok")
+    del untyped["event_type"]
     rejected: dict[str, dict[str, object]] = {
+        "has no event type": untyped,
         "not a hook message": {"order": 1},
         "was not verified": inline_message(event("forged"), "skipped"),
         " large": inline_message(bomb, "ok"),
@@ -323,13 +344,14 @@ async def check_endpoint(rig: Rig, port: int, customers: PostgresCustomers) -> N
     await rig.wait_for_delivery(failing)
     await require_paid(customers, unknown=100)
 
-    await customers.add("gzip", "forged")
+    await customers.add("gzip", "forged", "backfill")
+    await rig.backfill("endpoint", event("backfill"))
     await rig.wait_for_delivery(
         await rig.send("endpoint", gzip.compress(event("gzip")))
     )
     forged = await rig.send("endpoint", event("forged"), token="wrong")
     await rig.wait_for_delivery(forged, "dead")
-    await require_paid(customers, gzip=100, forged=0)
+    await require_paid(customers, gzip=100, forged=0, backfill=100)
 
     await check_signatures(rig, customers)
     print("ok: endpoint")

@@ -102,6 +102,9 @@ struct Failure<'a> {
     reason: String,
     outcome: String,
     attempts: u32,
+    /// Of a hook that the service received, which must not return as the operator's own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verification: Option<&'a str>,
 }
 
 pub(super) fn dead_letter_line(delivery: &DueDelivery<Key>, error: &SinkError) -> String {
@@ -134,6 +137,7 @@ pub(super) fn dead_letter_line(delivery: &DueDelivery<Key>, error: &SinkError) -
             reason: reason(error),
             outcome: outcome.to_string(),
             attempts: delivery.tries.attempts,
+            verification: envelope.verification().map(|it| &*it.status),
         },
     };
     serde_json::to_string(&line).expect("strings and numbers under string keys are JSON")

@@ -8,7 +8,7 @@ mod tests;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE_NO_PAD};
 use dispatch_api::Envelope;
-use dispatch_api::message::EnvelopeId;
+use dispatch_api::message::{EnvelopeId, Verification};
 use dispatch_api::plugin::{HostServices, Problem, Problems, unknown};
 use dispatch_api::value::{self, ValueError};
 
@@ -28,7 +28,15 @@ const KEYS: [&str; 12] = [
     "body_base64",
     "dead_letter",
 ];
-const DEAD_LETTER_KEYS: [&str; 6] = ["sink", "class", "code", "reason", "outcome", "attempts"];
+const DEAD_LETTER_KEYS: [&str; 7] = [
+    "sink",
+    "class",
+    "code",
+    "reason",
+    "outcome",
+    "attempts",
+    "verification",
+];
 /// The end of the year 9999, beyond which a time has no RFC 3339 form.
 const MAX_TIME_MS: i64 = 253_402_300_799_999;
 
@@ -54,8 +62,11 @@ impl Hook {
     pub fn parse(line: &[u8], services: &HostServices) -> Result<Self, Problems> {
         let mut object = Object::new(json::parse_object(line), &KEYS);
         let is_dead_letter = object.get("dead_letter").is_some();
-        let envelope = object.envelope(is_dead_letter, services);
-        let only_sink = object.failed_sink();
+        let mut envelope = object.envelope(is_dead_letter, services);
+        let [only_sink, verification] = object.failure().unwrap_or_default();
+        if let Some(status) = verification {
+            envelope = envelope.with_verification(Verification::new(&status, status == "failed"));
+        }
         let warnings = object.problems.take_warnings();
         object.problems.into_result(Self {
             envelope,
@@ -198,11 +209,13 @@ impl<'a> Object<'a> {
         }
     }
 
-    fn failed_sink(&mut self) -> Option<String> {
+    /// The sink and the verification status of a dead letter.
+    fn failure(&mut self) -> Option<[Option<String>; 2]> {
         let mut failure = Self::new(self.get("dead_letter")?.members(), &DEAD_LETTER_KEYS);
-        let sink = failure.text("sink").filter(|sink| !sink.is_empty());
+        let texts =
+            ["sink", "verification"].map(|key| failure.text(key).filter(|it| !it.is_empty()));
         self.problems.add_all_under("dead_letter", failure.problems);
-        sink
+        Some(texts)
     }
 }
 

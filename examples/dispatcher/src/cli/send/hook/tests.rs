@@ -208,6 +208,21 @@ fn a_dead_letter_keeps_values_that_an_earlier_version_accepted() {
 }
 
 #[test]
+fn a_dead_letter_that_the_service_received_keeps_its_verification() {
+    for (status, flagged) in [("ok", false), ("skipped", false), ("failed", true)] {
+        let verification = Verification::new(status, flagged);
+        let envelope = Envelope::new(HostServices::new().new_envelope_id(), "github", 5, "text")
+            .with_verification(verification.clone());
+        let delivery = DueDelivery::new(Key::default(), envelope, "main");
+        let line = dead_letter_line(&delivery, &SinkError::permanent("HookRefused", "no"));
+        assert_eq!(
+            parse(&line).unwrap().envelope.verification(),
+            Some(&verification)
+        );
+    }
+}
+
+#[test]
 fn a_dead_letter_is_the_same_hook_again_for_the_sink_that_refused_it() {
     for body in [&b"text"[..], b"\xff\x00"] {
         let envelope = Envelope::new(
