@@ -53,7 +53,15 @@ impl Entry for Failures {
 }
 
 impl Recorder {
-    pub(crate) fn maintenance_failure(&self, step: &'static str, error: &dyn Display, now: i64) {
+    /// A failure during an outage of the store is not recorded: the status reports the outage, and
+    /// the record would outlast it.
+    pub(crate) fn maintenance_failure(
+        &self,
+        step: &'static str,
+        error: &dyn Display,
+        now: i64,
+        is_outage: bool,
+    ) {
         failure_counter(step).increment(1);
         let mut logs = self
             .maintenance_logs
@@ -63,6 +71,9 @@ impl Recorder {
             tracing::warn!(step, count, %error, "store maintenance failed; retrying");
         }
         drop(logs);
+        if is_outage {
+            return;
+        }
         let failure = Failures {
             error: shown(&error.to_string(), MAX_ERROR_CHARS),
             count: 1,

@@ -136,7 +136,8 @@ impl<D: Recording> Activity for D {
     }
 
     fn record_maintenance_failure(&self, step: &'static str, error: &dyn fmt::Display) {
-        self.recorder().maintenance_failure(step, error, self.now());
+        self.recorder()
+            .maintenance_failure(step, error, self.now(), !self.is_writable());
     }
 
     fn record_open_breakers(&self, open: &BTreeMap<BreakerId, Option<OutageCause>>) {

@@ -23,6 +23,8 @@ pub(crate) struct Notes {
     pub(crate) broken_tenants: BTreeSet<String>,
     /// The sources whose hooks were all filtered, with their number. Set only for publication.
     pub(crate) filtered_sources: BTreeMap<String, u64>,
+    /// The node has `dispatch.paused`. Set only for publication.
+    pub(crate) is_paused: bool,
 }
 
 impl Notes {

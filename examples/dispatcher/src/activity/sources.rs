@@ -14,7 +14,7 @@ use crate::model::{Life, Rejection, RejectionSample, Rejections, Result, Tenant}
 /// and with the name of a source that does not exist. Any others are stored by reason.
 const MAX_WITH_TENANT: usize = 100;
 const MAX_WITH_SOURCE: usize = 100;
-const MAX_WITH_UNKNOWN_SOURCE: usize = 10;
+const MAX_WITH_UNKNOWN_SOURCE: usize = 20;
 
 /// Bounds the rows that strangers can cause by inventing names.
 #[derive(Default)]
@@ -46,7 +46,8 @@ impl KeyBudget {
         let keeps_source = match rejection.status {
             404 => admits(
                 &mut self.with_unknown_source,
-                MAX_WITH_UNKNOWN_SOURCE,
+                // Scanners try paths outside the prefix, and must leave room for a removed source.
+                MAX_WITH_UNKNOWN_SOURCE >> u32::from(rejection.source.starts_with('/')),
                 &rejection,
             ),
             _ => admits(&mut self.with_source, MAX_WITH_SOURCE, &rejection),
@@ -277,5 +278,9 @@ mod tests {
         assert_eq!(keys.len(), MAX_WITH_UNKNOWN_SOURCE + MAX_WITH_TENANT + 2);
         assert_eq!(fit("github", "acme", 401, 1).source, "github");
         assert_eq!(fit("github", "acme", 401, 2).tenant, "acme");
+        for number in 0..1_000 {
+            fit(&format!("/{number}"), "", 404, 2);
+        }
+        assert_eq!(fit("removed", "", 404, 2).source, "removed");
     }
 }

@@ -169,7 +169,24 @@ impl Intake {
 impl Ingest {
     /// Verifies a quarantined request against the current configuration and its time of arrival.
     /// If it passes, one transaction stores the hook and deletes the entry. Quotas do not apply.
+    /// Otherwise the entry gets the current reason.
     pub(crate) async fn release(
+        &self,
+        quarantined: QuarantinedRequest,
+        replay: Option<&str>,
+    ) -> Result<Release, StoreError> {
+        let (id, before) = (quarantined.entry.id, quarantined.entry.reason.clone());
+        let result = self.verify_again(quarantined, replay).await?;
+        if let Release::Held(reason) = result
+            && reason != before
+        {
+            let store = self.0.store.backend();
+            store.set_quarantine_reason(id, reason).await?;
+        }
+        Ok(result)
+    }
+
+    async fn verify_again(
         &self,
         quarantined: QuarantinedRequest,
         replay: Option<&str>,

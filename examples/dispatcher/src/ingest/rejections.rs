@@ -93,7 +93,7 @@ impl Intake {
         let (source, tenant) = match &found {
             Ok(endpoint) => (endpoint.source.id.clone(), endpoint.tenant.clone()),
             Err(_) => (
-                self.requested_source(path).unwrap_or_default(),
+                self.requested_source(path, status).unwrap_or_default(),
                 String::new(),
             ),
         };
@@ -133,9 +133,13 @@ impl Intake {
         }
     }
 
-    /// The id of the source that a path names, or else the path itself if it could name one.
-    fn requested_source(&self, path: &str) -> Option<String> {
-        let requested = path.strip_prefix(&self.settings.prefix)?.trim_matches('/');
+    /// The id of the source that a path names, or else the path itself if it could name one. Only a
+    /// path outside the prefix keeps its leading slash.
+    fn requested_source(&self, path: &str, status: StatusCode) -> Option<String> {
+        let below = path.strip_prefix(&self.settings.prefix);
+        let below = below.and_then(|rest| rest.trim_end_matches('/').strip_prefix('/'));
+        let whole = (status == StatusCode::NOT_FOUND).then_some(path);
+        let requested = below.filter(|rest| !rest.starts_with('/')).or(whole)?;
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./".contains(&byte);
         if requested.len() > MAX_NAME_BYTES || !requested.bytes().all(is_plain) {
             return None;

@@ -81,7 +81,8 @@ pub(crate) struct Rejection {
 /// The rejected requests with one source, tenant and reason.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Rejections {
-    /// For `unknown_source`, the requested name. Absent if there was none, or there were too many.
+    /// For `unknown_source`, the requested name, or the whole path if it is not below `http.prefix`.
+    /// Absent if there was none, or there were too many.
     pub(crate) source_id: Option<String>,
     pub(crate) tenant_id: Option<String>,
     /// Why verification failed, or else the error code of the response.

@@ -20,7 +20,7 @@ pub(crate) struct QuarantineEntry {
     pub(crate) source_id: String,
     pub(crate) tenant_id: Option<String>,
     pub(crate) received_at: i64,
-    /// Why verification failed.
+    /// Why verification failed, or why the last release left it in the quarantine.
     pub(crate) reason: String,
     /// The size of the body, in bytes.
     pub(crate) size: i64,

@@ -210,7 +210,8 @@ pub(crate) struct DeadLetterGroup {
     pub(crate) code: String,
     pub(crate) class: String,
     pub(crate) error_class: String,
-    /// The reason of the most recently accepted dead letter.
+    /// The reason of the most recently accepted dead letter or, if their HTTP statuses differ, the
+    /// number with each status.
     pub(crate) reason: String,
     pub(crate) count: i64,
     /// The number of dead letters that had an attempt with an unknown outcome.

@@ -54,7 +54,7 @@ impl Problem {
         let is_same_sink = !self.sinks.is_disjoint(&current.sinks);
         match current.kind {
             Kind::SinkDown => true,
-            Kind::SinkPaused | Kind::SinkThrottled => is_same_sink,
+            Kind::SinkPaused | Kind::DeliveryPaused | Kind::SinkThrottled => is_same_sink,
             // After a restart, a sink that is down shows as one of these.
             Kind::SinkFailing | Kind::BlockedKeys => is_same_sink || self.kind != Kind::SinkDown,
             // A tenant that always fails must not hide that its sink has recovered.

@@ -6,30 +6,38 @@ use crate::model::{RejectionSample, Rejections};
 pub(super) struct Advice {
     /// A clause.
     pub(super) cause: &'static str,
-    /// One or two sentences.
+    /// Whole sentences.
     pub(super) remedy: String,
 }
 
 /// The cause and the remedy, as sentences.
 pub(crate) fn advise(rejected: &Rejections) -> String {
-    let Advice { cause, remedy } = explain(&rejected.reason, rejected.sample.as_ref());
+    let Advice { cause, remedy } = explain(rejected, rejected.sample.as_ref());
     let (initial, rest) = cause.split_at(1);
     format!("{}{rest}. {remedy}", initial.to_uppercase())
 }
 
 /// It quotes nothing that the sender wrote, because notifications pass it on.
-pub(super) fn explain(reason: &str, sample: Option<&RejectionSample>) -> Advice {
-    let (cause, remedy) = in_general(reason);
+pub(super) fn explain(rejected: &Rejections, sample: Option<&RejectionSample>) -> Advice {
+    let reason = &*rejected.reason;
+    let (cause, remedy) = match &rejected.source_id {
+        Some(path) if path.starts_with('/') => (
+            "the path is not below http.prefix",
+            "Correct the sender's URL.",
+        ),
+        _ => in_general(reason),
+    };
     let specific = sample.and_then(|sample| match reason {
         "missing_signature" => missing_signature(sample),
         "malformed_signature" => malformed_signature(sample),
         "timestamp_out_of_tolerance" => wrong_time(sample),
         _ => None,
     });
-    Advice {
-        cause,
-        remedy: specific.unwrap_or_else(|| remedy.to_owned()),
+    let mut remedy = specific.unwrap_or_else(|| remedy.to_owned());
+    if rejected.quarantined && reason == "timestamp_out_of_tolerance" {
+        remedy += " A release compares the same times, so raise verify.tolerance_seconds for it.";
     }
+    Advice { cause, remedy }
 }
 
 fn missing_signature(sample: &RejectionSample) -> Option<String> {
@@ -90,7 +98,7 @@ fn in_general(reason: &str) -> (&'static str, &'static str) {
         "invalid_handshake" => ("the handshake is invalid", "Check the source's provider."),
         "unknown_source" => (
             "the source or tenant does not exist",
-            "Create or restore it, or correct the sender's URL.",
+            "If it should exist, create or restore it. Otherwise correct or remove the sender's URL.",
         ),
         "source_unavailable" => ("the source cannot be loaded", "Repair its definition."),
         "method_not_allowed" => ("the method is not POST", "Check the sender's settings."),
@@ -108,7 +116,10 @@ fn in_general(reason: &str) -> (&'static str, &'static str) {
             "verification failed and the quarantine is at its limit",
             "Check the secret.",
         ),
-        "overload" | "store_unavailable" => ("the store cannot take them", "Check the store."),
+        "overload" | "store_unavailable" => (
+            "the store could not take them",
+            "If that continues, check the store.",
+        ),
         _ => (
             "the request is unreadable",
             "Check the sender and any proxy.",

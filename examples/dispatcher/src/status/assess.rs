@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use super::problem::{Level, Problem};
+use super::problem::{Level, Problem, ProblemKind as Kind};
 use super::sinks::{self, Assessed};
 use super::snapshot::{Owner, Records, Snapshot};
 use super::types::Status;
@@ -34,17 +34,33 @@ pub(super) fn assess(snapshot: &Snapshot) -> Assessment {
     status.broken_total = status.broken.len();
     status.paused_tenants_total = status.paused_tenants.len();
 
+    found.extend(problems::of_status(&status));
+    // An outage of the store explains its low disk, its rejections and its missing answers.
+    let is_store_up = found.iter().all(|it| it.kind != Kind::StoreUnavailable);
     if let Some(records) = &snapshot.records {
         found.extend(of_records(records, status.at));
+        let retention = problems::retention(&records.evictions, snapshot.is_disk_low, status.at);
+        let rejected = rejections::by_store(&records.rejected, status.at);
+        found.extend(
+            retention
+                .into_iter()
+                .chain(rejected)
+                .filter(|_| is_store_up),
+        );
     }
-    found.extend(is_incomplete.then(problems::incomplete));
+    found.extend((is_incomplete && is_store_up).then(problems::incomplete));
     sinks.retain(|sink| !awaits_canary(sink, snapshot));
     found.extend(sink_problems::of_sinks(&sinks, sinks.len()));
     found.extend(problems::over_quota(&snapshot.over_quota));
-    found.extend(problems::of_status(&status));
     found.extend(problems::dead_letters(&status, snapshot));
     found.extend(routing::all_filtered(&snapshot.all_filtered));
-    found.extend(snapshot.is_delivery_paused.then(routing::delivery_paused));
+    if snapshot.is_delivery_paused {
+        let held = status
+            .sinks
+            .iter()
+            .filter(|it| it.is_held() && it.waiting > 0);
+        found.push(routing::delivery_paused().with_sinks(held.map(|sink| &sink.name)));
+    }
     found.extend((snapshot.owner.is_none() && sinks.is_empty()).then(problems::no_sinks));
     found.sort_by_key(|problem| (Reverse(problem.level), problem.kind));
     status.level = found.first().map_or(Level::Ok, |worst| worst.level);
@@ -97,7 +113,8 @@ fn of_records(records: &Records, now: i64) -> Vec<Problem> {
     } = records;
     let mut found = rejections::problems(rejected, quarantine, now);
     found.extend(rejections::only_quarantining(&quarantine.streaks, rejected));
-    found.extend(rejections::unknown_tenants(&records.undeclared));
+    let not_found = records.not_found.iter();
+    found.extend(not_found.map(|(cause, group)| cause.describe(group, now)));
     found.extend(routing::missing_routes(
         &records.unrouted,
         records.is_unrouted_partial,
@@ -110,7 +127,6 @@ fn of_records(records: &Records, now: i64) -> Vec<Problem> {
             .map(|failure| problems::maintenance(failure, now)),
     );
     found.extend(tenants::unfinished_erasures(&records.erasures, now));
-    found.extend(problems::retention(&records.evictions, now));
     found.extend(
         records
             .rollout
@@ -163,10 +179,10 @@ mod tests {
 
     use super::*;
     use crate::reload::Broken;
+    use crate::status::SinkHealth;
     use crate::status::snapshot::SinksSnapshot;
-    use crate::status::{ProblemKind as Kind, SinkHealth};
     use crate::store::report::Retries;
-    use crate::store::{Counts, Notes, Overview, SinkState};
+    use crate::store::{Counts, LastError, Notes, Overview, SinkState};
 
     /// The tenant `acme` has a hook pending at its sink.
     fn healthy() -> Snapshot {
@@ -191,9 +207,11 @@ mod tests {
                 evidence: HashMap::new(),
                 notes: BTreeMap::new(),
                 lacks_peers: false,
+                are_nodes_paused: false,
             },
             ready: "ready".to_owned(),
             fault: None,
+            is_disk_low: false,
             counts: Counts::default(),
             has_uncounted_hooks: false,
             is_delivery_paused: false,
@@ -270,6 +288,65 @@ mod tests {
             assert_eq!((worst.kind, worst.level), (kind, level));
             assert!(worst.summary.contains(text), "{}", worst.summary);
         }
+    }
+
+    /// The hook of `acme` has been due for two minutes. It failed once, at another destination.
+    fn lagging() -> Snapshot {
+        let mut snapshot = healthy();
+        snapshot.sinks.overview.now = 120_000;
+        let sink = &mut snapshot.sinks.overview.sinks[0];
+        sink.delivered = vec![0; SERIES_MINUTES];
+        sink.last_error = Some(LastError {
+            class: "config".to_owned(),
+            outcome: "not_stored".to_owned(),
+            code: "QueueDoesNotExist".to_owned(),
+            reason: "create the queue".to_owned(),
+            at: 100_000,
+            since: 0,
+            hook: String::new(),
+        });
+        snapshot
+    }
+
+    #[test]
+    fn a_backlog_is_blamed_on_an_error_only_until_a_success() {
+        let mut snapshot = lagging();
+        let advice = |snapshot: &Snapshot| assess(snapshot).status.problems.remove(0).advice;
+        assert_eq!(
+            advice(&snapshot),
+            "acme:out: QueueDoesNotExist: create the queue."
+        );
+        let sink = &mut snapshot.sinks.overview.sinks[0];
+        (sink.delivered_at, sink.delivered[SERIES_MINUTES - 1]) = (110_000, 1);
+        assert_eq!(
+            advice(&snapshot),
+            "The backlog is draining. If it keeps growing, speed up the destination."
+        );
+    }
+
+    #[test]
+    fn a_backlog_on_a_paused_node_lags_only_if_another_node_should_deliver_it() {
+        for (are_nodes_paused, expected) in [
+            (true, &[Kind::DeliveryPaused][..]),
+            (false, &[Kind::DeliveryPaused, Kind::SinkLagging]),
+        ] {
+            let mut snapshot = lagging();
+            snapshot.is_delivery_paused = true;
+            snapshot.sinks.are_nodes_paused = are_nodes_paused;
+            let problems = assess(&snapshot).status.problems;
+            assert_eq!(Vec::from_iter(problems.iter().map(|it| it.kind)), expected);
+        }
+    }
+
+    #[test]
+    fn an_unreachable_database_is_one_problem() {
+        let mut snapshot = healthy();
+        (snapshot.fault, snapshot.records) = (Some("no_database".to_owned()), None);
+        let problems = assess(&snapshot).status.problems;
+        assert_eq!(
+            (problems.len(), problems[0].kind),
+            (1, Kind::StoreUnavailable)
+        );
     }
 
     #[test]

@@ -16,6 +16,12 @@ pub(crate) enum Level {
     Critical,
 }
 
+impl Level {
+    pub(super) fn warning_if(is_urgent: bool) -> Self {
+        if is_urgent { Self::Warning } else { Self::Info }
+    }
+}
+
 // The notifier stores problems, so a new field needs a default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub(crate) struct Problem {
@@ -121,39 +127,39 @@ fn only(names: &BTreeSet<String>) -> Option<String> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ProblemKind {
-    // In order of urgency within a level.
+    // Within a level, by their effect: on accepted hooks, on requests, and then on neither.
     StoreUnavailable,
     Draining,
     Broken,
+    DeliveryPaused,
+    SinkDown,
+    NodeFailing,
+    TenantsFailing,
+    BlockedKeys,
+    SinkFailing,
+    SharedSink,
+    SinkPaused,
+    TenantPaused,
+    SinkThrottled,
+    SinkLagging,
+    Rollout,
+    DeadLetters,
+    OverQuota,
+    Rejections,
+    UnknownTenant,
+    AllFiltered,
+    Quarantine,
+    UnknownSource,
+    SinkLimited,
+    Replay,
+    Retention,
+    Maintenance,
     ReloadFailed,
     RestartRequired,
     ReloadRequired,
-    Rollout,
-    DeliveryPaused,
-    SinkDown,
-    Rejections,
-    NodeFailing,
-    TenantsFailing,
-    OverQuota,
     NotificationFailing,
-    Maintenance,
-    Retention,
-    BlockedKeys,
-    SinkFailing,
-    SinkThrottled,
-    SinkPaused,
-    SinkLagging,
-    SinkLimited,
-    SharedSink,
-    AllFiltered,
-    TenantPaused,
-    UnknownTenant,
-    Replay,
-    DeadLetters,
-    Quarantine,
     StatusIncomplete,
     NoSinks,
-    UnknownSource,
     #[serde(other)]
     Other,
 }

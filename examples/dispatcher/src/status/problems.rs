@@ -133,11 +133,7 @@ fn paused_tenants(tenants: &[String], waiting: i64) -> Option<Problem> {
     );
     let advice = "Hooks stay pending until the tenant is resumed.";
     // The pending hooks may be those of other tenants, but a forgotten pause must not go unnoticed.
-    let level = if waiting > 0 {
-        Level::Warning
-    } else {
-        Level::Info
-    };
+    let level = Level::warning_if(waiting > 0);
     Some(Problem {
         command: Some(format!("dispatcher tenants resume {}", argument(first))),
         count,
@@ -171,10 +167,7 @@ pub(super) fn over_quota(all: &[OverQuota]) -> Option<Problem> {
 }
 
 pub(super) fn maintenance(failure: &MaintenanceFailure, now: i64) -> Problem {
-    let level = match failure.count {
-        PERSISTENT_FAILURES.. => Level::Warning,
-        _ => Level::Info,
-    };
+    let level = Level::warning_if(failure.count >= PERSISTENT_FAILURES);
     let times = counted(failure.count, "time");
     let summary = format!(
         "Store maintenance ({}) failed {times}, most recently {} ago.",
@@ -187,24 +180,35 @@ pub(super) fn maintenance(failure: &MaintenanceFailure, now: i64) -> Problem {
     }
 }
 
-pub(super) fn retention(evictions: &[Eviction], now: i64) -> Option<Problem> {
+/// Early deletions, and the low disk that precedes them.
+pub(super) fn retention(evictions: &[Eviction], is_disk_low: bool, now: i64) -> Option<Problem> {
     let recent = evictions
         .iter()
         .filter(|eviction| now - eviction.at < EVICTION_WINDOW_MS);
-    let worst = recent.max_by_key(|eviction| eviction.is_undelivered)?;
-    let (level, hooks) = match worst.is_undelivered {
-        true => (
+    let worst = recent.max_by_key(|eviction| eviction.is_undelivered);
+    let deletion = worst.map(|worst| {
+        let hooks = match worst.is_undelivered {
+            true => "Filtered hooks, which no sink has received,",
+            false => "Delivered hooks",
+        };
+        let age = duration(worst.age_ms);
+        format!("{hooks} are deleted after {age}, before store.keep has passed.")
+    });
+    if is_disk_low {
+        let summary = "The store's disk is running out of space.";
+        let next = "If it fills further, delivered hooks are deleted early.";
+        let effect = deletion.as_deref().unwrap_or(next);
+        let advice = format!("{effect} Free some space before new hooks are rejected.");
+        return Some(Problem::new(
+            Kind::Retention,
             Level::Warning,
-            "Filtered hooks, which no sink has received,",
-        ),
-        false => (Level::Info, "Delivered hooks"),
-    };
-    let summary = format!(
-        "{hooks} are deleted after {}, before store.keep has passed.",
-        duration(worst.age_ms)
-    );
+            summary,
+            advice,
+        ));
+    }
+    let level = Level::warning_if(worst?.is_undelivered);
     let advice = "The store is short of space, so replays reach back only that far. Raise store.keep_bytes, free disk space, or discard dead letters.";
-    Some(Problem::new(Kind::Retention, level, summary, advice))
+    Some(Problem::new(Kind::Retention, level, deletion?, advice))
 }
 
 pub(super) fn dead_letters(status: &Status, snapshot: &Snapshot) -> Option<Problem> {

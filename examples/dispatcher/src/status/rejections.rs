@@ -7,9 +7,10 @@ use super::REJECTION_WINDOW_MS;
 use super::advice::{Advice, advise, explain};
 use super::problem::{Level, Problem, ProblemKind, set_of};
 use super::snapshot::Quarantine;
-use super::text::{counted, is_or_are, names};
+use super::text::{counted, duration, is_or_are, names};
 use crate::ingest::Sources;
 use crate::model::{RejectionSample, Rejections};
+use crate::routing::Rollout;
 
 pub(super) const DAY_MS: i64 = 24 * 3_600_000;
 /// A source that worked is considered broken after this many quarantined requests in a row.
@@ -20,12 +21,15 @@ const MAX_PROBLEMS: usize = 5;
 const REPEATED: i64 = 5;
 /// One accepted hook does not prove a recovery: a source may reject only some of its hooks.
 const QUIET_MS: i64 = 5 * 60_000;
+/// A working store can still reject hooks, for example large ones. It has stopped after this time.
+const STORE_QUIET_MS: i64 = 10_000;
+const REDELIVER: &str = "Request a redelivery from senders that do not retry.";
 
 /// One problem per source and reason, and one for the whole quarantine.
 pub(super) fn problems(all: &[Rejections], quarantine: &Quarantine, now: i64) -> Vec<Problem> {
     let mut groups: BTreeMap<_, Vec<&Rejections>> = BTreeMap::new();
     let mut strays = Vec::new();
-    for rejected in all {
+    for rejected in all.iter().filter(|it| !is_by_store(it)) {
         match rejected.source_id.as_deref() {
             _ if is_stray(rejected, now) => strays.push(rejected),
             source => {
@@ -59,45 +63,129 @@ pub(super) fn problems(all: &[Rejections], quarantine: &Quarantine, now: i64) ->
 
 /// Whether a source rejected hooks repeatedly, and has accepted none since.
 pub(super) fn is_unresolved(rejected: &Rejections, now: i64) -> bool {
-    !rejected.quarantined && !is_stray(rejected, now) && level(rejected, now) == Level::Critical
+    let is_of_source = !rejected.quarantined && !is_by_store(rejected) && !is_stray(rejected, now);
+    is_of_source && level(rejected, now) == Level::Critical
 }
 
-/// Whether the URL had a shared source, and a tenant that is still not declared.
-pub(super) fn names_unknown_tenant(rejected: &Rejections, sources: &Sources) -> bool {
-    let path = rejected.source_id.as_deref().unwrap_or_default();
-    rejected.reason == "unknown_source"
-        && path.split_once('/').is_some_and(|(tenant, source)| {
-            sources.find(Some(tenant), source).is_err()
-                && sources
-                    .find(None, source)
-                    .is_ok_and(|found| found.source.tenant().is_none())
-        })
+fn is_by_store(rejected: &Rejections) -> bool {
+    rejected.reason == "store_unavailable"
 }
 
-pub(super) fn unknown_tenants(all: &[Rejections]) -> Option<Problem> {
-    let paths = all
-        .iter()
-        .filter_map(|rejected| rejected.source_id.as_deref());
-    let tenants = BTreeSet::from_iter(paths.filter_map(|path| Some(path.split_once('/')?.0)));
-    let (first, count) = (
-        tenants.first()?,
-        all.iter().map(|rejected| rejected.count).sum(),
+/// One problem for the hooks that the store could not take, whatever their sources and tenants.
+pub(super) fn by_store(all: &[Rejections], now: i64) -> Option<Problem> {
+    let group = Vec::from_iter(all.iter().filter(|it| is_by_store(it)));
+    let (age, count) = (
+        now - group.iter().map(|it| it.last_at).max()?,
+        total(&group),
     );
-    let summary = format!(
-        "{} in the last hour named an unknown tenant: {}.",
-        counted(count, "rejected request"),
-        names(&tenants, tenants.len())
-    );
-    let advice = format!(
-        "Add [tenants.{first}] to the file, create it through the API, or set trust_url_tenant in \
-         the source. Then request a redelivery if the sender does not retry."
-    );
+    let (requests, ago) = (counted(count, "request"), duration(age));
+    let summary = format!("The store could not take {requests}, most recently {ago} ago.");
+    let level = Level::warning_if(age < STORE_QUIET_MS);
     Some(Problem {
         command: Some(COMMAND.to_owned()),
         count,
-        ..Problem::new(ProblemKind::UnknownTenant, Level::Warning, summary, advice)
-            .with_tenants(&tenants)
+        ..Problem::new(ProblemKind::Rejections, level, summary, REDELIVER)
+            .with_sources(group.iter().filter_map(|it| it.source_id.as_ref()))
+            .with_tenants(group.iter().filter_map(|it| it.tenant_id.as_ref()))
     })
+}
+
+/// Why a request got 404.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum NotFound {
+    /// The source is shared, and the tenant is not declared.
+    Undeclared,
+    /// The tenant was deleted through the API.
+    Deleted,
+    /// The nodes with the newest file have the source and the tenant.
+    Added,
+}
+
+impl NotFound {
+    pub(super) fn of(
+        rejected: &Rejections,
+        sources: &Sources,
+        rollout: &Rollout,
+        is_deleted: impl Fn(&str) -> bool,
+    ) -> Option<Self> {
+        let path = rejected.source_id.as_deref()?;
+        if rejected.reason != "unknown_source" || path.starts_with('/') {
+            return None;
+        }
+        let (tenant, name) = path
+            .split_once('/')
+            .map_or((None, path), |(tenant, name)| (Some(tenant), name));
+        // While the nodes differ, one with the active file knows the newer file only by its effects.
+        let is_active = rollout
+            .nodes
+            .first()
+            .is_some_and(|own| own.presence.is_active);
+        let behind_since = rollout.differs_since.filter(|_| is_active);
+        if sources.find(tenant, name).is_ok() {
+            let is_over = behind_since.is_none_or(|since| rejected.last_at < since);
+            return is_over.then_some(Self::Added);
+        }
+        if behind_since.is_some() && rejected.last_hook_at >= behind_since {
+            return Some(Self::Added);
+        }
+        if is_deleted(tenant_of(path)?) {
+            return Some(Self::Deleted);
+        }
+        let shared = sources.find(None, name).ok()?;
+        shared.source.tenant().is_none().then_some(Self::Undeclared)
+    }
+
+    pub(super) fn describe(self, group: &[Rejections], now: i64) -> Problem {
+        let group = Vec::from_iter(group);
+        let paths = group.iter().filter_map(|it| it.source_id.as_deref());
+        let named = set_of(paths.filter_map(|path| match self {
+            Self::Added => Some(path),
+            _ => tenant_of(path),
+        }));
+        let (kind, what, advice) = match self {
+            Self::Undeclared => (
+                ProblemKind::UnknownTenant,
+                "an unknown tenant",
+                format!(
+                    "Add [tenants.{}] to the file, create it through the API, or set \
+                     trust_url_tenant in the source. {REDELIVER}",
+                    named.first().map_or("", String::as_str)
+                ),
+            ),
+            Self::Deleted => (
+                ProblemKind::UnknownTenant,
+                "a deleted tenant",
+                "They end when the webhook is removed at the sender.".to_owned(),
+            ),
+            Self::Added => (
+                ProblemKind::UnknownSource,
+                "a source or tenant that the node did not have yet",
+                REDELIVER.to_owned(),
+            ),
+        };
+        let (count, level) = (total(&group), Level::warning_if(self == Self::Undeclared));
+        let (requests, period) = (counted(count, "rejected request"), period(&group, now));
+        let list = names(&named, named.len());
+        let summary = format!("{requests} in the last {period} named {what}: {list}.");
+        Problem {
+            command: Some(COMMAND.to_owned()),
+            count,
+            ..Problem::new(kind, level, summary, advice)
+                .with_tenants(named.iter().filter(|_| self != Self::Added))
+        }
+    }
+}
+
+/// The tenant of `TENANT/SOURCE`, or of the id `TENANT.NAME`.
+fn tenant_of(path: &str) -> Option<&str> {
+    Some(path.split_once('/').or(path.split_once('.'))?.0)
+}
+
+fn period(group: &[&Rejections], now: i64) -> &'static str {
+    let is_recent = group
+        .iter()
+        .all(|it| now - it.last_at < REJECTION_WINDOW_MS);
+    if is_recent { "hour" } else { "24 hours" }
 }
 
 fn is_stray(rejected: &Rejections, now: i64) -> bool {
@@ -142,10 +230,7 @@ fn describe(group: &[&Rejections], level: Level, now: i64) -> Problem {
     };
     let (requests, reason) = (counted(count, "request"), &first.reason);
     let Advice { cause, remedy } = advice(group);
-    let is_recent = group
-        .iter()
-        .all(|rejected| now - rejected.last_at < REJECTION_WINDOW_MS);
-    let period = if is_recent { "hour" } else { "24 hours" };
+    let period = period(group, now);
     let summary =
         format!("{subject} {verb} {requests}{senders} in the last {period}: {cause} ({reason}).");
     let is_misdirected = last_sample(group).is_some_and(|sample| !sample.resembles.is_empty());
@@ -253,7 +338,7 @@ fn last_sample<'a>(group: &[&'a Rejections]) -> Option<&'a RejectionSample> {
 }
 
 fn advice(group: &[&Rejections]) -> Advice {
-    explain(&group[0].reason, last_sample(group))
+    explain(group[0], last_sample(group))
 }
 
 fn subject(group: &[&Rejections]) -> String {
@@ -317,7 +402,8 @@ fn describe_strays(strays: &[&Rejections]) -> Option<Problem> {
         counted(count, "stray request"),
         names(&labels, labels.len())
     );
-    let advice = "Scanners cause these. If you are missing hooks, check the sender's URL.";
+    let advice =
+        "If one is from your sender, correct its URL; `dispatcher sources` lists the right ones.";
     (count > 0).then(|| Problem {
         command: Some(COMMAND.to_owned()),
         count,
@@ -378,6 +464,15 @@ mod tests {
                 expected,
                 "{all:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_store_that_rejects_hooks_is_a_warning_only_while_it_does() {
+        for (age, expected) in [(0, Level::Warning), (1, Level::Info)] {
+            let all = [rejected("store_unavailable", 503, 9, age, None)];
+            assert_eq!(by_store(&all, NOW).unwrap().level, expected);
+            assert!(!is_unresolved(&all[0], NOW));
         }
     }
 

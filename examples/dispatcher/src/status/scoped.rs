@@ -89,11 +89,8 @@ pub(super) fn is_file_source(id: &str, sources: &Sources) -> bool {
 }
 
 fn of_sources(all: &[Rejections], is_of_file: impl Fn(&str) -> bool, now: i64) -> Vec<Problem> {
-    let rejected = all
-        .iter()
-        .filter(|it| !it.quarantined && it.reason != "store_unavailable");
     let mut found = by_scope(
-        rejected.cloned(),
+        all.iter().filter(|it| !it.quarantined).cloned(),
         |rejected| rejected.source_id.clone().filter(|id| is_of_file(id)),
         |rejected| rejections::problems(&rejected, &Quarantine::default(), now),
     );

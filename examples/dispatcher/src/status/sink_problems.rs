@@ -12,6 +12,8 @@ use crate::store::report::LimitedBy;
 
 const THROTTLE_ADVICE: &str =
     "The destination asked for a delay. If this persists, raise its limit.";
+const DRAINING_ADVICE: &str =
+    "The backlog is draining. If it keeps growing, speed up the destination.";
 const BACKOFF_ADVICE: &str =
     "Hooks that failed earlier wait for their next attempt; `resume` starts it now.";
 
@@ -20,7 +22,7 @@ pub(super) fn of_sinks(sinks: &[Assessed], total: usize) -> Vec<Problem> {
     let whole = Vec::from_iter(sinks.iter().filter(|sink| {
         // Its limit is the better explanation.
         let is_limited = sink.status.lagging && sink.status.limited_by.is_some();
-        !sink.is_partly_affected() && !is_limited
+        !sink.is_partly_affected() && !is_limited && !sink.status.is_held()
     }));
     let is_in_backoff = |name: &str| {
         let mut sinks = sinks.iter();
@@ -106,14 +108,6 @@ fn affecting<'a>(problem: Problem, sinks: impl Iterator<Item = &'a Assessed> + C
     }
 }
 
-fn warn_if(is_urgent: bool) -> Level {
-    if is_urgent {
-        Level::Warning
-    } else {
-        Level::Info
-    }
-}
-
 fn backoff_advice(name: &str, error: Option<&LastError>) -> String {
     match error {
         Some(error) => format!("{BACKOFF_ADVICE} The last error of {}", cause(name, error)),
@@ -163,7 +157,7 @@ fn failing_tenants(lanes: &[&Lane], is_in_backoff: impl Fn(&str) -> bool) -> Opt
 
 fn throttled_tenants(lanes: &[&Lane]) -> Option<Problem> {
     let age = lanes.iter().map(|lane| lane.oldest_due_ms).max()?;
-    let level = warn_if(age > LAGGING_AFTER_MS);
+    let level = Level::warning_if(age > LAGGING_AFTER_MS);
     let problem = Problem::new(Kind::SinkThrottled, level, "", THROTTLE_ADVICE);
     Some(of_tenants(lanes, "throttled", problem))
 }
@@ -261,9 +255,9 @@ fn of_group(
         SinkHealth::Failing => (Kind::SinkFailing, Level::Warning),
         SinkHealth::Throttled => (
             Kind::SinkThrottled,
-            warn_if(group.oldest_due_ms > LAGGING_AFTER_MS),
+            Level::warning_if(group.oldest_due_ms > LAGGING_AFTER_MS),
         ),
-        SinkHealth::Paused => (Kind::SinkPaused, warn_if(group.waiting > 0)),
+        SinkHealth::Paused => (Kind::SinkPaused, Level::warning_if(group.waiting > 0)),
         _ if group.lagging => (Kind::SinkLagging, Level::Warning),
         // Broken definitions and dead letters are reported separately.
         SinkHealth::Broken | SinkHealth::Degraded | SinkHealth::Healthy => return None,
@@ -294,12 +288,7 @@ fn of_group(
     Some(Problem {
         command: Some(command),
         count,
-        ..Problem::new(
-            kind,
-            level,
-            summary,
-            sink_advice(group, first, is_in_backoff),
-        )
+        ..Problem::new(kind, level, summary, sink_advice(first, is_in_backoff))
     })
 }
 
@@ -321,22 +310,16 @@ fn backlog(group: &SinkGroup) -> String {
     format!(" {hooks}{whose} {verb} pending{age}.")
 }
 
-fn sink_advice(group: &SinkGroup, first: &SinkStatus, is_in_backoff: bool) -> String {
-    let rate = i64::from(group.delivered_last_minute);
-    match (group.state, &first.last_error) {
+fn sink_advice(first: &SinkStatus, is_in_backoff: bool) -> String {
+    // The current minute may have only just begun.
+    let is_draining = first.delivered.iter().rev().take(2).any(|count| *count > 0);
+    match (first.state, &first.last_error) {
         (SinkHealth::Paused, _) => "Hooks stay pending until the sink is resumed.".to_owned(),
         (SinkHealth::Throttled, _) => THROTTLE_ADVICE.to_owned(),
         (_, error) if is_in_backoff => backoff_advice(&first.name, error.as_ref()),
         (_, Some(error)) => cause(&first.name, error),
-        (_, None) if rate == 0 => {
-            "Nothing was delivered in the last minute: check the destination.".to_owned()
-        }
-        (_, None) => format!(
-            "At {} per minute, the backlog takes {} to drain. Speed up the destination, or raise \
-             the sink's concurrency or rate_limit.",
-            number(rate),
-            duration(group.waiting * 60_000 / rate)
-        ),
+        (_, None) if is_draining => DRAINING_ADVICE.to_owned(),
+        (_, None) => "Nothing was delivered in the last minute: check the destination.".to_owned(),
     }
 }
 
@@ -352,6 +335,7 @@ pub(super) fn shared_sink(sink: &Assessed, tenant: &str) -> Option<Problem> {
     };
     let is_affected = is_own_failure(FAILING) || is_own_failure(THROTTLED) || lane.lagging;
     let summary = match state {
+        _ if sink.status.is_held() => return None,
         SinkHealth::Broken | SinkHealth::Down | SinkHealth::Paused => {
             format!("The sink {name} is {}.", sink.status.condition())
         }

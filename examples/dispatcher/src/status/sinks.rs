@@ -1,5 +1,6 @@
 //! Derives the state of each sink from the store, the circuit breakers and the configuration.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, HashSet};
 
 use super::lanes::Findings;
@@ -7,8 +8,8 @@ use super::snapshot::SinksSnapshot;
 use super::types::{SinkGroup, SinkHealth, SinkStatus, Status};
 use super::{LAGGING_AFTER_MS, SERIES_MINUTES};
 use crate::reload::Broken;
-use crate::store::SinkState;
 use crate::store::report::FAILING_AFTER_MS;
+use crate::store::{LastError, SinkState};
 
 const MAX_DOWN_TENANTS: usize = 10;
 const MAX_EXAMPLES: usize = 3;
@@ -35,11 +36,16 @@ pub(super) fn assess(snapshot: &SinksSnapshot) -> Vec<Assessed> {
             .cloned()
             .unwrap_or_default();
         let concurrency = evidence.concurrency;
-        let mut findings = evidence.assess(sink, retries, &snapshot.paused_tenants, overview.now);
+        let (mut sink, paused_at) = (Cow::Borrowed(sink), sink.paused_at);
+        if snapshot.are_nodes_paused {
+            sink.to_mut().paused_at = Some(overview.now);
+        }
+        let mut findings = evidence.assess(&sink, retries, &snapshot.paused_tenants, overview.now);
         findings.is_incomplete |= snapshot.lacks_peers;
         let status = SinkStatus {
             concurrency,
-            ..describe(sink, &findings, overview.now)
+            paused_at,
+            ..describe(&sink, &findings, overview.now)
         };
         Assessed { status, findings }
     };
@@ -136,6 +142,10 @@ pub(super) fn describe(sink: &SinkState, findings: &Findings, now: i64) -> SinkS
         false => MAX_DOWN_TENANTS,
     };
     let down_tenants = down.iter().take(named).map(|lane| lane.tenant_id.clone());
+    // The success of other hooks does not end the error of those that still fail.
+    let is_current = |error: &LastError| {
+        error.at >= sink.delivered_at || !(state.is_delivering() || state == SinkHealth::Paused)
+    };
     let mut delivered = sink.delivered.clone();
     delivered.resize(SERIES_MINUTES, 0);
     SinkStatus {
@@ -163,7 +173,7 @@ pub(super) fn describe(sink: &SinkState, findings: &Findings, now: i64) -> SinkS
             .limited_by
             .filter(|_| findings.backlog_ms >= LIMITED_AFTER_MS),
         delivered,
-        last_error: sink.last_error.clone(),
+        last_error: sink.last_error.clone().filter(is_current),
     }
 }
 

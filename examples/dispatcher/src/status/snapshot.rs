@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::lanes::Evidence;
+use super::rejections::NotFound;
 use crate::config::SinkInfo;
 use crate::model::{
     DeadLetter, Erasure, Eviction, MaintenanceFailure, OverQuota, Rejections, Replay, Tenant,
@@ -23,6 +24,7 @@ pub(super) struct Snapshot {
     pub(super) ready: String,
     /// Why the store rejects hooks.
     pub(super) fault: Option<String>,
+    pub(super) is_disk_low: bool,
     pub(super) counts: Counts,
     pub(super) has_uncounted_hooks: bool,
     pub(super) is_delivery_paused: bool,
@@ -47,6 +49,8 @@ pub(super) struct SinksSnapshot {
     pub(super) notes: NotesByNode,
     /// The evidence and notes of the other nodes could not be read.
     pub(super) lacks_peers: bool,
+    /// Every node has `dispatch.paused`.
+    pub(super) are_nodes_paused: bool,
 }
 
 /// What only the database knows.
@@ -54,8 +58,8 @@ pub(super) struct SinksSnapshot {
 pub(super) struct Records {
     pub(super) quarantine: Quarantine,
     pub(super) rejected: Vec<Rejections>,
-    /// The rejections at a shared source whose tenant is not declared. `rejected` omits them.
-    pub(super) undeclared: Vec<Rejections>,
+    /// The 404s with a known cause. `rejected` omits them.
+    pub(super) not_found: BTreeMap<NotFound, Vec<Rejections>>,
     /// The enqueued hooks that lack a route.
     pub(super) unrouted: Vec<Unrouted>,
     pub(super) is_unrouted_partial: bool,

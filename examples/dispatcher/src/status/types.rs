@@ -78,6 +78,7 @@ pub(crate) struct SinkStatus {
     pub(crate) dead_letters: i64,
     /// When an open circuit breaker allows the next probe.
     pub(crate) next_try_at: Option<i64>,
+    /// Null unless the sink itself is paused. It is also `paused` if every node has `dispatch.paused`.
     pub(crate) paused_at: Option<i64>,
     /// Up to 10 tenants whose circuit breakers are open. Empty if the whole sink is down.
     pub(crate) down_tenants: Vec<String>,
@@ -98,13 +99,18 @@ pub(crate) struct SinkStatus {
     pub(crate) limited_by: Option<LimitedBy>,
     /// The series of successful deliveries.
     pub(crate) delivered: Vec<u32>,
-    /// The last failure within an hour.
+    /// The last failure within an hour, until a delivery succeeds and no other is failing.
     pub(crate) last_error: Option<LastError>,
 }
 
 impl SinkStatus {
     pub(crate) fn condition(&self) -> &'static str {
         self.state.condition(self.lagging)
+    }
+
+    /// Whether only `dispatch.paused` pauses it, which is a problem of its own.
+    pub(super) fn is_held(&self) -> bool {
+        self.state == SinkHealth::Paused && self.paused_at.is_none()
     }
 }
 

@@ -108,6 +108,11 @@ pub(crate) trait Backend:
     /// Whether hooks are rejected because the write queue is full.
     fn is_overloaded(&self) -> bool;
 
+    /// Whether the disk is so full that hooks are deleted early, or soon will be.
+    fn is_disk_low(&self) -> bool {
+        false
+    }
+
     /// Why hooks are rejected, as the code that `/ready` reports.
     fn fault(&self) -> Option<&'static str>;
 
@@ -146,8 +151,13 @@ pub(crate) trait Cluster: Send + Sync {
     /// Whether this node runs the jobs that only one node may run.
     fn is_leader(&self) -> bool;
 
+    /// Includes this node.
+    fn live_nodes(&self) -> u32;
+
     /// Whether another node is alive.
-    fn has_peers(&self) -> bool;
+    fn has_peers(&self) -> bool {
+        self.live_nodes() > 1
+    }
 
     /// Until when this node's claims are exclusive.
     fn leased_until(&self) -> Option<Instant>;
@@ -432,6 +442,8 @@ pub(crate) trait Quarantine {
     ) -> Result<Page<QuarantineEntry, i64>>;
 
     async fn quarantined(&self, id: EnvelopeId) -> Result<Option<QuarantinedRequest>>;
+
+    async fn set_quarantine_reason(&self, id: EnvelopeId, reason: &str) -> Result<()>;
 
     /// Oldest first.
     async fn delete_quarantined(&self, filter: &Filter, limit: usize) -> Result<QuarantineDeleted>;

@@ -1,14 +1,94 @@
-//! A store and a claim-check folder on one small disk.
+//! A store on a small disk, alone or with a claim-check folder.
 
+use std::fs::File;
+use std::io::{self, Read as _};
 use std::time::Duration;
 
-use tokio::time::sleep;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use crate::support::service::{Service, until};
 use crate::support::{Workplace, client, incompressible, server_with, sqs_sink};
 
 const DISK_BYTES: usize = 32 << 20;
 const BODY_BYTES: usize = 300_000;
+
+/// Only the service sees the file system at `disk`.
+async fn start_on_disk(workplace: &Workplace, bytes: usize) -> Service {
+    std::fs::create_dir(workplace.path("disk")).unwrap();
+    let mount = format!(r#"mount -t tmpfs -o size={bytes} tmpfs disk && exec "$@""#);
+    let unshare = [
+        "unshare",
+        "--map-root-user",
+        "--mount",
+        "sh",
+        "-c",
+        &mount,
+        "sh",
+    ];
+    Service::start(workplace, &unshare).await
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn a_filling_disk_is_one_problem_that_precedes_deletions_and_ends_with_its_cause() {
+    const BYTES: usize = 128 << 20;
+    const RESERVE: u64 = BYTES as u64 / 20;
+    let workplace = Workplace::new(
+        "http = { ip = '127.0.0.1', port = 0 }
+         admin.port = 0
+         store.url = 'sqlite:disk/hooks.db'
+         sources.github.sinks = ['main']
+         sinks.main.kind = 'log'
+         tenants = { acme = {}, globex = {} }",
+    );
+    let service = start_on_disk(&workplace, BYTES).await;
+    let disk = format!("/proc/{}/cwd/disk", service.child.id().unwrap());
+    let mut filler = File::create(format!("{disk}/filler")).unwrap();
+    let mut leave = |bytes: u64| {
+        let free = rustix::fs::statvfs(&disk).unwrap();
+        let excess = free.f_bavail * free.f_frsize - bytes;
+        io::copy(&mut io::repeat(0).take(excess), &mut filler).unwrap();
+    };
+    let client = client();
+    let get = async |path: &str| -> Value {
+        let response = client.get(format!("{}{path}", service.admin)).send().await;
+        response.unwrap().text().await.unwrap().parse().unwrap()
+    };
+    let post = async |tenant: &str| {
+        let url = service.url.replace("github", &format!("{tenant}/github"));
+        client.post(url).send().await.unwrap().status()
+    };
+    let expect = async |expected: Value| {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        loop {
+            let status = get("/v1/status").await;
+            let problems = status["problems"].as_array().unwrap().iter();
+            if Value::from_iter(problems.map(|it| json!([it["level"], it["kind"]]))) == expected {
+                return;
+            }
+            assert!(Instant::now() < deadline, "{status}");
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    assert_eq!(post("acme").await, 201);
+    expect(json!([])).await;
+
+    leave(RESERVE * 5 / 2);
+    expect(json!([["warning", "retention"]])).await;
+    assert!(get("/v1/hooks").await["entries"][0].is_object());
+
+    leave(RESERVE / 2);
+    expect(json!([["critical", "store_unavailable"]])).await;
+    for tenant in ["acme", "globex"].repeat(5) {
+        assert_eq!(post(tenant).await, 503);
+    }
+    expect(json!([["critical", "store_unavailable"]])).await;
+
+    filler.set_len(0).unwrap();
+    expect(json!([["info", "rejections"], ["info", "retention"]])).await;
+    assert_eq!(get("/v1/status").await["problems"][0]["count"], 10);
+}
 
 #[tokio::test]
 #[ignore = "needs user namespaces"]
@@ -24,7 +104,6 @@ async fn fill_and_deliver(body: String, copies: usize) {
     let server = server_with(&["hooks"]).await;
     let workplace = Workplace::new("");
     let disk = workplace.path("disk");
-    std::fs::create_dir(&disk).unwrap();
     let config = format!(
         r#"
 http = {{ ip = "127.0.0.1", port = 0, prefix = "/in" }}
@@ -40,18 +119,7 @@ sources.github = {{ verify.type = "none", sinks = ["main"] }}
         sqs_sink(&server.queue_url("hooks")),
     );
     workplace.write("dispatcher.toml", &config);
-    // Only the service sees this mount.
-    let mount = format!(r#"mount -t tmpfs -o size={DISK_BYTES} tmpfs disk && exec "$@""#);
-    let unshare = [
-        "unshare",
-        "--map-root-user",
-        "--mount",
-        "sh",
-        "-c",
-        &mount,
-        "sh",
-    ];
-    let service = Service::start(&workplace, &unshare).await;
+    let service = start_on_disk(&workplace, DISK_BYTES).await;
     let client = client();
     let post = async |url: &str, body: String| {
         let response = client.post(url).body(body).send().await.unwrap();

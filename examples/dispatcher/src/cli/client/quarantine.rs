@@ -1,7 +1,7 @@
 //! `quarantine` and its subcommands.
 
 use anyhow::{Result, ensure};
-use host_common::terminal::{Exit, could_not_start, warn};
+use host_common::terminal::{Exit, could_not_start, escape, warn};
 use reqwest::Method;
 
 use super::api::Api;
@@ -65,8 +65,20 @@ async fn release(api: &Api, filter: QuarantineFilter, rate: u32) -> Result<Outpu
     let mut output = Output::table(&replay, ["ID", "STATE", "MATCHED", "RELEASED"], [row]);
     if replay.state != ReplayState::Done {
         output.exit = Exit::SomeNotDelivered;
-    } else if replay.moved == 0 && !list(api, &filter, 1).await?.entries.is_empty() {
-        warn(&"nothing was released: check that the server has loaded the corrected secret");
+    } else if replay.moved == 0
+        && let Some(newest) = list(api, &filter, 1).await?.entries.pop()
+    {
+        let remedy = match &*newest.reason {
+            "no_match" => "check that the server has loaded the corrected secret",
+            "timestamp_out_of_tolerance" => {
+                "raise the source's verify.tolerance_seconds, and release again"
+            }
+            _ => "`dispatcher quarantine list` shows the reason of each",
+        };
+        let reason = escape(&newest.reason);
+        warn(&format!(
+            "nothing was released: the newest request is held because of {reason}; {remedy}"
+        ));
         output.exit = Exit::SomeNotDelivered;
     }
     Ok(output)

@@ -16,7 +16,7 @@ use self::retries::RetryCache;
 use self::unresolved::UnresolvedRejections;
 use super::Inspector;
 use super::lanes::Evidence;
-use super::rejections::{CRITICAL_STREAK, names_unknown_tenant};
+use super::rejections::{CRITICAL_STREAK, NotFound};
 use super::snapshot::{
     DeadLetters, NotesByNode, Owner, Quarantine, Records, SinksSnapshot, Snapshot,
 };
@@ -77,6 +77,7 @@ impl Inspector {
             sinks,
             ready: ready["status"].as_str().unwrap_or_default().to_owned(),
             fault: store.fault().map(str::to_owned),
+            is_disk_low: store.is_disk_low() && tenant.is_none(),
             counts,
             has_uncounted_hooks: store.has_uncounted_hooks(),
             is_delivery_paused: self.dispatcher.is_paused(),
@@ -107,7 +108,10 @@ impl Inspector {
         let peers = self.read_peers(&mut overview, &mut notes).await;
         let own_notes = store.own_notes().clone();
         notes.insert(peers.as_ref().map(|peers| peers.own_id), own_notes);
+        let nodes = store.cluster().map_or(1, |cluster| cluster.live_nodes());
+        let paused_peers = notes.values().filter(|it| it.is_paused).count();
         Ok(SinksSnapshot {
+            are_nodes_paused: self.dispatcher.is_paused() && paused_peers + 1 >= nodes as usize,
             lacks_peers: peers.is_none() && store.cluster().is_some(),
             evidence: self.evidence(&overview, peers),
             overview,
@@ -177,8 +181,15 @@ impl Inspector {
     async fn records(&self, now: i64) -> Result<Records, StoreError> {
         let store = self.store.backend();
         let sources = self.live.sources().load_full();
-        let rejected = self.rejections(now, None).await?.into_iter();
-        let (undeclared, rejected) = rejected.partition(|it| names_unknown_tenant(it, &sources));
+        let rollout = store.router().rollout().await?;
+        let is_deleted = |tenant: &str| self.store.router().state.is_vacant(tenant);
+        let (mut rejected, mut not_found) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for group in self.rejections(now, None).await? {
+            match NotFound::of(&group, &sources, &rollout, is_deleted) {
+                Some(cause) => not_found.entry(cause).or_default().push(group),
+                None => rejected.push(group),
+            }
+        }
         let usage = store.quarantine_usage().await?.into_iter();
         let usage = Vec::from_iter(usage.map(|source| (source.source_id, source.entries)));
         let (unrouted, is_unrouted_partial) = self.unrouted(None).await?;
@@ -193,7 +204,7 @@ impl Inspector {
                 streaks: self.streaks(usage, None).await?,
             },
             rejected,
-            undeclared,
+            not_found,
             unrouted,
             is_unrouted_partial,
             dead_letters: self.dead_letters().await?,
@@ -201,7 +212,7 @@ impl Inspector {
             maintenance: store.maintenance_failures().await?,
             erasures: store.unfinished_erasures().await?,
             evictions: store.evictions().await?,
-            rollout: Some(store.router().rollout().await?),
+            rollout: Some(rollout),
         })
     }
 

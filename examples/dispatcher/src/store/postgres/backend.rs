@@ -124,8 +124,8 @@ impl Backend for Postgres {
 
 #[async_trait]
 impl Cluster for Postgres {
-    fn has_peers(&self) -> bool {
-        self.state().lease.live_nodes() > 1
+    fn live_nodes(&self) -> u32 {
+        self.state().lease.live_nodes()
     }
 
     fn is_leader(&self) -> bool {

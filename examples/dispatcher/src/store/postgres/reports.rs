@@ -124,7 +124,7 @@ impl Postgres {
                 own.insert(Arc::clone(&sink.name), report);
             }
         }
-        self.publish(exchange, &own).await?;
+        self.publish(exchange, &own, dispatcher.is_paused()).await?;
         dispatcher.share_rates(self.divide_rates(exchange, &own).await?);
         self.apply_resumes(exchange, dispatcher).await
     }
@@ -157,7 +157,12 @@ impl Postgres {
     }
 
     /// Writes the rows that have changed.
-    async fn publish(&self, exchange: &mut Exchange, own: &NodeReport) -> Result<()> {
+    async fn publish(
+        &self,
+        exchange: &mut Exchange,
+        own: &NodeReport,
+        is_paused: bool,
+    ) -> Result<()> {
         let mut rows = BTreeMap::new();
         for (sink, report) in own {
             let lanes = report.lanes.iter();
@@ -175,6 +180,7 @@ impl Postgres {
         let mut notes = self.0.recorder.notes().clone();
         let filtered = self.0.routing.all_filtered([]).sources.into_iter();
         notes.filtered_sources = filtered.take(Notes::MAX_NAMES).collect();
+        notes.is_paused = is_paused;
         if notes != Notes::default() {
             let (sink, tenant) = (Arc::default(), NOTES.into());
             rows.insert(

@@ -1,5 +1,7 @@
 //! Lists, counts and discards dead letters.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 
 use super::hooks::{decode_hook, hook_columns};
@@ -115,29 +117,41 @@ impl<D: Storage> DeadLetters for D {
         let sql = format!(
             "SELECT d.*, {ERROR_CLASS} AS error_class, {LAST_REASON} AS reason
              FROM (
-                 SELECT d.sink, coalesce(d.code, '') AS code, coalesce(max(d.class), 'permanent') AS class,
+                 SELECT d.sink, coalesce(d.code, '') AS code, d.status, coalesce(max(d.class), 'permanent') AS class,
                      max(d.hook) AS hook, count(*) AS count, CAST(sum(d.maybe_stored) AS bigint) AS maybe_stored,
                      min(d.due) AS first_at, max(d.due) AS last_at
-                 FROM deliveries d WHERE {matches}
-                 GROUP BY d.sink, coalesce(d.code, '')) d
+                 FROM (
+                     SELECT d.sink, d.hook, d.code, d.class, d.maybe_stored, d.due, (SELECT f.status {LAST_ATTEMPT}) AS status
+                     FROM deliveries d WHERE {matches}) d
+                 GROUP BY d.sink, coalesce(d.code, ''), d.status) d
              ORDER BY d.last_at DESC LIMIT {MAX_GROUPS}"
         );
         let rows = self.read(Statement::new(sql, values)).await?;
-        // A sink has an id for each destination that it had.
-        let mut groups: Vec<DeadLetterGroup> = Vec::new();
+        // A sink has an id for each destination that it had. Statuses do not split a group either,
+        // because no filter could select its parts.
+        let mut groups = Vec::<(DeadLetterGroup, BTreeMap<Option<i64>, i64>)>::new();
         for row in &rows {
-            let group = decode_group(self, row)?;
-            let is_same =
-                |later: &&mut DeadLetterGroup| later.sink == group.sink && later.code == group.code;
-            let Some(later) = groups.iter_mut().find(is_same) else {
-                groups.push(group);
+            let (group, status) = (decode_group(self, row)?, row.get("status")?);
+            let mut known = groups.iter_mut();
+            let same = known.find(|(it, _)| it.sink == group.sink && it.code == group.code);
+            let Some((later, statuses)) = same else {
+                let statuses = BTreeMap::from([(status, group.count)]);
+                groups.push((group, statuses));
                 continue;
             };
             later.count += group.count;
             later.maybe_stored += group.maybe_stored;
             later.first_at = later.first_at.min(group.first_at);
+            *statuses.entry(status).or_default() += group.count;
+            if statuses.len() > 1 {
+                let parts = statuses.iter().map(|(status, count)| match status {
+                    Some(status) => format!("{count} with HTTP {status}"),
+                    None => format!("{count} without an HTTP status"),
+                });
+                later.reason = Vec::from_iter(parts).join(", ");
+            }
         }
-        Ok(groups)
+        Ok(groups.into_iter().map(|(group, _)| group).collect())
     }
 
     async fn discard(&self, filter: &Filter) -> Result<usize> {

@@ -47,6 +47,13 @@ impl<D: Storage> Quarantine for D {
         }))
     }
 
+    async fn set_quarantine_reason(&self, id: EnvelopeId, reason: &str) -> Result<()> {
+        let sql = "UPDATE quarantine SET reason = $2 WHERE id = $1";
+        self.write(Statement::new(sql, values![id, reason]))
+            .await
+            .map(drop)
+    }
+
     async fn delete_quarantined(&self, filter: &Filter, limit: usize) -> Result<QuarantineDeleted> {
         let rows = self
             .read(select(filter, Order::OldestFirst, None, limit))

@@ -126,6 +126,11 @@ impl Backend for Sqlite {
         self.shared.queued.load(Ordering::Relaxed) >= MOST_QUEUED
     }
 
+    fn is_disk_low(&self) -> bool {
+        // The quarantine's space runs out first.
+        self.shared.quarantine_space.load(Ordering::Relaxed) <= 0
+    }
+
     fn fault(&self) -> Option<&'static str> {
         let is_failing = self.shared.is_failing.load(Ordering::Relaxed);
         let fault = self.shared.disk_fault().map(DiskFault::code);

@@ -118,7 +118,7 @@ impl Host for Shared {
 
     fn record_failure(&self, step: &'static str, error: &dyn Display) {
         self.recorder
-            .maintenance_failure(step, error, self.clock.now());
+            .maintenance_failure(step, error, self.clock.now(), self.is_faulty());
     }
 }
 

@@ -1,5 +1,7 @@
 //! The status, and the records behind it.
 
+mod causes;
+
 use std::time::UNIX_EPOCH;
 
 use reqwest::Method;

@@ -216,16 +216,16 @@ notify = {{ sinks = ["ops"], level = "critical", after = "2s" }}
         }
         assert_eq!((problems[0].len(), &problems[0]), (1, &problems[1]));
         // A notification of these would arrive before those below.
-        let status = format!("{}/v1/status", nodes[0].admin);
-        poll("the rejections", async || {
-            let response = client.get(&status).send().await.unwrap();
-            response
-                .text()
-                .await
-                .unwrap()
-                .contains("Source rare rejected 5")
+        poll("the end of the alarm", async || {
+            let status: Value = get(&nodes[0], "/v1/status").await.parse().unwrap();
+            let problems = status["problems"].as_array().unwrap().iter();
+            let rejections = problems.filter(|it| it["kind"] == "rejections");
+            let found = rejections.map(|it| json!([it["level"], it["count"], it["sources"]]));
+            Value::from_iter(found) == json!([["info", 5, ["rare"]]])
         })
         .await;
+        let status = get(&nodes[0], "/v1/status").await;
+        assert!(!status.contains("Store maintenance"), "{status}");
     }
 
     // One outage does not hide the next.
