@@ -84,8 +84,14 @@ async function explainRejections({ page, user, shop, picture, link, see, press, 
   await see(/^\d problems?$/);
   assert.ok((await banner.boundingBox()).height < 40, 'the banner is one line');
   await picture('banner');
-  await user.press(banner.locator('summary'));
+  await user.press(banner.locator('summary').first());
   await see('is dated 20 min before its arrival, and the tolerance is 5 min');
+  const other = banner.locator('li', { hasText: /umbrella\.chat.*missing_signature/ });
+  const advice = other.getByText('looks like one from stripe');
+  assert.ok((await other.boundingBox()).height < 30, 'another problem is one line');
+  assert.ok(await advice.isHidden(), 'its details are folded');
+  await user.press(other.locator('summary'));
+  await advice.waitFor();
   await picture('banner-open');
 
   await user.press(link('Show the rejections').first());
@@ -103,7 +109,7 @@ async function explainRejections({ page, user, shop, picture, link, see, press, 
   await confirm('Close');
 }
 
-async function findFailingTenant({ shop, picture, row, openView }) {
+async function findFailingTenant({ page, user, shop, picture, link, row, openView }) {
   const sinks = [{ name: 'out', kind: 'http', url: shop.endpoint.url, allow_private: true }];
   await shop.api('PUT', 'tenants/initech/sinks', { sinks });
   shop.endpoint.isDown = true;
@@ -114,4 +120,10 @@ async function findFailingTenant({ shop, picture, row, openView }) {
   await row('umbrella needs attention').waitFor();
   await row('acme active').waitFor();
   await picture('tenants');
+
+  await user.press(link('initech'));
+  const problems = page.getByRole('region', { name: 'Problems of the tenant' });
+  await problems.getByText(/is down: initech:out\..* initech:out: \w+: HTTP 5\d\d/).waitFor();
+  await problems.getByRole('button', { name: 'Retry now: initech:out' }).waitFor();
+  await picture('tenant-down');
 }

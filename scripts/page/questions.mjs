@@ -44,7 +44,7 @@ async function recoverFromWrongSecret({ page, user, shop, picture, link, see, ro
   await page.goto(shop.urls()[1]);
   await signIn(TOKENS.ops);
   await see('3 requests failed verification');
-  await user.press(page.locator('#first summary'));
+  await user.press(page.locator('#first > details > summary'));
   await see(/shop quarantined 3 requests.*no_match/);
   await see(/^1 problem$/);
   await page.locator('nav b', { hasText: '3 quarantined' }).waitFor();

@@ -23,7 +23,7 @@ export async function walkTenants({ page, hooks, admin, picture, firstLine, conf
   const headers = { 'x-hub-signature-256': `sha256=${createHmac('sha256', 'right').update(body).digest('hex')}` };
   await fetch(`${hooks}/webhooks/acme.shop`, { method: 'POST', headers, body });
   await firstLine('1 request failed verification');
-  await page.locator('#first summary').click();
+  await page.locator('#first > details > summary').click();
   await page.getByRole('link', { name: 'Show the quarantine' }).click();
   await picture('quarantine');
   await api('PUT', 'tenants/acme/sources/shop', source('right', 'order.payed'));
@@ -56,7 +56,7 @@ export async function walkTenants({ page, hooks, admin, picture, firstLine, conf
   await api('POST', 'tenants/t10/pause');
   await openView('Sinks');
   await firstLine('No action needed');
-  await page.locator('#first summary').click();
+  await page.locator('#first > details > summary').click();
   await page.locator('#first').getByText('1 of 122 sinks is paused: t21:out9.').waitFor();
   await page.locator('#first').getByText('1 tenant is paused: t10.').waitFor();
   await page.getByRole('rowheader', { name: 't21:out9' }).waitFor();

@@ -105,7 +105,7 @@ secret_access_key = "test"
   }
   for (let waiting = 1; waiting <= 4; waiting++) await send();
   await firstLine('1 of 1 sink is down: main. 4 hooks');
-  await page.locator('#first summary').click();
+  await page.locator('#first > details > summary').click();
   await page.locator('#first').getByText('main: QueueDoesNotExist: create the queue').first().waitFor();
   await page.locator('main .excerpt', { hasText: 'the specified queue does not exist' }).waitFor();
   const colour = (selector) => page.locator(selector).evaluate((node) => getComputedStyle(node).color);
@@ -121,7 +121,7 @@ secret_access_key = "test"
   await page.getByText('main delivered').nth(3).waitFor();
   await picture('hooks');
 
-  await page.locator('#first summary').click();
+  await page.locator('#first > details > summary').click();
   await page.getByText('Show the dead letters').click();
   await page.getByText('Replay …').waitFor();
   await picture('dead-letters');

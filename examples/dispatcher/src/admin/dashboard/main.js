@@ -161,7 +161,9 @@ function drawFirstLine() {
   const [first, ...others] = found;
   const dot = (level) => h('i', { class: `dot ${level}` });
   const since = paused && state && ['At ', time(state.at), ': '];
-  const more = others.map(({ level, say, todo }) => h('li', null, dot(level), say, ' ', todo));
+  const more = others.map(({ key, level, say, todo }) =>
+    h('li', { 'data-key': key }, h('details', null, h('summary', null, h('p', null, dot(level), say)), h('p', null, todo))),
+  );
   const problems = found.filter(needsAction).length;
   const line = h('p', { class: 'say' }, dot(first.level), since, first.say);
   const total = problems ? count(problems, 'problem') : count(others.length, 'note');

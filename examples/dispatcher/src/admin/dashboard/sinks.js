@@ -45,7 +45,7 @@ export function action(verb, { name, waiting }) {
 }
 
 function state(sink) {
-  if (sink.state === 'paused') return `paused for ${duration(now() - sink.paused_at)}`;
+  if (sink.state === 'paused') return sink.paused_at ? `paused for ${duration(now() - sink.paused_at)}` : 'paused by dispatch.paused';
   if (sink.state === 'blocked') return link(count(sink.blocked_keys, 'blocked key'), 'blocked', { sink: sink.name });
   const lanes = (text) => link(text, 'lanes', { sink: sink.name });
   if (sink.state === 'down') {
@@ -74,8 +74,8 @@ function row(sink) {
       dead ? link(number(dead), 'dead', { sink: name }) : '0',
       error ? errorCode(error) : '–',
       [
-        !['healthy', 'degraded', 'broken'].includes(is) && action(is === 'paused' ? 'probe' : 'retry', sink),
-        action(is === 'paused' ? 'resume' : 'pause', sink),
+        sink.paused_at ? action('probe', sink) : !['healthy', 'degraded', 'broken', 'paused'].includes(is) && action('retry', sink),
+        action(sink.paused_at ? 'resume' : 'pause', sink),
       ],
     ],
   };

@@ -7,9 +7,22 @@ import { mayOpen } from './access.js';
 import { count, h, link } from './parts.js';
 import { action } from './sinks.js';
 
-/** @typedef {{ level: string, say: string, todo: unknown }} Notice */
+/** @typedef {{ key?: string, level: string, say: string, todo: unknown }} Notice */
 
 const LEVELS = { ok: 'ok', info: 'info', warning: 'warn', critical: 'bad' };
+
+/**
+ * One notice for each problem. Its key stays while problems of other kinds come and go.
+ * @param {Status} status
+ * @returns {Notice[]}
+ */
+export const problemNotices = (status) =>
+  status.problems.map((problem, index, all) => ({
+    key: `${problem.kind} ${index - all.findIndex(({ kind }) => kind === problem.kind)}`,
+    level: LEVELS[problem.level],
+    say: problem.summary,
+    todo: [problem.advice, ' ', nextStep(problem, status) || (problem.command && h('code', null, problem.command))],
+  }));
 
 /**
  * At least one notice, the most urgent first.
@@ -17,11 +30,7 @@ const LEVELS = { ok: 'ok', info: 'info', warning: 'warn', critical: 'bad' };
  * @returns {Notice[]}
  */
 export function notices(status) {
-  const found = status.problems.map((problem) => ({
-    level: LEVELS[problem.level],
-    say: problem.summary,
-    todo: [problem.advice, ' ', nextStep(problem, status) || (problem.command && h('code', null, problem.command))],
-  }));
+  const found = problemNotices(status);
   if (status.level !== 'ok' && status.level !== 'info') return found;
   const verdict = status.level === 'ok' ? 'Healthy' : 'No action needed';
   const backlog = status.waiting ? count(status.waiting, 'hook') : 'no hooks';

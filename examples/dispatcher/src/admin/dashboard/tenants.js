@@ -8,6 +8,7 @@ import { get, live, request } from './api.js';
 import { NAME_INPUT, ask, button, destination, empty, h, link, number, table, url } from './parts.js';
 import { definitionOf, editSink, readTenant, removeSink } from './sink-editor.js';
 import { addSourceButton, sourceList } from './sources.js';
+import { problemNotices } from './status.js';
 import { badge, tenantState } from './tenant-health.js';
 
 /** The server lists the most urgent lanes first. */
@@ -104,6 +105,7 @@ export function tenant({ tenant: name = '' }) {
           ],
         ),
         record.error && h('p', { class: 'bad error' }, record.error),
+        status && problemList(status),
         h('h2', null, 'Sinks'),
         rows ? table('Sinks of the tenant', SINK_COLUMNS, rows) : empty(noSinks),
         hasSinksInFile(record) && empty('To change these sinks, edit the configuration file and reload it.'),
@@ -111,6 +113,17 @@ export function tenant({ tenant: name = '' }) {
       ];
     },
   };
+}
+
+/**
+ * Why the tenant's hooks do not arrive, with the sink, its error and the next step.
+ * @param {Status} status
+ */
+function problemList(status) {
+  const items = problemNotices(status).map(({ key, level, say, todo }) =>
+    h('p', { 'data-key': key }, badge(level, say), ' ', todo),
+  );
+  return items.length > 0 && h('section', { 'aria-label': 'Problems of the tenant' }, h('h2', null, 'Problems'), items);
 }
 
 /** @param {Tenant} record */
