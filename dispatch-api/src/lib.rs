@@ -51,9 +51,9 @@ pub mod __private {
     pub use crate::plugin::built::{build_keyed, wrap_built};
     pub use crate::plugin::options::ignored::deserialize_options;
     pub use crate::plugin::registry::LINKED_SINKS;
-    pub use crate::plugin::schema::credential_templates;
     pub use crate::plugin::schema::mistakes::{unknown_placeholders, warn_of_unset_credentials};
     pub use crate::plugin::schema::redact::is_blank;
+    pub use crate::plugin::schema::{address_identity, credential_templates};
     pub use crate::routes::concurrency::Concurrency;
     pub use crate::routes::delivery_keys::DeliveryKeys;
     pub use crate::routes::force::apply_forced;

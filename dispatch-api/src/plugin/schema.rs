@@ -74,12 +74,7 @@ impl OptionsSchema {
         } else {
             leaves.retain(|leaf| !redact::is_secret_name(&leaf.path));
         }
-        let mut parts: Vec<String> = leaves
-            .iter()
-            .map(|leaf| format!("{}={}", leaf.path, leaf.value))
-            .collect();
-        parts.sort_unstable();
-        Fingerprint::of(parts.iter().map(String::as_bytes))
+        fingerprint(&leaves)
     }
 
     /// The destination's address without secrets, or an empty string if the plugin declares none.
@@ -254,6 +249,23 @@ impl OptionsSchema {
                 .find_map(|schema| self.search(schema, find))
         })
     }
+}
+
+/// Like [`OptionsSchema::identity`], but covers only the address, and not the server.
+#[must_use]
+pub fn address_identity(schema: &OptionsSchema, options: &Value) -> Fingerprint {
+    let mut leaves = schema.leaves(options);
+    leaves.retain(|leaf| leaf.marks.destination == Some("address"));
+    fingerprint(&leaves)
+}
+
+fn fingerprint(leaves: &[Leaf<'_>]) -> Fingerprint {
+    let mut parts: Vec<String> = leaves
+        .iter()
+        .map(|leaf| format!("{}={}", leaf.path, leaf.value))
+        .collect();
+    parts.sort_unstable();
+    Fingerprint::of(parts.iter().map(String::as_bytes))
 }
 
 /// Returns the paths of the options that expand `{tenant_id}` but are not part of the destination,

@@ -49,6 +49,15 @@ fn identity_covers_the_servers_and_the_address_only() {
 }
 
 #[test]
+fn the_identity_of_an_address_omits_the_servers() {
+    let of = |server, stream| {
+        address_identity(&schema(), &json!({"servers": [server], "stream": stream}))
+    };
+    assert_eq!(of("a", "s"), of("b", "s"));
+    assert_ne!(of("a", "s"), of("a", "t"));
+}
+
+#[test]
 fn an_undeclared_identity_survives_a_password_rotation() {
     let identity = |host: &str, password: &str| {
         OptionsSchema::default().identity(&json!({"host": host, "password": password}))

@@ -186,7 +186,7 @@ impl ConfigFile {
         let sources = routes.source_table();
         sources.set_quotas(raw.rate_limits.validate(problems));
 
-        routes.sinks = built.values().map(|built| built.sink.clone()).collect();
+        routes.set_sinks(&built);
         let notify = raw.notify.map(|it| it.validate(&built, &routes, problems));
         mistakes::warn_of_routes(&built, &routes, notify.as_ref(), problems);
         let definitions = Definitions {

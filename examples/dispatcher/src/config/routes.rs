@@ -17,8 +17,7 @@ use super::dispatch::RawRetry;
 use super::sinks::ConfiguredSink;
 use super::under;
 use crate::ingest::{HttpSettings, OnUnreadable, RawSource, Source, Sources};
-use crate::routing::File;
-use crate::routing::RenameCache;
+use crate::routing::{Addresses, File, RenameCache};
 
 pub(super) const NO_SINKS: &str = "name at least one sink";
 
@@ -102,6 +101,7 @@ pub(crate) struct FileRoutes {
     pub(super) table: RouteTable,
     /// All sinks of the file, whether or not a route has them.
     pub(crate) sinks: Vec<NamedSink>,
+    addresses: Addresses,
     pub(crate) renames: RenameCache,
     /// Whether any source has an event type.
     pub(super) has_event_type: bool,
@@ -118,6 +118,13 @@ impl FileRoutes {
     /// Whether any route has this sink.
     pub(super) fn uses(&self, sink: &str) -> bool {
         self.owners.contains_key(sink)
+    }
+
+    pub(super) fn set_sinks(&mut self, built: &BTreeMap<String, ConfiguredSink>) {
+        for (name, built) in built {
+            self.sinks.push(built.sink.clone());
+            self.addresses.insert(name.clone(), built.address.clone());
+        }
     }
 
     fn record_use(&mut self, sink: &str, tenant: Option<&str>) {
@@ -211,7 +218,7 @@ impl FileRoutes {
     }
 
     pub(crate) fn for_routing(&self) -> File {
-        File::new(&self.table, self.sinks.clone())
+        File::new(&self.table, self.sinks.clone(), self.addresses.clone())
     }
 
     pub(crate) fn declares(&self, tenant: &str) -> bool {

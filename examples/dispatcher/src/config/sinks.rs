@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use dispatch_api::__private::{
-    DeliveryKeys, build_keyed, build_sample, keeping_sample, unknown_placeholders,
+    DeliveryKeys, address_identity, build_keyed, build_sample, keeping_sample, unknown_placeholders,
 };
 use dispatch_api::plugin::{
     BuildError, BuiltSink, HostServices, OptionsSchema, Ordering, Problems, Registry, Restrictions,
@@ -41,6 +41,8 @@ pub(super) struct SinkDefinition {
 pub(super) struct ConfiguredSink {
     pub(super) sink: NamedSink,
     pub(super) info: SinkInfo,
+    /// Identifies its queue, topic or URL, without the server. Empty if its plugin is unknown.
+    pub(super) address: String,
     /// Whether it could sign its requests, but does not.
     pub(super) is_unsigned: bool,
     pub(super) is_template: bool,
@@ -151,15 +153,17 @@ impl SinkFactory {
                 NamedSink::unavailable(&**name)
             }
         };
-        let mut to = String::new();
+        let (mut to, mut address) = (String::new(), String::new());
         if let Some(schema) = definition.schema() {
             sink = sink.with_destination(format!("{kind}:{}", schema.identity(options).to_hex()));
+            address = format!("{kind}:{}", address_identity(schema, options).to_hex());
             to = match sink.describe() {
                 Some(description) => description.to_string(),
                 None => schema.describe(options),
             };
         }
         ConfiguredSink {
+            address,
             is_unsigned: definition.is_unsigned(),
             is_template: definition.is_template(),
             sink: sink.with_options(definition.delivery.clone()),

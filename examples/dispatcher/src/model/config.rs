@@ -49,6 +49,14 @@ pub(crate) enum Stored {
     Unreadable(String),
 }
 
+impl Stored {
+    /// Whether it is a tenant whose sinks a configuration file has replaced. The API rejects an empty
+    /// specification, so there is no other.
+    pub(crate) fn is_cleared(&self) -> bool {
+        matches!(self, Self::Present(spec) if spec.is_empty())
+    }
+}
+
 /// Omits the spec, which contains secrets.
 impl fmt::Debug for Stored {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

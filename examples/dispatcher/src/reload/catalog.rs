@@ -39,6 +39,11 @@ pub(super) struct Entry {
 }
 
 impl Entry {
+    /// Whether this entry decides about its route, and not the file.
+    pub(super) fn sets_route(&self, key: &ConfigKey, file: &Definitions) -> bool {
+        !file.overrides(key) && !self.stored.is_cleared()
+    }
+
     pub(super) fn to_row(&self, key: &ConfigKey) -> ConfigRow {
         ConfigRow {
             key: key.clone(),
@@ -141,8 +146,9 @@ impl Catalog {
 
     /// The routes that the admin API defines.
     pub(super) fn managed_routes(&self) -> BTreeSet<RouteId> {
-        let keys = self.entries.keys().filter(|key| !self.file.overrides(key));
-        keys.map(route_id).collect()
+        let entries = self.entries.iter();
+        let managed = entries.filter(|(key, entry)| entry.sets_route(key, &self.file));
+        managed.map(|(key, _)| route_id(key)).collect()
     }
 
     pub(super) fn broken_entries(&self) -> impl Iterator<Item = (&ConfigKey, &Entry)> {

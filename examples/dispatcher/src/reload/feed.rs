@@ -12,9 +12,7 @@ use super::{Applied, ChangeError, Live, blocking, detached, warnings};
 use crate::config::differs_in_case;
 use crate::config::managed::{Compiled, Compiler, route_id};
 use crate::jobs::{self, Runner, whole};
-use crate::model::{
-    ConfigChanges, ConfigKey, ConfigRow, Expect, Revision, SinkNames as _, Spec, Stored,
-};
+use crate::model::{ConfigChanges, ConfigKey, ConfigRow, Expect, Revision, Spec, Stored};
 use crate::routing::{BacklogMove, Change};
 use crate::store::{Notes, StoreError};
 
@@ -111,23 +109,14 @@ impl Live {
         Ok(())
     }
 
-    /// Pauses or resumes a sink, and the successor that a concurrent swap gives it: that swap may
-    /// have read the pauses already.
+    /// Completes even if the caller is cancelled, so that this node's schedule follows the store.
     pub(crate) async fn set_sink_paused(
         &self,
         name: &str,
         is_paused: bool,
     ) -> Result<(), StoreError> {
-        let router = self.router();
-        loop {
-            let id = router.state.id(name);
-            self.0.store.backend().set_paused(name, is_paused).await?;
-            self.refresh().await?;
-            router.refresh().await?;
-            if router.state.id(name) == id || !router.has_sink(name) {
-                return Ok(());
-            }
-        }
+        let (store, name) = (self.0.store.clone(), name.to_owned());
+        detached(async move { store.backend().set_paused(&name, is_paused).await }).await
     }
 }
 
@@ -197,10 +186,14 @@ impl Writer<'_> {
         Ok(is_stored)
     }
 
-    /// Deletes the stored definitions that the active file overrides.
+    /// Deletes the stored sinks that the active file overrides.
     pub(super) async fn delete_overridden(&mut self) -> Result<(), StoreError> {
         let store = &self.live.0.store;
-        let overridden = Overridden::among(store, self.live.catalog().entries().keys());
+        let overridden = {
+            let catalog = self.live.catalog();
+            let rows = catalog.entries().iter();
+            Overridden::among(store, rows.map(|(key, entry)| (key, &entry.stored)))
+        };
         if overridden.delete(store).await? {
             // A reload may have replaced the file.
             self.compiler = self.live.compiler();
@@ -302,9 +295,10 @@ impl Writer<'_> {
             update.apply_to(&sources);
         }
         let file = self.live.definitions();
-        let managed = updates
-            .iter()
-            .filter(|update| update.entry.is_some() && !file.overrides(&update.key));
+        let managed = updates.iter().filter(|update| {
+            let entry = update.entry.as_ref();
+            entry.is_some_and(|entry| entry.sets_route(&update.key, &file))
+        });
         let change = Change {
             routes: route_change(&updates),
             managed: managed.map(|update| route_id(&update.key)).collect(),

@@ -179,7 +179,11 @@ fn check_stored(
     let mut causes = Vec::new();
     for ((key, entry), before) in new.entries().iter().zip(old.entries().values()) {
         let error = entry.error.as_ref().filter(|_| before.error.is_none());
-        if error.is_none() && reused.is_empty() || new.file.overrides(key) {
+        // A rollback may drop the sinks that the file gave to a tenant of the API.
+        if error.is_none() && reused.is_empty()
+            || new.file.overrides(key)
+            || entry.stored.is_cleared()
+        {
             continue;
         }
         let label = match &key.source {

@@ -122,7 +122,7 @@ impl Live {
         store: Store,
     ) -> Result<Self, StoreError> {
         let mut changes = read_stored(&store).await?;
-        while Overridden::among(&store, changes.entries.keys())
+        while Overridden::among(&store, changes.entries.iter())
             .delete(&store)
             .await?
         {

@@ -2,7 +2,7 @@
 
 use super::{ChangeError, Live};
 use crate::config::Definitions;
-use crate::model::{ConfigKey, ErasureStage, SinkNames as _};
+use crate::model::{ConfigKey, ErasureStage, SinkNames as _, Stored};
 use crate::routing::{BacklogMove, MoveOutcome};
 use crate::store::{Store, StoreError};
 
@@ -22,13 +22,19 @@ fn overridden_at(store: &Store, key: &ConfigKey) -> Option<i64> {
 pub(super) struct Overridden(Vec<(String, i64)>);
 
 impl Overridden {
-    pub(super) fn among<'a>(store: &Store, keys: impl Iterator<Item = &'a ConfigKey>) -> Self {
-        let found = keys.filter_map(|key| Some((key.tenant.clone(), overridden_at(store, key)?)));
+    pub(super) fn among<'a>(
+        store: &Store,
+        rows: impl Iterator<Item = (&'a ConfigKey, &'a Stored)>,
+    ) -> Self {
+        let keys = rows.filter(|(_, stored)| !stored.is_cleared());
+        let found =
+            keys.filter_map(|(key, _)| Some((key.tenant.clone(), overridden_at(store, key)?)));
         Self(found.collect())
     }
 
-    /// Deletes them, so that they cannot apply again when the file drops their tenants. A node does
-    /// this before it applies any file. Returns whether there were any.
+    /// Deletes their sinks, so that those cannot apply again when the file drops the tenants. The
+    /// tenants remain, because only the API ends them. A node does this before it applies any file.
+    /// Returns whether there were any.
     pub(super) async fn delete(self, store: &Store) -> Result<bool, StoreError> {
         for (tenant, epoch) in &self.0 {
             if store.backend().delete_overridden(tenant, *epoch).await? {

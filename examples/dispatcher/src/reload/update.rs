@@ -35,8 +35,9 @@ impl Update {
         };
         let compiled = match &stored {
             Stored::Deleted => return Self::deleted(&compiler.file, key),
-            // The row is deleted once this file is active.
+            // The row is cleared once this file is active.
             _ if compiler.file.overrides(&key) => Compiled::default(),
+            _ if stored.is_cleared() && key.source.is_none() => without_sinks(&compiler.file, &key),
             Stored::Present(spec) => compiler.load(&key, followed.as_ref().unwrap_or(spec)),
             Stored::Unreadable(cause) => {
                 let mut problems = Problems::new();
@@ -95,6 +96,20 @@ impl Update {
             (Some(id), None) => sources.insert_unavailable(&id),
         }
     }
+}
+
+/// A tenant of the API whose sinks the file has set, and no longer sets.
+fn without_sinks(file: &Definitions, key: &ConfigKey) -> Compiled {
+    if file.routes.declares(&key.tenant) {
+        let mut shared = Compiled::default();
+        shared.routes = RouteTable::new().with_shared_tenant(&key.tenant);
+        return shared;
+    }
+    let text = "a configuration file replaced them, and the current one does not set them: \
+                set the tenant's sinks through the API, or delete the tenant";
+    let mut problems = Problems::new();
+    problems.add("sinks", text);
+    Compiled::suspended(key, problems)
 }
 
 pub(super) fn route_change(updates: &[Update]) -> RouteChange {

@@ -24,6 +24,6 @@ pub(crate) use self::rules::agreement::{Peer, Peers, Presence, Role};
 pub(crate) use self::table::active::Active;
 pub(crate) use self::table::legacy::History;
 pub(crate) use self::table::log::{Author, Commit, Epoch, RouteChanges};
-pub(crate) use self::table::route::Route;
+pub(crate) use self::table::route::{Addresses, Route};
 #[cfg(any(test, feature = "postgres"))]
 pub(crate) use self::{node::Written, rules::admission::Precedence};

@@ -94,6 +94,20 @@ fn versions(rollout: &Rollout, now: i64) -> Option<Problem> {
             "Until all nodes have the same routes, swaps do not take effect, and deliveries that no \
              node can send are held. Finish the rollout, or roll it back.",
         )
+    } else if let Some(idle) = voters(&|node| !node.abstentions.is_empty()) {
+        let sinks = rollout
+            .nodes
+            .iter()
+            .flat_map(|node| &node.presence.abstentions);
+        let sinks = BTreeSet::from_iter(sinks);
+        (
+            format!(
+                "A rollout is incomplete: the address of {} on {idle} is not the active one.",
+                names(&sinks, sinks.len())
+            ),
+            "To keep the order, only nodes with the active address send to such a sink. The address \
+             changes when none of them is left. Finish the rollout, or roll it back.",
+        )
     } else {
         let (others, same) = (
             voters(&|node| node.version != own)?,

@@ -331,7 +331,8 @@ impl View {
             };
             return Some((address, sink.keeps_order && !sink.is_strict));
         }
-        let has_all_sinks = self.standing.is_active && !self.is_guest();
+        let has_all_sinks =
+            self.standing.is_active && !self.is_guest() && !self.abstains_from(&delivery.sink);
         let address = Address {
             name: Arc::clone(self.lane_name(&delivery.sink, &delivery.tenant)?),
             destination: None,
@@ -347,6 +348,7 @@ impl View {
             .presences()
             .any(|peer| peer.is_active && peer.has_vote);
         sink.as_trial().is_some()
+            || self.abstains_from(sink)
             || !sink.is_unrouted() && !self.standing.is_active && has_active_peer
     }
 }

@@ -19,7 +19,7 @@ use crate::model::{Key, Revision, SinkNames as _};
 use crate::routing::rules::agreement::Role;
 use crate::routing::rules::view::Staged;
 use crate::routing::table::lookup::{CATALOG, Routes as _, catalog_id};
-use crate::routing::table::route::{Route, State, is_managed_by};
+use crate::routing::table::route::{Addresses, Route, State, is_managed_by};
 use crate::store_error::Result;
 
 /// How long a replaced sink may take to finish its requests.
@@ -53,10 +53,11 @@ pub(crate) struct File {
     sinks: Vec<NamedSink>,
     /// Those that no route of the file has.
     unused: Vec<NamedSink>,
+    addresses: Addresses,
 }
 
 impl File {
-    pub(crate) fn new(routes: &RouteTable, sinks: Vec<NamedSink>) -> Self {
+    pub(crate) fn new(routes: &RouteTable, sinks: Vec<NamedSink>, addresses: Addresses) -> Self {
         let all = RouteChange::set(routes.clone());
         let outlines = all.ids().filter_map(|id| routes.outline(&id)?.sinks);
         let used = BTreeSet::from_iter(outlines.flatten().map(|sink| sink.name));
@@ -64,6 +65,7 @@ impl File {
         Self {
             unused: unused.cloned().collect(),
             sinks,
+            addresses,
         }
     }
 
@@ -122,6 +124,7 @@ impl<'a> Router<'a> {
                     .iter()
                     .map(|sink| sink.outline().into())
                     .collect();
+                route.addresses.clone_from(&file.addresses);
                 route.state = State::Own;
             }
             staged.set(&id, view.own.get(&id), route);
@@ -251,7 +254,7 @@ impl<'a> Router<'a> {
         for sink in self.db.paused_sinks().await? {
             let is_own = is_managed_by(&self.state.label(&sink), tenant);
             if is_own && self.state.view().active.uses(&sink) == 0 {
-                self.db.pause_sink(&sink, false).await?;
+                self.db.resume_sink(&sink).await?;
             }
         }
         Ok(())

@@ -61,9 +61,8 @@ pub(crate) trait RouteRecords {
 
     async fn paused_sinks(&self) -> Result<HashSet<SinkId>>;
 
-    async fn pause_sink(&self, sink: &SinkId, is_paused: bool) -> Result<()>;
-
-    async fn pause_tenant(&self, tenant: &str) -> Result<()>;
+    /// Ends the pause of a sink that no route has. Other pauses change with a [`Commit`].
+    async fn resume_sink(&self, sink: &SinkId) -> Result<()>;
 
     /// The length of a full page of pending or dead deliveries.
     fn page_len(&self) -> usize {

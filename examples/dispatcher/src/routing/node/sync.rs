@@ -17,7 +17,7 @@ use crate::routing::rules::agreement::{Mandate, Presence, Role};
 use crate::routing::rules::plan::transfers_from_earlier_trials;
 use crate::routing::rules::proposal::{InUse, Proposal};
 use crate::routing::rules::view::Staged;
-use crate::routing::table::log::{Author, RouteChanges};
+use crate::routing::table::log::{Author, Commit, RouteChanges};
 use crate::routing::table::lookup::Routes as _;
 use crate::routing::table::route::Route;
 use crate::store_error::{Result, StoreError};
@@ -92,6 +92,31 @@ impl Router<'_> {
         // The change is in effect, and the next synchronization repeats what fails here.
         work.is_interrupted = has_routes && self.announce(work, next, is_change).await.is_err();
         Ok(())
+    }
+
+    /// Pauses or resumes the sink that has this name. That begins an epoch, so that of a pause and a
+    /// concurrent swap, one is repeated and takes the other into account.
+    pub(crate) async fn set_paused(self, name: &str, is_paused: bool) -> Result<()> {
+        let work = &mut *self.state.work.lock().await;
+        for _ in 0..MAX_ATTEMPTS {
+            self.synchronize(work).await?;
+            let mut commit = {
+                let active = &self.state.view().active;
+                Commit {
+                    after: active.epoch,
+                    author: active.author,
+                    ..Commit::default()
+                }
+            };
+            match is_paused {
+                true => commit.paused_sinks = self.state.ids_in_use(name),
+                false => commit.resumed_sinks = self.state.ids(name),
+            }
+            if self.db.commit_routes(&commit).await? {
+                return self.synchronize(work).await;
+            }
+        }
+        Err(StoreError::Overload)
     }
 
     /// Hooks wait for a route during a rollout, and for the patience after it.
@@ -285,7 +310,10 @@ impl Router<'_> {
             self.db.load_pauses().await?;
             let paused = self.db.paused_sinks().await?;
             for transfer in std::mem::take(&mut commit.transfers) {
-                match self.pass_pause_on(&transfer, &paused, &in_use).await? {
+                match self
+                    .pass_pause_on(&transfer, &paused, &in_use, &mut commit)
+                    .await?
+                {
                     true => commit.transfers.push(transfer),
                     false => _ = late.remove(&transfer),
                 }
@@ -308,6 +336,7 @@ impl Router<'_> {
         }: &Transfer,
         paused: &HashSet<SinkId>,
         in_use: &InUse,
+        commit: &mut Commit,
     ) -> Result<bool> {
         let Some(successor) = successor.as_ref().filter(|id| !paused.contains(*id)) else {
             return Ok(true);
@@ -326,14 +355,14 @@ impl Router<'_> {
             }
         }
         let sink = self.state.label(&from.sink);
-        match (in_use.before.contains(successor), from.tenant.as_deref()) {
+        match (in_use.before.contains(successor), &from.tenant) {
             (false, _) => {
-                self.db.pause_sink(successor, true).await?;
-                tracing::info!(%sink, "paused the successor of a paused sink");
+                commit.paused_sinks.push(successor.clone());
+                tracing::info!(%sink, "pausing the successor of a paused sink");
             }
             (true, Some(tenant)) => {
-                self.db.pause_tenant(tenant).await?;
-                tracing::info!(%sink, tenant, "paused a tenant whose paused sink was replaced by a shared one");
+                commit.paused_tenants.push(Arc::clone(tenant));
+                tracing::info!(%sink, %tenant, "pausing a tenant whose paused sink was replaced by a shared one");
             }
             (true, None) => {
                 tracing::warn!(%sink, "a paused sink was replaced by one that other routes use; resume it to move its backlog");

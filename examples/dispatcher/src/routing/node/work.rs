@@ -324,7 +324,7 @@ impl Router<'_> {
                     .await?
                     .is_empty()
             {
-                self.db.pause_sink(&from.sink, false).await?;
+                self.db.resume_sink(&from.sink).await?;
             }
             tally.log(&self.state.label(&from.sink), from.tenant.as_deref());
         }

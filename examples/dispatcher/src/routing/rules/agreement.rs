@@ -31,12 +31,15 @@ pub(crate) struct Presence {
     pub(crate) version: Version,
     /// Its version is the active one.
     pub(crate) is_active: bool,
-    /// The epoch that `is_active` and `trials` refer to.
+    /// The epoch that `is_active`, `trials` and `abstentions` refer to.
     pub(crate) epoch: i64,
     /// It has finished storing the hooks that it routed before this epoch. Absent if it does not
     /// run a dispatcher, and so does not follow changes promptly.
     pub(crate) confirmed: Option<i64>,
     pub(crate) trials: Trials,
+    /// The names of the active sinks that keep order, and whose deliveries it leaves to other nodes
+    /// because it has another address for them.
+    pub(crate) abstentions: BTreeSet<Arc<str>>,
     /// The tenants that the active version lacks, and that it has lately seen on a live node. A node that
     /// starts while that one restarts learns of them here.
     pub(crate) awaited_tenants: BTreeSet<String>,
@@ -126,6 +129,16 @@ impl Peers {
             (false, true) => Mandate::Managed,
             (false, false) => Mandate::None,
         }
+    }
+
+    /// Whether this node has the active routes except for the address of an ordered sink, and no
+    /// other node has that address either. It may then store its own, although the nodes differ.
+    pub(crate) fn have_left_address(&self, own: &Presence) -> bool {
+        let has_left = |sink| {
+            let mut voters = self.voters().map(|peer| &peer.presence);
+            voters.all(|peer| peer.epoch >= own.epoch && peer.abstentions.contains(sink))
+        };
+        own.is_active && own.abstentions.iter().any(has_left)
     }
 
     /// Whether this node moves backlogs and requeued deliveries: the oldest `serve`, or else the oldest embedder.

@@ -465,7 +465,9 @@ impl View {
         );
         let sender = own.route()?.named(self.lane_name(sink, tenant)?)?;
         let may_send = match stored.member(sink) {
-            Some(stored) => self.is_by_name() || self.delivers_for(sender, stored),
+            Some(stored) => {
+                self.is_by_name() || self.shares_lane(sender, stored) && !self.abstains_from(sink)
+            }
             None if sink.as_trial().is_none() => false,
             // The backlog of a sink that it replaces must go first.
             None => {

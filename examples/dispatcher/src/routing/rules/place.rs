@@ -134,7 +134,7 @@ impl View {
     ) -> Option<&'a Member> {
         let is_apart = sink.keeps_order && own.tenant.is_in_use() && !stored.admits(tenant);
         let mut sinks = stored.sinks().iter();
-        sinks.find(|stored| !is_apart && self.delivers_for(sink, stored))
+        sinks.find(|stored| !is_apart && self.shares_lane(sink, stored))
     }
 
     fn place_by_own(&self, chosen: &Chosen<'_>) -> Placement {

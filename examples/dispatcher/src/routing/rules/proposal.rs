@@ -63,6 +63,7 @@ impl Proposal {
                 routes: routes.collect(),
                 names: plan.names.into_iter().collect(),
                 transfers: plan.transfers.into_iter().collect(),
+                ..Commit::default()
             },
             in_use,
             late_transfers: plan.late_transfers,
@@ -79,7 +80,10 @@ impl View {
         now: i64,
     ) -> Option<Proposal> {
         let is_idle = staged.routes.ids().next().is_none() && self.standing.differing.is_empty();
-        let mandate = self.peers.mandate(presence, self.active.author);
+        let mandate = match self.peers.have_left_address(presence) {
+            true => Mandate::All,
+            false => self.peers.mandate(presence, self.active.author),
+        };
         let wanted = match is_idle && staged.identity.role == self.identity.role {
             true => Wanted::new(),
             false => self.with_staged(staged, |comparison, standing| {

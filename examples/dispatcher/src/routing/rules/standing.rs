@@ -14,7 +14,7 @@ use crate::model::SinkId;
 use crate::routing::table::active::Active;
 use crate::routing::table::lookup::{CATALOG, Routes, catalog_id};
 use crate::routing::table::pairing::Pairing;
-use crate::routing::table::route::{Member, Route, State};
+use crate::routing::table::route::{Addresses, Member, Route, State};
 use crate::routing::table::trial;
 
 /// A node's own routes beside the active ones.
@@ -35,6 +35,8 @@ pub(crate) struct Standing {
     /// The active sinks that the node has under another name.
     pub(crate) renamed: HashMap<SinkId, Arc<str>>,
     pub(crate) trials: Trials,
+    /// See [`Presence::abstentions`](super::agreement::Presence::abstentions).
+    pub(crate) abstentions: BTreeSet<Arc<str>>,
 }
 
 impl<'a> Comparison<'a> {
@@ -60,6 +62,12 @@ impl<'a> Comparison<'a> {
                     name.or_insert_with(|| Arc::clone(&new.name));
                 }
             }
+            let has_destination = |old| own.sinks().iter().any(|new| new.has_destination_of(old));
+            let lost = stored.sinks().iter();
+            let lost = lost.filter(|old| old.keeps_order && !has_destination(old));
+            standing
+                .abstentions
+                .extend(lost.map(|old| Arc::clone(&old.name)));
             match id {
                 RouteId::Source(source) if source == CATALOG => continue,
                 RouteId::Source(source)
@@ -79,14 +87,41 @@ impl<'a> Comparison<'a> {
             }
             standing.trials.add_sinks(own.sinks());
         }
+        if standing.is_active && standing.differing.contains(&catalog_id()) {
+            standing.abstentions = self.other_addresses();
+        } else if standing.is_active {
+            // An embedder has no catalog, and sends to its own destinations.
+            standing.abstentions.clear();
+        }
         standing
+    }
+
+    /// The active sinks that keep order, and to which the node's file gives another address.
+    fn other_addresses(self) -> BTreeSet<Arc<str>> {
+        let (own, stored) = (self.own.source(CATALOG), self.active.table.source(CATALOG));
+        let differs = |sink: &&Member| {
+            let addresses = own
+                .addresses
+                .get(&*sink.name)
+                .zip(stored.addresses.get(&*sink.name));
+            sink.keeps_order && addresses.is_some_and(|(own, stored)| own != stored)
+        };
+        let sinks = stored.sinks().iter().filter(differs);
+        sinks.map(|sink| Arc::clone(&sink.name)).collect()
     }
 
     fn differs(self, id: &RouteId) -> bool {
         let (own, stored) = (self.own.get(id), self.active.table.get(id));
         // Only `serve` has the catalog and the routes of the admin API.
         let is_foreign = self.role != Role::Serve && (stored.is_managed || *id == catalog_id());
-        own.state != State::Suspended && !is_foreign && !own.is_defined_as(stored)
+        match own.state {
+            // The stored route stands in for a broken one. If it is broken because the file has
+            // dropped a tenant of the API, the stored route must pass to the API.
+            State::Suspended => {
+                self.role == Role::Serve && !own.is_managed && stored.exists() && !stored.is_managed
+            }
+            _ => !is_foreign && !own.is_defined_as(stored),
+        }
     }
 
     /// Whether the admin API decides about this route, and not the file.
@@ -122,6 +157,10 @@ impl<'a> Comparison<'a> {
                 continue;
             }
             let route = match changes_catalog {
+                _ if own.state == State::Suspended => Some(Arc::new(Route {
+                    is_managed: true,
+                    ..Route::clone(stored)
+                })),
                 true => Some(Arc::clone(own)),
                 false => with_active_sinks(own, &active_sinks).map(Arc::new),
             };
@@ -207,7 +246,11 @@ impl Version {
         };
         Self {
             shape: digest(route.shape()),
-            exact: digest(json!(route)),
+            // The destinations cover the addresses, and earlier releases must get the same digest.
+            exact: digest(json!(Route {
+                addresses: Addresses::new(),
+                ..route.clone()
+            })),
         }
     }
 }

@@ -116,6 +116,7 @@ impl View {
             epoch: self.active.epoch.number,
             confirmed: Some(self.confirmed()),
             trials: standing.trials.clone(),
+            abstentions: standing.abstentions.clone(),
             awaited_tenants: awaited.cloned().collect(),
             failing: BTreeSet::new(),
         }
@@ -268,12 +269,18 @@ impl View {
         }
     }
 
-    /// Whether the node's own sink delivers what is stored for an active one.
+    /// Whether the node's own sink shares the lane of an active one.
     ///
     /// Only a node whose file is otherwise the active one may have another destination for it.
-    pub(crate) fn delivers_for(&self, own: &Member, stored: &Member) -> bool {
+    pub(crate) fn shares_lane(&self, own: &Member, stored: &Member) -> bool {
         *self.label(&stored.id) == own.name
             && (self.standing.is_active
                 || may_be_equal(own.destination.as_ref(), stored.destination.as_ref()))
+    }
+
+    /// Whether the node leaves this sink to the nodes that have its active address.
+    pub(crate) fn abstains_from(&self, sink: &SinkId) -> bool {
+        let abstentions = &self.standing.abstentions;
+        self.standing.is_active && !abstentions.is_empty() && abstentions.contains(self.label(sink))
     }
 }

@@ -288,11 +288,7 @@ impl RouteRecords for Connection {
         Ok(HashSet::new())
     }
 
-    async fn pause_sink(&self, _: &SinkId, _: bool) -> Result<()> {
-        Ok(())
-    }
-
-    async fn pause_tenant(&self, _: &str) -> Result<()> {
+    async fn resume_sink(&self, _: &SinkId) -> Result<()> {
         Ok(())
     }
 

@@ -134,7 +134,7 @@ impl dispatch_api::Sink for Recorder {
     async fn deliver(
         &self,
         hook: &Envelope,
-        _: &DeliveryContext,
+        ctx: &DeliveryContext,
     ) -> Result<dispatch_api::Receipt, SinkError> {
         let (destination, node) = (self.destination, self.node);
         let failure = self.world.failure_of(destination);
@@ -145,6 +145,10 @@ impl dispatch_api::Sink for Recorder {
                 Some(failure) if failure.is_permanent => {
                     db.history.hook(number).rejections.insert(destination);
                     Err(SinkError::permanent(REJECTED, "rejected"))
+                }
+                // Only a strict sink has a key. It must treat this error like a transient one.
+                Some(_) if ctx.ordering_key().is_some() && destination % 2 == 1 => {
+                    Err(SinkError::config("Missing", "missing"))
                 }
                 Some(_) => Err(SinkError::transient(Outcome::NotStored, "Down", "down")),
                 None => {

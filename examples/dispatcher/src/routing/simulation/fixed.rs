@@ -184,3 +184,23 @@ fn the_backlog_of_a_restored_tenant_follows_a_corrected_canary() {
     let history = run(&files, removal.chain(steps));
     assert_eq!(destinations(&history), [1].into());
 }
+
+#[test]
+fn an_ordered_sink_changes_its_address_once_when_no_node_has_the_old_one() {
+    let files = [0, 1, 2].map(|destination| file(&[("shared", destination)], &[]));
+    let steps = [
+        (0, Reload { slot: 0, file: 1 }),
+        (0, Reload { slot: 1, file: 2 }),
+        (1_000, enqueue(DEFAULT_TENANT)),
+        // The nodes still differ, but none has the active address.
+        (10_000, Reload { slot: 2, file: 2 }),
+        (11_000, enqueue(DEFAULT_TENANT)),
+        (60_000, Reload { slot: 0, file: 2 }),
+    ];
+    let history = run(&files, steps);
+    let receipts = history.hooks.values().flat_map(|hook| &hook.receipts);
+    let receipts = Vec::from_iter(receipts.map(|it| (it.destination, it.at < 20_000)));
+    assert_eq!(receipts[..3], [(0, true); 3]);
+    assert_ne!(receipts[3].0, 0);
+    assert_eq!(receipts[3..], [(receipts[3].0, true); 3]);
+}

@@ -12,7 +12,7 @@ use super::connection::{Connection, NO_CONNECTION};
 use super::database::Spec;
 use super::destination::{Builder, envelope};
 use super::history::{Load, Request, Span};
-use super::model::{Entry, File, Hook, Name, Routes, Tenant, Time};
+use super::model::{Entry, File, Hook, Name, Routes, Sink, Tenant, Time};
 use super::world::{PausedClock, World, millis, pause};
 use crate::model::{Cursor, NewHook, Revision, Selection};
 use crate::routing::node::lock;
@@ -231,7 +231,9 @@ impl Node {
 
     fn full_change(&self, config: &mut Config) -> Change {
         let mut table = self.builder(&config.file).file_routes(&config.sinks);
-        let file = routing::File::new(&table, config.sinks.clone());
+        let address = |sink: &Sink| (sink.name.clone(), sink.destination.to_string());
+        let addresses = config.file.sinks.iter().map(address).collect();
+        let file = routing::File::new(&table, config.sinks.clone(), addresses);
         for tenant in config.specs.clone().into_keys() {
             table = self.build(config, tenant, table);
         }

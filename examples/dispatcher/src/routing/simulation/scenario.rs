@@ -121,8 +121,11 @@ impl Scenario {
             moments: vec![0],
         };
         author.write();
-        author.scenario.steps.sort_by_key(|step| step.at);
         author.scenario.page_len = author.one_in(2).then(|| author.rng.usize(1..=4));
+        if author.one_in(3) {
+            author.change_only_a_destination();
+        }
+        author.scenario.steps.sort_by_key(|step| step.at);
         author.scenario
     }
 }
@@ -165,7 +168,10 @@ impl Author {
         for _ in 0..self.rng.usize(..4) {
             let end = match self.one_in(8) {
                 true => self.scale_to_zero(now),
-                false => self.rollout(now),
+                false => {
+                    let file = self.next_file();
+                    self.rollout(now, file)
+                }
             };
             now = end + self.pick(&[100, 1_000, 4_000]);
         }
@@ -319,10 +325,26 @@ impl Author {
         count
     }
 
+    /// Appends a rollout that gives a routed sink another destination, and changes nothing else.
+    fn change_only_a_destination(&mut self) {
+        let mut file = File::clone(&self.scenario.files[self.scenario.last_file]);
+        let routed = Vec::from_iter(file.sources.values().flatten().copied());
+        let sink = &mut file.sinks[self.pick(&routed)];
+        sink.destination = (sink.destination + self.rng.u8(1..DESTINATIONS)) % DESTINATIONS;
+        self.scenario.files.push(Arc::new(file));
+        let last_step = self
+            .scenario
+            .steps
+            .iter()
+            .map(|step| step.at)
+            .fold(0, Time::max);
+        self.rollout(last_step + 5_000, self.scenario.files.len() - 1);
+    }
+
     /// Returns when it ends.
-    fn rollout(&mut self, mut now: Time) -> Time {
+    fn rollout(&mut self, mut now: Time, mut new: usize) -> Time {
         self.scenario.rollouts += 1;
-        let (old, mut new) = (self.scenario.last_file, self.next_file());
+        let old = self.scenario.last_file;
         let changed = self.load_changed_route(now, old, new);
         let mut slots = Vec::from_iter(0..self.scenario.nodes);
         self.rng.shuffle(&mut slots);

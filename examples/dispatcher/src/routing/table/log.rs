@@ -42,7 +42,7 @@ pub(crate) struct RouteChanges {
     pub(crate) endings: Vec<(Arc<str>, Ending)>,
 }
 
-/// A change of the active routes.
+/// A change of the active routes and their pauses.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Commit {
     /// It applies only if this is still the latest epoch.
@@ -54,4 +54,7 @@ pub(crate) struct Commit {
     /// The sinks that are new or renamed.
     pub(crate) names: Vec<(SinkId, Arc<str>)>,
     pub(crate) transfers: Vec<Transfer>,
+    pub(crate) paused_sinks: Vec<SinkId>,
+    pub(crate) resumed_sinks: Vec<SinkId>,
+    pub(crate) paused_tenants: Vec<Arc<str>>,
 }

@@ -1,5 +1,6 @@
 //! One route: its sinks, and which of them took the place of its former ones.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dispatch_api::Envelope;
@@ -36,7 +37,13 @@ pub(crate) struct Route {
     pub(crate) used_until: Option<i64>,
     /// Most recent first.
     pub(crate) formers: Vec<Former>,
+    /// Only the catalog has them. Releases up to 0.1.2 leave them out.
+    #[serde(skip_serializing_if = "Addresses::is_empty")]
+    pub(crate) addresses: Addresses,
 }
+
+/// For the name of each sink, a digest of its destination without the server.
+pub(crate) type Addresses = BTreeMap<String, String>;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -225,6 +232,7 @@ impl Route {
     pub(crate) fn is_defined_as(&self, stored: &Self) -> bool {
         let (own, other) = (self.sinks(), stored.sinks());
         self.state == stored.state
+            && self.addresses == stored.addresses
             && (!self.exists()
                 || self.source == stored.source && self.is_managed == stored.is_managed)
             && own.len() == other.len()

@@ -15,6 +15,7 @@ use crate::model::{
     BLOCKED, Backlog, BlockedKey, DeadLettered, Filter, HookQuery, Lane, Order, Place, Result,
     SinkId,
 };
+use crate::routing::{RouteStore, Router};
 use crate::search::{BLOCK_HOOKS, Range, ranges};
 use crate::store::backend::Queues;
 use crate::store::overview::{Overview, PendingLanes, SinkState};
@@ -34,7 +35,7 @@ const FAILED_HEADS: &str = "key_queue k CROSS JOIN deliveries d
 pub(in crate::store) const BY_OPERATOR: &str = "DeadLetteredByOperator";
 
 #[async_trait]
-impl<D: Storage> Queues for D {
+impl<D: Storage + RouteStore> Queues for D {
     async fn overview(&self) -> Result<Overview> {
         let now = self.now();
         let sinks = self.lanes(move |lanes| lanes.sink_states(now)).await?;
@@ -180,13 +181,9 @@ impl<D: Storage> Queues for D {
     }
 
     async fn set_paused(&self, sink: &str, is_paused: bool) -> Result<()> {
-        let ids = match is_paused {
-            true => self.sinks().ids_in_use(sink),
-            false => self.sinks().ids(sink),
-        };
-        set_paused(self, ids.clone(), is_paused).await?;
+        Router::new(self).set_paused(sink, is_paused).await?;
         if !is_paused {
-            let current = self.sinks().id(sink);
+            let (current, ids) = (self.sinks().id(sink), self.sinks().ids(sink));
             let failing = self.recorder().stats().failing();
             for id in ids
                 .iter()
@@ -491,29 +488,6 @@ pub(super) async fn make_due(
 }
 
 /// Pauses or resumes the sinks with these ids.
-pub(super) async fn set_paused(db: &impl Storage, ids: Vec<SinkId>, is_paused: bool) -> Result<()> {
-    for id in ids.iter().filter(|_| !is_paused) {
-        pause_time::discount(db, Paused::Sink(id)).await?;
-    }
-    let now = db.now();
-    let statements = ids.iter().map(|id| match is_paused {
-        true => Statement::new(
-            "INSERT INTO pauses(sink, at) VALUES($1, $2) ON CONFLICT DO NOTHING",
-            values![id, now],
-        ),
-        false => Statement::new("DELETE FROM pauses WHERE sink = $1", values![id]),
-    });
-    db.write_all(statements.collect()).await?;
-    db.lanes(move |lanes| {
-        for id in &ids {
-            lanes.pause(id, is_paused.then_some(now));
-        }
-    })
-    .await?;
-    db.notify_due();
-    Ok(())
-}
-
 fn decode_blocked_key(db: &impl Storage, row: &Row) -> Result<BlockedKey> {
     Ok(BlockedKey {
         sink: sink_name(db, row)?,

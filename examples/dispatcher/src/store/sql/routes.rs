@@ -7,7 +7,8 @@ use dispatch_api::Envelope;
 use dispatch_api::dispatch::Tries;
 use dispatch_api::routes::RouteId;
 
-use super::queues::{end_backoffs, set_paused};
+use super::pause_time::{self, Paused};
+use super::queues::end_backoffs;
 use super::{Storage, Update, encryption};
 use crate::database::{Row, Statement, Value, body, count, list, values, with_rows};
 use crate::model::DeliveryState::{self, Dead, Pending};
@@ -16,7 +17,6 @@ use crate::model::{
     Result, Scope, SinkId, TRIAL_IDS, Transfer, request,
 };
 use crate::routing::{Author, Commit, Epoch, History, PAGE, Route, RouteChanges, RouteRecords};
-use crate::store::backend::Queues as _;
 
 const SOURCE: &str = "source";
 const TENANT: &str = "tenant";
@@ -42,7 +42,7 @@ const APPEND: &str = "
         AND (CAST($6 AS bigint) = 0 OR EXISTS(SELECT 1 FROM config_log WHERE revision = $6 AND nonce = $7))
     RETURNING epoch";
 
-/// For [`in_epoch`], like the next two.
+/// For [`in_epoch`], like the following statements.
 const PUT_ROUTES: &str = "
     WITH new(kind, id, route, number, its_nonce) AS (VALUES {rows})
     INSERT INTO routes(kind, id, epoch, route) SELECT kind, id, epoch, route {appended}
@@ -57,6 +57,18 @@ const OPEN_TRANSFERS: &str = "
     WITH new(sink, tenant, successor, is_ordered, at, number, its_nonce) AS (VALUES {rows})
     INSERT INTO transfers(sink, tenant, successor, is_ordered, is_from_file, revision, began_at, epoch)
     SELECT sink, tenant, successor, CAST(is_ordered AS bigint), 0, 0, CAST(at AS bigint), epoch {appended}";
+
+const PAUSE_SINKS: &str = "
+    WITH new(sink, at, number, its_nonce) AS (VALUES {rows})
+    INSERT INTO pauses(sink, at) SELECT sink, CAST(at AS bigint) {appended} ON CONFLICT DO NOTHING";
+
+const RESUME_SINKS: &str = "
+    WITH new(id, number, its_nonce) AS (VALUES {rows})
+    DELETE FROM pauses WHERE sink IN (SELECT id {appended})";
+
+const PAUSE_TENANTS: &str = "
+    WITH new(tenant, at, number, its_nonce) AS (VALUES {rows})
+    INSERT INTO tenant_pauses(tenant, at) SELECT tenant, CAST(at AS bigint) {appended} ON CONFLICT DO NOTHING";
 
 /// The statements of a change with up to this many rows are prepared.
 const MAX_PREPARED_ROWS: usize = 4;
@@ -103,6 +115,9 @@ impl<D: Storage> RouteRecords for D {
     }
 
     async fn commit_routes(&self, commit: &Commit) -> Result<bool> {
+        for sink in &commit.resumed_sinks {
+            pause_time::discount(self, Paused::Sink(sink)).await?;
+        }
         let epoch = Epoch {
             number: commit.after.number + 1,
             nonce: fastrand::i64(..),
@@ -132,7 +147,8 @@ impl<D: Storage> RouteRecords for D {
         statements.extend(in_epoch(epoch, PUT_NAMES, &commit.names, |(id, name)| {
             values![id, &**name]
         }));
-        let now = self.now().to_string();
+        let time = self.now();
+        let now = time.to_string();
         statements.extend(in_epoch(
             epoch,
             OPEN_TRANSFERS,
@@ -153,7 +169,31 @@ impl<D: Storage> RouteRecords for D {
                 ]
             },
         ));
-        Ok(!self.write_all(statements).await?[1].is_empty())
+        let (paused, resumed, tenants) = (
+            commit.paused_sinks.clone(),
+            commit.resumed_sinks.clone(),
+            commit.paused_tenants.clone(),
+        );
+        let pauses = [
+            in_epoch(epoch, PAUSE_SINKS, &paused, |id| values![id, &*now]),
+            in_epoch(epoch, RESUME_SINKS, &resumed, |id| values![id]),
+            in_epoch(epoch, PAUSE_TENANTS, &tenants, |it| values![&**it, &*now]),
+        ];
+        let changes_pauses = pauses.iter().any(|statements| !statements.is_empty());
+        statements.extend(pauses.into_iter().flatten());
+        let is_stored = !self.write_all(statements).await?[1].is_empty();
+        if is_stored && changes_pauses {
+            self.lanes(move |lanes| {
+                paused.iter().for_each(|id| lanes.pause(id, Some(time)));
+                resumed.iter().for_each(|id| lanes.pause(id, None));
+                tenants
+                    .iter()
+                    .for_each(|it| lanes.pause_tenant(it, Some(time)));
+            })
+            .await?;
+            self.notify_due();
+        }
+        Ok(is_stored)
     }
 
     async fn legacy_history(&self) -> Result<History> {
@@ -281,12 +321,14 @@ impl<D: Storage> RouteRecords for D {
             .await
     }
 
-    async fn pause_sink(&self, sink: &SinkId, is_paused: bool) -> Result<()> {
-        set_paused(self, vec![sink.clone()], is_paused).await
-    }
-
-    async fn pause_tenant(&self, tenant: &str) -> Result<()> {
-        self.set_tenant_paused(tenant, true).await
+    async fn resume_sink(&self, sink: &SinkId) -> Result<()> {
+        pause_time::discount(self, Paused::Sink(sink)).await?;
+        let sql = "DELETE FROM pauses WHERE sink = $1";
+        self.write(Statement::new(sql, values![sink])).await?;
+        let sink = sink.clone();
+        self.lanes(move |lanes| lanes.pause(&sink, None)).await?;
+        self.notify_due();
+        Ok(())
     }
 
     async fn pending_before(

@@ -7,7 +7,7 @@ use super::queues::sinks_with_backlog;
 use super::{Storage, encryption};
 use crate::database::{Row, Statement, values};
 use crate::model::DeliveryState::Pending;
-use crate::model::{Cutoff, Erasure, ErasureStage, Origin, Result, SinkId};
+use crate::model::{ConfigKey, Cutoff, Erasure, ErasureStage, Origin, Result, SinkId};
 use crate::store::backend::Tenants;
 use crate::tenant::sql::lane_tenant;
 
@@ -68,13 +68,19 @@ impl<D: Storage> Tenants for D {
     }
 
     async fn delete_overridden(&self, tenant: &str, epoch: i64) -> Result<bool> {
-        let sql = "DELETE FROM tenants WHERE tenant = $1
+        let sql = "UPDATE tenants SET spec = $3
+                   WHERE tenant = $1 AND (SELECT key_id FROM encryption) = $4
                        AND EXISTS(SELECT 1 FROM routes WHERE kind = 'tenant' AND id = $1 AND epoch <= $2)
                    RETURNING tenant";
-        let delete = Statement::new(sql, values![tenant, epoch]);
-        let results = self
-            .write_all(vec![encryption::lock::<D>(), delete])
-            .await?;
+        let (key, key_id) = (
+            ConfigKey::tenant(tenant),
+            encryption::key_for_writing(self).await?,
+        );
+        let empty = self
+            .secrets_keys()
+            .encrypt(&key_id, &key, "{}".to_owned())?;
+        let clear = Statement::new(sql, values![tenant, epoch, empty, key_id]);
+        let results = self.write_all(vec![encryption::lock::<D>(), clear]).await?;
         Ok(!results[1].is_empty())
     }
 

@@ -89,20 +89,26 @@ async fn a_pause_reaches_the_successor_of_a_swap_that_has_read_the_pauses_alread
     };
     swap("old").await;
 
-    // An uncommitted row delays the pause of the old sink until the swap is over.
-    let block = "BEGIN; INSERT INTO dispatch.pauses(sink, at) VALUES('acme:out', 0)";
+    // An uncommitted epoch delays the swap after it has read the pauses.
+    let block = "BEGIN; INSERT INTO dispatch.route_log(epoch, nonce, author)
+                 SELECT max(epoch) + 1, 0, 2 FROM dispatch.route_log";
     database.batch_execute(block).await.unwrap();
-    let pause = client.post(format!("{}/v1/sinks/acme:out/pause", second.admin));
-    let (response, ()) = tokio::join!(pause.send(), async {
-        let waiting = "SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))";
+    let waiting =
+        "SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid))";
+    let pause = async {
         let deadline = Instant::now() + Duration::from_secs(60);
         while database.execute(waiting, &[]).await.unwrap() == 0 {
-            assert!(Instant::now() < deadline, "the pause does not wait");
+            assert!(Instant::now() < deadline, "the swap does not wait");
             sleep(Duration::from_millis(10)).await;
         }
-        swap("new").await;
-        database.batch_execute("ROLLBACK").await.unwrap();
-    });
+        let pause = client.post(format!("{}/v1/sinks/acme:out/pause", second.admin));
+        let release = async {
+            sleep(Duration::from_millis(500)).await;
+            database.batch_execute("ROLLBACK").await.unwrap();
+        };
+        tokio::join!(pause.send(), release).0
+    };
+    let (response, ()) = tokio::join!(pause, swap("new"));
     response.unwrap().error_for_status().unwrap();
     let paused = "SELECT FROM dispatch.pauses WHERE sink = 'acme:out#2'";
     assert_eq!(database.execute(paused, &[]).await.unwrap(), 1);

@@ -610,18 +610,6 @@ fn owners() -> Vec<Case> {
             ],
         ),
         (
-            "a definition that the file has overridden does not come back",
-            vec![
-                Respond(U2, Unavailable),
-                put([own("out", U1)]),
-                Reload(overriding()),
-                post(&["invoice", "invoice"]),
-                Reload(file("main")),
-                put([own("next", U3)]),
-                Operation::Replay(Replay::DeadLetters, Scope::All),
-            ],
-        ),
-        (
             "a restore lists an erasure and a pause, and brings the backlog back",
             vec![
                 Respond(U1, Unavailable),

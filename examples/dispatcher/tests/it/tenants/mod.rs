@@ -6,6 +6,7 @@ mod embedder;
 mod fixture;
 mod mistakes;
 mod notifications;
+mod order;
 mod owners;
 mod references;
 mod reload;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use super::history::{
     Accepted, History, Lane, Load, NodeId, Reroute, RerouteEnd, Skips, Span, Version,
 };
-use super::model::{DEFAULT_TENANT, File, Routes, Sink, Time};
+use super::model::{DEFAULT_TENANT, File, Order, Routes, Sink, Time};
 use super::scenario::Scenario;
 
 /// How long a delivery may take while nothing fails.
@@ -258,12 +258,14 @@ impl<'a> Case<'a> {
     }
 
     /// Whether a node with other options may have sent what was meant for one destination to another.
+    /// At a sink that keeps order, only an embedder does that.
     fn may_be_diverted(&self, destination: u8) -> bool {
         let stored = self.active().flatten();
         self.variants.iter().any(|load| {
             self.sinks(&load.routes).iter().any(|own| {
                 stored.clone().any(|stored| {
                     own.name == stored.name
+                        && (stored.order == Order::None || load.is_embedder)
                         && (own.destination == destination) != (stored.destination == destination)
                 })
             })

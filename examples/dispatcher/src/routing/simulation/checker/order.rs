@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Case, Placement, Violation, count_at};
-use crate::routing::simulation::history::{Lane, Receipt, Reroute, Span};
+use crate::routing::simulation::history::{Lane, Load, Receipt, Reroute, Span};
 use crate::routing::simulation::model::{Order, Sink};
 use crate::routing::simulation::scenario::DESTINATIONS;
 
@@ -45,22 +45,20 @@ impl Case<'_> {
     fn is_strict_at(&self, destination: u8) -> bool {
         let is_strict =
             |sink: &Sink| sink.destination != destination || sink.order == Order::Strict;
-        // Such a hook joins the active route only when the embedder has gone.
-        let mut embedders = self.placing_loads().filter(|load| load.is_embedder);
+        let differs = |load: &&Load| {
+            let own = self.sinks(&load.routes);
+            load.is_embedder && self.active().any(|sinks| sinks != own)
+        };
         self.all().flatten().all(is_strict)
             && self.applies(&[
                 (self.accepted.is_replayed, "checks of order: replayed"),
                 (
-                    embedders.any(|load| count_at(self.sinks(&load.routes), destination) == 0),
-                    "checks of order: routed by an embedder without the sink",
+                    self.loads.iter().any(differs),
+                    "checks of order: not promised beside an embedder with other routes",
                 ),
                 (
                     self.all().any(|sinks| count_at(sinks, destination) > 1),
                     "checks of order: two sinks share the destination",
-                ),
-                (
-                    self.may_be_diverted(destination),
-                    "checks of order: nodes differ in the sink's options",
                 ),
             ])
     }
@@ -172,13 +170,10 @@ impl Arrival<'_> {
                 && (old.iter().any(|sink| !new.contains(sink))
                     || !old.iter().any(is_meant) && new.iter().any(is_meant))
         });
-        // An embedder's routes decide about its own hooks only.
-        let mut served = case.loads.iter().filter(|it| !it.is_embedder);
         let was_unknown = routes
             .clone()
             .all(|sinks| count_at(sinks, destination) == 0)
-            && !case.placing_loads().any(|it| it.is_embedder)
-            && served.all(|it| {
+            && case.loads.iter().all(|it| {
                 it.span.from > later.receipt.at
                     || count_at(case.sinks(&it.routes), destination) == 0
             });

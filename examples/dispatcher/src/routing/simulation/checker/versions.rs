@@ -1,10 +1,11 @@
 //! The store only holds routes that all nodes have agreed on, and in the end those of the last file.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::Violation;
 use crate::routing::simulation::history::{History, Load, Span, Version};
-use crate::routing::simulation::model::{Entry, File};
+use crate::routing::simulation::model::{Entry, File, Order, Sink};
 use crate::routing::simulation::scenario::Scenario;
 
 /// Returns the file of each version.
@@ -12,7 +13,7 @@ pub(super) fn check(scenario: &Scenario, history: &History) -> Result<Vec<Arc<Fi
     let mut files = Vec::<Arc<File>>::new();
     for version in &history.versions {
         let kept = files.last().filter(|file| is_stored_in(file, version));
-        let file = kept.or_else(|| agreed_file(history, version));
+        let file = kept.or_else(|| agreed_file(history, version, files.last()));
         files.push(Arc::clone(file.ok_or_else(|| Violation {
             rule: "only a file that all nodes have becomes active",
             hooks: Vec::new(),
@@ -36,7 +37,11 @@ fn is_stored_in(file: &File, version: &Version) -> bool {
     file.routes() == stored && file.sinks == version.catalog
 }
 
-fn agreed_file<'a>(history: &'a History, version: &Version) -> Option<&'a Arc<File>> {
+fn agreed_file<'a>(
+    history: &'a History,
+    version: &Version,
+    old: Option<&Arc<File>>,
+) -> Option<&'a Arc<File>> {
     let vote = Span {
         from: version.looked_at,
         until: version.span.from,
@@ -48,8 +53,39 @@ fn agreed_file<'a>(history: &'a History, version: &Version) -> Option<&'a Arc<Fi
     };
     loads_of(version.writer).find(|file| {
         let agrees = |voter: &i64| loads_of(*voter).any(|other| other.agrees_with(file));
-        is_stored_in(file, version) && version.voters.iter().all(agrees)
+        let moved = old.map(|old| moved_sinks(old, file)).unwrap_or_default();
+        let is_abandoned = |sink: &&Sink| {
+            let lacks_address = |other: &Arc<File>| {
+                let has = |it: &Sink| it.name == sink.name && it.destination == sink.destination;
+                !has_same_shape(other, file) || !other.sinks.iter().any(has)
+            };
+            let mut voters = version.voters.iter();
+            voters.all(|voter| loads_of(*voter).any(lacks_address))
+        };
+        is_stored_in(file, version)
+            && match moved.is_empty() {
+                true => version.voters.iter().all(agrees),
+                false => moved.iter().any(is_abandoned),
+            }
     })
+}
+
+/// The sinks of `old` that keep order and get another destination, if only options change. That
+/// needs no agreement, but waits until no node has the old destination.
+fn moved_sinks<'a>(old: &'a File, new: &File) -> Vec<&'a Sink> {
+    let is_moved = |sink: &&Sink| {
+        let has_moved = |it: &Sink| it.name == sink.name && it.destination != sink.destination;
+        sink.order != Order::None && new.sinks.iter().any(has_moved)
+    };
+    let moved = old.sinks.iter().filter(is_moved);
+    moved.filter(|_| has_same_shape(old, new)).collect()
+}
+
+/// Unlike [`File::agrees_with`], this includes the sinks that no route has.
+fn has_same_shape(one: &File, other: &File) -> bool {
+    let shape =
+        |file: &File| BTreeSet::from_iter(file.sinks.iter().map(|it| (it.name.clone(), it.filter)));
+    one.agrees_with(other) && shape(one) == shape(other)
 }
 
 fn has_specs(history: &History, file: &File, version: &Version) -> bool {

@@ -24,7 +24,10 @@ impl Model {
         }
         let mut config = self.config.clone();
         match write {
-            Write::PutTenant(entries) => _ = config.tenants.insert(tenant, entries.clone()),
+            Write::PutTenant(entries) => {
+                config.cleared.remove(tenant);
+                config.tenants.insert(tenant, entries.clone());
+            }
             Write::CreateSource(entries) | Write::ReplaceSource(entries) => {
                 config.sources.insert(tenant, entries.clone());
             }
@@ -126,8 +129,15 @@ impl Model {
     pub(super) fn skip_of_file(&self, file: &File, is_start: bool) -> Option<Skip> {
         let (config, verdict) = self.config.with_file(file);
         match verdict {
-            Verdict::Invalid | Verdict::Doubtful if is_start => Some(Skip::StartBreaksTenant),
+            Verdict::Invalid | Verdict::Doubtful if is_start => Some(Skip::BreaksTenant),
             Verdict::Invalid => None,
+            _ if config
+                .cleared
+                .iter()
+                .any(|it| !file.tenants.contains_key(it)) =>
+            {
+                Some(Skip::BreaksTenant)
+            }
             _ => (!self.can_pass_pauses_on(&config)).then_some(Skip::HeldAtFormerSink),
         }
     }
@@ -182,12 +192,14 @@ impl Model {
         self.change(config, &response.pauses, choices)
     }
 
-    /// Nodes that differ only in options agree, and each sends the backlog to its own destination.
+    /// Nodes that differ only in options agree, and each sends the backlog to its own destination,
+    /// unless the sink keeps order.
     fn send_by_own_options(&mut self, config: &Config, choices: &mut Choices) {
         let sinks = config.sinks();
         for (id, index) in self.unpaused() {
             let place = &self.hooks[&id].deliveries[index].place;
             if sinks.values().all(|sink| sink.id != place.sink)
+                && !self.is_ordered(&place.name)
                 && choices.either(format!("sends {index} of {id} before the change"))
             {
                 self.attempt_at(sinks[&place.name].url, id, index);

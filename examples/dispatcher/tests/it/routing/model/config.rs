@@ -1,6 +1,6 @@
 //! The file and the definitions that the API stored.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::identities::{Identities, ListId};
 use super::route::{List, Sink, pair_by_definition};
@@ -13,6 +13,8 @@ pub(super) struct Config {
     pub file: File,
     pub identities: Identities,
     pub tenants: BTreeMap<Tenant, Option<Vec<Entry>>>,
+    /// The tenants of the API whose sinks a file has replaced.
+    pub cleared: BTreeSet<Tenant>,
     /// The sinks of each tenant's API-managed source.
     pub sources: BTreeMap<Tenant, Vec<Entry>>,
 }
@@ -129,8 +131,10 @@ impl Config {
             file: file.clone(),
             ..self.clone()
         };
-        next.tenants
-            .retain(|tenant, _| file.tenants.get(tenant).is_none_or(Option::is_none));
+        let is_taken =
+            |tenant: &Tenant, _: &mut _| file.tenants.get(tenant).is_some_and(Option::is_some);
+        let taken = next.tenants.extract_if(.., is_taken);
+        next.cleared.extend(taken.map(|(tenant, _)| tenant));
         let new_names: Vec<Name> = file.sinks.keys().copied().collect();
         let partners = pair_by_definition(&self.file_sinks(), &next.file_sinks());
         let partners: BTreeMap<_, _> = self.file.sinks.keys().copied().zip(partners).collect();

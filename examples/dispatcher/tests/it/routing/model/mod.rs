@@ -68,8 +68,9 @@ pub(crate) struct Response {
 pub(crate) enum Skip {
     /// A backlog would stay at a paused sink that has left its route, until that is resumed.
     HeldAtFormerSink,
-    /// The service would start with a file that lacks a sink of a stored definition.
-    StartBreaksTenant,
+    /// The file would leave a stored tenant broken, which the model does not describe. `tenants` has
+    /// those tests.
+    BreaksTenant,
     /// The shrinker has removed the backup.
     NoBackup,
     /// The step needs the other store, because an earlier restore was not performed.
