@@ -67,8 +67,8 @@ impl Live {
         let entry = catalog.entries().get(&ConfigKey::tenant(tenant));
         let in_file = catalog.redacted_file["tenants"][tenant]["sinks"].as_array();
         let stored = || match entry?.spec() {
-            Some(spec) => self.redacted_sinks(spec),
-            None => Some(Vec::new()),
+            Some(spec) if !spec.is_empty() => self.redacted_sinks(spec),
+            _ => entry?.error.is_some().then(Vec::new),
         };
         Ok(TenantView {
             tenant: tenant.to_owned(),
@@ -206,7 +206,8 @@ impl Live {
 }
 
 fn managed_by(catalog: &Catalog, tenant: &str) -> ManagedBy {
-    let is_stored = catalog.entries().contains_key(&ConfigKey::tenant(tenant));
+    let entry = catalog.entries().get(&ConfigKey::tenant(tenant));
+    let is_stored = entry.is_some_and(|entry| !entry.stored.is_cleared());
     match catalog.file.routes.tenants.get(tenant) {
         Some(in_file) if in_file.sinks.is_some() || !is_stored => ManagedBy::File,
         _ => ManagedBy::Api,
