@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::REJECTION_WINDOW_MS;
 use super::advice::{Advice, advise, explain};
 use super::problem::{Level, Problem, ProblemKind, set_of};
-use super::snapshot::Quarantine;
+use super::snapshot::{NotFound, Quarantine};
 use super::text::{counted, duration, is_or_are, names};
 use crate::ingest::Sources;
 use crate::model::{RejectionSample, Rejections};
@@ -88,17 +88,6 @@ pub(super) fn by_store(all: &[Rejections], now: i64) -> Option<Problem> {
             .with_sources(group.iter().filter_map(|it| it.source_id.as_ref()))
             .with_tenants(group.iter().filter_map(|it| it.tenant_id.as_ref()))
     })
-}
-
-/// Why a request got 404.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum NotFound {
-    /// The source is shared, and the tenant is not declared.
-    Undeclared,
-    /// The tenant was deleted through the API.
-    Deleted,
-    /// The nodes with the newest file have the source and the tenant.
-    Added,
 }
 
 impl NotFound {

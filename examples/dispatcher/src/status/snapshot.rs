@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::lanes::Evidence;
-use super::rejections::NotFound;
 use crate::config::SinkInfo;
 use crate::model::{
     DeadLetter, Erasure, Eviction, MaintenanceFailure, OverQuota, Rejections, Replay, Tenant,
@@ -69,6 +68,17 @@ pub(super) struct Records {
     pub(super) erasures: Vec<Erasure>,
     pub(super) evictions: Vec<Eviction>,
     pub(super) rollout: Option<Rollout>,
+}
+
+/// Why a request got 404.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum NotFound {
+    /// The source is shared, and the tenant is not declared.
+    Undeclared,
+    /// The tenant was deleted through the API.
+    Deleted,
+    /// The nodes with the newest file have the source and the tenant.
+    Added,
 }
 
 #[derive(Default)]

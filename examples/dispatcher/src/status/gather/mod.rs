@@ -16,9 +16,9 @@ use self::retries::RetryCache;
 use self::unresolved::UnresolvedRejections;
 use super::Inspector;
 use super::lanes::Evidence;
-use super::rejections::{CRITICAL_STREAK, NotFound};
+use super::rejections::CRITICAL_STREAK;
 use super::snapshot::{
-    DeadLetters, NotesByNode, Owner, Quarantine, Records, SinksSnapshot, Snapshot,
+    DeadLetters, NotFound, NotesByNode, Owner, Quarantine, Records, SinksSnapshot, Snapshot,
 };
 use crate::model::{Filter, Life, Lives as _, ReplayKind, Tenant};
 use crate::store::report::{Moment, PeerReports, SinkReport, Unrouted, tenant_name};
