@@ -204,6 +204,8 @@ async function showNestedBody({ page, shop, press }) {
   const shown = await page.locator('pre.body').textContent();
   assert.ok(shown.length < 2 * body.length, 'indentation is bounded');
   assert.equal(shown.replace(/\s/g, ''), body);
+  // The endpoint refuses it, and its dead letter would head the banner in the later steps.
+  while (!(await shop.api('DELETE', `dlq?id=${id}`)).deleted) await sleep(100);
 }
 
 async function deleteForgery({ page, shop, picture, see, press, confirm, openView }) {
