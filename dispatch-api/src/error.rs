@@ -20,7 +20,8 @@ pub enum ErrorClass {
     /// and notify an operator. A later replay can succeed.
     ///
     /// A dispatcher retries the delivery instead during the error's [grace
-    /// period](SinkError::with_grace_period), and while the circuit breaker is open.
+    /// period](SinkError::with_grace_period), while the circuit breaker is open, and at a sink with
+    /// `ordered = true`.
     Config,
     /// The destination requests at least this delay before the next attempt.
     ///

@@ -402,7 +402,8 @@ impl<K: Send + Sync + 'static> Executor<K> {
                     hook: delivery.envelope.id(),
                     error: failure.error.clone(),
                 };
-                self.scheduler.record_failure(&permit, last);
+                self.scheduler
+                    .record_failure(&permit, last, failure.first_attempt);
             }
             let opened = self.scheduler.finish(permit, failure.verdict, now);
             failure.end(is_ordered, opened)

@@ -41,6 +41,8 @@ pub(super) struct Policy {
 pub(super) struct Failure {
     pub(super) verdict: Verdict,
     pub(super) error: SinkError,
+    /// The time of the hook's first attempt.
+    pub(super) first_attempt: Instant,
     /// For an error that dead-letters its hook early, the remainder of its grace period.
     grace: Option<Duration>,
     /// The delay before the next attempt, or `None` if the retry policy allows no further one.
@@ -134,9 +136,10 @@ impl Policy {
         };
 
         // Under strict order, later hooks would overtake a dead letter once the configuration is
-        // fixed. An error that concerns the whole destination therefore counts as transient.
+        // fixed. An error that concerns the whole destination therefore counts as transient,
+        // unless the host has turned the breaker off so that a run ends promptly.
         let is_config = error.class() == ErrorClass::Config
-            && (!is_strict || error.code() == CLAIM_CHECK_MISSING);
+            && (!is_strict || !settings.breaker || error.code() == CLAIM_CHECK_MISSING);
         // A `Config` error without a grace period dead-letters its hook at once. Each one therefore
         // counts toward the breaker, even on a retry or in a batch, so that the breaker opens soon
         // and stops further dead letters.
@@ -170,6 +173,7 @@ impl Policy {
         let grace = self.grace(&mut delivery.tries, &error);
         Failure {
             verdict,
+            first_attempt,
             grace: is_config.then_some(grace),
             error,
             backoff,

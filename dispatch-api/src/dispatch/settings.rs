@@ -36,7 +36,7 @@ pub struct DispatchSettings {
     /// Whether failures open circuit breakers and throttles pause a sink. Default `true`.
     ///
     /// With `false`, only the retry policy schedules attempts, which suits a run whose caller waits
-    /// for it to finish.
+    /// for it to finish. A configuration error then dead-letters its hook even under strict order.
     pub breaker: bool,
     /// How long a hook waits for a missing route, counted from the time at which the hook was
     /// received. Waiting helps if dispatchers share an outbox, because another dispatcher may

@@ -25,6 +25,9 @@ use crate::error::{ErrorClass, Outcome, SinkError};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long failures and throttles are remembered: longer than the default maximum backoff.
 pub(super) const FAILURE_MEMORY: Duration = Duration::from_secs(600);
+/// A lane whose destination has been unavailable for this long is down, even if it has too few hooks
+/// or ordering keys to open a circuit breaker.
+pub(super) const DOWN_AFTER: Duration = Duration::from_secs(60);
 
 pub(super) struct Lane<T> {
     /// Jobs that wait only for the destination, in the order in which they became ready.
@@ -89,7 +92,7 @@ pub(in crate::dispatch) struct Failure {
 impl Failure {
     /// Whether the error shows that the destination is unavailable, whichever hook is sent: a
     /// configuration error, a failure to connect, or a gateway's 502, 503 or 504.
-    pub(super) fn is_of_destination(&self) -> bool {
+    fn is_of_destination(&self) -> bool {
         match (self.error.class(), self.error.status()) {
             (ErrorClass::Config, _) => true,
             (ErrorClass::Transient, None) => self.error.outcome() == Outcome::NotStored,
@@ -208,6 +211,18 @@ impl<T> Lane<T> {
     pub(super) fn failed(&mut self, end: End, evidence: Evidence, now: Instant) {
         self.breaker.failed(evidence, Members::Hooks, now);
         self.reading.failed(end);
+    }
+
+    /// Records the latest failure, of a hook whose first attempt was at `first_attempt`.
+    pub(super) fn record_failure(&mut self, failure: Failure, first_attempt: Instant) {
+        // After a long gap, another dispatcher may have delivered the hook that failed last.
+        let last = self.last_failure.as_ref();
+        let is_continued = last.is_some_and(|last| first_attempt < last.at + DOWN_AFTER);
+        let since = self.unavailable_since.filter(|_| is_continued);
+        self.unavailable_since = failure
+            .is_of_destination()
+            .then(|| since.unwrap_or(failure.at));
+        self.last_failure = Some(Box::new(failure));
     }
 
     /// Records that a request failed after a long time.

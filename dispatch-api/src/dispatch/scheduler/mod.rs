@@ -228,12 +228,15 @@ impl<T> Scheduler<T> {
     }
 
     /// Records why a job failed. Call it before [`Scheduler::finish`].
-    pub(super) fn record_failure(&mut self, permit: &Permit, failure: Failure) {
+    pub(super) fn record_failure(
+        &mut self,
+        permit: &Permit,
+        failure: Failure,
+        first_attempt: Instant,
+    ) {
         if let Some(destination) = self.destinations.get_mut(&permit.destination) {
             let lane = destination.lane(&permit.tenant, failure.at);
-            let since = lane.unavailable_since.unwrap_or(failure.at);
-            lane.unavailable_since = failure.is_of_destination().then_some(since);
-            lane.last_failure = Some(Box::new(failure));
+            lane.record_failure(failure, first_attempt);
         }
     }
 

@@ -1,19 +1,14 @@
 //! Describes the scheduler's state to the host.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::destination::Destination;
-use super::lane::Lane;
+use super::lane::{DOWN_AFTER, Lane};
 use super::{DestinationId, NO_TENANT, Scheduler};
 use crate::dispatch::report::{LaneReport, LaneState, OpenBreaker, RateUse, SinkReport};
 use crate::error::ErrorClass;
-
-/// A lane whose destination has been unavailable for this long is down, even if it has too few hooks
-/// or ordering keys to open a circuit breaker.
-const DOWN_AFTER: Duration = Duration::from_secs(60);
 
 impl<T> Scheduler<T> {
     /// The open breakers, if they may have changed since the last call.

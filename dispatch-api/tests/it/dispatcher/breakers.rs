@@ -70,6 +70,18 @@ async fn one_hook_shows_within_two_minutes_that_its_destination_is_down() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn two_failures_far_apart_are_no_outage() {
+    let sink = Scripted::new(|_| (MILLI, access_denied()));
+    let routes = table([named("main", &sink)]);
+    let running = start(outbox([1], "acme", "main"), settings(), routes);
+    sleep(300 * SECOND).await;
+    running.outbox.push(&hook(2, "acme"), ["main"]);
+    sleep(SECOND).await;
+    let lane = &running.dispatcher.report()[0].lanes[0];
+    assert_eq!((sink.calls().len(), lane.state), (2, LaneState::Failing));
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_scope_widens_with_distinct_hooks_and_tenants() {
     for (hooks, tenants, expected) in [
         (4, 1, vec![]),

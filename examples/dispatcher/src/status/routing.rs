@@ -100,13 +100,16 @@ fn versions(rollout: &Rollout, now: i64) -> Option<Problem> {
             .iter()
             .flat_map(|node| &node.presence.abstentions);
         let sinks = BTreeSet::from_iter(sinks);
+        is_urgent |=
+            (sinks.iter()).any(|sink| voters(&|node| !node.abstentions.contains(*sink)).is_none());
         (
             format!(
                 "A rollout is incomplete: the address of {} on {idle} is not the active one.",
                 names(&sinks, sinks.len())
             ),
             "To keep the order, only nodes with the active address send to such a sink. The address \
-             changes when none of them is left. Finish the rollout, or roll it back.",
+             changes when none of them is left. At a sink without order, each node sends to its own \
+             destination. Finish the rollout, or roll it back.",
         )
     } else {
         let (others, same) = (

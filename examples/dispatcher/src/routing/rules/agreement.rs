@@ -131,14 +131,14 @@ impl Peers {
         }
     }
 
-    /// Whether this node has the active routes except for the address of an ordered sink, and no
-    /// other node has that address either. It may then store its own, although the nodes differ.
+    /// Whether this node has the active routes except for the addresses of ordered sinks, and no
+    /// other node has any of those either. It may then store its own, although the nodes differ.
     pub(crate) fn have_left_address(&self, own: &Presence) -> bool {
         let has_left = |sink| {
             let mut voters = self.voters().map(|peer| &peer.presence);
             voters.all(|peer| peer.epoch >= own.epoch && peer.abstentions.contains(sink))
         };
-        own.is_active && own.abstentions.iter().any(has_left)
+        own.is_active && !own.abstentions.is_empty() && own.abstentions.iter().all(has_left)
     }
 
     /// Whether this node moves backlogs and requeued deliveries: the oldest `serve`, or else the oldest embedder.

@@ -231,7 +231,7 @@ impl Version {
     }
 
     fn of(id: &RouteId, route: &Route) -> Self {
-        if route.is_managed || !route.exists() {
+        if route.is_managed || matches!(route.state, State::Removed | State::Suspended) {
             return Self::default();
         }
         let id = match id {

@@ -204,3 +204,21 @@ fn an_ordered_sink_changes_its_address_once_when_no_node_has_the_old_one() {
     assert_ne!(receipts[3].0, 0);
     assert_eq!(receipts[3..], [(receipts[3].0, true); 3]);
 }
+
+#[test]
+fn a_wrong_address_on_one_node_does_not_become_active_with_another_change() {
+    let with = |shared, own| file(&[("shared", shared), ("own", own)], &[("initech", 1)]);
+    let files = [with(0, 1), with(2, 3), with(2, 1)];
+    for bad in 0..3 {
+        let others = (0..3).filter(|slot| *slot != bad);
+        let others = others.map(|slot| (0, Reload { slot, file: 2 }));
+        let steps = [
+            (2_000, Reload { slot: bad, file: 1 }),
+            (5_000, enqueue("initech")),
+            (5_000, enqueue(DEFAULT_TENANT)),
+            (30_000, Reload { slot: bad, file: 2 }),
+        ];
+        let history = run(&files, others.chain(steps));
+        assert_eq!(destinations(&history), [1, 2].into(), "slot {bad}");
+    }
+}

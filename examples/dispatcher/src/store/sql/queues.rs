@@ -181,6 +181,11 @@ impl<D: Storage + RouteStore> Queues for D {
     }
 
     async fn set_paused(&self, sink: &str, is_paused: bool) -> Result<()> {
+        if !is_paused {
+            for id in self.sinks().ids(sink) {
+                pause_time::discount(self, Paused::Sink(&id)).await?;
+            }
+        }
         Router::new(self).set_paused(sink, is_paused).await?;
         if !is_paused {
             let (current, ids) = (self.sinks().id(sink), self.sinks().ids(sink));
@@ -487,7 +492,6 @@ pub(super) async fn make_due(
         .await
 }
 
-/// Pauses or resumes the sinks with these ids.
 fn decode_blocked_key(db: &impl Storage, row: &Row) -> Result<BlockedKey> {
     Ok(BlockedKey {
         sink: sink_name(db, row)?,

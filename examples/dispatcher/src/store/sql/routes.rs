@@ -115,9 +115,6 @@ impl<D: Storage> RouteRecords for D {
     }
 
     async fn commit_routes(&self, commit: &Commit) -> Result<bool> {
-        for sink in &commit.resumed_sinks {
-            pause_time::discount(self, Paused::Sink(sink)).await?;
-        }
         let epoch = Epoch {
             number: commit.after.number + 1,
             nonce: fastrand::i64(..),

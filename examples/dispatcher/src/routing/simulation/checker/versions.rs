@@ -65,7 +65,7 @@ fn agreed_file<'a>(
         is_stored_in(file, version)
             && match moved.is_empty() {
                 true => version.voters.iter().all(agrees),
-                false => moved.iter().any(is_abandoned),
+                false => moved.iter().all(is_abandoned),
             }
     })
 }
