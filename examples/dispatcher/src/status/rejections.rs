@@ -104,12 +104,17 @@ impl NotFound {
         let (tenant, name) = path
             .split_once('/')
             .map_or((None, path), |(tenant, name)| (Some(tenant), name));
+        if tenant_of(path).is_some_and(is_deleted) {
+            return Some(Self::Deleted);
+        }
         // While the nodes differ, one with the active file knows the newer file only by its effects.
         let is_active = rollout
             .nodes
             .first()
             .is_some_and(|own| own.presence.is_active);
-        let behind_since = rollout.differs_since.filter(|_| is_active);
+        let mut nodes = rollout.nodes.iter().map(|node| &node.presence);
+        let has_canary = nodes.any(|node| node.has_vote && !node.is_active);
+        let behind_since = rollout.differs_since.filter(|_| is_active && has_canary);
         if sources.find(tenant, name).is_ok() {
             let is_over = behind_since.is_none_or(|since| rejected.last_at < since);
             return is_over.then_some(Self::Added);
@@ -117,10 +122,7 @@ impl NotFound {
         if behind_since.is_some() && rejected.last_hook_at >= behind_since {
             return Some(Self::Added);
         }
-        if is_deleted(tenant_of(path)?) {
-            return Some(Self::Deleted);
-        }
-        let shared = sources.find(None, name).ok()?;
+        let shared = sources.find(None, name).ok().filter(|_| tenant.is_some())?;
         shared.source.tenant().is_none().then_some(Self::Undeclared)
     }
 

@@ -25,7 +25,7 @@ fn describe(node: Peer) -> Node {
         version: Some(presence.program),
         started_at: node.started_at,
         seen_at: node.seen_at,
-        is_active: presence.is_active,
+        is_active: presence.is_active && presence.abstentions.is_empty(),
         file: Some(format!("{:08x}", presence.version.exact >> 32)),
         has_vote: presence.has_vote,
         failing_sinks: presence.failing.iter().map(ToString::to_string).collect(),

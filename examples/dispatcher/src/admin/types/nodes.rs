@@ -21,7 +21,7 @@ pub(crate) struct Node {
     pub(crate) started_at: i64,
     /// The time of its last heartbeat.
     pub(crate) seen_at: i64,
-    /// Whether the routes of its configuration file are the active ones.
+    /// Whether its configuration file has the active routes, and the active addresses of ordered sinks.
     pub(crate) is_active: bool,
     /// A short digest of the routes and destinations in its configuration file, if it is known.
     pub(crate) file: Option<String>,

@@ -61,9 +61,12 @@ async fn release(api: &Api, filter: QuarantineFilter, rate: u32) -> Result<Outpu
         variant(&replay.state),
         replay.total.to_string(),
         replay.moved.to_string(),
+        replay.delivered.to_string(),
+        replay.dead.to_string(),
     ];
-    let mut output = Output::table(&replay, ["ID", "STATE", "MATCHED", "RELEASED"], [row]);
-    if replay.state != ReplayState::Done {
+    let header = ["ID", "STATE", "MATCHED", "RELEASED", "DELIVERED", "DEAD"];
+    let mut output = Output::table(&replay, header, [row]);
+    if replay.state != ReplayState::Done || replay.dead > 0 {
         output.exit = Exit::SomeNotDelivered;
     } else if replay.moved == 0
         && let Some(newest) = list(api, &filter, 1).await?.entries.pop()

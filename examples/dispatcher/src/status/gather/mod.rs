@@ -182,9 +182,13 @@ impl Inspector {
         let store = self.store.backend();
         let sources = self.live.sources().load_full();
         let rollout = store.router().rollout().await?;
-        let is_deleted = |tenant: &str| self.store.router().state.is_vacant(tenant);
+        let routing = self.store.router().state;
         let (mut rejected, mut not_found) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         for group in self.rejections(now, None).await? {
+            // A request from before a name was reused was meant for the deleted tenant.
+            let is_deleted = |tenant: &str| {
+                routing.is_vacant(tenant) || !routing.life(tenant).has_time(group.last_at)
+            };
             match NotFound::of(&group, &sources, &rollout, is_deleted) {
                 Some(cause) => not_found.entry(cause).or_default().push(group),
                 None => rejected.push(group),
