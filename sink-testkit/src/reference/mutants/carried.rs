@@ -173,7 +173,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "deduplicates messages with equal bodies",
         "every_envelope_arrives_as_it_is",
-        "the other of two equal bodies: expected it is stored",
+        "the other of two equal bodies: expected a stored message",
         Seam::Deliver(|call| {
             let body = call.envelope.sha256().to_owned();
             let is_new =
@@ -245,7 +245,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant::new(
         "omits the redelivery attribute of a retry copy",
         "every_envelope_arrives_as_it_is",
-        "a copy for a retry: expected it is stored",
+        "a copy for a retry: expected a stored message",
         Seam::Entry(|entry| {
             entry
                 .attributes
