@@ -247,7 +247,8 @@ def tags_are_set_at_creation_changed_listed_and_removed(bench):
     bench.sqs.tag_queue(QueueUrl=url, Tags={"team": "b", "stage": "dev"})
     bench.sqs.untag_queue(QueueUrl=url, TagKeys=["Team", "absent"])
     assert bench.sqs.list_queue_tags(QueueUrl=url)["Tags"] == {"team": "b", "stage": "dev"}
-    refused("QueueAlreadyExists", 400, bench.sqs.create_queue, QueueName="tagged", tags={"team": "a"})
+    # Development mode ignores the tags of a queue that exists.
+    assert bench.sqs.create_queue(QueueName="tagged", tags={"other": "a"})["QueueUrl"] == url
     bench.sqs.untag_queue(QueueUrl=url, TagKeys=["team", "stage"])
     assert "Tags" not in bench.sqs.list_queue_tags(QueueUrl=url)
 

@@ -192,6 +192,8 @@ impl Fixture for TopicFixture {
     async fn destinations(&self) -> Result<Vec<String>, FixtureError> {
         let mut topics = self.brokers.topics().await?;
         topics.retain(|topic| topic.starts_with(&self.prefix));
+        // A real broker's order can change between two listings.
+        topics.sort();
         Ok(topics)
     }
 
