@@ -4,7 +4,7 @@
 # The commands of the stages. plan.toml has their order and prerequisites.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 trap end_step EXIT
 
 export TEST_SIZE=${TEST_SIZE:-full}
@@ -302,6 +302,19 @@ stage_older_release() {
     step "the 0.1.0 update, which cannot run beside this release and stores a transfer in another form"
     older=$(BASELINE=a0f732a scripts/baseline.sh)
     transfers "$older" | scenarios
+}
+
+stage_scenarios() {
+    scenarios <<EOF
+cluster --seconds 2
+concurrency --latencies 20 --limits 16 --hooks 300
+delay --rate 20 --seconds 2 --open-seconds 2
+ordering --hooks 400 --keys 20 --kills 2
+retention --periods 3 --keep 5 --rate 20
+search --small 200 --large 2000 --lookups 5 --rounds 1 --seconds 1
+sweep --hooks 200 --dead-letters 2000 --seconds 3
+tenants --few 5 --many 50 --changes 20 --seconds 2 --rate 20
+EOF
 }
 
 # The seeds below 200 that the test leaves out only because their outage has hundreds of tenants.

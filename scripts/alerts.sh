@@ -2,7 +2,7 @@
 # Checks and tests the Prometheus alert rules with promtool.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 require_program promtool prometheus
 
 rules=examples/dispatcher/prometheus

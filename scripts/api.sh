@@ -5,7 +5,7 @@
 # scripts/api/approved. --write updates the listing, if scripts/semver.sh finds the API compatible.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 case $* in "" | --write) ;; *) fail "usage: api.sh [--write]" ;; esac
 
 approved=scripts/api/approved

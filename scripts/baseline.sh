@@ -5,7 +5,7 @@
 # The variable BASELINE selects the release; the default is the newest.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 
 case $* in
 "") built=$(target_dir)/baseline/debug/dispatcher ;;

@@ -8,7 +8,7 @@
 # instead of a temporary one. Relative paths start at the repository root.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 
 target=$(target_dir)
 arguments=" ${*/=/ } "

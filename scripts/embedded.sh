@@ -2,7 +2,7 @@
 # Runs the axum embedding example: one hook must be delivered, and one without the token rejected.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 
 cargo build --quiet --locked --example embedded
 program=$(target_dir)/debug/examples/embedded

@@ -81,4 +81,4 @@ log_sink -
 END
 )
 [ -z "$found" ] || { echo "$found" >&2; exit 1; }
-python3 scripts/import_cycles.py
+python3 scripts/lib/import_cycles.py

@@ -3,7 +3,7 @@
 # the demo of each installation. Compiled dependencies are shared with the workspace.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 
 CARGO_BUILD_BUILD_DIR=$(target_dir)
 work=$(mktemp -d)

@@ -2,7 +2,7 @@
 # Runs ruff and mypy on Python files and shellcheck on shell scripts. Files of release 1e6cff7 are exempt.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 git rev-parse --git-dir >/dev/null 2>&1 || fail "needs a git clone, to list the files"
 
 # Listed by name, so that the check needs no git history.

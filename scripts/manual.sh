@@ -3,7 +3,7 @@
 # regenerates those pages.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 
 # The reference lists every plugin.
 use_programs --workspace --features dispatcher/kafka,worker/kafka

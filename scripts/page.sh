@@ -5,7 +5,7 @@
 #   --picture          only retakes the README's screenshot
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 require_program chromium
 
 use_programs

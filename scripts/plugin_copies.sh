@@ -3,7 +3,7 @@
 # which every hidden item is private. Compiled dependencies are shared with the workspace.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 
 plugins=(sink-sqs sink-http sink-nats sink-kafka)
 CARGO_BUILD_BUILD_DIR=$(target_dir)

@@ -10,7 +10,7 @@
 # compiled once for all of them. Dependency versions and compiled dependencies are the workspace's.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 
 target=$(target_dir)
 project=$target/programs/source

@@ -3,7 +3,7 @@
 # last commit by git URL. Dependency versions and compiled dependencies are shared with the workspace.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 
 project=$(mktemp -d)
 trap 'rm -rf "$project"' EXIT

@@ -20,7 +20,7 @@ fi
 output=${1:+$(realpath --canonicalize-missing "$1")}
 programs=${PROGRAMS:+$(realpath --canonicalize-existing "$PROGRAMS")}
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 output=${output:-$(target_dir)/dist}
 
 version_of() { # PROGRAM
@@ -34,7 +34,7 @@ write_man_pages() { # PROGRAM [SUBCOMMAND...]
     page=$(IFS=- && echo "$*")
     subcommands=$(awk '/^[A-Z].*:$/ { listed = $0 != "Examples:" } listed && /^  [a-z]/ && $1 != "help" { print $1 }' <<<"$help")
     awk -v page="$page" -v version="$version" -v date="$(date --utc --date "@$epoch" +%F)" \
-        -f scripts/man_page.awk <<<"$help" >"$root/share/man/man1/$page.1"
+        -f scripts/release/man_page.awk <<<"$help" >"$root/share/man/man1/$page.1"
     for subcommand in $subcommands; do
         write_man_pages "$@" "$subcommand"
     done
@@ -73,7 +73,7 @@ install -D -t "$root/bin" "$programs"/{dispatcher,worker}
 install -D -m 644 -t "$root/lib/systemd/system" examples/deploy/systemd/*.service
 install -D -m 644 -t "$root/share/doc/dispatcher" CHANGELOG.md LICENSE-APACHE LICENSE-MIT
 install -D -m 644 -t "$root/share/doc/dispatcher/examples" examples/deploy/systemd/*.toml
-scripts/notices.py --package dispatcher --package worker --features "${FEATURES:-}" >"$root/share/doc/dispatcher/THIRD-PARTY-NOTICES"
+scripts/release/notices.py --package dispatcher --package worker --features "${FEATURES:-}" >"$root/share/doc/dispatcher/THIRD-PARTY-NOTICES"
 mkdir -p "$root/share/man/man1"
 write_man_pages dispatcher
 write_man_pages worker

@@ -3,7 +3,7 @@
 # The variable BASELINE selects the release; the default is the newest.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 
 # A newer toolchain may need a newer version, which reads its rustdoc JSON.
 version=0.51.0
@@ -22,7 +22,7 @@ export RUSTDOC=$PWD/scripts/api/rustdoc.sh RUSTDOCFLAGS="--cap-lints allow"
 document=(doc --quiet --workspace --no-deps --lib --examples --document-private-items)
 CARGO_BUILD_BUILD_DIR=$target CARGO_TARGET_DIR=$target/semver cargo "${document[@]}" --locked
 baseline_cargo "${document[@]}"
-python3 scripts/semver_prepare.py "$target/baseline/doc" "$target/semver/doc"
+python3 scripts/api/semver_prepare.py "$target/baseline/doc" "$target/semver/doc"
 
 status=0
 for crate in $(libraries baseline_cargo); do

@@ -5,7 +5,7 @@
 # the other in one folder, and checks their outcomes. They use the default ports.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 
 require_program curl
 require_program zsh

@@ -4,8 +4,8 @@
 # Starts a temporary ElasticMQ server on a free loopback port, runs the command, and stops the
 # server. The command receives SQS_EMULATOR=elasticmq and SQS_EMULATOR_URL.
 set -euo pipefail
-# shellcheck source=scripts/jvm.sh
-source "$(dirname "$0")/jvm.sh"
+# shellcheck source=scripts/lib/jvm.sh
+source "$(dirname "$0")/lib/jvm.sh"
 
 resolve_classpath org.elasticmq:elasticmq-server_2.13:1.6.14
 port=$(free_ports 1)

@@ -5,8 +5,8 @@
 # repository, and stops the emulator. The command receives SQS_EMULATOR and SQS_EMULATOR_URL.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-source scripts/ci.sh
-source scripts/server.sh
+source scripts/lib/ci.sh
+source scripts/lib/server.sh
 
 port=$(free_ports 1)
 case ${1:-} in

@@ -10,8 +10,8 @@
 #
 # Automatic topic creation stays on, Kafka's default, so that tests notice a client that triggers it.
 set -euo pipefail
-# shellcheck source=scripts/jvm.sh
-source "$(dirname "$0")/jvm.sh"
+# shellcheck source=scripts/lib/jvm.sh
+source "$(dirname "$0")/lib/jvm.sh"
 
 resolve_classpath org.apache.kafka:kafka_2.13:4.1.2 org.slf4j:slf4j-simple:1.7.36
 read -r plain secure controller < <(free_ports 3)

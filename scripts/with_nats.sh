@@ -5,8 +5,8 @@
 # stops the server. The command receives NATS_URL.
 set -euo pipefail
 here=$(dirname "$0")
-# shellcheck source=scripts/server.sh
-source "$here/server.sh"
+# shellcheck source=scripts/lib/server.sh
+source "$here/lib/server.sh"
 PATH=$PATH:/usr/sbin
 
 port=$(free_ports 1)

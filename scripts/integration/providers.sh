@@ -5,7 +5,7 @@
 set -euo pipefail
 dispatcher=$(realpath "${1:?the path of the dispatcher program is missing}")
 cd "$(dirname "$0")/../.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 
 here=scripts/integration/providers
 work=.integration/providers

@@ -3,7 +3,7 @@
 # the installation of packages needs a network.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 trap wait EXIT
 
 require_program nginx

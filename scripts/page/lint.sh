@@ -3,7 +3,7 @@
 # Files of release 1e6cff7 are exempt.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-source scripts/ci.sh
+source scripts/lib/ci.sh
 
 dashboard=examples/dispatcher/src/admin/dashboard
 exempt=(

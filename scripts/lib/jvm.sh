@@ -8,8 +8,8 @@ done
 
 # These programs are short-lived, so startup time matters more than peak speed.
 jvm_options=(-XX:TieredStopAtLevel=1 -XX:+UseSerialGC -XX:-UsePerfData -Xmx1g)
-jar_cache=$(dirname "${BASH_SOURCE[0]}")/../.integration/jars
-# shellcheck source=scripts/server.sh
+jar_cache=$(dirname "${BASH_SOURCE[0]}")/../../.integration/jars
+# shellcheck source=scripts/lib/server.sh
 source "$(dirname "${BASH_SOURCE[0]}")/server.sh"
 
 # Sets $classpath to the artifacts and their dependencies, which are downloaded once.

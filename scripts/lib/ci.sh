@@ -104,10 +104,10 @@ install_python_packages() { # ENVIRONMENT REQUIREMENTS_FILE
         "$1/bin/pip" install --quiet --disable-pip-version-check --no-compile --requirement "$2"
 }
 
-# Provides .venv with the packages of scripts/requirements.txt.
+# Provides .venv with the packages of scripts/lib/requirements.txt.
 use_python() {
-    install_once .venv "$(cat scripts/requirements.txt examples/recipes/requirements.txt)" \
-        install_python_packages .venv scripts/requirements.txt
+    install_once .venv "$(cat scripts/lib/requirements.txt examples/recipes/requirements.txt)" \
+        install_python_packages .venv scripts/lib/requirements.txt
 }
 
 # Provides the locked packages of a package.json in .integration/NAME, with the given files beside them.
