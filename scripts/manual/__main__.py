@@ -14,7 +14,7 @@ def main() -> None:
     )
     write = parser.parse_args().write
 
-    problems: list[str] = []
+    problems = list(links.missing_pages())
     for path, text in reference.pages().items():
         if write:
             path.write_text(text)
@@ -24,8 +24,9 @@ def main() -> None:
         ["git", "ls-files", "*.md"], text=True
     ).splitlines():
         problems += links.problems(Path(name))
+        problems += links.rustdoc_syntax(Path(name))
         problems += shell.problems(Path(name))
-    for page in sorted(Path("docs").glob("*.md")):
+    for page in [Path("README.md"), *sorted(Path("docs").glob("*.md"))]:
         problems += examples.problems(page)
     if problems:
         raise SystemExit("\n".join(problems))

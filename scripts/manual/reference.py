@@ -118,8 +118,8 @@ def providers() -> str:
     introduction = (
         "A source deduplicates only where an event id is listed. Without a tolerance for its "
         "timestamp, a captured request can be replayed.\n"
-        "A `token` proves nothing about the body, so use HTTPS. [Providers](../providers.md) has "
-        f"notes on each, and [`providers.toml`](../../{PROVIDERS}) the definitions."
+        "A `token` proves nothing about the body, so use HTTPS. [Receiving](../receiving.md#providers) has "
+        f"notes on the providers, and [`providers.toml`](../../{PROVIDERS}) the definitions."
     )
     return page("Provider presets", introduction, [table])
 
