@@ -99,6 +99,13 @@ pub(crate) enum Mandate {
     All,
 }
 
+/// Lets a node store its options although the nodes differ, because an ordered sink has no sender.
+#[derive(Debug)]
+pub(crate) struct AddressSwitch {
+    /// The ordered sinks that must not change, because another node still has their active address.
+    pub(crate) in_use: BTreeSet<Arc<str>>,
+}
+
 impl Peers {
     pub(crate) fn presences(&self) -> impl Iterator<Item = &Presence> {
         self.others.iter().map(|peer| &peer.presence)
@@ -131,14 +138,19 @@ impl Peers {
         }
     }
 
-    /// Whether this node has the active routes except for the addresses of ordered sinks, and no
-    /// other node has any of those either. It may then store its own, although the nodes differ.
-    pub(crate) fn have_left_address(&self, own: &Presence) -> bool {
-        let has_left = |sink| {
+    /// Returns a switch if this node differs from the active routes only in options, and no node has
+    /// the active address of some ordered sink.
+    pub(crate) fn address_switch(&self, own: &Presence) -> Option<AddressSwitch> {
+        let is_abandoned = |sink: &Arc<str>| {
             let mut voters = self.voters().map(|peer| &peer.presence);
             voters.all(|peer| peer.epoch >= own.epoch && peer.abstentions.contains(sink))
         };
-        own.is_active && !own.abstentions.is_empty() && own.abstentions.iter().all(has_left)
+        let (abandoned, in_use) = own
+            .abstentions
+            .iter()
+            .cloned()
+            .partition::<BTreeSet<_>, _>(is_abandoned);
+        (own.is_active && !abandoned.is_empty()).then_some(AddressSwitch { in_use })
     }
 
     /// Whether this node moves backlogs and requeued deliveries: the oldest `serve`, or else the oldest embedder.

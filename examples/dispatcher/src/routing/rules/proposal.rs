@@ -80,14 +80,19 @@ impl View {
         now: i64,
     ) -> Option<Proposal> {
         let is_idle = staged.routes.ids().next().is_none() && self.standing.differing.is_empty();
-        let mandate = match self.peers.have_left_address(presence) {
-            true => Mandate::All,
-            false => self.peers.mandate(presence, self.active.author),
+        let switch = self.peers.address_switch(presence);
+        let mandate = match switch {
+            Some(_) => Mandate::All,
+            None => self.peers.mandate(presence, self.active.author),
         };
         let wanted = match is_idle && staged.identity.role == self.identity.role {
             true => Wanted::new(),
             false => self.with_staged(staged, |comparison, standing| {
-                comparison.wanted(&standing, mandate)
+                let wanted = comparison.wanted(&standing, mandate);
+                match &switch {
+                    Some(switch) => comparison.without_changes_to(&switch.in_use, wanted),
+                    None => wanted,
+                }
             }),
         };
         let takes_over = is_idle && !self.peers.has_voter();

@@ -173,6 +173,23 @@ impl<'a> Comparison<'a> {
         wanted
     }
 
+    /// Gives these sinks of the file their active definitions, in every wanted route.
+    pub(crate) fn without_changes_to(self, names: &BTreeSet<Arc<str>>, wanted: Wanted) -> Wanted {
+        let catalog = self.active.table.source(CATALOG);
+        let kept = ActiveSinks::from_iter(names.iter().map(|name| (&**name, catalog.named(name))));
+        let routes = wanted.into_iter().filter_map(|(id, route)| {
+            let mut route = with_active_sinks(&route, &kept)?;
+            if id == catalog_id() {
+                let addresses = catalog.addresses.clone().into_iter();
+                route
+                    .addresses
+                    .extend(addresses.filter(|(name, _)| names.contains(&**name)));
+            }
+            Some((id, Arc::new(route)))
+        });
+        routes.collect()
+    }
+
     /// Whether a stored route lacks a sink as the active file defines it. That happens if it was
     /// stored during a rollout, and the node that ended the rollout had not applied it yet.
     fn has_missed_file(self, own: &Route, stored: &Route) -> bool {

@@ -222,3 +222,25 @@ fn a_wrong_address_on_one_node_does_not_become_active_with_another_change() {
         assert_eq!(destinations(&history), [1, 2].into(), "slot {bad}");
     }
 }
+
+#[test]
+fn an_address_changes_although_each_node_has_a_wrong_one_for_another_sink() {
+    let with = |shared, first, second| {
+        let sinks = [("shared", shared), ("first", first), ("second", second)];
+        file(&sinks, &[("acme", 1), ("initech", 2)])
+    };
+    let files = [with(0, 1, 2), with(3, 4, 2), with(3, 1, 4), with(3, 1, 2)];
+    let steps = [
+        (0, Reload { slot: 0, file: 1 }),
+        (0, Reload { slot: 1, file: 2 }),
+        (0, Reload { slot: 2, file: 2 }),
+        (5_000, enqueue(DEFAULT_TENANT)),
+        (5_000, enqueue("acme")),
+        (5_000, enqueue("initech")),
+        (60_000, Reload { slot: 0, file: 3 }),
+    ];
+    let history = run(&files, steps);
+    assert_eq!(destinations(&history), [1, 2, 3].into());
+    let receipts = history.hooks.values().flat_map(|hook| &hook.receipts);
+    assert_eq!(receipts.filter(|it| it.at < 20_000).count(), 9);
+}

@@ -13,12 +13,14 @@ pub(super) fn check(scenario: &Scenario, history: &History) -> Result<Vec<Arc<Fi
     let mut files = Vec::<Arc<File>>::new();
     for version in &history.versions {
         let kept = files.last().filter(|file| is_stored_in(file, version));
-        let file = kept.or_else(|| agreed_file(history, version, files.last()));
-        files.push(Arc::clone(file.ok_or_else(|| Violation {
+        let file = kept
+            .cloned()
+            .or_else(|| agreed_file(history, version, files.last()));
+        files.push(file.ok_or_else(|| Violation {
             rule: "only a file that all nodes have becomes active",
             hooks: Vec::new(),
             text: format!("epoch {}", version.epoch),
-        })?));
+        })?);
     }
     let (file, last) = (&scenario.files[scenario.last_file], history.versions.last());
     match last.is_some_and(|last| is_stored_in(file, last) && has_specs(history, file, last)) {
@@ -37,11 +39,7 @@ fn is_stored_in(file: &File, version: &Version) -> bool {
     file.routes() == stored && file.sinks == version.catalog
 }
 
-fn agreed_file<'a>(
-    history: &'a History,
-    version: &Version,
-    old: Option<&Arc<File>>,
-) -> Option<&'a Arc<File>> {
+fn agreed_file(history: &History, version: &Version, old: Option<&Arc<File>>) -> Option<Arc<File>> {
     let vote = Span {
         from: version.looked_at,
         until: version.span.from,
@@ -51,7 +49,11 @@ fn agreed_file<'a>(
             move |it: &&Load| it.node == node && !it.is_embedder && it.span.overlaps(vote);
         history.loads.iter().filter(is_cast).map(|load| &load.file)
     };
-    loads_of(version.writer).find(|file| {
+    let candidates = |file: &Arc<File>| {
+        let partial = old.and_then(|old| partly_switched(old, file, version));
+        [Arc::clone(file)].into_iter().chain(partial)
+    };
+    loads_of(version.writer).flat_map(candidates).find(|file| {
         let agrees = |voter: &i64| loads_of(*voter).any(|other| other.agrees_with(file));
         let moved = old.map(|old| moved_sinks(old, file)).unwrap_or_default();
         let is_abandoned = |sink: &&Sink| {
@@ -68,6 +70,17 @@ fn agreed_file<'a>(
                 false => moved.iter().all(is_abandoned),
             }
     })
+}
+
+/// Each ordered sink changes its destination separately. Returns `new` without the changes that the
+/// version omits, unless it omits all of them.
+fn partly_switched(old: &File, new: &File, version: &Version) -> Option<Arc<File>> {
+    let mut file = new.clone();
+    let moved = moved_sinks(old, new).into_iter();
+    for kept in moved.filter(|sink| version.catalog.contains(sink)) {
+        *file.sinks.iter_mut().find(|it| it.name == kept.name)? = kept.clone();
+    }
+    (!moved_sinks(old, &file).is_empty()).then(|| Arc::new(file))
 }
 
 /// The sinks of `old` that keep order and get another destination, if only options change. That
