@@ -21,8 +21,8 @@ const MAX_PROBLEMS: usize = 5;
 const REPEATED: i64 = 5;
 /// One accepted hook does not prove a recovery: a source may reject only some of its hooks.
 const QUIET_MS: i64 = 5 * 60_000;
-/// A working store can still reject hooks, for example large ones. It has stopped after this time.
-const STORE_QUIET_MS: i64 = 10_000;
+/// The rejections of a store outage end with it, so a shorter time proves the recovery.
+const OUTAGE_QUIET_MS: i64 = 10_000;
 const REDELIVER: &str = "Request a redelivery from senders that do not retry.";
 
 /// One problem per source and reason, and one for the whole quarantine.
@@ -72,7 +72,7 @@ fn is_by_store(rejected: &Rejections) -> bool {
 }
 
 /// One problem for the hooks that the store could not take, whatever their sources and tenants.
-pub(super) fn by_store(all: &[Rejections], now: i64) -> Option<Problem> {
+pub(super) fn by_store(all: &[Rejections], outage_at: Option<i64>, now: i64) -> Option<Problem> {
     let group = Vec::from_iter(all.iter().filter(|it| is_by_store(it)));
     let (age, count) = (
         now - group.iter().map(|it| it.last_at).max()?,
@@ -80,7 +80,15 @@ pub(super) fn by_store(all: &[Rejections], now: i64) -> Option<Problem> {
     );
     let (requests, ago) = (counted(count, "request"), duration(age));
     let summary = format!("The store could not take {requests}, most recently {ago} ago.");
-    let level = Level::warning_if(age < STORE_QUIET_MS);
+    // A working store can also reject hooks, for example only the large ones.
+    let is_from_outage = outage_at.is_some_and(|at| now - at < age + QUIET_MS);
+    let level = Level::warning_if(
+        age < if is_from_outage {
+            OUTAGE_QUIET_MS
+        } else {
+            QUIET_MS
+        },
+    );
     Some(Problem {
         command: Some(COMMAND.to_owned()),
         count,
@@ -460,9 +468,16 @@ mod tests {
 
     #[test]
     fn a_store_that_rejects_hooks_is_a_warning_only_while_it_does() {
-        for (age, expected) in [(0, Level::Warning), (1, Level::Info)] {
+        for (age, outage_age, expected) in [
+            (0, Some(0), Level::Warning),
+            (1, Some(2), Level::Info),
+            (1, Some(60), Level::Warning),
+            (1, None, Level::Warning),
+            (6, None, Level::Info),
+        ] {
+            let outage_at = outage_age.map(|minutes: i64| NOW - minutes * 60_000);
             let all = [rejected("store_unavailable", 503, 9, age, None)];
-            assert_eq!(by_store(&all, NOW).unwrap().level, expected);
+            assert_eq!(by_store(&all, outage_at, NOW).unwrap().level, expected);
             assert!(!is_unresolved(&all[0], NOW));
         }
     }
